@@ -8,6 +8,7 @@ mod client;
 mod compare;
 mod embed;
 mod error;
+mod lookups;
 mod queues;
 mod scale;
 mod schemas;
@@ -37,6 +38,8 @@ enum Command {
     /// It is started like the broker's binary, so it has the name of that command.
     #[command(hide = true, name = "serve")]
     Embed(embed::Options),
+    /// Measure lookups by key beside PostgreSQL, and how soon they see a new record. Needs PostgreSQL.
+    Lookups(lookups::Options),
     /// Measure what a job of a share group costs: with an order by key, and next to records that wait.
     Queues(queues::Options),
     /// Measure a cluster of many nodes on this machine: idle, after node failures, and with an added node.
@@ -55,6 +58,7 @@ fn main() -> ExitCode {
     let result = match Cli::parse().command {
         Command::Compare(options) => compare::run(&options).map_err(|error| error.to_string()),
         Command::Embed(options) => embed::run(&options).map_err(|error| error.to_string()),
+        Command::Lookups(options) => lookups::run(&options).map_err(|error| error.to_string()),
         Command::Queues(options) => queues::run(&options).map_err(|error| error.to_string()),
         Command::Scale(options) => scale::run(&options).map_err(|error| error.to_string()),
         Command::Schemas(options) => schemas::run(&options).map_err(|error| error.to_string()),

@@ -123,6 +123,7 @@ fn configuration(setup: &Setup) -> Result<BrokerConfig, String> {
         admin: Some(local(setup.admin_port)),
         http: Some(local(setup.http_port)),
         registry: None,
+        postgres: None,
         cluster: if setup.peers.len() > 1 { cluster } else { ClusterFlags::default() },
     };
     let collected = Settings::collect(None, [], &setup.sets);

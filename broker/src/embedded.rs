@@ -105,6 +105,7 @@ pub struct Broker {
     kafka_addr: SocketAddr,
     admin_addr: Option<SocketAddr>,
     http_addr: Option<SocketAddr>,
+    postgres_addr: Option<SocketAddr>,
     runtime: runtime::Handle,
     /// Present until the broker is stopped.
     end: Option<oneshot::Sender<End>>,
@@ -131,6 +132,7 @@ pub struct Config {
     advertise: Option<HostPort>,
     admin: Option<String>,
     http: Option<String>,
+    postgres: Option<String>,
     sealed: BTreeMap<String, Keys>,
     node_id: NodeId,
     cluster: ClusterFlags,
@@ -196,6 +198,7 @@ impl Default for Config {
             advertise: None,
             admin: None,
             http: None,
+            postgres: None,
             sealed: BTreeMap::new(),
             node_id: NODE_ID,
             cluster: ClusterFlags::default(),
@@ -258,6 +261,12 @@ impl Config {
     #[must_use]
     pub fn http(self, address: impl fmt::Display) -> Self {
         Self { http: Some(address.to_string()), ..self }
+    }
+
+    /// Serves SQL to PostgreSQL clients on this address; port 0 takes a free one.
+    #[must_use]
+    pub fn postgres(self, address: impl fmt::Display) -> Self {
+        Self { postgres: Some(address.to_string()), ..self }
     }
 
     /// Requires TLS and a login, like `vltava serve --secure`. The first user can connect with
@@ -357,6 +366,7 @@ impl Config {
             admin: admin.filter(|admin| *admin != OFF).map(address).transpose()?,
             http,
             registry: None,
+            postgres: self.postgres.as_deref().map(address).transpose()?,
             cluster: ClusterFlags { listen_peers, ..self.cluster.clone() },
         };
         let mut settings = Settings::collect(None, [], &self.sets)?.settings;
@@ -364,7 +374,10 @@ impl Config {
             let dir = self.security_dir.clone().unwrap_or_else(|| data_dir.join(setup::DIR));
             let setup = Setup::prepare(&dir);
             let setup = setup.map_err(|error| BrokerError::Security { dir, error })?;
-            let defaults = setup.defaults(flags.listen, &[flags.admin, flags.http]);
+            let mut defaults = setup.defaults(flags.listen, &[flags.admin, flags.http]);
+            if flags.postgres.is_some() {
+                defaults.push(("postgres.ssl.enable", "true".to_owned()));
+            }
             settings.set_defaults(&defaults, "Config::secure")?;
         }
         Ok(BrokerConfig::new(flags, settings)?)
@@ -400,15 +413,18 @@ impl Broker {
         outcome: Result<Ready, BrokerError>,
     ) -> Result<Self, BrokerError> {
         match outcome {
-            Ok(Ready { node, kafka_addr, admin_addr, http_addr, runtime, end }) => Ok(Self {
-                node,
-                kafka_addr,
-                admin_addr,
-                http_addr,
-                runtime,
-                end: Some(end),
-                thread: Some(thread),
-            }),
+            Ok(Ready { node, kafka_addr, admin_addr, http_addr, postgres_addr, runtime, end }) => {
+                Ok(Self {
+                    node,
+                    kafka_addr,
+                    admin_addr,
+                    http_addr,
+                    postgres_addr,
+                    runtime,
+                    end: Some(end),
+                    thread: Some(thread),
+                })
+            }
             Err(error) => {
                 let _ = thread.join();
                 Err(error)
@@ -434,6 +450,11 @@ impl Broker {
     /// The address of the listener for records over HTTP, if there is one.
     pub fn http_addr(&self) -> Option<SocketAddr> {
         self.http_addr
+    }
+
+    /// The address for PostgreSQL clients, if there is one.
+    pub fn postgres_addr(&self) -> Option<SocketAddr> {
+        self.postgres_addr
     }
 
     /// The client settings of the first user, if there is one. This is a properties file for `vltava`
@@ -520,6 +541,7 @@ struct Ready {
     kafka_addr: SocketAddr,
     admin_addr: Option<SocketAddr>,
     http_addr: Option<SocketAddr>,
+    postgres_addr: Option<SocketAddr>,
     runtime: runtime::Handle,
     end: oneshot::Sender<End>,
 }
@@ -541,6 +563,7 @@ fn spawn(
                 kafka_addr: running.kafka_addr(),
                 admin_addr: running.admin_addr(),
                 http_addr: running.http_addr(),
+                postgres_addr: running.postgres_addr(),
                 runtime: runtime.handle().clone(),
                 end,
             }));

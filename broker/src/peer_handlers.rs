@@ -23,9 +23,11 @@ use vltava_monitor::search::Search;
 use vltava_monitor::trace::{OutputQuery, RecordQuery};
 use vltava_node::access::Access;
 use vltava_node::access::append::append_request;
+use vltava_node::access::commit::StepTransaction;
 use vltava_node::access::find_offset::FindOffset;
 use vltava_node::access::group_changes::ChangeGroup;
 use vltava_node::access::lag::lags_here;
+use vltava_node::access::look_up::LookUp;
 use vltava_node::access::pipeline_control::PipelineRequest;
 use vltava_node::access::read::ReadRecords;
 use vltava_node::access::share::ShareRecords;
@@ -255,6 +257,8 @@ static HANDLERS: &[Handler] = &[
     handler!(|cx, it: DescribeLogs| cx.node()?.controller.describe_logs(it.of).await)
         .up_to(LIST_BYTES_MAX),
     handler!(|cx, it: CopyBatch| copy_batch(&cx, it).await?),
+    handler!(|cx, it: LookUp| cx.access()?.look_up_here(it).await),
+    handler!(|cx, it: StepTransaction| cx.access()?.step_transaction_here(it).await?),
 ];
 
 /// Reports whether a pipeline runs on this node.

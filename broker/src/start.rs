@@ -24,7 +24,6 @@ use vltava_coordinator::group::{GroupConfig, GroupShard};
 use vltava_coordinator::transaction::{IdExpiry, TransactionShard};
 use vltava_kafka::connection::DRAIN_MS_MAX;
 use vltava_kafka::handlers;
-use vltava_kafka::server::Server;
 use vltava_metadata::config::broker::{BrokerConfig, Flags};
 use vltava_metadata::config::listeners::Listener;
 use vltava_metadata::decide::ControlError;
@@ -33,6 +32,7 @@ use vltava_metadata::limits::UserLimits;
 use vltava_metadata::live_config::LiveConfig;
 use vltava_metadata::security::Policy;
 use vltava_monitor::collect::Collector;
+use vltava_node::access::commit::Commits;
 use vltava_node::access::validation::Validator;
 use vltava_node::access::verdict::VerdictSource;
 use vltava_node::audit::Audit;
@@ -44,7 +44,9 @@ use vltava_node::controller::Controller;
 use vltava_node::controller::follower::{FollowError, Follower, Following};
 use vltava_node::coordinator::markers::MarkerWriter;
 use vltava_node::coordinator::runtime::CoordinatorRuntime;
+use vltava_node::indexes::Indexes;
 use vltava_node::limits::quotas::ClientQuotas;
+use vltava_node::listener::Server;
 use vltava_node::log_dir::version_file::VersionFile;
 use vltava_node::log_dir::{LogDir, LogDirConfig, LogDirError, OpenError, OpenedLogDir};
 use vltava_node::partition::{Partition, Waiter};
@@ -64,6 +66,7 @@ use vltava_node::telemetry::metrics::Metrics;
 use vltava_node::telemetry::otlp::Otlp;
 use vltava_node::workers::Workers;
 use vltava_node::{Node, tasks};
+use vltava_postgres::PostgresServer;
 use vltava_protocol::ids::NodeId;
 use vltava_storage::disk::Disk;
 use vltava_storage::disk::mapped::{DirLock, LockError, MappedDisk};
@@ -270,8 +273,7 @@ async fn start_node(
     let (peer_listener, own_address) = cluster::bind(&config, &policy, &stage).await?;
     stage.set("recovering the data directory");
     let (OpenedLogDir { log_dir, flusher }, lock) = open_directory(flags, &faults)?;
-
-    let others = [&pages[0], &pages[1], &pages[2], &peer_listener].map(Option::as_ref);
+    let others = [&pages[0], &pages[1], &pages[2], &pages[3], &peer_listener].map(Option::as_ref);
     let resources = Arc::new(Resources::new(&config));
     let workers = workers(&config, listeners::addresses(&listeners, others), &clock, &resources)?;
     let metrics = Arc::new(Metrics::new(handlers::name_of));
@@ -307,9 +309,11 @@ async fn start_node(
         transactions: transactions(&config, &markers, limits.clone()),
         markers,
         pipelines: Arc::new(Pipelines::new(&config, &resources)),
+        indexes: Indexes::default(),
         workers,
         resources,
         validator: Validator::default(),
+        commits: Commits::new(sealed.keys().cloned().collect()),
         quotas: Arc::new(ClientQuotas::new(&config)),
         audit: Audit::new(&config, clock.clone(), metrics.audit.clone()),
         guesses: Guesses::of(&config),
@@ -341,7 +345,7 @@ async fn start_node(
     let servers = listeners::serve(listeners, |it, access| tls.of(it, access), &node, &faults);
     let servers = servers.map_err(StartError::Thread)?;
     stage.end().await;
-    let pages = Pages::serve(pages, &node, &collector, tls.http(&node).as_ref(), sealed)?;
+    let pages = Pages::serve(pages, &node, &collector, &tls, sealed)?;
     Ok(RunningNode {
         node,
         servers,
@@ -559,6 +563,11 @@ impl RunningNode {
         self.pages.registry.as_ref().map(HttpServer::addr)
     }
 
+    /// The address for PostgreSQL clients, if there is one.
+    pub fn postgres_addr(&self) -> Option<SocketAddr> {
+        self.pages.postgres.as_ref().map(PostgresServer::addr)
+    }
+
     pub fn node(&self) -> &Arc<Node> {
         &self.node
     }
@@ -622,6 +631,9 @@ impl RunningNode {
             None
         });
         node.partitions.transfer_leadership(|_| true).await;
+        if let Some(postgres) = pages.postgres {
+            postgres.shutdown_within(grace).await;
+        }
         for server in [pages.rest, pages.registry].into_iter().flatten() {
             server.shutdown_within(grace).await;
         }

@@ -14,8 +14,9 @@ use crate::record::RawRecord;
 const BUFFER_BYTES_KEPT_MAX: usize = 64 << 10;
 
 /// Frees a buffer that one record has made large. Each task has its own, and may get no further record.
+#[doc(hidden)]
 #[inline]
-pub(crate) fn free_if_large(bytes: &mut Vec<u8>) {
+pub fn free_if_large(bytes: &mut Vec<u8>) {
     if bytes.capacity() > BUFFER_BYTES_KEPT_MAX {
         *bytes = Vec::new();
     }
@@ -158,6 +159,14 @@ impl Emitter {
         self.bytes.shrink_to(EMITTER_BYTES_KEPT_MAX);
         self.records.clear();
         self.headers.clear();
+    }
+
+    /// See [`free_if_large`]. Clear the emitter before its next use.
+    pub(crate) fn free_if_large(&mut self) {
+        self.key.free_if_large();
+        self.value.free_if_large();
+        free_if_large(&mut self.bytes);
+        free_if_large(&mut self.encoded);
     }
 
     /// Adds a record, with the timestamp and the headers of the original.

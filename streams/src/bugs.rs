@@ -219,6 +219,9 @@ mod plant {
 /// Bugs that the tests of other crates plant, by their names. A release build has none.
 pub(crate) mod named {
     use std::cell::Cell;
+    use std::sync::OnceLock;
+
+    static IN_PROCESS: OnceLock<String> = OnceLock::new();
 
     thread_local! {
         static PLANTED: Cell<Option<&'static str>> = const { Cell::new(None) };
@@ -229,9 +232,15 @@ pub(crate) mod named {
         PLANTED.set(bug);
     }
 
+    /// Activates one bug in all threads, until the process ends.
+    pub fn plant_in_process(bug: String) {
+        IN_PROCESS.get_or_init(|| bug);
+    }
+
     /// Whether this bug is active.
     #[inline]
     pub fn planted(bug: &str) -> bool {
-        cfg!(debug_assertions) && PLANTED.get() == Some(bug)
+        cfg!(debug_assertions)
+            && (PLANTED.get() == Some(bug) || IN_PROCESS.get().is_some_and(|it| it == bug))
     }
 }

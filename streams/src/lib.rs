@@ -114,7 +114,7 @@ mod typed;
 pub mod weighted;
 mod windows;
 
-pub use buffer::{Buffer, Emitter};
+pub use buffer::{Buffer, Emitter, free_if_large};
 pub use crash_notes::{CrashNote, CrashNotes, NOTE_BYTES};
 pub use format::any_format::{AnyFormat, AnyView, format};
 pub use format::decoded::{Decoded, decoded};
@@ -150,6 +150,8 @@ pub use runtime::{Runtime, RuntimeConfig, TaskBudget};
 pub use schemas::Schemas;
 pub use schemas::encoded::{Encoded, ORIGIN_HEADER, Side};
 pub use schemas::encoder::{Encoder, Encoding};
+#[doc(hidden)]
+pub use state::index_store::{IndexStore, IndexWrite};
 pub use state::output::{OutputBatch, producer_of};
 pub use task::StreamTask;
 pub use task::chain::Chain;

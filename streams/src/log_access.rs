@@ -168,7 +168,8 @@ pub trait LogAccess: Send + Sync {
         Arc::default()
     }
 
-    /// Whether this node is assigned a replica of a partition. A deleted topic has none.
+    /// Whether this node is assigned a replica of a partition of a changelog, or of a topic with an index. A
+    /// deleted topic has none.
     fn has_replica(&self, _: TopicId, _: PartitionIndex) -> bool {
         true
     }

@@ -4,11 +4,12 @@
 //! a source ever waits for the registry, and it does so before the record has had any effect.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
 
 use vltava_protocol::ids::{Offset, TopicPartition};
 use vltava_protocol::record::record::{Header, Headers};
-use vltava_schemas::MessageId;
 use vltava_schemas::wire::SchemaKey;
+use vltava_schemas::{MessageId, Schema};
 
 use crate::log_access::schemas::{NoSchema, Registered};
 use encoded::{Encoded, Side};
@@ -19,6 +20,8 @@ pub(crate) mod encoder;
 
 /// The most schemas that a task keeps. With one more, it asks for all of them again.
 const KNOWN_MAX: usize = 1000;
+/// The [weight](Schema::weight) of the schemas that any task may keep between its turns.
+const UNRESERVED_WEIGHT_MAX: usize = 64 << 10;
 
 /// The schemas of the records that a task has read.
 #[derive(Default, Debug)]
@@ -31,6 +34,21 @@ pub struct Schemas {
     batch: Option<(TopicPartition, Offset)>,
     /// The schema that the next record of that batch needs.
     wanted: Option<Lookup>,
+    /// The weight of all that was added to `known`.
+    weight: usize,
+    released: Vec<Released>,
+    /// The schemas that were fetched since the task last advanced. They are never freed, because a record can
+    /// need two, which arrive in different turns.
+    pinned: Vec<Arc<Schema>>,
+}
+
+/// A known schema between two turns. It exists as long as the node's cache or another task has it.
+#[derive(Debug)]
+struct Released {
+    lookup: Lookup,
+    id: u32,
+    schema: Weak<Schema>,
+    only_field: Option<String>,
 }
 
 /// What identifies a schema in the registry.
@@ -69,6 +87,12 @@ impl Schemas {
         self.known_or_reason(encoded, topic).map(|known| &known.registered)
     }
 
+    /// Adds the schema that a key or value of `topic` names, for a reader outside of a task.
+    pub fn add(&mut self, encoded: &Encoded<'_>, topic: &str, registered: Registered) {
+        self.wanted = Some(Lookup::of(encoded, topic));
+        self.answer(Ok(registered));
+    }
+
     fn find(&self, encoded: &Encoded<'_>, topic: &str) -> Option<&Known> {
         self.known.get(encoded.written_for(topic))?.get(&(encoded.side(), encoded.key()))
     }
@@ -100,6 +124,8 @@ impl Schemas {
         let Some(lookup) = self.wanted.take() else { return };
         if self.known.values().map(BTreeMap::len).sum::<usize>() + self.missing.len() >= KNOWN_MAX {
             self.known.clear();
+            self.pinned.clear();
+            self.weight = 0;
             self.missing.clear();
         }
         let registered = match found {
@@ -108,7 +134,43 @@ impl Schemas {
         };
         let columns = registered.schema.columns(MessageId::FIRST).filter(|all| all.len() == 1);
         let only_field = columns.map(|mut all| all.remove(0).name);
-        let known = Known { registered, only_field };
+        self.pinned.push(Arc::clone(&registered.schema));
+        self.insert(lookup, Known { registered, only_field });
+    }
+
+    /// The memory that the task must reserve to keep its schemas between two turns, in bytes.
+    pub(crate) fn bytes_to_reserve(&self) -> usize {
+        if self.weight > UNRESERVED_WEIGHT_MAX { self.weight } else { 0 }
+    }
+
+    /// Notes that the task has advanced in its input.
+    pub(crate) fn unpin(&mut self) {
+        self.pinned.clear();
+    }
+
+    /// Stops keeping the known schemas in memory, until [`Self::reclaim`].
+    pub(crate) fn release(&mut self) {
+        self.weight = 0;
+        for (topic, of_topic) in std::mem::take(&mut self.known) {
+            for ((side, key), Known { registered, only_field }) in of_topic {
+                let lookup = Lookup { key, side, topic: topic.clone() };
+                let schema = Arc::downgrade(&registered.schema);
+                self.released.push(Released { lookup, id: registered.id, schema, only_field });
+            }
+        }
+    }
+
+    /// Takes back the released schemas that still exist. The others are fetched when a record names them.
+    pub(crate) fn reclaim(&mut self) {
+        for Released { lookup, id, schema, only_field } in std::mem::take(&mut self.released) {
+            if let Some(schema) = schema.upgrade() {
+                self.insert(lookup, Known { registered: Registered { id, schema }, only_field });
+            }
+        }
+    }
+
+    fn insert(&mut self, lookup: Lookup, known: Known) {
+        self.weight += known.registered.schema.weight();
         let of_topic = self.known.entry(lookup.topic).or_default();
         of_topic.insert((lookup.side, SchemaKey::Id(known.registered.id)), known.clone());
         of_topic.insert((lookup.side, lookup.key), known);
@@ -146,4 +208,29 @@ fn without<'a>(
         return headers;
     }
     Headers::write_all(headers.iter().filter(is_kept), out)
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_schemas::SchemaType;
+
+    use super::*;
+
+    #[test]
+    fn released_schema_survives_only_if_it_is_cached_or_not_used_yet() {
+        let mut schemas = Schemas::default();
+        let [_cached, dropped, unused] = [1_u32, 2, 3].map(|id| {
+            let schema = Arc::new(Schema::parse(SchemaType::Avro, "\"int\"", &[]).unwrap());
+            schemas.unpin();
+            schemas.wanted =
+                Some(Lookup { key: SchemaKey::Id(id), side: Side::Value, topic: "t".to_owned() });
+            schemas.answer(Ok(Registered { id, schema: Arc::clone(&schema) }));
+            schema
+        });
+        drop((dropped, unused));
+        schemas.release();
+        schemas.reclaim();
+        let ids: Vec<u32> = schemas.known["t"].values().map(|it| it.registered.id).collect();
+        assert_eq!(ids, [1, 3]);
+    }
 }

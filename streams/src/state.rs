@@ -3,6 +3,7 @@
 pub(crate) mod changelog;
 pub(crate) mod checkpoint;
 pub(crate) mod compactor;
+pub(crate) mod index_store;
 pub(crate) mod output;
 pub(crate) mod schema;
 pub(crate) mod store;

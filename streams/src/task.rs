@@ -201,7 +201,11 @@ impl StreamTask {
             }
             match batch {
                 Ok((header, bytes)) => {
+                    let position = self.inputs[input].position;
                     let next = self.take(input, &header, &bytes, until);
+                    if self.inputs[input].position != position {
+                        self.resources.schemas.unpin();
+                    }
                     self.leave();
                     if next.is_some() {
                         return next;

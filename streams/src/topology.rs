@@ -153,6 +153,11 @@ impl<K: Format, V: Format> Stage for SourceStage<K, V> {
         self.meter.drain_to(&mut meters[self.entry.node.0]);
         self.chain.report(meters);
     }
+
+    fn free_buffers(&mut self) {
+        self.decoder.free_buffers();
+        self.chain.free_buffers();
+    }
 }
 
 impl Topology {

@@ -20,7 +20,7 @@ pub use sorted::SortedOperator;
 pub use source::TableSource;
 pub use stateless::{ROW_BYTES_MAX, Route, Rows, WEIGHT_HEADER};
 
-pub use crate::bugs::named::{plant, planted};
+pub use crate::bugs::named::{plant, plant_in_process, planted};
 use crate::format::Raw;
 pub use crate::repartition::is_weighted;
 use crate::repartition::{WEIGHTED_SUFFIX, name_of};

@@ -25,6 +25,8 @@ enum Command {
         admin: SocketAddr,
         #[arg(long)]
         http: Option<SocketAddr>,
+        #[arg(long)]
+        postgres: Option<SocketAddr>,
         #[arg(long, default_value_t = 1)]
         node_id: i32,
         /// `N=HOST:PORT`, separated by commas.
@@ -66,6 +68,7 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
         listen,
         admin,
         http,
+        postgres,
         node_id,
         peers,
         join,
@@ -82,6 +85,9 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
     config = config.log_level("info");
     if let Some(address) = http {
         config = config.http(address);
+    }
+    if let Some(address) = postgres {
+        config = config.postgres(address);
     }
     let peers = peers.iter().map(|peer| {
         let (node, address) = peer.split_once('=').ok_or("--peers takes N=HOST:PORT")?;

@@ -9,6 +9,7 @@
 //! | `VLTAVA_CLOCK_FILE` | the wall clock is further ahead by the changing number in this file |
 //! | `VLTAVA_BOOT_ID` | replaces the kernel's boot id, as after a power failure |
 //! | `VLTAVA_NEWEST_VERSION` | the node acts as a build with this newest cluster version |
+//! | `VLTAVA_PLANTED_BUG` | the planted bug with this name is active, except in a release build |
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -22,14 +23,23 @@ use vltava_node::clock::Clock;
 pub(crate) const NEWEST_VERSION: &str = "VLTAVA_NEWEST_VERSION";
 pub(crate) const CLOCK_FILE: &str = "VLTAVA_CLOCK_FILE";
 const CLOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
-const VARIABLES: [&str; 5] =
-    ["VLTAVA_CLOCK_AHEAD_MS", "VLTAVA_CLOCK_JUMP_MS", CLOCK_FILE, "VLTAVA_BOOT_ID", NEWEST_VERSION];
+const VARIABLES: [&str; 6] = [
+    "VLTAVA_CLOCK_AHEAD_MS",
+    "VLTAVA_CLOCK_JUMP_MS",
+    CLOCK_FILE,
+    "VLTAVA_BOOT_ID",
+    "VLTAVA_PLANTED_BUG",
+    NEWEST_VERSION,
+];
 
 /// Runs the command that the arguments of this process name.
 pub fn main() -> ExitCode {
     simulate_version();
-    let [ahead_ms, jump_ms, clock_file, boot_id, _] =
+    let [ahead_ms, jump_ms, clock_file, boot_id, bug, _] =
         VARIABLES.map(|name| std::env::var(name).ok());
+    if let Some(bug) = bug {
+        vltava_streams::weighted::plant_in_process(bug);
+    }
     let number =
         |ms: Option<String>| ms.map_or(0, |ms| ms.parse::<i64>().expect("tests set a number"));
     let in_file_ms = clock_file.as_deref().and_then(read_ms).unwrap_or(0);

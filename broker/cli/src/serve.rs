@@ -44,8 +44,7 @@ const EXTERNAL_OF_IMAGE: (&str, u16) = ("localhost", 9092);
 const OF_OTHER_COMMANDS: [&str; 4] =
     ["VLTAVA_BINARY", "VLTAVA_BOOTSTRAP", "VLTAVA_COMMAND_CONFIG", "VLTAVA_PASSWORD"];
 const AFTER_HELP: &str = "\
-`vltava settings` lists the keys. Options and keys can also be set in the
-environment: --data-dir is VLTAVA_DATA_DIR, broker.rack is VLTAVA_BROKER_RACK.
+`vltava settings` lists the keys. Variable VLTAVA_X_Y sets --x-y or key x.y.
 Example: vltava serve --listen 0.0.0.0:9092 --set num.partitions=4";
 
 /// `vltava serve`.
@@ -61,7 +60,7 @@ pub struct ServeArgs {
     /// Set a key; overrides file and environment.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     sets: Vec<String>,
-    /// Use TLS and logins. Keys and the first user are created in DIR, by default DATA-DIR/security.
+    /// TLS and logins; keys in DIR or DATA-DIR/security.
     #[arg(long, value_name = "DIR", env = "VLTAVA_SECURE")]
     #[allow(clippy::option_option, reason = "the option may come without a directory")]
     secure: Option<Option<String>>,
@@ -98,11 +97,16 @@ pub struct ServeArgs {
     #[arg(value_parser = admin, env = "VLTAVA_HTTP")]
     #[arg(help_heading = "Listeners")]
     http: Admin,
-    /// The schema registry alone, such as on port 8081.
+    /// Schema registry alone.
     #[arg(long, value_name = "HOST:PORT|off", default_value = "off")]
     #[arg(value_parser = admin, env = "VLTAVA_REGISTRY")]
     #[arg(help_heading = "Listeners")]
     registry: Admin,
+    /// PostgreSQL clients.
+    #[arg(long, value_name = "HOST:PORT|off", default_value = "off")]
+    #[arg(value_parser = admin, env = "VLTAVA_POSTGRES")]
+    #[arg(help_heading = "Listeners")]
+    postgres: Admin,
     /// Encrypt the values that arrive over HTTP for these topics.
     #[arg(long, value_name = "TOPIC,...", value_delimiter = ',', requires = "http_keys")]
     #[arg(env = "VLTAVA_HTTP_SEALED")]
@@ -237,13 +241,14 @@ async fn serve(
     let admin = running.admin_addr().map_or_else(|| "off".to_owned(), |addr| addr.to_string());
     let http = running.http_addr().map_or_else(String::new, |addr| format!(" http={addr}"));
     let registry = running.registry_addr().map_or_else(String::new, |it| format!(" registry={it}"));
+    let postgres = running.postgres_addr().map_or_else(String::new, |it| format!(" postgres={it}"));
     let others =
         running.kafka_listeners().skip(1).fold(String::new(), |mut others, (name, addr)| {
             let _ = write!(others, " {name}={addr}");
             others
         });
     output::line(&format!(
-        "vltava ready: kafka={}{others} admin={admin}{http}{registry} data={data_dir} node={node_id} ({}ms)",
+        "vltava ready: kafka={}{others} admin={admin}{http}{registry}{postgres} data={data_dir} node={node_id} ({}ms)",
         running.kafka_addr(),
         begun.elapsed().as_millis(),
     ))?;
@@ -313,6 +318,7 @@ fn flags(args: &ServeArgs) -> Flags {
         admin: args.admin.0,
         http: args.http.0,
         registry: args.registry.0,
+        postgres: args.postgres.0,
         cluster: ClusterFlags {
             peers: args.peers.iter().cloned().collect(),
             join: args.join.clone(),
@@ -346,7 +352,10 @@ fn configuration(args: &ServeArgs, setup: Option<&Setup>) -> Result<Configured, 
     let Collected { mut settings, ignored } =
         Settings::collect(file, environment, &args.sets).map_err(|error| refuse(&error))?;
     let pages = [args.admin.0, args.http.0, args.registry.0];
-    let defaults = setup.map(|setup| setup.defaults(args.listen, &pages)).unwrap_or_default();
+    let mut defaults = setup.map(|setup| setup.defaults(args.listen, &pages)).unwrap_or_default();
+    if setup.is_some() && args.postgres.0.is_some() {
+        defaults.push(("postgres.ssl.enable", "true".to_owned()));
+    }
     let overridden =
         settings.set_defaults(&defaults, "--secure").map_err(|error| refuse(&error))?;
     let config = BrokerConfig::new(flags(args), settings).map_err(|error| refuse(&error))?;

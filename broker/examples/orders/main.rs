@@ -7,8 +7,8 @@
 //! ```
 //!
 //! A generator simulates the shop. It injects anomalies, and at the end the results are checked against them.
-//! The program first prints the address of a live dashboard. Any Kafka client can read the topics meanwhile,
-//! like those in `readers`.
+//! The program first prints the address of a live dashboard. Meanwhile, psql and any Kafka client can
+//! read the results, as `readers` shows.
 
 mod generator;
 #[cfg(test)]
@@ -91,7 +91,8 @@ async fn main() -> ExitCode {
 async fn run(args: Args) -> Result<(), Failure> {
     let keys = args.keys.as_ref().map_or_else(|| Keys::parse(KEYS), Keys::from_file)?;
     let anywhere = SocketAddr::from(([127, 0, 0, 1], 0));
-    let config = Config::new().set("log.durability", "page-cache").admin(anywhere).http(anywhere);
+    let config = Config::new().set("log.durability", "page-cache");
+    let config = config.admin(anywhere).http(anywhere).postgres(anywhere);
     // Incoming orders contain card numbers.
     let config = config.seal(pipeline::INCOMING, &keys);
     let config = match &args.data_dir {
@@ -117,7 +118,9 @@ async fn run(args: Args) -> Result<(), Failure> {
     let page = page.map_err(|error| format!("cannot serve the page at {}: {error}", args.page))?;
     let http = broker.http_addr().ok_or("the broker serves no HTTP")?;
     let admin = broker.admin_addr().ok_or("the broker has no admin listener")?;
-    println!("page=http://{page}/ kafka={} http={http} admin={admin}", broker.bootstrap());
+    let postgres = broker.postgres_addr().ok_or("the broker has no PostgreSQL port")?;
+    let kafka = broker.bootstrap();
+    println!("page=http://{page}/ kafka={kafka} http={http} admin={admin} postgres={postgres}");
 
     let (seed, rate, seconds) = (args.seed, args.rate, args.seconds);
     let shop = tokio::task::spawn_blocking(move || shop::open(http, seed, rate, seconds));

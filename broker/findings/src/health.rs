@@ -15,8 +15,8 @@ pub const REPLICATED_LINE_END: &str = "; that partition has other replicas";
 
 /// How such a line ends if the only replica has no log, because lost metadata may have deleted it.
 pub const DELETED_LINE_END: &str = "run `vltava cluster recover`";
-/// The beginning of the line of a [`ProblemKind::WorkFailing`] about long waits for memory.
-pub const MEMORY_LINE_START: &str = "requests or tasks have waited for memory";
+/// The beginning of the line of a [`ProblemKind::WorkFailing`] about a shortage of memory, or long waits.
+pub const MEMORY_LINE_START: &str = "this node needs more memory";
 
 /// One problem of a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

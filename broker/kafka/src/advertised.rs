@@ -156,6 +156,7 @@ fd000000000000000000000000000001 00000400 00000001 00000000 00000003     eth0
             admin: None,
             http: None,
             registry: None,
+            postgres: None,
             cluster: ClusterFlags::default(),
         };
         // An address reserved for documentation is not in any machine's networks.

@@ -18,6 +18,9 @@ use vltava_protocol::api::ApiKey;
 
 /// One user's backlog may take this part of `memory.bytes`.
 const MEMORY_DIVISOR: usize = 16;
+/// A shortage of memory leaves this part of that. It must hold the waiting fetches of ordinary consumers, or
+/// they would delay the user's producers.
+const SHORTAGE_DIVISOR: usize = 4;
 /// The APIs that keep a member in its group. Commits use the same connection, ahead of the heartbeats.
 const EXEMPT_APIS: [ApiKey; 4] = [
     ApiKey::Heartbeat,
@@ -92,7 +95,11 @@ impl Backlog {
 
     /// Whether the backlog is above its limit.
     pub(crate) fn is_full(&self) -> bool {
-        self.bytes.load(Ordering::Relaxed) > self.bytes_max
+        self.bytes.load(Ordering::Relaxed) > self.current_max()
+    }
+
+    fn current_max(&self) -> usize {
+        if self.limits.is_short() { self.bytes_max / SHORTAGE_DIVISOR } else { self.bytes_max }
     }
 
     /// Waits until the user may build another listing, and the backlog has room for it.
@@ -111,7 +118,8 @@ impl Backlog {
     pub(crate) fn count_delay(&self) {
         let (limit, user) = (Limit::RequestBacklog, self.user.clone());
         let wanted = self.bytes.load(Ordering::Relaxed);
-        self.limits.refuse(Exceeded { limit, user, wanted, max: self.bytes_max });
+        let (max, is_lowered) = (self.current_max(), self.limits.is_short());
+        self.limits.refuse(Exceeded { limit, user, wanted, max, is_lowered });
     }
 }
 

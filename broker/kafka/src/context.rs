@@ -15,6 +15,7 @@ use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::limits::UserLimits;
 use vltava_node::access::{Access, Endpoint};
 use vltava_node::controller::producer_ids::ProducerIds;
+use vltava_node::listener::{ClientConnection, Shutdown};
 use vltava_node::resources::{Pool, PoolLimits, cores};
 use vltava_node::security::login::Login;
 use vltava_node::telemetry::metrics::ApiMetrics;
@@ -41,7 +42,6 @@ use self::response_cache::ResponseCache;
 use crate::backlog::{Backlogs, Charged};
 use crate::connection::{Alarm, CloseCause, Part, Reply};
 use crate::handlers::faults::RequestFaults;
-use crate::server::{ClientConnection, Shutdown};
 use crate::sessions::fetch::{FetchSessions, PARTITIONS_MAX};
 use crate::sessions::logins::Sessions;
 use crate::sessions::share::ShareSessions;
@@ -367,5 +367,10 @@ impl RequestContext {
         {
             self.trace_parent.get_or_init(|| parent);
         }
+    }
+
+    /// [`Shared::long_requests`], as the caller may use it now.
+    pub(crate) fn long_permits(&self) -> Pool {
+        self.portion(&self.shared.long_requests).one_at_a_time(self.access.must_save_memory())
     }
 }

@@ -307,7 +307,7 @@ fn dispatch(cx: RequestContext, body: Bytes, begin: Begin) -> Boxed<Stage> {
     if body.len() <= INLINE_BYTES_MAX {
         return begin(cx, body);
     }
-    let permits = cx.portion(&cx.shared.long_requests);
+    let permits = cx.long_permits();
     Box::pin(run_on_blocking_pool(permits, begin(cx.into_long(), body)))
 }
 

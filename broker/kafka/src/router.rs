@@ -14,6 +14,7 @@ use vltava_metadata::config::broker::HostPort;
 use vltava_metadata::config::listeners::Listener;
 use vltava_metadata::security::{Caller, Principal};
 use vltava_node::access::Access;
+use vltava_node::listener::{ClientConnection, Shutdown};
 use vltava_node::security::login::{
     LoggedIn, Login, Mechanism, Session, TOKEN_BYTES_MAX, UNAUTHENTICATED_BYTES_MAX,
 };
@@ -28,7 +29,6 @@ use crate::context::{RequestContext, Shared};
 use crate::handlers::{
     self, Handler, api_versions, find, sasl_authenticate, share_fetch, unshared,
 };
-use crate::server::{ClientConnection, Shutdown};
 use crate::throttle::Throttle;
 
 /// Makes the service of each connection of a listener.

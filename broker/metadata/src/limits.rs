@@ -6,10 +6,13 @@
 //!
 //! Only growth is refused. A user can be above a limit after it was lowered, or after a failover, and keeps
 //! what it has.
+//!
+//! While the node is short of memory, most limits are lower. That differs between nodes and over time, so
+//! only new requests may be checked, and never records that are replayed.
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -24,6 +27,26 @@ const LOG_INTERVAL: Duration = Duration::from_mins(1);
 const RECENT: Duration = Duration::from_mins(2);
 /// The most pairs of a user and a limit whose refusals are remembered and logged. All are counted.
 const REFUSED_MAX: usize = 1_000;
+/// While the node is short of memory, a user may have this part of a limit.
+const SHORTAGE_DIVISOR: usize = 16;
+/// A user may also exceed its usage at the start of the shortage by this part of the limit, so that the
+/// clients of a larger user can reconnect and rebalance.
+const MARGIN_DIVISOR: usize = 64;
+/// The limits that a shortage lowers. The partitions of transactions and share sessions are left out, because
+/// running clients add them all the time.
+const LOWERED: [Limit; 11] = [
+    Limit::ConfigBytes,
+    Limit::Connections,
+    Limit::GroupBytes,
+    Limit::Groups,
+    Limit::Partitions,
+    Limit::PipelineBytes,
+    Limit::Pipelines,
+    Limit::Producers,
+    Limit::SchemaBytes,
+    Limit::ShareSessions,
+    Limit::TransactionalIds,
+];
 
 type Key = (Limit, Arc<str>);
 
@@ -32,6 +55,9 @@ type Key = (Limit, Arc<str>);
 pub struct UserLimits {
     maxima: RwLock<Maxima>,
     memory_bytes: AtomicUsize,
+    is_short: AtomicBool,
+    /// The usage at the start of the last shortage. It outlives the accounts.
+    used_before: RwLock<BTreeMap<Key, usize>>,
     accounts: Mutex<BTreeMap<Key, Weak<Account>>>,
     refusals: Mutex<Refusals>,
 }
@@ -57,6 +83,8 @@ pub struct Exceeded {
     /// The usage with the request.
     pub wanted: usize,
     pub max: usize,
+    /// Whether `max` is lower than usual, because the node is short of memory.
+    pub is_lowered: bool,
 }
 
 /// How much of a limit a user has.
@@ -83,7 +111,7 @@ struct Refused {
 
 impl fmt::Display for Exceeded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { limit, user, wanted, max } = self;
+        let Self { limit, user, wanted, max, is_lowered } = self;
         let (unit, setting) = (limit.unit(), limit.setting());
         if setting.starts_with(USER_PREFIX) || *limit == Limit::FetchSessions {
             write!(f, "user {user} would have {wanted} {unit}, and ")?;
@@ -100,7 +128,11 @@ impl fmt::Display for Exceeded {
             }
             Limit::RequestBacklog => write!(f, "{setting} delays its requests above {max}"),
             _ => write!(f, "{setting} allows {max}"),
+        }?;
+        if *is_lowered {
+            f.write_str(" while the node is short of memory (memory.bytes)")?;
         }
+        Ok(())
     }
 }
 
@@ -118,6 +150,8 @@ impl UserLimits {
         Self {
             maxima: RwLock::new(maxima),
             memory_bytes: AtomicUsize::new(usize::MAX),
+            is_short: AtomicBool::new(false),
+            used_before: RwLock::default(),
             accounts: Mutex::default(),
             refusals: Mutex::default(),
         }
@@ -148,18 +182,49 @@ impl UserLimits {
         *self.maxima.write() = maxima;
     }
 
-    /// The value of a limit for a user.
+    /// Whether the node is short of memory.
+    pub fn is_short(&self) -> bool {
+        self.is_short.load(Ordering::Acquire)
+    }
+
+    /// Begins a shortage of memory. `usage` is what the users have now.
+    pub fn begin_shortage(&self, usage: Vec<Usage>) {
+        *self.used_before.write() =
+            usage.into_iter().map(|it| ((it.limit, it.user), it.used)).collect();
+        self.is_short.store(true, Ordering::Release);
+    }
+
+    /// Restores the usual limits.
+    pub fn end_shortage(&self) {
+        self.is_short.store(false, Ordering::Release);
+    }
+
+    /// The value of a limit for a user, regardless of a shortage.
     pub fn max(&self, limit: Limit, user: &str) -> usize {
         self.maxima.read().get(limit, user)
     }
 
+    /// The value of a limit for a user, which a shortage may have lowered.
+    fn current_max(&self, limit: Limit, user: &str) -> usize {
+        let max = self.max(limit, user);
+        if !self.is_short() || !LOWERED.contains(&limit) {
+            return max;
+        }
+        let key: Key = (limit, Arc::from(user));
+        let before = self.used_before.read().get(&key).copied().unwrap_or(0);
+        before.saturating_add(max / MARGIN_DIVISOR).clamp(max.div_ceil(SHORTAGE_DIVISOR), max)
+    }
+
     /// Checks a usage that the caller has counted itself. A refusal is [noted](Self::refuse).
     pub fn check(&self, limit: Limit, user: &str, wanted: usize) -> Result<(), Exceeded> {
-        let max = self.max(limit, user);
-        if wanted <= max {
+        let current = self.current_max(limit, user);
+        if wanted <= current {
             return Ok(());
         }
-        Err(self.refuse(Exceeded { limit, user: user.to_owned(), wanted, max }))
+        let usual = self.max(limit, user);
+        let is_lowered = wanted <= usual;
+        let max = if is_lowered { current } else { usual };
+        Err(self.refuse(Exceeded { limit, user: user.to_owned(), wanted, max, is_lowered }))
     }
 
     /// A new charge of 0.
@@ -189,6 +254,7 @@ impl UserLimits {
         let new = || Refused { last: exceeded.clone(), times: 0, at: now, logged_at: None };
         let refused = refusals.recent.entry(key).or_insert_with(new);
         (refused.last.wanted, refused.last.max) = (exceeded.wanted, exceeded.max);
+        refused.last.is_lowered = exceeded.is_lowered;
         (refused.times, refused.at) = (refused.times + 1, now);
         if refused.logged_at.is_none_or(|logged_at| now - logged_at >= LOG_INTERVAL) {
             refused.logged_at = Some(now);
@@ -227,7 +293,7 @@ impl Charge {
     /// How much more the user may have.
     pub fn room(&self) -> usize {
         let Account { limits, key: (limit, user), used } = &*self.account;
-        limits.max(*limit, user).saturating_sub(used.load(Ordering::Relaxed))
+        limits.current_max(*limit, user).saturating_sub(used.load(Ordering::Relaxed))
     }
 
     pub fn user(&self) -> &str {
@@ -248,7 +314,7 @@ impl Charge {
         limits.check(*limit, user, used.load(Ordering::Relaxed).saturating_add(more))
     }
 
-    /// Like [`Self::check`], but allows twice the limit.
+    /// Like [`Self::check`], but allows twice the limit, even during a shortage.
     pub fn check_doubled(&self, more: usize) -> Result<(), Exceeded> {
         let Account { limits, key: (limit, user), used } = &*self.account;
         let wanted = used.load(Ordering::Relaxed).saturating_add(more);
@@ -327,5 +393,26 @@ mod tests {
         }
         assert_eq!(limits.recent_refusals().len(), REFUSED_MAX);
         assert_eq!(limits.refusal_count(Limit::Groups), 2 * REFUSED_MAX as u64);
+    }
+
+    #[test]
+    fn shortage_stops_the_growth_of_large_users_only() {
+        let maxima = Maxima::unlimited().with(Limit::Groups, 640).with(Limit::NameBytes, 640);
+        let limits = Arc::new(UserLimits::new(maxima));
+        let [mut large, mut small] = ["a", "b"].map(|user| limits.charge(Limit::Groups, user));
+        large.try_set(300).unwrap();
+        limits.begin_shortage(limits.usage());
+        drop(large);
+        let mut large = limits.charge(Limit::Groups, "a");
+        assert_eq!(large.room(), 310);
+        large.try_set(310).expect("it may replace what it had");
+        let text = large.try_set(311).unwrap_err().to_string();
+        assert!(text.ends_with("allows 310 while the node is short of memory (memory.bytes)"));
+        small.try_set(40).unwrap();
+        assert!(small.try_set(41).unwrap_err().is_lowered);
+        assert!(!small.try_set(641).unwrap_err().is_lowered);
+        limits.check(Limit::NameBytes, "a", 640).unwrap();
+        limits.end_shortage();
+        large.try_set(640).unwrap();
     }
 }

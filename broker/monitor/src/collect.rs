@@ -166,6 +166,12 @@ impl Collector {
         Self { access: self.access.acting_as(caller), shared: self.shared.clone() }
     }
 
+    /// The same collector for a client of the PostgreSQL port.
+    #[must_use]
+    pub fn on_postgres_port(&self) -> Self {
+        Self { access: self.access.on_postgres_port(), shared: self.shared.clone() }
+    }
+
     /// The node, with the rights of the caller.
     pub fn access(&self) -> &Access {
         &self.access

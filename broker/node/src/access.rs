@@ -47,6 +47,7 @@ mod actions;
 mod admin;
 pub mod append;
 mod changes;
+pub mod commit;
 pub mod dead_letters;
 pub mod find_offset;
 pub mod group_changes;
@@ -54,6 +55,7 @@ pub mod handshakes;
 pub mod lag;
 mod limits;
 mod logins;
+pub mod look_up;
 pub mod memory;
 mod metadata;
 pub mod pipeline_control;
@@ -88,6 +90,8 @@ pub struct Access {
     trail: Option<Arc<Trail>>,
     /// Whether this request has passed [`Access::admit_changes`].
     is_admitted: bool,
+    /// Whether the client uses the PostgreSQL port.
+    is_postgres: bool,
 }
 
 /// A topic on which the caller may perform the operation that it named. The topic need not exist.
@@ -130,7 +134,15 @@ pub struct Endpoint {
 
 impl Access {
     pub fn new(node: Arc<Node>, caller: Caller) -> Self {
-        Self { node, caller, advertised: None, listener: None, trail: None, is_admitted: false }
+        Self {
+            node,
+            caller,
+            advertised: None,
+            listener: None,
+            trail: None,
+            is_admitted: false,
+            is_postgres: false,
+        }
     }
 
     /// The same access, for a client that reaches this node at `address`,

@@ -2,6 +2,7 @@
 
 pub mod audit;
 pub mod cleaner;
+pub mod indexer;
 pub mod leader_balance;
 pub mod registry;
 pub mod rollout;

@@ -14,6 +14,7 @@ use vltava_metadata::live_config::LiveConfig;
 use vltava_metadata::security::Policy;
 use vltava_protocol::ids::NodeId;
 
+use crate::access::commit::Commits;
 use crate::access::validation::Validator;
 use crate::access::verdict::VerdictSource;
 use crate::audit::Audit;
@@ -23,6 +24,7 @@ use crate::controller::Controller;
 use crate::controller::follower::Follower;
 use crate::coordinator::markers::MarkerWriter;
 use crate::coordinator::runtime::CoordinatorRuntime;
+use crate::indexes::Indexes;
 use crate::limits::quotas::ClientQuotas;
 use crate::partitions::Partitions;
 use crate::peers::Peers;
@@ -41,7 +43,9 @@ pub mod background;
 pub mod clock;
 pub mod controller;
 pub mod coordinator;
+pub mod indexes;
 pub mod limits;
+pub mod listener;
 pub mod log_dir;
 pub mod partition;
 pub mod partitions;
@@ -76,9 +80,11 @@ pub struct Node {
     pub markers: Arc<MarkerWriter>,
     pub registry: RegistryRuntime,
     pub pipelines: Arc<Pipelines>,
+    pub indexes: Indexes,
     pub workers: Arc<Workers>,
     pub resources: Arc<Resources>,
     pub validator: Validator,
+    pub commits: Commits,
     pub quotas: Arc<ClientQuotas>,
     pub audit: Audit,
     pub guesses: Guesses,

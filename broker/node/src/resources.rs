@@ -4,16 +4,20 @@
 //! may wait for that of another, if no request takes the two in the opposite order. A core is taken last:
 //! work that holds one never waits for memory. `docs/operate/sizing.md` lists the memory that is in no pool.
 
+use std::sync::atomic::AtomicUsize;
+
 use tokio::runtime::Handle;
 use vltava_metadata::config::BrokerConfig;
 use vltava_protocol::record::memory::BatchMemory;
 
 pub use self::cpu::{CpuPool, cores, pause, run_holding};
+pub(crate) use self::machine::anonymous_bytes;
 pub use self::pool::{Exhausted, Held, Pool, PoolLimits};
 
 mod cpu;
 mod machine;
 mod pool;
+mod shortage;
 mod task_capacity;
 
 const MIB: usize = 1 << 20;
@@ -49,6 +53,8 @@ pub enum Use {
     WorkerResponses,
     /// SQL queries.
     Queries,
+    /// The prepared statements, portals and savepoints of the PostgreSQL port. Nothing waits for it.
+    SqlSessions,
     /// The state stores of pipelines. The stream runtime takes only the size, and counts for itself.
     PipelineState,
     /// The decompressed inputs and the outputs that the tasks of SQL pipelines keep between their turns.
@@ -62,7 +68,7 @@ pub enum Use {
 }
 
 /// Each use in the order of the enum, with its name, its parts of the memory, and its maximum in bytes.
-const USES: [(Use, &str, usize, usize); 13] = [
+const USES: [(Use, &str, usize, usize); 14] = [
     (Use::KafkaRequests, "kafka_requests", 4, 256 * MIB),
     (Use::PeerRequests, "peer_requests", 2, 128 * MIB),
     (Use::PeerAppends, "peer_appends", 4, usize::MAX),
@@ -71,6 +77,7 @@ const USES: [(Use, &str, usize, usize); 13] = [
     (Use::Decompression, "decompression", 4, usize::MAX),
     (Use::WorkerResponses, "worker_responses", 2, 256 * MIB),
     (Use::Queries, "queries", 12, 1024 * MIB),
+    (Use::SqlSessions, "sql_sessions", 2, 256 * MIB),
     (Use::PipelineState, "pipeline_state", 10, 1024 * MIB),
     (Use::PipelineRecords, "pipeline_records", 2, 256 * MIB),
     (Use::Rebuilds, "rebuilds", 2, 128 * MIB),
@@ -83,6 +90,7 @@ const USES: [(Use, &str, usize, usize); 13] = [
 pub struct Resources {
     pub cpu: CpuPool,
     bytes: usize,
+    used_bytes: AtomicUsize,
     pools: [Pool; USES.len()],
     task_threads: Pool,
     readers: Pool,
@@ -127,6 +135,7 @@ impl Resources {
         Self {
             cpu: CpuPool::new(cores()),
             bytes,
+            used_bytes: AtomicUsize::new(0),
             pools,
             task_threads,
             readers: Pool::with_limits(READERS),
@@ -178,7 +187,7 @@ impl Use {
     pub(crate) fn limits(self, total: usize) -> PoolLimits {
         let whole = PoolLimits { total, per_user: total, reserve: 0 };
         match self {
-            Self::HttpBodies | Self::HttpResponses | Self::Queries => {
+            Self::HttpBodies | Self::HttpResponses | Self::Queries | Self::SqlSessions => {
                 PoolLimits { total, per_user: total / 2, reserve: total / 8 }
             }
             // Small requests get one half, and large requests the other.

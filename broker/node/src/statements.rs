@@ -27,6 +27,7 @@ mod catalog;
 mod commands;
 mod compare;
 mod differences;
+mod index;
 mod keeper;
 mod outputs;
 mod requests;

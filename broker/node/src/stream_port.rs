@@ -38,6 +38,7 @@ use self::statement::Running;
 use crate::Node;
 use crate::access::Access;
 use crate::clock::Clock;
+use crate::indexes::is_indexed;
 use crate::limits::quotas::PipelineQuota;
 
 pub mod offsets;
@@ -331,8 +332,10 @@ impl LogAccess for NodeLogs {
 
     fn capacity(&self) -> Option<Box<dyn TaskCapacity>> {
         // The code of a pipeline in Rust could block while it holds a permit.
-        let user = self.statement.as_ref()?.user();
-        Some(self.node.upgrade()?.resources.task_capacity(&user))
+        let (running, node) = (self.statement.as_ref()?, self.node.upgrade()?);
+        let is_limited = running.caller().is_some_and(|owner| node.policy.is_limited(&owner));
+        let limits = is_limited.then(|| Arc::clone(&node.limits));
+        Some(node.resources.task_capacity(&running.user(), limits))
     }
 
     fn quota(&self) -> Option<Box<dyn TaskQuota>> {
@@ -375,7 +378,9 @@ impl LogAccess for NodeLogs {
     fn has_replica(&self, topic: TopicId, partition: PartitionIndex) -> bool {
         self.node.upgrade().is_none_or(|node| {
             let image = node.follower.image();
-            let partition = image.topic_by_id(topic).and_then(|topic| topic.partition(partition));
+            let topic = image.topic_by_id(topic);
+            let topic = topic.filter(|it| it.kind() != TopicKind::Data || is_indexed(it));
+            let partition = topic.and_then(|topic| topic.partition(partition));
             partition.is_some_and(|partition| partition.replica_on(node.node_id).is_some())
         })
     }

@@ -1,6 +1,10 @@
 //! How much the sessions of a node may do at a time: all together, and those of one user.
 
+use vltava_node::access::Access;
 use vltava_node::resources::{Pool, PoolLimits};
+use vltava_sql::Shape;
+
+use super::shapes::SampleCache;
 
 /// What a session needs a permit for.
 #[derive(Clone, Copy, Debug)]
@@ -16,35 +20,47 @@ pub(super) enum Activity {
     Process,
     /// To parse and bind. It has its own permits, so that no query delays a `DROP PIPELINE`.
     Prepare,
+    /// To have a thread for a prepared statement, even if it only waits.
+    Thread,
 }
 
 /// The permits of each [`Activity`]. Queries and streams together are fewer than the connections of one
 /// address, so that they cannot block other requests. One user never has all permits.
-const NODE_PERMITS: [usize; 5] = [4, 3, 4, 2, 2];
-const USER_PERMITS: [usize; 5] = [2, 2, 1, 1, 1];
+const NODE_PERMITS: [usize; 6] = [4, 3, 4, 2, 2, 64];
+const USER_PERMITS: [usize; 6] = [2, 2, 1, 1, 1, 16];
 
-/// The permits of a node. Clones share them.
+/// The permits of a node, and its cache. Clones share them.
 #[derive(Clone, Debug)]
-pub struct Capacity([Pool; 5]);
+pub struct Capacity {
+    pools: [Pool; 6],
+    pub(super) shapes: SampleCache<Shape>,
+    /// The tables whose newest records have the keys that `INSERT` would give them.
+    pub(super) checked_keys: SampleCache<()>,
+}
 
 impl Default for Capacity {
     fn default() -> Self {
-        Self(std::array::from_fn(|activity| {
+        let pools = std::array::from_fn(|activity| {
             let (total, per_user) = (NODE_PERMITS[activity], USER_PERMITS[activity]);
             Pool::with_limits(PoolLimits { total, per_user, reserve: 0 })
-        }))
+        });
+        Self { pools, shapes: SampleCache::new(), checked_keys: SampleCache::new() }
     }
 }
 
 impl Capacity {
     /// The same permits for one user. Without a user, as on a node without logins, only the limits of the
     /// node apply.
-    pub(super) fn of(&self, user: Option<&str>) -> Self {
-        Self(self.0.each_ref().map(|pool| pool.of(user)))
+    fn of(&self, user: Option<&str>) -> Self {
+        Self { pools: self.pools.each_ref().map(|pool| pool.of(user)), ..self.clone() }
+    }
+
+    pub(super) fn of_caller(&self, access: &Access) -> Self {
+        self.of(access.refuses().then(|| access.caller().principal.name()))
     }
 
     pub(super) fn pool(&self, activity: Activity) -> &Pool {
-        &self.0[activity as usize]
+        &self.pools[activity as usize]
     }
 }
 
@@ -62,6 +78,7 @@ mod tests {
             Activity::Sample,
             Activity::Process,
             Activity::Prepare,
+            Activity::Thread,
         ] {
             let permit = |user: &str| capacity.of(Some(user)).pool(activity).try_reserve(1);
             for _ in 0..USER_PERMITS[activity as usize] {

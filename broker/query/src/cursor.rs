@@ -96,13 +96,7 @@ impl Cursor {
 
     /// Why it does not reach the ends of all partitions, if it does not.
     pub(super) fn warning(&self) -> Option<String> {
-        (!self.held.is_empty()).then(|| {
-            format!(
-                "an open transaction holds back the newest records of {}, also those of other \
-                 producers, so the result lacks them; see `vltava txn list`",
-                plain_list(&self.held)
-            )
-        })
+        held_warning(&self.held)
     }
 
     /// Whether no offset is left to read.
@@ -261,6 +255,17 @@ fn keep_newest(ranges: &mut [Range], mut total: u64) -> bool {
         total -= share;
     }
     is_shorter
+}
+
+/// The warning for the partitions with open transactions, if there are any.
+pub(super) fn held_warning(held: &[String]) -> Option<String> {
+    (!held.is_empty()).then(|| {
+        format!(
+            "an open transaction holds back the newest records of {}, also those of other \
+             producers, so the result lacks them; see `vltava txn list`",
+            plain_list(held)
+        )
+    })
 }
 
 fn deleted(topic: &str) -> Stop {

@@ -9,7 +9,8 @@ use vltava_node::statements::{Samples, SqlCatalog};
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header};
 use vltava_sql::run::{Answer, Row};
-use vltava_sql::{Catalog, DatabaseTable, Declaration, Plan, Sample, TopicInfo};
+use vltava_sql::write::Record;
+use vltava_sql::{Catalog, DatabaseTable, Declaration, Plan, Sample, Shape, TopicInfo};
 use vltava_streams::log_access::schemas::Registered;
 use vltava_streams::{Keys, Sink};
 
@@ -25,9 +26,16 @@ pub(super) struct Topics {
     bytes: usize,
     /// The declarations of a dry run, by their topics.
     tables: BTreeMap<String, Declaration>,
+    /// The columns of the index that `CREATE INDEX` is checking. Its query reads no other table.
+    pub(super) to_index: Option<Vec<String>>,
     /// The topics whose samples the current statement has asked for, and those that were found.
     pub(super) wanted: RefCell<BTreeSet<String>>,
     pub(super) samples: Samples,
+    /// The same for the types of their fields.
+    pub(super) wanted_shapes: RefCell<BTreeSet<String>>,
+    pub(super) shapes: BTreeMap<String, Shape>,
+    /// Those of the client's connection.
+    pub(super) settings: Arc<BTreeMap<String, String>>,
 }
 
 #[derive(Default)]
@@ -42,8 +50,20 @@ struct Results {
 
 impl Topics {
     pub(super) fn new(cluster: SqlCatalog) -> Self {
-        let (results, tables, wanted, samples) = Default::default();
-        Self { cluster, results, bytes: 0, tables, wanted, samples }
+        let (results, tables, wanted, samples, wanted_shapes, shapes, settings) =
+            Default::default();
+        Self {
+            cluster,
+            results,
+            bytes: 0,
+            to_index: None,
+            tables,
+            wanted,
+            samples,
+            wanted_shapes,
+            shapes,
+            settings,
+        }
     }
 
     /// Adds a declaration, and an empty topic if it has none.
@@ -76,8 +96,30 @@ impl Topics {
         self.results.values_mut().for_each(|results| results.rows.sort_by_key(|row| row.time));
     }
 
+    /// Adds the records of an `INSERT` or a `DELETE`, if the dry run has made their topic and they are text.
+    pub(super) fn write(&mut self, topic: &str, records: Vec<Record>, now: Timestamp) -> bool {
+        let Some(results) = self.results.get_mut(topic) else { return false };
+        self.bytes += records.iter().map(Record::memory).sum::<usize>();
+        let row = |Record { key, value, time, .. }| {
+            let key = key.map(String::from_utf8).transpose().ok()?;
+            let value = value.as_deref().map(serde_json::from_slice).transpose().ok()?;
+            Some(Row { topic: None, key, time: time.unwrap_or(now).0, headers: Vec::new(), value })
+        };
+        let Some(rows) = records.into_iter().map(row).collect::<Option<Vec<_>>>() else {
+            return false;
+        };
+        results.lacks_rows |= self.bytes > BYTES_MAX;
+        if !results.lacks_rows {
+            results.rows.extend(rows);
+        }
+        true
+    }
+
     /// The records that a dry run has made for a topic; `None` if it has not written that topic.
     pub(super) fn records(&self, topic: &str) -> Result<Option<Bytes>, Stop> {
+        if vltava_sql::is_catalog_topic(topic) {
+            return Ok(Some(Bytes::new()));
+        }
         let Some(results) = self.results.get(topic) else { return Ok(None) };
         if results.lacks_rows {
             let message = format!("the results for {topic} are too large for a dry run");
@@ -107,8 +149,17 @@ impl Catalog for Topics {
         own.or_else(|| self.cluster.topic(name))
     }
 
+    fn index(&self, topic: &str) -> Option<Vec<String>> {
+        let columns = self.to_index.clone().or_else(|| self.cluster.index(topic));
+        columns.filter(|_| !self.results.contains_key(topic))
+    }
+
     fn report_missing(&self, topic: &str) {
         self.cluster.report_missing(topic);
+    }
+
+    fn may_read(&self, topic: &str) -> bool {
+        self.cluster.may_read(topic)
     }
 
     fn topic_names(&self) -> Vec<String> {
@@ -128,9 +179,24 @@ impl Catalog for Topics {
         own.map_or_else(|| self.cluster.declaration(name), |table| Ok(Some(table.clone())))
     }
 
+    fn declaration_text(&self, topic: &str) -> Option<String> {
+        let own = self.tables.get(topic).map(ToString::to_string);
+        own.or_else(|| self.cluster.declaration_text(topic))
+    }
+
+    fn setting(&self, name: &str) -> Option<String> {
+        self.settings.get(name).cloned()
+    }
+
     fn sample(&self, topic: &str) -> Option<Arc<Sample>> {
         self.wanted.borrow_mut().insert(topic.to_owned());
         self.samples.get(topic).cloned()
+    }
+
+    fn shape(&self, topic: &str) -> Option<Shape> {
+        let shape = self.shapes.get(topic).cloned();
+        self.wanted_shapes.borrow_mut().extend(shape.is_none().then(|| topic.to_owned()));
+        shape
     }
 
     fn keys(&self, secret: &str) -> Result<Keys, String> {

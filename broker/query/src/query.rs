@@ -3,14 +3,16 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use serde_json::value::RawValue;
 use vltava_findings::text::plural;
 use vltava_protocol::ids::Offset;
-use vltava_sql::Plan;
 use vltava_sql::answer::{Line, Summary};
-use vltava_sql::run::{Answer, Limits, Mode, Run, RunError, Step};
+use vltava_sql::run::{Answer, Limits, Mode, Rejected, Row, Run, RunError, Step};
+use vltava_sql::{Plan, Span, SqlError, SqlState};
 
 use super::cursor::{Batches, Cursor};
 use super::dry_run::Topics;
+use super::lookup::{FoundTables, feed};
 use super::session::{Place, Session, Stop};
 
 /// `EMIT CHANGES` polls, because a read that waits would hold one of the few connections to another node. It
@@ -18,6 +20,8 @@ use super::session::{Place, Session, Stop};
 const POLL_PAUSE_FACTOR: u32 = 10;
 const POLL_PAUSE_MIN: Duration = Duration::from_millis(100);
 const POLL_PAUSE_MAX: Duration = Duration::from_secs(2);
+
+const SKIP_HELP: &str = "to leave out such rows, run SET vltava.on_error = 'skip'";
 
 /// A query in progress.
 pub(super) struct Query {
@@ -31,7 +35,17 @@ pub(super) struct Query {
     rejected: u64,
     /// The rows that it has sent.
     changes: u64,
-    place: Place,
+    /// `None` if it reads no topic.
+    place: Option<Place>,
+    pub(super) delivery: Option<Delivery>,
+}
+
+/// How a prepared query sends its rows. Their number is not limited.
+pub(super) struct Delivery {
+    /// Otherwise, a row that fails or is late fails the query.
+    pub(super) skips_errors: bool,
+    /// For the changes of a table: the fields for the key, and for whether the row is deleted.
+    pub(super) change_fields: Option<[String; 2]>,
 }
 
 enum Input {
@@ -47,12 +61,12 @@ pub(super) struct Finished {
     /// The rows that were sent before.
     changes: u64,
     /// The answer is a part of the query's memory.
-    _place: Place,
+    _place: Option<Place>,
 }
 
 impl Query {
     /// Checks the rights, and finds the ends of all partitions. With `last`, it reads only so many of the
-    /// newest records of each topic that is not a table.
+    /// newest records of each topic that is not a table. It does not read the tables in `found`.
     pub(super) fn start(
         session: &mut Session,
         topics: &Topics,
@@ -60,16 +74,24 @@ impl Query {
         mode: Mode,
         rows_max: usize,
         last: Option<u64>,
+        mut found: FoundTables,
     ) -> Result<Self, Stop> {
+        session.secrets.clone_from(&plan.secrets);
         let is_stream = matches!(mode, Mode::Changes);
-        let place = session.admit(is_stream)?;
+        let place = (!plan.reads.is_empty()).then(|| session.admit(is_stream)).transpose()?;
         let limits = Limits { rows_max, bytes_max: session.query_bytes() };
         let mut run = session.prepare(|| Run::new(plan, topics, mode, limits))??;
         // Unsealed values must not reach the disk.
         run.set_spill(session.access().query_spill().filter(|_| plan.secrets.is_empty()));
         run.set_clock(session.access().clock().now());
         let mut inputs = Vec::new();
-        for source in run.sources() {
+        let sources = run.sources().to_vec();
+        for (index, source) in sources.iter().enumerate() {
+            if let Some(found) = found.remove(&source.topic) {
+                session.work(|| feed(&mut run, index, &found))??;
+                inputs.push(Input::Results(Bytes::new()));
+                continue;
+            }
             if let Some(records) = topics.records(&source.topic)? {
                 inputs.push(Input::Results(records));
                 continue;
@@ -81,7 +103,16 @@ impl Query {
             cursor.check_partitions(session, source.partitions)?;
             inputs.push(Input::Topic(cursor));
         }
-        Ok(Self { run, inputs, is_stream, pause: POLL_PAUSE_MIN, rejected: 0, changes: 0, place })
+        Ok(Self {
+            run,
+            inputs,
+            is_stream,
+            pause: POLL_PAUSE_MIN,
+            rejected: 0,
+            changes: 0,
+            place,
+            delivery: None,
+        })
     }
 
     /// Processes all records up to the ends. `EMIT CHANGES` continues, and ends only at its `LIMIT`.
@@ -93,8 +124,12 @@ impl Query {
             let step = session.work(|| self.run.step())??;
             self.call_worker(session)?;
             if self.is_stream {
+                if step == Step::Idle && self.delivery.as_ref().is_some_and(|it| !it.skips_errors) {
+                    self.run.reject_failing();
+                }
                 self.send_changes(session)?;
             }
+            self.send_overflow(session)?;
             match step {
                 Step::Read { source, partition } => self.read(session, source, partition)?,
                 Step::Schema(key) => {
@@ -109,8 +144,19 @@ impl Query {
         let is_sample = self.inputs.iter().any(|it| matches!(it, Input::Topic(it) if it.is_sample));
         while session.work(|| self.run.close())?? {
             self.call_worker(session)?;
+            self.send_overflow(session)?;
         }
         let mut answer = session.work(|| self.run.finish())??;
+        if let Some(delivery) = &self.delivery {
+            if let Some(omission) = answer.omission.as_ref().filter(|_| !delivery.skips_errors) {
+                let error = SqlError::new(Span::default(), omission, SKIP_HELP);
+                return Err(error.with_state(SqlState::ProgramLimitExceeded).into());
+            }
+            let rejected = std::mem::take(&mut answer.rejected);
+            answer
+                .warnings
+                .extend(delivery.report(&rejected, answer.rejected_count - self.rejected)?);
+        }
         for input in self.inputs.iter().filter(|_| !self.is_stream) {
             if let Input::Topic(cursor) = input {
                 answer.warnings.extend(cursor.warning());
@@ -171,16 +217,64 @@ impl Query {
         Ok(())
     }
 
+    /// Sends the rows of a large result of a prepared query early, or fails it early.
+    fn send_overflow(&mut self, session: &mut Session) -> Result<(), Stop> {
+        let Some(delivery) = self.delivery.as_ref().filter(|_| !self.is_stream) else {
+            return Ok(());
+        };
+        if !delivery.skips_errors {
+            delivery.report(&self.run.take_rejected(), 1)?;
+        }
+        let rows = self.run.take_overflow();
+        self.changes += rows.len() as u64;
+        rows.into_iter().try_for_each(|row| session.send(&Line::Row(row)))
+    }
+
     fn send_changes(&mut self, session: &mut Session) -> Result<(), Stop> {
-        let rows = self.run.take_rows().into_iter().map(Line::Change);
+        let rows = self.run.take_rows().into_iter();
         self.changes += rows.len() as u64;
         let (rejected, all) = (self.run.take_rejected(), self.run.rejected_count());
-        let unlisted = all - std::mem::replace(&mut self.rejected, all) - rejected.len() as u64;
+        let new = all - std::mem::replace(&mut self.rejected, all);
+        if let Some(delivery) = &self.delivery {
+            let warning = delivery.report(&rejected, new)?.map(Line::Warning);
+            let rows = rows.map(|row| Line::Change(delivery.change(row)));
+            rows.chain(warning).try_for_each(|line| session.send(&line))?;
+            return session.flush();
+        }
+        let (rows, unlisted) = (rows.map(Line::Change), new - rejected.len() as u64);
         let warning =
             (unlisted > 0).then(|| format!("not listed: {}", plural(unlisted, "rejected record")));
         let lines = rows.chain(rejected.into_iter().map(Line::Rejected));
         lines.chain(warning.map(Line::Warning)).try_for_each(|line| session.send(&line))?;
         session.flush()
+    }
+}
+
+impl Delivery {
+    /// The error or the warning for `count` failing rows, of which these are the first.
+    pub(super) fn report(
+        &self,
+        rejected: &[Rejected],
+        count: u64,
+    ) -> Result<Option<String>, SqlError> {
+        let Some(Rejected { reason, origin, .. }) = rejected.first() else { return Ok(None) };
+        let row =
+            origin.as_ref().map_or_else(|| "a row".to_owned(), |it| format!("the record {it}"));
+        let message = format!("{row} has failed: {reason}");
+        if self.skips_errors {
+            return Ok(Some(format!("skipped {}; {message}", plural(count, "row"))));
+        }
+        Err(SqlError::new(Span::default(), message, SKIP_HELP).with_state(rejected[0].state()))
+    }
+
+    /// Adds the columns `_key` and `_deleted` to the change of a table.
+    fn change(&self, row: Row) -> Row {
+        let Some([key, deleted]) = &self.change_fields else { return row };
+        let members = row.value.as_ref().and_then(|it| it.get().strip_prefix('{')).unwrap_or("}");
+        let comma = if members == "}" { "" } else { "," };
+        let (text, is_deleted) = (serde_json::Value::from(row.key.as_deref()), row.value.is_none());
+        let json = format!(r#"{{"{key}":{text},"{deleted}":{is_deleted}{comma}{members}"#);
+        Row { value: Some(RawValue::from_string(json).expect("its parts are JSON")), ..row }
     }
 }
 

@@ -9,7 +9,6 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -21,17 +20,18 @@ use vltava_monitor::collect::visible::{RECORDS_HIDDEN, shows_records};
 use vltava_node::access::Access;
 use vltava_node::limits::quotas::Account;
 use vltava_node::resources::{Exhausted, Held, Use};
+use vltava_node::tasks::spawn_blocking;
 use vltava_schemas::wire::SchemaKey;
 use vltava_sql::answer::Line;
 use vltava_sql::run::RunError;
-use vltava_sql::{Span, SqlError};
+use vltava_sql::{Span, SqlError, SqlState};
 use vltava_streams::log_access::schemas::{NoSchema, Registered, SchemaRequest};
 
 use super::capacity::{Activity, Capacity};
 use crate::FrontEnd;
 
 /// How long a query or a sample waits for earlier ones to end.
-const ADMISSION_WAIT: Duration = Duration::from_secs(20);
+pub(super) const ADMISSION_WAIT: Duration = Duration::from_secs(20);
 /// The same for an optional check, and for `EMIT CHANGES`, which waits only for a client that has just left.
 const SHORT_ADMISSION_WAIT: Duration = Duration::from_secs(2);
 /// A sample has no state and no rows, so it reserves the memory of a query divided by this.
@@ -54,7 +54,12 @@ pub(super) enum Stop {
 impl Stop {
     /// A failure that no word of the text has caused.
     pub(super) fn failed(message: impl Display, help: impl Display) -> Self {
-        Self::Failed(SqlError::new(Span::default(), message, help))
+        Self::failed_with(SqlState::SystemError, message, help)
+    }
+
+    /// The same with a specific SQLSTATE.
+    pub(super) fn failed_with(state: SqlState, message: impl Display, help: impl Display) -> Self {
+        Self::Failed(SqlError::new(Span::default(), message, help).with_state(state))
     }
 }
 
@@ -66,7 +71,7 @@ impl From<SqlError> for Stop {
 
 impl From<RunError> for Stop {
     fn from(error: RunError) -> Self {
-        Self::failed(error, "")
+        Self::failed_with(error.state(), error, "")
     }
 }
 
@@ -81,57 +86,71 @@ pub(super) struct Session {
     /// Has the rights of the caller.
     pub(super) collector: Collector,
     runtime: Handle,
-    capacity: Capacity,
+    pub(super) capacity: Capacity,
     front_end: FrontEnd,
-    sender: mpsc::Sender<Bytes>,
-    unsent: Vec<u8>,
+    sender: mpsc::Sender<Vec<Line>>,
+    unsent: Vec<Line>,
+    unsent_bytes: usize,
     /// The topics that it has read.
     topics: Vec<String>,
+    /// The secrets that its latest query uses.
+    pub(super) secrets: Vec<String>,
     /// The schemas of which it has warned.
     refused_schemas: BTreeSet<SchemaKey>,
     /// The time of work for which it has not paused yet.
     worked: Duration,
-    account: Arc<Account>,
+    pub(super) account: Arc<Account>,
     has_reported_quota: bool,
+    /// Why the lookup of its statement has already given way to a scan.
+    pub(super) must_scan: Option<String>,
 }
 
 impl Session {
+    /// `capacity` must be that of the caller. The receiver gets the lines of the response.
     pub(super) fn new(
         collector: Collector,
-        capacity: &Capacity,
+        capacity: Capacity,
         front_end: FrontEnd,
-        sender: mpsc::Sender<Bytes>,
-    ) -> Self {
+    ) -> (Self, mpsc::Receiver<Vec<Line>>) {
+        // One place is for the last line, so that a finished statement holds no thread.
+        let (sender, lines) = mpsc::channel(2);
         let access = collector.access();
-        let capacity = capacity.of(access.refuses().then(|| access.caller().principal.name()));
         let (runtime, worked) = (Handle::current(), Duration::ZERO);
-        Self {
+        let session = Self {
             account: access.account(front_end.client_id),
             has_reported_quota: false,
+            must_scan: None,
             collector,
             runtime,
             capacity,
             front_end,
             sender,
             unsent: Vec::new(),
+            unsent_bytes: 0,
             topics: Vec::new(),
+            secrets: Vec::new(),
             refused_schemas: BTreeSet::new(),
             worked,
-        }
+        };
+        (session, lines)
     }
 
-    /// Sends the lines of `statements`, and then the last line, which they return.
-    pub(super) fn serve(mut self, statements: impl FnOnce(&mut Self) -> Result<Line, Stop>) {
-        let last = match statements(&mut self) {
-            Ok(last) => last,
-            Err(Stop::Failed(error)) => Line::Error(error),
-            Err(Stop::Disconnected) => return,
-        };
-        // These may be rows to which the caller has lost the right.
-        self.unsent.clear();
-        self.append(&last);
-        // Fails if the client has left.
-        let _ = self.sender.blocking_send(self.unsent.into());
+    /// Starts the thread. It sends the lines of `statements`, and then the last line, which they return.
+    pub(super) fn spawn(
+        mut self,
+        statements: impl FnOnce(&mut Self) -> Result<Line, Stop> + Send + 'static,
+    ) {
+        drop(spawn_blocking(move || {
+            // This fails if the client has left.
+            let Ok(place) = self.sender.clone().try_reserve_owned() else { return };
+            // Unsent lines are dropped. They may be rows that the caller may no longer read.
+            match statements(&mut self) {
+                Ok(last) => drop(place.send(vec![last])),
+                Err(Stop::Failed(error)) => drop(place.send(vec![Line::Error(error)])),
+                Err(Stop::Disconnected) => {}
+            }
+            vltava_sql::free_thread_buffers();
+        }));
     }
 
     pub(super) fn access(&self) -> &Access {
@@ -148,6 +167,12 @@ impl Session {
             }
         })?;
         self.topics.iter().try_for_each(|topic| self.check_read(topic, Span::default()))?;
+        if let Some(secret) =
+            self.secrets.iter().find(|it| !self.access().metadata().may_use_secret(it))
+        {
+            let message = format!("the permission to use the secret {secret} was revoked");
+            return Err(Stop::failed_with(SqlState::InsufficientPrivilege, message, ""));
+        }
         Ok(done)
     }
 
@@ -215,8 +240,13 @@ impl Session {
         Ok(())
     }
 
+    /// Charges records that will be written.
+    pub(super) fn charge_write(&self, bytes: usize) {
+        self.account.charge(QuotaKey::ProducerByteRate, bytes as f64);
+    }
+
     /// Waits while a quota is used up, and says so once.
-    fn await_quota(&mut self, key: QuotaKey) -> Result<(), Stop> {
+    pub(super) fn await_quota(&mut self, key: QuotaKey) -> Result<(), Stop> {
         let delay = self.account.throttle(key);
         if delay.is_zero() {
             return Ok(());
@@ -267,13 +297,17 @@ impl Session {
                 Exhausted::User(most) => format!("this user already runs {most} {kind}"),
                 Exhausted::Node(most) => format!("this node already runs {most} {kind}"),
             };
-            Stop::failed(message, "try again, or use another node")
+            Stop::failed_with(
+                SqlState::InsufficientResources,
+                message,
+                "try again, or use another node",
+            )
         })?;
         let pool = self.access().memory(Use::Queries);
         let memory = self.wait(pool.reserve(bytes, deadline))?.map_err(|exhausted| {
             let help = "end another query, use another node, or raise memory.bytes";
             let cause = "other open queries hold the memory that this one needs";
-            Stop::failed(format!("{cause}: {exhausted} bytes"), help)
+            Stop::failed_with(SqlState::OutOfMemory, format!("{cause}: {exhausted} bytes"), help)
         })?;
         Ok(Place { _permit: permit, _memory: memory })
     }
@@ -286,7 +320,7 @@ impl Session {
     /// Fails unless the caller may read a topic. From now on, the session ends with that right.
     pub(super) fn begin_reading(&mut self, topic: &str, span: Span) -> Result<(), Stop> {
         if !shows_records(self.access()) {
-            return Err(Stop::failed(RECORDS_HIDDEN, ""));
+            return Err(Stop::failed_with(SqlState::InsufficientPrivilege, RECORDS_HIDDEN, ""));
         }
         self.check_read(topic, span)?;
         if !self.topics.iter().any(|known| known == topic) {
@@ -304,6 +338,7 @@ impl Session {
                     format!("not authorized to read {topic}"),
                     format!("this needs the permission `{right}`"),
                 )
+                .with_state(SqlState::InsufficientPrivilege)
             },
         )
     }
@@ -330,20 +365,29 @@ impl Session {
 
     /// Sends a line, at the latest with the next [`Session::flush`].
     pub(super) fn send(&mut self, line: &Line) -> Result<(), Stop> {
-        self.append(line);
-        if self.unsent.len() < CHUNK_BYTES { Ok(()) } else { self.flush() }
+        self.unsent_bytes += size_of::<Line>();
+        if let Line::Row(row) | Line::Change(row) = line {
+            self.unsent_bytes += row.key.as_ref().map_or(0, String::len);
+            self.unsent_bytes += row.value.as_ref().map_or(0, |value| value.get().len());
+        }
+        self.unsent.push(line.clone());
+        if self.unsent_bytes < CHUNK_BYTES { Ok(()) } else { self.flush() }
     }
 
     pub(super) fn flush(&mut self) -> Result<(), Stop> {
         let lines = std::mem::take(&mut self.unsent);
+        let is_large = std::mem::take(&mut self.unsent_bytes) > 2 * CHUNK_BYTES;
+        let room = || self.wait(self.sender.reserve())?.map_err(|_| Stop::Disconnected);
         if !lines.is_empty() {
-            self.wait(self.sender.reserve())?.map_err(|_| Stop::Disconnected)?.send(lines.into());
+            room()?.send(lines);
+        }
+        if is_large {
+            // The query must keep its memory until the front end has passed these lines on. That is so
+            // once it has taken a further chunk.
+            room()?.send(Vec::new());
+            drop(room()?);
         }
         Ok(())
-    }
-
-    fn append(&mut self, line: &Line) {
-        (self.front_end.encode)(line, &mut self.unsent);
     }
 }
 

@@ -1,5 +1,9 @@
 //! Runs the statements of a request, one after the other.
 
+mod index;
+pub(super) mod prepared;
+pub(super) mod write;
+
 use std::collections::BTreeSet;
 
 use serde::Serialize;
@@ -12,11 +16,13 @@ use vltava_protocol::ids::Offset;
 use vltava_sql::answer::{Confirmation, Line, ROWS_DEFAULT, ROWS_MAX, Request, Summary};
 use vltava_sql::ast::{self, CreatePipeline, CreateTable, Name, Statement};
 use vltava_sql::run::{Describer, FieldCheck, Mode, Row, Sampler};
-use vltava_sql::{Catalog, Declaration, Input, Plan, Span, SqlError};
+use vltava_sql::{Catalog, Declaration, Input, Plan, Span, SqlError, SqlState};
 use vltava_streams::{PipelineReport, PipelineStatus};
 
+use self::prepared::Execution;
 use super::cursor::Cursor;
 use super::dry_run::Topics;
+use super::lookup::{FoundTables, search};
 use super::query::Query;
 use super::session::{Session, Stop};
 
@@ -27,11 +33,16 @@ struct Runner<'a> {
     session: &'a mut Session,
     request: &'a Request,
     topics: Topics,
+    /// `None` unless it executes a prepared statement.
+    execution: Option<Execution<'a>>,
 }
 
 /// Returns the last line of the response. No statement runs unless all can be parsed.
 pub(super) fn run(session: &mut Session, request: &Request) -> Result<Line, Stop> {
     let statements = session.prepare(|| vltava_sql::parse(&request.sql))??;
+    if statements.iter().any(|it| matches!(it, Statement::Session(_))) {
+        return Err(needs_connection());
+    }
     let first = request.confirmed.as_ref().map_or(0, |confirmed| confirmed.statement);
     if first > 0 && first >= statements.len() {
         return Err(Stop::failed(
@@ -39,8 +50,7 @@ pub(super) fn run(session: &mut Session, request: &Request) -> Result<Line, Stop
             "send the same text again",
         ));
     }
-    let mut runner =
-        Runner { topics: Topics::new(session.access().sql_catalog()), session, request };
+    let mut runner = Runner::new(session, request);
     for (index, statement) in statements.iter().enumerate().skip(first) {
         if let Some(last) = runner.run(index, statement)? {
             return Ok(last);
@@ -50,18 +60,32 @@ pub(super) fn run(session: &mut Session, request: &Request) -> Result<Line, Stop
     Ok(Line::End {})
 }
 
-impl Runner<'_> {
+impl<'a> Runner<'a> {
+    fn new(session: &'a mut Session, request: &'a Request) -> Self {
+        Self {
+            topics: Topics::new(session.access().sql_catalog()),
+            session,
+            request,
+            execution: None,
+        }
+    }
+
     /// Returns a line if the response ends with it.
     fn run(&mut self, index: usize, statement: &Statement) -> Result<Option<Line>, Stop> {
+        self.topics.shapes.clear();
         match statement {
             Statement::Select { query, emit_changes } => self.select(query, *emit_changes),
             Statement::Explain(statement) => self.explain(statement),
             Statement::Describe(topic) => self.describe(topic),
+            Statement::Session(_) => Err(needs_connection()),
             Statement::ShowTopics => self.show_topics(),
             Statement::ShowPipelines => self.show_pipelines(),
             Statement::CreatePipeline(create) if self.request.dry_run => self.try_pipeline(create),
             Statement::CreateTable(create) if self.request.dry_run => {
-                self.topics.declare(Declaration::new(create)?);
+                let mut create = CreateTable::clone(create);
+                create.name.text =
+                    vltava_sql::without_schema(&create.name.text, &self.topics).to_owned();
+                self.topics.declare(Declaration::new(&create)?);
                 self.say(format!(
                     "{} is declared for this dry run",
                     text::excerpt(&create.name.text)
@@ -69,21 +93,25 @@ impl Runner<'_> {
             }
             Statement::DropPipeline { name, .. }
             | Statement::DropTable { name, .. }
+            | Statement::CreateIndex { table: name, .. }
+            | Statement::DropIndex { table: name, .. }
             | Statement::PausePipeline(name)
             | Statement::ResumePipeline(name)
                 if self.request.dry_run =>
             {
                 self.say(format!("{} is not changed in a dry run", text::excerpt(&name.text)))
             }
-            _ if !is_protected(self.session.access()) => {
-                let reason =
-                    "changes need a login, or an admin listener on 127.0.0.1 without console.url";
-                Err(Stop::failed(reason, ""))
+            Statement::Insert(_) | Statement::Delete(_) if self.request.dry_run => {
+                self.try_write(statement)
             }
+            _ if !is_protected(self.session.access()) => Err(unprotected()),
+            Statement::Insert(_) | Statement::Delete(_) => self.write(statement),
             Statement::CreatePipeline(create) => return self.create(index, create),
             Statement::DropPipeline { name, if_exists } => self.drop_pipeline(name, *if_exists),
             Statement::CreateTable(create) => self.create_table(create),
             Statement::DropTable { name, if_exists } => self.drop_table(name, *if_exists),
+            Statement::CreateIndex { table, columns } => self.create_index(table, columns),
+            Statement::DropIndex { table, if_exists } => self.drop_index(table, *if_exists),
             Statement::PausePipeline(name) => self.set_paused(name, true),
             Statement::ResumePipeline(name) => self.set_paused(name, false),
         }?;
@@ -95,6 +123,9 @@ impl Runner<'_> {
     }
 
     fn rows_max(&self, default: usize) -> usize {
+        if self.execution.is_some() {
+            return usize::MAX;
+        }
         self.request.max_rows.unwrap_or(default).clamp(1, ROWS_MAX)
     }
 
@@ -107,12 +138,14 @@ impl Runner<'_> {
         loop {
             let bound = self.session.prepare(|| bind(&self.topics))?;
             let wanted = &self.topics.wanted.take() - &sampled;
+            let wanted_shapes = self.topics.wanted_shapes.take();
             if self.session.wait(self.topics.cluster.fetch_schemas())? {
                 continue;
             }
-            if wanted.is_empty() {
+            if wanted.is_empty() && wanted_shapes.is_empty() {
                 return Ok(bound);
             }
+            wanted_shapes.iter().try_for_each(|topic| self.sample_shape(topic))?;
             for topic in wanted {
                 self.sample(&topic)?;
                 sampled.insert(topic);
@@ -153,7 +186,11 @@ impl Runner<'_> {
 
     fn bind_query(&mut self, query: &ast::Query, emit_changes: bool) -> Result<Plan, Stop> {
         let now = self.session.access().clock().now();
-        self.bind(&|topics| Plan::of_query(query, emit_changes, now, topics))
+        let prepared = self.execution.map(|it| (it.signature, it.arguments));
+        self.bind(&|topics| match prepared {
+            Some(prepared) => Plan::of_prepared(query, emit_changes, now, topics, prepared),
+            None => Plan::of_query(query, emit_changes, now, topics),
+        })
     }
 
     fn bind_pipeline(&mut self, create: &CreatePipeline) -> Result<Plan, Stop> {
@@ -168,15 +205,16 @@ impl Runner<'_> {
                 let help = "to allow that, run it with `vltava sql --call-workers`";
                 (format!("this would call the worker {name}"), help)
             } else if !is_protected(access) {
-                let reason =
-                    "calls need a login, or an admin listener on 127.0.0.1 without console.url";
+                let reason = "calls need a login, or a listener on 127.0.0.1 without console.url";
                 (reason.to_owned(), "")
             } else if let Err(cause) = access.metadata().check_call(name) {
                 (cause, "`vltava worker list` shows the workers")
             } else {
                 continue;
             };
-            return Err(SqlError::new(*span, message, help));
+            return Err(
+                SqlError::new(*span, message, help).with_state(SqlState::InsufficientPrivilege)
+            );
         }
         Ok(())
     }
@@ -190,7 +228,13 @@ impl Runner<'_> {
             last => (Mode::Answer, last),
         };
         let rows_max = self.rows_max(if plan.limit.is_some() { ROWS_MAX } else { ROWS_DEFAULT });
-        let query = Query::start(self.session, &self.topics, &plan, mode, rows_max, last)?;
+        let found = search(self.session, &plan)?;
+        if mode == Mode::Answer && self.send_directly((query, &plan), &found, rows_max)? {
+            return Ok(());
+        }
+        let mut query =
+            Query::start(self.session, &self.topics, &plan, mode, rows_max, last, found)?;
+        query.delivery = self.execution.map(Execution::delivery);
         query.finish(self.session)?.send(self.session, None, rows_max)
     }
 
@@ -204,6 +248,7 @@ impl Runner<'_> {
             Mode::Try,
             ROWS_MAX,
             self.request.last,
+            FoundTables::new(),
         )?;
         let finished = query.finish(self.session)?;
         self.session.work(|| self.topics.add(&plan, &finished.answer))?;
@@ -222,7 +267,7 @@ impl Runner<'_> {
             }
         };
         let text = self.session.prepare(|| plan.explain())?;
-        self.say(text)
+        self.send_plan(text)
     }
 
     fn describe(&mut self, topic: &Name) -> Result<(), Stop> {
@@ -235,36 +280,17 @@ impl Runner<'_> {
         }
         let invalid =
             |reason| SqlError::new(topic.span, reason, "DROP TABLE removes a declaration");
-        let table = self.topics.declaration(&topic.text).map_err(invalid)?;
-        let text = table.as_ref().map_or(&topic.text, |table| &table.topic).clone();
+        let name = vltava_sql::without_schema(&topic.text, &self.topics);
+        let table = self.topics.declaration(name).map_err(invalid)?;
+        let text = table.as_ref().map_or(name, |table| table.topic.as_str()).to_owned();
         let topic = &Name { text, span: topic.span };
         table.iter().try_for_each(|table| self.say(table.to_string()))?;
         if self.topics.topic(&topic.text).is_none() {
             self.topics.report_missing(&topic.text);
             return Err(missing("topic", topic, "SHOW TOPICS"));
         }
-        let _place = self.session.admit_sample()?;
-        let mut describer = table.as_ref().map(Describer::of_table).unwrap_or_default();
-        describer.memory = self.session.access().batch_memory();
-        let (mut is_sample, subject) = (false, format!("{}-value", topic.text));
-        if let Some(records) = self.topics.records(&topic.text)? {
-            self.session.examine(|| describer.push(Offset::ZERO, &records))??;
-        } else {
-            self.session.begin_reading(&topic.text, topic.span)?;
-            let last = self.request.last.unwrap_or(DESCRIBED_RECORDS);
-            let mut cursor = Cursor::open(self.session, &topic.text, Some(last))?;
-            for partition in 0..cursor.partitions() {
-                while let Some(batches) = cursor.next(self.session, partition)? {
-                    let (from, bytes) = (batches.from, &batches.bytes);
-                    for key in self.session.examine(|| describer.wanted_schemas(from, bytes))?? {
-                        let found = self.session.schema(key, subject.clone())?;
-                        describer.provide_schema(key, found.ok().map(|it| it.schema));
-                    }
-                    self.session.examine(|| describer.push(from, bytes))??;
-                }
-            }
-            is_sample = cursor.is_sample;
-        }
+        let (describer, is_sample) = self.examine(topic, table.as_ref())?;
+        let subject = format!("{}-value", topic.text);
         let mut found = describer.finish();
         let failed = |reason| SqlError::new(topic.span, reason, "try again");
         if table.is_none_or(|table| !table.has_envelope())
@@ -295,6 +321,37 @@ impl Runner<'_> {
             .into_iter()
             .flatten()
             .try_for_each(|warning| self.session.send(&Line::Warning(warning)))
+    }
+
+    /// Examines the newest records of a topic. Also returns whether it has older ones.
+    fn examine(
+        &mut self,
+        topic: &Name,
+        table: Option<&Declaration>,
+    ) -> Result<(Describer, bool), Stop> {
+        let _place = self.session.admit_sample()?;
+        let mut describer = table.map(Describer::of_table).unwrap_or_default();
+        describer.memory = self.session.access().batch_memory();
+        let (mut is_sample, subject) = (false, format!("{}-value", topic.text));
+        if let Some(records) = self.topics.records(&topic.text)? {
+            self.session.examine(|| describer.push(Offset::ZERO, &records))??;
+        } else {
+            self.session.begin_reading(&topic.text, topic.span)?;
+            let last = self.request.last.unwrap_or(DESCRIBED_RECORDS);
+            let mut cursor = Cursor::open(self.session, &topic.text, Some(last))?;
+            for partition in 0..cursor.partitions() {
+                while let Some(batches) = cursor.next(self.session, partition)? {
+                    let (from, bytes) = (batches.from, &batches.bytes);
+                    for key in self.session.examine(|| describer.wanted_schemas(from, bytes))?? {
+                        let found = self.session.schema(key, subject.clone())?;
+                        describer.provide_schema(key, found.ok().map(|it| it.schema));
+                    }
+                    self.session.examine(|| describer.push(from, bytes))??;
+                }
+            }
+            is_sample = cursor.is_sample;
+        }
+        Ok((describer, is_sample))
     }
 
     fn show_topics(&mut self) -> Result<(), Stop> {
@@ -375,15 +432,13 @@ impl Runner<'_> {
         let token = confirmed.map(|confirmed| confirmed.token.as_str());
         // This reads the samples. The node reports and audits an error in the statement.
         let plan = self.try_bind(&|topics| Plan::of_pipeline(create, topics))?;
-        let earlier_rows = plan
-            .as_ref()
-            .ok()
-            .filter(|_| token.is_none())
-            .and_then(|plan| self.earlier_rows(create, plan));
+        let earlier_rows = plan.as_ref().ok().and_then(|plan| self.earlier_rows(create, plan));
         let command = self.session.access().create_statement(create, &self.topics.samples, token);
         let created = self.session.complete(command)??;
         // A replacement has had its warnings with its preview. The check is only advice, and may fail.
-        if let (Ok(plan), None) = (&plan, token) {
+        if let Ok(plan) = &plan
+            && !matches!(created, Created::Done { replaces: true, .. })
+        {
             let warnings = match self.check_fields(plan) {
                 Err(Stop::Failed(SqlError { message, .. })) => {
                     vec![format!("the fields were not checked: {message}")]
@@ -400,16 +455,16 @@ impl Runner<'_> {
                 let confirmed = Confirmation { statement: index, token: preview.token };
                 Ok(Some(Line::Confirm { changes: preview.notes, confirmed }))
             }
-            Created::Done { notes } => {
-                let done = match token {
-                    Some(_) if create.rebuild => "is being rebuilt",
-                    Some(_) => "replaced",
-                    None => "created",
+            Created::Done { notes, replaces } => {
+                let done = match (replaces, create.rebuild) {
+                    (true, true) => "is being rebuilt",
+                    (true, false) => "replaced",
+                    (false, _) => "created",
                 };
                 self.say(format!("pipeline {} {done}", create.name.text))?;
-                earlier_rows
-                    .into_iter()
-                    .try_for_each(|it| self.session.send(&Line::Warning(it)))?;
+                if let Some(warning) = earlier_rows.filter(|_| !replaces) {
+                    self.session.send(&Line::Warning(warning))?;
+                }
                 notes.into_iter().try_for_each(|note| self.say(note))?;
                 Ok(None)
             }
@@ -459,13 +514,23 @@ impl Runner<'_> {
     }
 
     fn create_table(&mut self, create: &CreateTable) -> Result<(), Stop> {
+        let create = &CreateTable { name: self.table_name(&create.name)?, ..create.clone() };
+        let checks_keys = Declaration::new(create).is_ok_and(|it| {
+            !it.primary_key.is_empty()
+                && !it.has_envelope()
+                && self.topics.topic(&it.topic).is_some()
+        });
         let notes = self.session.complete(self.session.access().create_table(create))??;
         let done = if notes.is_some() { "declared" } else { "exists already" };
         self.say(format!("table {} {done}", text::excerpt(&create.name.text)))?;
+        if checks_keys && notes.is_some() {
+            self.warn_of_other_keys(&create.name)?;
+        }
         notes.into_iter().flatten().try_for_each(|note| self.say(note))
     }
 
     fn drop_table(&mut self, name: &Name, if_exists: bool) -> Result<(), Stop> {
+        let name = &self.table_name(name)?;
         let topic = self.session.complete(self.session.access().drop_table(name, if_exists))??;
         let name = text::excerpt(&name.text);
         self.say(match topic {
@@ -534,10 +599,28 @@ impl Runner<'_> {
 impl From<StatementError> for Stop {
     fn from(error: StatementError) -> Self {
         match error {
-            StatementError::Invalid(error) | StatementError::Denied(error) => Self::Failed(error),
+            StatementError::Invalid(error) => Self::Failed(error),
+            StatementError::Denied(error) => {
+                Self::Failed(error.with_state(SqlState::InsufficientPrivilege))
+            }
             StatementError::Failed(message) => Self::failed(message, ""),
         }
     }
+}
+
+/// The error for a statement about the state of a connection.
+fn needs_connection() -> Stop {
+    Stop::failed(
+        "only the PostgreSQL port has transactions, settings and cursors",
+        "remove statements such as BEGIN and SET: here, each statement takes effect by itself, a pipeline \
+         has its options after WITH, and SHOW lists TOPICS or PIPELINES",
+    )
+}
+
+/// The error for a change through a listener that allows none.
+fn unprotected() -> Stop {
+    let reason = "changes need a login, or a listener on 127.0.0.1 without console.url";
+    Stop::failed_with(SqlState::InsufficientPrivilege, reason, "")
 }
 
 fn row(fields: &impl Serialize) -> Row {
@@ -547,5 +630,6 @@ fn row(fields: &impl Serialize) -> Row {
 
 fn missing(kind: &str, name: &Name, list: &str) -> Stop {
     let message = format!("there is no {kind} {}", text::excerpt(&name.text));
-    SqlError::new(name.span, message, format!("{list} lists them")).into()
+    let state = if kind == "topic" { SqlState::UndefinedTable } else { SqlState::UndefinedObject };
+    SqlError::new(name.span, message, format!("{list} lists them")).with_state(state).into()
 }

@@ -8,6 +8,7 @@ use vltava_monitor::collect::series::Recorder;
 use vltava_node::Node;
 use vltava_node::background::audit::AuditWriter;
 use vltava_node::background::cleaner::Cleaner;
+use vltava_node::background::indexer::Indexer;
 use vltava_node::background::registry::RegistryKeeper;
 use vltava_node::background::rollout::ReadinessCheck;
 use vltava_node::background::scrubber::Scrubber;
@@ -25,6 +26,7 @@ pub(super) type BackgroundTasks = (
     RegistryKeeper,
     AuditWriter,
     ReadinessCheck,
+    Indexer,
 );
 
 pub(super) fn start(node: &Arc<Node>, collector: &Collector) -> BackgroundTasks {
@@ -39,6 +41,7 @@ pub(super) fn start(node: &Arc<Node>, collector: &Collector) -> BackgroundTasks 
         RegistryKeeper::start(node),
         AuditWriter::start(node),
         ReadinessCheck::start(node),
+        Indexer::start(node),
     )
 }
 

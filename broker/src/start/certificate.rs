@@ -18,8 +18,8 @@ pub(super) fn issue(
 ) -> Result<Option<Arc<IssuedCertificate>>, StartError> {
     let encrypted = listeners.iter().map(|(_, it)| &**it).filter(|it| it.is_encrypted);
     let encrypted: Vec<_> = encrypted.collect();
-    let is_needed =
-        (config.http_ssl_enable || !encrypted.is_empty()) && config.ssl_keystore_location.is_none();
+    let is_needed = (config.http_ssl_enable || config.has_postgres_tls() || !encrypted.is_empty())
+        && config.ssl_keystore_location.is_none();
     let Some(dir) = config.ssl_authority_dir.as_ref().filter(|_| is_needed) else {
         return Ok(None);
     };
@@ -54,7 +54,13 @@ pub(super) fn hosts(flags: &Flags, listeners: &[&Listener]) -> Vec<String> {
     let named = named.chain(listeners.iter().filter_map(|it| it.advertise.as_ref()));
     let named = named.map(|(host, _)| host.as_str()).chain(peer_host(flags)).map(str::to_owned);
     // If the peer address cannot be resolved, the start fails later.
-    let others = [cluster::address(flags).ok().flatten(), flags.admin, flags.http, flags.registry];
+    let others = [
+        cluster::address(flags).ok().flatten(),
+        flags.admin,
+        flags.http,
+        flags.registry,
+        flags.postgres,
+    ];
     let listened = listeners.iter().map(|it| it.listen).chain(others.into_iter().flatten());
     named.chain(listened.map(|address| address.ip().to_string())).collect()
 }
@@ -78,6 +84,7 @@ mod tests {
             admin: Some("10.0.0.2:9644".parse().unwrap()),
             http: None,
             registry: None,
+            postgres: None,
             cluster: ClusterFlags {
                 peers: [(NodeId(1), "[fd00:0::1]:9093".into()), (NodeId(2), "two:1".into())].into(),
                 join: None,

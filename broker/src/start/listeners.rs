@@ -14,7 +14,6 @@ use vltava_kafka::context::Shared;
 use vltava_kafka::context::shared_metrics;
 use vltava_kafka::router::router;
 use vltava_kafka::server;
-use vltava_kafka::server::{Limits, ListenerSecurity, Server};
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::listeners::Listener;
@@ -24,6 +23,7 @@ use vltava_node::Node;
 use vltava_node::access::Access;
 use vltava_node::access::handshakes::Handshakes;
 use vltava_node::limits::request_memory::RequestMemory;
+use vltava_node::listener::{self, Limits, ListenerSecurity, Server};
 use vltava_node::resources::Use;
 
 use super::{Faults, StartError, cluster};
@@ -50,7 +50,7 @@ pub(super) fn bind(config: &BrokerConfig, policy: &Policy) -> Result<Vec<Bound>,
 }
 
 /// The addresses of the listeners for Kafka clients and of the `others`, with their actual ports.
-pub(super) fn addresses(kafka: &[Bound], others: [Option<&TcpListener>; 4]) -> Vec<SocketAddr> {
+pub(super) fn addresses(kafka: &[Bound], others: [Option<&TcpListener>; 5]) -> Vec<SocketAddr> {
     let sockets = kafka.iter().map(|(socket, _)| socket).chain(others.into_iter().flatten());
     sockets.filter_map(|socket| socket.local_addr().ok()).collect()
 }
@@ -115,7 +115,6 @@ pub(super) fn serve(
     faults: &Faults,
 ) -> io::Result<Vec<(Arc<Listener>, Server)>> {
     let settings = &node.config;
-    let at_most = |most: i32| usize::try_from(most).unwrap_or(0);
     // A negative value means no limit.
     let millis = |ms: i64| u64::try_from(ms).ok().map(Duration::from_millis);
     let connection = ConnectionConfig {
@@ -135,7 +134,6 @@ pub(super) fn serve(
     let shared = Arc::new(shared);
     let memory = connection.memory.clone();
     node.metrics.gather(&shared, move |shared, page| shared_metrics::write(shared, &memory, page));
-    let descriptors = connections_by_descriptors() / listeners.len();
     let of_users = shared.clone();
     node.follower.subscribe(move |before, image| {
         if !Arc::ptr_eq(&before.users, &image.users) {
@@ -146,6 +144,28 @@ pub(super) fn serve(
         let (shared, follower) = (shared.clone(), node.follower.clone());
         provider.subscribe(move || shared.sessions.follow(&follower.image()));
     }
+    let limited = connection_limits(node);
+    follow_quotas(node);
+    let access = Access::new(Arc::clone(node), anonymous_caller());
+    let start = |(socket, listener): Bound| {
+        let security = security(node, tls_of(&listener, &access), listener.needs_login);
+        let service = router(access.clone(), shared.clone(), listener.clone());
+        let server = server::start(socket, limited.clone(), connection.clone(), security, service)?;
+        Ok((listener, server))
+    };
+    listeners.into_iter().map(start).collect()
+}
+
+fn at_most(most: i32) -> usize {
+    usize::try_from(most).unwrap_or(0)
+}
+
+/// The limits of each listener for Kafka or PostgreSQL clients. They follow the settings.
+pub(super) fn connection_limits(node: &Node) -> watch::Receiver<Limits> {
+    let settings = &node.config;
+    let kafka = settings.listeners().expect("they were checked with the other keys").len();
+    let descriptors =
+        connections_by_descriptors() / (kafka + usize::from(settings.flags.postgres.is_some()));
     let limits = move |config: &BrokerConfig| Limits {
         connections_max: at_most(config.max_connections).min(descriptors),
         connections_per_ip_max: at_most(config.max_connections_per_ip),
@@ -160,25 +180,23 @@ pub(super) fn serve(
             is_new
         });
     });
-    follow_quotas(node);
-    let access = Access::new(Arc::clone(node), anonymous_caller());
-    let login_ms = settings.connection_authentication_timeout_ms.unsigned_abs();
-    let login_timeout = Duration::from_millis(login_ms.into());
-    let start = |(socket, listener): Bound| {
-        let tls = tls_of(&listener, &access);
-        let security = ListenerSecurity {
-            tls,
-            needs_login: listener.needs_login,
-            login_timeout,
-            limits: node.limits.clone(),
-            quotas: Some(node.quotas.clone()),
-            failures: node.partitions.log_dir().failures.clone(),
-        };
-        let service = router(access.clone(), shared.clone(), listener.clone());
-        let server = Server::start(socket, limited.clone(), connection.clone(), security, service)?;
-        Ok((listener, server))
-    };
-    listeners.into_iter().map(start).collect()
+    limited
+}
+
+pub(super) fn security(
+    node: &Node,
+    tls: Option<Handshakes>,
+    needs_login: bool,
+) -> ListenerSecurity {
+    let login_ms = node.config.connection_authentication_timeout_ms.unsigned_abs();
+    ListenerSecurity {
+        tls,
+        needs_login,
+        login_timeout: Duration::from_millis(login_ms.into()),
+        limits: node.limits.clone(),
+        quotas: Some(node.quotas.clone()),
+        failures: node.partitions.log_dir().failures.clone(),
+    }
 }
 
 /// Applies the quotas and `max.connection.creation.rate`, now and after each change.
@@ -203,5 +221,5 @@ fn connections_by_descriptors() -> usize {
 }
 
 pub(super) fn listen(addr: SocketAddr) -> Result<TcpListener, StartError> {
-    server::bind(addr).map_err(|source| StartError::Listen { addr, source })
+    listener::bind(addr).map_err(|source| StartError::Listen { addr, source })
 }

@@ -1,4 +1,4 @@
-//! The HTTP listeners.
+//! The HTTP listeners and the PostgreSQL port.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,11 +10,14 @@ use vltava_node::Node;
 use vltava_node::access::Access;
 use vltava_node::access::handshakes::Handshakes;
 use vltava_node::security::tls::ListenerTls;
+use vltava_postgres::PostgresServer;
+use vltava_query::Capacity;
 use vltava_web::http::HttpServer;
 use vltava_web::rest::{SealedTopics, Served};
 use vltava_web::{admin, rest};
 
 use super::stage::Stage;
+use super::tls::Tls;
 use super::{StartError, listeners};
 
 /// Those that are configured.
@@ -26,6 +29,8 @@ pub(super) struct Pages {
     pub(super) rest: Option<HttpServer>,
     /// For schemas alone.
     pub(super) registry: Option<HttpServer>,
+    /// For SQL.
+    pub(super) postgres: Option<PostgresServer>,
 }
 
 impl Pages {
@@ -34,35 +39,53 @@ impl Pages {
     pub(super) fn bind(
         config: &mut BrokerConfig,
         tls: Option<Arc<ListenerTls>>,
-    ) -> Result<([Option<TcpListener>; 3], Stage), StartError> {
+    ) -> Result<([Option<TcpListener>; 4], Stage), StartError> {
         let flags = &config.flags;
         let listen = |address: Option<SocketAddr>| address.map(listeners::listen).transpose();
-        let sockets = [listen(flags.admin)?, listen(flags.http)?, listen(flags.registry)?];
+        let sockets = [
+            listen(flags.admin)?,
+            listen(flags.http)?,
+            listen(flags.registry)?,
+            listen(flags.postgres)?,
+        ];
         config.flags.admin = sockets[0].as_ref().and_then(|socket| socket.local_addr().ok());
         let stage = Stage::start(sockets[0].as_ref(), config, tls).map_err(StartError::Thread)?;
         Ok((sockets, stage))
     }
 
     pub(super) fn serve(
-        [admin, http, registry]: [Option<TcpListener>; 3],
+        [admin, http, registry, postgres]: [Option<TcpListener>; 4],
         node: &Arc<Node>,
         collector: &Collector,
-        tls: Option<&Handshakes>,
+        tls: &Tls,
         sealed: SealedTopics,
     ) -> Result<Self, StartError> {
         if admin.is_some() {
             vltava_monitor::metrics::register(node);
         }
-        let admin = admin.map(|it| admin::start(it, collector, tls.cloned(), sealed.clone()));
+        let capacity = Capacity::default();
+        let postgres = postgres.map(|socket| {
+            let collector = collector.acting_as(listeners::anonymous_caller());
+            let handshakes =
+                |tls| Handshakes::new(collector.access().clone(), Some("postgres"), tls);
+            // Even without a login, the time until the startup message is limited.
+            let security = listeners::security(node, tls.postgres.clone().map(handshakes), true);
+            let limits = listeners::connection_limits(node);
+            PostgresServer::start(socket, limits, security, &collector, capacity.clone())
+        });
+        let tls = tls.http(node);
+        let admin =
+            admin.map(|it| admin::start(it, collector, tls.clone(), sealed.clone(), capacity));
         let serve = |listener: Option<TcpListener>, served| {
             let access = Access::new(node.clone(), listeners::anonymous_caller());
-            let server = listener.map(|it| rest::start(it, access, tls.cloned(), served));
+            let server = listener.map(|it| rest::start(it, access, tls.clone(), served));
             server.transpose().map_err(StartError::Thread)
         };
         Ok(Self {
             admin: admin.transpose().map_err(StartError::Thread)?,
             rest: serve(http, Served::All(sealed))?,
             registry: serve(registry, Served::Registry)?,
+            postgres: postgres.transpose().map_err(StartError::Thread)?,
         })
     }
 }

@@ -26,6 +26,7 @@ pub(super) struct Tls {
     /// By the name of the listener.
     kafka: HashMap<String, Arc<ListenerTls>>,
     pub(super) http: Option<Arc<ListenerTls>>,
+    pub(super) postgres: Option<Arc<ListenerTls>>,
 }
 
 impl Tls {
@@ -37,6 +38,7 @@ impl Tls {
         let encrypted = listeners.iter().map(|(_, it)| &**it).filter(|it| it.is_encrypted);
         let encrypted: Vec<_> = encrypted.collect();
         let first = encrypted.first().map(|it| &*it.name);
+        let first = first.or_else(|| config.has_postgres_tls().then_some("for PostgreSQL"));
         let Some(first) = first.or_else(|| config.http_ssl_enable.then_some("for HTTP")) else {
             return Ok(Self::default());
         };
@@ -55,7 +57,10 @@ impl Tls {
         }
         let auth = config.http_client_auth().expect("it was checked with the other keys");
         let http = config.http_ssl_enable.then(|| files.listener(auth.as_ref())).transpose()?;
-        Ok(Self { files: Some(files), issued, kafka, http })
+        let auth = config.postgres_client_auth().expect("it was checked with the other keys");
+        let postgres =
+            config.has_postgres_tls().then(|| files.listener(auth.as_ref())).transpose()?;
+        Ok(Self { files: Some(files), issued, kafka, http, postgres })
     }
 
     /// For a listener for Kafka clients, if it uses TLS.
@@ -80,7 +85,8 @@ impl Tls {
 /// Whether a client's certificate names its user on any port.
 pub(super) fn names_users(config: &BrokerConfig) -> bool {
     let kafka = config.listeners().into_iter().flatten().filter_map(|it| it.client_auth);
-    kafka.chain(config.http_client_auth().ok().flatten()).any(|it| it.mapping_rules.is_some())
+    let others = [config.http_client_auth(), config.postgres_client_auth()];
+    kafka.chain(others.into_iter().flatten().flatten()).any(|it| it.mapping_rules.is_some())
 }
 
 /// An operator may expect `ssl.client.auth` to protect a listener with SASL, too.

@@ -26,6 +26,7 @@ async fn start(dir: &std::path::Path) -> (RunningNode, Arc<Controller>) {
         admin: None,
         http: None,
         registry: None,
+        postgres: None,
         cluster: ClusterFlags::default(),
     };
     let config = BrokerConfig::new(flags, Settings::default()).unwrap();

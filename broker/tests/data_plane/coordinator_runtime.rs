@@ -35,6 +35,7 @@ impl Toys {
             admin: None,
             http: None,
             registry: None,
+            postgres: None,
             cluster: ClusterFlags::default(),
         };
         let config = BrokerConfig::new(flags, Settings::default()).unwrap();

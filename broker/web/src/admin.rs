@@ -33,6 +33,7 @@ use vltava_node::security::tls::ListenerTls;
 use vltava_node::tasks::spawn_blocking;
 use vltava_node::telemetry::failures::Failures;
 use vltava_node::telemetry::metrics::Metrics;
+use vltava_query::Capacity;
 
 use self::guard::Guard;
 use crate::console;
@@ -74,9 +75,10 @@ pub fn start(
     collector: &Collector,
     tls: Option<Handshakes>,
     sealed: SealedTopics,
+    capacity: Capacity,
 ) -> io::Result<HttpServer> {
     let (access, login) = (collector.access().clone(), HttpLogin::default());
-    let console = console::routes(collector.clone(), login.clone(), sealed);
+    let console = console::routes(collector.clone(), login.clone(), sealed, capacity);
     let pipelines = pipelines::routes(collector).merge(workers::routes(collector));
     let (metrics, ready) = (collector.metrics(), ready_page(collector.clone()));
     let (cluster_id, monitor) = (access.cluster_id().to_owned(), collector.clone());

@@ -16,6 +16,7 @@
 
 use axum::Router;
 use vltava_monitor::collect::Collector;
+use vltava_query::Capacity;
 
 use self::context::ConsoleState;
 use crate::http::login::HttpLogin;
@@ -49,8 +50,13 @@ mod topics;
 mod transactions;
 
 /// The routes of the console, for the admin listener.
-pub(crate) fn routes(collector: Collector, login: HttpLogin, sealed: SealedTopics) -> Router {
+pub(crate) fn routes(
+    collector: Collector,
+    login: HttpLogin,
+    sealed: SealedTopics,
+    capacity: Capacity,
+) -> Router {
     let writer = RecordWriter::new(collector.access().clone(), sealed);
     let state = ConsoleState { collector, login, writer };
-    assets::routes().merge(sql::routes(state.clone())).merge(api::routes(state))
+    assets::routes().merge(sql::routes(state.clone(), capacity)).merge(api::routes(state))
 }

@@ -85,7 +85,11 @@ impl MessageId {
 ///
 /// Functions that append to `out` leave it as it was if they fail.
 #[derive(Debug)]
-pub struct Schema(Format);
+pub struct Schema(
+    Format,
+    /// The bytes of its imports.
+    usize,
+);
 
 #[derive(Debug)]
 enum Format {
@@ -117,11 +121,12 @@ impl Schema {
         if text.len() > MAX_SCHEMA_BYTES || text.len() + imported > MAX_IMPORTED_BYTES {
             return Err(SchemaError::TooLarge);
         }
-        Ok(Self(match schema_type {
+        let format = match schema_type {
             SchemaType::Avro => Format::Avro(AvroSchema::parse(text, imports)?.into()),
             SchemaType::Json => Format::Json(JsonSchema::parse(text, imports)?.into()),
             SchemaType::Protobuf => Format::Protobuf(ProtobufSchema::parse(text, imports)?.into()),
-        }))
+        };
+        Ok(Self(format, imported))
     }
 
     /// Fails if the schema may be read, but not registered as a new one: an Avro schema with an
@@ -174,6 +179,11 @@ impl Schema {
     /// expressions can take a thousand times the memory of their text.
     pub fn weight(&self) -> usize {
         dispatch!(self, schema => schema.steps + schema.text().len())
+    }
+
+    /// Its [weight](Self::weight) with its imports, of which it has its own copy.
+    pub fn total_weight(&self) -> usize {
+        self.weight() + self.1
     }
 
     /// The format.

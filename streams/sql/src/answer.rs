@@ -45,7 +45,7 @@ pub struct Confirmation {
 }
 
 /// A line of a response: an object with one field, whose name is that of the variant.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Line {
     /// A row of a finished answer. A [`Line::Summary`] follows the last one.

@@ -25,11 +25,24 @@ pub enum Statement {
         name: Name,
         if_exists: bool,
     },
+    /// `CREATE INDEX ON table [(columns)]`. A table has at most one index, so a name is ignored.
+    CreateIndex {
+        table: Name,
+        columns: Vec<Name>,
+    },
+    /// `DROP INDEX [IF EXISTS] ON table`
+    DropIndex {
+        table: Name,
+        if_exists: bool,
+    },
     PausePipeline(Name),
     ResumePipeline(Name),
+    Session(SessionStatement),
     ShowPipelines,
     ShowTopics,
     Describe(Name),
+    Insert(Insert),
+    Delete(Delete),
     /// Of a `CREATE PIPELINE` or a `SELECT`.
     Explain(Box<Statement>),
     Select {
@@ -55,6 +68,23 @@ pub struct CreatePipeline {
     pub new_syntax: Option<Span>,
 }
 
+/// `INSERT INTO table [(columns)] VALUES (…), …`
+#[derive(Clone, Debug, PartialEq)]
+pub struct Insert {
+    pub table: Name,
+    pub columns: Vec<Name>,
+    /// There is at least one row, and each has at least one value.
+    pub rows: Vec<Vec<Expr>>,
+}
+
+/// `DELETE FROM table [alias] [WHERE filter]`
+#[derive(Clone, Debug, PartialEq)]
+pub struct Delete {
+    pub table: Name,
+    pub alias: Option<Name>,
+    pub filter: Option<Expr>,
+}
+
 /// `CREATE [OR REPLACE] TABLE [IF NOT EXISTS] name [(columns)] [WITH (…)]`
 #[derive(Clone, Debug, PartialEq)]
 pub struct CreateTable {
@@ -78,6 +108,45 @@ pub enum Target {
     Worker(Name),
 }
 
+/// A statement about the state of a connection. Names without quotes are in lower case, and a name or a count
+/// of `None` stands for `ALL`.
+#[derive(Clone, Debug, PartialEq)]
+pub enum SessionStatement {
+    /// Its modes are settings, such as `transaction_read_only`.
+    Begin(Vec<Assignment>),
+    Commit,
+    Rollback,
+    Savepoint(String),
+    Release(String),
+    RollbackTo(String),
+    Set {
+        values: Vec<Assignment>,
+        is_local: bool,
+    },
+    Reset(Option<String>),
+    Show(Option<String>),
+    Deallocate(Option<String>),
+    DiscardAll,
+    /// `DECLARE name CURSOR [WITH HOLD] FOR query`, which is a [`Statement::Select`].
+    Declare {
+        name: String,
+        is_held: bool,
+        query: Box<Statement>,
+    },
+    Fetch {
+        name: String,
+        count: Option<u64>,
+    },
+    Close(Option<String>),
+}
+
+/// A new value of a setting. `None` stands for `DEFAULT`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Assignment {
+    pub name: String,
+    pub value: Option<String>,
+}
+
 #[derive(Clone, Debug, PartialEq)]
 pub struct Query {
     pub with: Vec<(Name, Query)>,
@@ -86,9 +155,15 @@ pub struct Query {
     pub selects: Vec<Select>,
     pub operator: SetOperator,
     pub order_by: Vec<OrderBy>,
-    pub limit: Option<(u64, Span)>,
+    pub limit: Option<(Limit, Span)>,
     /// New names for its first columns, from `WITH name (a, b) AS (…)` or `(…) AS name (a, b)`.
     pub columns: Vec<Name>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Limit {
+    Rows(u64),
+    Parameter(u16),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -237,6 +312,8 @@ pub enum ExprKind {
     /// The digits as they were written.
     Number(String),
     Text(String),
+    /// `$1` has the number 1. It is never 0.
+    Parameter(u16),
     /// `total`, `o.total` or `o.address.city`: the plan knows which names are relations.
     Path(Vec<Name>),
     /// `(expr).field`, or a field behind an index.
@@ -356,6 +433,14 @@ pub struct TypeName {
     /// In lower case, with one space between words.
     pub name: Name,
     pub args: Vec<u32>,
+}
+
+impl TypeName {
+    /// The type of the elements, if this is an array type with one dimension, such as `integer[]`.
+    pub(crate) fn element(&self) -> Option<Self> {
+        let text = self.name.text.strip_suffix("[]").filter(|it| !it.ends_with(']'))?.to_owned();
+        Some(Self { name: Name { text, span: self.name.span }, args: self.args.clone() })
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

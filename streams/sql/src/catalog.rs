@@ -6,15 +6,29 @@ use std::sync::Arc;
 use vltava_streams::log_access::schemas::Registered;
 use vltava_streams::{Keys, Sink};
 
+use crate::column::Shape;
 use crate::declaration::Declaration;
+
+/// The start of the error of a [`Catalog`] for a secret that the author may not use.
+pub const SECRET_DENIED: &str = "not authorized";
 
 /// The part of a cluster that the author of a statement may see.
 pub trait Catalog {
     /// A topic, or `None` if it does not exist or is hidden from the author.
     fn topic(&self, name: &str) -> Option<TopicInfo>;
 
+    /// The columns that make up the keys of a topic with an index. Without any, only `_key` is looked up.
+    fn index(&self, _topic: &str) -> Option<Vec<String>> {
+        None
+    }
+
     /// Called when a statement is rejected because it reads a topic that is missing or hidden.
     fn report_missing(&self, _topic: &str) {}
+
+    /// Whether the author may read the records of a visible topic.
+    fn may_read(&self, _topic: &str) -> bool {
+        true
+    }
 
     /// The names of all visible topics, for suggestions.
     fn topic_names(&self) -> Vec<String>;
@@ -30,9 +44,24 @@ pub trait Catalog {
         Ok(None)
     }
 
+    /// The stored text of a topic's declaration. An implementation with many topics must not parse it.
+    fn declaration_text(&self, topic: &str) -> Option<String> {
+        self.declaration(topic).ok()?.map(|table| table.to_string())
+    }
+
+    /// The value of a setting of the client's connection. The name is in lower case.
+    fn setting(&self, _name: &str) -> Option<String> {
+        None
+    }
+
     /// What the newest records of a topic have; `None` if that is not known. With an envelope, it is about
     /// the rows in the events. A stored statement gets [its own](crate::Plan::samples).
     fn sample(&self, _topic: &str) -> Option<Arc<Sample>> {
+        None
+    }
+
+    /// The types in the newest rows of a topic; `None` if they are not known.
+    fn shape(&self, _topic: &str) -> Option<Shape> {
         None
     }
 

@@ -11,18 +11,27 @@ use vltava_streams::{BuildError, Site, Timestamp, Topology};
 
 use crate::ast::{CreatePipeline, Name, Query, Target};
 use crate::catalog::{Catalog, Sample};
+use crate::column::{Argument, ColumnType, Shape};
 use crate::declaration::Declaration;
-use crate::error::{Span, SqlError};
-use crate::lower::{StoreShape, WEIGHTED_SHUFFLE, constant_rows, lower, share};
+use crate::error::{Span, SqlError, SqlState};
+use crate::lower::{Direct, StoreShape, WEIGHTED_SHUFFLE, constant_rows, lower, share};
+use crate::pg_catalog::TableColumns;
+use crate::plan::index::{KeyConditions, LookupKeys, key_columns};
 use crate::plan::options::Options;
+use crate::plan::prepared::{Inferred, Purpose, Signature};
+use crate::plan::table_columns;
 use crate::plan::tree::weighted::Weighted;
 use crate::plan::tree::{NamedFields, Node, Op, Reading, Source, Tree};
 use crate::plan::{Bound, Input, bind_pipeline, bind_query};
+use crate::value::Failure;
+use crate::value::with_arena;
 
 /// The topic to which the topology of a query writes its rows. It exists only in memory.
 pub const QUERY_RESULT: &str = "__query.result";
 /// The topic to which the topology of a query writes rejected and late records.
 pub const QUERY_ERRORS: &str = "__query.errors";
+/// A query without `FROM` reserves no memory, so its row must be small.
+const CONSTANT_BYTES_MAX: usize = 1 << 20;
 
 /// A statement whose names are resolved, and whose topology is known to build.
 #[derive(Clone)]
@@ -57,7 +66,8 @@ pub struct Plan {
     name: String,
     /// See [`CreatePipeline::words`].
     words: String,
-    tree: Arc<Tree>,
+    pub(crate) tree: Arc<Tree>,
+    pub(crate) table_columns: Arc<TableColumns>,
 }
 
 /// The topics that a statement writes.
@@ -77,6 +87,21 @@ pub struct Writes {
     pub late: Option<String>,
     /// Further topics, such as that for the excess of a rate limit.
     pub others: Vec<String>,
+}
+
+impl Signature {
+    /// Describes a query. `types` are those that the client has given to its first parameters.
+    pub fn of_query(
+        query: &Query,
+        emit_changes: bool,
+        now: Timestamp,
+        catalog: &dyn Catalog,
+        types: &[Option<ColumnType>],
+    ) -> Result<Self, SqlError> {
+        let options = Options::of_query(QUERY_ERRORS, emit_changes);
+        let purpose = Purpose::Describe(Inferred::new(types));
+        Ok(bind_query(query, options, (now, !emit_changes), catalog, purpose)?.1)
+    }
 }
 
 impl Plan {
@@ -99,13 +124,41 @@ impl Plan {
         now: Timestamp,
         catalog: &dyn Catalog,
     ) -> Result<Self, SqlError> {
+        Self::of_query_for(query, emit_changes, now, catalog, Purpose::Plain)
+    }
+
+    /// Binds an execution of a prepared query. Its rows have the fields of the signature's columns.
+    pub fn of_prepared(
+        query: &Query,
+        emit_changes: bool,
+        now: Timestamp,
+        catalog: &dyn Catalog,
+        (signature, arguments): (&Signature, &[Argument]),
+    ) -> Result<Self, SqlError> {
+        let values = arguments.iter().map(Argument::value).collect::<Result<Vec<_>, _>>()?;
+        Self::of_query_for(query, emit_changes, now, catalog, Purpose::Execute(signature, &values))
+    }
+
+    fn of_query_for<'a>(
+        query: &'a Query,
+        emit_changes: bool,
+        now: Timestamp,
+        catalog: &'a dyn Catalog,
+        mut purpose: Purpose<'a>,
+    ) -> Result<Self, SqlError> {
         let options = Options::of_query(QUERY_ERRORS, emit_changes);
-        let bound = bind_query(query, options, (now, !emit_changes), catalog)?;
+        let limit = purpose.limit(query)?;
+        let (bound, _) = bind_query(query, options, (now, !emit_changes), catalog, purpose)?;
         // The first rows of a query that does not end are a table, whose changes have no limit.
         let is_ranked = emit_changes && !query.order_by.is_empty();
-        let limit = query.limit.filter(|_| !is_ranked).map(|(limit, _)| limit);
+        let limit = limit.filter(|_| !is_ranked).map(|(limit, _)| limit);
         let span = bound.tree.root.span;
-        Ok(Self { limit, ..Self::new(bound, "query", Some(QUERY_RESULT.to_owned()), span)? })
+        let table_columns = Arc::new(table_columns::find(&bound.tree, now, catalog)?);
+        Ok(Self {
+            limit,
+            table_columns,
+            ..Self::new(bound, "query", Some(QUERY_RESULT.to_owned()), span)?
+        })
     }
 
     fn new(bound: Bound, name: &str, topic: Option<String>, span: Span) -> Result<Self, SqlError> {
@@ -140,10 +193,19 @@ impl Plan {
             name: name.to_owned(),
             words: String::new(),
             tree: Arc::new(tree),
+            table_columns: Arc::default(),
         };
         if matches!(*plan.tree.root.source, Source::Nothing) {
-            let failed = |failure| SqlError::new(span, failure, "correct the expression");
-            plan.constant = Some(constant_rows(&plan.tree).map_err(failed)?);
+            let failed = |failure: Failure| {
+                SqlError::new(span, &failure, "correct the expression").with_state(failure.state())
+            };
+            let rows = constant_rows(&plan.tree).map_err(failed)?;
+            if rows.iter().any(|row| row.len() > CONSTANT_BYTES_MAX) {
+                let message = "the row of a query without FROM is longer than 1 MiB";
+                return Err(SqlError::new(span, message, "select shorter values")
+                    .with_state(SqlState::ProgramLimitExceeded));
+            }
+            plan.constant = Some(rows);
             return Ok(plan);
         }
         let lowered = lower(&plan.tree, name, &plan.target(name));
@@ -318,6 +380,47 @@ impl Plan {
         self.calls.iter().map(|name| &name.text).chain(&self.writes.worker)
     }
 
+    /// The names of the columns that make up the key of its table, if it writes them all.
+    pub fn key_columns(&self) -> Option<Vec<String>> {
+        key_columns(&self.tree.output, &self.tree.columns)
+    }
+
+    /// The columns that it writes, unless it has a `*`.
+    pub fn written_shape(&self) -> Option<Shape> {
+        let fields = self.tree.output.fields.iter().map(|(name, slot)| {
+            let ty = self.tree.columns[*slot].ty.as_deref();
+            Some((name.clone()?, ty.map_or(Shape::Unknown, Shape::of_schema)))
+        });
+        let fields: Arc<[_]> = fields.collect::<Option<_>>()?;
+        Some(Shape::Object { is_complete: !fields.is_empty(), fields })
+    }
+
+    /// The keys whose records are all that a query needs of a topic. `None` if it cannot use an index. The
+    /// error says why it cannot with these values.
+    pub fn lookup_keys(&self, topic: &str) -> Option<Result<LookupKeys, String>> {
+        let conditions = KeyConditions::of(&self.tree, topic)?.ok()?;
+        Some(with_arena(|arena| conditions.keys(&[], arena)).map_err(|it| it.to_string()))
+    }
+
+    /// How a query uses the index of a topic, if that has one.
+    fn explain_index(&self, topic: &str) -> Option<String> {
+        let keys = match KeyConditions::of(&self.tree, topic)? {
+            Ok(_) => self.lookup_keys(topic)?,
+            Err(reason) => Err(reason.to_owned()),
+        };
+        let what = match keys {
+            Ok(keys) if keys.prefixes.is_empty() => "keys",
+            Ok(_) => "the first columns of keys",
+            Err(reason) => {
+                return Some(format!("scans {topic} despite its index, because {reason}"));
+            }
+        };
+        let is_direct = Direct::of(&self.tree).is_some();
+        let rest =
+            if is_direct { ", and needs the operators below only for a large result" } else { "" };
+        Some(format!("looks up {what} in the index of {topic}{rest}"))
+    }
+
     /// The key of a weighted result, and the joins that more partitions do not make faster.
     fn explain_tables(&self) -> Vec<String> {
         let (Tree { root, output, columns, .. }, mut lines) = (&*self.tree, Vec::new());
@@ -352,6 +455,7 @@ impl Plan {
             let kind = if read.is_table { "table" } else { "stream" };
             let order = if read.is_read_first { ", before the streams" } else { "" };
             lines.push(format!("reads the {kind} {}{order}", read.topic));
+            lines.extend(self.explain_index(&read.topic));
         }
         lines.extend(self.calls.iter().map(|name| format!("calls the worker {}", name.text)));
         let Writes { topic, worker, prefix, is_table, errors, late, others } = &self.writes;

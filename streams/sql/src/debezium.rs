@@ -4,7 +4,7 @@
 //! and for JSON without a schema the declared columns do.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -45,7 +45,7 @@ pub(crate) struct Logicals(pub(crate) BTreeMap<String, Logical>);
 /// Reads either the keys or the values of a topic. It keeps the logical types of the last schema.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Events {
-    avro: Option<(Arc<Schema>, Logicals)>,
+    avro: Option<(Weak<Schema>, Logicals)>,
     connect: Option<(String, Logicals)>,
 }
 
@@ -64,8 +64,8 @@ impl Events {
             _ => Value::parse_json(json, arena)?,
         };
         if let Some(schema) = schema.filter(|it| it.schema_type() == SchemaType::Avro) {
-            if self.avro.as_ref().is_none_or(|last| !Arc::ptr_eq(&last.0, schema)) {
-                self.avro = Some((schema.clone(), Logicals::of_avro(schema)?));
+            if self.avro.as_ref().is_none_or(|last| last.0.as_ptr() != Arc::as_ptr(schema)) {
+                self.avro = Some((Arc::downgrade(schema), Logicals::of_avro(schema)?));
             }
             return Ok((value, self.avro.as_ref().map(|last| &last.1)));
         }

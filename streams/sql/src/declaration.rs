@@ -5,7 +5,7 @@ use std::fmt;
 
 use crate::ast::{CreateTable, Expr, ExprKind, Name, Statement, TypeName};
 use crate::debezium::{Logical, Logicals};
-use crate::error::{Span, SqlError};
+use crate::error::{Span, SqlError, SqlState};
 use crate::expr::CastType;
 
 /// The most bytes of a declaration's text. Each statement that reads the table stores a copy.
@@ -28,7 +28,8 @@ pub struct Declaration {
     /// The topic with its records.
     pub topic: String,
     pub(crate) columns: Vec<(String, TypeName)>,
-    pub(crate) primary_key: Vec<String>,
+    /// The columns of its primary key, if it has one.
+    pub primary_key: Vec<String>,
     options: BTreeSet<(&'static str, &'static str)>,
 }
 
@@ -59,7 +60,8 @@ impl Declaration {
                     *span,
                     format!("there is no column {text}"),
                     "declare it",
-                ));
+                )
+                .with_state(SqlState::UndefinedColumn));
             }
             table.primary_key.push(text.clone());
         }
@@ -94,7 +96,7 @@ impl Declaration {
     }
 
     /// The declaration that says only that a topic is a table.
-    pub(crate) fn plain(topic: &str) -> Self {
+    pub fn plain(topic: &str) -> Self {
         Self { name: topic.to_owned(), topic: topic.to_owned(), ..Self::default() }
     }
 
@@ -134,6 +136,11 @@ impl Declaration {
     /// Whether the records are Debezium's change events.
     pub fn has_envelope(&self) -> bool {
         self.option("envelope").is_some()
+    }
+
+    /// Whether it has an envelope or a key format.
+    pub fn decodes_keys(&self) -> bool {
+        self.decoding().is_some()
     }
 
     /// Whether the table has only its declared columns. With an envelope, it has all those of its rows.

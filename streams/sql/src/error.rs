@@ -29,12 +29,161 @@ pub struct SqlError {
     pub message: String,
     /// What to write instead.
     pub help: String,
+    /// The kind of the error, for PostgreSQL's clients.
+    #[serde(skip)]
+    pub state: SqlState,
+}
+
+/// A SQLSTATE. The variants are in the order of their codes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names are PostgreSQL's")]
+pub enum SqlState {
+    ProtocolViolation,
+    FeatureNotSupported,
+    /// The columns of a prepared statement have changed. PostgreSQL has no separate code for that.
+    StaleStatement,
+    CardinalityViolation,
+    DataException,
+    NumericValueOutOfRange,
+    InvalidDatetimeFormat,
+    DivisionByZero,
+    InvalidRowCountInLimitClause,
+    CharacterNotInRepertoire,
+    InvalidParameterValue,
+    InvalidTextRepresentation,
+    InvalidBinaryRepresentation,
+    NotNullViolation,
+    ActiveSqlTransaction,
+    ReadOnlySqlTransaction,
+    NoActiveSqlTransaction,
+    InFailedSqlTransaction,
+    InvalidSqlStatementName,
+    InvalidAuthorizationSpecification,
+    InvalidPassword,
+    InvalidCursorName,
+    InvalidSavepointSpecification,
+    TransactionRollback,
+    StatementCompletionUnknown,
+    #[default]
+    SyntaxErrorOrAccessRuleViolation,
+    InsufficientPrivilege,
+    SyntaxError,
+    AmbiguousColumn,
+    UndefinedColumn,
+    UndefinedObject,
+    DuplicateAlias,
+    GroupingError,
+    DatatypeMismatch,
+    UndefinedFunction,
+    UndefinedTable,
+    UndefinedParameter,
+    DuplicateCursor,
+    DuplicatePreparedStatement,
+    DuplicateTable,
+    InsufficientResources,
+    OutOfMemory,
+    TooManyConnections,
+    ProgramLimitExceeded,
+    ObjectNotInPrerequisiteState,
+    QueryCanceled,
+    AdminShutdown,
+    CannotConnectNow,
+    IdleSessionTimeout,
+    SystemError,
+    InternalError,
+}
+
+impl SqlState {
+    /// The SQLSTATE of a failing row. Its reason comes from the header of a record, which has no code.
+    pub(crate) fn of_failure(reason: &str) -> Self {
+        const CAUSES: [(&str, SqlState); 9] = [
+            ("division by zero", SqlState::DivisionByZero),
+            ("the number is out of range", SqlState::NumericValueOutOfRange),
+            ("a number has more than", SqlState::NumericValueOutOfRange),
+            ("the text is not a valid date", SqlState::InvalidDatetimeFormat),
+            ("the text is not a valid time", SqlState::InvalidDatetimeFormat),
+            ("the text is not a valid interval", SqlState::InvalidDatetimeFormat),
+            ("the text is not a valid", SqlState::InvalidTextRepresentation),
+            ("a subquery that is used as a value", SqlState::CardinalityViolation),
+            ("the record takes too much work", SqlState::ProgramLimitExceeded),
+        ];
+        // The cause follows the expression in which it has happened.
+        let cause = reason.rsplit(": ").next().unwrap_or(reason);
+        CAUSES.iter().find(|it| cause.starts_with(it.0)).map_or(Self::DataException, |it| it.1)
+    }
+
+    /// Its five characters.
+    pub fn code(self) -> &'static str {
+        match self {
+            Self::ProtocolViolation => "08P01",
+            Self::FeatureNotSupported | Self::StaleStatement => "0A000",
+            Self::CardinalityViolation => "21000",
+            Self::DataException => "22000",
+            Self::NumericValueOutOfRange => "22003",
+            Self::InvalidDatetimeFormat => "22007",
+            Self::DivisionByZero => "22012",
+            Self::InvalidRowCountInLimitClause => "2201W",
+            Self::CharacterNotInRepertoire => "22021",
+            Self::InvalidParameterValue => "22023",
+            Self::InvalidTextRepresentation => "22P02",
+            Self::InvalidBinaryRepresentation => "22P03",
+            Self::NotNullViolation => "23502",
+            Self::ActiveSqlTransaction => "25001",
+            Self::ReadOnlySqlTransaction => "25006",
+            Self::NoActiveSqlTransaction => "25P01",
+            Self::InFailedSqlTransaction => "25P02",
+            Self::InvalidSqlStatementName => "26000",
+            Self::InvalidAuthorizationSpecification => "28000",
+            Self::InvalidPassword => "28P01",
+            Self::InvalidCursorName => "34000",
+            Self::InvalidSavepointSpecification => "3B001",
+            Self::TransactionRollback => "40000",
+            Self::StatementCompletionUnknown => "40003",
+            Self::SyntaxErrorOrAccessRuleViolation => "42000",
+            Self::InsufficientPrivilege => "42501",
+            Self::SyntaxError => "42601",
+            Self::AmbiguousColumn => "42702",
+            Self::UndefinedColumn => "42703",
+            Self::UndefinedObject => "42704",
+            Self::DuplicateAlias => "42712",
+            Self::GroupingError => "42803",
+            Self::DatatypeMismatch => "42804",
+            Self::UndefinedFunction => "42883",
+            Self::UndefinedTable => "42P01",
+            Self::UndefinedParameter => "42P02",
+            Self::DuplicateCursor => "42P03",
+            Self::DuplicatePreparedStatement => "42P05",
+            Self::DuplicateTable => "42P07",
+            Self::InsufficientResources => "53000",
+            Self::OutOfMemory => "53200",
+            Self::TooManyConnections => "53300",
+            Self::ProgramLimitExceeded => "54000",
+            Self::ObjectNotInPrerequisiteState => "55000",
+            Self::QueryCanceled => "57014",
+            Self::AdminShutdown => "57P01",
+            Self::CannotConnectNow => "57P03",
+            Self::IdleSessionTimeout => "57P05",
+            Self::SystemError => "58000",
+            Self::InternalError => "XX000",
+        }
+    }
 }
 
 impl SqlError {
     /// Creates an error. Neither text ends with a full stop.
     pub fn new(span: Span, message: impl fmt::Display, help: impl fmt::Display) -> Self {
-        Self { span, message: message.to_string(), help: help.to_string() }
+        Self {
+            span,
+            message: message.to_string(),
+            help: help.to_string(),
+            state: SqlState::default(),
+        }
+    }
+
+    /// The same error with another SQLSTATE.
+    #[must_use]
+    pub fn with_state(self, state: SqlState) -> Self {
+        Self { state, ..self }
     }
 
     /// The error in four lines, for a terminal: the place and the message, the line of `text` with the error,

@@ -28,10 +28,10 @@ use crate::value::{Arena, Decimal, Failure, Fields, OwnedValue, Value, with_aren
 use aggregate::AGGREGATES;
 pub(crate) use aggregate::{Accumulator, Aggregate, Totals};
 pub(crate) use canonical::{canonical, canonical_with, children, column_name, quoted};
-pub(crate) use cast::Type as CastType;
-pub(crate) use compile::{Binding, Scope, compile, constant};
-pub(crate) use compose::Comparison;
-use functions::Param;
+pub(crate) use cast::{Type as CastType, to_bool};
+pub(crate) use compile::{Binding, Scope, compile, constant, no_parameter};
+pub(crate) use compose::{Comparison, OneOf};
+pub(crate) use functions::{Param, param_of};
 pub(crate) use operators::{add, multiply};
 
 /// Most expressions need no deeper stack. Theirs is on the thread's.
@@ -84,6 +84,7 @@ pub(crate) struct Program {
     /// A text without aliases that no other expression has, if the planner knows one.
     pub(crate) exact_text: Option<Arc<str>>,
     comparison: Option<Arc<Comparison>>,
+    pub(crate) one_of: Option<Arc<OneOf>>,
 }
 
 /// An expression's text, shortened.
@@ -143,6 +144,7 @@ impl Program {
             time_kind: None,
             exact_text: None,
             comparison: None,
+            one_of: None,
         }
     }
 

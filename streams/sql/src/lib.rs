@@ -18,12 +18,15 @@
 //! syntax                 text to trees, within limits
 //! value                  numbers, times and JSON; rows and keys as bytes
 //! expr                   expressions as flat steps; functions and aggregates
+//! column, cell           the types of result columns and of parameters; the values of such columns
 //! debezium, declaration  change events of a database; how a topic is read as a table
 //! catalog                what a statement can name
+//! pg_catalog             the relations and functions that PostgreSQL's clients expect
 //! plan                   resolves names, and checks what a statement means
 //! lower                  turns a plan into operators
 //! compile                both together: what a statement reads, writes and keeps
 //! run                    runs a plan in memory, over records that the caller reads
+//! write                  the records of INSERT and DELETE
 //! ```
 
 #![warn(missing_docs)]
@@ -31,23 +34,32 @@
 pub mod answer;
 pub mod ast;
 mod catalog;
+mod cell;
+mod column;
 mod compile;
 mod debezium;
 mod declaration;
 mod error;
 mod expr;
 mod lower;
+mod pg_catalog;
 mod plan;
 pub mod run;
 mod syntax;
 mod value;
+pub mod write;
 
-pub use catalog::{Catalog, DatabaseTable, Sample, TopicInfo};
+pub use catalog::{Catalog, DatabaseTable, SECRET_DENIED, Sample, TopicInfo};
+pub use cell::{Cell, read_cells};
+pub use column::{Argument, Column, ColumnType, Shape};
 pub use compile::{Plan, QUERY_ERRORS, QUERY_RESULT, Writes};
 pub use declaration::Declaration;
-pub use error::{Span, SqlError};
+pub use error::{Span, SqlError, SqlState};
 pub use expr::{Expression, FunctionInfo, functions};
 pub use lower::{SORT_HEADER, StoreShape};
+pub use pg_catalog::{is_catalog_topic, without_schema};
 pub use plan::Input;
+pub use plan::index::LookupKeys;
+pub use plan::prepared::Signature;
 pub use syntax::{KEYWORDS, TEXT_BYTES_MAX, is_complete, parse};
 pub use value::free_thread_buffers;

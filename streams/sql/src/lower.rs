@@ -10,6 +10,7 @@
 mod aggregate;
 mod bytes;
 mod declared;
+mod direct;
 mod distinct;
 mod encoded;
 mod join;
@@ -41,13 +42,14 @@ use crate::plan::shorten;
 use crate::plan::tree::{Keyed, Node, Op, Reading, Slot, Slots, Source, Store, Tree};
 use crate::value::{Arena, Failure, Fields, Value, with_arena};
 use aggregate::partial::Partials;
-pub(crate) use bytes::DROPPED_ROWS;
 use bytes::RowFormat;
+pub(crate) use bytes::{DROPPED_ROWS, limit_key, readable_key, topic_key};
+pub(crate) use direct::Direct;
 use encoded::{Context, Projections};
 use keyed::NullKeys;
 use keys::key_version;
 pub use output::SORT_HEADER;
-pub(crate) use output::constant_rows;
+pub(crate) use output::{constant_rows, timestamp};
 use reader::{Layout, Parts, Reader, needed_fields};
 pub(crate) use shared::share;
 use shared::{Fork, Occurrence};
@@ -442,7 +444,11 @@ fn run<'a>(
     let exact = reader.exact_key((record, origin), cx.schemas, arena)?;
     let (exact_key, mut has_row) = (exact.map(|(_, key)| key), false);
     if !is_table || record.value.is_some() {
-        reader.decoded_rows(record, exact, cx, arena, &mut |slots| {
+        let slots = arena.slots(reader.slot_count);
+        if let Some((slot, key)) = exact {
+            slots[slot] = Value::Text(key);
+        }
+        reader.decoded_rows(record, slots, cx, arena, &mut |slots| {
             has_row = true;
             // A row may repeat the key or the columns of its record, which takes no work to compute.
             if out.added_bytes() > EMITTED_BYTES_MAX || out.is_full() {

@@ -13,6 +13,7 @@ mod fields;
 mod flows;
 mod from;
 mod group;
+pub(crate) mod index;
 mod join;
 mod join_order;
 mod keys;
@@ -22,6 +23,8 @@ mod outer;
 mod output;
 mod over;
 mod pattern;
+mod pg_catalog;
+pub(crate) mod prepared;
 mod schemas;
 mod scope;
 mod secrets;
@@ -29,6 +32,7 @@ mod select;
 mod sources;
 pub(crate) mod special;
 mod subquery;
+pub(crate) mod table_columns;
 mod table_join;
 mod tables;
 mod times;
@@ -47,10 +51,11 @@ use vltava_streams::Timestamp;
 
 use crate::ast::{CreatePipeline, Name, Query};
 use crate::catalog::Catalog;
-use crate::error::{Span, SqlError};
+use crate::error::{Span, SqlError, SqlState};
 use crate::expr::Program;
 use options::Options;
 pub(crate) use originals::has_open_type;
+use prepared::{Purpose, Signature};
 use tree::{Column, Key, KeyForm, Keyed, Member, NamedFields, Node, Op, Slot, Store, Tree, Uses};
 
 /// The most topics, subqueries and functions in `FROM`. A query of `WITH` counts each time that it is used.
@@ -60,6 +65,7 @@ const COLUMNS_MAX: usize = 2000;
 /// The most work for binding a new statement. A unit is one visit to a node of an expression. Aliases and
 /// `WITH` repeat expressions, so the length of the text does not bound this.
 const WORK_MAX: usize = 1 << 20;
+const TYPE_BYTES_PER_WORK: usize = 16;
 /// Longer descriptions of columns and stores end with a hash.
 const TEXT_BYTES_MAX: usize = 300;
 /// The same for the names of stores, which become part of the names of topics.
@@ -101,21 +107,42 @@ pub(crate) fn bind_pipeline(
     binder.finish(selected, Some(create))
 }
 
-pub(crate) fn bind_query(
-    query: &Query,
+/// The signature is empty unless that is the purpose.
+pub(crate) fn bind_query<'a>(
+    query: &'a Query,
     options: Options,
     (now, ends): (Timestamp, bool),
-    catalog: &dyn Catalog,
-) -> Result<Bound, SqlError> {
-    let mut binder = Binder { ends, ..Binder::new(catalog, options, Some(now)) };
+    catalog: &'a dyn Catalog,
+    purpose: Purpose<'a>,
+) -> Result<(Bound, Signature), SqlError> {
+    let mut binder = Binder { purpose, ends, ..Binder::new(catalog, options, Some(now)) };
+    if !matches!(binder.purpose, Purpose::Plain) {
+        binder.with_header = query.selects.iter().map(|select| select.span).collect();
+    }
+    for number in 1..=binder.purpose.parameter_slots() {
+        binder.column(&format!("${number}"));
+        binder.check_size(Span::default(), 0)?;
+    }
     // The caller limits the rows of a query, and sorts them if it ends.
-    let selected = binder.query(query, ends || query.order_by.is_empty())?;
-    binder.finish(selected, None)
+    let mut selected = binder.query(query, ends || query.order_by.is_empty())?;
+    let mut signature = Signature::default();
+    match binder.purpose {
+        Purpose::Plain => {}
+        Purpose::Describe(_) => signature = binder.signature(query, &mut selected)?,
+        Purpose::Execute(known, _) | Purpose::Reuse(known) => {
+            binder.expand_stars(known, &mut selected)?;
+        }
+    }
+    binder.uses.work = binder.work;
+    Ok((binder.finish(selected, None)?, signature))
 }
 
 struct Binder<'a> {
     catalog: &'a dyn Catalog,
     options: Options,
+    purpose: Purpose<'a>,
+    /// The places of each outermost `SELECT` of a prepared query. Its columns may have equal names.
+    with_header: Vec<Span>,
     /// The value of `now()`. Only a query has one.
     now: Option<Timestamp>,
     /// Whether it is a query that ends. Its joins must find the final rows of their tables.
@@ -130,6 +157,8 @@ struct Binder<'a> {
     uses: Uses,
     /// The names of the stores and repartition topics so far.
     names: BTreeSet<String>,
+    /// The tables that `FROM` names with their schemas, as they are written.
+    qualified: BTreeSet<String>,
     relations: usize,
     is_timed: bool,
     /// The columns of all `row_number()`, each of which needs a limit.
@@ -213,6 +242,8 @@ impl<'a> Binder<'a> {
         Self {
             catalog,
             options,
+            purpose: Purpose::Plain,
+            with_header: Vec::new(),
             now,
             ends: false,
             looking_up: Vec::new(),
@@ -222,6 +253,7 @@ impl<'a> Binder<'a> {
             fields: NamedFields::new(),
             uses: Uses::default(),
             names: BTreeSet::new(),
+            qualified: BTreeSet::new(),
             relations: 0,
             is_timed: false,
             ranks: Vec::new(),
@@ -278,15 +310,24 @@ impl<'a> Binder<'a> {
         self.columns[slot].member_of = Some(of);
         let parts = self.columns[of].parts.clone();
         self.columns[slot].parts = parts.iter().map(|part| self.member(*part, member)).collect();
-        self.columns[slot].ty = ty.map(Arc::new).or_else(|| self.common_type(slot));
+        self.columns[slot].ty = ty.map(|it| self.keep_type(it)).or_else(|| self.common_type(slot));
         slot
+    }
+
+    /// Counts a copy of a type as work, for the next [charge](Self::charge). It can have megabytes.
+    fn keep_type(&mut self, ty: Type) -> Arc<Type> {
+        self.work += types::heap_bytes(&ty) / TYPE_BYTES_PER_WORK;
+        Arc::new(ty)
     }
 
     /// The type of a column of a union, if all its branches have one.
     fn common_type(&self, slot: Slot) -> Option<Arc<Type>> {
-        let mut all = self.columns[slot].parts.iter().map(|part| self.columns[*part].ty.as_deref());
-        let first = all.next()??.clone();
-        all.try_fold(first, |one, other| types::unite(one, other?)).map(Arc::new)
+        let mut all = self.columns[slot].parts.iter().map(|part| self.columns[*part].ty.as_ref());
+        let first = Arc::clone(all.next()??);
+        all.try_fold(first, |one, other| match other? {
+            other if *other == one => Some(one),
+            other => types::unite(Type::clone(&one), other).map(Arc::new),
+        })
     }
 
     /// The slot with the result of a program, which is added to `ops` unless it only reads a slot.
@@ -391,7 +432,8 @@ impl<'a> Binder<'a> {
         if self.work > WORK_MAX && !self.catalog.is_stored() {
             let help = "repeat large expressions less often, use fewer regular expressions, \
                         or split it into several pipelines";
-            return Err(SqlError::new(span, "the statement takes too much work to plan", help));
+            return Err(SqlError::new(span, "the statement takes too much work to plan", help)
+                .with_state(SqlState::ProgramLimitExceeded));
         }
         Ok(())
     }
@@ -405,7 +447,8 @@ impl<'a> Binder<'a> {
         } else {
             return Ok(());
         };
-        Err(SqlError::new(span, message, "split it into several pipelines"))
+        Err(SqlError::new(span, message, "split it into several pipelines")
+            .with_state(SqlState::ProgramLimitExceeded))
     }
 }
 

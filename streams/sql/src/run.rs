@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName};
+use vltava_protocol::record::{BatchBuilder, BatchFields, Codec};
 use vltava_schemas::wire::SchemaKey;
 use vltava_streams::in_memory::{OwnedRecord, Spill, Stepper};
 use vltava_streams::log_access::schemas::{NoSchema, Registered};
@@ -28,6 +29,7 @@ use vltava_streams::{Meter, Program};
 
 use crate::catalog::Catalog;
 use crate::compile::{Plan, QUERY_RESULT};
+use crate::pg_catalog::Relation;
 
 mod calls;
 mod describe;
@@ -35,6 +37,7 @@ mod error;
 mod fields;
 mod inputs;
 mod joins;
+mod lookup;
 mod results;
 
 use calls::Calls;
@@ -43,6 +46,7 @@ pub use error::RunError;
 pub use fields::{FieldCheck, SECONDS_AS_MILLIS, Sampler};
 use inputs::{Inputs, Next};
 use joins::JoinKeys;
+pub use lookup::Lookup;
 use results::Results;
 pub use results::{Answer, Rejected, Row};
 
@@ -159,7 +163,10 @@ impl Run {
         let mut sources = Vec::new();
         for input in &plan.reads {
             let (topic, is_table) = (input.topic.clone(), input.is_table);
-            let info = catalog.topic(&topic).ok_or_else(|| RunError::Deleted(topic.clone()))?;
+            let info = Relation::of_topic(&topic)
+                .map(|_| Relation::TOPIC)
+                .or_else(|| catalog.topic(&topic));
+            let info = info.ok_or_else(|| RunError::Deleted(topic.clone()))?;
             sources.push(Source { topic, partitions: info.partitions, is_table });
         }
         let mut results = Results::new(plan, mode, limits.rows_max);
@@ -189,7 +196,7 @@ impl Run {
             && sources.iter().all(|it| it.is_table)
             && nodes.iter().any(|node| node.topic.as_deref().is_some_and(is_weighted));
         let is_ordered = is_ordered && !is_postponed;
-        Ok(Self {
+        let mut run = Self {
             inputs: Inputs::new(&plan.reads, sources.iter().map(|it| it.partitions), is_ordered),
             join_keys: JoinKeys::new(nodes),
             newest: Timestamp::NONE,
@@ -203,7 +210,39 @@ impl Run {
             state_bytes: 0,
             warnings: None,
             spill: None,
-        })
+        };
+        for (source, input) in plan.reads.iter().enumerate() {
+            if let Some(relation) = Relation::of_topic(&input.topic) {
+                run.push_rows(source, relation.rows(catalog, &plan.table_columns))?;
+            }
+        }
+        Ok(run)
+    }
+
+    /// Adds all rows of a relation of the catalog. Their numbers are their keys.
+    fn push_rows(
+        &mut self,
+        source: usize,
+        rows: impl Iterator<Item = String>,
+    ) -> Result<(), RunError> {
+        const BATCH_ROWS: usize = 256;
+        let mut rows = (0_i64..).zip(rows).peekable();
+        while let Some(&(first, _)) = rows.peek() {
+            let mut batch = BatchBuilder::new(Codec::None, None);
+            for (number, row) in rows.by_ref().take(BATCH_ROWS) {
+                let key = format!("{number:09}");
+                batch.append(Timestamp(0), Some(key.as_bytes()), Some(row.as_bytes()), &[]);
+            }
+            let fields = BatchFields { base_offset: Offset(first), ..BatchFields::default() };
+            self.push(
+                source,
+                0,
+                Offset::ZERO,
+                &batch.build(&fields).expect("nothing is compressed"),
+            )?;
+        }
+        self.end(source, 0);
+        Ok(())
     }
 
     /// The topics to read.
@@ -299,6 +338,23 @@ impl Run {
         self.results.take_changes()
     }
 
+    /// For a [`Mode::Answer`] without a limit on its rows: the rows so far, if they fill a quarter of the
+    /// memory and need no sorting. The answer then lacks them.
+    pub fn take_overflow(&mut self) -> Vec<Row> {
+        if self.results.bytes() > self.bytes_max / 4 {
+            self.results.take_unsorted()
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// Counts the rows of tables that fail at present as rejected.
+    pub fn reject_failing(&mut self) {
+        if self.stepper.as_ref().is_some_and(|it| it.failing_rows() > 0) {
+            self.results.reject_failing();
+        }
+    }
+
     /// The records that have failed or were late since the last call, up to a limit.
     pub fn take_rejected(&mut self) -> Vec<Rejected> {
         self.results.take_rejected()
@@ -356,15 +412,16 @@ impl Run {
         let mut warnings = self.warnings.take().unwrap_or_default();
         let meters = self.stepper.as_mut().map(Stepper::meters).unwrap_or_default();
         warnings.extend(self.join_keys.warnings(&meters));
-        if self.stepper.as_ref().is_some_and(|it| it.failing_rows() > 0) {
-            self.results.reject_failing();
-        }
-        warnings.extend(self.stepper.iter().flat_map(|stepper| dropped(stepper, &meters)));
+        self.reject_failing();
+        let omissions: Vec<_> = self.stepper.iter().flat_map(|it| dropped(it, &meters)).collect();
+        let omission = omissions.first().cloned();
+        warnings.extend(omissions);
         self.check_memory()?;
         Ok(Answer {
             records_read: self.inputs.records,
             state_bytes: self.state_bytes as u64,
             warnings,
+            omission,
             ..self.results.finish()
         })
     }

@@ -5,30 +5,34 @@
 //!
 //! ```text
 //! tokens        the tokens of a text; only the words that our expressions use remain keywords
+//! qualifiers    removes `pg_catalog.` and the like from them
 //! hints         the error for an unexpected token, with what to write instead
 //! dialect       what `sqlparser` may do: PostgreSQL's precedence, and a bounded amount of work
 //! expression    its trees to ours
 //! cursor        the place in the tokens
-//! pattern, relation, query, statement
+//! pattern, relation, query, session, write, statement
 //! ```
 //!
 //! **Invariant:** the time is linear in the text, and every tree is shallow enough for recursion on a stack
 //! of 2 MiB.
 
 use crate::ast::Statement;
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 
 mod cursor;
 mod dialect;
 mod expression;
 mod hints;
 mod pattern;
+mod qualifiers;
 mod query;
 mod relation;
+mod session;
 mod statement;
 #[cfg(test)]
 mod tests;
 mod tokens;
+mod write;
 
 pub use tokens::{TEXT_BYTES_MAX, is_complete};
 
@@ -48,7 +52,12 @@ pub const KEYWORDS: &[&str] = &[
 /// Parses statements that are separated by semicolons. Spans count from the start of `text`, which may have
 /// [`TEXT_BYTES_MAX`] bytes.
 pub fn parse(text: &str) -> Result<Vec<Statement>, SqlError> {
-    let tokens = tokens::tokenize(text)?;
+    let tokens = tokens::tokenize(text).map_err(as_syntax_error)?;
     let dialect = dialect::Vltava::new(tokens.len());
-    cursor::Cursor::new(text, &dialect, tokens).statements()
+    cursor::Cursor::new(text, &dialect, tokens).statements().map_err(as_syntax_error)
+}
+
+/// Makes an error a syntax error, unless it has a more specific SQLSTATE.
+fn as_syntax_error(error: SqlError) -> SqlError {
+    if error.state == SqlState::default() { error.with_state(SqlState::SyntaxError) } else { error }
 }

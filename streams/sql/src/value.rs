@@ -21,6 +21,8 @@ use std::sync::Arc;
 
 use vltava_streams::Reject;
 
+use crate::error::SqlState;
+
 pub use arena::free_thread_buffers;
 pub(crate) use arena::{Arena, Writer, with_arena};
 pub(crate) use decimal::{DIGITS_MAX, Decimal, Rounding, Wide};
@@ -133,6 +135,15 @@ impl<'a> Value<'a> {
             Self::Text(text) => time::parse(text),
             _ => None,
         }
+    }
+
+    /// Whether it is the text of an instant, exactly as a pipeline writes it. Such texts have the same order
+    /// as their instants.
+    pub(crate) fn is_written_instant(self, arena: &'a Arena) -> bool {
+        let (Self::Text(text), Some(instant @ Self::Instant(_))) = (self, self.to_time()) else {
+            return false;
+        };
+        instant.to_json(arena).is_ok_and(|json| json.trim_matches('"') == text)
     }
 
     /// Like [`Value::to_time`], for intervals.
@@ -413,6 +424,10 @@ impl Failure {
     #[cold]
     pub(crate) fn new(reason: impl fmt::Display) -> Self {
         Self(Box::new(Cause { reason: reason.to_string(), is_mismatch: false }))
+    }
+
+    pub(crate) fn state(&self) -> SqlState {
+        SqlState::of_failure(&self.0.reason)
     }
 
     /// Whether the types of two operands do not fit together.

@@ -170,4 +170,8 @@ where
         }
         Ok(true)
     }
+
+    fn free_buffers(&mut self) {
+        self.after.free_if_large();
+    }
 }

@@ -73,4 +73,9 @@ where
         self.accepted.report(meters);
         self.others.report(meters);
     }
+
+    fn free_buffers(&mut self) {
+        self.accepted.free_buffers();
+        self.others.free_buffers();
+    }
 }

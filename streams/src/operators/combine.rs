@@ -141,4 +141,8 @@ impl<K: Format, V: Format, C: Combiner> Operator<K, V> for Combine<K, V, C> {
         }
         Ok(())
     }
+
+    fn free_buffers(&mut self) {
+        self.value.free_if_large();
+    }
 }

@@ -112,4 +112,8 @@ where
         }
         Ok(true)
     }
+
+    fn free_buffers(&mut self) {
+        self.written.free_if_large();
+    }
 }

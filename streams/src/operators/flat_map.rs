@@ -106,6 +106,10 @@ where
         (self.write)(record, &mut self.emitter);
         next.process_all(self.formats, &mut self.emitter, record.raw(), cx)
     }
+
+    fn free_buffers(&mut self) {
+        self.emitter.free_if_large();
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -139,6 +143,10 @@ where
         emitter.clear();
         write(record, &mut next.meter.fields, &cx.task.schemas, emitter);
         next.process_all(*formats, emitter, record.raw(), cx)
+    }
+
+    fn free_buffers(&mut self) {
+        self.flat_map.emitter.free_if_large();
     }
 }
 

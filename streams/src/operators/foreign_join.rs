@@ -15,7 +15,7 @@
 use vltava_protocol::ids::Timestamp;
 
 use super::{Function, Next, Operator};
-use crate::buffer::Buffer;
+use crate::buffer::{Buffer, free_if_large};
 use crate::format::{Blob, Format, Raw, bytes, raw};
 use crate::record::{RawRecord, Record};
 use crate::state::changelog::{global_prefix, number, number_in, store_prefix};
@@ -225,6 +225,11 @@ where
         let message = Message { change, what: What::Refers, key, value };
         self.notify(refers_to.as_deref(), &message, next, (origin, cx))
     }
+
+    fn free_buffers(&mut self) {
+        self.written.free_if_large();
+        free_if_large(&mut self.out);
+    }
 }
 
 /// Rejects rows without a key before they reach the repartition topic.
@@ -360,6 +365,11 @@ where
             }
         }
     }
+
+    fn free_buffers(&mut self) {
+        self.0.out.free_if_large();
+        free_if_large(&mut self.0.result);
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -469,6 +479,11 @@ where
         let Some(changed) = cx.origin.in_batch(&changed) else { return Ok(true) };
         self.meet(changed, Some(last), next, cx)?;
         Ok(true)
+    }
+
+    fn free_buffers(&mut self) {
+        self.0.out.free_if_large();
+        free_if_large(&mut self.0.result);
     }
 }
 

@@ -53,4 +53,10 @@ impl<K: Format, V: Format> Processor<K, V> for Fork<K, V> {
     fn report(&mut self, meters: &mut [Meter]) {
         self.0.iter_mut().for_each(|chain| chain.report(meters));
     }
+
+    fn free_buffers(&mut self) {
+        for chain in &mut self.0 {
+            chain.free_buffers();
+        }
+    }
 }

@@ -2,7 +2,7 @@
 
 use super::table::{Table, TableRows};
 use super::{Function, Next, Operator};
-use crate::buffer::Buffer;
+use crate::buffer::{Buffer, free_if_large};
 use crate::format::Format;
 use crate::record::Record;
 use crate::task::chain::Chain;
@@ -131,5 +131,10 @@ where
         let bytes = self.out.get();
         let value = self.value.view(bytes).map_err(|malformed| next.fault(malformed))?;
         next.process(record.shorten().with_value(value, bytes), cx)
+    }
+
+    fn free_buffers(&mut self) {
+        free_if_large(&mut self.found);
+        self.out.free_if_large();
     }
 }

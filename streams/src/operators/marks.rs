@@ -137,4 +137,9 @@ where
         cx.task.state.put(store, key, None);
         Ok(true)
     }
+
+    fn free_buffers(&mut self) {
+        self.row.free_if_large();
+        self.value.free_if_large();
+    }
 }

@@ -220,4 +220,9 @@ where
         self.pass_on(RawRecord { timestamp, ..cx.origin }, next, cx, true)?;
         Ok(true)
     }
+
+    fn free_buffers(&mut self) {
+        self.work.state.free_if_large();
+        self.work.emitter.free_if_large();
+    }
 }

@@ -81,4 +81,8 @@ where
         }
         Ok(())
     }
+
+    fn free_buffers(&mut self) {
+        self.kept.free_buffers();
+    }
 }

@@ -152,4 +152,8 @@ where
         }
         Ok(true)
     }
+
+    fn free_buffers(&mut self) {
+        self.kept.free_buffers();
+    }
 }

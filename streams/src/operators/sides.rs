@@ -46,6 +46,9 @@ pub(super) trait Join: Function {
     ) -> Result<bool, Fault> {
         Ok(false)
     }
+
+    /// See [`Operator::free_buffers`].
+    fn free_buffers(&mut self);
 }
 
 #[derive(Clone, Debug)]
@@ -87,6 +90,10 @@ macro_rules! side {
                 cx: &mut TaskContext<'_>,
             ) -> Result<bool, Fault> {
                 self.0.on_timer(timer, next, cx)
+            }
+
+            fn free_buffers(&mut self) {
+                self.0.free_buffers();
             }
         }
     };

@@ -621,6 +621,10 @@ where
         })?;
         Ok(true)
     }
+
+    fn free_buffers(&mut self) {
+        self.out.free_if_large();
+    }
 }
 
 #[cfg(test)]

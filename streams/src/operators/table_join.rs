@@ -126,4 +126,8 @@ where
         }
         next.process(next.record((key_format, value), raw.with(raw.key, bytes))?, cx)
     }
+
+    fn free_buffers(&mut self) {
+        self.out.free_if_large();
+    }
 }

@@ -179,4 +179,9 @@ where
         }
         Ok(true)
     }
+
+    fn free_buffers(&mut self) {
+        self.id.free_if_large();
+        self.out.free_if_large();
+    }
 }

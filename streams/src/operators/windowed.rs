@@ -4,7 +4,7 @@ use smallvec::SmallVec;
 use vltava_protocol::ids::Timestamp;
 
 use super::{Function, Next};
-use crate::buffer::Buffer;
+use crate::buffer::{Buffer, free_if_large};
 use crate::format::Format;
 use crate::record::{RawRecord, Record};
 use crate::state::changelog::store_prefix;
@@ -351,5 +351,10 @@ impl<K: Format, V: Format> WindowStore<K, V> {
             headers: window.write_result(is_partial, &mut self.headers),
         };
         next.record((key, value), raw).map(Some)
+    }
+
+    pub(super) fn free_buffers(&mut self) {
+        free_if_large(&mut self.row);
+        self.after.free_if_large();
     }
 }

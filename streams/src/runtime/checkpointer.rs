@@ -11,13 +11,14 @@
 //! After any failure the checkpoint is discarded, and built again after a pause. While the node's disk is
 //! full, it is kept but does not advance.
 
+use std::io;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use vltava_protocol::ids::{Offset, TopicPartition};
+use vltava_protocol::ids::{Offset, PartitionIndex, TopicId, TopicPartition};
 
 use crate::bugs::{Bug, planted};
 use crate::log_access::truncation::{Continuity, epoch_of};
@@ -26,6 +27,7 @@ use crate::runtime::shared::Shared;
 use crate::runtime::{Job, RETRY, Runtime, Spawner, Turn};
 use crate::state::changelog;
 use crate::state::checkpoint::{Checkpoint, CheckpointError, Disk, LogId, Mark};
+use crate::state::index_store::IndexStore;
 
 /// The most rows in one write, and in the replay after a restart. Small rows cost more time per byte.
 pub(super) const ROWS_MAX: i64 = 500_000;
@@ -403,6 +405,18 @@ impl Job for Merger {
 }
 
 impl Runtime {
+    /// Opens the rows of a partition's index. With `discard`, it deletes them first. It blocks on the disk,
+    /// and fails with [`io::ErrorKind::ResourceBusy`] while they are still open.
+    #[doc(hidden)]
+    pub fn open_index(
+        &self,
+        topic: TopicId,
+        partition: PartitionIndex,
+        discard: bool,
+    ) -> io::Result<IndexStore> {
+        IndexStore::open(self.spawner.state(), (topic, partition), discard)
+    }
+
     /// Deletes the checkpoints of the changelogs of which the node has no replica, unless a task uses them.
     /// Call it periodically. It blocks on the disk.
     pub fn remove_unused_checkpoints(&self, access: &dyn LogAccess) {
@@ -415,7 +429,7 @@ impl Runtime {
         {
             match disk.remove((changelog, partition)) {
                 Ok(()) => tracing::info!(
-                    %changelog, %partition, "deleted a checkpoint: this node has no replica of its changelog"
+                    %changelog, %partition, "deleted a checkpoint: this node has no replica of its changelog or index"
                 ),
                 Err(CheckpointError::InUse) => {}
                 Err(error) => {

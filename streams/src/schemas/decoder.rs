@@ -1,6 +1,6 @@
 //! Decodes the keys and values of a source.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use vltava_protocol::ids::Offset;
 use vltava_protocol::record::record::Headers;
@@ -9,6 +9,7 @@ use vltava_schemas::{Changes, MessageId, ReaderVersion, Schema, SchemaType};
 
 use super::encoded::{Encoded, Side};
 use super::{KNOWN_MAX, Known, Schemas, header, without};
+use crate::buffer::free_if_large;
 use crate::format::decoded::Form;
 use crate::format::json::Json;
 use crate::record::RawRecord;
@@ -35,7 +36,7 @@ struct Part {
     /// See [`Stream::expecting`](crate::Stream::expecting).
     expected: Option<ReaderVersion>,
     /// How each message that was read differs from that.
-    compared: Vec<(Arc<Schema>, MessageId, Changes)>,
+    compared: Vec<(Weak<Schema>, MessageId, Changes)>,
 }
 
 impl Decoder {
@@ -77,6 +78,16 @@ impl Decoder {
             }
         }
         Ok(RawRecord { headers: without(record.headers, names, &mut self.headers), ..record })
+    }
+
+    pub(crate) fn free_buffers(&mut self) {
+        free_if_large(&mut self.headers);
+        for part in [&mut self.key, &mut self.value].into_iter().flatten() {
+            free_if_large(&mut part.payload);
+            free_if_large(&mut part.json);
+            free_if_large(&mut part.scalar);
+            part.compared.retain(|it| it.0.strong_count() > 0);
+        }
     }
 }
 
@@ -146,12 +157,13 @@ impl Part {
         if let Some(expected) = &self.expected {
             let (schema, all) = (&registered.schema, &mut self.compared);
             let message = schema.message_of(payload).map_err(|error| error.to_string())?;
-            let known = all.iter().position(|it| Arc::ptr_eq(&it.0, schema) && it.1 == message);
+            let known =
+                all.iter().position(|it| it.0.as_ptr() == Arc::as_ptr(schema) && it.1 == message);
             let at = known.unwrap_or_else(|| {
                 if all.len() >= KNOWN_MAX {
                     all.clear();
                 }
-                all.push((schema.clone(), message, expected.compare(schema, message)));
+                all.push((Arc::downgrade(schema), message, expected.compare(schema, message)));
                 all.len() - 1
             });
             let checked = all[at].2.check(schema, registered.id, payload);

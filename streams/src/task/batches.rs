@@ -16,9 +16,24 @@ use crate::task::processor::{Rest, Stop};
 
 impl StreamTask {
     /// Ends a turn. If there is no memory to keep its decompressed records, it decompresses them again later.
+    /// A task with limits also frees its large buffers, and keeps large schemas only while it fetches more.
     pub(crate) fn release_permits(&mut self) {
         let sizes = self.inputs.iter().map(|input| input.scratch.capacity());
-        if self.permits.end_turn(sizes.filter(|bytes| *bytes > IDLE_SCRATCH_BYTES_MAX).sum()) {
+        let record_bytes: usize = sizes.filter(|bytes| *bytes > IDLE_SCRATCH_BYTES_MAX).sum();
+        let schemas = &mut self.resources.schemas;
+        // Idle tasks would fill the pool, each with a reservation for the same schemas.
+        let schema_bytes = schemas.wanted().map(|_| schemas.bytes_to_reserve());
+        let is_reserved = self.permits.end_turn(record_bytes + schema_bytes.unwrap_or(0));
+        if self.permits.is_limited() {
+            let has_reservation = is_reserved && schema_bytes.is_some();
+            if schemas.bytes_to_reserve() > 0 && !has_reservation {
+                schemas.release();
+            }
+            for stage in self.inputs.iter_mut().flat_map(|input| &mut input.stages) {
+                stage.free_buffers();
+            }
+        }
+        if is_reserved {
             return;
         }
         for input in &mut self.inputs {

@@ -303,6 +303,9 @@ pub trait Processor<K: Format, V: Format>: Send {
     /// Emits the records that its operators have deferred until the end of the step.
     fn flush(&mut self, cx: &mut TaskContext<'_>) -> Result<(), Fault>;
 
+    /// Frees the buffers that a record has made large. A task of a SQL pipeline calls it after each turn.
+    fn free_buffers(&mut self);
+
     /// Moves the counters of this node and of all later ones to `meters`, indexed by node.
     fn report(&mut self, meters: &mut [Meter]);
 
@@ -420,6 +423,10 @@ impl<K: Format, V: Format, P: Processor<K, V> + ?Sized> Processor<K, V> for Box<
     fn report(&mut self, meters: &mut [Meter]) {
         (**self).report(meters);
     }
+
+    fn free_buffers(&mut self) {
+        (**self).free_buffers();
+    }
 }
 
 /// The end of a chain, after an operator without an output.
@@ -437,6 +444,8 @@ impl<K: Format, V: Format> Processor<K, V> for () {
     }
 
     fn report(&mut self, _: &mut [Meter]) {}
+
+    fn free_buffers(&mut self) {}
 }
 
 /// The source at the start of a chain, and the formats in which it reads records.
@@ -462,6 +471,9 @@ pub(crate) trait Stage: Send {
     fn delete(&mut self, record: RawRecord<'_>, task: &mut Resources) -> bool;
 
     fn node(&self) -> ProcessorId;
+
+    /// See [`Processor::free_buffers`].
+    fn free_buffers(&mut self);
 
     /// Moves the counters since the last report to `meters`, indexed by node.
     fn report(&mut self, meters: &mut [Meter]);

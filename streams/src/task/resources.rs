@@ -114,6 +114,7 @@ impl Resources {
         // What this thread has counted so far may be the work of another task.
         work::take();
         (self.work, self.work_max) = (0, work_max);
+        self.schemas.reclaim();
     }
 
     /// Starts a record. The previous one can no longer be rolled back.

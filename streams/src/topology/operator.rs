@@ -61,6 +61,9 @@ pub trait Operator<K: Format, V: Format>: Function {
     ) -> Result<(), Fault> {
         Ok(())
     }
+
+    /// Frees the buffers that a record has made large. A task of a SQL pipeline calls it after each turn.
+    fn free_buffers(&mut self) {}
 }
 
 /// The rest of the chain after an operator, and the operator's own node.
@@ -246,5 +249,10 @@ where
     fn report(&mut self, meters: &mut [Meter]) {
         self.meter.drain_to(&mut meters[self.node.0]);
         self.next.report(meters);
+    }
+
+    fn free_buffers(&mut self) {
+        self.operator.free_buffers();
+        self.next.free_buffers();
     }
 }

@@ -16,6 +16,7 @@ use vltava_protocol::ids::Timestamp;
 use super::changes::{
     Change, Halt, read_change, read_number, read_part, write_change, write_number, write_part,
 };
+use crate::buffer::free_if_large;
 use crate::bugs::named::planted;
 use crate::state::store::{Key, Range, StateStore, StoreId};
 use crate::state::timers::ordered;
@@ -189,5 +190,10 @@ impl Backlog {
     pub(super) fn timers<'r>(&self, rows: &'r StateStore, from: Timestamp) -> Range<'r> {
         let first = timer_key(from, b"");
         rows.range(self.store, Bound::Included(&first[..]), Bound::Excluded(WAITING))
+    }
+
+    pub(super) fn free_buffers(&mut self) {
+        free_if_large(&mut self.key);
+        free_if_large(&mut self.value);
     }
 }

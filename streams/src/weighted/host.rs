@@ -176,6 +176,11 @@ impl<O: WeightedOperator> Operator<Raw, Raw> for Host<O> {
         next.meter.records += applied.map_err(|halt| cx.halt(node, halt))? as u64;
         Ok(())
     }
+
+    fn free_buffers(&mut self) {
+        self.operator.free_buffers();
+        self.backlog.free_buffers();
+    }
 }
 
 /// The rows that are left, and the size and the work of the step at which the budget is used up.

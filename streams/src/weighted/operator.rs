@@ -45,6 +45,9 @@ pub trait WeightedOperator: Clone + Send + Sync + 'static {
     fn initial_key(&self) -> Option<&[u8]> {
         None
     }
+
+    /// Frees the buffers that a record has made large. A task of a SQL pipeline calls it after each turn.
+    fn free_buffers(&mut self) {}
 }
 
 /// The arguments of [`WeightedOperator::apply`].

@@ -13,6 +13,7 @@ use vltava_protocol::ids::Timestamp;
 use super::changes::read_part;
 use super::operator::Watermarks;
 use super::{Halt, Out, Records, State};
+use crate::buffer::free_if_large;
 use crate::fail_record;
 use crate::format::Raw;
 use crate::record::Record;
@@ -222,5 +223,9 @@ impl<O: SortedOperator> Operator<Raw, Raw> for Sorted<O> {
             }
         }
         Ok(true)
+    }
+
+    fn free_buffers(&mut self) {
+        free_if_large(&mut self.bytes);
     }
 }

@@ -411,4 +411,9 @@ impl WeightedOperator for TableSource {
             _ => Err(Halt::damaged()),
         }
     }
+
+    fn free_buffers(&mut self) {
+        free_if_large(&mut self.before);
+        free_if_large(&mut self.after);
+    }
 }

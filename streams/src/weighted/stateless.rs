@@ -5,6 +5,7 @@ use vltava_protocol::record::record::{Header, Headers};
 use super::changes::{
     Change, Halt, Weight, latest, read_change, read_part, sum, take_page, write_change, write_part,
 };
+use crate::buffer::free_if_large;
 use crate::format::Raw;
 use crate::record::{RawRecord, Record};
 use crate::repartition::is_weighted;
@@ -153,6 +154,10 @@ where
             }
         }
         Ok(())
+    }
+
+    fn free_buffers(&mut self) {
+        free_if_large(&mut self.rows.records);
     }
 }
 

@@ -1,5 +1,5 @@
 // Go clients of a Kafka-compatible broker: franz-go and sarama, each against the same checks.
-// confluent-kafka-go only copies records (see copier.go).
+// confluent-kafka-go only copies records (see copier.go). pgx uses the PostgreSQL port (see pgx.go).
 //
 //	clients franz|sarama exchange BOOTSTRAP
 //	clients franz transactions BOOTSTRAP
@@ -9,6 +9,7 @@
 //	clients franz|sarama member BOOTSTRAP GROUP TOPIC default|range old|new
 //	clients franz|sarama describe BOOTSTRAP GROUP TOPIC
 //	clients franz|sarama delete BOOTSTRAP GROUP TOPIC
+//	clients pgx
 //
 // exchange says "ok NAME" for every run that held. member says what it owns and reads, a line each
 // (see member.go), until its standard input ends. describe and delete say "ok" for every
@@ -34,6 +35,10 @@ var libraries = map[string]library{
 }
 
 func main() {
+	if len(os.Args) == 2 && os.Args[1] == "pgx" {
+		pgxTranscript()
+		return
+	}
 	if len(os.Args) < 4 {
 		fail("usage: clients LIBRARY SCENE BOOTSTRAP ...")
 	}

@@ -33,6 +33,11 @@
       <artifactId>kafka_2.13</artifactId>
       <version>${kafka.version}</version>
     </dependency>
+    <dependency>
+      <groupId>org.postgresql</groupId>
+      <artifactId>postgresql</artifactId>
+      <version>42.7.15</version>
+    </dependency>
     <!-- A client of the schema registry. Confluent's own is not in the central repository. -->
     <dependency>
       <groupId>org.springframework.cloud</groupId>

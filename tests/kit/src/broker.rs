@@ -121,6 +121,12 @@ impl BrokerOptions {
         self
     }
 
+    /// Opens the PostgreSQL port on a free port, which [`Broker::postgres`] returns.
+    #[must_use]
+    pub fn postgres(self) -> Self {
+        self.argument("--postgres").argument("127.0.0.1:0")
+    }
+
     /// Waits this long for the broker to become ready, and to stop.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
@@ -194,13 +200,16 @@ pub struct Addresses {
     pub admin: String,
     /// For `--http`, if the test sets that.
     pub http: String,
+    /// For `--postgres`, if the test sets that.
+    pub postgres: String,
 }
 
 impl Addresses {
     /// Chooses [stable ports](stable_port).
     pub fn choose() -> Tested<Self> {
         let (plain, login, tls) = (stable_address()?, stable_address()?, stable_address()?);
-        Ok(Self { plain, login, tls, admin: stable_address()?, http: stable_address()? })
+        let (admin, http, postgres) = (stable_address()?, stable_address()?, stable_address()?);
+        Ok(Self { plain, login, tls, admin, http, postgres })
     }
 }
 
@@ -304,6 +313,13 @@ impl Broker {
     /// Errors: it was not started with `--http`.
     pub fn http(&self) -> Tested<&str> {
         self.listener("http")
+    }
+
+    /// `host:port` of the PostgreSQL port.
+    ///
+    /// Errors: it was not started with `--postgres`.
+    pub fn postgres(&self) -> Tested<&str> {
+        self.listener("postgres")
     }
 
     /// Its data directory.

@@ -305,6 +305,10 @@ fn options(site: &Site, options: BrokerOptions, node: usize) -> BrokerOptions {
     if site.has_rust_pipelines {
         options = options.argument("--counts").argument("--parts");
     }
+    if site.has_postgres {
+        options = options.argument("--postgres").argument(&addresses.postgres);
+        options = options.set("postgres.ssl.enable", "false");
+    }
     if node.is_multiple_of(2) {
         options = options.set("memory.bytes", &SMALL_MEMORY_BYTES.to_string());
     }

@@ -33,6 +33,8 @@ pub(super) struct Site {
     keys: TempDir,
     /// Whether the nodes run the pipelines of [`numbers`](crate::numbers).
     pub has_rust_pipelines: bool,
+    /// Whether the nodes have a PostgreSQL port. Those of release 1.0 do not.
+    pub has_postgres: bool,
     /// The client settings of the first user.
     pub admin_settings: PathBuf,
     /// By node id, from 1, including nodes that have not joined yet or were removed.
@@ -86,10 +88,13 @@ impl Site {
         let keys = paths::fresh("keys")?;
         let admin_settings = Setup::prepare(keys.path())?.client_settings();
         let addresses = (0..nodes).map(|_| Addresses::choose()).collect::<Tested<_>>()?;
+        let mut serve = process::isolated(binaries.vltava);
+        let help = process::succeed(serve.args(["serve", "--help"]), b"", COMMAND_DEADLINE)?;
         Ok(Self {
             binary: binaries.vltava.to_owned(),
             keys,
             has_rust_pipelines: binaries.pipelines.is_some(),
+            has_postgres: help.stdout.contains("--postgres"),
             admin_settings,
             addresses,
             webhook: Webhook::start()?,

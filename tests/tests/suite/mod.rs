@@ -17,6 +17,7 @@ mod machine;
 mod orders;
 mod packaging;
 mod pipelines;
+mod postgres;
 mod quotas;
 mod security;
 mod share_groups;
@@ -66,6 +67,7 @@ pub(crate) fn main() -> ExitCode {
     orders::add(&mut suite);
     packaging::add(&mut suite);
     pipelines::add(&mut suite);
+    postgres::add(&mut suite);
     quotas::add(&mut suite);
     security::add(&mut suite);
     share_groups::add(&mut suite);

@@ -284,6 +284,7 @@ mod tests {
             admin: None,
             http: None,
             registry: None,
+            postgres: None,
             cluster: ClusterFlags::default(),
         };
         let settings = Settings::collect(None, [], &sets).unwrap().settings;

@@ -101,7 +101,7 @@ pub async fn start(cx: RequestContext, body: Bytes) -> Stage {
         return Stage::Done(Reply::Close(CloseCause::Malformed(cause)));
     }
     let is_long = entries > INLINE_ENTRIES_MAX;
-    let permits = is_long.then(|| cx.portion(&cx.shared.long_requests));
+    let permits = is_long.then(|| cx.long_permits());
     let cx = if is_long { cx.into_long() } else { cx };
     let is_small = body.len() <= COALESCED_BYTES_MAX;
     let work = async move {

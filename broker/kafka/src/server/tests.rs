@@ -1,7 +1,10 @@
+use std::time::Duration;
+
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use vltava_metadata::config::value::ConfigValue;
+use vltava_metadata::config::value::{ConfigValue, ConnectionsPerIp};
 use vltava_node::limits::request_memory::RequestMemory;
+use vltava_node::listener::bind;
 use vltava_protocol::messages::{ApiKey, HeartbeatResponse, encode_response};
 
 use super::*;
@@ -40,7 +43,7 @@ fn start_with(limits: Limits) -> (Server, ConnectionMetrics) {
     let listener = bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let (_, limits) = tokio::sync::watch::channel(limits);
     (
-        Server::start(listener, limits, connection, ListenerSecurity::default(), |_, _| Echo)
+        super::start(listener, limits, connection, ListenerSecurity::default(), |_, _| Echo)
             .unwrap(),
         metrics,
     )
@@ -112,35 +115,4 @@ async fn a_port_in_use_is_an_error_at_bind() {
     let (server, _) = start(10, 10);
     assert_eq!(bind(server.addr()).unwrap_err().kind(), io::ErrorKind::AddrInUse);
     server.shutdown_within(TIMEOUT).await;
-}
-
-#[tokio::test]
-async fn wildcard_of_ipv6_accepts_ipv4_with_and_without_ipv6() {
-    let without_ipv6: fn() -> io::Result<TcpSocket> = || Err(rustix::io::Errno::AFNOSUPPORT.into());
-    let all = "[::]:0".parse().unwrap();
-    for listener in [bind(all), bind_with(all, without_ipv6)] {
-        let listener = listener.unwrap();
-        TcpStream::connect(("127.0.0.1", listener.local_addr().unwrap().port())).await.unwrap();
-    }
-    assert!(bind_with("[::1]:0".parse().unwrap(), without_ipv6).is_err());
-}
-
-#[test]
-fn log_lines_show_a_bounded_client_id() {
-    let addr = "127.0.0.1:1".parse().unwrap();
-    let peer = ClientConnection::new(1, addr, addr);
-    assert_eq!(peer.client_id(), "");
-    peer.set_client_id(&"x".repeat(1000));
-    peer.set_client_id("second");
-    assert_eq!(peer.client_id().len(), CLIENT_ID_CHARS_MAX);
-}
-
-#[tokio::test]
-async fn an_accepted_socket_sends_at_once() {
-    let listener = bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let local = listener.local_addr().unwrap();
-    let client = TcpStream::connect(local).await.unwrap();
-    let (socket, peer) = listener.accept().await.unwrap();
-    assert_eq!((peer, set_up(&socket, peer).unwrap()), (client.local_addr().unwrap(), local));
-    assert!(socket.nodelay().unwrap());
 }

@@ -299,7 +299,7 @@ impl FetchSessions {
             let (limit, user, max) = (Limit::FetchSessions, owner.name().to_owned(), self.slots);
             let wanted = 1 + table.slots.values().filter(|slot| slot.owner == owner).count();
             drop(table);
-            self.limits.refuse(Exceeded { limit, user, wanted, max });
+            self.limits.refuse(Exceeded { limit, user, wanted, max, is_lowered: false });
             return None;
         };
         let id = table.fresh_id();

@@ -6,9 +6,8 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use vltava_metadata::MetadataImage;
+use vltava_node::listener::ClientConnection;
 use vltava_node::security::login::LoggedIn;
-
-use crate::server::ClientConnection;
 
 /// The connections of authenticated users, so that they can be closed when a user changes.
 #[derive(Debug, Default)]

@@ -8,8 +8,12 @@
 use vltava_protocol::record::batch::TimestampType;
 use vltava_storage::log::Durability;
 
+use self::constants::{
+    AUTHORIZERS, CLIENT_AUTH, CODECS, DURABILITIES, FLUSH, JITTER, LEVELS, MECHANISMS, MIGRATIONS,
+    POLICIES, POSTGRES_LOGINS, PROTOCOL_MAP, PROTOCOLS, RETENTION, ROLL, TIMESTAMPS,
+};
 pub use self::flags::{ClusterFlags, Flags, HostPort, address, host_and_port};
-use super::key::{Bound, ConfigKey, Synonym, Unit, key, unset};
+use super::key::{Bound, ConfigKey, key, unset};
 use super::no_effect::{
     ALL_AT_ONCE, ALL_PROTOCOLS, BUFFERS, CLEANS, CORES, FIXED, GROWS, MAJORITY, NO_JITTER,
     NO_TIERS, ON_CHANGE, ONLY_ACLS, PEERS, PEM_ONLY, SENT, SYNCED, VERIFIED, VOTES, WITH_OFFSETS,
@@ -19,29 +23,8 @@ use super::value::{CleanupPolicy, CompressionType, ConnectionsPerIp};
 use crate::ClusterVersion;
 
 mod checks;
+mod constants;
 mod flags;
-
-const CODECS: &[&str] = &["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
-const POLICIES: &[&str] = &["compact", "delete"];
-const TIMESTAMPS: &[&str] = &["CreateTime", "LogAppendTime"];
-const DURABILITIES: &[&str] = &["fsync", "page-cache"];
-const PROTOCOLS: &[&str] = &["classic", "consumer", "share", "streams"];
-const LEVELS: &[&str] = &["critical", "warning", "info"];
-const MIGRATIONS: &[&str] = &["disabled", "downgrade", "upgrade", "bidirectional"];
-
-const AUTHORIZERS: &[&str] = &["", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"];
-const MECHANISMS: &[&str] = &["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN", "OAUTHBEARER"];
-const CLIENT_AUTH: Bound = Bound::OneOf(&["required", "requested", "none"]);
-const PROTOCOL_MAP: &str =
-    "SASL_SSL:SASL_SSL,PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT";
-
-const ROLL: &[Synonym] = &[Synonym { name: "log.roll.hours", unit: Unit::Hours }];
-const JITTER: &[Synonym] = &[Synonym { name: "log.roll.jitter.hours", unit: Unit::Hours }];
-const FLUSH: &[Synonym] = &[Synonym { name: "log.flush.scheduler.interval.ms", unit: Unit::Same }];
-const RETENTION: &[Synonym] = &[
-    Synonym { name: "log.retention.minutes", unit: Unit::Minutes },
-    Synonym { name: "log.retention.hours", unit: Unit::Hours },
-];
 
 config_table! {
     /// The values of one run: the flags, and each key of the table under its own name.
@@ -125,8 +108,8 @@ config_table! {
     /// How long a SASL login lasts before the client must re-authenticate (KIP-368). With 0, a login with a
     /// password has no limit, and one with a token lasts until the token expires, but at most an hour.
     connections_max_reauth_ms: i64 = key("connections.max.reauth.ms", "0").at_least(0);
-    /// Whether the console shows records even if other machines can reach the admin listener and no login is
-    /// required. Not a Kafka setting.
+    /// Whether the console and the PostgreSQL port show records even if other machines can reach them and no
+    /// login is required. Not a Kafka setting.
     console_records_public: bool = key("console.records.public", "false");
     /// The address at which browsers reach the console through a reverse proxy, such as
     /// `https://ops.example/vltava/`. Not a Kafka setting.
@@ -445,6 +428,12 @@ config_table! {
     /// deleted.
     offsets_topic_segment_bytes: i32 =
         key("offsets.topic.segment.bytes", "4194304").at_least(1);
+    /// How PostgreSQL clients log in. `password` also accepts tokens; it and `cert` need TLS. By default,
+    /// `scram-sha-256` if there is an authorizer, and no login otherwise. Not a Kafka setting.
+    postgres_authentication: Option<String> =
+        unset("postgres.authentication").bound(POSTGRES_LOGINS).since(ClusterVersion::V6);
+    /// Whether PostgreSQL clients must use TLS. Not a Kafka setting.
+    postgres_ssl_enable: bool = key("postgres.ssl.enable", "false").since(ClusterVersion::V6);
     /// Whether a node is a broker, a controller, or both.
     _: Vec<String> = key("process.roles", "broker,controller").no_effect(PEERS);
     /// How often to look for expired idempotent producers.

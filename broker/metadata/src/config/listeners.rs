@@ -50,6 +50,27 @@ impl BrokerConfig {
         client_auth(KEY, mode, truststore, Some(&self.ssl_principal_mapping_rules))
     }
 
+    /// Whether the PostgreSQL port is open and uses TLS.
+    pub fn has_postgres_tls(&self) -> bool {
+        self.flags.postgres.is_some() && self.postgres_ssl_enable
+    }
+
+    /// How the PostgreSQL port authenticates clients by their certificates, if it does.
+    pub fn postgres_client_auth(&self) -> Result<Option<ClientAuth>, ConfigError> {
+        const KEY: &str = "postgres.authentication";
+        match self.flags.postgres.and(self.postgres_authentication.as_deref()) {
+            Some(method @ ("password" | "cert")) if !self.postgres_ssl_enable => {
+                let rule = "it needs postgres.ssl.enable=true".to_owned();
+                Err(ConfigError::Value { name: KEY, value: method.to_owned(), rule })
+            }
+            Some("cert") => {
+                let truststore = self.ssl_truststore_location.as_deref();
+                client_auth(KEY, "cert", truststore, Some(&self.ssl_principal_mapping_rules))
+            }
+            _ => Ok(None),
+        }
+    }
+
     /// For a listener with TLS. As in Kafka, one with SASL ignores `ssl.client.auth` without its prefix
     /// (KIP-684).
     fn client_auth_of(
@@ -192,7 +213,7 @@ fn client_auth(
         ConfigError::Value { name, value: mode.to_owned(), rule }
     })?;
     Ok(Some(ClientAuth {
-        is_required: mode == "required",
+        is_required: mode != "requested",
         truststore: truststore.to_owned(),
         mapping_rules: mapping_rules.map(str::to_owned),
     }))

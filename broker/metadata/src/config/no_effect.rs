@@ -44,7 +44,7 @@ mod tests {
     use crate::config::key::ConfigKey;
     use crate::config::resource::ResourceKind;
     use crate::config::topic::{
-        PLACEMENT_FOLLOWS, ROWS, TABLE, TOPIC_KEYS, TopicConfig, topic_key,
+        INDEX, INDEX_COLUMNS, PLACEMENT_FOLLOWS, ROWS, TABLE, TOPIC_KEYS, TopicConfig, topic_key,
     };
 
     fn has_field(key: &ConfigKey, fields: &[&str]) -> bool {
@@ -55,7 +55,8 @@ mod tests {
     fn key_without_a_field_is_marked_or_inherited() {
         for key in TOPIC_KEYS.iter().filter(|key| !has_field(key, TopicConfig::FIELDS)) {
             // These are read from the metadata.
-            let is_used = [PLACEMENT_FOLLOWS, ROWS, TABLE].contains(&key.name);
+            let is_used =
+                [INDEX, INDEX_COLUMNS, PLACEMENT_FOLLOWS, ROWS, TABLE].contains(&key.name);
             assert!(is_used || key.no_effect.is_some(), "{} is neither used nor marked", key.name);
         }
         let resources = [ResourceKind::Group, ResourceKind::ClientMetrics];

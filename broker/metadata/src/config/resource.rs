@@ -269,6 +269,7 @@ mod tests {
             admin: None,
             http: None,
             registry: None,
+            postgres: None,
             cluster: ClusterFlags::default(),
         };
         BrokerConfig::new(flags, Settings::default()).unwrap()

@@ -21,6 +21,11 @@ use crate::ClusterVersion;
 pub const DEAD_LETTERS_ENABLED: &str = "errors.deadletterqueue.group.enable";
 /// The topic on whose nodes a topic keeps its partitions.
 pub const PLACEMENT_FOLLOWS: &str = "placement.follows";
+/// What the replicas of a topic index. Its only value is [`INDEX_KEY`].
+pub const INDEX: &str = "vltava.index";
+pub const INDEX_KEY: &str = "key";
+/// The columns that make up the keys of a topic with an index, with commas between them.
+pub const INDEX_COLUMNS: &str = "vltava.index.columns";
 /// What the records of a topic mean to SQL. Its only value is [`ROWS_TABLE`].
 pub const ROWS: &str = "vltava.rows";
 pub const ROWS_TABLE: &str = "table";
@@ -232,6 +237,12 @@ config_table! {
     _: bool = key("unclean.leader.election.enable", "false")
         .synonyms(&[same("unclean.leader.election.enable")])
         .no_effect(VOTES);
+    /// `key` if each replica keeps the last record of each key, so that SQL finds a row without a scan.
+    /// `CREATE INDEX` sets it, and `DROP INDEX` removes it. It needs cluster version 6. Not a Kafka setting.
+    _: Option<String> = unset(INDEX).bound(Bound::OneOf(&[INDEX_KEY])).since(ClusterVersion::V6);
+    /// The columns that make up the key of each record, with commas between them. Without them, only
+    /// conditions on `_key` use the index. `CREATE INDEX` checks and sets them. Not a Kafka setting.
+    _: Option<String> = unset(INDEX_COLUMNS).since(ClusterVersion::V6);
     /// `table` if each record replaces the previous one with its key. SQL then reads the topic only as
     /// a table, or as `CHANGES(topic)`. A pipeline sets it when it creates its table. Not a Kafka setting.
     _: Option<String> = unset(ROWS).bound(Bound::OneOf(&[ROWS_TABLE]));

@@ -22,6 +22,7 @@ pub(super) fn config(sets: &[&str]) -> BrokerConfig {
         admin: None,
         http: None,
         registry: None,
+        postgres: None,
         cluster: ClusterFlags::default(),
     };
     BrokerConfig::new(flags, settings).unwrap()

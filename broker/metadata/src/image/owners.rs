@@ -29,7 +29,7 @@ pub(super) struct Owned {
 
 impl MetadataImage {
     /// The user for whom a topic counts.
-    pub(crate) fn topic_owner(&self, id: TopicId) -> Option<&Arc<str>> {
+    pub fn topic_owner(&self, id: TopicId) -> Option<&Arc<str>> {
         self.owners.iter().find(|(_, owned)| owned.topics.contains(&id)).map(|(user, _)| user)
     }
 

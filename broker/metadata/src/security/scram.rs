@@ -48,18 +48,29 @@ pub struct ClientFirst {
 
 impl ClientFirst {
     pub fn parse(message: &[u8]) -> Result<Self, ScramError> {
+        Self::read(message, None)
+    }
+
+    /// Parses the message of a PostgreSQL client, which has named its user before. Such a client may also
+    /// state that it supports channel binding, which is harmless, because the server never offers it.
+    pub fn parse_for(user: &str, message: &[u8]) -> Result<Self, ScramError> {
+        Self::read(message, Some(user))
+    }
+
+    fn read(message: &[u8], named: Option<&str>) -> Result<Self, ScramError> {
         if message.len() > MESSAGE_BYTES_MAX {
             return Err(ScramError::Malformed);
         }
         let message = std::str::from_utf8(message).map_err(|_| ScramError::Malformed)?;
         let (binding, rest) = message.split_once(',').ok_or(ScramError::Malformed)?;
-        if binding != "n" {
+        if !matches!((binding, named), ("n", _) | ("y", Some(_))) {
             return Err(ScramError::ChannelBinding);
         }
         let (authorization, bare) = rest.split_once(',').ok_or(ScramError::Malformed)?;
         let mut fields = bare.split(',');
         let name = fields.next().and_then(|field| field.strip_prefix("n="));
-        let user = name.and_then(unescaped).ok_or(ScramError::Malformed)?;
+        let user = name.and_then(|name| named.map(str::to_owned).or_else(|| unescaped(name)));
+        let user = user.ok_or(ScramError::Malformed)?;
         if !authorization.is_empty() {
             let other = authorization.strip_prefix("a=").and_then(unescaped);
             if other.ok_or(ScramError::Malformed)? != user {

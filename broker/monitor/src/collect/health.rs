@@ -101,7 +101,7 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
     problems.extend(suspects(node));
     problems.extend(damaged_records(&others));
     problems.extend(failing_work(node, &others));
-    problems.extend(memory_waits(node));
+    problems.extend(memory_shortage(node).or_else(|| memory_waits(node)));
     problems.extend(lost_producers(node));
     problems.extend(abandoned_replicas(node));
     problems.extend(paused_cleanup(&node.follower.image()));
@@ -201,6 +201,18 @@ fn failing_work(node: &Node, partitions: &[Arc<Partition>]) -> Option<HealthProb
     (!failed.is_empty()).then_some(HealthProblem { kind: ProblemKind::WorkFailing, line })
 }
 
+fn memory_shortage(node: &Node) -> Option<HealthProblem> {
+    node.limits.is_short().then(|| {
+        let [used, limit] =
+            [node.resources.used_bytes(), node.resources.bytes()].map(|it| it >> 20);
+        let line = format!(
+            "{MEMORY_LINE_START}: its process uses {used} MiB, and memory.bytes is {limit} MiB, so \
+             the limits of users are lowered"
+        );
+        HealthProblem { kind: ProblemKind::WorkFailing, line }
+    })
+}
+
 /// The memory pools with a long wait. Rebuilds and compactions always take turns, so they are left out.
 fn memory_waits(node: &Node) -> Option<HealthProblem> {
     let pools: Vec<&str> = Use::all()
@@ -212,8 +224,10 @@ fn memory_waits(node: &Node) -> Option<HealthProblem> {
         return None;
     }
     let pools = pools.join(", ");
-    let line =
-        format!("{MEMORY_LINE_START} for over {MEMORY_WAIT_SECONDS} s, in these pools: {pools}");
+    let line = format!(
+        "{MEMORY_LINE_START}: requests or tasks have waited for over {MEMORY_WAIT_SECONDS} s, in \
+         these pools: {pools}"
+    );
     Some(HealthProblem { kind: ProblemKind::WorkFailing, line })
 }
 

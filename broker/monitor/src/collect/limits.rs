@@ -63,9 +63,16 @@ fn stats_at(
     // A consumer without a fetch session only sends larger requests.
     refused.retain(|(it, _)| it.limit != Limit::FetchSessions && is_known(it.limit));
     refused.sort_by_key(|(_, times)| Reverse(*times));
-    let refused = refused.iter().map(|(Exceeded { limit, user, wanted, max }, times)| {
-        stats(*limit, user, *wanted, *max, *times)
-    });
+    let refused =
+        refused.iter().map(|(Exceeded { limit, user, wanted, max, is_lowered }, times)| {
+            let stats = stats(*limit, user, *wanted, *max, *times);
+            // The finding for this name speaks of rejections, and a backlog only delays.
+            if *is_lowered && *limit != Limit::RequestBacklog {
+                LimitStats { setting: "memory.bytes".to_owned(), ..stats }
+            } else {
+                stats
+            }
+        });
     let near = usages.into_iter().filter(|(it, part)| *part >= NEAR && is_known(it.limit));
     let near = near.map(|(Usage { limit, user, used }, _)| {
         stats(limit, &user, used, limits.max(limit, &user), 0)
@@ -93,7 +100,13 @@ mod tests {
     fn limits_that_release_1_0_lacks_are_sent_from_version_6_on() {
         let limits = UserLimits::default();
         for limit in [Limit::Groups, Limit::HttpRequests, Limit::AuditRate, Limit::AuditBacklog] {
-            limits.refuse(Exceeded { limit, user: "ada".to_owned(), wanted: 2, max: 1 });
+            limits.refuse(Exceeded {
+                limit,
+                user: "ada".to_owned(),
+                wanted: 2,
+                max: 1,
+                is_lowered: false,
+            });
         }
         let settings = |version| -> Vec<String> {
             let near = [Limit::Partitions, Limit::Producers]

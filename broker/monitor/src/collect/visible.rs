@@ -34,7 +34,7 @@ mod workers;
 
 /// The error for a request for records on an unprotected admin listener, which serves only statistics.
 pub const RECORDS_HIDDEN: &str = "Records are hidden, because other machines can reach this listener, \
-    and nobody has to log in. Set authorizer.class.name, use an admin listener on 127.0.0.1 without \
+    and nobody has to log in. Set authorizer.class.name, use a listener on 127.0.0.1 without \
     console.url through ssh -L or kubectl port-forward, or set console.records.public=true.";
 const WAIT_HIDDEN: &str = "the cause is in a topic that you may not describe";
 

@@ -10,6 +10,10 @@ use vltava_node::telemetry::metrics::Page;
 pub(super) fn write(node: &Node, page: &mut Page<'_>) -> fmt::Result {
     let MemoryUsage { limit_bytes, pools } = MemoryUsage::of(node);
     page.gauge("memory_limit_bytes", "Effective value of memory.bytes", limit_bytes)?;
+    let help = "Anonymous resident memory of the process, or 0 if it is unknown";
+    page.gauge("memory_used_bytes", help, node.resources.used_bytes() as u64)?;
+    let help = "1 while the node is short of memory and lowers the limits of users";
+    page.gauge("memory_short", help, u64::from(node.limits.is_short()))?;
     let limits = pools.iter().map(|pool| ([("pool", pool.name.as_str())], pool.limit_bytes));
     page.gauges("memory_pool_limit_bytes", "Size of a memory pool", limits)?;
     let used = pools.iter().map(|pool| ([("pool", pool.name.as_str())], pool.used_bytes));

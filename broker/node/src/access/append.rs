@@ -1,8 +1,8 @@
-//! Appends batches from HTTP requests, on whichever node leads the partition.
+//! Appends batches from HTTP requests and SQL statements, on whichever node leads the partition.
 //!
 //! A batch is retried if it cannot have reached the log. After an unknown outcome, it is retried only if
-//! its producer id [belongs to a request](ProducerId::is_request), because the log then drops duplicates.
-//! Otherwise the error says that the outcome is unknown.
+//! its producer id [belongs to a request](ProducerId::is_request) or a transaction, because the log then
+//! drops duplicates. Otherwise the error says that the outcome is unknown.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use vltava_metadata::security::Caller;
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{Offset, PartitionIndex, ProducerId};
+use vltava_protocol::ids::{Offset, PartitionIndex, ProducerId, Timestamp};
 use vltava_protocol::record::BatchHeader;
 
 use super::{Topic, validation};
@@ -20,6 +20,10 @@ use crate::partition::Partition;
 use crate::partition::admission::Writer;
 use crate::peers::appends::{Append, Appending, Refused};
 
+/// The most bytes of a batch that the node builds, unless the topic allows less.
+pub const BATCH_BYTES_MAX: usize = 512 << 10;
+/// An upper bound for the framing of a record.
+pub const RECORD_OVERHEAD_BYTES: usize = 40;
 /// A retry needs this much time before the deadline. Otherwise it would time out with an unknown outcome.
 const RETRY_TIME_MIN: Duration = Duration::from_millis(100);
 /// The time that a leader has for its response even if it is replaced. Only it knows the outcome.
@@ -61,13 +65,26 @@ impl Topic<'_> {
         batch: &Bytes,
         deadline: Instant,
     ) -> Result<Offset, NotCommitted> {
+        self.append_in(None, index, batch, deadline).await
+    }
+
+    /// Like [`Self::append`]. `transaction` is the start of the batch's transaction, whose coordinator
+    /// already has this partition.
+    pub(super) async fn append_in(
+        &self,
+        transaction: Option<Timestamp>,
+        index: PartitionIndex,
+        batch: &Bytes,
+        deadline: Instant,
+    ) -> Result<Offset, NotCommitted> {
         let producer = BatchHeader::parse(batch).map_or(ProducerId::NONE, |it| it.producer_id);
+        let is_idempotent = producer.is_request() || transaction.is_some();
         let mut leaders = self.node.peers.watch_leaders();
         loop {
-            let appended = self.append_once(index, batch, deadline).await;
+            let appended = self.append_once(transaction, index, batch, deadline).await;
             let Err(NotCommitted { code, is_unknown, .. }) = appended else { return appended };
             let may_retry =
-                code == ErrorCode::NotLeaderOrFollower && (!is_unknown || producer.is_request());
+                code == ErrorCode::NotLeaderOrFollower && (!is_unknown || is_idempotent);
             if !may_retry || !leaders.changed(deadline - RETRY_TIME_MIN).await {
                 return appended;
             }
@@ -76,6 +93,7 @@ impl Topic<'_> {
 
     async fn append_once(
         &self,
+        transaction: Option<Timestamp>,
         index: PartitionIndex,
         batch: &Bytes,
         deadline: Instant,
@@ -84,12 +102,12 @@ impl Topic<'_> {
         topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
         let local = self.node.partitions.get_by_id(topic.id, index);
         if let Some(local) = local.filter(|local| local.leadership().is_leader) {
-            return append_here(self.node, self.caller, &local, batch, deadline).await;
+            return append_here(self.node, self.caller, &local, transaction, batch, deadline).await;
         }
         let peers = &self.node.peers;
         let leader = peers.leader_elsewhere(topic.id, index);
         let leader = leader.ok_or(ErrorCode::NotLeaderOrFollower)?;
-        let answer = peers.append_alone(leader, (topic.id, index), batch.clone());
+        let answer = peers.append_alone(leader, (topic.id, index), transaction, batch.clone());
         let failure = async {
             sleep_until(deadline.min(Instant::now() + RESPONSE_TIME_MIN)).await;
             let is_gone = || peers.leader_elsewhere(topic.id, index) != Some(leader);
@@ -110,11 +128,11 @@ impl Topic<'_> {
 /// Appends a batch that another node has sent to this one.
 pub fn append_request(node: Arc<Node>, append: Append) -> Appending {
     Box::pin(async move {
-        let Append { topic, partition, batch, .. } = append;
+        let Append { topic, partition, batch, transaction, .. } = append;
         let local = node.partitions.get_by_id(topic, partition);
         let local = local.ok_or_else(|| on_the_wire(ErrorCode::NotLeaderOrFollower.into()))?;
         let deadline = Instant::now() + COMMIT_MAX;
-        append_here(&node, &Caller::system("peer"), &local, &batch, deadline)
+        append_here(&node, &Caller::system("peer"), &local, transaction, &batch, deadline)
             .await
             .map_err(on_the_wire)
     })
@@ -124,6 +142,7 @@ async fn append_here(
     node: &Arc<Node>,
     caller: &Caller,
     partition: &Partition,
+    transaction: Option<Timestamp>,
     batch: &Bytes,
     deadline: Instant,
 ) -> Result<Offset, NotCommitted> {
@@ -132,7 +151,8 @@ async fn append_here(
         return Err(ErrorCode::NotLeaderOrFollower.into());
     }
     let begun = Instant::now();
-    let admission = partition.admit(Writer::Http)?;
+    let mut admission = partition.admit(Writer::Http)?;
+    admission.transaction = transaction;
     let now = node.clock.now();
     let validated =
         validation::validate(node, caller, partition, &admission, batch, now, deadline).await;

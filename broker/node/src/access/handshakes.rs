@@ -18,7 +18,7 @@ pub struct Handshakes {
 }
 
 impl Handshakes {
-    /// `listener` is the name of a listener for Kafka clients.
+    /// `listener` is the name of a listener for Kafka or PostgreSQL clients.
     pub fn new(access: Access, listener: Option<&str>, tls: Arc<ListenerTls>) -> Self {
         Self { access: Access { listener: listener.map(Arc::from), ..access }, tls }
     }

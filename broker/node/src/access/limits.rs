@@ -42,6 +42,11 @@ impl Access {
         pool.of(is_limited.then_some(user))
     }
 
+    /// Whether the node is short of memory, and the limits per user apply to the caller.
+    pub fn must_save_memory(&self) -> bool {
+        self.node.limits.is_short() && self.sender().is_limited
+    }
+
     /// The caller's [portion](Self::portion) of the node's memory for one use, in bytes.
     pub fn memory(&self, of: Use) -> Pool {
         self.portion(self.node.resources.pool(of))

@@ -159,7 +159,7 @@ impl<'a> Metadata<'a> {
 
     /// Whether the caller's statements may name a secret. A dry run does not allow it: it is for the rules of
     /// clients that were working before, and a secret leads outside the cluster.
-    pub(crate) fn may_use_secret(&self, secret: &str) -> bool {
+    pub fn may_use_secret(&self, secret: &str) -> bool {
         self.policy.is_unlimited(self.caller) || self.image.acls.allows_secret(self.caller, secret)
     }
 

@@ -21,6 +21,19 @@ impl Access {
         Some(Duration::from_millis(ms.unsigned_abs()))
     }
 
+    /// Completes when the user is deleted or gets another password, or when its token expires or the token's
+    /// key is withdrawn. Cancel-safe.
+    pub async fn login_ended(&self, user: &LoggedIn) {
+        match self.identity_provider().filter(|_| user.token_expiry().is_some()) {
+            Some(provider) => {
+                let left = provider.time_left(user, self.clock().now());
+                // Either way, the login has ended.
+                let _ = tokio::time::timeout(left, provider.withdrawn(user)).await;
+            }
+            None => self.until(|| !user.is_valid(&self.login_metadata())).await,
+        }
+    }
+
     /// The provider whose tokens this node accepts.
     pub fn identity_provider(&self) -> Option<&IdentityProvider> {
         self.node.identity_provider.as_ref()

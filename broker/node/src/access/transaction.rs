@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
+use vltava_coordinator::group::ids::TEXT_BYTES_MAX;
 use vltava_coordinator::transaction::TransactionShard;
 use vltava_coordinator::transaction::records::{
     TransactionMetadata, TransactionPartition, TransactionState,
@@ -14,7 +15,7 @@ use vltava_metadata::decide::ControlError;
 use vltava_metadata::image::TRANSACTIONS_TOPIC;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{NodeId, PartitionIndex, Timestamp};
+use vltava_protocol::ids::{NodeId, PartitionIndex, ProducerId, Timestamp};
 use vltava_protocol::record::TransactionResult;
 use vltava_replication::replica::TransactionEnd;
 
@@ -197,6 +198,41 @@ impl Transaction<'_> {
         context.submit_in(None, self.access.sender(), (self.id.into(), request))
     }
 
+    /// Like [`submit`](Self::submit), and waits for the response. If the coordinator needs a new producer id,
+    /// `request` gets one from `allocate`. The wait for the markers of the previous transaction ends after a
+    /// few seconds, with `CONCURRENT_TRANSACTIONS`.
+    pub async fn request(
+        &self,
+        request: impl Fn(Option<ProducerId>) -> TransactionRequest,
+        allocate: impl Future<Output = Result<i64, ControlError>>,
+    ) -> Result<TransactionResponse, ErrorCode> {
+        if self.id.is_empty() || self.id.len() > TEXT_BYTES_MAX {
+            return Err(ErrorCode::InvalidRequest);
+        }
+        let response = self.response_to(request(None)).await?;
+        if !matches!(response, TransactionResponse::NeedsProducerId) {
+            return Ok(response);
+        }
+        let fresh = allocate.await.map_err(|error| {
+            tracing::warn!(%error, "cannot allocate producer ids");
+            // Clients retry on this error until a block is available.
+            ErrorCode::CoordinatorLoadInProgress
+        })?;
+        self.response_to(request(Some(ProducerId(fresh)))).await
+    }
+
+    async fn response_to(
+        &self,
+        request: TransactionRequest,
+    ) -> Result<TransactionResponse, ErrorCode> {
+        let response = self.submit(request)?;
+        let response = timeout(VERIFICATION_MAX, response.wait()).await;
+        match response.map_err(|_| ErrorCode::ConcurrentTransactions)?? {
+            TransactionResponse::Failed(code) => Err(code),
+            response => Ok(response),
+        }
+    }
+
     /// The committed state of the id; `None` if it does not exist. Errors: those of [`submit`](Self::submit).
     pub fn state(&self) -> Result<Option<TransactionMetadata>, ErrorCode> {
         let context = self.access.node.transactions.context_of(self.id)?;
@@ -228,13 +264,11 @@ impl Transaction<'_> {
         &self,
         VerifyTransaction { producer, partitions, may_add, .. }: VerifyTransaction,
     ) -> Result<VerifiedTransaction, ErrorCode> {
-        let response = self.submit(TransactionRequest::Verify { producer, partitions, may_add })?;
-        let response = timeout(VERIFICATION_MAX, response.wait()).await;
-        match response.map_err(|_| ErrorCode::ConcurrentTransactions)?? {
+        match self.response_to(TransactionRequest::Verify { producer, partitions, may_add }).await?
+        {
             TransactionResponse::Verified { started, are_members } => {
                 Ok(VerifiedTransaction { started, are_members })
             }
-            TransactionResponse::Failed(code) => Err(code),
             _ => Err(ErrorCode::UnknownServerError),
         }
     }

@@ -21,15 +21,27 @@ pub const ERROR_HIDDEN: &str = "the response may quote a record, so it is not sh
 /// The placeholder for a hidden topic name. It is not a valid name, so no command can act on it.
 pub const TOPIC_HIDDEN: &str = "(hidden)";
 
-/// Whether the admin listener is restricted to local or authenticated users. Through a reverse proxy, other
-/// machines also reach a listener on loopback.
-pub fn is_protected(access: &Access) -> bool {
-    let config = access.config();
-    let is_direct = config.console_url.is_empty();
-    config.flags.admin.is_none_or(|addr| addr.ip().is_loopback() && is_direct) || access.refuses()
+impl Access {
+    /// The same access for a client of the PostgreSQL port.
+    #[must_use]
+    pub fn on_postgres_port(&self) -> Self {
+        Self { is_postgres: true, ..self.clone() }
+    }
 }
 
-/// Whether the admin listener shows records to callers with the Read permission.
+/// Whether the caller's port, which is the admin listener or the PostgreSQL port, is restricted to local or
+/// authenticated users. Through a reverse proxy, other machines also reach a listener on loopback.
+pub fn is_protected(access: &Access) -> bool {
+    let config = access.config();
+    let (address, is_direct) = if access.is_postgres {
+        (config.flags.postgres, true)
+    } else {
+        (config.flags.admin, config.console_url.is_empty())
+    };
+    address.is_none_or(|addr| addr.ip().is_loopback() && is_direct) || access.refuses()
+}
+
+/// Whether that port shows records to callers with the Read permission.
 pub fn shows_records(access: &Access) -> bool {
     is_protected(access) || access.config().console_records_public
 }

@@ -15,6 +15,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use tokio::time::MissedTickBehavior;
+use vltava_metadata::ClusterVersion;
 use vltava_metadata::image::PartitionImage;
 use vltava_storage::flush::Unwritten;
 use vltava_storage::flusher::{FlushError, FlushQueue, Flusher};
@@ -25,6 +26,7 @@ use crate::log_dir::LogDir;
 use crate::log_dir::append_quota::AppendQuota;
 use crate::partitions::Partitions;
 use crate::pipelines::task_producers;
+use crate::resources::anonymous_bytes;
 use crate::stream_port::NodeLogs;
 use crate::telemetry::failures::ON_DEMAND;
 use crate::telemetry::metrics::Metrics;
@@ -45,6 +47,8 @@ const MOVING_EVERY: Duration = Duration::from_millis(500);
 const RECONCILE_MAX: Duration = Duration::from_secs(10);
 /// How often to check whether the disk has filled up, because other nodes should then lead immediately.
 const DISK_FULL_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How often to measure the memory of the process.
+const MEASURE_EVERY: Duration = Duration::from_millis(50);
 /// The maximum number of file parts queued for write-back, of at least 4 MiB each. Appends wait before they
 /// fill this queue.
 const WRITE_BACK_PARTS_MAX: usize = 512;
@@ -279,11 +283,11 @@ impl<F: Fn()> WriteBack<F> {
     }
 }
 
-/// The tasks for retention, for producers, for the cluster, and for transactions. Dropping this stops them.
+/// The tasks for retention, memory, producers, the cluster and transactions. Dropping this stops them.
 /// Retention has its own task, because it must not wait for other nodes: two full disks would otherwise wait
 /// for each other.
 #[derive(Debug)]
-pub struct Housekeeper([tokio::task::JoinHandle<()>; 6]);
+pub struct Housekeeper([tokio::task::JoinHandle<()>; 7]);
 
 impl Housekeeper {
     pub fn start(node: &Arc<Node>) -> Self {
@@ -292,6 +296,7 @@ impl Housekeeper {
             node.config.transaction_abort_timed_out_transaction_cleanup_interval_ms.unsigned_abs();
         Self([
             tasks::spawn(run_housekeeping(node.clone())),
+            tasks::spawn(measure_memory(node.clone())),
             tasks::spawn(expire_producers(node.clone())),
             tasks::spawn(remove_unused_checkpoints(node.clone())),
             tasks::spawn(reconcile_cluster(node.clone())),
@@ -343,6 +348,17 @@ async fn run_housekeeping(node: Arc<Node>) {
             tracing::error!(%failure, "housekeeping failed");
             log_dir.note_failure("complete its housekeeping", every);
         }
+    }
+}
+
+/// Begins and ends shortages of memory. Like all new limits, they apply from cluster version 6 on.
+async fn measure_memory(node: Arc<Node>) {
+    loop {
+        if let Some(bytes) = anonymous_bytes() {
+            let is_enforced = node.follower.image().version >= ClusterVersion::V6;
+            node.resources.note_used(bytes, &node.limits, is_enforced, || node.usage());
+        }
+        tokio::time::sleep(MEASURE_EVERY).await;
     }
 }
 

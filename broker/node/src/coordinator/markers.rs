@@ -141,7 +141,7 @@ impl MarkerWriter {
     }
 
     /// The live node that leads a partition.
-    pub(super) fn leader_of(&self, topic: TopicId, index: PartitionIndex) -> Option<NodeId> {
+    pub(crate) fn leader_of(&self, topic: TopicId, index: PartitionIndex) -> Option<NodeId> {
         let local = self.partitions.get_by_id(topic, index);
         if local.is_some_and(|local| local.leadership().is_leader) {
             return Some(self.peers.own_id());

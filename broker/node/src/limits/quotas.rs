@@ -36,8 +36,8 @@ mod pipelines;
 
 /// The client id of all requests over HTTP.
 pub const HTTP_CLIENT_ID: &str = "http";
-/// The client id of all SQL pipelines.
-const PIPELINES_CLIENT_ID: &str = "pipelines";
+/// The client id of all SQL pipelines, and of the tasks that fill indexes.
+pub(crate) const PIPELINES_CLIENT_ID: &str = "pipelines";
 /// If a user has so many buckets for client ids that have disconnected, its new client ids share one.
 const IDLE_BUCKETS_MAX: usize = 1_000;
 /// The client id of that bucket.

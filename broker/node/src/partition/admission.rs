@@ -51,7 +51,7 @@ const EPOCH_PER_TRANSACTION_FROM: i16 = 12;
 pub enum Writer {
     /// A Produce request. Unlike in Kafka, no client id allows it to write to internal topics.
     Client { produce_version: i16, acks: Acks },
-    /// A request over HTTP.
+    /// A request over HTTP, or an `INSERT` or `DELETE`.
     Http,
     /// A mirror of another cluster. Its batches keep their offsets.
     Mirror,
@@ -336,8 +336,8 @@ impl Admission {
         split_batches(records).map(batch).collect()
     }
 
-    /// Rejects transactional batches of other writers than clients, and producer ids that are reserved for
-    /// tasks or HTTP requests.
+    /// Rejects transactional batches of other writers than clients and SQL, and producer ids that are
+    /// reserved for tasks or HTTP requests.
     fn check_producer(&self, batch: Validated) -> Result<Validated, Rejected> {
         let producer = batch.header.producer_id;
         let is_foreign = match self.writer {
@@ -345,8 +345,9 @@ impl Admission {
             Writer::Task(_) => self.kind == TopicKind::Repartition && !producer.is_task(),
             Writer::Http | Writer::Mirror | Writer::Coordinator(_) => false,
         };
-        let may_be_transactional =
-            matches!(self.writer, Writer::Client { .. }) && self.kind != TopicKind::Schemas;
+        let may_be_transactional = (matches!(self.writer, Writer::Client { .. })
+            || self.transaction.is_some())
+            && self.kind != TopicKind::Schemas;
         let (code, message) = if batch.header.attributes.is_transactional() && !may_be_transactional
         {
             (ErrorCode::InvalidTxnState, "this topic does not accept transactional records")

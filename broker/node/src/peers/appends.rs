@@ -7,6 +7,9 @@
 //!          | length u16 | reason, in UTF-8
 //! ```
 //!
+//! From cluster version 6 on, a batch of a transaction has the start of that transaction in place of its
+//! session, with the highest bit set.
+//!
 //! There is one connection to each node, opened on demand. All integers are big-endian. While
 //! appends are pending, the leader's node also sends an answer with a reserved id every second, to
 //! show that it is alive.
@@ -33,7 +36,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 use uuid::Uuid;
-use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId};
+use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex, Timestamp, TopicId};
 use vltava_replication::codec::FRAME_BYTES_MAX;
 use vltava_replication::leaders::{LeaderTable, NOBODY};
 
@@ -51,6 +54,8 @@ const ANSWER_BYTES: usize = 8 + 1 + 8 + 2;
 const COMMITTED: u8 = 0;
 /// Takes the place of a session id for batches whose order does not matter.
 const ALONE: u64 = 0;
+/// Marks the start of a transaction in the place of a session id.
+const IN_TRANSACTION: u64 = 1 << 63;
 /// The id of an answer that only shows that the node is alive.
 const PING: u64 = u64::MAX;
 /// Each append takes at least this much of the memory, which also bounds their number.
@@ -95,6 +100,8 @@ pub struct Append {
     pub batch: Bytes,
     /// Whether it belongs to no [`AppendSession`].
     pub is_alone: bool,
+    /// The start of its transaction. Such a batch has no session.
+    pub transaction: Option<Timestamp>,
 }
 
 /// Resolves once the batch is committed or has failed. Returns the offset of its first record.
@@ -173,10 +180,14 @@ impl Peers {
         self: &Arc<Self>,
         node: NodeId,
         (topic, partition): (TopicId, PartitionIndex),
+        transaction: Option<Timestamp>,
         batch: Bytes,
     ) -> oneshot::Receiver<Result<Offset, Refused>> {
         let alone = AppendSession { node, topic, partition, id: ALONE, is_ended: Arc::default() };
-        self.append(&alone, None, batch)
+        self.enqueue_append(
+            &alone,
+            Append { topic, partition, epoch: None, batch, is_alone: true, transaction },
+        )
     }
 
     /// Appends a batch. An error of the receiver means that the outcome is unknown, and that
@@ -187,9 +198,17 @@ impl Peers {
         epoch: Option<LeaderEpoch>,
         batch: Bytes,
     ) -> oneshot::Receiver<Result<Offset, Refused>> {
+        let (topic, partition) = (session.topic, session.partition);
+        let append = Append { topic, partition, epoch, batch, is_alone: false, transaction: None };
+        self.enqueue_append(session, append)
+    }
+
+    fn enqueue_append(
+        self: &Arc<Self>,
+        session: &AppendSession,
+        append: Append,
+    ) -> oneshot::Receiver<Result<Offset, Refused>> {
         let (answer, answered) = oneshot::channel();
-        let (topic, partition, is_alone) = (session.topic, session.partition, session.id == ALONE);
-        let append = Append { topic, partition, epoch, batch, is_alone };
         let mut to = self.appends.to.lock();
         let sender = to.entry(session.node).or_insert_with(|| {
             let capacity =
@@ -347,7 +366,7 @@ fn put_append(head: &mut BytesMut, id: u64, session: u64, append: &Append) {
     let Append { topic, partition, epoch, batch, .. } = append;
     head.put_u32((HEAD_BYTES + batch.len()) as u32);
     head.put_u64(id);
-    head.put_u64(session);
+    head.put_u64(append.transaction.map_or(session, |start| IN_TRANSACTION | start.0 as u64));
     head.put_slice(topic.0.as_bytes());
     head.put_i32(partition.0);
     head.put_i32(epoch.unwrap_or(LeaderEpoch::NONE).0);
@@ -450,8 +469,10 @@ fn take_append(buffer: &mut BytesMut) -> io::Result<Option<(u64, u64, Append)>> 
     let topic = TopicId(Uuid::from_u128(frame.get_u128()));
     let partition = PartitionIndex(frame.get_i32());
     let epoch = Some(LeaderEpoch(frame.get_i32())).filter(|epoch| *epoch != LeaderEpoch::NONE);
+    let transaction = session.checked_sub(IN_TRANSACTION).map(|start| Timestamp(start as i64));
+    let session = if transaction.is_some() { ALONE } else { session };
     let is_alone = session == ALONE;
-    Ok(Some((id, session, Append { topic, partition, epoch, batch: frame, is_alone })))
+    Ok(Some((id, session, Append { topic, partition, epoch, batch: frame, is_alone, transaction })))
 }
 
 #[cfg(test)]
@@ -466,7 +487,7 @@ mod tests {
     fn append(epoch: Option<i32>, batch: &'static [u8]) -> Append {
         let (topic, partition) = (TopicId(Uuid::from_u128(7)), PartitionIndex(3));
         let (epoch, batch) = (epoch.map(LeaderEpoch), Bytes::from_static(batch));
-        Append { topic, partition, epoch, batch, is_alone: false }
+        Append { topic, partition, epoch, batch, is_alone: false, transaction: None }
     }
 
     #[test]
@@ -492,6 +513,9 @@ mod tests {
         part.unsplit(buffer);
         assert_eq!(take_append(&mut part).unwrap(), Some((2, 9, append(Some(5), b"bc"))));
         assert_eq!(take_append(&mut part).unwrap(), None);
+        let alone = Append { is_alone: true, transaction: Some(Timestamp(8)), ..append(None, b"") };
+        put_append(&mut part, 3, ALONE, &alone);
+        assert_eq!(take_append(&mut part).unwrap(), Some((3, ALONE, alone)));
         let mut hostile = BytesMut::from(&u32::MAX.to_be_bytes()[..]);
         assert!(take_append(&mut hostile).is_err());
     }

@@ -9,6 +9,8 @@
 use std::num::NonZero;
 use std::time::Instant;
 
+use tokio::runtime::{Handle, RuntimeFlavor};
+
 use super::pool::{Held, Pool, PoolLimits};
 use crate::tasks::spawn_blocking;
 
@@ -35,6 +37,21 @@ impl CpuPool {
     {
         let pool = self.0.of(Some(user));
         async move { run_holding(pool.acquire(1).await, work).await }
+    }
+
+    /// Like [`Self::run`], for work that is usually shorter than a switch of threads. It stays on this
+    /// thread, and another thread takes over the worker's other tasks if it lasts longer.
+    pub(crate) async fn run_in_place<T: Send + 'static>(
+        &self,
+        user: &str,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        let permit = self.permit(user).await;
+        if Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
+            tokio::task::block_in_place(work)
+        } else {
+            run_holding(permit, work).await
+        }
     }
 }
 

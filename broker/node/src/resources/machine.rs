@@ -1,4 +1,4 @@
-//! Finds out how much memory this process may use.
+//! Finds out how much memory this process may use, and how much it uses.
 
 use std::path::Path;
 
@@ -8,13 +8,22 @@ pub(super) fn memory_bytes() -> Option<usize> {
     smallest_limit(|path| std::fs::read_to_string(path).unwrap_or_default())
 }
 
+/// The resident memory of this process without mapped files, in bytes. `None` on a system without Linux's
+/// `/proc`. It does not block.
+pub(crate) fn anonymous_bytes() -> Option<usize> {
+    field_bytes(&std::fs::read_to_string("/proc/self/status").ok()?, "RssAnon:")
+}
+
+/// The value of a line such as `MemTotal: 8 kB`.
+fn field_bytes(text: &str, name: &str) -> Option<usize> {
+    let kib = text.lines().find_map(|line| line.strip_prefix(name)?.strip_suffix("kB"))?;
+    Some(kib.trim().parse::<usize>().ok()? << 10)
+}
+
 /// `read` returns the content of a file, or an empty text if there is none.
 fn smallest_limit(read: impl Fn(&Path) -> String) -> Option<usize> {
-    let machine = read(Path::new("/proc/meminfo")).lines().find_map(|line| {
-        let kib = line.strip_prefix("MemTotal:")?.strip_suffix("kB")?;
-        kib.trim().parse::<usize>().ok()
-    });
-    let mut limits = Vec::from_iter(machine.map(|kib| kib << 10));
+    let machine = field_bytes(&read(Path::new("/proc/meminfo")), "MemTotal:");
+    let mut limits = Vec::from_iter(machine);
     for line in read(Path::new("/proc/self/cgroup")).lines() {
         let fields: Vec<&str> = line.splitn(3, ':').collect();
         let (root, group, file) = match fields[..] {

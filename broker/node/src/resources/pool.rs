@@ -37,6 +37,8 @@ pub struct Pool {
     common: Arc<Common>,
     /// What is left of the user's limit; `None` if only the total applies.
     user: Option<Arc<Semaphore>>,
+    /// See [`Self::one_at_a_time`].
+    is_serial: bool,
 }
 
 #[derive(Debug)]
@@ -87,7 +89,7 @@ impl Pool {
             waiting: Mutex::default(),
             rejections: AtomicU64::new(0),
         };
-        Self { common: Arc::new(common), user: None }
+        Self { common: Arc::new(common), user: None, is_serial: false }
     }
 
     /// The same pool for a limited user. With `None`, only the total applies, including the reserve.
@@ -103,7 +105,14 @@ impl Pool {
             users.insert(name.to_owned(), Arc::downgrade(&limit));
             limit
         });
-        Self { common: Arc::clone(&self.common), user }
+        Self { common: Arc::clone(&self.common), user, is_serial: false }
+    }
+
+    /// With `is_serial`, a reservation of a limited user takes all of that user's limit, but no more of the
+    /// total than usual. So it must not grow, and its holder must not wait for another one of this pool.
+    #[must_use]
+    pub fn one_at_a_time(self, is_serial: bool) -> Self {
+        Self { is_serial, ..self }
     }
 
     /// The size of the pool.
@@ -139,7 +148,7 @@ impl Pool {
     /// Whether `amount` could be reserved without waiting.
     pub fn has(&self, amount: usize) -> bool {
         let amount = self.counted(amount);
-        self.semaphores().into_iter().flatten().all(|it| it.available_permits() >= amount)
+        self.claims(amount).into_iter().flatten().all(|(it, count)| it.available_permits() >= count)
     }
 
     /// A reservation of 0, which can [grow](Held::grow_to).
@@ -151,9 +160,9 @@ impl Pool {
     pub fn try_reserve(&self, amount: usize) -> Result<Held, Exhausted> {
         let amount = self.counted(amount);
         let mut permits = [None, None, None];
-        for (permit, semaphore) in permits.iter_mut().zip(self.semaphores()) {
-            let Some(semaphore) = semaphore else { continue };
-            *permit = semaphore.try_acquire_many(amount as u32).ok();
+        for (permit, claim) in permits.iter_mut().zip(self.claims(amount)) {
+            let Some((semaphore, count)) = claim else { continue };
+            *permit = semaphore.try_acquire_many(count as u32).ok();
             if permit.is_none() {
                 break;
             }
@@ -179,18 +188,24 @@ impl Pool {
         }
         let amount = self.counted(amount);
         let _waiting = Waiting::begin(&self.common.waiting);
-        let [user, unreserved, total] = self.semaphores();
-        let user = wait_for(user, amount).await;
-        let unreserved = wait_for(unreserved, amount).await;
-        let total = wait_for(total, amount).await;
+        let [user, unreserved, total] = self.claims(amount);
+        let user = wait_for(user).await;
+        let unreserved = wait_for(unreserved).await;
+        let total = wait_for(total).await;
         self.hold(amount, [user, unreserved, total])
     }
 
-    /// The limits that apply, in the order in which they are acquired.
-    fn semaphores(&self) -> [Option<&Semaphore>; 3] {
+    /// The limits that apply, in the order in which they are acquired, and what `amount` takes of each.
+    fn claims(&self, amount: usize) -> [Option<(&Semaphore, usize)>; 3] {
         let has_reserve = self.common.limits.reserve > 0;
         let unreserved = (has_reserve && self.user.is_some()).then_some(&self.common.unreserved);
-        [self.user.as_deref(), unreserved, Some(&self.common.total)]
+        let user = self.user.as_deref().map(|it| (it, self.user_claim(amount)));
+        [user, unreserved.map(|it| (it, amount)), Some((&self.common.total, amount))]
+    }
+
+    /// What `amount` takes of the user's limit.
+    fn user_claim(&self, amount: usize) -> usize {
+        if self.is_serial && amount > 0 { self.counted(usize::MAX) } else { amount }
     }
 
     /// How much of `amount` counts.
@@ -216,7 +231,9 @@ impl Pool {
     fn exhausted(&self, amount: usize) -> Exhausted {
         let PoolLimits { total, per_user, reserve } = self.common.limits;
         match &self.user {
-            Some(user) if user.available_permits() < amount => Exhausted::User(per_user),
+            Some(user) if user.available_permits() < self.user_claim(amount) => {
+                Exhausted::User(if self.is_serial { amount } else { per_user })
+            }
             Some(_) => Exhausted::Node(total - reserve),
             None => Exhausted::Node(total),
         }
@@ -250,10 +267,12 @@ impl Held {
     /// Releases all but `amount`.
     pub fn shrink_to(&mut self, amount: usize) {
         let released = self.amount.saturating_sub(amount);
+        let before = self.pool.claims(self.amount).into_iter().rev().flatten();
         self.amount -= released;
+        let after = self.pool.claims(self.amount).into_iter().rev().flatten();
         self.pool.common.used.fetch_sub(released, Ordering::Relaxed);
-        for semaphore in self.pool.semaphores().into_iter().rev().flatten() {
-            semaphore.add_permits(released);
+        for ((semaphore, taken), (_, kept)) in before.zip(after) {
+            semaphore.add_permits(taken - kept);
         }
     }
 }
@@ -285,8 +304,9 @@ impl Drop for Waiting<'_> {
     }
 }
 
-async fn wait_for(semaphore: Option<&Semaphore>, amount: usize) -> Option<SemaphorePermit<'_>> {
-    Some(semaphore?.acquire_many(amount as u32).await.expect("it is never closed"))
+async fn wait_for(claim: Option<(&Semaphore, usize)>) -> Option<SemaphorePermit<'_>> {
+    let (semaphore, count) = claim?;
+    Some(semaphore.acquire_many(count as u32).await.expect("it is never closed"))
 }
 
 #[cfg(test)]
@@ -336,5 +356,20 @@ mod tests {
         assert_eq!(large.grow_to(100, soon()).await, Ok(()));
         assert_eq!(large.grow_to(200, soon()).await, Ok(()));
         assert_eq!((ada.used(), ada.rejections()), (5, 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn serial_reservation_excludes_only_those_of_its_user() {
+        let pool = pool();
+        let serial = |user: Option<&str>| pool.of(user).one_at_a_time(true);
+        let earlier = pool.of(Some("ada")).acquire(1).await;
+        assert_eq!(serial(Some("ada")).reserve(1, soon()).await.unwrap_err(), Exhausted::User(1));
+        drop(earlier);
+        let users = [Some("ada"), Some("ada"), Some("bob"), None, None];
+        let held = users.map(|user| serial(user).try_reserve(1));
+        assert_eq!(held.each_ref().map(Result::is_ok), [true, false, true, true, true]);
+        let ada = pool.of(Some("ada"));
+        drop(held);
+        assert!(ada.has(5) && pool.has(10));
     }
 }

@@ -1,5 +1,8 @@
 //! The pools from which the tasks of SQL pipelines take their permits.
 
+use std::sync::Arc;
+
+use vltava_metadata::limits::UserLimits;
 use vltava_protocol::record::compression::INFLATED_BYTES_MAX;
 use vltava_streams::log_access::capacity::{Need, Permit, PermitRequest, TaskCapacity};
 
@@ -9,23 +12,30 @@ struct OwnerPools {
     threads: Pool,
     decompression: Pool,
     kept: Pool,
+    limits: Option<Arc<UserLimits>>,
 }
 
 impl Resources {
-    /// The threads and the memory for a task that `user` owns.
-    pub(crate) fn task_capacity(&self, user: &str) -> Box<dyn TaskCapacity> {
+    /// The threads and the memory for a task that `user` owns. `limits` is `None` if none apply to the user.
+    pub(crate) fn task_capacity(
+        &self,
+        user: &str,
+        limits: Option<Arc<UserLimits>>,
+    ) -> Box<dyn TaskCapacity> {
         Box::new(OwnerPools {
             threads: self.task_threads.of(Some(user)),
             decompression: self.pool(Use::Decompression).of(Some(user)),
             kept: self.pool(Use::PipelineRecords).of(Some(user)),
+            limits,
         })
     }
 }
 
 impl TaskCapacity for OwnerPools {
     fn request(&self, need: Need) -> PermitRequest {
+        let is_short = self.limits.as_deref().is_some_and(UserLimits::is_short);
         let (pool, amount) = match need {
-            Need::Thread => (self.threads.clone(), 1),
+            Need::Thread => (self.threads.clone().one_at_a_time(is_short), 1),
             Need::Memory => (self.decompression.clone(), INFLATED_BYTES_MAX),
         };
         Box::pin(async move {

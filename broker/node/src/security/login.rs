@@ -368,9 +368,7 @@ impl State {
                 if first.is_token {
                     return Err(LoginError::DelegationToken);
                 }
-                let (credential, user) = credential_of(image, mechanism, &first.user);
-                let (answer, exchange) =
-                    first.answer(mechanism, credential, user.is_some(), &random_nonce());
+                let (answer, exchange, user) = scram_challenge(first, mechanism, image);
                 let state = Self::Scram { exchange: Box::new(exchange), user, is_raw };
                 Ok((state, Step::Challenge(answer.into_bytes())))
             }
@@ -386,6 +384,18 @@ impl State {
             }
         }
     }
+}
+
+/// Starts a SCRAM exchange. Returns the server's first message, the exchange, and the user if that exists.
+pub fn scram_challenge(
+    first: ClientFirst,
+    mechanism: ScramMechanism,
+    image: &MetadataImage,
+) -> (String, ScramExchange, Option<Arc<User>>) {
+    let (credential, user) = credential_of(image, mechanism, &first.user);
+    let (challenge, exchange) =
+        first.answer(mechanism, credential, user.is_some(), &random_nonce());
+    (challenge, exchange, user)
 }
 
 /// Parses a PLAIN token: `[authorization id] NUL user NUL password` (RFC 4616). Some clients repeat the

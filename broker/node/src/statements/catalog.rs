@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use vltava_metadata::ClusterVersion;
-use vltava_metadata::config::topic::{ROWS, ROWS_TABLE, TABLE};
+use vltava_metadata::config::topic::{INDEX_COLUMNS, ROWS, ROWS_TABLE, TABLE};
 use vltava_metadata::image::TopicImage;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::statements::{Sampled, Statement};
@@ -17,6 +17,7 @@ use vltava_streams::{Keys, Sink};
 
 use super::secrets;
 use crate::access::Access;
+use crate::indexes;
 
 /// The version of the SQL dialect that release 1.0 runs. Statements get it until the cluster has version 6.
 pub(super) const FIRST_DIALECT: u16 = 1;
@@ -96,8 +97,19 @@ impl Catalog for SqlCatalog {
         Some(TopicInfo { partitions, is_table: is_table(topic) })
     }
 
+    fn index(&self, topic: &str) -> Option<Vec<String>> {
+        let metadata = self.access.metadata();
+        let topic = metadata.visible_topic(topic).filter(|it| indexes::is_indexed(it))?;
+        let columns = topic.config.get(INDEX_COLUMNS).map_or("", String::as_str);
+        Some(columns.split_terminator(',').map(|name| name.trim().to_owned()).collect())
+    }
+
     fn report_missing(&self, topic: &str) {
         self.access.metadata().report_if_denied(Operation::Read, Resource::Topic(topic.into()));
+    }
+
+    fn may_read(&self, topic: &str) -> bool {
+        self.access.metadata().may(Operation::Read, Resource::Topic(topic.into()))
     }
 
     fn topic_names(&self) -> Vec<String> {
@@ -142,6 +154,10 @@ impl Catalog for SqlCatalog {
         // The setting may have been copied from another topic.
         table.topic = topics[0].name.to_string();
         Ok(Some(table))
+    }
+
+    fn declaration_text(&self, topic: &str) -> Option<String> {
+        self.access.metadata().visible_topic(topic)?.config.get(TABLE).cloned()
     }
 
     fn sample(&self, topic: &str) -> Option<Arc<Sample>> {
@@ -225,6 +241,10 @@ impl SqlCatalog {
             let found = match outage.clone() {
                 // The registry is unavailable, and each further request could wait as long as the first.
                 Some(outage) => Err(outage),
+                None if self.schema_weight() > self.access.resources().query_bytes() => {
+                    let reason = "the statement's other schemas take all the memory of a query";
+                    Err(NoSchema::Refused(reason.to_owned()))
+                }
                 None => self.access.request_schema(&SchemaRequest::Latest(subject.clone())).await,
             };
             outage = found.clone().err().filter(|it| matches!(it, NoSchema::Unavailable(_)));
@@ -237,6 +257,14 @@ impl SqlCatalog {
             self.schemas.lock().insert(subject, lookup);
         }
         must_bind_again
+    }
+
+    fn schema_weight(&self) -> usize {
+        let weight = |lookup: &SchemaLookup| match lookup {
+            SchemaLookup::Found(found) => found.schema.total_weight(),
+            _ => 0,
+        };
+        self.schemas.lock().values().map(weight).sum()
     }
 
     /// Returns the name of the table that a topic is declared as.

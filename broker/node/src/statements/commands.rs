@@ -51,6 +51,8 @@ pub enum Created {
     Done {
         /// Sentences for the user.
         notes: Vec<String>,
+        /// Whether it replaces another statement.
+        replaces: bool,
     },
     /// Nothing was changed, because the statement would replace another one.
     Preview(Preview),
@@ -189,7 +191,8 @@ impl Access {
         tracing::info!(pipeline = fence.name, owner = %self.caller().principal, "stored a statement");
         let notes = notes.into_iter().chain(waits).chain(self.other_writer(&image, &new));
         let notes = notes.chain(self.ignored_schemas(&plan).await);
-        Ok(Created::Done { notes: notes.chain(self.await_start(&fence).await).collect() })
+        let notes = notes.chain(self.await_start(&fence).await).collect();
+        Ok(Created::Done { notes, replaces: old.is_some() })
     }
 
     /// The note for a statement whose table is also written by another one.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use vltava_metadata::security::{Operation, Resource};
 use vltava_sinks::{MySql, Postgres};
-use vltava_sql::DatabaseTable;
+use vltava_sql::{DatabaseTable, SECRET_DENIED};
 use vltava_streams::{Keys, Sink};
 
 use crate::access::Access;
@@ -52,7 +52,7 @@ fn load(access: &Access, name: &str) -> Result<String, String> {
         access
             .metadata()
             .report_denial(Operation::Read, Resource::Topic(right.name.as_str().into()));
-        return Err(format!("not authorized: this needs the permission {right}"));
+        return Err(format!("{SECRET_DENIED}: this needs the permission {right}"));
     }
     let node = access.node_id();
     let directory = access.config().secrets_dir.as_ref();

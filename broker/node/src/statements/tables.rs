@@ -11,7 +11,7 @@ use vltava_metadata::decide::{ControlError, NewTopic};
 use vltava_metadata::security::acl::ResourceType;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_sql::ast::{CreateTable, Name};
-use vltava_sql::{Declaration, Span, SqlError};
+use vltava_sql::{Declaration, Span, SqlError, SqlState};
 
 use super::commands::StatementError;
 use crate::access::Access;
@@ -65,7 +65,8 @@ impl Access {
         };
         if existing.config.contains_key(TABLE) && !create.or_replace {
             let message = format!("the topic {topic} has a declaration already");
-            return invalid(message, "write CREATE OR REPLACE TABLE");
+            let error = SqlError::new(span, message, "write CREATE OR REPLACE TABLE");
+            return Err(StatementError::Invalid(error.with_state(SqlState::DuplicateTable)));
         }
         self.change_declaration(topic, ConfigOperation::Set(table.to_string()), span).await?;
         let mut notes = Vec::new();
@@ -114,7 +115,9 @@ impl Access {
             [] => (format!("no table {text} is declared"), "SHOW TOPICS lists the tables"),
             _ => (format!("several topics are declared as {text}"), "write the name of the topic"),
         };
-        Err(StatementError::Invalid(SqlError::new(*span, message, help)))
+        Err(StatementError::Invalid(
+            SqlError::new(*span, message, help).with_state(SqlState::UndefinedTable),
+        ))
     }
 
     async fn create_topic_of(&self, table: &Declaration, span: Span) -> Result<(), StatementError> {

@@ -32,8 +32,12 @@ pub(super) struct Running {
 impl Running {
     /// The name under which its owner's requests count in the pools.
     pub(super) fn user(&self) -> String {
-        let owner = Caller::from_setting(self.statement.owner.trim_end_matches(EXTERNAL));
-        owner.map(|owner| owner.principal.name().to_owned()).unwrap_or_default()
+        self.caller().map(|owner| owner.principal.name().to_owned()).unwrap_or_default()
+    }
+
+    /// Its owner, who may no longer exist.
+    pub(super) fn caller(&self) -> Option<Caller> {
+        Caller::from_setting(self.statement.owner.trim_end_matches(EXTERNAL))
     }
 
     /// The access of its owner, if that may still run it.

@@ -67,7 +67,7 @@ pub struct LoginMetrics {
     pub delayed: Counter,
 }
 
-/// Client connections of the Kafka listener.
+/// Client connections of the Kafka listeners and the PostgreSQL port.
 #[derive(Clone, Debug, Default)]
 pub struct ConnectionMetrics {
     /// Open now.

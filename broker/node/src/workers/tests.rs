@@ -151,6 +151,7 @@ impl TestNode {
             admin: None,
             http: None,
             registry: None,
+            postgres: None,
             cluster: ClusterFlags::default(),
         };
         let (listeners, sets) = (vec![flags.listen], settings.iter().map(ToString::to_string));

@@ -32,8 +32,8 @@ use crate::http::routing::post;
 /// How often a response has an empty line, by which each side notices that the other is gone.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) fn routes(state: ConsoleState) -> Router {
-    let routes = Router::new().route("/sql", post(run)).layer(Extension(Capacity::default()));
+pub(super) fn routes(state: ConsoleState, capacity: Capacity) -> Router {
+    let routes = Router::new().route("/sql", post(run)).layer(Extension(capacity));
     routes.layer(map_response(add_security_headers)).with_state(state)
 }
 
@@ -47,7 +47,7 @@ async fn run(
         let error = text::excerpt(&error.to_string());
         ApiError::BadRequest(format!(r#"The body must be like {{"sql": "SHOW TOPICS"}}: {error}"#))
     })?;
-    let front_end = FrontEnd { client_id: HTTP_CLIENT_ID, encode, shutdown: shutdown.0 };
+    let front_end = FrontEnd { client_id: HTTP_CLIENT_ID, shutdown: shutdown.0 };
     let turn = cx.usage.turn(cx.access(), Turn::Sql).await.map_err(ApiError::OverQuota)?;
     // The session's thread keeps the turn. It charges its own time, because it mostly waits.
     let session = WorkTime::default();
@@ -60,20 +60,23 @@ async fn run(
     Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], body).into_response())
 }
 
-/// Appends a line of JSON.
-fn encode(line: &Line, buffer: &mut Vec<u8>) {
-    let start = buffer.len();
-    serde_json::to_writer(&mut *buffer, line).expect("a line has no maps");
-    // The value of a record may have line breaks between its tokens.
-    for byte in buffer[start..].iter_mut().filter(|byte| matches!(byte, b'\n' | b'\r')) {
-        *byte = b' ';
+/// One line of JSON for each.
+fn encode(lines: &[Line]) -> Bytes {
+    let mut buffer = Vec::new();
+    for line in lines {
+        let start = buffer.len();
+        serde_json::to_writer(&mut buffer, line).expect("a line has no maps");
+        // The value of a record may have line breaks between its tokens.
+        for byte in buffer[start..].iter_mut().filter(|byte| matches!(byte, b'\n' | b'\r')) {
+            *byte = b' ';
+        }
+        buffer.push(b'\n');
     }
-    buffer.push(b'\n');
+    buffer.into()
 }
 
 struct ResponseBody {
-    /// Whole lines.
-    lines: mpsc::Receiver<Bytes>,
+    lines: mpsc::Receiver<Vec<Line>>,
     heartbeat: Interval,
 }
 
@@ -87,7 +90,7 @@ impl HttpBody for ResponseBody {
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let lines = match self.lines.poll_recv(cx) {
             Poll::Pending => self.heartbeat.poll_tick(cx).map(|_| Some(Bytes::from_static(b"\n"))),
-            ready @ Poll::Ready(_) => ready,
+            Poll::Ready(lines) => Poll::Ready(lines.as_deref().map(encode)),
         };
         lines.map(|lines| lines.map(|lines| Ok(Frame::data(lines))))
     }

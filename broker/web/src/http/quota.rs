@@ -42,7 +42,13 @@ impl OverQuota {
         if let Cause::Limit { limit: Exhausted::User(max) | Exhausted::Node(max), .. } = self.cause
         {
             let (limit, user) = (Limit::HttpRequests, access.sender().user.to_owned());
-            access.limits().refuse(Exceeded { limit, user, wanted: max + 1, max });
+            access.limits().refuse(Exceeded {
+                limit,
+                user,
+                wanted: max + 1,
+                max,
+                is_lowered: false,
+            });
         }
         self
     }

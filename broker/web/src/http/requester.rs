@@ -141,17 +141,10 @@ impl CurrentLogin {
 impl Login {
     async fn ended(login: Option<Self>) {
         let Some(Self { access, user, expires }) = login else { return pending().await };
-        let revoked = access.until(|| !user.is_valid(&access.login_metadata()));
+        let revoked = access.login_ended(&user);
         let Some(expires) = expires else { return revoked.await };
-        let withdrawn = async {
-            match access.identity_provider() {
-                Some(provider) => provider.withdrawn(&user).await,
-                None => pending().await,
-            }
-        };
         tokio::select! {
             () = revoked => {}
-            () = withdrawn => {}
             () = sleep_until(expires) => {}
         }
     }

@@ -18,7 +18,7 @@ use vltava_metadata::image::TopicImage;
 use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::Operation;
 use vltava_node::access::Access;
-use vltava_node::access::append::NotCommitted;
+use vltava_node::access::append::{BATCH_BYTES_MAX, NotCommitted, RECORD_OVERHEAD_BYTES};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicId};
 use vltava_protocol::record::Codec;
@@ -33,10 +33,7 @@ use super::{Api, SEALED_BODY};
 
 /// How long the records of a request may take to be committed.
 const COMMIT_MAX: Duration = Duration::from_secs(30);
-/// The most bytes of a batch, unless the topic allows less.
-const BATCH_BYTES_MAX: usize = 512 << 10;
-/// Upper bounds for the framing of a record and of a header.
-const RECORD_OVERHEAD_BYTES: usize = 40;
+/// An upper bound for the framing of a header.
 const HEADER_OVERHEAD_BYTES: usize = 10;
 
 /// A record from a request.

@@ -30,6 +30,7 @@ impl Printer<'_> {
             ExprKind::Bool(value) => value.to_string(),
             ExprKind::Number(digits) => digits.to_ascii_lowercase(),
             ExprKind::Text(text) => format!("'{}'", text.replace('\'', "''")),
+            ExprKind::Parameter(number) => format!("${number}"),
             ExprKind::Path(path) => (self.path)(path),
             ExprKind::Field(value, name) => format!("{}.{}", operand(value), quoted(&name.text)),
             ExprKind::Index(value, index) => format!("{}[{}]", operand(value), self.text(index)),
@@ -211,6 +212,7 @@ pub(crate) fn children(expr: &Expr) -> Vec<&Expr> {
         | ExprKind::Bool(_)
         | ExprKind::Number(_)
         | ExprKind::Text(_)
+        | ExprKind::Parameter(_)
         | ExprKind::Path(_)
         | ExprKind::Query(_) => Vec::new(),
         // The expressions of the query have their own scope.

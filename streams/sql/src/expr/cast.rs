@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::Outcome;
 use crate::ast::TypeName;
-use crate::error::{SqlError, closest};
+use crate::error::{SqlError, SqlState, closest};
 use crate::value::time::{self, Written};
 use crate::value::{Arena, DIGITS_MAX, Decimal, Failure, Rounding, Value};
 
@@ -52,7 +52,8 @@ impl Type {
                 },
                 |near| format!("did you mean {near}?"),
             );
-            return Err(SqlError::new(span, format_args!("there is no type {name}"), help));
+            return Err(SqlError::new(span, format_args!("there is no type {name}"), help)
+                .with_state(SqlState::UndefinedObject));
         };
         let decimal = |precision: u32, scale: u32| {
             if !(1..=DIGITS_MAX as u32).contains(&precision) || scale > precision {
@@ -73,8 +74,22 @@ impl Type {
         }
     }
 
+    /// Casts each element of an array.
+    pub(super) fn cast_elements<'a>(self, array: Value<'a>, arena: &'a Arena) -> Outcome<'a> {
+        let mut texts = Vec::new();
+        for element in array.elements(arena)? {
+            let mut element = element?;
+            // An element is JSON already, so a string must not be parsed again.
+            if !element.is_null() && self != Self::Json {
+                element = self.cast(element, false, arena)?;
+            }
+            texts.push(element.to_json(arena)?);
+        }
+        Ok(Value::Json(arena.text(&format!("[{}]", texts.join(",")))))
+    }
+
     /// Casts a value that is not NULL. With `is_try`, one that does not fit becomes NULL.
-    pub(super) fn cast<'a>(self, value: Value<'a>, is_try: bool, arena: &'a Arena) -> Outcome<'a> {
+    pub(crate) fn cast<'a>(self, value: Value<'a>, is_try: bool, arena: &'a Arena) -> Outcome<'a> {
         let cast = match (self, value) {
             (Self::Text(length), _) => value.to_text(arena)?.map(|text| {
                 let end = length.and_then(|length| text.char_indices().nth(length));
@@ -122,7 +137,7 @@ impl fmt::Display for Type {
     }
 }
 
-fn to_bool(value: Value<'_>) -> Option<bool> {
+pub(crate) fn to_bool(value: Value<'_>) -> Option<bool> {
     match value {
         Value::Bool(value) => Some(value),
         Value::Number(number) => Some(number.to_i64()? != 0),

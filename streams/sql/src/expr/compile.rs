@@ -8,7 +8,7 @@ use super::cast::Type;
 use super::functions::{self, Args, Body, Function, Param, json};
 use super::{Call, Label, Program, Run, Step, operators};
 use crate::ast::{self, BinaryOperator, Expr, ExprKind, Name};
-use crate::error::{Span, SqlError};
+use crate::error::{Span, SqlError, SqlState};
 use crate::value::{DIGITS_MAX, Decimal, OwnedValue, Value, with_arena};
 
 /// Bounds the stack, and what one expression costs for each record.
@@ -62,8 +62,16 @@ pub(crate) fn constant(expr: &Expr) -> Result<OwnedValue, SqlError> {
     value.map_err(|failure| always_fails(expr.span, failure))
 }
 
+/// The error for a parameter that has no value, or is in a place that needs a literal.
+pub(crate) fn no_parameter(number: u16, span: Span) -> SqlError {
+    SqlError::new(span, format!("there is no parameter ${number} here"), "write the value")
+        .with_state(SqlState::UndefinedParameter)
+}
+
 fn always_fails(span: Span, reason: impl std::fmt::Display) -> SqlError {
+    let state = SqlState::of_failure(&reason.to_string());
     SqlError::new(span, reason, "correct it, because it would fail for every record")
+        .with_state(state)
 }
 
 /// Steps that leave one value on the stack.
@@ -129,6 +137,7 @@ impl Code {
             time_kind: None,
             exact_text: None,
             comparison: None,
+            one_of: None,
         }
     }
 
@@ -138,7 +147,8 @@ impl Code {
         self.steps.extend(other.steps);
         if self.steps.len() > STEPS_MAX {
             let message = format!("the expression has more than {STEPS_MAX} steps");
-            return Err(SqlError::new(self.span, message, "compute a part of it in a subquery"));
+            return Err(SqlError::new(self.span, message, "compute a part of it in a subquery")
+                .with_state(SqlState::ProgramLimitExceeded));
         }
         Ok(())
     }
@@ -425,12 +435,20 @@ fn combine(
             });
             return Ok(code.with_constant(Value::Number(number?)));
         }
+        (ExprKind::Parameter(number), _) => return Err(no_parameter(*number, expr.span)),
         (ExprKind::Field(_, name), _) => return code.field(args.swap_remove(0), name),
         (ExprKind::And(_), _) => return code.logic(false, args),
         (ExprKind::Or(_), _) => return code.logic(true, args),
         (ExprKind::Case { value, .. }, _) => return code.case(value.is_some(), args),
         (ExprKind::In { .. }, _) => return code.membership(args),
-        (ExprKind::Cast { to, is_try, .. }, _) => {
+        (ExprKind::Cast { value, to, is_try }, _) => {
+            if let (ExprKind::Parameter(_), Some(element), false) =
+                (&value.kind, to.element(), *is_try)
+            {
+                let to = Type::named(&element)?;
+                let run: Run = Arc::new(move |values, arena| to.cast_elements(values[0], arena));
+                return code.unary(run, args.swap_remove(0));
+            }
             let (to, is_try) = (Type::named(to)?, *is_try);
             let run: Run = Arc::new(move |values, arena| to.cast(values[0], is_try, arena));
             return code.unary(run, args.swap_remove(0));

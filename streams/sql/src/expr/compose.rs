@@ -16,6 +16,18 @@ pub(crate) struct Comparison {
     pub(crate) operands: [(Program, String); 2],
 }
 
+/// The parts of a condition that is true only if a column equals one of some values.
+#[derive(Debug)]
+pub(crate) struct OneOf {
+    pub(crate) column: usize,
+    /// Whether the column is known to have dates, timestamps or intervals.
+    pub(crate) has_times: bool,
+    /// They read only parameters.
+    pub(crate) values: Vec<Program>,
+    /// Whether the column is compared with their elements.
+    pub(crate) is_array: bool,
+}
+
 impl Comparison {
     pub(crate) fn is_equality(&self) -> bool {
         self.operator.is_none_or(|it| it == BinaryOperator::Equal)
@@ -91,7 +103,7 @@ impl Program {
 
     /// The same computation from other slots.
     pub(crate) fn renamed(&self, new: &dyn Fn(usize) -> usize) -> Self {
-        let mut copy = self.clone();
+        let mut copy = Self { one_of: None, ..self.clone() };
         for step in Arc::make_mut(&mut copy.steps) {
             if let Step::Slot(slot) | Step::Common(slot, _) | Step::Compared(slot, ..) = step {
                 *slot = new(*slot);

@@ -12,8 +12,8 @@ mod time;
 use std::cmp::Ordering;
 
 use super::{Outcome, Run, patterns};
-use crate::ast::Name;
-use crate::error::{SqlError, closest};
+use crate::ast::{Call, Name};
+use crate::error::{SqlError, SqlState, closest};
 use crate::value::{Arena, Decimal, Failure, Unit, Value};
 
 const TABLE: [&[Function]; 7] = [
@@ -78,6 +78,12 @@ fn rows() -> impl Iterator<Item = (&'static str, &'static Function)> {
     TABLE.into_iter().flatten().flat_map(|row| row.names.split(' ').map(move |name| (name, row)))
 }
 
+/// What the argument of a call at this index must be. `None` if there is no such scalar function.
+pub(crate) fn param_of(call: &Call, index: usize) -> Option<Param> {
+    let found = rows().find(|(name, row)| *name == call.name.text && row.takes(call.args.len()));
+    found.map(|(_, row)| row.param(index))
+}
+
 /// The function of this name that takes `count` arguments. An error may also suggest one of `other_names`.
 pub(super) fn find(
     name: &Name,
@@ -93,7 +99,8 @@ pub(super) fn find(
         let signatures: Vec<_> = named.iter().map(|row| row.signature(name)).collect();
         let plural = if count == 1 { "" } else { "s" };
         let message = format!("{name} does not take {count} argument{plural}");
-        return Err(SqlError::new(*span, message, format!("write {}", signatures.join(" or "))));
+        return Err(SqlError::new(*span, message, format!("write {}", signatures.join(" or ")))
+            .with_state(SqlState::UndefinedFunction));
     }
     let synonym = SYNONYMS.iter().find(|(names, _)| names.split(' ').any(|it| it == name));
     let help = match (synonym, closest(name, rows().map(|(it, _)| it).chain(other_names))) {
@@ -101,7 +108,8 @@ pub(super) fn find(
         (None, Some(near)) => format!("did you mean {near}?"),
         (None, None) => "docs/reference/sql-functions.md lists all functions".into(),
     };
-    Err(SqlError::new(*span, format_args!("there is no function {name}"), help))
+    Err(SqlError::new(*span, format_args!("there is no function {name}"), help)
+        .with_state(SqlState::UndefinedFunction))
 }
 
 #[derive(Clone, Copy)]
@@ -194,7 +202,7 @@ impl Function {
 
 /// What an argument must be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Param {
+pub(crate) enum Param {
     Any,
     /// Anything but an array or an object.
     Scalar,

@@ -261,7 +261,7 @@ pub(super) fn key_of<'a>(
 
 /// Fails if a key exceeds [`KEY_BYTES_MAX`]. So does its retraction or tombstone, which has the same key.
 #[inline]
-pub(super) fn limit_key(key: &[u8]) -> Result<&[u8], Failure> {
+pub(crate) fn limit_key(key: &[u8]) -> Result<&[u8], Failure> {
     if key.len() <= KEY_BYTES_MAX {
         return Ok(key);
     }
@@ -272,7 +272,7 @@ pub(super) fn limit_key(key: &[u8]) -> Result<&[u8], Failure> {
 }
 
 /// The key that values have in a user's topic.
-pub(super) fn topic_key<'a>(
+pub(crate) fn topic_key<'a>(
     values: &[Value<'a>],
     arena: &'a Arena,
 ) -> Result<Option<&'a [u8]>, Failure> {
@@ -282,6 +282,22 @@ pub(super) fn topic_key<'a>(
             .map_or_else(|| value::record_key(values, arena), |it| Ok(Some(it))),
         _ => value::record_key(values, arena),
     }
+}
+
+/// The key of a row of a query's table as it would be in a topic, or `{"base64": …}` if that is not a text.
+pub(crate) fn readable_key(key: &[u8]) -> String {
+    with_arena(|arena| {
+        let written = key.strip_prefix(&[0xff]).and_then(|mut typed| {
+            let values: Vec<_> = std::iter::from_fn(|| read_value(&mut typed)).collect();
+            value::key(&values, arena).ok().filter(|packed| *packed == key)?;
+            Some(topic_key(&values, arena).ok()?.unwrap_or(NULL_TEXT))
+        });
+        let bytes = written.unwrap_or(key);
+        match str::from_utf8(bytes) {
+            Ok(text) if !text.contains('\0') => text.to_owned(),
+            _ => format!("{}{}{}", BINARY.0, BASE64_STANDARD.encode(bytes), BINARY.1),
+        }
+    })
 }
 
 /// The key or a header of a record as a value: its text, or `{"base64": …}` if it is not UTF-8.

@@ -4,7 +4,7 @@
 //! is made only for the records that pass the conditions before its first use.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use base64::display::Base64Display;
 use base64::prelude::BASE64_STANDARD;
@@ -36,6 +36,8 @@ pub(super) struct Context<'c> {
 #[derive(Clone, Default)]
 pub(super) struct Projections {
     versions: Versions,
+    /// Their number after those of freed schemas were last removed.
+    pruned_count: usize,
     events: Events,
 }
 
@@ -46,7 +48,7 @@ type Versions = BTreeMap<(u32, MessageId), Version>;
 #[derive(Clone)]
 pub(super) struct Version {
     /// Dead letters from different contexts can have one id for several schemas.
-    schema: Arc<Schema>,
+    schema: Weak<Schema>,
     /// There is none if the schema is no record, or needs a resolution.
     projection: Option<Projection>,
     resolution: Option<Resolution>,
@@ -67,19 +69,15 @@ struct Projection {
 }
 
 impl Reader {
-    /// Like [`Reader::rows`], also for a record that names a schema. See [`Self::exact_key`].
+    /// Like [`Reader::rows_in`], also for a record that names a schema.
     pub(super) fn decoded_rows<'a>(
         &'a self,
         record: &RawRecord<'a>,
-        exact_key: Option<(Slot, &'a str)>,
+        slots: &mut [Value<'a>],
         cx: Context<'_>,
         arena: &'a Arena,
         each: &mut Each<'_>,
     ) -> Result<(), Failure> {
-        let slots = arena.slots(self.slot_count);
-        if let Some((slot, key)) = exact_key {
-            slots[slot] = Value::Text(key);
-        }
         let (Layout::Json { parts, .. }, Some(value)) = (&self.layout, record.value) else {
             return self.rows_in(slots, record, cx.types, arena, each);
         };
@@ -123,7 +121,7 @@ impl Reader {
             return Ok(());
         }
         let Version { projection, resolution, has_new_unions, changes, .. } =
-            self.version(parts, (id, message), schema, &mut projections.versions);
+            self.version(parts, (id, message), schema, projections);
         if *has_new_unions {
             parts.note_new_unions(slots);
         }
@@ -228,10 +226,13 @@ impl Reader {
         parts: &Parts,
         key: (u32, MessageId),
         schema: &Arc<Schema>,
-        all: &'p mut Versions,
+        projections: &'p mut Projections,
     ) -> &'p Version {
-        if all.len() > PROJECTIONS_MAX {
-            all.clear();
+        let Projections { versions: all, pruned_count, .. } = projections;
+        if all.len() > *pruned_count {
+            let has_room = all.len() <= PROJECTIONS_MAX;
+            all.retain(|_, version| has_room && version.schema.strong_count() > 0);
+            *pruned_count = all.len();
         }
         let new = || {
             let resolution = parts.schema.as_ref().and_then(|own| own.resolve(schema, key.1));
@@ -239,10 +240,11 @@ impl Reader {
             let projection = if is_direct { self.projection(parts, schema, key.1) } else { None };
             let has_new_unions = parts.has_new_unions(schema, resolution.as_ref());
             let changes = parts.version().map(|it| it.compare(schema, key.1)).unwrap_or_default();
-            Version { schema: schema.clone(), projection, resolution, has_new_unions, changes }
+            let schema = Arc::downgrade(schema);
+            Version { schema, projection, resolution, has_new_unions, changes }
         };
         let version = all.entry(key).or_insert_with(new);
-        if !Arc::ptr_eq(&version.schema, schema) {
+        if version.schema.as_ptr() != Arc::as_ptr(schema) {
             *version = new();
         }
         version

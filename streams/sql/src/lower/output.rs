@@ -159,7 +159,7 @@ pub(crate) fn constant_rows(tree: &Tree) -> Result<Vec<Vec<u8>>, Failure> {
 }
 
 impl Writer {
-    fn new(tree: &Tree) -> Self {
+    pub(super) fn new(tree: &Tree) -> Self {
         let output = tree.output.clone();
         let row = RowWriter::new(output.fields.iter().map(|(name, _)| name.as_deref()));
         let fields = output.fields.iter().map(|(_, slot)| *slot).collect();
@@ -402,7 +402,7 @@ impl Writer {
 }
 
 /// The timestamp for a value of `_time`.
-pub(super) fn timestamp(value: Value<'_>) -> Result<Timestamp, Failure> {
+pub(crate) fn timestamp(value: Value<'_>) -> Result<Timestamp, Failure> {
     match millis_of(value)? {
         ..0 => Err(Failure::new("_time is before 1970, which a timestamp cannot be")),
         time => Ok(Timestamp(time)),

@@ -48,6 +48,7 @@ impl Names<'_, '_> {
             let operands = [self.program(left)?, self.program(right)?];
             program = program.comparing(Comparison { operator, operands });
         }
+        program.one_of = self.one_of(expr)?;
         Ok(Condition { program, text, span, expiry: None })
     }
 

@@ -11,7 +11,7 @@ use std::mem::{replace, take};
 use super::Binder;
 use super::tree::weighted::{TableGroup, TableJoin, TableJoinKind, Weighted};
 use super::tree::{Keyed, Node, Op, Slot, Source};
-use crate::error::{Span, SqlError};
+use crate::error::{Span, SqlError, SqlState};
 use crate::expr::{Comparison, Program};
 
 /// The most operators that a statement may repeat for domains, and for the NULLs of `NOT IN`.
@@ -287,7 +287,8 @@ impl Binder<'_> {
         self.copies += node.all().len();
         if self.copies > COPIES_MAX {
             let message = format!("the subqueries would repeat more than {COPIES_MAX} operators");
-            return Err(SqlError::new(span, message, "split the statement into several pipelines"));
+            return Err(SqlError::new(span, message, "split the statement into several pipelines")
+                .with_state(SqlState::ProgramLimitExceeded));
         }
         let mut copy = node.clone();
         self.rename(&mut copy, span)?;
@@ -335,4 +336,5 @@ impl Binder<'_> {
 pub(super) fn needs_equality(span: Span) -> SqlError {
     let message = "a stream can look up the rows of a subquery only by equalities";
     SqlError::new(span, message, "join the stream with the table, and write the condition in ON")
+        .with_state(SqlState::FeatureNotSupported)
 }

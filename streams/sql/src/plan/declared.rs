@@ -244,6 +244,7 @@ impl Names<'_, '_> {
         let element = self.binder.column(&format!("({text})"));
         self.binder.columns[element].flows = Some(self.flows(object, &|_| 0));
         self.binder.columns[element].ty = self.type_of(object, &|_| 0);
+        self.note_shape(element, object, &|_| 0);
         ops.push(Op::Unnest { element, array, keeps_empty: false, number: None });
         Ok(element)
     }

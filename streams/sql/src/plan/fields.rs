@@ -92,6 +92,9 @@ impl Names<'_, '_> {
     }
 
     fn note_time(&mut self, field: &Expr, other: &Expr, is_start: bool) {
+        if self.binder.purpose.typed_literal(other).is_some() {
+            return;
+        }
         if let (ExprKind::Path(path), ExprKind::Text(text)) = (&field.kind, &other.kind)
             && Written::parse(text).is_some()
             && let Ok(column) = self.resolve(path)

@@ -9,7 +9,8 @@ use super::scope::Names;
 use super::tree::{Key, KeyForm, Member, Node, Op, Reading, Source, ValueOf, Window};
 use super::{Binder, Input, Placed, Relation, Rows, TEXT_BYTES_MAX, shorten};
 use crate::ast::{self, Argument, Expr, ExprKind, Name, RelationKind};
-use crate::error::{Span, SqlError, closest};
+use crate::error::{Span, SqlError, SqlState, closest};
+use crate::pg_catalog::{self, is_catalog_topic, without_schema};
 
 /// Each function, with its use.
 const FUNCTIONS: [(&str, &str); 15] = [
@@ -174,16 +175,28 @@ impl<'a> Binder<'a> {
         Ok(joined)
     }
 
-    /// A topic, or a declared table.
+    /// A topic, a declared table, or a relation of PostgreSQL's catalog.
     fn scan(
         &mut self,
-        name: &str,
+        written: &str,
         span: Span,
         reading: Reading,
         selected: Option<&Expr>,
     ) -> Result<Joined, SqlError> {
-        let Some(table) = self.declaration(name, reading, span)? else {
-            return self.scan_topic(name, span, reading, selected);
+        let is_query = self.now.is_some();
+        let (name, table) = if is_query && let Some(found) = pg_catalog::Relation::named(written) {
+            (written.rsplit('.').next().unwrap_or(written), Some(found.declaration()))
+        } else {
+            let name = if is_query { without_schema(written, self.catalog) } else { written };
+            (name, self.declaration(name, reading, span)?)
+        };
+        if name != written {
+            self.qualified.insert(written.to_owned());
+        }
+        let Some(table) = table else {
+            let mut joined = self.scan_topic(name, span, reading, selected)?;
+            self.apply_index(&mut joined.rows.node, &joined.relations[0])?;
+            return Ok(joined);
         };
         let reading =
             if reading == Reading::Records { Reading::Table { keep: None } } else { reading };
@@ -197,6 +210,8 @@ impl<'a> Binder<'a> {
                 ));
             }
             self.apply_declaration(&table, &mut joined.rows, &mut joined.relations[0])?;
+            self.note_table_slot(&table.topic, &joined.relations[0]);
+            self.apply_index(&mut joined.rows.node, &joined.relations[0])?;
         }
         joined.relations[0].alias = Some(name.to_owned());
         Ok(joined)
@@ -209,14 +224,21 @@ impl<'a> Binder<'a> {
         reading: Reading,
         selected: Option<&Expr>,
     ) -> Result<Joined, SqlError> {
-        let Some(info) = self.catalog.topic(topic) else {
+        let is_catalog = self.now.is_some() && is_catalog_topic(topic);
+        let info =
+            if is_catalog { Some(pg_catalog::Relation::TOPIC) } else { self.catalog.topic(topic) };
+        let Some(info) = info else {
             self.catalog.report_missing(topic);
             let names = self.catalog.topic_names();
             let help = match closest(topic, names.iter().map(String::as_str)) {
                 Some(near) => format!("write {}", quoted(near)),
                 None => "create it first; SHOW TOPICS lists those that exist".to_owned(),
             };
-            return Err(SqlError::new(span, format!("there is no topic {topic}"), help));
+            let error = SqlError::new(span, format!("there is no topic {topic}"), help);
+            if topic.starts_with("pg_") || topic.starts_with("information_schema.") {
+                return Err(pg_catalog::unsupported(error));
+            }
+            return Err(error.with_state(SqlState::UndefinedTable));
         };
         if info.is_table && reading == Reading::Records {
             let message = format!("{topic} is a table: each record replaces an earlier one");
@@ -236,7 +258,8 @@ impl<'a> Binder<'a> {
             Some(ValueOf { topic: topic.to_owned(), added: Vec::new() });
         let node = Node::new(Source::Scan { topic: topic.to_owned(), reading, record }, span);
         // Producers have chosen partitions by the encoded keys.
-        let is_misplaced = self.declare(topic, record, span)? || self.options.repartition;
+        let is_misplaced =
+            !is_catalog && self.declare(topic, record, span)? || self.options.repartition;
         let selected = selected.map(|name| self.select_message(record, name)).transpose()?;
         let key = self.member(record, &Member::Key);
         let own = Key { slots: vec![key], form: KeyForm::Topic };
@@ -278,7 +301,8 @@ impl<'a> Binder<'a> {
                 Some(near) => format!("write {}", near.to_uppercase()),
                 None => format!("write one of {}", names.join(", ").to_uppercase()),
             };
-            return Err(SqlError::new(span, format!("FROM has no function {name}"), help));
+            return Err(SqlError::new(span, format!("FROM has no function {name}"), help)
+                .with_state(SqlState::FeatureNotSupported));
         };
         let args = Arguments { function, usage, all };
         match name.as_str() {
@@ -305,7 +329,8 @@ impl<'a> Binder<'a> {
             }
             "unnest" => {
                 let message = "UNNEST needs the rows that have the arrays";
-                Err(SqlError::new(span, message, format!("write {usage}")))
+                Err(SqlError::new(span, message, format!("write {usage}"))
+                    .with_state(SqlState::FeatureNotSupported))
             }
             "seal" | "unseal" => self.sealed(&args, name == "seal"),
             "silence" => self.silence(&args),
@@ -399,12 +424,14 @@ impl<'a> Binder<'a> {
             (ast::JoinKind::Left, None) => true,
             _ => {
                 let help = "write LEFT JOIN UNNEST(o.items) AS item ON true, and use WHERE";
-                return Err(SqlError::new(span, "UNNEST cannot be joined in this way", help));
+                return Err(SqlError::new(span, "UNNEST cannot be joined in this way", help)
+                    .with_state(SqlState::FeatureNotSupported));
             }
         };
         let (array, text) = left.names(self).program(value)?;
         let element = self.column(&format!("unnest({text})"));
         self.columns[element].time_kind = left.names(self).item_time_kind(value);
+        left.names(self).note_element_shape(element, value);
         self.columns[element].flows =
             Some(left.names(self).flows(value, &|_| 0).member(&Step::Item));
         if let Some(Type::Array(item)) = left.names(self).type_of(value, &|_| 0).as_deref() {
@@ -496,7 +523,8 @@ pub(super) fn check_alias(all: &[Relation], new: &Relation, span: Span) -> Resul
     match &new.alias {
         Some(alias) if !new.is_merged() && all.iter().any(|other| other.alias == new.alias) => {
             let message = format!("two inputs are called {alias}");
-            Err(SqlError::new(span, message, "give one of them another name, with AS"))
+            Err(SqlError::new(span, message, "give one of them another name, with AS")
+                .with_state(SqlState::DuplicateAlias))
         }
         _ => Ok(()),
     }
@@ -504,6 +532,7 @@ pub(super) fn check_alias(all: &[Relation], new: &Relation, span: Span) -> Resul
 
 pub(super) fn needs_from(span: Span) -> SqlError {
     SqlError::new(span, "this SELECT has no records to read", "add FROM and a topic")
+        .with_state(SqlState::FeatureNotSupported)
 }
 
 /// The name of a topic as it must be written.

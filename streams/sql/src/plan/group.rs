@@ -7,7 +7,7 @@ use super::tree::weighted::{TableGroup, Weighted};
 use super::tree::{AggregateCall, Aggregation, Node, Op, Slot, Source, Window};
 use super::{Binder, Rows, TEXT_BYTES_MAX, shorten};
 use crate::ast::{Call, Expr, ExprKind, Name};
-use crate::error::{Span, SqlError};
+use crate::error::{Span, SqlError, SqlState};
 use crate::expr::{Aggregate, Binding, Program, children};
 
 /// The groups of a `SELECT`, while its expressions are compiled.
@@ -104,6 +104,7 @@ impl Names<'_, '_> {
         let (input, result) = (self.binder.column(&text), self.binder.column(&text));
         self.binder.columns[input].exact_text = self.describe_exactly(expr);
         self.binder.columns[result].ty = self.type_of(expr, &|_| 0);
+        self.note_shape(result, expr, &|_| 0);
         self.binder.columns[result].flows = Some(self.flows(expr, &|_| 0));
         group.before.push(Op::Let(input, program));
         let is_distinct = call.is_distinct && !function.is_extreme();
@@ -154,7 +155,7 @@ impl Names<'_, '_> {
             _ => {
                 let message = format!("{} can differ within a group", name.text);
                 let help = "add it to GROUP BY, or use it in an aggregate such as max()";
-                Err(SqlError::new(name.span, message, help))
+                Err(SqlError::new(name.span, message, help).with_state(SqlState::GroupingError))
             }
         }
     }

@@ -23,7 +23,7 @@ use super::tree::{
 };
 use super::{Binder, Placed, Relation, Rows};
 use crate::ast::{self, BinaryOperator, Expr, ExprKind, JoinKind};
-use crate::error::{Span, SqlError};
+use crate::error::{Span, SqlError, SqlState};
 use crate::expr::Program;
 use crate::value::Value;
 
@@ -126,7 +126,9 @@ impl Binder<'_> {
         if let Some(read) = self.reads[reads.clone()].iter().find(|read| !read.is_table) {
             let message = "the subquery of a stream can read only tables";
             let help = "read TABLE(topic), or join the two streams within an interval";
-            return Err(SqlError::new(read.span, message, help));
+            return Err(
+                SqlError::new(read.span, message, help).with_state(SqlState::FeatureNotSupported)
+            );
         }
         let is_streamed = |topic: &str| {
             stream.node.all().iter().any(|node| {
@@ -402,7 +404,8 @@ impl<'e> Joining<'e> {
     ) -> Result<[Key; 2], SqlError> {
         if self.equalities.is_empty() && form.is_none() {
             let message = "a join needs a column of one side that equals one of the other";
-            return Err(SqlError::new(self.span, message, "write JOIN … ON a.id = b.id"));
+            return Err(SqlError::new(self.span, message, "write JOIN … ON a.id = b.id")
+                .with_state(SqlState::FeatureNotSupported));
         }
         let mut slots = [Vec::new(), Vec::new()];
         for equality in &self.equalities {

@@ -4,7 +4,7 @@ use super::scope::{Names, is_metadata};
 use super::tree::Slot;
 use super::{Binder, Relation};
 use crate::ast::{Expr, ExprKind, Name};
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 use crate::expr::{Aggregate, children};
 
 impl Names<'_, '_> {
@@ -46,6 +46,7 @@ impl Names<'_, '_> {
         while let Some(expr) = next.pop() {
             next.extend(children(expr));
             if let ExprKind::Path(path) = &expr.kind {
+                let path = &path[usize::from(self.starts_with_schema(path))..];
                 are_outer.push(self.resolve_outside(path)?.is_some());
             }
         }
@@ -53,7 +54,8 @@ impl Names<'_, '_> {
             return Ok(());
         }
         let message = "an aggregate of the outer query cannot be written in a subquery";
-        Err(SqlError::new(call.name.span, message, "compute it in a subquery in FROM"))
+        Err(SqlError::new(call.name.span, message, "compute it in a subquery in FROM")
+            .with_state(SqlState::FeatureNotSupported))
     }
 }
 
@@ -92,6 +94,7 @@ impl Binder<'_> {
     pub(super) fn column_like(&mut self, other: Slot) -> Slot {
         let slot = self.hidden_column(&self.texts(&[other]));
         self.columns[slot].ty = self.columns[other].ty.clone();
+        self.copy_shape(slot, &[other]);
         self.columns[slot].time_kind = self.time_kind(other);
         self.columns[slot].item_time_kind = self.item_time_kind(other);
         self.columns[slot].flows = Some(self.flows(other));

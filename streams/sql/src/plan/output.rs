@@ -24,7 +24,7 @@ impl Binder<'_> {
             let help = "write SELECT * FROM (SELECT …, row_number() OVER (…) AS place …) WHERE place <= 10";
             return Err(SqlError::new(*span, message, help));
         }
-        let Selected { mut rows, relation, spans, order } = selected;
+        let Selected { mut rows, relation, spans, order, .. } = selected;
         let named = relation.items.iter().find(|it| it.0.as_deref() == Some("_key"));
         let named = named.filter(|_| create.is_some()).map(|(_, slot)| *slot);
         let mut key = relation.key;
@@ -106,6 +106,7 @@ impl Binder<'_> {
         spans: &[Span],
     ) -> Result<(), SqlError> {
         self.check_target(create, output)?;
+        self.check_indexed_target(&create.target, output)?;
         self.uses.other_key = self.other_key(create, output);
         let root = match &*node.source {
             Source::Weighted(Weighted::Source(source)) if output.is_copy => &source.input,

@@ -106,6 +106,7 @@ impl Names<'_, '_> {
         let (function, frame, inputs) = self.window_function((call, over), &text, before)?;
         let result = self.binder.column(&text);
         self.binder.columns[result].ty = self.type_of(expr, &|_| 0);
+        self.note_shape(result, expr, &|_| 0);
         self.binder.columns[result].flows = Some(self.flows(expr, &|_| 0));
         let call = OverCall { function, frame, inputs, result };
         // A `RANGE` converts the sort key, which can change the order.

@@ -68,6 +68,7 @@ impl<'a> Binder<'a> {
             measures.push((slot, formula(self, expr, None)?));
             self.columns[slot].flows =
                 Some(Names::new(self, &relations, rows.time).flows(expr, &skip));
+            Names::new(self, &relations, rows.time).note_shape(slot, expr, &skip);
             add_column(&mut items, &name.text, slot, name.span)?;
         }
         if items.is_empty() {

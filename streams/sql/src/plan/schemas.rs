@@ -6,14 +6,14 @@ use vltava_schemas::{Column, MessageId, Schema, SchemaType, Type};
 use vltava_streams::Encoder;
 use vltava_streams::log_access::schemas::Registered;
 
-use super::Binder;
 use super::options::Format;
 use super::originals::{has_open_type, no_message};
 use super::scope::{Names, unknown_among};
 use super::tree::{Node, Output, Slot, Source};
-use super::types::{field_of, scalar_name, type_of};
+use super::types::{field_of, heap_bytes, scalar_name, type_of};
+use super::{Binder, TYPE_BYTES_PER_WORK};
 use crate::ast::{BinaryOperator, CreatePipeline, Expr, ExprKind, Name, Target};
-use crate::error::{Span, SqlError};
+use crate::error::{Span, SqlError, SqlState};
 
 /// A column of the result.
 struct Written<'b> {
@@ -103,6 +103,11 @@ impl Binder<'_> {
         }
         let (key, mut value) =
             (self.schema(topic, "key", *span)?, self.schema(topic, "value", *span)?);
+        // Columns can share a large type, and the type of the row has a copy for each.
+        for (_, slot) in &output.fields {
+            let bytes = self.columns[*slot].ty.as_deref().map_or(0, heap_bytes);
+            self.charge(*span, bytes / TYPE_BYTES_PER_WORK)?;
+        }
         let written = self.written(output, spans);
         let (mut new, mut message, row_type) = (None, MessageId::FIRST, row_type(&written));
         match (format, &value) {
@@ -207,7 +212,8 @@ impl Names<'_, '_> {
             let (slot, taken) = self.resolve(path).ok()?;
             self.binder.type_within(slot, &path[taken..]).ok()?.cloned()
         };
-        type_of(expr, &mut of_path).map(Arc::new)
+        let ty = type_of(expr, &mut of_path)?;
+        Some(self.binder.keep_type(ty))
     }
 
     /// Refuses to compare a field of a schema with a constant of another type: every record would fail.
@@ -224,6 +230,7 @@ impl Names<'_, '_> {
         for (field, constant) in [(left, right), (right, left)] {
             if let (ExprKind::Path(path), ExprKind::Number(_) | ExprKind::Text(_)) =
                 (&field.kind, &constant.kind)
+                && self.binder.purpose.typed_literal(constant).is_none()
                 && let Ok((slot, taken)) = self.resolve(path)
                 && self.binder.columns[slot]
                     .member_of
@@ -239,7 +246,8 @@ impl Names<'_, '_> {
                     constant.span,
                     message,
                     format!("write {own}, or cast {name}"),
-                ));
+                )
+                .with_state(SqlState::UndefinedFunction));
             }
         }
         Ok(())

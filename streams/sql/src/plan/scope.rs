@@ -10,8 +10,9 @@ use super::originals::TYPE_OF;
 use super::tree::{Member, Op, Slot, Window};
 use super::{Binder, Relation, TEXT_BYTES_MAX, shorten};
 use crate::ast::{Expr, ExprKind, Name};
-use crate::error::{Span, SqlError};
+use crate::error::{Span, SqlError, SqlState};
 use crate::expr::{Binding, Program, Scope, canonical_with, children, compile, quoted};
+use crate::pg_catalog::{is_catalog_topic, unsupported};
 use crate::value::{OwnedValue, Value};
 
 const DAY_MS: i64 = 86_400_000;
@@ -74,6 +75,7 @@ impl<'s, 'a> Names<'s, 'a> {
                 self.binder.columns[slot].time_kind.is_some() && self.is_date(expr);
             self.binder.columns[slot].exact_text = self.describe_exactly(expr);
             self.binder.columns[slot].ty = self.type_of(expr, &|_| 0);
+            self.note_shape(slot, expr, &|_| 0);
             self.binder.columns[slot].copy_of = self.copied(expr).ok().flatten();
             self.binder.columns[slot].flows = Some(self.flows(expr, &|_| 0));
         }
@@ -126,10 +128,12 @@ impl<'s, 'a> Names<'s, 'a> {
 
     /// The column with which a path starts, and how many of its names that takes.
     pub(super) fn resolve(&mut self, path: &[Name]) -> Result<(Slot, usize), SqlError> {
+        let skipped = usize::from(self.starts_with_schema(path));
+        let path = &path[skipped..];
         let (slot, taken) =
             self.resolve_outside(path)?.map_or_else(|| self.resolve_here(path), Ok)?;
         self.binder.type_within(slot, &path[taken..])?;
-        Ok((slot, taken))
+        Ok((slot, skipped + taken))
     }
 
     pub(super) fn resolve_here(&mut self, path: &[Name]) -> Result<(Slot, usize), SqlError> {
@@ -169,7 +173,8 @@ impl<'s, 'a> Names<'s, 'a> {
                 let aliases = candidates.iter().map(|it| it.alias.as_deref().unwrap_or("alias"));
                 let all: Vec<_> = aliases.map(|alias| format!("{alias}.{}", first.text)).collect();
                 let message = format!("{} could be in more than one of the inputs", first.text);
-                Err(SqlError::new(first.span, message, format!("write {}", all.join(" or "))))
+                Err(SqlError::new(first.span, message, format!("write {}", all.join(" or ")))
+                    .with_state(SqlState::AmbiguousColumn))
             }
         }
     }
@@ -228,7 +233,8 @@ impl<'s, 'a> Names<'s, 'a> {
                 .help
                 .push_str("; for another message than the first, read MESSAGE(topic, 'name')");
         }
-        error
+        let reads_catalog = self.binder.reads.iter().any(|it| is_catalog_topic(&it.topic));
+        if reads_catalog { unsupported(error) } else { error }
     }
 }
 
@@ -239,6 +245,15 @@ impl Scope for Names<'_, '_> {
 
     fn substitute(&mut self, expr: &Expr) -> Result<Option<Binding>, SqlError> {
         self.binder.charge(expr.span, 1)?;
+        if let Some(value) = self.binder.purpose.typed_literal(expr) {
+            return Ok(Some(Binding::Constant(OwnedValue::new(value))));
+        }
+        if let Some(program) = self.instant_column(expr)? {
+            return Ok(Some(Binding::Computed(program)));
+        }
+        if let Some(binding) = self.parameter(expr)? {
+            return Ok(Some(binding));
+        }
         if let ExprKind::Path(path) = &expr.kind
             && let Some(program) = self.aliases.get(&path[0].text).filter(|_| path.len() == 1)
         {
@@ -273,7 +288,10 @@ impl Scope for Names<'_, '_> {
             (None, ExprKind::Subquery(_)) => {
                 Ok(Some(Binding::Computed(self.subquery_value(expr)?)))
             }
-            (None, _) => Ok(self.worker_result(expr)?.map(Binding::Slot)),
+            (None, _) => match self.catalog_call(expr)? {
+                Some(program) => Ok(Some(Binding::Computed(program))),
+                None => Ok(self.worker_result(expr)?.map(Binding::Slot)),
+            },
         }
     }
 
@@ -334,6 +352,7 @@ pub(super) fn unknown_among<'n>(name: &Name, names: impl Iterator<Item = &'n str
         _ => format!("the columns are {}", names.join(", ")),
     };
     SqlError::new(name.span, format!("there is no column {}", name.text), help)
+        .with_state(SqlState::UndefinedColumn)
 }
 
 /// The conditions that `AND` connects.

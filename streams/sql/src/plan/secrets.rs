@@ -10,8 +10,8 @@ use super::from::{Arguments, Joined};
 use super::options::text;
 use super::tree::{Op, Output, Slot};
 use crate::ast::{Expr, ExprKind, Name};
-use crate::catalog::DatabaseTable;
-use crate::error::{Span, SqlError};
+use crate::catalog::{DatabaseTable, SECRET_DENIED};
+use crate::error::{Span, SqlError, SqlState};
 use crate::expr::{Program, Run};
 use crate::value::{Arena, Failure, RowWriter, Value};
 
@@ -118,7 +118,12 @@ impl<'a> Binder<'a> {
 }
 
 fn unusable(span: Span, reason: &str) -> SqlError {
-    SqlError::new(span, reason, "name a file in secrets.dir that you may use")
+    let error = SqlError::new(span, reason, "name a file in secrets.dir that you may use");
+    if reason.starts_with(SECRET_DENIED) {
+        error.with_state(SqlState::InsufficientPrivilege)
+    } else {
+        error
+    }
 }
 
 /// The name of a field that is not among `others`. It is also the purpose of the sealed text.

@@ -22,6 +22,10 @@ use crate::expr::{Program, children, column_name};
 
 /// The most rows that `row_number()` or `LIMIT` keeps for one key.
 const PLACES_MAX: usize = 1000;
+/// Separates the name of a column from the suffix that makes its field unique. It is not a character.
+pub(super) const SUFFIX: char = '\u{ffff}';
+/// The bytes of an argument or a name that count as one unit of [work](Binder::charge), for each copy.
+pub(super) const BYTES_PER_WORK: usize = 4;
 
 /// The result of a query.
 pub(super) struct Selected {
@@ -29,6 +33,8 @@ pub(super) struct Selected {
     pub(super) relation: Relation,
     /// Where each of its columns is written.
     pub(super) spans: Vec<Span>,
+    /// The [input](Item::input) of each of its columns.
+    pub(super) inputs: Vec<Option<usize>>,
     /// The order in which the caller must sort the rows.
     pub(super) order: Vec<SortKey>,
 }
@@ -39,6 +45,8 @@ struct Projection {
     items: Vec<Item>,
     ops: Vec<Op>,
     ranking: Option<Ranking>,
+    /// Whether two columns may have the same name.
+    has_header: bool,
 }
 
 struct Item {
@@ -47,6 +55,8 @@ struct Item {
     span: Span,
     /// It is part of a `*`, so a column with its name replaces it.
     is_implicit: bool,
+    /// The position of the relation from which a `*` has taken it, unless `USING` has merged it.
+    input: Option<usize>,
 }
 
 /// `row_number() OVER (…)`, or `ORDER BY` with `LIMIT`.
@@ -78,7 +88,7 @@ impl<'a> Binder<'a> {
         self.limited = limited;
         self.with.truncate(depth);
         selected.relation.rename(&query.columns)?;
-        match (query.order_by.first(), query.limit) {
+        match (query.order_by.first(), self.purpose.limit(query)?) {
             (_, Some(_)) if is_answer && self.ends => {
                 selected.order.extend(self.ties(&selected.rows));
             }
@@ -158,7 +168,8 @@ impl<'a> Binder<'a> {
         let is_stream = from.rows.table.is_none() && (!is_grouped || from.window.is_some());
         let windows = names.windows_of(select, order_by, is_stream)?;
         let qualify = names.qualify(select)?;
-        let mut projection = Projection::default();
+        let has_header = names.binder.with_header.contains(&select.span);
+        let mut projection = Projection { has_header, ..Projection::default() };
         let is_tested = select.distinct.is_none() && names.binder.tested.contains(&select.span);
         for item in select
             .items
@@ -220,11 +231,12 @@ impl<'a> Binder<'a> {
                 rows = self.dedup(rows, on, select.span)?;
             }
         }
+        let inputs = projection.items.iter().map(|item| item.input).collect();
         let spans = projection.items.iter().map(|item| item.span).collect();
         let items = projection.items.into_iter().map(|item| (item.name, item.slot)).collect();
         let time = rows.time;
         let relation = Relation { alias: None, items, record, key, time, is_element: false };
-        let selected = Selected { rows, relation, spans, order };
+        let selected = Selected { rows, relation, spans, inputs, order };
         if is_distinct_table { self.distinct(selected, select.span) } else { Ok(selected) }
     }
 
@@ -379,17 +391,17 @@ impl Projection {
         }
         let span = alias.as_ref().map_or(expr.span, |alias| alias.span);
         names.binder.check_size(span, self.items.len())?;
-        self.push(Item { name: Some(name), slot, span, is_implicit: false })
+        self.push(Item { name: Some(name), slot, span, is_implicit: false, input: None })
     }
 
     fn add_fields(&mut self, names: &mut Names<'_, '_>, object: &Expr) -> Result<(), SqlError> {
         let slot = names.object(object, &mut self.ops)?;
-        self.push(Item { name: None, slot, span: object.span, is_implicit: true })
+        self.push(Item { name: None, slot, span: object.span, is_implicit: true, input: None })
     }
 
     fn add_all(
         &mut self,
-        names: &Names<'_, '_>,
+        names: &mut Names<'_, '_>,
         of: Option<&str>,
         span: Span,
     ) -> Result<(), SqlError> {
@@ -412,6 +424,8 @@ impl Projection {
             relations.into_iter().partition(|it| it.is_merged());
         let mut hidden = BTreeSet::new();
         for relation in merged.into_iter().rev().chain(others) {
+            let position = names.relations.iter().position(|it| std::ptr::eq(it, relation));
+            let input = position.filter(|_| !relation.is_merged());
             for (name, slot) in &relation.items {
                 if hidden.contains(name) {
                     continue;
@@ -420,7 +434,8 @@ impl Projection {
                 // An element need not be an object, so a plain `*` has it as one column.
                 let is_whole = relation.is_element && of.is_none();
                 let name = if is_whole { relation.alias.clone() } else { name.clone() };
-                self.push(Item { name, slot: *slot, span, is_implicit: true })?;
+                names.binder.charge(span, name.as_ref().map_or(0, String::len) / BYTES_PER_WORK)?;
+                self.push(Item { name, slot: *slot, span, is_implicit: true, input })?;
             }
         }
         names.binder.check_size(span, self.items.len())
@@ -431,6 +446,10 @@ impl Projection {
             self.items.iter_mut().find(|other| other.name.is_some() && other.name == item.name);
         match same {
             None => self.items.push(item),
+            Some(other) if other.is_implicit == item.is_implicit && self.has_header => {
+                let name = item.name.as_ref().map(|name| unique_field(name, self.items.len()));
+                self.items.push(Item { name, ..item });
+            }
             Some(other) if other.is_implicit == item.is_implicit => {
                 let message = format!("two columns are called {}", item.name.unwrap_or_default());
                 return Err(SqlError::new(
@@ -617,4 +636,9 @@ fn common<'t>(mut texts: impl Iterator<Item = &'t str>) -> String {
         }
     }
     common
+}
+
+/// The field for the column at this position, whose name another column has too.
+pub(super) fn unique_field(name: &str, position: usize) -> String {
+    format!("{name}{SUFFIX}{position}")
 }

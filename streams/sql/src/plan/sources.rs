@@ -18,7 +18,7 @@ use super::tree::weighted::TableJoinKind;
 use super::tree::{Op, Slot, Slots, Window};
 use super::{Binder, Relation, Rows};
 use crate::ast::{self, BinaryOperator, Expr, ExprKind, JoinKind, Name, RelationKind};
-use crate::error::{Span, SqlError};
+use crate::error::{Span, SqlError, SqlState};
 use crate::expr::Program;
 
 /// The items of `FROM` so far. If one is a stream, they have only one input.
@@ -58,7 +58,8 @@ fn check_kinds(first: &ast::Relation, joins: &[ast::Join]) -> Result<(), SqlErro
         {
             let help = "write WHERE EXISTS (…), NOT EXISTS (…), or JOIN LATERAL (… ORDER BY … LIMIT 1); \
                 if it is an alias, choose another";
-            return Err(SqlError::new(*span, format!("there is no {text} JOIN"), help));
+            return Err(SqlError::new(*span, format!("there is no {text} JOIN"), help)
+                .with_state(SqlState::FeatureNotSupported));
         }
         alias = join.relation.alias.as_ref().filter(|_| join.kind == JoinKind::Cross);
     }
@@ -293,7 +294,8 @@ impl<'a> Binder<'a> {
                     _ => {
                         let message = "a subquery in an outer join cannot use both of its sides";
                         let help = "write LEFT JOIN LATERAL (SELECT … WHERE …) ON true";
-                        return Err(SqlError::new(condition.span, message, help));
+                        return Err(SqlError::new(condition.span, message, help)
+                            .with_state(SqlState::FeatureNotSupported));
                     }
                 }
             }

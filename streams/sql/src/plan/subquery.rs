@@ -20,7 +20,7 @@ use super::tree::weighted::{TableJoinKind, Weighted};
 use super::tree::{Node, Op, Slot, Slots, Source};
 use super::{Binder, Relation, Rows};
 use crate::ast::{BinaryOperator, Expr, ExprKind, Query, Subquery, SubqueryKind};
-use crate::error::{Span, SqlError};
+use crate::error::{Span, SqlError, SqlState};
 use crate::expr::{Aggregate, Comparison, Program, children};
 use crate::value::{Arena, Failure, OwnedValue, Value, record_key, with_arena};
 
@@ -143,7 +143,8 @@ impl Names<'_, '_> {
         }
         let Some(&(_, subquery)) = allowed.iter().find(|it| it.0 == span) else {
             let help = "use it in WHERE, or as a column of a subquery in FROM";
-            return Err(SqlError::new(span, "a subquery cannot be used here", help));
+            return Err(SqlError::new(span, "a subquery cannot be used here", help)
+                .with_state(SqlState::FeatureNotSupported));
         };
         let operands = children(expr).into_iter().map(|it| self.program(it));
         let operands = operands.collect::<Result<Vec<_>, _>>()?;
@@ -186,6 +187,7 @@ impl Names<'_, '_> {
                 let value = items[0].1;
                 let ty = binder.columns[value].ty.clone();
                 binder.columns[result].ty = ty;
+                binder.copy_shape(result, &[value]);
                 binder.columns[result].time_kind = binder.time_kind(value);
                 binder.columns[result].item_time_kind = binder.item_time_kind(value);
                 binder.columns[result].flows = Some(binder.flows(value));

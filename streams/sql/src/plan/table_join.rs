@@ -96,6 +96,7 @@ impl Binder<'_> {
         let slot = self.column(&format!("coalesce({})", self.texts(&sides)));
         let [left, right] = sides.map(|side| self.columns[side].ty.clone());
         self.columns[slot].ty = left.filter(|it| Some(it) == right.as_ref());
+        self.copy_shape(slot, &sides);
         self.columns[slot].time_kind = sides.iter().filter_map(|it| self.time_kind(*it)).max();
         self.columns[slot].item_time_kind =
             sides.iter().filter_map(|it| self.item_time_kind(*it)).max();

@@ -76,6 +76,13 @@ impl Names<'_, '_> {
                 CastType::Interval => Some(Any),
                 _ => None,
             },
+            ExprKind::Parameter(number) if !in_array => {
+                match self.binder.purpose.argument(*number, expr.span).ok()?.get() {
+                    Value::Instant(_) | Value::Local(_) | Value::Date(_) => Some(Point),
+                    Value::Interval(_) => Some(Any),
+                    _ => None,
+                }
+            }
             ExprKind::Negate(value) if !in_array => self.time_kind(value),
             ExprKind::Index(array, index) if !in_array => match item_at(array, index) {
                 Some(item) => self.time_kind(item),

@@ -65,6 +65,10 @@ pub(crate) struct Shared {
 /// What a statement uses besides its inputs and its target.
 #[derive(Clone, Default)]
 pub(crate) struct Uses {
+    /// Of a query: the work of binding it.
+    pub(crate) work: usize,
+    /// In the relations of the catalog that list columns, the slots with the name or the OID of a table.
+    pub(crate) table_slots: Vec<Slot>,
     /// The names of the secrets.
     pub(crate) secrets: Vec<String>,
     /// The keys with which the records that fail are encrypted.
@@ -136,6 +140,8 @@ pub(crate) struct Column {
     pub(crate) item_time_kind: Option<TimeKind>,
     /// Whether it is known to give dates.
     pub(crate) is_date: bool,
+    /// Of a record that a query reads from a table with an index: the columns of that index.
+    pub(crate) index: Option<Vec<Slot>>,
     /// Of a record: how the declaration of its table reads it.
     pub(crate) decoding: Option<Arc<Decoding>>,
     /// Of a record: the schema of its values, in the version of the statement.
@@ -166,6 +172,13 @@ pub(crate) struct Column {
     pub(crate) copy_of: Option<(Slot, String)>,
     /// Whether a stored row may lack it. It is in no shape, so a statement that gains it keeps its state.
     pub(crate) is_optional: bool,
+}
+
+impl Column {
+    /// Of a record: whether its `_key` is decoded from the bytes of its key.
+    pub(super) fn has_encoded_key(&self) -> bool {
+        self.decoding.is_some() || self.key_schema.is_some()
+    }
 }
 
 /// The flows into a value, each with the slot of its record or `_key`. A part that is computed has none.

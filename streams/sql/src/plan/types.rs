@@ -35,7 +35,7 @@ pub(super) type OfPath<'p> = dyn FnMut(&[Name]) -> Option<Type> + 'p;
 /// The type of the values of an expression that are not NULL.
 pub(super) fn type_of(expr: &Expr, of_path: &mut OfPath<'_>) -> Option<Type> {
     match &expr.kind {
-        ExprKind::Null | ExprKind::Query(_) => None,
+        ExprKind::Null | ExprKind::Parameter(_) | ExprKind::Query(_) => None,
         ExprKind::Number(digits) => Decimal::parse(digits).map(|number| match number.scale() {
             0 if number.to_i64().is_some() => Type::Long,
             scale => decimal(scale.unsigned_abs()),
@@ -72,6 +72,17 @@ pub(super) fn field_of<'t>(object: &'t Type, name: &str) -> Option<&'t Type> {
         Type::Record(columns) => columns.iter().find(|it| it.name == name).map(|it| &it.ty),
         Type::Map(value) => Some(value),
         _ => None,
+    }
+}
+
+/// The memory of the fields in a type.
+pub(super) fn heap_bytes(ty: &Type) -> usize {
+    match ty {
+        Type::Record(columns) => {
+            columns.iter().map(|it| size_of_val(it) + it.name.len() + heap_bytes(&it.ty)).sum()
+        }
+        Type::Array(item) | Type::Map(item) => heap_bytes(item),
+        _ => 0,
     }
 }
 
@@ -213,11 +224,14 @@ fn binary(
     }
 }
 
+/// The type of a function's result, if it is the same for all arguments.
+pub(super) fn fixed_type(name: &str) -> Option<Type> {
+    FIXED.into_iter().find(|(names, _)| names.split(' ').any(|it| it == name)).map(|(_, ty)| ty)
+}
+
 fn function(call: &Call, of_path: &mut OfPath<'_>) -> Option<Type> {
     let name = call.name.text.as_str();
-    if let Some((_, ty)) =
-        FIXED.into_iter().find(|(names, _)| names.split(' ').any(|it| it == name))
-    {
+    if let Some(ty) = fixed_type(name) {
         return Some(ty);
     }
     let mut argument = |at: usize| type_of(call.args.get(at)?, of_path);

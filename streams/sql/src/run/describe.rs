@@ -14,6 +14,7 @@ use vltava_schemas::{Column, MessageId, Schema, Type};
 use vltava_streams::{Encoded, Side};
 
 use super::error::RunError;
+use crate::column::{ColumnType, Shape};
 use crate::debezium::{Events, Logicals, row_after};
 use crate::declaration::Declaration;
 use crate::plan::types::type_name;
@@ -112,6 +113,10 @@ pub struct Describer {
     indexes: HashMap<String, usize>,
     /// For each field: the index of the field that contains it, and how often it was an object.
     nesting: Vec<(Option<usize>, u64)>,
+    /// The objects of which fields were left out. `None` is the record.
+    cut_off: BTreeSet<Option<usize>>,
+    /// The fields with a text that is not a [written instant](Value::is_written_instant).
+    plain_texts: BTreeSet<usize>,
     /// `None` for those that do not exist.
     schemas: BTreeMap<SchemaKey, Option<Arc<Schema>>>,
     /// Of a table with an envelope: the declared types, and the reader of its events.
@@ -131,10 +136,7 @@ impl Describer {
         let memory = self.memory.clone();
         each_record(&memory, from, batches, &mut |record| {
             self.description.keyless += u64::from(record.key.is_none());
-            json.clear();
-            let schema = split_value(record, &mut scratch).and_then(|(key, payload)| {
-                self.schemas.get(&key)?.clone().filter(|it| it.to_json(payload, &mut json).is_ok())
-            });
+            let schema = self.decode(record, &mut scratch, &mut json);
             let value = if schema.is_some() { Some(&json[..]) } else { record.value };
             with_arena(|arena| {
                 let row = self.envelope.as_mut().and_then(|(declared, events)| {
@@ -145,6 +147,33 @@ impl Describer {
                 self.add(row.unwrap_or(value));
             });
         })
+    }
+
+    /// Passes on the key and the JSON value of each record that has a key.
+    pub fn each_keyed(
+        &self,
+        from: Offset,
+        batches: &Bytes,
+        mut each: impl FnMut(&[u8], Option<&[u8]>),
+    ) -> Result<(), RunError> {
+        let (mut scratch, mut json) = (Vec::new(), Vec::new());
+        each_record(&self.memory, from, batches, &mut |record| {
+            let Some(key) = record.key else { return };
+            let has_schema = self.decode(record, &mut scratch, &mut json).is_some();
+            each(key, if has_schema { Some(&json[..]) } else { record.value });
+        })
+    }
+
+    /// If the value of a record has a known schema, returns that and replaces `json` with the value.
+    fn decode(
+        &self,
+        record: &Record<'_>,
+        scratch: &mut Vec<u8>,
+        json: &mut Vec<u8>,
+    ) -> Option<Arc<Schema>> {
+        json.clear();
+        let (key, payload) = split_value(record, scratch)?;
+        self.schemas.get(&key)?.clone().filter(|it| it.to_json(payload, json).is_ok())
     }
 
     /// The schemas to [provide](Self::provide_schema) before these batches are pushed.
@@ -179,6 +208,38 @@ impl Describer {
             }
         }
         description
+    }
+
+    /// The types in all records so far.
+    pub fn shape(&self) -> Shape {
+        self.shape_of_object(None)
+    }
+
+    fn shape_of_object(&self, object: Option<usize>) -> Shape {
+        let all = &self.description.fields;
+        let prefix = object.map(|at| format!("{}.", all[at].name)).unwrap_or_default();
+        let fields: Arc<[_]> = (0..all.len())
+            .filter(|at| self.nesting[*at].0 == object)
+            .filter_map(|at| {
+                Some((all[at].name.strip_prefix(&prefix)?.to_owned(), self.shape_of(at)))
+            })
+            .collect();
+        Shape::Object { is_complete: !fields.is_empty() && !self.cut_off.contains(&object), fields }
+    }
+
+    fn shape_of(&self, field: usize) -> Shape {
+        let [(only, _)] = &self.description.fields[field].types[..] else { return Shape::Unknown };
+        match only.as_str() {
+            "boolean" => Shape::Scalar(ColumnType::Boolean),
+            "number" => Shape::Scalar(ColumnType::Numeric),
+            "text" if self.plain_texts.contains(&field) => Shape::Scalar(ColumnType::Text),
+            "text" => Shape::Scalar(ColumnType::TimestampTz),
+            "object" => self.shape_of_object(Some(field)),
+            _ => {
+                let element = self.nesting.iter().position(|it| it.0 == Some(field));
+                element.map_or(Shape::Unknown, |at| self.shape_of(at)).array()
+            }
+        }
     }
 
     /// Examines the value of one record.
@@ -233,7 +294,12 @@ impl Describer {
         let at = self.indexes.get(&name).copied().unwrap_or(fields.len());
         if at == FIELDS_MAX || name.len() > NAME_BYTES_MAX {
             self.description.is_cut_off = true;
+            self.cut_off.insert(parent);
             return Ok(());
+        }
+        // The field "a.b" has the same path as the field b of a.
+        if self.nesting.get(at).is_some_and(|known| known.0 != parent) {
+            self.cut_off.insert(parent);
         }
         if at == fields.len() {
             fields.push(Field { name: name.clone(), types: Vec::new(), nulls: 0, example: None });
@@ -248,6 +314,9 @@ impl Describer {
         }
         if field.example.is_none() && !matches!(value, Value::Null | Value::Json(_)) {
             field.example = Some(value.to_json(arena)?.chars().take(EXAMPLE_CHARS_MAX).collect());
+        }
+        if kind == "text" && !self.plain_texts.contains(&at) && !value.is_written_instant(arena) {
+            self.plain_texts.insert(at);
         }
         self.nesting[at].1 += u64::from(kind == "object");
         self.within(Some(at), value, depth - 1, arena)

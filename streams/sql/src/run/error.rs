@@ -4,6 +4,8 @@ use std::fmt::Display;
 
 use vltava_streams::in_memory::SpillError;
 
+use crate::error::SqlState;
+
 /// Why a query, a dry run or a `DESCRIBE` has no answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RunError {
@@ -42,6 +44,16 @@ pub enum RunError {
 }
 
 impl RunError {
+    /// Its SQLSTATE.
+    pub fn state(&self) -> SqlState {
+        match self {
+            Self::Memory { .. } => SqlState::OutOfMemory,
+            Self::Disk(_) => SqlState::InsufficientResources,
+            Self::Deleted(_) => SqlState::UndefinedTable,
+            Self::Batch(_) | Self::Worker { .. } | Self::CannotRun(_) => SqlState::SystemError,
+        }
+    }
+
     pub(super) fn batch(error: impl Display) -> Self {
         Self::Batch(error.to_string())
     }

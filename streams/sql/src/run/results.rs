@@ -11,7 +11,8 @@ use vltava_streams::{ORIGIN_HEADER, REASON_HEADER};
 use super::Mode;
 use super::describe::{Describer, Field};
 use crate::compile::{Plan, QUERY_RESULT};
-use crate::lower::SORT_HEADER;
+use crate::error::SqlState;
+use crate::lower::{SORT_HEADER, readable_key};
 
 /// The most rejected records that are kept until they are taken.
 const REJECTED_MAX: usize = 100;
@@ -52,6 +53,13 @@ pub struct Rejected {
     pub value: Option<String>,
 }
 
+impl Rejected {
+    /// The SQLSTATE for its reason.
+    pub fn state(&self) -> SqlState {
+        SqlState::of_failure(&self.reason)
+    }
+}
+
 /// The result of a run.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Answer {
@@ -71,6 +79,9 @@ pub struct Answer {
     pub columns: Vec<Field>,
     /// Likely mistakes, one sentence each.
     pub warnings: Vec<String>,
+    /// The first of those that says that an operator has dropped something for lack of room.
+    #[serde(skip)]
+    pub omission: Option<String>,
 }
 
 /// A row, and the bytes by which it is sorted.
@@ -118,6 +129,7 @@ enum Choice {
 pub(super) struct Results {
     mode: Mode,
     choice: Choice,
+    follows_table: bool,
     /// The topic whose records replace each other by key.
     table_topic: Option<String>,
     /// The topics of rejected records.
@@ -131,6 +143,8 @@ pub(super) struct Results {
     entries: Vec<Entry>,
     /// The number of rows that were added to `entries`.
     count: u64,
+    /// Those of them that were taken before the end.
+    taken: u64,
     bytes: usize,
     columns: Describer,
     rejected: Vec<Rejected>,
@@ -156,6 +170,7 @@ impl Results {
         Self {
             mode,
             choice,
+            follows_table: writes.is_table && mode == Mode::Changes,
             table_topic: is_table.then(|| plan.target("query")),
             rejects: writes.late.iter().chain([&writes.errors]).cloned().collect(),
             limit,
@@ -164,6 +179,7 @@ impl Results {
             listed: None,
             entries: Vec::new(),
             count: 0,
+            taken: 0,
             bytes: 0,
             columns: Describer::default(),
             rejected: Vec::new(),
@@ -187,6 +203,9 @@ impl Results {
     pub(super) fn add(&mut self, topic: &str, mut record: OwnedRecord) {
         if self.rejects.iter().any(|it| it == topic) {
             return self.reject(&record);
+        }
+        if self.follows_table && topic == QUERY_RESULT {
+            record.key = record.key.as_deref().map(|key| readable_key(key).into_bytes());
         }
         let is_table = self.table_topic.as_ref().is_some_and(|it| it == topic || it.is_empty());
         if !is_table || self.listed.is_some() {
@@ -302,8 +321,22 @@ impl Results {
         if self.mode != Mode::Changes {
             return Vec::new();
         }
-        self.bytes = 0;
+        self.take_entries()
+    }
+
+    fn take_entries(&mut self) -> Vec<Row> {
+        self.bytes -= self.entries.iter().map(Entry::bytes).sum::<usize>();
         self.entries.drain(..).map(|entry| entry.row).collect()
+    }
+
+    /// The rows so far, unless a later one may have to come before them.
+    pub(super) fn take_unsorted(&mut self) -> Vec<Row> {
+        if self.choice == Choice::Sorted {
+            return Vec::new();
+        }
+        self.choose();
+        self.taken += self.entries.len() as u64;
+        self.take_entries()
     }
 
     pub(super) fn take_rejected(&mut self) -> Vec<Rejected> {
@@ -315,7 +348,7 @@ impl Results {
         let mut rows_omitted = 0;
         if self.mode != Mode::Changes {
             self.choose();
-            rows_omitted = self.count.min(self.limit) - self.entries.len() as u64;
+            rows_omitted = self.count.min(self.limit) - self.taken - self.entries.len() as u64;
         }
         Answer {
             rows: self.entries.into_iter().map(|entry| entry.row).collect(),
@@ -349,12 +382,12 @@ fn entry_of(topic: &str, record: OwnedRecord) -> Entry {
     Entry { order, row }
 }
 
-fn text(bytes: &[u8]) -> String {
+pub(super) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
 /// A value as JSON in one line. One that is not JSON becomes a string.
-fn json(bytes: &[u8]) -> Box<RawValue> {
+pub(super) fn json(bytes: &[u8]) -> Box<RawValue> {
     // In JSON, a line can end only between tokens.
     RawValue::from_string(text(bytes).replace(['\n', '\r'], " "))
         .or_else(|_| serde_json::value::to_raw_value(&text(bytes)))

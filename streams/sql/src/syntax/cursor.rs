@@ -13,7 +13,7 @@ use super::tokens::{
     span_of, starts_query, starts_with,
 };
 use crate::ast::{Expr, Name, OrderBy, Subquery, SubqueryKind};
-use crate::error::{Span, SqlError};
+use crate::error::{Span, SqlError, SqlState};
 
 /// How deep `sqlparser` may recurse: a level for each pair of parentheses, and each right operand. A
 /// level takes up to 56 KiB of the stack in a debug build.
@@ -81,6 +81,11 @@ impl<'a> Cursor<'a> {
         is_next
     }
 
+    /// Passes the next token.
+    pub(super) fn skip_token(&mut self) {
+        self.parser.advance_token();
+    }
+
     /// Like [`Self::eat`], for syntax that dialect 1 does not have.
     pub(super) fn eat_new(&mut self, words: &str) -> bool {
         if self.sees(words) {
@@ -126,7 +131,8 @@ impl<'a> Cursor<'a> {
     pub(super) fn nested<T>(&mut self, parse: fn(&mut Self) -> Parsed<T>) -> Parsed<T> {
         if self.nesting == NESTING_MAX {
             let message = format_args!("this is nested more than {NESTING_MAX} levels deep");
-            return Err(SqlError::new(self.span(), message, "split it into several pipelines"));
+            return Err(SqlError::new(self.span(), message, "split it into several pipelines")
+                .with_state(SqlState::ProgramLimitExceeded));
         }
         self.nesting += 1;
         let parsed = parse(self);

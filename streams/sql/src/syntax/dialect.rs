@@ -18,7 +18,7 @@ use super::hints::unexpected;
 use super::tokens::{
     Lexical, is, is_one_of, is_reserved, same_level, span_of, starts_query, starts_with,
 };
-use crate::error::{Span, SqlError};
+use crate::error::{Span, SqlError, SqlState};
 
 /// The most operators in a statement. A chain of them is a tree of that depth, which `sqlparser` drops
 /// recursively.
@@ -170,7 +170,7 @@ impl Vltava {
                 span_of(parser.peek_token_ref().span),
                 format_args!("the statement has more than {OPERATORS_MAX} operators"),
                 "write x IN (1, 2, …) instead of a chain of OR, or split it into several pipelines",
-            ))
+            ).with_state(SqlState::ProgramLimitExceeded))
         })
     }
 
@@ -254,6 +254,11 @@ fn named(dialect: &Vltava, parser: &mut Parser<'_>) -> Result<Expr, ParserError>
     Ok(Expr::TypedString(TypedString { data_type, value, uses_odbc_syntax: false }))
 }
 
+/// The number in a token such as `$1`.
+pub(super) fn parameter_number(token: &str) -> Option<u16> {
+    token.strip_prefix('$')?.parse().ok().filter(|number| *number > 0)
+}
+
 /// The error for an expression that is nested too deeply at the token with this index.
 pub(super) fn too_deep(parser: &Parser<'_>, index: usize) -> SqlError {
     SqlError::new(
@@ -261,6 +266,7 @@ pub(super) fn too_deep(parser: &Parser<'_>, index: usize) -> SqlError {
         "the expression is nested too deeply",
         "put a part of a long chain in parentheses, or compute it in a query of WITH",
     )
+    .with_state(SqlState::ProgramLimitExceeded)
 }
 
 impl Dialect for Vltava {
@@ -289,6 +295,10 @@ impl Dialect for Vltava {
                 self.word(parser, keyword)
             }
             Token::Number(..) | Token::SingleQuotedString(_) | Token::LParen => None,
+            Token::Placeholder(text) if parameter_number(text).is_some() => {
+                let value = Value::Placeholder(text.clone());
+                Some(Ok(Expr::Value(ValueWithSpan { value, span: parser.next_token().span })))
+            }
             sign @ (Token::Minus | Token::Plus) => {
                 let op =
                     if *sign == Token::Plus { UnaryOperator::Plus } else { UnaryOperator::Minus };

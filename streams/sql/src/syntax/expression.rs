@@ -13,12 +13,12 @@ use sqlparser::ast::Expr as Their;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
-use super::dialect::{Level, Vltava, level, too_deep};
+use super::dialect::{Level, Vltava, level, parameter_number, too_deep};
 use super::tokens::{is, span_of};
 use crate::ast::{
     BinaryOperator, Call, Expr, ExprKind, Name, OrderBy, Over, Subquery, SubqueryKind, TypeName,
 };
-use crate::error::{Span, SqlError};
+use crate::error::{Span, SqlError, SqlState};
 
 /// The greatest depth of an expression. A chain of `AND` or `OR` is one level.
 const DEPTH_MAX: usize = 64;
@@ -130,6 +130,9 @@ impl<'a> Converter<'a> {
             their::Value::Boolean(value) => ExprKind::Bool(*value),
             their::Value::Number(digits, _) => ExprKind::Number(digits.clone()),
             their::Value::SingleQuotedString(text) => ExprKind::Text(text.clone()),
+            their::Value::Placeholder(text) => ExprKind::Parameter(
+                parameter_number(text).ok_or_else(|| self.lacks("such parameter", "write $1"))?,
+            ),
             _ => return Err(self.lacks("such literal", "write a number, or a text in ' quotes")),
         };
         Ok(Expr { kind, span: span_of(*span) })
@@ -371,7 +374,15 @@ impl<'a> Converter<'a> {
             (self.mark(), self.boxed(value)?)
         };
         let is_try = *kind == their::CastKind::TryCast;
-        Ok(Expr { kind: ExprKind::Cast { value, to: self.type_name(to)?, is_try }, span })
+        let to = self.type_name(to)?;
+        if to.name.text == "regtype" && !is_try {
+            return Ok(call(
+                "format_type",
+                span,
+                vec![*value, Expr { kind: ExprKind::Null, span }],
+            ));
+        }
+        Ok(Expr { kind: ExprKind::Cast { value, to, is_try }, span })
     }
 
     fn type_name(&self, data_type: &their::DataType) -> Result<TypeName, SqlError> {
@@ -562,7 +573,7 @@ fn negate(is_negated: bool, expr: Expr) -> Expr {
     if is_negated { Expr { span: expr.span, kind: ExprKind::Not(Box::new(expr)) } } else { expr }
 }
 
-fn call(name: &str, span: Span, args: Vec<Expr>) -> Expr {
+pub(super) fn call(name: &str, span: Span, args: Vec<Expr>) -> Expr {
     let name = Name { text: name.to_owned(), span };
     let call = Call {
         name,
@@ -620,4 +631,5 @@ fn lowercase_name(name: &their::ObjectName) -> Result<Name, SqlError> {
 
 fn lacks(span: Span, what: &str, help: &str) -> SqlError {
     SqlError::new(span, format_args!("there is no {what}"), help)
+        .with_state(SqlState::FeatureNotSupported)
 }

@@ -5,15 +5,15 @@ use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
 use super::tokens::{is_reserved, span_of, starts_with};
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 
 const PIPELINE: &str = "write CREATE PIPELINE name AS INSERT INTO topic SELECT …";
 const UNDECLARED: &str = "streams are not declared: read a topic as FROM orders, and write \
     one with CREATE PIPELINE name AS INSERT INTO topic SELECT …";
 const WINDOWS: &str = "write FROM TUMBLE(orders, _time, INTERVAL '1 minute'), or HOP or SESSION, and add \
     window_start to GROUP BY";
-const PRODUCE: &str =
-    "write a record with the row's key, with `vltava produce`; one without a value deletes the row";
+const BY_KEY: &str =
+    "INSERT replaces the row that has the same key, and DELETE removes rows by their keys";
 
 /// The first tokens, of which `|` separates alternatives; what they start; and what to write instead.
 const HINTS: &[(&str, &str, &str)] = &[
@@ -22,7 +22,7 @@ const HINTS: &[(&str, &str, &str)] = &[
         "CREATE STREAM or CREATE SOURCE",
         UNDECLARED,
     ),
-    ("create temporary", "temporary table", "write CREATE TABLE, or a query of WITH"),
+    ("create temporary|create temp", "temporary table", "write CREATE TABLE, or a query of WITH"),
     (
         "create view|create materialized|create or replace view|create sink",
         "view or sink",
@@ -38,17 +38,13 @@ const HINTS: &[(&str, &str, &str)] = &[
         "CREATE FUNCTION",
         "use the built-in functions, or write the pipeline in Rust",
     ),
-    (
-        "insert into",
-        "INSERT outside of a pipeline",
-        "put CREATE PIPELINE name AS before it, or write records with `vltava produce`",
-    ),
+    ("insert into|delete from", "INSERT or DELETE in this place", "run it as a separate statement"),
     (
         "values|( values",
-        "VALUES",
+        "VALUES outside of INSERT",
         "write SELECT … FROM topic, or write records with `vltava produce`",
     ),
-    ("update|delete|truncate", "statement that changes rows", PRODUCE),
+    ("update|truncate", "UPDATE or TRUNCATE", BY_KEY),
     ("alter table", "ALTER TABLE", "declare it again with CREATE OR REPLACE TABLE"),
     ("show create table", "SHOW CREATE TABLE", "DESCRIBE name shows the declaration"),
     ("alter", "ALTER", "write CREATE OR REPLACE PIPELINE with the new statement"),
@@ -69,13 +65,33 @@ const HINTS: &[(&str, &str, &str)] = &[
         "such DESCRIBE",
         "write DESCRIBE and the topic alone",
     ),
-    ("print", "PRINT", "write SELECT * FROM topic EMIT CHANGES"),
+    ("copy", "COPY", "SELECT reads rows, and INSERT writes them"),
+    ("merge into", "MERGE", "INSERT replaces the row that has the same primary key"),
     (
-        "set|use",
-        "session setting",
-        "put options in CREATE PIPELINE name WITH (start = 'latest') AS …",
+        "listen|unlisten|notify",
+        "LISTEN or NOTIFY",
+        "a cursor for a query with EMIT CHANGES follows a topic",
     ),
-    ("begin|commit|rollback", "transaction", "leave it out: each statement takes effect by itself"),
+    ("prepare|execute", "PREPARE or EXECUTE", "let the driver prepare the statement"),
+    (
+        "grant|revoke|create user|create role|drop user|drop role",
+        "statement for users or permissions",
+        "run `vltava user` or `vltava acl`",
+    ),
+    (
+        "create schema|create database|drop schema|drop database",
+        "other schema or database",
+        "start the names of related topics with the same prefix",
+    ),
+    ("for update|for share|for no key|for key share|lock", "locking", "leave it out"),
+    (
+        "vacuum|analyze|reindex|checkpoint|refresh materialized|comment on|call|do|create extension|\
+         create sequence|create trigger|create type|create procedure",
+        "such statement",
+        "docs/reference/sql.md lists all statements",
+    ),
+    ("print", "PRINT", "write SELECT * FROM topic EMIT CHANGES"),
+    ("use", "USE", "leave it out: there is only one database"),
     ("if not exists", "IF NOT EXISTS", "write CREATE OR REPLACE PIPELINE"),
     ("window tumbling|window hopping|window session", "WINDOW clause", WINDOWS),
     (
@@ -129,7 +145,7 @@ const HINTS: &[(&str, &str, &str)] = &[
     ("&&|!", "such operator", "write AND, OR or NOT"),
     ("&|<<|>>|#|@|~", "such operator", "use arithmetic, such as div(flags, 4) % 2"),
     ("`", "quoting with `", "write a name in \" quotes, and a text in ' quotes"),
-    ("[ ]", "type of arrays", "write jsonb"),
+    ("[ ]", "type of arrays in this place", "write jsonb, or leave the cast out"),
     (". *", "* in this place", "name the fields, such as address.city"),
     ("{", "literal for objects", "write jsonb_build_object('name', value)"),
 ];
@@ -145,7 +161,6 @@ pub(super) fn unexpected(parser: &Parser<'_>, index: usize, expected: &str) -> S
     match &found.token {
         Token::EOF | Token::SemiColon => SqlError::new(span, "the statement ends too early", help),
         Token::SingleQuotedString(_) => SqlError::new(span, "a text is not expected here", help),
-        Token::Placeholder(_) => SqlError::new(span, "there are no parameters", "write the value"),
         word if is_reserved(word) && expected.contains("a name") => SqlError::new(
             span,
             format_args!("{word} is a reserved word"),
@@ -159,9 +174,12 @@ pub(super) fn unexpected(parser: &Parser<'_>, index: usize, expected: &str) -> S
 pub(super) fn lacking(parser: &Parser<'_>, index: usize) -> Option<SqlError> {
     let is_here = |start| starts_with((index..).map(|at| parser.token_at(at)), start);
     let (_, what, help) = HINTS.iter().find(|(starts, ..)| starts.split('|').any(is_here))?;
-    Some(SqlError::new(
-        span_of(parser.token_at(index).span),
-        format_args!("there is no {what}"),
-        help,
-    ))
+    Some(
+        SqlError::new(
+            span_of(parser.token_at(index).span),
+            format_args!("there is no {what}"),
+            help,
+        )
+        .with_state(SqlState::FeatureNotSupported),
+    )
 }

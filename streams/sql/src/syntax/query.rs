@@ -3,9 +3,13 @@
 use sqlparser::tokenizer::Token;
 
 use super::cursor::{Cursor, Parsed};
+use super::dialect::parameter_number;
+use super::expression::call;
 use super::tokens::{is, is_bare_alias, is_one_of};
-use crate::ast::{Query, Relation, RelationKind, Select, SelectItem, SetOperator};
-use crate::error::{Span, SqlError};
+use crate::ast::{
+    Expr, ExprKind, Limit, Query, Relation, RelationKind, Select, SelectItem, SetOperator,
+};
+use crate::error::{Span, SqlError, SqlState};
 
 /// The most `SELECT`s and relations in a statement. Each makes its plan deeper.
 const PARTS_MAX: usize = 64;
@@ -48,18 +52,37 @@ impl Cursor<'_> {
         Ok(Query { with, order_by, limit, ..query })
     }
 
-    fn limit(&mut self) -> Parsed<Option<u64>> {
+    fn limit(&mut self) -> Parsed<Option<Limit>> {
         if !self.eat_new("FETCH FIRST") && !self.eat_new("FETCH NEXT") {
             return (!self.eat("LIMIT ALL") && self.eat("LIMIT"))
-                .then(|| self.number())
+                .then(|| self.row_count())
                 .transpose();
         }
-        let limit = if is_one_of(self.peek(0), "row rows") { 1 } else { self.number()? };
+        let limit =
+            if is_one_of(self.peek(0), "row rows") { Limit::Rows(1) } else { self.row_count()? };
         if !self.eat("ROW") {
             self.expect("ROWS")?;
         }
         self.expect("ONLY")?;
         Ok(Some(limit))
+    }
+
+    fn row_count(&mut self) -> Parsed<Limit> {
+        if let Token::Placeholder(text) = self.peek(0)
+            && let Some(number) = parameter_number(text)
+        {
+            self.skip_token();
+            return Ok(Limit::Parameter(number));
+        }
+        // Some drivers write all arguments in quotes.
+        if let Token::SingleQuotedString(text) = self.peek(0)
+            && let Ok(rows) = text.parse::<u64>()
+        {
+            self.dialect.note_new(self.span());
+            self.skip_token();
+            return Ok(Limit::Rows(rows));
+        }
+        self.number().map(Limit::Rows)
     }
 
     /// Parses terms with the set operators of this level of precedence, and of stronger ones.
@@ -164,6 +187,17 @@ impl Cursor<'_> {
         if self.eat("*") {
             return Ok(SelectItem::All { of, span });
         }
+        // With a `FROM`, the word is the name of a field.
+        let is_last = matches!(self.peek(1), Token::EOF | Token::SemiColon);
+        if is_last && (self.sees("current_user") || self.sees("session_user")) {
+            let name = Expr { kind: ExprKind::Text("session_authorization".to_owned()), span };
+            let expr = call("current_setting", span, vec![name]);
+            return Ok(SelectItem::Expr { expr, alias: Some(self.label()?) });
+        }
+        if is_last && self.sees("current_catalog") {
+            let expr = call("current_database", span, Vec::new());
+            return Ok(SelectItem::Expr { expr, alias: Some(self.label()?) });
+        }
         let expr = self.expr()?;
         self.refuse(&["IGNORE NULLS", "RESPECT NULLS"])?;
         if self.eat_new(". *") {
@@ -178,7 +212,8 @@ impl Cursor<'_> {
             return Ok(());
         }
         let message = format_args!("the statement has more than {PARTS_MAX} SELECTs and relations");
-        Err(SqlError::new(self.span(), message, "split it into several pipelines"))
+        Err(SqlError::new(self.span(), message, "split it into several pipelines")
+            .with_state(SqlState::ProgramLimitExceeded))
     }
 }
 

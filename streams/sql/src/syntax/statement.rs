@@ -5,10 +5,10 @@ use sqlparser::tokenizer::Token;
 use super::cursor::{Cursor, Parsed};
 use super::tokens::is_one_of;
 use crate::ast::{CreatePipeline, CreateTable, Expr, Name, Statement, Target, TypeName};
-use crate::error::SqlError;
+use crate::error::{SqlError, SqlState};
 
 const STATEMENTS: &str = "SELECT, CREATE PIPELINE, DROP PIPELINE, PAUSE PIPELINE, RESUME PIPELINE, EXPLAIN, \
-    CREATE TABLE, DROP TABLE, SHOW PIPELINES, SHOW TOPICS or DESCRIBE";
+    INSERT, DELETE, CREATE TABLE, DROP TABLE, SHOW PIPELINES, SHOW TOPICS or DESCRIBE";
 
 impl Cursor<'_> {
     /// Parses all statements of the text.
@@ -44,10 +44,22 @@ impl Cursor<'_> {
             self.create_table(false)
         } else if self.eat("CREATE OR REPLACE TABLE") {
             self.create_table(true)
+        } else if self.eat("CREATE INDEX") {
+            self.create_index()
+        } else if self.eat("DROP INDEX") {
+            let if_exists = self.eat("IF EXISTS");
+            if !self.eat("ON") {
+                return Err(self.unexpected("ON and the table, because an index has no name"));
+            }
+            Ok(Statement::DropIndex { table: self.dotted_name()?, if_exists })
         } else if self.eat("PAUSE PIPELINE") {
             self.dotted_name().map(Statement::PausePipeline)
         } else if self.eat("RESUME PIPELINE") {
             self.dotted_name().map(Statement::ResumePipeline)
+        } else if self.eat("INSERT INTO") {
+            self.insert()
+        } else if self.eat("DELETE FROM") {
+            self.delete()
         } else if self.eat("SHOW PIPELINES") {
             Ok(Statement::ShowPipelines)
         } else if self.eat("SHOW TOPICS") {
@@ -56,13 +68,15 @@ impl Cursor<'_> {
             self.dotted_name().map(Statement::Describe)
         } else if self.eat("EXPLAIN") {
             Ok(Statement::Explain(Box::new(self.with_plan("SELECT or CREATE PIPELINE")?)))
+        } else if let Some(statement) = self.session_statement()? {
+            Ok(Statement::Session(statement))
         } else {
             self.with_plan(STATEMENTS)
         }
     }
 
     /// Parses a statement that has a plan.
-    fn with_plan(&mut self, expected: &str) -> Parsed<Statement> {
+    pub(super) fn with_plan(&mut self, expected: &str) -> Parsed<Statement> {
         let start = self.begin_statement();
         if self.sees_query() {
             return Ok(Statement::Select {
@@ -111,6 +125,15 @@ impl Cursor<'_> {
         Ok(options)
     }
 
+    fn create_index(&mut self) -> Parsed<Statement> {
+        self.eat("IF NOT EXISTS");
+        if !self.eat("ON") {
+            self.name()?;
+            self.expect("ON")?;
+        }
+        Ok(Statement::CreateIndex { table: self.dotted_name()?, columns: self.columns()? })
+    }
+
     fn create_table(&mut self, or_replace: bool) -> Parsed<Statement> {
         self.begin_statement();
         let if_not_exists = !or_replace && self.eat("IF NOT EXISTS");
@@ -127,7 +150,8 @@ impl Cursor<'_> {
         table.options = self.options()?;
         if self.sees("AS") {
             let help = "write CREATE PIPELINE name AS INSERT INTO topic SELECT …";
-            return Err(SqlError::new(self.span(), "there is no CREATE TABLE with a query", help));
+            return Err(SqlError::new(self.span(), "there is no CREATE TABLE with a query", help)
+                .with_state(SqlState::FeatureNotSupported));
         }
         Ok(Statement::CreateTable(table))
     }

@@ -81,7 +81,7 @@ fn errors_underline_the_word_and_say_what_to_write() {
         ("CREATE PIPELINE p AS SELECT * FROM t", "SELECT", "INSERT INTO"),
         ("CREATE PIPELINE p AS INSERT INTO u (a) SELECT 1", "(", "with AS"),
         ("CREATE PIPELINE p AS INSERT INTO u SELECT * FROM t EMIT CHANGES", "EMIT", "needs none"),
-        ("INSERT INTO t SELECT 1", "INSERT", "CREATE PIPELINE"),
+        ("INSERT INTO t SELECT 1", "SELECT", "CREATE PIPELINE"),
         ("SELEC 1", "SELEC", "SELECT"),
         ("SELECT a FROM t WINDOW TUMBLING (SIZE 1 MINUTE)", "WINDOW", "TUMBLE(orders"),
         ("SELECT a FROM t JOIN u WITHIN 1 HOUR ON a = b", "WITHIN", "BETWEEN"),

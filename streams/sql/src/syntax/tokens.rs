@@ -8,7 +8,7 @@ use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{self, Location, Token, TokenWithSpan, Tokenizer, Word};
 
-use crate::error::{Span, SqlError};
+use crate::error::{Span, SqlError, SqlState};
 
 /// The most bytes of a text.
 pub const TEXT_BYTES_MAX: usize = 64 << 10;
@@ -81,11 +81,17 @@ enum Unreadable {
 /// The tokens without spaces and comments.
 fn scan(text: &str) -> Result<Vec<TokenWithSpan>, Unreadable> {
     if text.len() > TEXT_BYTES_MAX {
-        return Err(Unreadable::Invalid(SqlError::new(
-            Span { line: 1, column: 1, length: 1 },
-            format_args!("the text has {} bytes, and the limit is {TEXT_BYTES_MAX}", text.len()),
-            "send fewer statements at a time, or join a table instead of a long list of values",
-        )));
+        return Err(Unreadable::Invalid(
+            SqlError::new(
+                Span { line: 1, column: 1, length: 1 },
+                format_args!(
+                    "the text has {} bytes, and the limit is {TEXT_BYTES_MAX}",
+                    text.len()
+                ),
+                "send fewer statements at a time, or join a table instead of a long list of values",
+            )
+            .with_state(SqlState::ProgramLimitExceeded),
+        ));
     }
     let mut tokens = Vec::new();
     if Tokenizer::new(&Lexical, text).tokenize_with_location_into_buf(&mut tokens).is_ok() {
@@ -117,6 +123,7 @@ fn scan(text: &str) -> Result<Vec<TokenWithSpan>, Unreadable> {
 /// The tokens of a text, with an end token.
 pub(super) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, SqlError> {
     let scanned = scan(text).map_err(|(Unreadable::Open(it) | Unreadable::Invalid(it))| it)?;
+    let scanned = super::qualifiers::remove(&scanned);
     let mut tokens: Vec<TokenWithSpan> = Vec::with_capacity(scanned.len() + 1);
     let mut at = 0;
     while at < scanned.len() {
@@ -151,10 +158,19 @@ fn normalize(before: &[TokenWithSpan], rest: &[TokenWithSpan]) -> Result<(Token,
             let is_next = |name: &&str| starts_with(rest.iter(), name);
             let keyword =
                 if is_keyword(word, before, rest) { word.keyword } else { Keyword::NoKeyword };
-            let (value, count) = match LONG_TYPES.into_iter().find(is_next) {
+            let (mut value, mut count) = match LONG_TYPES.into_iter().find(is_next) {
                 Some(name) => (name.to_owned(), name.split(' ').count()),
                 None => (word.value.clone(), 1),
             };
+            // Only a parameter can be cast to an array type.
+            if let [.., operand, cast] = before
+                && matches!(operand.token, Token::Placeholder(_))
+                && is_one_of(&cast.token, ":: as")
+                && starts_with(rest[count..].iter(), "[ ]")
+            {
+                value.push_str("[]");
+                count += 2;
+            }
             (Token::Word(Word { value, quote_style: word.quote_style, keyword }), count)
         }
         Token::Period

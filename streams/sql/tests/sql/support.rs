@@ -12,8 +12,8 @@ use vltava_protocol::record::record::Header;
 use vltava_schemas::wire::SchemaKey;
 use vltava_schemas::{MessageId, Schema, SchemaType};
 use vltava_sql::ast::Statement;
-use vltava_sql::run::{Answer, Limits, Mode, Run, RunError, Sampler, Step};
-use vltava_sql::{Catalog, DatabaseTable, Declaration, Plan, Sample, SqlError, TopicInfo};
+use vltava_sql::run::{Answer, Describer, Limits, Mode, Run, RunError, Sampler, Step};
+use vltava_sql::{Catalog, DatabaseTable, Declaration, Plan, Sample, Shape, SqlError, TopicInfo};
 use vltava_streams::log_access::schemas::{NoSchema, Registered};
 use vltava_streams::testing::TestRecord;
 use vltava_streams::{Encoder, Keys, Sink, SinkConnection, SinkError, SinkSource};
@@ -34,6 +34,8 @@ pub(crate) struct Cluster {
     pub(crate) schemas: Vec<(String, Registered)>,
     /// The declarations, the oldest first.
     pub(crate) tables: Vec<Declaration>,
+    /// The topics with an index, and its columns with commas between them.
+    pub(crate) indexes: Vec<(&'static str, &'static str)>,
     pub(crate) is_stored: bool,
     pub(crate) has_first_dialect: bool,
 }
@@ -73,6 +75,21 @@ impl Catalog for Cluster {
                 .unwrap();
         }
         sampler.finish()
+    }
+
+    fn shape(&self, topic: &str) -> Option<Shape> {
+        let mut describer = Describer::default();
+        for (_, record) in self.records.iter().filter(|it| it.0 == topic) {
+            describer
+                .push(Offset::ZERO, &batch(0, Codec::None, std::slice::from_ref(record)))
+                .unwrap();
+        }
+        Some(describer.shape())
+    }
+
+    fn index(&self, topic: &str) -> Option<Vec<String>> {
+        let (_, columns) = self.indexes.iter().find(|it| it.0 == topic)?;
+        Some(columns.split(',').map(str::to_owned).collect())
     }
 
     fn is_stored(&self) -> bool {

@@ -5,6 +5,7 @@ mod called;
 mod compacted;
 mod events;
 mod groups;
+mod lookups;
 mod mirror;
 mod pipeline;
 mod producers;
@@ -81,6 +82,7 @@ const KINDS: &[Kind] = &[
     Kind::new(&["compacted"], compacted::start),
     Kind::new(&["sql"], sql::start),
     Kind::new(&["tables"], tables::start),
+    Kind::new(&[lookups::NAME], lookups::start),
     Kind::new(&["called"], called::start),
     Kind::new(&["schemas"], schemas::start),
     Kind::new(&["recreated"], recreated::start),
@@ -115,6 +117,7 @@ impl Workloads {
         let kinds = KINDS
             .iter()
             .filter(|kind| site.has_rust_pipelines || kind.prefixes != pipeline::PREFIXES)
+            .filter(|kind| site.has_postgres || kind.name != lookups::NAME)
             .filter(|kind| selects(kind.name));
         if kinds.clone().next().is_none() {
             return Err("there is no such workload".into());

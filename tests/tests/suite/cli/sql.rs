@@ -1,4 +1,4 @@
-//! `vltava sql` and `POST /sql`: queries, dry runs, and the commands of the README.
+//! `vltava sql` and `POST /sql`: queries, dry runs, and the commands of the README and the guides.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::Write;
@@ -15,12 +15,14 @@ use vltava_tests::harness::{
 
 use super::{COMMAND_DEADLINE, run, without_waits, write};
 use crate::suite::BINARY;
+use crate::suite::postgres::PSQL;
 
 mod schemas;
 mod workers;
 
 pub(super) fn add(suite: &mut Suite) {
     suite.add(readme_commands_print_what_it_shows).takes(2, 30);
+    suite.add(psql_prints_what_the_guides_show).needs(&[PSQL]).takes(4, 40);
     suite.add(query_prints_exact_and_escaped_rows).takes(2, 30);
     suite.add(exit_status_shows_errors_and_incomplete_results).takes(2, 30);
     suite.add(query_behind_an_open_transaction_warns).takes(2, 30);
@@ -99,18 +101,29 @@ fn text(path: &Path) -> Tested<&str> {
     Ok(path.to_str().ok_or("paths are UTF-8 here")?)
 }
 
-/// Runs the commands of the README's first example. The last one waits for the pipeline.
 fn readme_commands_print_what_it_shows() -> Tested {
-    let (broker, root) =
-        (Broker::start(BrokerOptions::new(BINARY))?, paths::tests_crate().join(".."));
-    let readme = std::fs::read_to_string(root.join("README.md"))?;
-    let example = readme.split("```").find(|block| block.starts_with("console\n"));
-    let example = example.ok_or("no example")?.trim_end();
-    let steps: Vec<&str> = example.split("\n$ ").skip(1).collect();
-    assert_eq!(steps.len(), 3);
+    run_examples("README.md", "# Vltava", "## Try it")
+}
+
+fn psql_prints_what_the_guides_show() -> Tested {
+    run_examples("docs/start.md", "## Query a topic with SQL", "## Open the console")?;
+    run_examples("docs/develop/postgres.md", "## Connect", "## Logins")
+}
+
+/// Runs the commands between two headings of a page. A query is repeated, to wait for a pipeline.
+fn run_examples(page: &str, from: &str, to: &str) -> Tested {
+    let broker = Broker::start(BrokerOptions::new(BINARY).postgres())?;
+    let (host, port) = broker.postgres()?.split_once(':').ok_or("the address has no port")?;
+    let root = paths::tests_crate().join("..");
+    let page = std::fs::read_to_string(root.join(page))?;
+    let part = page.split_once(from).and_then(|(_, rest)| rest.split_once(to));
+    let blocks = part.ok_or("a heading is missing")?.0.split("```");
+    let examples = blocks.filter(|block| block.starts_with("console\n"));
+    let steps: Vec<&str> = examples.flat_map(|example| example.split("\n$ ").skip(1)).collect();
+    assert!(steps.len() >= 3, "{steps:?}");
     let vltava =
         r#"vltava() { if [ "$1" = sql ]; then "$0" "$@" --admin "$ADMIN"; else "$0" "$@"; fi; }"#;
-    for (number, step) in (1..).zip(&steps) {
+    for step in steps {
         // A command ends with the first line that leaves no quote open.
         let mut ends = step.match_indices('\n').map(|(at, _)| at);
         let end = ends.find(|end| step[..*end].matches('"').count() % 2 == 0).ok_or("no output")?;
@@ -119,17 +132,19 @@ fn readme_commands_print_what_it_shows() -> Tested {
         shell
             .current_dir(&root)
             .env("ADMIN", broker.admin())
+            .envs([("PGHOST", host), ("PGPORT", port), ("PSQLRC", "/dev/null")])
             .env("VLTAVA_BOOTSTRAP", broker.bootstrap());
         shell.args(["-c", &format!("{vltava}\n{command}"), BINARY]);
         eventually(&format!("the output is:{shown}"), || {
             let Output { stdout, stderr, .. } =
                 process::succeed(&mut shell, b"", COMMAND_DEADLINE)?;
-            let printed = stdout + &without_waits(&stderr);
-            assert!(
-                printed.trim() == shown.trim() || number == steps.len(),
-                "{command}\n{printed}"
-            );
-            Ok(printed.trim() == shown.trim())
+            let stderr = without_waits(&stderr);
+            // psql prints notices before the result, and pads the names of columns.
+            let printed =
+                if command.starts_with("psql") { stderr + &stdout } else { stdout + &stderr };
+            let is_equal = printed.trim().lines().map(str::trim_end).eq(shown.trim().lines());
+            assert!(is_equal || command.contains("-c \"SELECT"), "{command}\n{printed}");
+            Ok(is_equal)
         })?;
     }
     Ok(())

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use mysql::prelude::Queryable;
 use parking_lot::Mutex;
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
 use vltava_sinks::{MySql, Postgres, Table};
 use vltava_streams::{Sink, SinkConnection, SinkError, SinkSource};
@@ -18,7 +18,7 @@ use vltava_tests::harness::{Fixture, Need, Tested, eventually, process};
 
 /// Who runs the servers if the tests are run by root, which they refuse.
 const NOBODY: u32 = 65_534;
-const PASSWORD: &str = "secret";
+pub(crate) const PASSWORD: &str = "secret";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
@@ -108,6 +108,8 @@ impl Server {
         let authority = KeyPair::generate().unwrap();
         let mut named = CertificateParams::new(Vec::new()).unwrap();
         named.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        // OpenSSL considers a certificate self-signed if it has the subject of its issuer.
+        named.distinguished_name.push(DnType::CommonName, "authority");
         fs::write(self.authority(), named.self_signed(&authority).unwrap().pem()).unwrap();
         let issuer = Issuer::new(named, authority);
         let key = KeyPair::generate().unwrap();

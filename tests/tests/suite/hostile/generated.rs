@@ -10,6 +10,7 @@
 //! longer ones.
 
 mod mutations;
+pub(super) mod postgres;
 mod schema;
 
 use std::collections::BTreeMap;
@@ -104,6 +105,11 @@ fn attack_all(super_users: &str) -> Tested {
             }
         }
     }
+    check_log(&broker, failures)
+}
+
+/// Fails if there are failures so far, or unsafe lines in the log.
+fn check_log(broker: &Broker, mut failures: Vec<String>) -> Tested {
     failures.extend(
         broker
             .stderr()?
@@ -202,16 +208,26 @@ fn attack(broker: &Broker, example: &Example, request: &Variant) -> Tested {
         client.send_bytes(earlier)?;
         client.read_frame()?;
     }
-    broker.take_peak_bytes()?;
-    let (resident, time) = (broker.resident_bytes()?, broker.cpu_time()?);
     // A request that is too large is refused before it is sent completely. Closing the sending side ends
     // the requests that would wait for records or for other members.
-    let is_sent = client.send_frame(&request.bytes).and_then(|()| client.finish()).is_ok();
-    let response = if is_sent { client.read_frame()? } else { None };
+    check_bounds(broker, request, || {
+        let is_sent = client.send_frame(&request.bytes).and_then(|()| client.finish()).is_ok();
+        let response = if is_sent { client.read_frame()? } else { None };
+        Ok(response.map_or(0, |frame| frame.len()))
+    })
+}
 
+/// Measures what `send` costs the broker. It returns the size of the response.
+fn check_bounds(
+    broker: &Broker,
+    request: &Variant,
+    send: impl FnOnce() -> Tested<usize>,
+) -> Tested {
+    broker.take_peak_bytes()?;
+    let (resident, time) = (broker.resident_bytes()?, broker.cpu_time()?);
+    let (asked, answered) = (request.bytes.len(), send()?);
     let time = broker.cpu_time()?.saturating_sub(time);
     let memory = broker.take_peak_bytes()?.unwrap_or(0).saturating_sub(resident.unwrap_or(0));
-    let (asked, answered) = (request.bytes.len(), response.map_or(0, |frame| frame.len()));
     let is_amplified =
         request.repeats == FEW && answered > STATE_BYTES_MAX + AMPLIFICATION_MAX * asked;
     let time_max = PROCESSOR_TIME_MAX + PROCESSOR_TIME_PER_ENTRY_MAX * request.repeats as u32;

@@ -14,6 +14,7 @@ use serde_json::Value;
 use vltava_tests::harness::{Need, Suite, Tested, eventually, http, paths, process, toolchain};
 
 use super::databases::server::{Kind, Server};
+use super::postgres::{PSQL, psql};
 
 /// Generous: it can make a test fail, but never pass.
 const TIMEOUT: Duration = Duration::from_mins(3);
@@ -28,6 +29,7 @@ pub(super) fn add(suite: &mut Suite) {
         .add(shop_writes_each_order_once_through_sigkill_of_its_database)
         .needs(&[Kind::MariaDb.need()])
         .takes(130, 25);
+    suite.add(psql_reads_the_best_customers).needs(&[PSQL]).takes(3, 60);
     suite.add(page_works_in_a_browser).needs(&[Need::Browser]).takes(25, 150);
 }
 
@@ -96,6 +98,7 @@ struct Shop {
     lines: Receiver<String>,
     page: String,
     admin: String,
+    postgres: String,
 }
 
 impl Shop {
@@ -120,7 +123,8 @@ impl Shop {
             found.map(str::to_owned).ok_or(format!("no {name} in {first}"))
         };
         let (page, admin) = (field("page=http://")?, field("admin=")?);
-        Ok(Self { process, lines, page: page.trim_end_matches('/').to_owned(), admin })
+        let postgres = field("postgres=")?;
+        Ok(Self { process, lines, page: page.trim_end_matches('/').to_owned(), admin, postgres })
     }
 
     /// Does what an operator would do: runs the statements that the sinks ask for.
@@ -171,6 +175,18 @@ impl Drop for Shop {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
+}
+
+fn psql_reads_the_best_customers() -> Tested {
+    let directory = paths::fresh("shop")?;
+    let shop = Shop::open(None, directory.path(), A_DAY_S)?;
+    let query = include_bytes!("../../../../broker/examples/orders/readers/customers.sql");
+    let mut command = psql();
+    command.arg("--set=ON_ERROR_STOP=1").arg(format!("postgresql://{}", shop.postgres));
+    eventually("psql shows three customers", || {
+        let output = process::succeed(&mut command, query, TIMEOUT)?;
+        Ok(output.stdout.matches(" customer-").count() == 3)
+    })
 }
 
 /// Opens the page in a browser: `tests/clients/browser/shop.py`.

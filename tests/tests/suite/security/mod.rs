@@ -43,7 +43,7 @@ use vltava_tests::harness::{
 use crate::suite::BINARY;
 use crate::suite::clients::library::Library;
 
-const PASSWORD: &str = "pencil";
+pub(super) const PASSWORD: &str = "pencil";
 
 fn add_access_control(suite: &mut Suite, broker: &Shared<Broker>) {
     suite.add_with(broker, permissions::every_api_needs_its_permissions).takes(2, 50);
@@ -80,6 +80,7 @@ pub(super) fn add(suite: &mut Suite) {
     add_programs(suite, &Shared::new(4, secured_broker));
     rotation::add(suite);
     suite.add(tenant::hostile_tenant_is_limited_and_disturbs_no_other).takes(2, 100);
+    suite.add(tenant::shortage::tenants_together_stay_within_the_memory).takes(10, 100);
     suite.add(pages::browser_logs_in).needs(&[Need::Browser]).takes(5, 100);
     suite
         .add(unauthenticated::unauthenticated_flood_blocks_no_client)
@@ -138,7 +139,7 @@ fn text(text: &str) -> StrBytes {
 }
 
 /// Creates a user with a unique name, and [`PASSWORD`].
-fn new_user(broker: &Broker) -> Tested<String> {
+pub(super) fn new_user(broker: &Broker) -> Tested<String> {
     let (name, mechanism) = (requests::unique("user"), ScramMechanism::Sha256);
     let (salt, iterations) = (b"salt", 4096);
     let salted = mechanism.salted_password(PASSWORD, salt, iterations);
@@ -155,7 +156,7 @@ fn new_user(broker: &Broker) -> Tested<String> {
 }
 
 /// Deletes a [new user](new_user). Its ACLs stay.
-fn delete_user(broker: &Broker, user: &str) -> Tested {
+pub(super) fn delete_user(broker: &Broker, user: &str) -> Tested {
     let deletion = ScramCredentialDeletion::default().with_name(text(user));
     let deletion = deletion.with_mechanism(ScramMechanism::Sha256 as i8);
     let request = AlterUserScramCredentialsRequest::default().with_deletions(vec![deletion]);

@@ -84,6 +84,11 @@ impl<'a> Rules<'a> {
         self.add(DENY, resource, operation)
     }
 
+    /// The same for one resource.
+    pub(crate) fn deny_on(&mut self, resource: i8, name: &str, operation: i8) -> Tested {
+        self.add_for(DENY, resource, name, operation)
+    }
+
     fn add(&mut self, permission: i8, resource: i8, operation: i8) -> Tested {
         let name = if resource == CLUSTER { "kafka-cluster" } else { "*" };
         self.add_for(permission, resource, name, operation)

@@ -65,6 +65,7 @@ fn login_waits_for_the_first_user() -> Tested {
         admin: None,
         http: None,
         registry: None,
+        postgres: None,
         cluster: ClusterFlags::default(),
     };
     let config = BrokerConfig::new(flags, Settings::collect(None, [], &sets)?.settings)?;

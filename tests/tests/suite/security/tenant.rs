@@ -33,6 +33,8 @@ use crate::suite::{BINARY, vltava};
 mod attacks;
 mod http_attacks;
 mod pipelines;
+mod postgres_attacks;
+pub(super) mod shortage;
 
 const RECORDS_PER_S: u32 = 1_000;
 const MEMORY_MIB: u64 = 512;
@@ -123,6 +125,7 @@ fn start(has_default_limits: bool, memory_bytes: u64) -> Tested<Broker> {
         BrokerOptions::new(&binary).secured().set("group.initial.rebalance.delay.ms", "0");
     let ports = ["--http", "127.0.0.1:0", "--registry", "127.0.0.1:0"];
     options = ports.into_iter().fold(options, BrokerOptions::argument);
+    options = options.postgres().set("postgres.ssl.enable", "false");
     options = options.set("memory.bytes", &memory_bytes.to_string());
     if has_default_limits {
         // Each idle login is a file in this process, too.
@@ -190,6 +193,7 @@ fn attack(
             }));
         }
         let watch = || -> Tested {
+            let on_postgres_port = postgres_attacks::reach_limits(broker, hostile, honest);
             if let Some(duration) = duration {
                 flood(broker, &over_http, duration)?;
             } else {
@@ -208,7 +212,7 @@ fn attack(
             for attack in ATTACKS.iter().filter(|attack| attack.is_ordinary) {
                 assert_eq!(attack.answer(&mut client, honest, 0)?, 0, "{}", attack.name);
             }
-            Ok(())
+            on_postgres_port
         };
         let watched = std::panic::catch_unwind(std::panic::AssertUnwindSafe(watch));
         is_over.store(true, Ordering::Relaxed);

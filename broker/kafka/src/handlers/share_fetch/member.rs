@@ -15,6 +15,7 @@ use vltava_coordinator::group::share::settings::ShareSettings;
 use vltava_metadata::config::offset_reset::OffsetReset;
 use vltava_metadata::security::Operation;
 use vltava_node::access::{Access, Group};
+use vltava_node::listener::ClientConnection;
 use vltava_node::partition::Partition;
 use vltava_node::tasks;
 use vltava_protocol::error_code::ErrorCode;
@@ -25,7 +26,6 @@ use vltava_protocol::messages::{GroupId, StrBytes};
 use super::{dead_letters, read};
 use crate::context::RequestContext;
 use crate::handlers::blocking;
-use crate::server::ClientConnection;
 use crate::sessions::share::{
     ConnectionKey, SessionKey, SessionPartition, ShareSession, ShareSessions,
 };

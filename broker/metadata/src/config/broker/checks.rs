@@ -31,6 +31,7 @@ impl BrokerConfig {
         })?;
         config.listeners()?;
         config.http_client_auth()?;
+        config.postgres_client_auth()?;
         config.proxied_console()?;
         config.super_user_names()?;
         config.worker_allow_list()?;

@@ -43,6 +43,8 @@ pub struct Flags {
     pub http: Option<SocketAddr>,
     /// The address of a listener for the schema registry alone; `None` disables it.
     pub registry: Option<SocketAddr>,
+    /// The address for PostgreSQL clients; `None` disables it.
+    pub postgres: Option<SocketAddr>,
     /// How the node finds the others of its cluster.
     pub cluster: ClusterFlags,
 }

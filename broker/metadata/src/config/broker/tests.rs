@@ -20,6 +20,7 @@ pub(in crate::config) fn flags() -> Flags {
         admin: None,
         http: None,
         registry: None,
+        postgres: None,
         cluster: ClusterFlags::default(),
     }
 }

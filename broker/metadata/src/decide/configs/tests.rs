@@ -19,6 +19,7 @@ fn config() -> BrokerConfig {
         admin: None,
         http: None,
         registry: None,
+        postgres: None,
         cluster: ClusterFlags::default(),
     };
     BrokerConfig::new(flags, Settings::default()).unwrap()

@@ -36,7 +36,13 @@ impl AuditQuota {
 
     /// The limit for which the user's changes must wait, if the outbox is full or the user has a debt.
     pub(crate) fn exceeded(&self, user: &str, outbox: &Outbox) -> Option<Exceeded> {
-        let exceeded = |limit, wanted, max| Exceeded { limit, user: user.to_owned(), wanted, max };
+        let exceeded = |limit, wanted, max| Exceeded {
+            limit,
+            user: user.to_owned(),
+            wanted,
+            max,
+            is_lowered: false,
+        };
         if outbox.is_full() {
             return Some(exceeded(Limit::AuditBacklog, outbox.bytes(), OUTBOX_BYTES_MAX));
         }

@@ -36,7 +36,7 @@ impl ClientQuotas {
         }
         let wanted = max + (debt.as_secs_f64() * bucket.rate()) as usize + batches;
         drop(buckets);
-        limits.refuse(Exceeded { limit, user: user.to_owned(), wanted, max });
+        limits.refuse(Exceeded { limit, user: user.to_owned(), wanted, max, is_lowered: false });
         Err(debt)
     }
 }

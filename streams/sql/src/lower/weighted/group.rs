@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use vltava_streams::free_if_large;
 use vltava_streams::weighted::{Call, Halt, Out, Progress, State, WeightedOperator, push_key};
 
 use super::bag::{Aggregator, Bag, COMPUTED, emit, intact, invalid_sum};
@@ -127,5 +128,9 @@ impl WeightedOperator for Group {
 
     fn initial_key(&self) -> Option<&[u8]> {
         (!self.has_key).then_some(NO_VALUES)
+    }
+
+    fn free_buffers(&mut self) {
+        self.buffers.iter_mut().for_each(free_if_large);
     }
 }

@@ -14,6 +14,7 @@
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 
+use vltava_streams::free_if_large;
 use vltava_streams::weighted::{
     Call, Halt, Out, Progress, State, Weight, Weighted, WeightedOperator, planted, push_key,
 };
@@ -203,6 +204,15 @@ impl WeightedOperator for Join {
             self.preserve_changes(call, state, out)?;
         }
         Ok(Progress::Done)
+    }
+
+    fn free_buffers(&mut self) {
+        free_if_large(&mut self.prefix);
+        free_if_large(&mut self.key);
+        free_if_large(&mut self.pass.from);
+        // A call that has failed leaves ranges of these keys.
+        self.recounts.clear();
+        free_if_large(&mut self.recounted_keys);
     }
 }
 

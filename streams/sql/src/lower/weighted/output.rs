@@ -14,6 +14,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
+use vltava_streams::free_if_large;
 use vltava_streams::weighted::{
     Call, Halt, Out, Progress, State, Weight, Weighted, WeightedOperator, planted, push_key,
 };
@@ -366,5 +367,10 @@ impl WeightedOperator for Least {
             }
             _ => report_further(key, state, out),
         }
+    }
+
+    fn free_buffers(&mut self) {
+        free_if_large(&mut self.stored);
+        free_if_large(&mut self.buffer);
     }
 }

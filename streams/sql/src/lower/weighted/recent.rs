@@ -8,8 +8,8 @@
 
 use std::sync::Arc;
 
-use vltava_streams::Timestamp;
 use vltava_streams::weighted::{Call, Halt, Out, Progress, State, Weight, WeightedOperator};
+use vltava_streams::{Timestamp, free_if_large};
 
 use super::{Table, WriteRow, pack, route_text};
 use crate::error::Span;
@@ -72,6 +72,10 @@ impl WeightedOperator for TimeFilter {
 
     fn on_timer(&mut self, key: &[u8], state: &mut State<'_>, out: &mut Out) -> Result<(), Halt> {
         change(key, Weight::MIN, state, out)
+    }
+
+    fn free_buffers(&mut self) {
+        free_if_large(&mut self.key);
     }
 }
 

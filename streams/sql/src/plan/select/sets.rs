@@ -39,7 +39,7 @@ impl<'a> Binder<'a> {
             }
             all.push(next);
         }
-        let Selected { mut rows, relation, spans, .. } = match query.operator {
+        let Selected { mut rows, relation, spans, inputs, .. } = match query.operator {
             SetOperator::UnionAll => self.union(all, span),
             SetOperator::Union => {
                 let all = self.union(all, span);
@@ -52,12 +52,18 @@ impl<'a> Binder<'a> {
             }
         };
         let items = relation.items.iter().cloned().zip(spans.iter().copied());
-        let items = items.map(|((name, slot), span)| Item { name, slot, span, is_implicit: false });
+        let items = items.map(|((name, slot), span)| Item {
+            name,
+            slot,
+            span,
+            is_implicit: false,
+            input: None,
+        });
         let mut projection = Projection { items: items.collect(), ..Projection::default() };
         let mut names = Names::new(self, std::slice::from_ref(&relation), rows.time);
         let order = projection.order(&mut names, &query.order_by, true)?;
         rows.node.ops.append(&mut projection.ops);
-        Ok(Selected { rows, relation, spans, order })
+        Ok(Selected { rows, relation, spans, inputs, order })
     }
 
     /// The result is a table if any branch is one.
@@ -84,6 +90,7 @@ impl<'a> Binder<'a> {
         let origin = format!("({})", origins.join(" UNION "));
         let filters = all.iter().flat_map(|it| it.rows.filters.clone()).collect();
         let (has_state, spans) = (all.iter().any(|it| it.rows.has_state), all[0].spans.clone());
+        let column_inputs = all[0].inputs.clone();
         let (keys, times): (Vec<_>, _) =
             all.iter().map(|it| (it.rows.key().to_vec(), it.rows.time)).unzip();
         let mut inputs: Vec<_> = all.into_iter().map(|it| it.rows.node).collect();
@@ -98,7 +105,7 @@ impl<'a> Binder<'a> {
         };
         let (key, time) = (key.expect("each branch has a key"), rows.time);
         let relation = Relation { alias: None, items, record, key, time, is_element: false };
-        Selected { rows, relation, spans, order: Vec::new() }
+        Selected { rows, relation, spans, inputs: column_inputs, order: Vec::new() }
     }
 
     /// Removes duplicates. The key of a table becomes its columns.

@@ -71,6 +71,7 @@ pub(super) fn parse(fields: &[Field], body: &mut &[u8], names: &Names<'_>) -> Ve
         Length::Compact => unsigned(body).checked_sub(1),
         Length::Short => usize::try_from(body.get_i16()).ok(),
         Length::Int => usize::try_from(body.get_i32()).ok(),
+        Length::Terminated => unreachable!("Kafka has no such strings"),
     };
     let value = |field: &Field| match field {
         Field::Number(bytes) => Value::Number(body.copy_to_bytes(*bytes).into()),
@@ -241,6 +242,11 @@ fn prefixed(length: Length, count: Option<usize>, content: &[u8]) -> Vec<u8> {
         Length::Compact => put_unsigned(&mut bytes, (count + 1) as u32),
         Length::Short => bytes.put_i16(count as i16),
         Length::Int => bytes.put_i32(count as i32),
+        Length::Terminated => {
+            // An earlier zero byte would hide the rest of the text. Null lacks the terminator.
+            let content = content.iter().copied().filter(|byte| *byte != 0);
+            return content.chain((count >= 0).then_some(0)).collect();
+        }
     }
     bytes.extend_from_slice(content);
     bytes

@@ -49,6 +49,8 @@ pub(super) enum Length {
     Compact,
     Short,
     Int,
+    /// A zero byte follows the content, as in the strings of PostgreSQL.
+    Terminated,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

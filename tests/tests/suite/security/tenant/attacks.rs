@@ -16,13 +16,13 @@ use vltava_tests::harness::{RawClient, Tested, requests, until};
 use super::super::{set_config, text};
 
 /// `COORDINATOR_LOAD_IN_PROGRESS`, `COORDINATOR_NOT_AVAILABLE` and `NOT_COORDINATOR`.
-const NOT_READY: [i16; 3] = [14, 15, 16];
+pub(super) const NOT_READY: [i16; 3] = [14, 15, 16];
 const INVALID_COMMIT_OFFSET_SIZE: i16 = 28;
 const INVALID_REQUEST: i16 = 42;
 const POLICY_VIOLATION: i16 = 44;
 /// Stands for a response without a session, which has no error.
 const FETCH_SESSION_ID_NOT_FOUND: i16 = 70;
-const GROUP_MAX_SIZE_REACHED: i16 = 81;
+pub(super) const GROUP_MAX_SIZE_REACHED: i16 = 81;
 const SHARE_SESSION_LIMIT_REACHED: i16 = 133;
 /// `ConfigResource.Type`.
 const GROUP: i8 = 32;
@@ -200,7 +200,7 @@ fn wide_share_session(client: &mut RawClient, tenant: &Tenant, number: usize) ->
 }
 
 /// Joins a new group, for the longest session.
-fn join(client: &mut RawClient, group: &str, metadata_bytes: usize) -> Tested<i16> {
+pub(super) fn join(client: &mut RawClient, group: &str, metadata_bytes: usize) -> Tested<i16> {
     let protocol = JoinGroupRequestProtocol::default()
         .with_name(text("range"))
         .with_metadata(Bytes::from(vec![0; metadata_bytes]));

@@ -75,7 +75,7 @@ pub(super) fn generate(random: &mut ChaCha8Rng, topics: &[&'static str]) -> Vec<
 }
 
 /// A row with few distinct values, in several scales. A NULL is `null`, or a missing field.
-fn row(random: &mut ChaCha8Rng, key: &str) -> String {
+pub(super) fn row(random: &mut ChaCha8Rng, key: &str) -> String {
     let time = format!(r#""2024-01-01T00:0{}:00Z""#, random.random_range(0..4));
     let columns: [(_, &[&str]); 4] = [
         ("j", &[r#""k0""#, r#""k0""#, r#""k1""#, r#""k1""#, r#""k2""#, r#""k5""#]),

@@ -1,8 +1,9 @@
-//! A pipeline over tables equals its query and PostgreSQL, whatever the history. This needs no broker.
+//! A pipeline over tables equals its query and PostgreSQL, whatever the history. Only `port` needs a broker.
 
 mod history;
 mod log;
 mod pipeline;
+pub(crate) mod port;
 pub(crate) mod random;
 pub(crate) mod rows;
 mod statements;

@@ -14,7 +14,7 @@ use super::rows::{as_json, compare, compare_with_postgres};
 use super::statements::{self, ours, theirs};
 use super::{Checked, Postgres};
 
-const COLUMNS: &str = "k text PRIMARY KEY, j text, n numeric, m numeric, at timestamptz";
+pub(super) const COLUMNS: &str = "k text PRIMARY KEY, j text, n numeric, m numeric, at timestamptz";
 /// How many of the cases that fail are reduced to a short history.
 const REDUCED_MAX: usize = 3;
 

@@ -18,13 +18,13 @@ pub(crate) fn compare_with_postgres(found: &[String], expected: &[String]) -> Re
 
 fn normalized(row: &str) -> String {
     let row: BTreeMap<String, &RawValue> = serde_json::from_str(row).unwrap();
-    let columns = row.iter().map(|(name, value)| match value.get() {
-        text if text.contains('.') => {
-            format!("{name}={}", text.trim_end_matches('0').trim_end_matches('.'))
-        }
-        text => format!("{name}={text}"),
-    });
+    let columns =
+        row.iter().map(|(name, value)| format!("{name}={}", without_trailing_zeros(value.get())));
     columns.collect::<Vec<_>>().join(" ")
+}
+
+pub(super) fn without_trailing_zeros(text: &str) -> &str {
+    if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text }
 }
 
 /// Compares the rows of a pipeline with those of `other`, byte for byte.

@@ -54,7 +54,13 @@ impl UserConnections {
         let max = (counts.max - counts.max / 4).min(for_all.saturating_sub(counts.total - own));
         if own >= max {
             let (limit, user) = (Limit::ListenerConnections, user.to_owned());
-            return Err(limits.refuse(Exceeded { limit, user, wanted: own + 1, max }));
+            return Err(limits.refuse(Exceeded {
+                limit,
+                user,
+                wanted: own + 1,
+                max,
+                is_lowered: false,
+            }));
         }
         let mut charge = limits.charge(Limit::Connections, user);
         charge.try_set(1)?;

@@ -1,0 +1,175 @@
+//! Runs each kind of statement, and gives it its command tag.
+
+use std::sync::Arc;
+
+use pgwire::messages::response::TransactionStatus;
+use vltava_query::Prepared;
+use vltava_sql::SqlState;
+use vltava_sql::answer::Line;
+use vltava_sql::ast::{SessionStatement, Statement};
+
+use super::portal::{self, Outcome, Portal};
+use super::statement::Command;
+use super::{Session, Stop, error, settings, wait};
+use crate::values;
+
+impl Session {
+    /// Starts or continues a portal, which sends up to `rows_max` rows.
+    pub(super) async fn run(
+        &mut self,
+        portal: &mut Portal,
+        rows_max: u64,
+    ) -> Result<Outcome, Stop> {
+        let parsed = Arc::clone(&portal.parsed);
+        let (sent, tag) = match &parsed.command {
+            Command::Empty => return Ok(Outcome::Empty),
+            Command::Session(statement, query) => {
+                let before = portal.sent;
+                let tag = self.run_own(statement, query.as_ref(), portal, rows_max).await?;
+                (portal.sent - before, tag)
+            }
+            Command::Sql(prepared) if prepared.columns.is_some() => {
+                let formats = portal.formats.clone();
+                let sent = self.send_rows(portal, &formats, rows_max, None).await?;
+                (sent, command_tag(&prepared.statement, sent))
+            }
+            Command::Sql(prepared) => {
+                let rows = self.change(prepared, portal).await?;
+                (0, command_tag(&prepared.statement, rows))
+            }
+        };
+        Ok(if sent == rows_max { Outcome::Suspended } else { Outcome::Complete(tag) })
+    }
+
+    /// Runs a statement that changes rows or the catalog. Returns the number of rows.
+    async fn change(&mut self, prepared: &Arc<Prepared>, portal: &mut Portal) -> Result<u64, Stop> {
+        if self.settings.is_read_only() {
+            let message = "a read-only transaction cannot change anything";
+            return Err(error(SqlState::ReadOnlySqlTransaction, message, "").into());
+        }
+        let arguments = portal.take_arguments()?;
+        if matches!(prepared.statement, Statement::Insert(_) | Statement::Delete(_)) {
+            let work =
+                Box::pin(self.client.stage(prepared, arguments, &mut self.transaction.writes));
+            return Ok(wait(&mut self.connection, self.deadline, work).await??);
+        }
+        let mut response = self.start(prepared, arguments).await?;
+        // It cannot be canceled, because it might take effect all the same.
+        loop {
+            match response.next().await {
+                Some(Line::End {}) => break,
+                other => self.report(other)?,
+            }
+        }
+        self.transaction.lasting_changes += 1;
+        Ok(0)
+    }
+
+    /// Runs a statement about the session, and returns its tag.
+    async fn run_own(
+        &mut self,
+        statement: &SessionStatement,
+        query: Option<&Arc<Prepared>>,
+        portal: &mut Portal,
+        rows_max: u64,
+    ) -> Result<String, Stop> {
+        if matches!(statement, SessionStatement::Commit | SessionStatement::Rollback)
+            && self.transaction.status == TransactionStatus::Idle
+        {
+            self.warn("no transaction is open");
+        }
+        let tag = match statement {
+            SessionStatement::Begin(modes) => self.begin(modes).map(|()| "BEGIN")?,
+            SessionStatement::Commit if self.transaction.status != TransactionStatus::Error => {
+                self.commit().await?;
+                "COMMIT"
+            }
+            SessionStatement::Commit | SessionStatement::Rollback => {
+                self.roll_back();
+                "ROLLBACK"
+            }
+            SessionStatement::Savepoint(name) => self.add_savepoint(name).map(|()| "SAVEPOINT")?,
+            SessionStatement::Release(name) => {
+                self.transaction.release(name).map(|()| "RELEASE")?
+            }
+            SessionStatement::RollbackTo(name) => self.roll_back_to(name).map(|()| "ROLLBACK")?,
+            SessionStatement::Set { values, is_local } => {
+                self.settings.assign(values, *is_local).map(|()| "SET")?
+            }
+            SessionStatement::Reset(name) => {
+                self.settings.reset(name.as_deref()).map(|()| "RESET")?
+            }
+            SessionStatement::Show(name) => {
+                let (columns, rows) =
+                    (settings::columns(name.as_deref()), self.settings.rows(name.as_deref())?);
+                for row in rows.iter().skip(portal.sent as usize).take(rows_max as usize) {
+                    self.connection.send(&values::data_row(row, &columns, &portal.formats)?);
+                    portal.sent += 1;
+                }
+                "SHOW"
+            }
+            SessionStatement::Deallocate(Some(name)) => {
+                self.statement(name)?;
+                self.statements.remove(name);
+                "DEALLOCATE"
+            }
+            SessionStatement::Deallocate(None) => {
+                self.statements.retain(|name, _| name.is_empty());
+                "DEALLOCATE ALL"
+            }
+            SessionStatement::DiscardAll => self.discard_all().map(|()| "DISCARD ALL")?,
+            SessionStatement::Declare { name, is_held, .. } => {
+                let query = query.expect("DECLARE is prepared with its query");
+                self.declare(name, *is_held, query, portal).await?;
+                "DECLARE CURSOR"
+            }
+            SessionStatement::Fetch { count: Some(0), .. } => {
+                let (message, help) = ("a cursor cannot repeat a row", "fetch at least 1 row");
+                return Err(error(SqlState::FeatureNotSupported, message, help).into());
+            }
+            SessionStatement::Fetch { name, count } => {
+                let remaining = count.unwrap_or(u64::MAX) - portal.sent;
+                let sent = self.fetch(name, &portal.formats, remaining.min(rows_max)).await?;
+                portal.sent += sent;
+                return Ok(format!("FETCH {sent}"));
+            }
+            SessionStatement::Close(Some(name)) => {
+                self.portals.remove(name).ok_or_else(|| portal::missing(name))?;
+                "CLOSE CURSOR"
+            }
+            SessionStatement::Close(None) => {
+                self.portals.clear();
+                "CLOSE CURSOR ALL"
+            }
+        };
+        Ok(tag.to_owned())
+    }
+
+    fn discard_all(&mut self) -> Result<(), Stop> {
+        if self.transaction.status != TransactionStatus::Idle {
+            let message = "DISCARD ALL cannot run in a transaction";
+            return Err(error(SqlState::ActiveSqlTransaction, message, "end it first").into());
+        }
+        self.portals.clear();
+        self.statements.retain(|name, _| name.is_empty());
+        Ok(self.settings.reset(None)?)
+    }
+}
+
+fn command_tag(statement: &Statement, rows: u64) -> String {
+    let words = match statement {
+        Statement::Insert(_) => return format!("INSERT 0 {rows}"),
+        Statement::Delete(_) => return format!("DELETE {rows}"),
+        Statement::Explain(_) => "EXPLAIN",
+        Statement::CreatePipeline(_) => "CREATE PIPELINE",
+        Statement::DropPipeline { .. } => "DROP PIPELINE",
+        Statement::PausePipeline(_) => "PAUSE PIPELINE",
+        Statement::ResumePipeline(_) => "RESUME PIPELINE",
+        Statement::CreateTable(_) => "CREATE TABLE",
+        Statement::DropTable { .. } => "DROP TABLE",
+        Statement::CreateIndex { .. } => "CREATE INDEX",
+        Statement::DropIndex { .. } => "DROP INDEX",
+        _ => return format!("SELECT {rows}"),
+    };
+    words.to_owned()
+}

@@ -1,0 +1,214 @@
+//! Prepared statements, for a front end whose clients need the types of a result before its rows.
+//!
+//! **Invariant:** a result is complete, or it ends with an error.
+
+use std::sync::Arc;
+
+use tokio::sync::{mpsc, oneshot};
+use vltava_monitor::collect::Collector;
+use vltava_node::limits::quotas::Account;
+use vltava_node::resources::Held;
+use vltava_node::tasks::{WorkTime, spawn, spawn_blocking};
+use vltava_sql::answer::Line;
+use vltava_sql::ast::Statement;
+use vltava_sql::{Argument, ColumnType, Span, SqlError, SqlState};
+
+use super::capacity::{Activity, Capacity};
+use super::lookup::Reused;
+use super::session::{ADMISSION_WAIT, Session, Stop};
+use super::statements::prepared::{self, Options, Prepared};
+use super::statements::write;
+use super::writes::{Writes, unknown_outcome};
+use crate::FrontEnd;
+
+/// A shorter text is parsed without a permit, so that a client can always roll back or close a cursor.
+const SHORT_TEXT_BYTES_MAX: usize = 1024;
+
+/// Runs the statements of one connection. The front end must wait for the quota of processing time, and run
+/// its task with [`Account::metered`].
+pub struct Client {
+    pub(super) collector: Collector,
+    pub(super) account: Arc<Account>,
+    capacity: Capacity,
+    front_end: FrontEnd,
+}
+
+/// The lines of a running statement. Dropping it cancels the statement.
+#[derive(Debug)]
+pub struct Response {
+    ready: std::vec::IntoIter<Line>,
+    /// `None` once the last line is ready.
+    chunks: Option<mpsc::Receiver<Vec<Line>>>,
+    /// For the rows of a lookup.
+    _memory: Option<Held>,
+}
+
+impl Client {
+    /// A client with the permissions of the collector's caller.
+    pub fn new(collector: Collector, capacity: &Capacity, front_end: FrontEnd) -> Self {
+        let account = collector.access().account(front_end.client_id);
+        let capacity = capacity.of_caller(collector.access());
+        Self { collector, account, capacity, front_end }
+    }
+
+    /// Parses statements that are separated by semicolons.
+    pub async fn parse(&self, text: &str) -> Result<Vec<Statement>, SqlError> {
+        if text.len() > vltava_sql::TEXT_BYTES_MAX {
+            // This rejects the text without copying it.
+            return vltava_sql::parse(text);
+        }
+        let text = text.to_owned();
+        if text.len() > SHORT_TEXT_BYTES_MAX {
+            return self
+                .call(move |session| Ok(session.prepare(|| vltava_sql::parse(&text))??))
+                .await;
+        }
+        // Even a short text can need most of a thread's stack.
+        spawn_blocking(move || vltava_sql::parse(&text)).await.map_err(|_| interrupted())?
+    }
+
+    /// Finds the types of a statement's parameters and columns. `types` are those that the client has given.
+    pub async fn prepare(
+        &self,
+        statement: Statement,
+        types: &[Option<ColumnType>],
+    ) -> Result<Arc<Prepared>, SqlError> {
+        if matches!(statement, Statement::Session(_)) {
+            return Ok(Arc::new(Prepared::new(statement, types)));
+        }
+        let types = types.to_vec();
+        self.call(move |session| prepared::prepare(session, statement, &types)).await.map(Arc::new)
+    }
+
+    /// Starts a statement, with the caller's present permissions.
+    ///
+    /// Each [`Line::Row`] and [`Line::Change`] has a value with the fields of the statement's columns, also
+    /// for a deleted row. There is no [`Line::Rejected`].
+    pub async fn execute(
+        &self,
+        prepared: &Arc<Prepared>,
+        arguments: Vec<Argument>,
+        options: &Options,
+    ) -> Result<Response, SqlError> {
+        let lookup = prepared.lookup.lock().clone();
+        let mut must_scan = None;
+        if let Some(lookup) = lookup {
+            match lookup.execute(self.collector.access(), &self.account, &arguments).await {
+                Some(Reused::Done(lines, memory)) => {
+                    return Ok(Response {
+                        ready: lines.into_iter(),
+                        chunks: None,
+                        _memory: Some(memory),
+                    });
+                }
+                Some(Reused::Failed(error)) => return Err(error),
+                Some(Reused::MustScan(reason)) => must_scan = Some(reason),
+                None => {}
+            }
+            *prepared.lookup.lock() = None;
+        }
+        let (prepared, options) = (Arc::clone(prepared), options.clone());
+        let thread = self.reserve_thread().await?;
+        let (session, chunks) = self.session();
+        unmetered(|| {
+            session.spawn(move |session| {
+                let _thread = thread;
+                session.must_scan = must_scan;
+                prepared::execute(session, &prepared, &arguments, &options)
+            });
+        });
+        Ok(Response { ready: Vec::new().into_iter(), chunks: Some(chunks), _memory: None })
+    }
+
+    /// Adds the records of an `INSERT` or a `DELETE` to `writes`, and returns their number. If it fails or is
+    /// dropped, it adds nothing.
+    pub async fn stage(
+        &self,
+        prepared: &Arc<Prepared>,
+        arguments: Vec<Argument>,
+        writes: &mut Writes,
+    ) -> Result<u64, SqlError> {
+        let (prepared, buffered) = (Arc::clone(prepared), writes.memory);
+        let staged = self
+            .call(move |session| write::stage(session, &prepared.statement, &arguments, buffered));
+        Ok(writes.push(staged.await?))
+    }
+
+    /// Writes all records or none. It continues if the future is dropped, so that no transaction stays open.
+    pub async fn commit(&self, writes: Writes) -> Result<(), SqlError> {
+        let (access, account) = (self.collector.access().clone(), Arc::clone(&self.account));
+        let (sender, outcome) = oneshot::channel();
+        drop(spawn(
+            async move { drop(sender.send(account.metered(writes.commit(&access)).await)) },
+        ));
+        outcome.await.unwrap_or_else(|_| Err(unknown_outcome("the commit was interrupted")))
+    }
+
+    /// Runs `work` on its own thread, and discards the lines that it sends.
+    pub(super) async fn call<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Session) -> Result<T, Stop> + Send + 'static,
+    ) -> Result<T, SqlError> {
+        let thread = self.reserve_thread().await?;
+        let (mut session, mut chunks) = self.session();
+        let done = unmetered(|| {
+            spawn_blocking(move || {
+                let done = work(&mut session);
+                vltava_sql::free_thread_buffers();
+                drop((session, thread));
+                done
+            })
+        });
+        while chunks.recv().await.is_some() {}
+        match done.await {
+            Ok(Ok(done)) => Ok(done),
+            Ok(Err(Stop::Failed(error))) => Err(error),
+            Ok(Err(Stop::Disconnected)) | Err(_) => Err(interrupted()),
+        }
+    }
+
+    fn session(&self) -> (Session, mpsc::Receiver<Vec<Line>>) {
+        Session::new(self.collector.clone(), self.capacity.clone(), self.front_end.clone())
+    }
+
+    async fn reserve_thread(&self) -> Result<Held, SqlError> {
+        let deadline = tokio::time::Instant::now() + ADMISSION_WAIT;
+        self.capacity.pool(Activity::Thread).reserve(1, deadline).await.map_err(|_| {
+            let help = "close a cursor, try again, or use another node";
+            SqlError::new(Span::default(), "too many statements are running", help)
+                .with_state(SqlState::InsufficientResources)
+        })
+    }
+}
+
+impl Response {
+    /// The next line. The last one is [`Line::End`], [`Line::Error`] or [`Line::Confirm`]. Cancel-safe.
+    pub async fn next(&mut self) -> Option<Line> {
+        while self.ready.as_slice().is_empty() {
+            let chunk = self.chunks.as_mut()?.recv().await;
+            let chunk = chunk.unwrap_or_else(|| vec![Line::Error(interrupted())]);
+            if matches!(chunk.last(), Some(Line::End {} | Line::Error(_) | Line::Confirm { .. })) {
+                self.chunks = None;
+            }
+            self.ready = chunk.into_iter();
+        }
+        self.ready.next()
+    }
+}
+
+/// A response that is complete, with its last line.
+impl From<Vec<Line>> for Response {
+    fn from(lines: Vec<Line>) -> Self {
+        Self { ready: lines.into_iter(), chunks: None, _memory: None }
+    }
+}
+
+/// Starts the thread of a session. That charges its own time, because it mostly waits.
+fn unmetered<T>(start: impl FnOnce() -> T) -> T {
+    WorkTime::default().measure(start)
+}
+
+fn interrupted() -> SqlError {
+    SqlError::new(Span::default(), "the statement was interrupted", "see the log of the node")
+        .with_state(SqlState::InternalError)
+}

@@ -1,0 +1,198 @@
+//! Prepares and executes single statements whose results have a header.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use vltava_sql::answer::{Confirmation, Line, Request, Summary};
+use vltava_sql::ast::{self, Name, Statement};
+use vltava_sql::{Argument, Catalog, Column, ColumnType, Plan, Shape, Signature, Span};
+
+use super::{Runner, row};
+use crate::lookup::Reusable;
+use crate::query::Delivery;
+use crate::session::{Session, Stop};
+use crate::shapes::SampleKey;
+
+/// The column of `EXPLAIN`.
+const PLAN: &str = "QUERY PLAN";
+
+/// A statement with the types of its parameters and columns. They never change.
+pub struct Prepared {
+    pub statement: Statement,
+    pub parameters: Vec<ColumnType>,
+    /// `None` if it returns no rows.
+    pub columns: Option<Vec<Column>>,
+    /// Of its query, if it has one.
+    pub signature: Signature,
+    /// Set by an execution that has needed no run.
+    pub(crate) lookup: Mutex<Option<Arc<Reusable>>>,
+}
+
+/// How a prepared statement is executed.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// Whether a failing row causes a warning instead of an error.
+    pub skips_errors: bool,
+    /// The settings of the connection, by their names in lower case.
+    pub settings: Arc<BTreeMap<String, String>>,
+    /// The consent to what an earlier execution has described with [`Line::Confirm`].
+    pub confirmed: Option<Confirmation>,
+}
+
+impl Prepared {
+    /// A statement that is not bound.
+    pub(crate) fn new(statement: Statement, types: &[Option<ColumnType>]) -> Self {
+        let parameters = types.iter().map(|ty| ty.unwrap_or(ColumnType::Text)).collect();
+        let columns = fixed_columns(&statement);
+        Self {
+            statement,
+            parameters,
+            columns,
+            signature: Signature::default(),
+            lookup: Mutex::default(),
+        }
+    }
+}
+
+/// The columns of a statement that is not a query.
+fn fixed_columns(statement: &Statement) -> Option<Vec<Column>> {
+    use ColumnType::{BigInt, Integer, Text};
+    let columns: &[(&str, ColumnType)] = match statement {
+        Statement::Explain(_) => &[(PLAN, Text)],
+        Statement::Describe(_) => {
+            &[("field", Text), ("types", Text), ("nulls", BigInt), ("example", Text)]
+        }
+        Statement::ShowTopics => {
+            &[("topic", Text), ("partitions", Integer), ("kind", Text), ("declared_as", Text)]
+        }
+        Statement::ShowPipelines => &[
+            ("pipeline", Text),
+            ("state", Text),
+            ("lag", BigInt),
+            ("owner", Text),
+            ("reason", Text),
+        ],
+        _ => return None,
+    };
+    Some(columns.iter().map(|(name, ty)| Column::new(name, *ty)).collect())
+}
+
+/// The query that a statement runs or explains, and whether it has `EMIT CHANGES`.
+fn query_of(statement: &Statement) -> Option<(&ast::Query, bool)> {
+    match statement {
+        Statement::Select { query, emit_changes } => Some((query, *emit_changes)),
+        Statement::Explain(explained) => query_of(explained),
+        _ => None,
+    }
+}
+
+pub(crate) fn prepare(
+    session: &mut Session,
+    statement: Statement,
+    types: &[Option<ColumnType>],
+) -> Result<Prepared, Stop> {
+    let (request, now) = (Request::default(), session.access().clock().now());
+    let mut runner = Runner::new(session, &request);
+    let mut prepared = Prepared::new(statement, types);
+    if let Some((query, emit_changes)) = query_of(&prepared.statement) {
+        let mut signature =
+            runner.bind(&|topics| Signature::of_query(query, emit_changes, now, topics, types))?;
+        if emit_changes && signature.is_table {
+            signature.add_column("_key", ColumnType::Text);
+            signature.add_column("_deleted", ColumnType::Boolean);
+        }
+        prepared.parameters.clone_from(&signature.parameters);
+        prepared.columns.get_or_insert_with(|| signature.columns.clone());
+        prepared.signature = signature;
+    }
+    if matches!(prepared.statement, Statement::Insert(_) | Statement::Delete(_)) {
+        prepared.parameters = runner.bind_write(&prepared.statement)?.parameters(types);
+    }
+    Ok(prepared)
+}
+
+/// Returns the last line of the response.
+pub(crate) fn execute(
+    session: &mut Session,
+    prepared: &Prepared,
+    arguments: &[Argument],
+    options: &Options,
+) -> Result<Line, Stop> {
+    let request = Request { confirmed: options.confirmed.clone(), ..Request::default() };
+    let execution = Some(Execution {
+        signature: &prepared.signature,
+        lookup: &prepared.lookup,
+        arguments,
+        options,
+    });
+    let mut runner = Runner { execution, ..Runner::new(session, &request) };
+    runner.topics.settings = Arc::clone(&options.settings);
+    let last = runner.run(0, &prepared.statement)?;
+    runner.session.flush()?;
+    Ok(last.unwrap_or(Line::End {}))
+}
+
+/// What a prepared statement runs with.
+#[derive(Clone, Copy)]
+pub(super) struct Execution<'a> {
+    pub(super) signature: &'a Signature,
+    pub(super) lookup: &'a Mutex<Option<Arc<Reusable>>>,
+    pub(super) arguments: &'a [Argument],
+    pub(super) options: &'a Options,
+}
+
+impl Execution<'_> {
+    pub(super) fn delivery(self) -> Delivery {
+        let change_fields = match &self.signature.columns[..] {
+            [.., key, deleted] if self.signature.is_table => {
+                Some([key.field.clone(), deleted.field.clone()])
+            }
+            _ => None,
+        };
+        Delivery { skips_errors: self.options.skips_errors, change_fields }
+    }
+}
+
+impl Runner<'_> {
+    /// Sends the text of `EXPLAIN`.
+    pub(super) fn send_plan(&mut self, text: String) -> Result<(), Stop> {
+        if self.execution.is_none() {
+            return self.say(text);
+        }
+        let rows = text.lines().map(|line| row(&BTreeMap::from([(PLAN, line)])));
+        self.send_rows(rows.collect(), Summary::default())
+    }
+
+    /// Finds the types in the newest records of a topic. Fails if the caller may not read it.
+    pub(super) fn sample_shape(&mut self, topic: &str) -> Result<(), Stop> {
+        self.session.begin_reading(topic, Span::default())?;
+        let table = self.topics.declaration(topic).ok().flatten();
+        let access = self.session.access();
+        let id = access.metadata().visible_topic(topic).map(|image| image.id);
+        let key = id.map(|topic| SampleKey {
+            topic,
+            user: access.caller().principal.name().to_owned(),
+            declaration: table.as_ref().map(ToString::to_string),
+        });
+        let cache = self.session.capacity.shapes.clone();
+        let shape = if let Some(shape) = key.as_ref().and_then(|key| cache.get(key)) {
+            shape
+        } else {
+            let name = Name { text: topic.to_owned(), span: Span::default() };
+            let (describer, is_sample) = self.examine(&name, table.as_ref())?;
+            let mut shape = self.session.prepare(|| describer.shape())?;
+            // A statement keeps its columns, also if it is prepared before a pipeline's first result.
+            if matches!(&shape, Shape::Object { fields, .. } if fields.is_empty()) {
+                shape = self.inspect_writer(topic, Plan::written_shape)?.unwrap_or(shape);
+            }
+            // A small topic is quickly read again, and may have just received its first records.
+            if let Some(key) = key.filter(|_| is_sample) {
+                cache.insert(key, shape.clone());
+            }
+            shape
+        };
+        self.topics.shapes.insert(topic.to_owned(), shape);
+        Ok(())
+    }
+}

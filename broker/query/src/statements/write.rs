@@ -1,0 +1,213 @@
+//! Runs `INSERT` and `DELETE`. Each execution binds again, and so uses the current declaration and schemas.
+
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher, RandomState};
+use std::time::Duration;
+
+use tokio::time::Instant;
+use vltava_findings::text::plural;
+use vltava_metadata::quotas::QuotaKey;
+use vltava_metadata::security::acl::{ResourceType, command};
+use vltava_metadata::security::{Operation, Resource};
+use vltava_monitor::collect::visible::is_protected;
+use vltava_node::access::append::RECORD_OVERHEAD_BYTES;
+use vltava_node::resources::Use;
+use vltava_protocol::ids::TopicId;
+use vltava_sql::answer::{Line, Request};
+use vltava_sql::ast::{Delete, Insert, Name, Statement};
+use vltava_sql::run::Describer;
+use vltava_sql::write::{Record, Write};
+use vltava_sql::{Argument, Catalog, Span, SqlError, SqlState};
+
+use super::{Runner, unprotected};
+use crate::cursor::Cursor;
+use crate::locate::locate;
+use crate::session::{ADMISSION_WAIT, Session, Stop};
+use crate::shapes::SampleKey;
+use crate::writes::{Staged, Writes};
+
+/// The newest records of a table whose keys are checked.
+const CHECKED_RECORDS: u64 = 100;
+/// Larger records do not wait for memory, because they already take it.
+const WAITING_BYTES_MAX: usize = 256 << 10;
+
+/// Computes the records of a statement. `buffered` is the memory of the transaction's earlier ones.
+pub(crate) fn stage(
+    session: &mut Session,
+    statement: &Statement,
+    arguments: &[Argument],
+    buffered: usize,
+) -> Result<Staged, Stop> {
+    if !is_protected(session.access()) {
+        return Err(unprotected());
+    }
+    Runner::new(session, &Request::default()).stage(statement, arguments, buffered)
+}
+
+impl Runner<'_> {
+    pub(super) fn bind_write<'s>(&mut self, statement: &'s Statement) -> Result<Write<'s>, Stop> {
+        let bound = self.try_bind(&|topics| Write::new(statement, topics))?;
+        if let Statement::Insert(Insert { table, .. }) | Statement::Delete(Delete { table, .. }) =
+            statement
+            && bound.as_ref().is_err_and(|error| error.state == SqlState::UndefinedTable)
+        {
+            let topic = Resource::Topic(table.text.as_str().into());
+            self.session.access().metadata().report_if_denied(Operation::Write, topic);
+        }
+        Ok(bound?)
+    }
+
+    /// Runs a statement as its own transaction.
+    pub(super) fn write(&mut self, statement: &Statement) -> Result<(), Stop> {
+        let mut writes = Writes::default();
+        let rows = writes.push(self.stage(statement, &[], 0)?);
+        self.session.complete(writes.commit(self.session.access()))??;
+        self.say(summary(statement, rows))
+    }
+
+    pub(super) fn try_write(&mut self, statement: &Statement) -> Result<(), Stop> {
+        let (write, now) = (self.bind_write(statement)?, self.session.access().clock().now());
+        let records = self.session.prepare(|| write.records(&[], now, 0))??;
+        let done = summary(statement, records.len() as u64);
+        if self.session.prepare(|| self.topics.write(write.topic(), records, now))? {
+            self.say(format!("{done} for this dry run"))
+        } else {
+            self.say(format!("{} is not changed in a dry run", write.topic()))
+        }
+    }
+
+    fn stage(
+        &mut self,
+        statement: &Statement,
+        arguments: &[Argument],
+        buffered: usize,
+    ) -> Result<Staged, Stop> {
+        let failed = |message: String, help: &str, state| {
+            SqlError::new(Span::default(), message, help).with_state(state)
+        };
+        self.session.await_quota(QuotaKey::ProducerByteRate)?;
+        let write = self.bind_write(statement)?;
+        let (access, name) = (self.session.access().clone(), write.topic());
+        let topic = access.topic(Operation::Write, name).map_err(|_| {
+            let permission = command::right(Operation::Write, ResourceType::Topic, name);
+            let help = format!("this needs the permission `{permission}`");
+            failed(
+                format!("not authorized to write {name}"),
+                &help,
+                SqlState::InsufficientPrivilege,
+            )
+        })?;
+        let deleted = |_| failed(format!("{name} was deleted"), "", SqlState::UndefinedTable);
+        let image = topic.image().map_err(deleted)?;
+        let (topic, now) = (image.id, access.clock().now());
+        // With an index on the primary key, a row with another key already fails each scan.
+        let primary_key = self.topics.declaration(name).ok().flatten().map(|it| it.primary_key);
+        if write.has_primary_key() && self.topics.index(name) != primary_key {
+            self.check_newest_keys(&write, topic)?;
+        }
+        let mut records = self.session.prepare(|| write.records(arguments, now, buffered))??;
+        records.shrink_to_fit();
+
+        let bytes = size_of::<Staged>() + records.iter().map(Record::memory).sum::<usize>();
+        let wait = if bytes <= WAITING_BYTES_MAX { ADMISSION_WAIT } else { Duration::ZERO };
+        let pool = access.memory(Use::Queries);
+        let memory = self.session.wait(pool.reserve(bytes, Instant::now() + wait))?;
+        let memory = memory.map_err(|exhausted| {
+            let message =
+                format!("open queries and transactions hold the memory: {exhausted} bytes");
+            failed(message, "commit fewer rows at a time, or try again", SqlState::OutOfMemory)
+        })?;
+        if write.is_table() && (image.partitions.len() > 1 || write.has_key_schema()) {
+            locate(self.session, &write, &mut records)?;
+        }
+        let written =
+            |it: &Record| (it.bytes() + RECORD_OVERHEAD_BYTES) * it.partitions.len().max(1);
+        self.session.charge_write(records.iter().map(written).sum());
+        Ok(Staged { topic, records, memory })
+    }
+
+    /// Fails if producers use other keys than the primary key, because the statement would miss their rows.
+    fn check_newest_keys(&mut self, write: &Write<'_>, topic: TopicId) -> Result<(), Stop> {
+        let name = write.topic();
+        self.session.begin_reading(name, Span::default())?;
+        let user = self.session.access().caller().principal.name().to_owned();
+        let sample = SampleKey { topic, user, declaration: self.topics.declaration_text(name) };
+        let checked = self.session.capacity.checked_keys.clone();
+        if checked.get(&sample).is_some() {
+            return Ok(());
+        }
+        let _place = self.session.admit_sample()?;
+        // Another statement may have made the check while this one has waited.
+        if checked.get(&sample).is_some() {
+            return Ok(());
+        }
+        if self.misses_newest_rows(write)? {
+            let message = format!(
+                "{name} has records whose keys are not made from its primary key, so this could not \
+                 replace or delete their rows"
+            );
+            let help =
+                "declare the table without a PRIMARY KEY and use _key, or declare its key_format";
+            return Err(Stop::failed_with(SqlState::ObjectNotInPrerequisiteState, message, help));
+        }
+        checked.insert(sample, ());
+        Ok(())
+    }
+
+    /// Warns if the primary key that was just declared does not give the keys of the newest records.
+    pub(super) fn warn_of_other_keys(&mut self, table: &Name) -> Result<(), Stop> {
+        let warning = match self.has_other_keys(table) {
+            Ok(true) => format!(
+                "{} has records whose keys are not made from its primary key. A table shows only the \
+                 newest record of each _key, so queries may now miss rows; DROP TABLE removes the \
+                 declaration and keeps the records",
+                table.text
+            ),
+            Err(Stop::Failed(error)) => format!("the keys were not checked: {}", error.message),
+            other => return other.map(drop),
+        };
+        self.session.send(&Line::Warning(warning))
+    }
+
+    fn has_other_keys(&mut self, table: &Name) -> Result<bool, Stop> {
+        self.session.wait(self.session.access().await_declarations())??;
+        let write = self.bind(&|topics| Write::empty(table, topics))?;
+        self.session.begin_reading(write.topic(), table.span)?;
+        let _place = self.session.admit_check()?;
+        self.misses_newest_rows(&write)
+    }
+
+    fn misses_newest_rows(&mut self, write: &Write<'_>) -> Result<bool, Stop> {
+        let mut describer = Describer::default();
+        describer.memory = self.session.access().batch_memory();
+        // Keys may be large, so only their hashes are kept.
+        let (hasher, mut missed) = (RandomState::new(), BTreeSet::new());
+        let mut note = |key: &[u8], row: Option<&[u8]>| {
+            if row.is_some_and(|row| write.misses(key, row)) {
+                missed.insert(hasher.hash_one(key));
+            } else {
+                missed.remove(&hasher.hash_one(key));
+            }
+        };
+        let mut cursor = Cursor::open(self.session, write.topic(), Some(CHECKED_RECORDS))?;
+        for partition in 0..cursor.partitions() {
+            while let Some(batches) = cursor.next(self.session, partition)? {
+                let (from, bytes) = (batches.from, &batches.bytes);
+                for key in self.session.examine(|| describer.wanted_schemas(from, bytes))?? {
+                    let found = self.session.schema(key, format!("{}-value", write.topic()))?;
+                    describer.provide_schema(key, found.ok().map(|it| it.schema));
+                }
+                self.session.examine(|| describer.each_keyed(from, bytes, &mut note))??;
+            }
+        }
+        Ok(!missed.is_empty())
+    }
+}
+
+fn summary(statement: &Statement, rows: u64) -> String {
+    if matches!(statement, Statement::Insert(_)) {
+        format!("{} inserted", plural(rows, "row"))
+    } else {
+        format!("{} deleted", plural(rows, "key"))
+    }
+}

@@ -1,0 +1,57 @@
+//! The functions of PostgreSQL's catalog, and columns whose names have a schema. Only queries have them.
+
+use super::prepared::Purpose;
+use super::scope::Names;
+use crate::ast::{Expr, ExprKind, Name};
+use crate::error::{SqlError, SqlState};
+use crate::expr::{Program, compile};
+use crate::pg_catalog::functions;
+use crate::value::Value;
+
+impl Names<'_, '_> {
+    /// Compiles an expression if it calls a function of the catalog.
+    pub(super) fn catalog_call(&mut self, expr: &Expr) -> Result<Option<Program>, SqlError> {
+        let (ExprKind::Call(call), Some(_)) = (&expr.kind, self.binder.now) else {
+            return Ok(None);
+        };
+        if call.is_distinct || call.filter.is_some() || !call.order_by.is_empty() {
+            return Ok(None);
+        }
+        if let ("current_setting", [name]) = (call.name.text.as_str(), &call.args[..]) {
+            return self.setting(name).map(Some);
+        }
+        let Some((_, body)) = functions::find(call) else { return Ok(None) };
+        let args: Result<Vec<_>, _> = call.args.iter().map(|arg| compile(arg, self)).collect();
+        Ok(Some(Program::combining(&args?, body)))
+    }
+
+    fn setting(&self, name: &Expr) -> Result<Program, SqlError> {
+        let ExprKind::Text(text) = &name.kind else {
+            let message = "the name of a setting must be a literal";
+            return Err(SqlError::new(name.span, message, "write it in single quotes")
+                .with_state(SqlState::FeatureNotSupported));
+        };
+        if matches!(self.binder.purpose, Purpose::Describe(_)) {
+            // Only an execution has settings.
+            return Ok(Program::constant(Value::Null));
+        }
+        let value = self.binder.catalog.setting(&text.to_lowercase()).ok_or_else(|| {
+            let help = "check its name; only connections to the PostgreSQL port have settings";
+            SqlError::new(name.span, format!("there is no setting {text}"), help)
+                .with_state(SqlState::UndefinedObject)
+        })?;
+        Ok(Program::constant(Value::Text(&value)))
+    }
+
+    /// Whether a path starts with a schema and an input, as `public.orders.id` does.
+    pub(super) fn starts_with_schema(&self, path: &[Name]) -> bool {
+        let [schema, table, _, ..] = path else { return false };
+        let is_input = |name: &Name| {
+            let outer = self.binder.enclosing.iter().flat_map(|it| it.relations.iter());
+            outer.chain(self.relations).any(|it| it.alias.as_ref() == Some(&name.text))
+        };
+        self.binder.qualified.contains(&format!("{}.{}", schema.text, table.text))
+            && is_input(table)
+            && !is_input(schema)
+    }
+}

@@ -1,0 +1,57 @@
+//! Removes what PostgreSQL's clients write to be independent of the search path and of the collation.
+//!
+//! A `CREATE` statement stays as it is: its text is stored, and must mean the same to every release.
+
+use sqlparser::tokenizer::{Token, TokenWithSpan};
+
+use super::tokens::{is, is_one_of, starts_with};
+
+/// The tokens without `pg_catalog.`, the `OPERATOR(…)` around an operator, `::regproc` after a name, and a
+/// `COLLATE` that orders by bytes.
+pub(super) fn remove(tokens: &[TokenWithSpan]) -> Vec<TokenWithSpan> {
+    let mut kept = Vec::with_capacity(tokens.len());
+    for mut rest in tokens.split_inclusive(|it| it.token == Token::SemiColon) {
+        if starts_with(rest.iter(), "create") || starts_with(rest.iter(), "explain create") {
+            kept.extend_from_slice(rest);
+            continue;
+        }
+        while !rest.is_empty() {
+            let (token, count) = reduce(kept.last(), rest);
+            kept.extend(token);
+            rest = &rest[count..];
+        }
+    }
+    kept
+}
+
+/// What remains of the first tokens of `rest`, and their number.
+fn reduce(last: Option<&TokenWithSpan>, rest: &[TokenWithSpan]) -> (Option<TokenWithSpan>, usize) {
+    let sees = |at: usize, words: &str| starts_with(rest.iter().skip(at), words);
+    let after_schema = |at: usize| if sees(at, "pg_catalog .") { at + 2 } else { at };
+    let is_field = last.is_some_and(|it| it.token == Token::Period);
+    match &rest[0].token {
+        Token::SingleQuotedString(name) if sees(1, ":: regproc") => {
+            let name = Token::SingleQuotedString(name.trim_start_matches("pg_catalog.").to_owned());
+            return (Some(TokenWithSpan::new(name, rest[0].span)), 3);
+        }
+        _ if is_field => {}
+        _ if sees(0, "pg_catalog .") && !sees(2, "*") => return (None, 2),
+        _ if sees(0, "operator (") => {
+            // Only comparisons are accepted, because `OPERATOR` changes the precedence of arithmetic.
+            let at = after_schema(2);
+            if sees(at + 1, ")") && is_one_of(&rest[at].token, "= <> < <= > >= ~ !~ ~* !~*") {
+                return (Some(rest[at].clone()), at + 2);
+            }
+        }
+        first if is(first, "collate") => {
+            let at = after_schema(1);
+            if let Some(Token::Word(name)) = rest.get(at).map(|it| &it.token)
+                && ["default", "C", "POSIX"].contains(&name.value.as_str())
+            {
+                return (None, at + 1);
+            }
+        }
+        _ => {}
+    }
+    (Some(rest[0].clone()), 1)
+}

@@ -1,0 +1,48 @@
+//! `INSERT … VALUES` and `DELETE`.
+
+use super::cursor::{Cursor, Parsed};
+use crate::ast::{Delete, Expr, Insert, Statement};
+
+const NO_RETURNING: &str = "leave it out, and query the rows afterwards";
+
+impl Cursor<'_> {
+    /// Parses what follows `INSERT INTO`.
+    pub(super) fn insert(&mut self) -> Parsed<Statement> {
+        let table = self.dotted_name()?;
+        let columns = self.columns()?;
+        self.reject(
+            &["SELECT", "WITH", "( SELECT"],
+            "put CREATE PIPELINE name AS before the statement, or write VALUES",
+        )?;
+        self.reject(&["DEFAULT VALUES", "OVERRIDING", "AS"], "list the columns and their values")?;
+        self.expect("VALUES")?;
+        let rows = self.list(Self::inserted_row)?;
+        self.reject(&["ON CONFLICT"], "leave it out: a row always replaces the one with its key")?;
+        self.reject(&["RETURNING"], NO_RETURNING)?;
+        Ok(Statement::Insert(Insert { table, columns, rows }))
+    }
+
+    fn inserted_row(&mut self) -> Parsed<Vec<Expr>> {
+        // Rows do not make a tree deeper, so each has its own limit on operators.
+        self.begin_statement();
+        self.expect("(")?;
+        let values = self.list(|this| {
+            this.reject(&["DEFAULT"], "leave the column out")?;
+            this.expr()
+        })?;
+        self.expect(")")?;
+        Ok(values)
+    }
+
+    /// Parses what follows `DELETE FROM`.
+    pub(super) fn delete(&mut self) -> Parsed<Statement> {
+        self.begin_statement();
+        let table = self.dotted_name()?;
+        self.reject(&["RETURNING"], NO_RETURNING)?;
+        let alias = self.alias()?;
+        self.reject(&["USING", "WHERE CURRENT OF"], "list the keys, as in WHERE id IN (1, 2)")?;
+        let filter = self.expr_after("WHERE")?;
+        self.reject(&["RETURNING"], NO_RETURNING)?;
+        Ok(Statement::Delete(Delete { table, alias, filter }))
+    }
+}

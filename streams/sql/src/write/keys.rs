@@ -1,0 +1,115 @@
+//! Finds the keys that the condition of a `DELETE` names.
+
+use std::slice::from_ref;
+
+use super::target::TargetColumn;
+use crate::ast::{BinaryOperator, Delete, Expr, ExprKind};
+use crate::expr::CastType;
+use crate::value::{Arena, Failure, Value};
+
+/// The values that a condition allows for one column.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Choices<'s> {
+    pub(super) list: &'s [Expr],
+    /// Whether the only item is the array of `= ANY(array)`.
+    pub(super) is_array: bool,
+}
+
+impl Choices<'_> {
+    /// The values of `column` that one item of the list selects.
+    pub(super) fn values<'a>(
+        &self,
+        column: &TargetColumn,
+        item: Value<'a>,
+        arena: &'a Arena,
+    ) -> Result<Vec<Value<'a>>, Failure> {
+        if !self.is_array {
+            return Ok(equal_in(column, item, arena)?.into_iter().collect());
+        }
+        let mut values = Vec::new();
+        for element in item.elements(arena)? {
+            arena.charge(2 * size_of::<Value<'_>>())?;
+            values.extend(equal_in(column, element?, arena)?);
+        }
+        Ok(values)
+    }
+}
+
+/// For each operand of the condition's `OR`, the choices for each column of `key`. Returns `None` if the
+/// condition lacks one of those columns, or tests anything else.
+pub(super) fn alternatives<'s>(
+    delete: &'s Delete,
+    key: &[String],
+) -> Option<Vec<Vec<Choices<'s>>>> {
+    let table = &delete.alias.as_ref().unwrap_or(&delete.table).text;
+    let position = |expr: &Expr| {
+        let ExprKind::Path(path) = &expr.kind else { return None };
+        let (column, of) = path.split_last()?;
+        // `public.t` is also named `t`.
+        if !of.iter().rev().map(|it| it.text.as_str()).eq(table.rsplit('.').take(of.len())) {
+            return None;
+        }
+        key.iter().position(|name| *name == column.text)
+    };
+    let filter = delete.filter.as_ref()?;
+    let operands = if let ExprKind::Or(all) = &filter.kind { &all[..] } else { from_ref(filter) };
+    let mut found = Vec::new();
+    for operand in operands {
+        let tests =
+            if let ExprKind::And(all) = &operand.kind { &all[..] } else { from_ref(operand) };
+        let mut columns = vec![None; key.len()];
+        for test in tests {
+            let (column, list, is_array) = match &test.kind {
+                ExprKind::Binary(left, BinaryOperator::Equal, right) => {
+                    let (column, value) =
+                        if position(left).is_some() { (left, right) } else { (right, left) };
+                    (&**column, from_ref(&**value), false)
+                }
+                ExprKind::In { value, list } => (&**value, &list[..], false),
+                ExprKind::Call(call) if call.name.text == "any_equal" && call.args.len() == 2 => {
+                    (&call.args[0], &call.args[1..], true)
+                }
+                _ => return None,
+            };
+            if columns[position(column)?].replace(Choices { list, is_array }).is_some() {
+                return None;
+            }
+        }
+        found.push(columns.into_iter().collect::<Option<Vec<_>>>()?);
+    }
+    Some(found)
+}
+
+/// The value of a column that equals `value`, if there can be one. So `id = 1.5` does not delete the row 2.
+fn equal_in<'a>(
+    column: &TargetColumn,
+    value: Value<'a>,
+    arena: &'a Arena,
+) -> Result<Option<Value<'a>>, Failure> {
+    let to = match (column.cast, value) {
+        (_, Value::Null) => return Ok(None),
+        (None, _) => return Ok(Some(value)),
+        (Some(CastType::Decimal(_)), _) => CastType::Decimal(None),
+        (Some(to), _) => to,
+    };
+    if let Value::Text(_) = value {
+        return Ok(Some(to.cast(value, false, arena)?).filter(|it| !it.is_null()));
+    }
+    // A number that is out of range equals no value.
+    let is_try = matches!((to, value), (CastType::Integer(_), Value::Number(_)));
+    let cast = to.cast(value, is_try, arena)?;
+    Ok((cast.equals(value, arena)? == Some(true)).then_some(cast))
+}
+
+/// All keys that have one of the given values in each column.
+pub(super) fn combinations<'a>(columns: &[Vec<Value<'a>>]) -> impl Iterator<Item = Vec<Value<'a>>> {
+    let count = columns.iter().map(Vec::len).fold(1, usize::saturating_mul);
+    (0..count).map(move |mut rest| {
+        let mut key = Vec::new();
+        for values in columns {
+            key.push(values[rest % values.len()]);
+            rest /= values.len();
+        }
+        key
+    })
+}

@@ -1,0 +1,214 @@
+//! The topic that a statement writes: its columns, and the encoding of its keys and values.
+
+use vltava_schemas::{Branches, MessageId, SchemaType, Type};
+use vltava_streams::Encoder;
+
+use crate::ast::Name;
+use crate::catalog::Catalog;
+use crate::column::ColumnType;
+use crate::declaration::{Declaration, cast_to};
+use crate::error::{SqlError, SqlState};
+use crate::expr::CastType;
+use crate::lower::{limit_key, topic_key};
+use crate::pg_catalog::without_schema;
+use crate::value::{Arena, Failure, RowWriter, Value};
+
+pub(super) const KEY: &str = "_key";
+pub(super) const TIME: &str = "_time";
+
+#[derive(Clone, Debug)]
+pub(super) struct TargetColumn {
+    pub(super) name: String,
+    /// The type of a parameter in its place.
+    pub(super) ty: ColumnType,
+    /// `None` if values are written as they are.
+    pub(super) cast: Option<CastType>,
+}
+
+#[derive(Debug)]
+pub(super) struct Target {
+    pub(super) topic: String,
+    pub(super) is_table: bool,
+    /// Those of the declaration, or else of the schema. Without either, it may have any.
+    pub(super) columns: Vec<TargetColumn>,
+    /// The names of the primary key, or else `_key`.
+    pub(super) key: Vec<String>,
+    /// The columns of an index that is not on the primary key. They must give the same keys.
+    pub(super) indexed: Vec<String>,
+    /// The length of keys that are big-endian integers.
+    pub(super) key_bytes: Option<usize>,
+    pub(super) key_encoder: Option<Encoder>,
+    value_encoder: Option<Encoder>,
+}
+
+impl Target {
+    pub(super) fn new(Name { text, span }: &Name, catalog: &dyn Catalog) -> Result<Self, SqlError> {
+        let text = without_schema(text, catalog);
+        let invalid = |reason| SqlError::new(*span, reason, "DROP TABLE removes a declaration");
+        let declared = catalog.declaration(text).map_err(invalid)?;
+        let is_declared = declared.is_some();
+        let table = declared.unwrap_or_else(|| Declaration::plain(text));
+        let Some(info) = catalog.topic(&table.topic) else {
+            let error = SqlError::new(
+                *span,
+                format!("there is no topic {text}"),
+                "CREATE TABLE creates one",
+            );
+            return Err(error.with_state(SqlState::UndefinedTable));
+        };
+        if table.has_envelope() {
+            let message = format!("{text} has the change events of a database");
+            let error = SqlError::new(*span, message, "change the row in that database");
+            return Err(error.with_state(SqlState::FeatureNotSupported));
+        }
+        let encoder = |part: &str| {
+            let subject = format!("{}-{part}", table.topic);
+            let found = catalog.schema(&subject).map_err(|reason| {
+                let message = format!("cannot read the schema of the subject {subject}: {reason}");
+                SqlError::new(*span, message, format!("see `vltava schema show {subject}`"))
+            })?;
+            Ok::<_, SqlError>(found.map(|schema| Encoder::new(schema, MessageId::FIRST)))
+        };
+        let (key_encoder, value_encoder) = (encoder("key")?, encoder("value")?);
+        let mut columns = Vec::new();
+        for (name, declared) in &table.columns {
+            let to = cast_to(declared);
+            let ty = ColumnType::named(&to).unwrap_or(ColumnType::Text);
+            columns.push(TargetColumn {
+                name: name.clone(),
+                ty,
+                cast: Some(CastType::named(&to)?),
+            });
+        }
+        if columns.is_empty() {
+            let fields = value_encoder.as_ref().and_then(Encoder::columns).unwrap_or_default();
+            columns.extend(fields.iter().map(|field| TargetColumn {
+                name: field.name.clone(),
+                ty: ColumnType::of_schema(&field.ty),
+                cast: cast_for_schema(
+                    &field.ty,
+                    key_encoder.is_none() && table.primary_key.contains(&field.name),
+                ),
+            }));
+        }
+        let key_bytes = table.decoding().and_then(|it| it.key_bytes);
+        let mut key = table.primary_key;
+        if key.is_empty() {
+            key.push(KEY.to_owned());
+        }
+        // The encoder takes the values in the order of its fields.
+        let fields = key_encoder.as_ref().and_then(Encoder::columns).unwrap_or_default();
+        if fields.len() == key.len() && fields.iter().all(|it| key.contains(&it.name)) {
+            key = fields.iter().map(|it| it.name.clone()).collect();
+        }
+        let (topic, is_table) = (table.topic, is_declared || info.is_table);
+        let is_plain = is_table && key_encoder.is_none() && key_bytes.is_none();
+        let indexed = catalog.index(&topic).filter(|it| is_plain && *it != key).unwrap_or_default();
+        Ok(Self { topic, is_table, columns, key, indexed, key_bytes, key_encoder, value_encoder })
+    }
+
+    pub(super) fn column(&self, Name { text, span }: &Name) -> Result<TargetColumn, SqlError> {
+        let column = |ty| Ok(TargetColumn { name: text.clone(), ty, cast: None });
+        let (message, state) = match text.as_str() {
+            KEY if self.key == [KEY] => return column(ColumnType::Text),
+            TIME => return column(ColumnType::TimestampTz),
+            KEY => ("the primary key determines _key".to_owned(), SqlState::FeatureNotSupported),
+            "_value" | "_headers" | "_topic" | "_partition" | "_offset" => {
+                (format!("{text} cannot be inserted"), SqlState::FeatureNotSupported)
+            }
+            _ if self.columns.is_empty() => return column(ColumnType::Text),
+            _ => match self.columns.iter().find(|it| it.name == *text) {
+                Some(found) => return Ok(found.clone()),
+                None => (format!("{} has no column {text}", self.topic), SqlState::UndefinedColumn),
+            },
+        };
+        Err(SqlError::new(*span, message, "DESCRIBE lists the columns").with_state(state))
+    }
+
+    /// The key of a record, from the values of [`Self::key`].
+    pub(super) fn encode_key<'a>(
+        &self,
+        values: &[Value<'a>],
+        arena: &'a Arena,
+    ) -> Result<Option<Vec<u8>>, Failure> {
+        let Some(text) = topic_key(values, arena)? else { return Ok(None) };
+        if self.is_table {
+            limit_key(text)?;
+        }
+        if let Some(length) = self.key_bytes {
+            let number = Value::from_utf8(Some(text), "the key")?;
+            let number = CastType::Integer(8 * length as u32).cast(number, false, arena)?;
+            let Value::Number(number) = number else { return Err(Failure::damaged()) };
+            return Ok(number.to_i64().map(|it| it.to_be_bytes()[8 - length..].to_vec()));
+        }
+        let Some(encoder) = &self.key_encoder else { return Ok(Some(text.to_vec())) };
+        // Only the text is encoded, so it must fit a single branch of a union.
+        let has_unions = encoder.registered().schema.has_unions();
+        let known = if has_unions { Branches::all_lost() } else { Branches::default() };
+        let mut key = Vec::new();
+        encoder.typed_text(text, &known, &mut Vec::new(), &mut key).map_err(|error| {
+            Failure::new(format_args!("the key does not match the schema of its topic: {error}"))
+        })?;
+        Ok(Some(key))
+    }
+
+    /// The key that the primary key of a row gives. `None` if that has a NULL.
+    pub(super) fn key_of_row<'a>(
+        &self,
+        json: &'a [u8],
+        arena: &'a Arena,
+    ) -> Result<Option<Vec<u8>>, Failure> {
+        let (row, mut values) = (Value::parse_json(json, arena)?, Vec::new());
+        for name in &self.key {
+            let value = row.field(name, arena)?;
+            if value.is_null() {
+                return Ok(None);
+            }
+            let cast = self.columns.iter().find(|it| it.name == *name).and_then(|it| it.cast);
+            values.push(cast.map_or(Ok(value), |to| to.cast(value, false, arena))?);
+        }
+        self.encode_key(&values, arena)
+    }
+
+    /// The value of a record, from the names and values of its fields.
+    pub(super) fn encode_value<'a>(
+        &self,
+        mut fields: Vec<(&str, Value<'a>)>,
+        arena: &'a Arena,
+    ) -> Result<Vec<u8>, Failure> {
+        let row = object(&fields, arena)?;
+        let Some(encoder) = &self.value_encoder else { return Ok(row) };
+        let mut value = Vec::new();
+        let mut encoded = encoder.json(&row, &mut value);
+        // In JSON Schema, an optional field that is missing may match where a null does not.
+        if encoded.is_err() && encoder.registered().schema.schema_type() == SchemaType::Json {
+            fields.retain(|(_, value)| !value.is_null());
+            encoded = encoder.json(&object(&fields, arena)?, &mut value).or(encoded);
+        }
+        encoded.map_err(|error| {
+            Failure::new(format_args!("the row does not match the schema of its topic: {error}"))
+        })?;
+        Ok(value)
+    }
+}
+
+fn object<'a>(fields: &[(&str, Value<'a>)], arena: &'a Arena) -> Result<Vec<u8>, Failure> {
+    let values: Vec<_> = fields.iter().map(|(_, value)| *value).collect();
+    let writer = RowWriter::new(fields.iter().map(|(name, _)| Some(*name)));
+    Ok(writer.write(&values, arena)?.as_bytes().to_vec())
+}
+
+/// The cast that makes a literal fit a field of a schema. The encoder itself reads times, but in the text of
+/// a key, equal times must have one spelling.
+fn cast_for_schema(ty: &Type, is_text_key: bool) -> Option<CastType> {
+    match ty {
+        Type::Date if is_text_key => Some(CastType::Date),
+        Type::Timestamp if is_text_key => Some(CastType::Instant),
+        Type::Boolean => Some(CastType::Bool),
+        Type::Int | Type::Long | Type::Float | Type::Double | Type::Decimal { .. } => {
+            Some(CastType::Decimal(None))
+        }
+        Type::Array(_) | Type::Map(_) | Type::Record(_) => Some(CastType::Json),
+        Type::Text | Type::Bytes | Type::Date | Type::Time | Type::Timestamp | Type::Any => None,
+    }
+}
