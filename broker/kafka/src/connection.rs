@@ -35,7 +35,7 @@ use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::io::{self, IoSlice};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -324,7 +324,9 @@ where
                 break;
             }
             if Instant::now() >= slice {
-                cx.waker().wake_by_ref();
+                // This wakes the task after the worker has polled the sockets. A task that wakes itself
+                // would run for 61 slices before the worker notices the requests of other clients.
+                let _ = pin!(tokio::task::yield_now()).poll(cx);
                 return Poll::Pending;
             }
         }

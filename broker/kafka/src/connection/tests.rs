@@ -495,8 +495,8 @@ async fn full_backlog_delays_its_user_until_the_client_that_does_not_read_is_clo
 
 #[tokio::test]
 async fn busy_connection_yields_its_worker() {
-    // One worker, and a client whose requests are always ready; each takes a whole slice. The runtime polls a
-    // busy task some 60 times before it runs tasks that have yielded.
+    // One worker, and a client whose requests are always ready; each takes a whole slice. This task resumes
+    // only when the worker polls the sockets.
     let mut fixture = fixture(1 << 20);
     let requests: Vec<(u8, u8)> = (0..200).map(|id| (b'w', id)).collect();
     fixture.send(&requests).await;
@@ -504,7 +504,7 @@ async fn busy_connection_yields_its_worker() {
     while begun.lock().is_empty() {
         tokio::task::yield_now().await;
     }
-    assert!(begun.lock().len() < 200, "others have their turn before all is done");
+    assert!(begun.lock().len() < 10, "others have their turn after a few slices");
     fixture.receive_all(&(0..200).collect::<Vec<_>>()).await;
 }
 
