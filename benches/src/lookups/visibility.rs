@@ -5,7 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use postgres::Client;
-use rdkafka::producer::BaseRecord;
+use rdkafka::producer::{BaseRecord, Producer as _};
 use vltava_kit::{Cluster, Tested};
 
 use super::{Producer, TIMEOUT, check_plan, execute, producer};
@@ -13,10 +13,15 @@ use super::{Producer, TIMEOUT, check_plan, execute, producer};
 /// Records a second.
 const RATE: u32 = 1000;
 const KEYS: u32 = 1000;
-/// Only one of this many records is awaited, so that the lookups leave CPU time for the pipeline. If a lookup
-/// takes longer than that interval, the client falls behind, and measures its own backlog.
-const SAMPLE_EVERY: usize = 29;
-const POLL: Duration = Duration::from_micros(100);
+/// Only one of this many records is awaited, so that the lookups leave CPU time for the pipeline.
+const SAMPLE_EVERY: u32 = 29;
+/// The awaited records have one key in each partition. A count thus confirms all that have arrived there, and
+/// slow lookups cause no backlog in the client.
+const SAMPLE_KEYS: [&str; 3] = ["sample-0", "sample-1", "sample-3"];
+/// The pause between lookups is a tenth of the delay so far, within these bounds. Lookups have priority over
+/// pipelines, so constant polling would slow down a pipeline that is already late.
+const POLL_MIN: Duration = Duration::from_micros(100);
+const POLL_MAX: Duration = Duration::from_millis(5);
 const PIPELINE: &str = "CREATE PIPELINE totals AS INSERT INTO totals \
                         SELECT count(*) AS payments FROM payments GROUP BY _key";
 const LOOKUP: &str = "SELECT payments::bigint FROM totals WHERE _key = $1";
@@ -46,33 +51,52 @@ fn delays(producer: &Producer, client: &mut Client, numbers: Range<u32>) -> Test
     let await_due = |number: u32| {
         let due = begun + Duration::from_secs(1) * (number - numbers.start) / RATE;
         thread::sleep(due.saturating_duration_since(Instant::now()));
-        (format!("account-{}", number % KEYS), due)
+        due
     };
     thread::scope(|scope| {
-        let sender = scope.spawn(|| -> Tested {
+        let sender = scope.spawn(|| -> Tested<i32> {
+            let mut in_flight = 0;
             for number in numbers.clone() {
-                let (key, _) = await_due(number);
-                let record = BaseRecord::to("payments").key(&key).payload(r#"{"cents":100}"#);
+                await_due(number);
+                let account = format!("account-{}", number % KEYS);
+                let key = sample(number).map_or(account.as_str(), |(at, _)| SAMPLE_KEYS[at]);
+                let record = BaseRecord::to("payments").key(key).payload(r#"{"cents":100}"#);
                 producer.send(record).map_err(|(error, _)| error)?;
+                in_flight = producer.in_flight_count().max(in_flight);
             }
-            Ok(())
+            Ok(in_flight)
         });
-        let mut delays = Vec::new();
-        for number in numbers.clone().step_by(SAMPLE_EVERY) {
-            let ((key, due), earlier) = (await_due(number), i64::from(number / KEYS));
-            loop {
-                let row = client.query_opt(&lookup, &[&key]).map_err(failed)?;
-                if row.is_some_and(|row| row.get::<_, i64>(0) > earlier) {
-                    break;
-                }
-                if due.elapsed() > TIMEOUT {
+        let (mut delays, mut slowest) = (Vec::new(), Duration::ZERO);
+        // For each key, when each of its records was first seen.
+        let mut seen = SAMPLE_KEYS.map(|_| Vec::<Instant>::new());
+        for number in numbers.clone() {
+            let Some((at, earlier)) = sample(number) else { continue };
+            let (due, seen) = (await_due(number), &mut seen[at]);
+            while seen.len() <= earlier {
+                let asked = Instant::now();
+                let row = client.query_opt(&lookup, &[&SAMPLE_KEYS[at]]).map_err(failed)?;
+                slowest = slowest.max(asked.elapsed());
+                let count = usize::try_from(row.map_or(0, |row| row.get::<_, i64>(0)))?;
+                if count > earlier {
+                    seen.resize(count, Instant::now());
+                } else if due.elapsed() > TIMEOUT {
                     return Err(format!("record {number} is not visible after {TIMEOUT:?}").into());
+                } else {
+                    thread::sleep((due.elapsed() / 10).clamp(POLL_MIN, POLL_MAX));
                 }
-                thread::sleep(POLL);
             }
-            delays.push(due.elapsed());
+            delays.push(seen[earlier].checked_duration_since(due).ok_or("a count is too high")?);
         }
-        sender.join().map_err(|_| "the producer has panicked")??;
+        let in_flight = sender.join().map_err(|_| "the producer has panicked")??;
+        eprintln!(
+            "records {numbers:?}: up to {in_flight} unacknowledged, slowest lookup {slowest:?}"
+        );
         Ok(delays)
     })
+}
+
+/// If a record is awaited: its position in [`SAMPLE_KEYS`], and the number of earlier records with that key.
+fn sample(number: u32) -> Option<(usize, usize)> {
+    let (nth, keys) = ((number / SAMPLE_EVERY) as usize, SAMPLE_KEYS.len());
+    number.is_multiple_of(SAMPLE_EVERY).then_some((nth % keys, nth / keys))
 }
