@@ -124,7 +124,7 @@ impl Cursor {
     /// The next batches of a partition; `None` at its end.
     pub(super) fn next(
         &mut self,
-        session: &Session,
+        session: &mut Session,
         partition: i32,
     ) -> Result<Option<Batches>, Stop> {
         loop {
@@ -142,7 +142,7 @@ impl Cursor {
     /// At the end of a partition: moves that end to the current one, and returns the first new batches.
     pub(super) fn poll(
         &mut self,
-        session: &Session,
+        session: &mut Session,
         partition: i32,
     ) -> Result<Option<Batches>, Stop> {
         let read = self.read(session, partition)?;
@@ -163,12 +163,16 @@ impl Cursor {
 
     fn consume(
         &mut self,
-        session: &Session,
+        session: &mut Session,
         partition: i32,
         read: &RecordsRead,
     ) -> Result<Option<Batches>, Stop> {
         let bytes_max = session.query_bytes() / READS_PART / self.ranges.len();
-        self.ranges[partition as usize].consume(read, bytes_max).map_err(|problem| {
+        let batches = self.ranges[partition as usize].consume(read, bytes_max);
+        if let Ok(Some(batches)) = &batches {
+            session.charge_read(batches.bytes.len())?;
+        }
+        batches.map_err(|problem| {
             Stop::failed(
                 format!("cannot read {}-{partition}: {problem}", self.name),
                 "run the statement again",

@@ -84,7 +84,6 @@ fn scan(
     describer.memory = session.access().batch_memory();
     for partition in 0..cursor.partitions() {
         while let Some(batches) = cursor.next(session, partition)? {
-            session.charge_read(batches.bytes.len())?;
             session.examine(|| {
                 describer.each_keyed(batches.from, &batches.bytes, |key, _| {
                     has_other_schema |= !key.starts_with(prefix);

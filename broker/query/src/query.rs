@@ -184,7 +184,6 @@ impl Query {
         };
         match batches {
             Some(Batches { from, bytes }) => {
-                session.charge_read(bytes.len())?;
                 session.work(|| self.run.push(source, partition, from, &bytes))??;
             }
             None => self.run.end(source, partition),
@@ -202,7 +201,6 @@ impl Query {
             cursor.check_partitions(session, cursor.partitions())?;
             for partition in 0..cursor.partitions() {
                 if let Some(Batches { from, bytes }) = cursor.poll(session, partition)? {
-                    session.charge_read(bytes.len())?;
                     session.work(|| self.run.push(source, partition, from, &bytes))??;
                     has_records = true;
                 }

@@ -49,8 +49,8 @@ pub(super) fn user_is_throttled_on_every_port_and_named_by_doctor() -> Tested {
     assert_eq!(requests::produce(&mut admin, "orders", records)?.error_code, 0, "another user");
 
     // Each reader uses up the quota for the others.
-    let sql = || -> Tested<http::Stream> {
-        let text = json!({ "sql": "SELECT count(*) FROM orders" }).to_string();
+    let sql = |statement: &str| -> Tested<http::Stream> {
+        let text = json!({ "sql": statement }).to_string();
         let mut stream = http::Stream::open(broker.admin(), "POST /sql", &[login, JSON, CHUNKED])?;
         stream.send(&text)?;
         stream.send("")?;
@@ -62,13 +62,13 @@ pub(super) fn user_is_throttled_on_every_port_and_named_by_doctor() -> Tested {
     quota(&broker, "set --user ada consumer_byte_rate=10")?;
     assert_eq!(console(search)?.status, 200);
     assert_refused(&rest(read)?, "consumer_byte_rate")?;
-    let mut query = sql()?;
+    let mut query = sql("SELECT count(*) FROM orders")?;
     assert_eq!(query.head()?.0, 200);
     while !query.piece()?.contains("the quota consumer_byte_rate slows this down") {}
     quota(&broker, "delete --user ada consumer_byte_rate")?;
     while !query.piece()?.contains("\"end\"") {}
     quota(&broker, "set --user ada consumer_byte_rate=10")?;
-    assert!(sql()?.response()?.body.contains("\"end\""));
+    assert!(sql("DESCRIBE orders")?.response()?.body.contains("\"end\""));
     let mut consumer = RawClient::connect(broker.listener("SASL_PLAINTEXT")?)?;
     consumer.log_in("ada", "pencil")?;
     let fetched = requests::fetch(&mut consumer, "orders", 0)?;
