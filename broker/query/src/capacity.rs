@@ -1,9 +1,13 @@
 //! How much the sessions of a node may do at a time: all together, and those of one user.
 
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
 use vltava_node::access::Access;
-use vltava_node::resources::{Pool, PoolLimits};
+use vltava_node::resources::{Exhausted, Held, Pool, PoolLimits};
 use vltava_sql::Shape;
 
+use super::session::SAMPLES_PER_QUERY;
 use super::shapes::SampleCache;
 
 /// What a session needs a permit for.
@@ -24,10 +28,13 @@ pub(super) enum Activity {
     Thread,
 }
 
-/// The permits of each [`Activity`]. Queries and streams together are fewer than the connections of one
-/// address, so that they cannot block other requests. One user never has all permits.
-const NODE_PERMITS: [usize; 6] = [4, 3, 4, 2, 2, 64];
+/// The permits of each [`Activity`]. Streams are fewer than the connections of one
+/// address, so that they cannot block other requests. One user never has all permits, and two users never
+/// have all those that an idle client can keep.
+const NODE_PERMITS: [usize; 6] = [5, 5, 4, 2, 2, 64];
 const USER_PERMITS: [usize; 6] = [2, 2, 1, 1, 1, 16];
+/// How long a query waits for all of its memory before it accepts half.
+const FULL_MEMORY_WAIT: Duration = Duration::from_secs(1);
 
 /// The permits of a node, and its cache. Clones share them.
 #[derive(Clone, Debug)]
@@ -64,9 +71,54 @@ impl Capacity {
     }
 }
 
+/// The memory that queries and large transactions leave free: half a query, and room for small writes.
+pub(super) fn spare_bytes(query_bytes: usize) -> usize {
+    query_bytes / 2 + query_bytes / 16
+}
+
+/// Reserves the `bytes` of a query. Others may stay open forever, so a user's only query may get half as
+/// much from the [spare memory](spare_bytes). So may any query of a user without limits, if a sample
+/// still fits.
+pub(super) async fn reserve_query(
+    pool: &Pool,
+    bytes: usize,
+    deadline: Instant,
+) -> Result<Held, Exhausted> {
+    let (full, for_writes) = (pool.leaving(spare_bytes(bytes)), bytes / 16);
+    let spare = match pool.used_by_user() {
+        Some(used) if used > for_writes => return full.reserve(bytes, deadline).await,
+        Some(_) => for_writes,
+        None => for_writes + bytes / SAMPLES_PER_QUERY,
+    };
+    match timeout(FULL_MEMORY_WAIT, full.acquire(bytes)).await {
+        Ok(held) => Ok(held),
+        Err(_) => pool.leaving(spare).reserve(bytes / 2, deadline).await,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn open_queries_leave_memory_for_a_third_user_and_for_writes() {
+        // The pool of a node with 512 MiB, in MiB.
+        let pool = Pool::with_limits(PoolLimits { total: 96, per_user: 48, reserve: 12 });
+        for (users, expected, free) in [
+            (["ada", "bob", "bob", "eve"].map(Some), [32_usize, 32, 0, 16], 4),
+            ([None; 4], [32, 32, 16, 0], 16),
+        ] {
+            let mut queries = Vec::new();
+            for (user, bytes) in users.into_iter().zip(expected) {
+                let deadline = Instant::now() + FULL_MEMORY_WAIT * 2;
+                let query = reserve_query(&pool.of(user), 32, deadline).await;
+                assert_eq!(query.as_ref().map_or(0, Held::amount), bytes);
+                queries.push(query);
+            }
+            assert!(pool.of(users[0]).has(free) && !pool.of(users[0]).has(free + 1));
+            drop(queries);
+        }
+    }
 
     #[test]
     fn user_with_all_own_permits_blocks_no_other_user_or_activity() {

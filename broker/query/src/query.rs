@@ -79,7 +79,8 @@ impl Query {
         session.secrets.clone_from(&plan.secrets);
         let is_stream = matches!(mode, Mode::Changes);
         let place = (!plan.reads.is_empty()).then(|| session.admit(is_stream)).transpose()?;
-        let limits = Limits { rows_max, bytes_max: session.query_bytes() };
+        let bytes_max = place.as_ref().map_or(session.query_bytes(), |it| it.memory.amount());
+        let limits = Limits { rows_max, bytes_max };
         let mut run = session.prepare(|| Run::new(plan, topics, mode, limits))??;
         // Unsealed values must not reach the disk.
         run.set_spill(session.access().query_spill().filter(|_| plan.secrets.is_empty()));

@@ -39,6 +39,8 @@ pub struct Pool {
     user: Option<Arc<Semaphore>>,
     /// See [`Self::one_at_a_time`].
     is_serial: bool,
+    /// See [`Self::leaving`].
+    spare: usize,
 }
 
 #[derive(Debug)]
@@ -89,7 +91,7 @@ impl Pool {
             waiting: Mutex::default(),
             rejections: AtomicU64::new(0),
         };
-        Self { common: Arc::new(common), user: None, is_serial: false }
+        Self { common: Arc::new(common), user: None, is_serial: false, spare: 0 }
     }
 
     /// The same pool for a limited user. With `None`, only the total applies, including the reserve.
@@ -105,7 +107,7 @@ impl Pool {
             users.insert(name.to_owned(), Arc::downgrade(&limit));
             limit
         });
-        Self { common: Arc::clone(&self.common), user, is_serial: false }
+        Self { common: Arc::clone(&self.common), user, is_serial: false, spare: 0 }
     }
 
     /// With `is_serial`, a reservation of a limited user takes all of that user's limit, but no more of the
@@ -113,6 +115,17 @@ impl Pool {
     #[must_use]
     pub fn one_at_a_time(self, is_serial: bool) -> Self {
         Self { is_serial, ..self }
+    }
+
+    /// A reservation succeeds only if it leaves `spare` to other users. Both together must fit into the pool.
+    #[must_use]
+    pub fn leaving(&self, spare: usize) -> Self {
+        Self { spare, ..self.clone() }
+    }
+
+    /// What this user holds or waits for; `None` if the user is not limited.
+    pub fn used_by_user(&self) -> Option<usize> {
+        self.user.as_ref().map(|it| self.common.limits.per_user - it.available_permits())
     }
 
     /// The size of the pool.
@@ -200,6 +213,7 @@ impl Pool {
         let has_reserve = self.common.limits.reserve > 0;
         let unreserved = (has_reserve && self.user.is_some()).then_some(&self.common.unreserved);
         let user = self.user.as_deref().map(|it| (it, self.user_claim(amount)));
+        let amount = amount + self.spare;
         [user, unreserved.map(|it| (it, amount)), Some((&self.common.total, amount))]
     }
 
@@ -218,6 +232,9 @@ impl Pool {
     fn hold(&self, amount: usize, permits: [Option<SemaphorePermit<'_>>; 3]) -> Held {
         for permit in permits.into_iter().flatten() {
             permit.forget();
+        }
+        for (semaphore, spare) in self.claims(0).into_iter().rev().flatten() {
+            semaphore.add_permits(spare);
         }
         self.common.used.fetch_add(amount, Ordering::Relaxed);
         Held { pool: self.clone(), amount }

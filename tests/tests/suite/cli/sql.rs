@@ -31,7 +31,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(dry_run_chains_pipelines_and_changes_nothing).takes(2, 30);
     suite.add(workers::query_calls_workers_only_if_asked_and_never_pushes).takes(2, 30);
     suite.add(streams_are_limited_and_end_with_their_client_topic_or_node).takes(2, 30);
-    suite.add(sample_needs_less_memory_than_a_query_and_warns_without_it).takes(4, 20);
+    suite.add(open_queries_leave_memory_for_samples_and_writes).takes(4, 20);
     suite.add(node_behind_a_proxy_hides_records_without_logins).takes(2, 30);
 }
 
@@ -340,9 +340,8 @@ fn dry_run_chains_pipelines_and_changes_nothing() -> Tested {
     Ok(())
 }
 
-fn sample_needs_less_memory_than_a_query_and_warns_without_it() -> Tested {
-    // Three queries leave 24 MiB of the first node's pool, and nothing of the second one's.
-    for (mib, expected) in [(640_u64, "contry"), (256, "the fields were not checked")] {
+fn open_queries_leave_memory_for_samples_and_writes() -> Tested {
+    for mib in [512_u64, 256] {
         let options = BrokerOptions::new(BINARY).set("memory.bytes", &(mib << 20).to_string());
         let broker = Broker::start(options)?;
         produce(&broker, "orders", ORDERS)?;
@@ -353,7 +352,9 @@ fn sample_needs_less_memory_than_a_query_and_warns_without_it() -> Tested {
         }
         let create = "CREATE PIPELINE copy AS INSERT INTO copied SELECT contry FROM orders";
         let created = sql(&broker, &[], create)?;
-        assert!(created.status.success() && created.stderr.contains(expected), "{created:?}");
+        assert!(created.status.success() && created.stderr.contains("contry"), "{created:?}");
+        let inserted = sql(&broker, &[], "INSERT INTO orders (id) VALUES (4)")?;
+        assert!(inserted.status.success(), "{inserted:?}");
     }
     Ok(())
 }
@@ -367,10 +368,10 @@ fn streams_are_limited_and_end_with_their_client_topic_or_node() -> Tested {
         Ok((lines.read()?, lines))
     };
     let ((_, mut first), (_, mut other)) = (follow("orders")?, follow("others")?);
-    let leaving = follow("orders")?;
+    let leaving = [follow("orders")?, follow("orders")?, follow("orders")?];
     assert_eq!(
         follow("orders")?.0["error"]["message"],
-        "this node already runs 3 queries with EMIT CHANGES"
+        "this node already runs 5 queries with EMIT CHANGES"
     );
     assert_eq!(succeed(&broker, &[], "SELECT count(*) AS n FROM orders")?, "n\n3\n");
     drop(leaving);
