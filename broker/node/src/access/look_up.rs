@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::pin::pin;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -29,7 +30,7 @@ use crate::limits::quotas::Account;
 use crate::peers::hello::Purpose;
 use crate::peers::request::{PeerError, PeerRequest};
 use crate::resources::{Held, Use};
-use crate::tasks::{Tasks, WorkTime};
+use crate::tasks::WorkTime;
 
 /// The most keys and prefixes of a lookup, and their total size.
 const KEYS_MAX: usize = 10_000;
@@ -185,29 +186,43 @@ impl Access {
             by_leader.entry(leader).or_default().push(index);
         }
         let local = by_leader.remove(&self.node.node_id).unwrap_or_default();
-        let (mut requests, mut responses) = (Tasks::default(), Vec::new());
+        if by_leader.is_empty() {
+            return self.search_local(topic.id, &local, keys, bytes_max).await;
+        }
+        // The searches share this task, because new tasks would wake other threads. The requests start first.
+        let (mut searches, mut found) = (Vec::<Searching<'_>>::new(), Found::default());
         for (leader, partitions) in by_leader {
             let (keys, prefixes) = (encode(&keys.exact), encode(&keys.prefixes));
             let request = LookUp { topic: topic.id, partitions, keys, prefixes, bytes_max };
-            let (peers, caller) = (self.node.peers.clone(), self.caller.clone());
-            responses
-                .push(requests.spawn(async move { peers.ask_as(caller, leader, &request).await }));
+            searches.push(Box::pin(self.search_remote(leader, request, account)));
         }
-        let mut found = self.search_local(topic.id, &local, keys, bytes_max).await?;
-        for response in responses {
-            let LookedUp { rows, held } = match response.await {
-                Ok(Ok((response, time))) => {
-                    account.charge_time(time);
-                    response?
-                }
-                Ok(Err(PeerError::Refused(rejection))) => return Err(Miss::Unavailable(rejection)),
-                _ => return Err(ErrorCode::LeaderNotAvailable.into()),
+        searches.push(Box::pin(self.search_local(topic.id, &local, keys, bytes_max)));
+        while !searches.is_empty() {
+            let part = poll_fn(|cx| poll_any(&mut searches, cx)).await?;
+            found.records.extend(part.records);
+            found.held.extend(part.held);
+        }
+        Ok(found)
+    }
+
+    async fn search_remote(
+        &self,
+        leader: NodeId,
+        request: LookUp,
+        account: &Account,
+    ) -> Result<Found, Miss> {
+        let (response, time) =
+            match self.node.peers.ask_as(self.caller.clone(), leader, &request).await {
+                Ok(timed) => timed,
+                Err(PeerError::Refused(rejection)) => return Err(Miss::Unavailable(rejection)),
+                Err(PeerError::Unanswered(_)) => return Err(ErrorCode::LeaderNotAvailable.into()),
             };
-            found.held.extend(held);
-            for (partition, row) in rows {
-                let record = FoundRecord::new(partition, decode(&row)?);
-                found.records.push(record.ok_or(ErrorCode::CorruptMessage)?);
-            }
+        account.charge_time(time);
+        let LookedUp { rows, held } = response?;
+        let mut found = Found { held, ..Found::default() };
+        for (partition, row) in rows {
+            let record = FoundRecord::new(partition, decode(&row)?);
+            found.records.push(record.ok_or(ErrorCode::CorruptMessage)?);
         }
         Ok(found)
     }
@@ -261,6 +276,19 @@ impl Access {
         }
         Ok(found)
     }
+}
+
+type Searching<'a> = Pin<Box<dyn Future<Output = Result<Found, Miss>> + Send + 'a>>;
+
+/// Removes the first search that has ended, and returns its result.
+fn poll_any(searches: &mut Vec<Searching<'_>>, cx: &mut Context<'_>) -> Poll<Result<Found, Miss>> {
+    for (at, search) in searches.iter_mut().enumerate() {
+        if let Poll::Ready(result) = search.as_mut().poll(cx) {
+            drop(searches.remove(at));
+            return Poll::Ready(result);
+        }
+    }
+    Poll::Pending
 }
 
 fn is_within_limits(keys: &Keys) -> bool {

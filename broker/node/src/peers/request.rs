@@ -20,6 +20,7 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
+use tokio::io::BufReader;
 use vltava_client::stream::Stream;
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::security::Caller;
@@ -262,7 +263,8 @@ impl Encoded {
         let mut frame = vec![self.api];
         serde_json::to_writer(&mut frame, &self.call)?;
         hello::write_bytes(stream, &frame).await?;
-        hello::read(stream).await
+        // A small response takes one system call. Nothing follows it, so the buffer ends up empty.
+        hello::read(&mut BufReader::new(stream)).await
     }
 }
 
