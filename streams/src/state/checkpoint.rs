@@ -61,6 +61,10 @@ pub(crate) enum CheckpointError {
     InUse,
 }
 
+/// Only a read that may block can find the row, or report an error.
+#[derive(Debug)]
+pub(crate) struct Uncached;
+
 /// Where a node keeps its checkpoints. A tree that is open cannot be opened again, replaced or removed.
 pub(crate) trait Disk: Send + Sync {
     /// The tree of a changelog, if there is one.
@@ -79,6 +83,11 @@ pub(crate) trait Disk: Send + Sync {
 /// Rows, ordered by key. Reads, one write and one merge may run at the same time.
 pub(crate) trait Tree: Send + Sync {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, CheckpointError>;
+
+    /// Like [`Self::get`], but never waits for the disk.
+    fn get_cached(&self, _key: &[u8]) -> Result<Option<Bytes>, Uncached> {
+        Err(Uncached)
+    }
 
     fn range(&self, first: Bound<&[u8]>, last: Bound<&[u8]>) -> TreeRange;
 

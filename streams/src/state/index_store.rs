@@ -75,12 +75,15 @@ impl IndexStore {
         self.written(MARK)
     }
 
-    /// The row of a key.
-    pub fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+    /// The row of a key. Unless it `may_block`, it fails instead of waiting for the disk.
+    pub fn get(&self, key: &[u8], may_block: bool) -> io::Result<Option<Bytes>> {
         let key = [ROW, key].concat();
-        match self.recent.get(&key) {
-            Some(row) => Ok(Some(row.clone())),
-            None => self.written(&key),
+        match (self.recent.get(&key), &self.tree) {
+            (Some(row), _) => Ok(Some(row.clone())),
+            (None, Some(tree)) if !may_block => {
+                tree.get_cached(&key).map_err(|_| io::ErrorKind::WouldBlock.into())
+            }
+            (None, _) => self.written(&key),
         }
     }
 

@@ -249,17 +249,13 @@ impl Index {
         if is_behind || *serves_in != log.leads_in {
             return Ok(Search::Behind);
         }
-        let mut exact =
-            keys.exact.iter().filter(|key| mark.may_have(key, self.partition)).peekable();
-        if exact.peek().is_none() && keys.prefixes.is_empty() {
-            return Ok(Search::Found(Vec::new(), 0));
-        }
-        if !may_block && store.has_files() {
-            return Ok(Search::WouldBlock);
-        }
+        let exact = keys.exact.iter().filter(|key| mark.may_have(key, self.partition));
         let (mut records, mut bytes) = (Vec::new(), 0);
-        let rows = exact.filter_map(|key| store.get(key).transpose());
+        let rows = exact.filter_map(|key| store.get(key, may_block).transpose());
         for row in rows.chain(keys.prefixes.iter().flat_map(|prefix| store.with_prefix(prefix))) {
+            if row.is_err() && !may_block {
+                return Ok(Search::WouldBlock);
+            }
             let row = row.map_err(|error| {
                 self.damage.get_or_init(|| error.to_string());
                 Miss::Scan("the index is damaged, and will be rebuilt".to_owned())

@@ -19,7 +19,7 @@ use lsm_tree::checksum::ChecksummedWriter;
 use lsm_tree::compaction::Leveled;
 use lsm_tree::config::PinningPolicy;
 use lsm_tree::table::filter::standard_bloom::Builder;
-use lsm_tree::table::{Block, DataBlock};
+use lsm_tree::table::{Block, BlockHandle, DataBlock};
 use lsm_tree::{
     AbstractTree, AnyTree, Cache, CompressionType, Config, DescriptorTable, Guard, InternalValue,
     SeqNo, SequenceNumberCounter, Table, TableId,
@@ -28,7 +28,8 @@ use parking_lot::{Mutex, RwLock};
 use vltava_protocol::ids::PartitionIndex;
 
 use super::{
-    Change, CheckpointError, Disk, LogId, MARK, PREFETCHED_ROWS, Tree, TreeRange, prefetch,
+    Change, CheckpointError, Disk, LogId, MARK, PREFETCHED_ROWS, Tree, TreeRange, Uncached,
+    prefetch,
 };
 
 mod block_index;
@@ -58,6 +59,8 @@ const INDEX_PART: usize = 4;
 const FILE_BYTES: u64 = 64 << 20;
 /// A file has far fewer sections than this.
 const SECTIONS_MAX: u32 = 1000;
+/// The most that [`Tree::get_cached`] reads for one key.
+const CACHED_BYTES_MAX: u32 = 64 << 10;
 /// Reads the newest version.
 const NOW: SeqNo = SeqNo::MAX;
 
@@ -78,7 +81,7 @@ struct Claim {
 }
 
 struct LsmTree {
-    /// Only a change of the block size takes the write lock, and it never waits for it.
+    /// Only a change of the block size and a cached read take the write lock, and they never wait for it.
     tree: RwLock<AnyTree>,
     files: Arc<DescriptorTable>,
     index_bytes: FreeBytes,
@@ -98,6 +101,8 @@ struct LsmTree {
 struct Summaries {
     /// The files that lookups have read. `None` if the index has not fit into memory in this `version`.
     indexes: BTreeMap<TableId, Option<BlockIndex>>,
+    /// The file whose index a cached read has missed. The next read of the file loads it.
+    wanted: Option<TableId>,
     /// The keys of the unmerged files that were written since the tree was opened.
     by_file: BTreeMap<TableId, Filter>,
     /// For each run in one `version` of the tree, the filter that all its files share.
@@ -272,7 +277,7 @@ impl LsmTree {
         let (version, hash) = (self.tree.read().current_version(), Builder::get_hash(key));
         let runs = || version.iter_levels().flat_map(|level| level.iter());
         let (mut summaries, mut found) = (self.summaries.lock(), None);
-        let Summaries { indexes, by_file, by_run, version: known } = &mut *summaries;
+        let Summaries { indexes, wanted, by_file, by_run, version: known } = &mut *summaries;
         if *known != Some(version.id()) {
             let files: BTreeSet<_> = version.iter_tables().map(Table::id).collect();
             indexes.retain(|file, index| index.is_some() && files.contains(file));
@@ -291,8 +296,9 @@ impl LsmTree {
                 None => at + 1 == by_run.len() && self.has_found.load(Relaxed),
             };
             let Some(file) = runs().nth(at).and_then(|run| run.get_for_key(key)) else { continue };
+            let is_wanted = wanted.take_if(|it| *it == file.id()).is_some();
             // Each write reads the mark, also in a tree that needs no indexes because its task is in memory.
-            found = if is_likely && key != MARK {
+            found = if (is_likely || is_wanted) && key != MARK {
                 self.read_row(indexes, file, key, hash)?
             } else {
                 file.get(key, NOW, hash)?
@@ -326,6 +332,36 @@ impl Tree for LsmTree {
             }
             None => Some(row),
         }))
+    }
+
+    fn get_cached(&self, key: &[u8]) -> Result<Option<Bytes>, Uncached> {
+        // This excludes writes and merges, which lock the version while they sync the manifest.
+        let tree = self.tree.try_write().ok_or(Uncached)?;
+        let mut summaries = self.summaries.try_lock().ok_or(Uncached)?;
+        let Summaries { indexes, wanted, by_run, version: known, .. } = &mut *summaries;
+        let (version, hash) = (tree.current_version(), Builder::get_hash(key));
+        if *known != Some(version.id()) || key == MARK || key.len() >= KEY_BYTES_MAX {
+            return Err(Uncached);
+        }
+        let mut room = CACHED_BYTES_MAX;
+        for (run, filter) in version.iter_levels().flat_map(|level| level.iter()).zip(&*by_run) {
+            let may_contain = filter.as_ref().is_none_or(|it| it.may_contain(hash));
+            let Some(file) = run.get_for_key(key).filter(|_| may_contain) else { continue };
+            let Some(index) = indexes.get(&file.id()) else {
+                *wanted = Some(file.id());
+                return Err(Uncached);
+            };
+            let id = (tree.id(), file.id()).into();
+            let open = self.files.access_for_table(&id).ok_or(Uncached)?;
+            for place in index.as_ref().ok_or(Uncached)?.candidates(key) {
+                room = room.checked_sub(place.size()).ok_or(Uncached)?;
+                let block = DataBlock::new(cached_block(&open, place).ok_or(Uncached)?);
+                if let Some(row) = block.point_read(key, NOW) {
+                    return Ok((!row.is_tombstone()).then(|| row.value.into()));
+                }
+            }
+        }
+        Ok(None)
     }
 
     fn range(&self, first: Bound<&[u8]>, last: Bound<&[u8]>) -> TreeRange {
@@ -435,6 +471,21 @@ impl From<lsm_tree::Error> for CheckpointError {
             error => Self::Damaged(format!("{error:?}")),
         }
     }
+}
+
+/// Reads a block if it is intact and in the page cache.
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+fn cached_block(file: &fs::File, place: BlockHandle) -> Option<Block> {
+    use rustix::io::{ReadWriteFlags, preadv2};
+    let mut bytes = vec![0_u8; place.size() as usize];
+    let mut parts = [io::IoSliceMut::new(&mut bytes)];
+    let length = preadv2(file, &mut parts, *place.offset(), ReadWriteFlags::NOWAIT).ok()?;
+    Block::from_reader(&mut &bytes[..length], CompressionType::None).ok()
+}
+
+#[cfg(not(all(target_os = "linux", not(feature = "portable"))))]
+fn cached_block(_file: &fs::File, _place: BlockHandle) -> Option<Block> {
+    None
 }
 
 /// The changelog that a directory with this name belongs to.

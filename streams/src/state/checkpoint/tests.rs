@@ -313,3 +313,23 @@ fn mark_matches_its_sample() {
     samples.check();
     assert_eq!(Mark::decode(&mark(10).encode()).unwrap(), mark(10));
 }
+
+#[test]
+fn cached_read_never_returns_an_old_row() {
+    let directory = tempfile::tempdir().unwrap();
+    let tree = LsmDisk::new(directory.path(), 1 << 20).create(log()).unwrap();
+    let key = &b"key"[..];
+    for round in 0..12_u8 {
+        let bytes = [round];
+        let row = (round % 3 < 2).then_some(&bytes[..]);
+        tree.ingest(&[(key, row)]).unwrap();
+        tree.merge().unwrap();
+        assert!(tree.get_cached(key).is_err());
+        for _ in 0..3 {
+            assert_eq!(tree.get(key).unwrap().as_deref(), row);
+            // Some file systems have no reads that do not block.
+            assert!(tree.get_cached(key).ok().is_none_or(|it| it.as_deref() == row));
+        }
+        assert_eq!(tree.get_cached(b"other").unwrap(), None);
+    }
+}
