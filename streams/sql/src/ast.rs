@@ -92,6 +92,7 @@ pub struct CreateTable {
     pub or_replace: bool,
     pub if_not_exists: bool,
     pub columns: Vec<(Name, TypeName)>,
+    pub not_null: Vec<String>,
     pub primary_key: Vec<Name>,
     pub options: Vec<(Name, Expr)>,
 }

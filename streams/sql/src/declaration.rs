@@ -28,6 +28,8 @@ pub struct Declaration {
     /// The topic with its records.
     pub topic: String,
     pub(crate) columns: Vec<(String, TypeName)>,
+    /// The columns with `NOT NULL`, which only `INSERT` checks.
+    pub(crate) not_null: BTreeSet<String>,
     /// The columns of its primary key, if it has one.
     pub primary_key: Vec<String>,
     options: BTreeSet<(&'static str, &'static str)>,
@@ -37,6 +39,7 @@ impl Declaration {
     /// Checks a statement.
     pub fn new(create: &CreateTable) -> Result<Self, SqlError> {
         let mut table = Self::plain(&create.name.text);
+        table.not_null.extend(create.not_null.iter().cloned());
         check_unique(create.options.iter().map(|(it, _)| (it.text.to_lowercase(), it.span)))?;
         check_unique(create.columns.iter().map(|(it, _)| (it.text.clone(), it.span)))?;
         for (name, value) in &create.options {
@@ -215,7 +218,8 @@ impl fmt::Display for Declaration {
         let list = |all: Vec<String>| (!all.is_empty()).then(|| format!("({})", all.join(", ")));
         let columns = self.columns.iter().map(|(name, ty)| {
             let args = list(ty.args.iter().map(u32::to_string).collect()).unwrap_or_default();
-            format!("{} {}{args}", quoted(name), ty.name.text)
+            let constraint = if self.not_null.contains(name) { " NOT NULL" } else { "" };
+            format!("{} {}{args}{constraint}", quoted(name), ty.name.text)
         });
         let key = list(self.primary_key.iter().map(|name| quoted(name)).collect());
         write!(f, "CREATE TABLE {} ", quoted(&self.name))?;

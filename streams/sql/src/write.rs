@@ -235,11 +235,9 @@ impl<'a> Execution<'a> {
         }
         let field = |name: &str| fields.iter().find(|it| it.0 == name).map(|it| it.1);
         let key: Vec<_> = target.key.iter().map(|it| field(it).unwrap_or(Value::Null)).collect();
-        if target.is_table
-            && let Some(index) = key.iter().position(|it| it.is_null())
-        {
-            let message = format!("{} is NULL, but it identifies the row", target.key[index]);
-            let help = "each row of a table needs a value for its PRIMARY KEY, or else for _key";
+        if let Some(name) = target.required.iter().find(|it| field(it).is_none_or(Value::is_null)) {
+            let message = format!("{name} cannot be NULL");
+            let help = "a row needs its NOT NULL columns, and its PRIMARY KEY or else _key";
             return Err(SqlError::new(span, message, help).with_state(SqlState::NotNullViolation));
         }
         let indexed: Vec<_> =

@@ -137,9 +137,17 @@ impl Cursor<'_> {
     fn create_table(&mut self, or_replace: bool) -> Parsed<Statement> {
         self.begin_statement();
         let if_not_exists = !or_replace && self.eat("IF NOT EXISTS");
-        let (name, (columns, primary_key, options)) = (self.dotted_name()?, Default::default());
-        let mut table =
-            CreateTable { name, or_replace, if_not_exists, columns, primary_key, options };
+        let name = self.dotted_name()?;
+        let (columns, not_null, primary_key, options) = Default::default();
+        let mut table = CreateTable {
+            name,
+            or_replace,
+            if_not_exists,
+            columns,
+            not_null,
+            primary_key,
+            options,
+        };
         if self.eat("(") {
             self.table_element(&mut table)?;
             while self.eat(",") {
@@ -172,8 +180,9 @@ impl Cursor<'_> {
                 name.text.push_str("tz");
             }
             table.columns.push((column.clone(), TypeName { name, args }));
-            self.eat("NOT NULL");
+            let is_required = self.eat("NOT NULL");
             if !self.eat("PRIMARY KEY") {
+                table.not_null.extend(is_required.then_some(column.text));
                 return Ok(());
             }
             self.eat("NOT NULL");

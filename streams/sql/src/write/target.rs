@@ -31,6 +31,8 @@ pub(super) struct Target {
     pub(super) is_table: bool,
     /// Those of the declaration, or else of the schema. Without either, it may have any.
     pub(super) columns: Vec<TargetColumn>,
+    /// The columns that cannot be NULL, including the key of a table.
+    pub(super) required: Vec<String>,
     /// The names of the primary key, or else `_key`.
     pub(super) key: Vec<String>,
     /// The columns of an index that is not on the primary key. They must give the same keys.
@@ -104,7 +106,18 @@ impl Target {
         let (topic, is_table) = (table.topic, is_declared || info.is_table);
         let is_plain = is_table && key_encoder.is_none() && key_bytes.is_none();
         let indexed = catalog.index(&topic).filter(|it| is_plain && *it != key).unwrap_or_default();
-        Ok(Self { topic, is_table, columns, key, indexed, key_bytes, key_encoder, value_encoder })
+        let required = key.iter().filter(|_| is_table).cloned().chain(table.not_null).collect();
+        Ok(Self {
+            topic,
+            is_table,
+            columns,
+            required,
+            key,
+            indexed,
+            key_bytes,
+            key_encoder,
+            value_encoder,
+        })
     }
 
     pub(super) fn column(&self, Name { text, span }: &Name) -> Result<TargetColumn, SqlError> {

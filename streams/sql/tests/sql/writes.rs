@@ -7,7 +7,7 @@ use rand_chacha::ChaCha8Rng;
 use vltava_schemas::SchemaType;
 use vltava_sql::run::Mode;
 use vltava_sql::write::{Record, Write};
-use vltava_sql::{Argument, ColumnType, SqlError, parse};
+use vltava_sql::{Argument, ColumnType, Declaration, SqlError, parse};
 use vltava_streams::Timestamp;
 use vltava_streams::testing::TestRecord;
 
@@ -120,6 +120,9 @@ fn time_of_a_schema_has_one_key() {
 fn invalid_writes_have_sqlstates() {
     let mut cluster = Cluster::default();
     cluster.declare("CREATE TABLE t (a int, b int, c jsonb, PRIMARY KEY (a, b))");
+    let declared = Declaration::parse("CREATE TABLE n (a int PRIMARY KEY, b int NOT NULL, c int)");
+    cluster.declare(&declared.unwrap().to_string());
+    records(&cluster, "INSERT INTO n VALUES (1, 2)", &[]).unwrap();
     cluster.create("s");
     let many = format!("[{}1]", "1,".repeat(400));
     for (text, code) in [
@@ -127,6 +130,8 @@ fn invalid_writes_have_sqlstates() {
         ("INSERT INTO t (d) VALUES (1)", "42703"),
         ("INSERT INTO t VALUES (1, 2), (3)", "42601"),
         ("INSERT INTO t VALUES (1)", "23502"),
+        ("INSERT INTO n VALUES (1)", "23502"),
+        ("INSERT INTO n VALUES (1, NULL)", "23502"),
         ("INSERT INTO t VALUES (1, 'x')", "22P02"),
         ("INSERT INTO t VALUES (1, 2, '\"3\"')", "22000"),
         ("INSERT INTO t VALUES (1, 2) ON CONFLICT DO NOTHING", "0A000"),
