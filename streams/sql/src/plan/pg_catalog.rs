@@ -43,6 +43,26 @@ impl Names<'_, '_> {
         Ok(Program::constant(Value::Text(&value)))
     }
 
+    /// Rejects a keyword that a client of PostgreSQL means as a function. As a field, it would be NULL.
+    pub(super) fn check_session_keyword(&self, path: &[Name]) -> Result<(), SqlError> {
+        let [Name { text, span }] = path else { return Ok(()) };
+        let is_quoted = span.length as usize != text.len();
+        if is_quoted || !matches!(self.binder.purpose, Purpose::Describe(_)) {
+            return Ok(());
+        }
+        let function = match text.to_ascii_lowercase().as_str() {
+            "current_user" | "current_role" | "session_user" => {
+                "current_setting('session_authorization')"
+            }
+            "current_catalog" => "current_database()",
+            "current_schema" => "current_schema()",
+            _ => return Ok(()),
+        };
+        let help = format!("write {function}, or \"{text}\" for a field");
+        Err(SqlError::new(*span, format!("{text} is not supported here"), help)
+            .with_state(SqlState::FeatureNotSupported))
+    }
+
     /// Whether a path starts with a schema and an input, as `public.orders.id` does.
     pub(super) fn starts_with_schema(&self, path: &[Name]) -> bool {
         let [schema, table, _, ..] = path else { return false };

@@ -296,6 +296,7 @@ impl Scope for Names<'_, '_> {
     }
 
     fn column(&mut self, path: &[Name]) -> Result<(Binding, usize), SqlError> {
+        self.check_session_keyword(path)?;
         let (slot, taken) = self.resolve(path)?;
         self.binder.note_field(path, (slot, taken));
         let is_bound = self.window.is_some_and(|it| slot == it.start || slot == it.end);
