@@ -12,7 +12,7 @@ use vltava_metadata::security::{Operation, Resource};
 use vltava_monitor::collect::visible::is_protected;
 use vltava_node::access::append::RECORD_OVERHEAD_BYTES;
 use vltava_node::resources::Use;
-use vltava_protocol::ids::TopicId;
+use vltava_protocol::ids::{PartitionIndex, TopicId};
 use vltava_sql::answer::{Line, Request};
 use vltava_sql::ast::{Delete, Insert, Name, Statement};
 use vltava_sql::run::Describer;
@@ -123,6 +123,11 @@ impl Runner<'_> {
         })?;
         if write.is_table() && (image.partitions.len() > 1 || write.has_key_schema()) {
             locate(self.session, &write, &mut records)?;
+        } else {
+            // Partitions may be added before the commit, which changes the default partition of a key.
+            for tombstone in records.iter_mut().filter(|it| it.value.is_none()) {
+                tombstone.partitions = vec![PartitionIndex(0)];
+            }
         }
         let written =
             |it: &Record| (it.bytes() + RECORD_OVERHEAD_BYTES) * it.partitions.len().max(1);

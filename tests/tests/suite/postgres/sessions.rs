@@ -2,6 +2,8 @@
 
 use std::sync::mpsc;
 
+use kafka_protocol::messages::CreatePartitionsRequest;
+use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use postgres::{Client, Config, NoTls, SimpleQueryMessage};
 use vltava_tests::harness::{
     Broker, BrokerOptions, Cluster, RawBatch, RawClient, Shared, Suite, Tested, Worker, eventually,
@@ -17,6 +19,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add_with(broker, value_that_does_not_fit_its_sampled_type_fails);
     suite.add_with(broker, cursor_follows_changes_until_it_is_canceled).takes(2, 20);
     suite.add_with(broker, write_goes_to_the_partitions_of_its_key);
+    suite.add_with(broker, tombstone_follows_its_row_when_partitions_are_added);
     suite.add_with(broker, cursor_before_a_large_row_counts_as_a_running_query);
     suite.add_with(broker, only_commit_writes_to_the_log);
     suite.add_with(broker, prepared_statement_does_not_outlive_its_permission);
@@ -185,6 +188,24 @@ fn write_goes_to_the_partitions_of_its_key(broker: &Broker) -> Tested {
         }
         assert_eq!(ends, [10, 0, 10]);
     }
+    Ok(())
+}
+
+fn tombstone_follows_its_row_when_partitions_are_added(broker: &Broker) -> Tested {
+    let ((_, mut client), mut kafka) = (log_in(broker)?, RawClient::connect(broker.bootstrap())?);
+    create_table(&mut client, "grown")?;
+    run(&mut client, "INSERT INTO grown VALUES (1), (2), (3), (4)")?;
+    run(&mut client, "BEGIN; DELETE FROM grown WHERE id IN (1, 2, 3, 4)")?;
+    let topic = CreatePartitionsTopic::default().with_name(requests::topic_name("grown"));
+    let topics = vec![topic.with_count(3).with_assignments(None)];
+    let request = CreatePartitionsRequest::default().with_topics(topics);
+    kafka.call(3, &request.with_timeout_ms(requests::TIMEOUT_MS))?;
+    requests::await_leaders(&mut kafka, "grown", 3)?;
+    run(&mut client, "COMMIT")?;
+    // This record follows four rows and four tombstones.
+    run(&mut client, "INSERT INTO grown VALUES (1, 'last')")?;
+    let select = "SELECT _partition, _offset FROM CHANGES(grown) WHERE note = 'last'";
+    assert_eq!(run(&mut client, select)?, ["0 8"]);
     Ok(())
 }
 
