@@ -27,6 +27,7 @@ type Locations = BTreeMap<Bytes, BTreeSet<PartitionIndex>>;
 pub(super) fn locate(
     session: &mut Session,
     write: &Write<'_>,
+    partition_count: i32,
     records: &mut [Record],
 ) -> Result<(), Stop> {
     let topic = write.topic();
@@ -41,6 +42,9 @@ pub(super) fn locate(
         Ok(found) if !write.has_key_schema() => {
             for found in &found.records {
                 note(&mut locations, found.record().key.unwrap_or_default(), found.partition);
+            }
+            if !found.held.is_empty() {
+                note_held(&mut locations, records, partition_count);
             }
         }
         Ok(_) | Err(LookupError::MustScan(_)) => scan(session, write, records, &mut locations)?,
@@ -58,6 +62,13 @@ fn note(locations: &mut Locations, key: &[u8], partition: PartitionIndex) -> boo
     locations.get_mut(key).is_some_and(|partitions| partitions.insert(partition))
 }
 
+/// Adds the default partition of each tombstone, where an open transaction may hold back an inserted row.
+fn note_held(locations: &mut Locations, records: &[Record], partition_count: i32) {
+    for key in records.iter().filter(|it| it.value.is_none()).filter_map(|it| it.key.as_deref()) {
+        note(locations, key, partition_of_key(key, partition_count));
+    }
+}
+
 /// Also fails if a key has another schema than those of `records`, because compaction compares bytes.
 fn scan(
     session: &mut Session,
@@ -70,11 +81,8 @@ fn scan(
     let prefix = encoded.and_then(|key| key.get(..SCHEMA_PREFIX_BYTES)).unwrap_or_default();
     let topic = write.topic();
     let mut cursor = Cursor::open(session, topic, None)?;
-    if first.value.is_none() && cursor.warning().is_some() {
-        // An open transaction may hold back the row of an earlier `INSERT`.
-        for (key, partitions) in &mut *locations {
-            partitions.insert(partition_of_key(key, cursor.partitions()));
-        }
+    if cursor.warning().is_some() {
+        note_held(locations, records, cursor.partitions());
     }
     if cursor.is_empty() {
         return Ok(());

@@ -122,7 +122,7 @@ impl Runner<'_> {
             failed(message, "commit fewer rows at a time, or try again", SqlState::OutOfMemory)
         })?;
         if write.is_table() && (image.partitions.len() > 1 || write.has_key_schema()) {
-            locate(self.session, &write, &mut records)?;
+            locate(self.session, &write, image.partitions.len() as i32, &mut records)?;
         } else {
             // Partitions may be added before the commit, which changes the default partition of a key.
             for tombstone in records.iter_mut().filter(|it| it.value.is_none()) {
