@@ -110,6 +110,8 @@ mod task;
 pub mod testing;
 mod topology;
 mod typed;
+#[cfg_attr(all(target_os = "linux", not(feature = "portable")), path = "linux.rs")]
+mod unix;
 #[doc(hidden)]
 pub mod weighted;
 mod windows;

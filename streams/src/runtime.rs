@@ -26,10 +26,7 @@ use parking_lot::{Condvar, Mutex};
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::state::store::budget::StateBudget;
-
-/// Thread priorities. `linux.rs` and `unix.rs` have the same function, which has an effect only on Linux.
-#[cfg_attr(all(target_os = "linux", not(feature = "portable")), path = "runtime/linux.rs")]
-mod unix;
+use crate::unix;
 
 pub(crate) mod backfill;
 mod blocking;

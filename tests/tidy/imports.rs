@@ -37,6 +37,8 @@ const NODE_LAYERS: &[&str] = &[
 ];
 
 const STREAMS_LAYERS: &[&str] = &[
+    "linux",
+    "unix",
     "bugs",
     "crash_notes",
     "log_access",

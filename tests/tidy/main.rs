@@ -193,7 +193,7 @@ fn platform_is_selected_once_per_crate() {
         "broker/cli/src/dev_cluster/node.rs",
         "broker/kafka/src/connection.rs",
         "storage/src/disk.rs",
-        "streams/src/runtime.rs",
+        "streams/src/lib.rs",
     ];
     check_words(&["target_os"], |path| is_tidy(path) || choices.contains(&path));
 }

@@ -474,18 +474,10 @@ impl From<lsm_tree::Error> for CheckpointError {
 }
 
 /// Reads a block if it is intact and in the page cache.
-#[cfg(all(target_os = "linux", not(feature = "portable")))]
 fn cached_block(file: &fs::File, place: BlockHandle) -> Option<Block> {
-    use rustix::io::{ReadWriteFlags, preadv2};
     let mut bytes = vec![0_u8; place.size() as usize];
-    let mut parts = [io::IoSliceMut::new(&mut bytes)];
-    let length = preadv2(file, &mut parts, *place.offset(), ReadWriteFlags::NOWAIT).ok()?;
+    let length = crate::unix::read_cached(file, &mut bytes, *place.offset()).ok()?;
     Block::from_reader(&mut &bytes[..length], CompressionType::None).ok()
-}
-
-#[cfg(not(all(target_os = "linux", not(feature = "portable"))))]
-fn cached_block(_file: &fs::File, _place: BlockHandle) -> Option<Block> {
-    None
 }
 
 /// The changelog that a directory with this name belongs to.

@@ -319,6 +319,10 @@ fn cached_read_never_returns_an_old_row() {
     let directory = tempfile::tempdir().unwrap();
     let tree = LsmDisk::new(directory.path(), 1 << 20).create(log()).unwrap();
     let key = &b"key"[..];
+    // Some file systems have no reads that do not block.
+    let probe = tempfile::tempfile_in(directory.path()).unwrap();
+    let is_supported =
+        crate::unix::read_cached(&probe, &mut [0], 0) != Err(rustix::io::Errno::OPNOTSUPP);
     for round in 0..12_u8 {
         let bytes = [round];
         let row = (round % 3 < 2).then_some(&bytes[..]);
@@ -327,8 +331,10 @@ fn cached_read_never_returns_an_old_row() {
         assert!(tree.get_cached(key).is_err());
         for _ in 0..3 {
             assert_eq!(tree.get(key).unwrap().as_deref(), row);
-            // Some file systems have no reads that do not block.
             assert!(tree.get_cached(key).ok().is_none_or(|it| it.as_deref() == row));
+        }
+        if is_supported {
+            assert_eq!(tree.get_cached(key).unwrap().as_deref(), row);
         }
         assert_eq!(tree.get_cached(b"other").unwrap(), None);
     }

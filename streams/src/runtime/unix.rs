@@ -1,8 +1,0 @@
-//! Thread priorities on other Unix systems than Linux, which has `linux.rs` with the same function.
-
-use std::io;
-
-/// Does nothing: here, niceness applies to the whole process, including the threads that serve clients.
-pub(super) fn set_niceness(_: i32) -> io::Result<()> {
-    Ok(())
-}
