@@ -85,15 +85,15 @@ pub(super) async fn reserve_query(
     deadline: Instant,
 ) -> Result<Held, Exhausted> {
     let (full, for_writes) = (pool.leaving(spare_bytes(bytes)), bytes / 16);
+    if let Ok(held) = timeout(FULL_MEMORY_WAIT, full.acquire(bytes)).await {
+        return Ok(held);
+    }
     let spare = match pool.used_by_user() {
         Some(used) if used > for_writes => return full.reserve(bytes, deadline).await,
         Some(_) => for_writes,
         None => for_writes + bytes / SAMPLES_PER_QUERY,
     };
-    match timeout(FULL_MEMORY_WAIT, full.acquire(bytes)).await {
-        Ok(held) => Ok(held),
-        Err(_) => pool.leaving(spare).reserve(bytes / 2, deadline).await,
-    }
+    pool.leaving(spare).reserve(bytes / 2, deadline).await
 }
 
 #[cfg(test)]

@@ -16,10 +16,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 #[cfg(test)]
 mod random_tests;
+
+/// How often a reservation that must [leave](Pool::leaving) something tries again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The limits of a [`Pool`], all in the same unit.
 #[derive(Clone, Copy, Debug)]
@@ -118,12 +121,13 @@ impl Pool {
     }
 
     /// A reservation succeeds only if it leaves `spare` to other users. Both together must fit into the pool.
+    /// It waits outside the queues, because the first in a queue takes all that is free.
     #[must_use]
     pub fn leaving(&self, spare: usize) -> Self {
         Self { spare, ..self.clone() }
     }
 
-    /// What this user holds or waits for; `None` if the user is not limited.
+    /// What this user holds or queues for; `None` if the user is not limited.
     pub fn used_by_user(&self) -> Option<usize> {
         self.user.as_ref().map(|it| self.common.limits.per_user - it.available_permits())
     }
@@ -201,6 +205,17 @@ impl Pool {
         }
         let amount = self.counted(amount);
         let _waiting = Waiting::begin(&self.common.waiting);
+        if self.spare > 0 {
+            loop {
+                sleep(RETRY_INTERVAL).await;
+                // Even a failed attempt would briefly take permits from others.
+                if self.has(amount)
+                    && let Ok(held) = self.try_reserve(amount)
+                {
+                    return held;
+                }
+            }
+        }
         let [user, unreserved, total] = self.claims(amount);
         let user = wait_for(user).await;
         let unreserved = wait_for(unreserved).await;
@@ -362,6 +377,19 @@ mod tests {
         held.shrink_to(3);
         assert_eq!(timeout_at(soon(), waiting).await.unwrap().amount(), 2);
         assert_eq!((ada.used(), ada.waiting(), ada.longest_wait()), (3, 0, Duration::ZERO));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_reservation_does_not_take_what_it_must_leave() {
+        let pool = pool();
+        let ada = pool.of(Some("ada")).acquire(5).await;
+        let bob = pool.of(Some("bob")).leaving(2);
+        let mut waiting = Box::pin(bob.acquire(2));
+        assert!(timeout_at(soon(), &mut waiting).await.is_err());
+        assert!(pool.of(Some("eve")).has(3));
+        drop(ada);
+        assert_eq!(timeout_at(soon(), waiting).await.unwrap().amount(), 2);
+        assert_eq!(pool.common.total.available_permits(), 10);
     }
 
     #[tokio::test(start_paused = true)]
