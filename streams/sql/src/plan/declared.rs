@@ -33,7 +33,11 @@ impl Binder<'_> {
         let is_marked = reading == Reading::Records
             && !self.catalog.is_stored()
             && self.catalog.topic(name).is_some_and(|it| it.is_table);
-        let found = self.find_declaration(name, span)?;
+        let mut found = self.find_declaration(name, span)?;
+        if let Some(table) = &mut found {
+            // Reading ignores `NOT NULL`, so changing it must not require a rebuild.
+            table.not_null.clear();
+        }
         let found = found.or_else(|| is_marked.then(|| Declaration::plain(name)));
         self.uses.tables.extend(found.clone().map(|table| (name.to_owned(), table)));
         Ok(found)

@@ -117,6 +117,14 @@ fn time_of_a_schema_has_one_key() {
 }
 
 #[test]
+fn plan_does_not_depend_on_not_null() {
+    let mut cluster = Cluster::default();
+    cluster.declare("CREATE TABLE t (a int PRIMARY KEY, b int NOT NULL)");
+    let plan = cluster.plan(&parse("SELECT b FROM t").unwrap()[0]).unwrap().unwrap();
+    assert!(!plan.tables()["t"].to_string().contains("NOT NULL"));
+}
+
+#[test]
 fn invalid_writes_have_sqlstates() {
     let mut cluster = Cluster::default();
     cluster.declare("CREATE TABLE t (a int, b int, c jsonb, PRIMARY KEY (a, b))");
