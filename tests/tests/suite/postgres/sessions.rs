@@ -1,10 +1,13 @@
 //! What cannot be compared with PostgreSQL: topics without declarations, changes, permissions and clusters.
 
 use std::sync::mpsc;
+use std::time::Duration;
 
 use kafka_protocol::messages::CreatePartitionsRequest;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use postgres::{Client, Config, NoTls, SimpleQueryMessage};
+use rdkafka::config::ClientConfig;
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use vltava_tests::harness::{
     Broker, BrokerOptions, Cluster, RawBatch, RawClient, Shared, Suite, Tested, Worker, eventually,
     http, now_ms, requests, until,
@@ -20,6 +23,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add_with(broker, cursor_follows_changes_until_it_is_canceled).takes(2, 20);
     suite.add_with(broker, write_goes_to_the_partitions_of_its_key);
     suite.add_with(broker, tombstone_follows_its_row_when_partitions_are_added);
+    suite.add_with(broker, tombstone_follows_a_row_that_is_held_back).takes(2, 30);
     suite.add_with(broker, cursor_before_a_large_row_counts_as_a_running_query);
     suite.add_with(broker, only_commit_writes_to_the_log);
     suite.add_with(broker, prepared_statement_does_not_outlive_its_permission);
@@ -207,6 +211,36 @@ fn tombstone_follows_its_row_when_partitions_are_added(broker: &Broker) -> Teste
     let select = "SELECT _partition, _offset FROM CHANGES(grown) WHERE note = 'last'";
     assert_eq!(run(&mut client, select)?, ["0 8"]);
     Ok(())
+}
+
+fn tombstone_follows_a_row_that_is_held_back(broker: &Broker) -> Tested {
+    let ((user, mut client), mut kafka) =
+        (log_in(broker)?, RawClient::connect(broker.bootstrap())?);
+    let topic = requests::create_topic(&mut kafka, "held", 2, &[])?;
+    let (table, key, row) = (format!("\"{topic}\""), "21", r#"{"id":21}"#);
+    create_table(&mut client, &table)?;
+    let mut append = |partition| -> Tested<i64> {
+        let mut batch = RawBatch::of(1, now_ms());
+        (batch.records[0].key, batch.records[0].value) = (Some(key.into()), Some(row.into()));
+        let request = requests::produce_request(&topic, partition, -1, batch.encode());
+        Ok(kafka.call(9, &request)?.responses[0].partition_responses[0].base_offset)
+    };
+    // The default partition of the key is 0, but the index finds it only in 1.
+    assert_eq!(append(1)?, 0);
+    await_index(broker, &user, &table)?;
+    let producer: BaseProducer = ClientConfig::new()
+        .set("bootstrap.servers", broker.bootstrap())
+        .set("transactional.id", &topic)
+        .create()?;
+    let deadline = Duration::from_mins(1);
+    producer.init_transactions(deadline)?;
+    producer.begin_transaction()?;
+    let record = BaseRecord::<str, str>::to(&topic).partition(0).key(key).payload(row);
+    producer.send(record).map_err(|(error, _)| error)?;
+    producer.flush(deadline)?;
+    run(&mut client, &format!("DELETE FROM {table} WHERE id = 21"))?;
+    assert!(append(0)? > 1, "partition 0 has no tombstone");
+    Ok(producer.commit_transaction(deadline)?)
 }
 
 fn keys_with_other_bytes_are_reported() -> Tested {
