@@ -170,7 +170,7 @@ impl Resources {
     }
 
     /// The memory of one SQL query, in bytes. A small node runs fewer queries instead of tiny ones, but has
-    /// room for those of two users, and for half as much for a third.
+    /// room for those of two users, and for a quarter as much for a third user and a super user.
     pub fn query_bytes(&self) -> usize {
         let total = self.pool(Use::Queries).total();
         (total / 8).max(32 * MIB).min(total / 3)

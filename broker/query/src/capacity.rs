@@ -33,7 +33,7 @@ pub(super) enum Activity {
 /// have all those that an idle client can keep.
 const NODE_PERMITS: [usize; 6] = [5, 5, 4, 2, 2, 64];
 const USER_PERMITS: [usize; 6] = [2, 2, 1, 1, 1, 16];
-/// How long a query waits for all of its memory before it accepts half.
+/// How long a query waits for all of its memory before it accepts a quarter.
 const FULL_MEMORY_WAIT: Duration = Duration::from_secs(1);
 
 /// The permits of a node, and its cache. Clones share them.
@@ -71,29 +71,26 @@ impl Capacity {
     }
 }
 
-/// The memory that queries and large transactions leave free: half a query, and room for small writes.
+/// The memory that queries and large transactions leave free: for a small query, a sample and small writes.
 pub(super) fn spare_bytes(query_bytes: usize) -> usize {
-    query_bytes / 2 + query_bytes / 16
+    2 * (query_bytes / SAMPLES_PER_QUERY) + query_bytes / 16
 }
 
-/// Reserves the `bytes` of a query. Others may stay open forever, so a user's only query may get half as
-/// much from the [spare memory](spare_bytes). So may any query of a user without limits, if a sample
-/// still fits.
+/// Reserves the `bytes` of a query. Others may stay open forever, so a user's only query may get a quarter
+/// of that from the [spare memory](spare_bytes). So may any query of a user without limits.
 pub(super) async fn reserve_query(
     pool: &Pool,
     bytes: usize,
     deadline: Instant,
 ) -> Result<Held, Exhausted> {
-    let (full, for_writes) = (pool.leaving(spare_bytes(bytes)), bytes / 16);
+    let (full, small) = (pool.leaving(spare_bytes(bytes)), bytes / SAMPLES_PER_QUERY);
     if let Ok(held) = timeout(FULL_MEMORY_WAIT, full.acquire(bytes)).await {
         return Ok(held);
     }
-    let spare = match pool.used_by_user() {
-        Some(used) if used > for_writes => return full.reserve(bytes, deadline).await,
-        Some(_) => for_writes,
-        None => for_writes + bytes / SAMPLES_PER_QUERY,
-    };
-    pool.leaving(spare).reserve(bytes / 2, deadline).await
+    if pool.used_by_user().is_some_and(|used| used >= small) {
+        return full.reserve(bytes, deadline).await;
+    }
+    pool.leaving(spare_bytes(bytes) - small).reserve(small, deadline).await
 }
 
 #[cfg(test)]
@@ -101,12 +98,12 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn open_queries_leave_memory_for_a_third_user_and_for_writes() {
+    async fn open_queries_leave_memory_for_a_third_user_a_super_user_and_writes() {
         // The pool of a node with 512 MiB, in MiB.
         let pool = Pool::with_limits(PoolLimits { total: 96, per_user: 48, reserve: 12 });
         for (users, expected, free) in [
-            (["ada", "bob", "bob", "eve"].map(Some), [32_usize, 32, 0, 16], 4),
-            ([None; 4], [32, 32, 16, 0], 16),
+            ([Some("ada"), Some("bob"), Some("bob"), Some("eve"), None], [32, 32, 0, 8, 8], 12),
+            ([None; 5], [32_usize, 32, 8, 8, 0], 16),
         ] {
             let mut queries = Vec::new();
             for (user, bytes) in users.into_iter().zip(expected) {
