@@ -100,7 +100,9 @@ impl Query {
             let named = plan.reads.iter().find(|input| input.topic == source.topic);
             session
                 .begin_reading(&source.topic, named.map(|input| input.span).unwrap_or_default())?;
-            let cursor = Cursor::open(session, &source.topic, last.filter(|_| !source.is_table))?;
+            let mut cursor =
+                Cursor::open(session, &source.topic, last.filter(|_| !source.is_table))?;
+            cursor.query_bytes = bytes_max;
             cursor.check_partitions(session, source.partitions)?;
             inputs.push(Input::Topic(cursor));
         }
