@@ -169,12 +169,16 @@ impl Resources {
         })
     }
 
-    /// The memory of one SQL query, in bytes. A small node runs fewer queries instead of tiny ones, but has
-    /// room for those of two users, and for a quarter as much for a third user and a super user.
+    /// The memory of one SQL query, in bytes.
     pub fn query_bytes(&self) -> usize {
-        let total = self.pool(Use::Queries).total();
-        (total / 8).max(32 * MIB).min(total / 3)
+        query_bytes(self.pool(Use::Queries).total())
     }
+}
+
+/// The memory of one query in a pool of `total` bytes. A small node runs fewer queries instead of tiny ones,
+/// but three of them leave room for a sample and for small writes.
+fn query_bytes(total: usize) -> usize {
+    (total / 8).max(28 * MIB).min(total / 24 * 7)
 }
 
 impl Use {
@@ -187,7 +191,11 @@ impl Use {
     pub(crate) fn limits(self, total: usize) -> PoolLimits {
         let whole = PoolLimits { total, per_user: total, reserve: 0 };
         match self {
-            Self::HttpBodies | Self::HttpResponses | Self::Queries | Self::SqlSessions => {
+            // One user always leaves a query to another. So do two, if a query is an eighth of the pool.
+            Self::Queries => {
+                PoolLimits { total, per_user: total / 8 * 3, reserve: query_bytes(total) }
+            }
+            Self::HttpBodies | Self::HttpResponses | Self::SqlSessions => {
                 PoolLimits { total, per_user: total / 2, reserve: total / 8 }
             }
             // Small requests get one half, and large requests the other.
@@ -245,6 +253,26 @@ mod tests {
         let queries = [Some("ada"), Some("ada"), Some("bob"), Some("eve"), None].map(start);
         assert_eq!(queries.each_ref().map(Result::is_ok), [true, false, true, false, true]);
         assert_eq!(Resources::default().query_bytes(), 128 * MIB);
+    }
+
+    #[test]
+    fn users_at_their_limits_leave_a_query_to_others() {
+        for mib in [256_usize, 512, 600, 1024, 1200, 2048, 8192] {
+            let resources = Resources::divide(mib * MIB, |_| None);
+            let (pool, query) = (resources.pool(Use::Queries), resources.query_bytes());
+            let sample_and_write = query / 4 + MIB / 4;
+            assert!(3 * query + sample_and_write <= pool.total(), "{mib}");
+            let fill = |user: &str| -> Vec<Held> {
+                std::iter::from_fn(|| pool.of(Some(user)).try_reserve(MIB / 4).ok()).collect()
+            };
+            let _ada = fill("ada");
+            assert!(pool.used() >= query + sample_and_write, "{mib}");
+            assert!(pool.of(Some("bob")).has(query + MIB), "{mib}");
+            let _bob = fill("bob");
+            assert_eq!(pool.of(Some("eve")).has(query), mib >= 1200, "{mib}");
+            let _eve = fill("eve");
+            assert!(pool.has(query), "{mib}");
+        }
     }
 
     #[test]

@@ -34,8 +34,6 @@ pub(super) struct Cursor {
     ranges: Vec<Range>,
     /// How long a partition may be unavailable.
     timeout: Duration,
-    /// The memory of its query, in bytes.
-    pub(super) query_bytes: usize,
     /// Whether it has skipped older records.
     pub(super) is_sample: bool,
     /// The partitions whose ranges end at an open transaction.
@@ -78,15 +76,8 @@ impl Cursor {
         let image = access.topic(Operation::Read, name).and_then(|topic| topic.image());
         let image = image.map_err(|_| deleted(name))?;
         let (ranges, held) = (Vec::new(), Vec::new());
-        let mut cursor = Self {
-            name: name.to_owned(),
-            id: image.id,
-            ranges,
-            timeout,
-            query_bytes: session.query_bytes(),
-            is_sample: false,
-            held,
-        };
+        let mut cursor =
+            Self { name: name.to_owned(), id: image.id, ranges, timeout, is_sample: false, held };
         for index in (0..image.partitions.len() as i32).map(PartitionIndex) {
             let FoundOffset { offset: end, high_watermark } =
                 cursor
@@ -176,7 +167,7 @@ impl Cursor {
         partition: i32,
         read: &RecordsRead,
     ) -> Result<Option<Batches>, Stop> {
-        let bytes_max = self.query_bytes / READS_PART / self.ranges.len();
+        let bytes_max = session.query_bytes() / READS_PART / self.ranges.len();
         let batches = self.ranges[partition as usize].consume(read, bytes_max);
         if let Ok(Some(batches)) = &batches {
             session.charge_read(batches.bytes.len())?;

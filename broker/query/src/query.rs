@@ -79,8 +79,7 @@ impl Query {
         session.secrets.clone_from(&plan.secrets);
         let is_stream = matches!(mode, Mode::Changes);
         let place = (!plan.reads.is_empty()).then(|| session.admit(is_stream)).transpose()?;
-        let bytes_max = place.as_ref().map_or(session.query_bytes(), |it| it.memory.amount());
-        let limits = Limits { rows_max, bytes_max };
+        let limits = Limits { rows_max, bytes_max: session.query_bytes() };
         let mut run = session.prepare(|| Run::new(plan, topics, mode, limits))??;
         // Unsealed values must not reach the disk.
         run.set_spill(session.access().query_spill().filter(|_| plan.secrets.is_empty()));
@@ -100,9 +99,7 @@ impl Query {
             let named = plan.reads.iter().find(|input| input.topic == source.topic);
             session
                 .begin_reading(&source.topic, named.map(|input| input.span).unwrap_or_default())?;
-            let mut cursor =
-                Cursor::open(session, &source.topic, last.filter(|_| !source.is_table))?;
-            cursor.query_bytes = bytes_max;
+            let cursor = Cursor::open(session, &source.topic, last.filter(|_| !source.is_table))?;
             cursor.check_partitions(session, source.partitions)?;
             inputs.push(Input::Topic(cursor));
         }

@@ -27,7 +27,7 @@ use vltava_sql::run::RunError;
 use vltava_sql::{Span, SqlError, SqlState};
 use vltava_streams::log_access::schemas::{NoSchema, Registered, SchemaRequest};
 
-use super::capacity::{Activity, Capacity, reserve_query};
+use super::capacity::{Activity, Capacity};
 use crate::FrontEnd;
 
 /// How long a query or a sample waits for earlier ones to end.
@@ -35,7 +35,7 @@ pub(super) const ADMISSION_WAIT: Duration = Duration::from_secs(20);
 /// The same for an optional check, and for `EMIT CHANGES`, which waits only for a client that has just left.
 const SHORT_ADMISSION_WAIT: Duration = Duration::from_secs(2);
 /// A sample has no state and no rows, so it reserves the memory of a query divided by this.
-pub(super) const SAMPLES_PER_QUERY: usize = 4;
+const SAMPLES_PER_QUERY: usize = 4;
 /// Shorter pauses are added up, and longer ones are split.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -78,7 +78,7 @@ impl From<RunError> for Stop {
 /// Allows a query or a sample to run until it is dropped.
 pub(super) struct Place {
     _permit: Held,
-    pub(super) memory: Held,
+    _memory: Held,
 }
 
 /// A request in progress. Its methods block.
@@ -304,16 +304,12 @@ impl Session {
             )
         })?;
         let pool = self.access().memory(Use::Queries);
-        let memory = match activity {
-            Activity::Sample => self.wait(pool.reserve(bytes, deadline))?,
-            _ => self.wait(reserve_query(&pool, bytes, deadline))?,
-        };
-        let memory = memory.map_err(|exhausted| {
+        let memory = self.wait(pool.reserve(bytes, deadline))?.map_err(|exhausted| {
             let help = "end another query, use another node, or raise memory.bytes";
             let cause = "other open queries hold the memory that this one needs";
             Stop::failed_with(SqlState::OutOfMemory, format!("{cause}: {exhausted} bytes"), help)
         })?;
-        Ok(Place { _permit: permit, memory })
+        Ok(Place { _permit: permit, _memory: memory })
     }
 
     /// The most memory of a query: its state, its rows, and the records that it has not processed yet.

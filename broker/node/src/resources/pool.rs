@@ -16,13 +16,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 #[cfg(test)]
 mod random_tests;
-
-/// How often a reservation that must [leave](Pool::leaving) something tries again.
-const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The limits of a [`Pool`], all in the same unit.
 #[derive(Clone, Copy, Debug)]
@@ -42,8 +39,6 @@ pub struct Pool {
     user: Option<Arc<Semaphore>>,
     /// See [`Self::one_at_a_time`].
     is_serial: bool,
-    /// See [`Self::leaving`].
-    spare: usize,
 }
 
 #[derive(Debug)]
@@ -94,7 +89,7 @@ impl Pool {
             waiting: Mutex::default(),
             rejections: AtomicU64::new(0),
         };
-        Self { common: Arc::new(common), user: None, is_serial: false, spare: 0 }
+        Self { common: Arc::new(common), user: None, is_serial: false }
     }
 
     /// The same pool for a limited user. With `None`, only the total applies, including the reserve.
@@ -110,7 +105,7 @@ impl Pool {
             users.insert(name.to_owned(), Arc::downgrade(&limit));
             limit
         });
-        Self { common: Arc::clone(&self.common), user, is_serial: false, spare: 0 }
+        Self { common: Arc::clone(&self.common), user, is_serial: false }
     }
 
     /// With `is_serial`, a reservation of a limited user takes all of that user's limit, but no more of the
@@ -118,18 +113,6 @@ impl Pool {
     #[must_use]
     pub fn one_at_a_time(self, is_serial: bool) -> Self {
         Self { is_serial, ..self }
-    }
-
-    /// A reservation succeeds only if it leaves `spare` to other users. Both together must fit into the pool.
-    /// It waits outside the queues, because the first in a queue takes all that is free.
-    #[must_use]
-    pub fn leaving(&self, spare: usize) -> Self {
-        Self { spare, ..self.clone() }
-    }
-
-    /// What this user holds or queues for; `None` if the user is not limited.
-    pub fn used_by_user(&self) -> Option<usize> {
-        self.user.as_ref().map(|it| self.common.limits.per_user - it.available_permits())
     }
 
     /// The size of the pool.
@@ -205,17 +188,6 @@ impl Pool {
         }
         let amount = self.counted(amount);
         let _waiting = Waiting::begin(&self.common.waiting);
-        if self.spare > 0 {
-            loop {
-                sleep(RETRY_INTERVAL).await;
-                // Even a failed attempt would briefly take permits from others.
-                if self.has(amount)
-                    && let Ok(held) = self.try_reserve(amount)
-                {
-                    return held;
-                }
-            }
-        }
         let [user, unreserved, total] = self.claims(amount);
         let user = wait_for(user).await;
         let unreserved = wait_for(unreserved).await;
@@ -228,7 +200,6 @@ impl Pool {
         let has_reserve = self.common.limits.reserve > 0;
         let unreserved = (has_reserve && self.user.is_some()).then_some(&self.common.unreserved);
         let user = self.user.as_deref().map(|it| (it, self.user_claim(amount)));
-        let amount = amount + self.spare;
         [user, unreserved.map(|it| (it, amount)), Some((&self.common.total, amount))]
     }
 
@@ -247,9 +218,6 @@ impl Pool {
     fn hold(&self, amount: usize, permits: [Option<SemaphorePermit<'_>>; 3]) -> Held {
         for permit in permits.into_iter().flatten() {
             permit.forget();
-        }
-        for (semaphore, spare) in self.claims(0).into_iter().rev().flatten() {
-            semaphore.add_permits(spare);
         }
         self.common.used.fetch_add(amount, Ordering::Relaxed);
         Held { pool: self.clone(), amount }
@@ -377,19 +345,6 @@ mod tests {
         held.shrink_to(3);
         assert_eq!(timeout_at(soon(), waiting).await.unwrap().amount(), 2);
         assert_eq!((ada.used(), ada.waiting(), ada.longest_wait()), (3, 0, Duration::ZERO));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn waiting_reservation_does_not_take_what_it_must_leave() {
-        let pool = pool();
-        let ada = pool.of(Some("ada")).acquire(5).await;
-        let bob = pool.of(Some("bob")).leaving(2);
-        let mut waiting = Box::pin(bob.acquire(2));
-        assert!(timeout_at(soon(), &mut waiting).await.is_err());
-        assert!(pool.of(Some("eve")).has(3));
-        drop(ada);
-        assert_eq!(timeout_at(soon(), waiting).await.unwrap().amount(), 2);
-        assert_eq!(pool.common.total.available_permits(), 10);
     }
 
     #[tokio::test(start_paused = true)]

@@ -20,7 +20,6 @@ use vltava_sql::write::{Record, Write};
 use vltava_sql::{Argument, Catalog, Span, SqlError, SqlState};
 
 use super::{Runner, unprotected};
-use crate::capacity::spare_bytes;
 use crate::cursor::Cursor;
 use crate::locate::locate;
 use crate::session::{ADMISSION_WAIT, Session, Stop};
@@ -111,10 +110,7 @@ impl Runner<'_> {
 
         let bytes = size_of::<Staged>() + records.iter().map(Record::memory).sum::<usize>();
         let wait = if bytes <= WAITING_BYTES_MAX { ADMISSION_WAIT } else { Duration::ZERO };
-        let mut pool = access.memory(Use::Queries);
-        if access.sender().is_limited && buffered + bytes > WAITING_BYTES_MAX {
-            pool = pool.leaving(spare_bytes(self.session.query_bytes()));
-        }
+        let pool = access.memory(Use::Queries);
         let memory = self.session.wait(pool.reserve(bytes, Instant::now() + wait))?;
         let memory = memory.map_err(|exhausted| {
             let message =

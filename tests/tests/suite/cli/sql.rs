@@ -341,18 +341,21 @@ fn dry_run_chains_pipelines_and_changes_nothing() -> Tested {
 }
 
 fn open_queries_leave_memory_for_samples_and_writes() -> Tested {
-    for mib in [512_u64, 256] {
+    // Four queries leave only 512 KiB of the second node's pool, which is too little for a sample.
+    for (mib, count, expected) in [(256_u64, 3, "contry"), (600, 4, "the fields were not checked")]
+    {
         let options = BrokerOptions::new(BINARY).set("memory.bytes", &(mib << 20).to_string());
         let broker = Broker::start(options)?;
         produce(&broker, "orders", ORDERS)?;
         let follow = || Lines::post(broker.admin(), &[], "SELECT id FROM orders EMIT CHANGES");
-        let mut queries = [follow()?, follow()?, follow()?];
+        let mut queries = (0..count).map(|_| follow()).collect::<Result<Vec<_>, _>>()?;
         for query in &mut queries {
             assert_eq!(query.read()?, json!({ "following": {} }));
         }
         let create = "CREATE PIPELINE copy AS INSERT INTO copied SELECT contry FROM orders";
         let created = sql(&broker, &[], create)?;
-        assert!(created.status.success() && created.stderr.contains("contry"), "{created:?}");
+        assert!(created.status.success() && created.stderr.contains(expected), "{created:?}");
+        queries.truncate(3);
         let inserted = sql(&broker, &[], "INSERT INTO orders (id) VALUES (4)")?;
         assert!(inserted.status.success(), "{inserted:?}");
     }
@@ -368,10 +371,10 @@ fn streams_are_limited_and_end_with_their_client_topic_or_node() -> Tested {
         Ok((lines.read()?, lines))
     };
     let ((_, mut first), (_, mut other)) = (follow("orders")?, follow("others")?);
-    let leaving = [follow("orders")?, follow("orders")?, follow("orders")?];
+    let leaving = [follow("orders")?, follow("orders")?, follow("orders")?, follow("orders")?];
     assert_eq!(
         follow("orders")?.0["error"]["message"],
-        "this node already runs 5 queries with EMIT CHANGES"
+        "this node already runs 6 queries with EMIT CHANGES"
     );
     assert_eq!(succeed(&broker, &[], "SELECT count(*) AS n FROM orders")?, "n\n3\n");
     drop(leaving);
