@@ -58,7 +58,9 @@ impl Names<'_, '_> {
             "current_schema" => "current_schema()",
             _ => return Ok(()),
         };
-        let help = format!("write {function}, or \"{text}\" for a field");
+        let help = format!(
+            "write {function} in a query, a parameter in INSERT and DELETE, or \"{text}\" for a field"
+        );
         Err(SqlError::new(*span, format!("{text} is not supported here"), help)
             .with_state(SqlState::FeatureNotSupported))
     }
