@@ -37,7 +37,7 @@ pub(super) struct Cursor {
     /// Whether it has skipped older records.
     pub(super) is_sample: bool,
     /// The partitions whose ranges end at an open transaction.
-    held: Vec<String>,
+    pub(super) held: Vec<PartitionIndex>,
 }
 
 /// What is left to read of a partition.
@@ -83,7 +83,7 @@ impl Cursor {
                 cursor
                     .retry(session, index, &async |topic| topic.find_offset(index, None).await)?;
             if end < high_watermark {
-                cursor.held.push(format!("{name}-{index}"));
+                cursor.held.push(index);
             }
             let next = access.log_start_offset(&image, index).min(end);
             cursor.ranges.push(Range { next, end, has_read: false });
@@ -96,7 +96,7 @@ impl Cursor {
 
     /// Why it does not reach the ends of all partitions, if it does not.
     pub(super) fn warning(&self) -> Option<String> {
-        held_warning(&self.held)
+        held_warning(&self.name, &self.held)
     }
 
     /// Whether no offset is left to read.
@@ -262,12 +262,13 @@ fn keep_newest(ranges: &mut [Range], mut total: u64) -> bool {
 }
 
 /// The warning for the partitions with open transactions, if there are any.
-pub(super) fn held_warning(held: &[String]) -> Option<String> {
+pub(super) fn held_warning(topic: &str, held: &[PartitionIndex]) -> Option<String> {
+    let held: Vec<_> = held.iter().map(|index| format!("{topic}-{index}")).collect();
     (!held.is_empty()).then(|| {
         format!(
             "an open transaction holds back the newest records of {}, also those of other \
              producers, so the result lacks them; see `vltava txn list`",
-            plain_list(held)
+            plain_list(held.as_slice())
         )
     })
 }

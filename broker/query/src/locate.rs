@@ -1,12 +1,14 @@
 //! Finds the partitions that have the keys of a write.
 //!
-//! **Invariant:** a row or a tombstone follows every record of its key.
+//! **Invariant:** a row or a tombstone follows every record of its key that a query could read.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use vltava_metadata::security::Operation;
 use vltava_node::access::look_up::{Keys, LookupError};
-use vltava_protocol::ids::PartitionIndex;
+use vltava_protocol::ids::{Offset, PartitionIndex};
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_sql::run::Describer;
 use vltava_sql::write::{Record, Write};
@@ -16,10 +18,12 @@ use super::cursor::Cursor;
 use super::lookup::failed;
 use super::session::{Session, Stop};
 
-/// The most pairs of a key and a partition that a scan may find.
+/// The most pairs of a key and a partition that a scan may find, or that held partitions may add.
 const FOUND_MAX: usize = 500_000;
 /// A key with a schema starts with a zero and the id of that schema.
 const SCHEMA_PREFIX_BYTES: usize = 5;
+/// How long a `DELETE` waits for the transactions that may hold back its rows.
+const HELD_WAIT_MAX: Duration = Duration::from_secs(1);
 
 type Locations = BTreeMap<Bytes, BTreeSet<PartitionIndex>>;
 
@@ -36,19 +40,32 @@ pub(super) fn locate(
     let keys = Keys { exact: exact.collect(), prefixes: Vec::new() };
     let mut locations: Locations =
         keys.exact.iter().map(|key| (key.clone(), BTreeSet::new())).collect();
-    let search = session.access().look_up_all(topic, &keys, &session.account);
-    let found = session.wait(session.account.metered(search))?;
-    match found {
-        Ok(found) if !write.has_key_schema() => {
-            for found in &found.records {
-                note(&mut locations, found.record().key.unwrap_or_default(), found.partition);
-            }
-            if !found.held.is_empty() {
-                note_held(&mut locations, records, partition_count);
-            }
+    let mut held = search(session, write, records, &keys, &mut locations)?;
+    let tombstones = records.iter().filter(|it| it.value.is_none());
+    let deleted = tombstones.filter_map(|it| it.key.as_deref());
+    // An `INSERT` follows the visible records of its key. Without any, its row can be in any held partition.
+    let is_missing = |all: &Locations, key: &[u8]| all.get(key).is_some_and(BTreeSet::is_empty);
+    if partition_count > 1
+        && !held.is_empty()
+        && deleted.clone().any(|key| is_missing(&locations, key))
+    {
+        let before = held.len();
+        held = await_stable(session, topic, &held)?;
+        if held.len() < before {
+            search(session, write, records, &keys, &mut locations)?;
         }
-        Ok(_) | Err(LookupError::MustScan(_)) => scan(session, write, records, &mut locations)?,
-        Err(LookupError::Failed(code)) => return Err(failed(topic, code).into()),
+    }
+    let mut added = 0;
+    for key in deleted {
+        let default = partition_of_key(key, partition_count);
+        if !held.is_empty() && is_missing(&locations, key) {
+            for partition in held.iter().copied().chain([default]) {
+                added += usize::from(note(&mut locations, key, partition));
+            }
+            check_found(topic, added)?;
+        } else if held.contains(&default) {
+            note(&mut locations, key, default);
+        }
     }
     for record in records {
         let found = record.key.as_deref().and_then(|key| locations.remove(key));
@@ -62,10 +79,48 @@ fn note(locations: &mut Locations, key: &[u8], partition: PartitionIndex) -> boo
     locations.get_mut(key).is_some_and(|partitions| partitions.insert(partition))
 }
 
-/// Adds the default partition of each tombstone, where an open transaction may hold back an inserted row.
-fn note_held(locations: &mut Locations, records: &[Record], partition_count: i32) {
-    for key in records.iter().filter(|it| it.value.is_none()).filter_map(|it| it.key.as_deref()) {
-        note(locations, key, partition_of_key(key, partition_count));
+/// Notes the partitions of the keys, and returns those in which an open transaction holds back records.
+fn search(
+    session: &mut Session,
+    write: &Write<'_>,
+    records: &[Record],
+    keys: &Keys,
+    locations: &mut Locations,
+) -> Result<Vec<PartitionIndex>, Stop> {
+    let lookup = session.access().look_up_all(write.topic(), keys, &session.account);
+    let found = session.wait(session.account.metered(lookup))?;
+    match found {
+        Ok(found) if !write.has_key_schema() => {
+            for found in &found.records {
+                note(locations, found.record().key.unwrap_or_default(), found.partition);
+            }
+            Ok(found.held)
+        }
+        Ok(_) | Err(LookupError::MustScan(_)) => scan(session, write, records, locations),
+        Err(LookupError::Failed(code)) => Err(failed(write.topic(), code).into()),
+    }
+}
+
+/// Waits until the current records of the partitions can be read. Returns those that take too long.
+fn await_stable(
+    session: &Session,
+    name: &str,
+    held: &[PartitionIndex],
+) -> Result<Vec<PartitionIndex>, Stop> {
+    let topic = session.access().topic(Operation::Read, name).map_err(|code| failed(name, code))?;
+    let mut ends: BTreeMap<PartitionIndex, Offset> = BTreeMap::new();
+    let (started, mut waiting) = (Instant::now(), held.to_vec());
+    loop {
+        for index in std::mem::take(&mut waiting) {
+            let found = session.wait(topic.find_offset(index, None))?;
+            if !found.is_ok_and(|it| it.offset >= *ends.entry(index).or_insert(it.high_watermark)) {
+                waiting.push(index);
+            }
+        }
+        if waiting.is_empty() || started.elapsed() >= HELD_WAIT_MAX {
+            return Ok(waiting);
+        }
+        session.sleep(started.elapsed() / 4)?;
     }
 }
 
@@ -75,17 +130,14 @@ fn scan(
     write: &Write<'_>,
     records: &[Record],
     locations: &mut Locations,
-) -> Result<(), Stop> {
-    let Some(first) = records.first() else { return Ok(()) };
+) -> Result<Vec<PartitionIndex>, Stop> {
+    let Some(first) = records.first() else { return Ok(Vec::new()) };
     let encoded = first.key.as_deref().filter(|_| write.has_key_schema());
     let prefix = encoded.and_then(|key| key.get(..SCHEMA_PREFIX_BYTES)).unwrap_or_default();
     let topic = write.topic();
     let mut cursor = Cursor::open(session, topic, None)?;
-    if cursor.warning().is_some() {
-        note_held(locations, records, cursor.partitions());
-    }
     if cursor.is_empty() {
-        return Ok(());
+        return Ok(cursor.held);
     }
     let _place = session.admit_sample()?;
     let (mut describer, mut found, mut has_other_schema) = (Describer::default(), 0, false);
@@ -107,14 +159,15 @@ fn scan(
             let help = "copy the rows to a new table with a pipeline, and write to that";
             return Err(Stop::failed_with(SqlState::ObjectNotInPrerequisiteState, message, help));
         }
-        if found > FOUND_MAX {
-            let message = format!("the keys are in too many partitions of {topic}");
-            return Err(Stop::failed_with(
-                SqlState::ProgramLimitExceeded,
-                message,
-                "write fewer rows",
-            ));
-        }
+        check_found(topic, found)?;
+    }
+    Ok(cursor.held)
+}
+
+fn check_found(topic: &str, found: usize) -> Result<(), Stop> {
+    if found > FOUND_MAX {
+        let message = format!("the keys are in too many partitions of {topic}");
+        return Err(Stop::failed_with(SqlState::ProgramLimitExceeded, message, "write fewer rows"));
     }
     Ok(())
 }

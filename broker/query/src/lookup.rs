@@ -152,8 +152,7 @@ fn bytes_of(found: &Found) -> usize {
 }
 
 fn warning(topic: &str, found: &Found) -> Option<Line> {
-    let held: Vec<_> = found.held.iter().map(|index| format!("{topic}-{}", index.0)).collect();
-    held_warning(&held).map(Line::Warning)
+    held_warning(topic, &found.held).map(Line::Warning)
 }
 
 /// Gives a run the records of one of its sources.

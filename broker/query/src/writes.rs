@@ -20,6 +20,8 @@ pub struct Writes {
 #[derive(Debug)]
 pub(super) struct Staged {
     pub(super) topic: TopicId,
+    /// The partition count with which the keys were located, if the topic is a table.
+    pub(super) partition_count: Option<i32>,
     pub(super) records: Vec<Record>,
     pub(super) memory: Held,
 }
@@ -55,8 +57,8 @@ impl Writes {
 
     pub(super) async fn commit(mut self, access: &Access) -> Result<(), SqlError> {
         let mut all = Vec::new();
-        for Staged { topic, records, .. } in &mut self.statements {
-            all.push((*topic, std::mem::take(records)));
+        for Staged { topic, partition_count, records, .. } in &mut self.statements {
+            all.push((*topic, *partition_count, std::mem::take(records)));
         }
         Box::pin(access.commit_records(all)).await.map_err(not_committed)
     }
@@ -72,6 +74,9 @@ fn not_committed(NotCommitted { code, is_unknown, reason }: NotCommitted) -> Sql
             (SqlState::InsufficientPrivilege, "this needs the permission to write each topic")
         }
         ErrorCode::UnknownTopicId => (SqlState::UndefinedTable, "a topic was deleted meanwhile"),
+        ErrorCode::InvalidPartitions => {
+            (SqlState::SerializationFailure, "run the transaction again")
+        }
         ErrorCode::MessageTooLarge => {
             (SqlState::ProgramLimitExceeded, "shorten the row, or raise max.message.bytes")
         }

@@ -63,6 +63,7 @@ pub enum SqlState {
     InvalidCursorName,
     InvalidSavepointSpecification,
     TransactionRollback,
+    SerializationFailure,
     StatementCompletionUnknown,
     #[default]
     SyntaxErrorOrAccessRuleViolation,
@@ -138,6 +139,7 @@ impl SqlState {
             Self::InvalidCursorName => "34000",
             Self::InvalidSavepointSpecification => "3B001",
             Self::TransactionRollback => "40000",
+            Self::SerializationFailure => "40001",
             Self::StatementCompletionUnknown => "40003",
             Self::SyntaxErrorOrAccessRuleViolation => "42000",
             Self::InsufficientPrivilege => "42501",

@@ -49,6 +49,9 @@ const PARTITIONS_MAX: usize = 2_000;
 /// The records for one partition, divided into batches.
 type Batches = Vec<Vec<Record>>;
 
+/// The records of a statement. For a table, the number is the partition count with which it located the keys.
+pub type StatementRecords = (TopicId, Option<i32>, Vec<Record>);
+
 /// The state that the commits of a node have in common.
 #[derive(Debug)]
 pub struct Commits {
@@ -123,10 +126,7 @@ impl PeerRequest for StepTransaction {
 impl Access {
     /// Writes the records atomically, with the caller's current permissions. If the future is dropped, a
     /// transaction may stay open until its timeout.
-    pub async fn commit_records(
-        &self,
-        records: Vec<(TopicId, Vec<Record>)>,
-    ) -> Result<(), NotCommitted> {
+    pub async fn commit_records(&self, records: Vec<StatementRecords>) -> Result<(), NotCommitted> {
         let deadline = Instant::now() + PHASE_MAX;
         let mut copies = Vec::new();
         let partitions = self.divide_records(records, &mut copies)?;
@@ -145,15 +145,17 @@ impl Access {
     /// Records without a key stay together. `copies` gets the memory for keys with several partitions.
     fn divide_records(
         &self,
-        records: Vec<(TopicId, Vec<Record>)>,
+        records: Vec<StatementRecords>,
         copies: &mut Vec<Held>,
     ) -> Result<Vec<(TransactionPartition, Batches)>, NotCommitted> {
-        let mut topics: BTreeMap<TopicId, Vec<Record>> = BTreeMap::new();
-        for (id, records) in records {
-            topics.entry(id).or_default().extend(records);
+        let mut topics: BTreeMap<TopicId, (Vec<i32>, Vec<Record>)> = BTreeMap::new();
+        for (id, count, records) in records {
+            let (counts, all) = topics.entry(id).or_default();
+            counts.extend(count);
+            all.extend(records);
         }
         let mut divided = Vec::new();
-        for (id, mut records) in topics {
+        for (id, (counts, mut records)) in topics {
             let topic = self.topic(Operation::Write, id)?;
             let (image, config) = (topic.image()?, topic.config()?);
             if self.node.commits.sealed.contains(image.name.as_str()) {
@@ -161,6 +163,10 @@ impl Access {
                 return Err(NotCommitted { reason, ..ErrorCode::InvalidTopicException.into() });
             }
             let count = image.partitions.len() as i32;
+            if counts.iter().any(|it| *it != count) {
+                let reason = format!("partitions were added to {}", image.name);
+                return Err(NotCommitted { reason, ..ErrorCode::InvalidPartitions.into() });
+            }
             let without_key = PartitionIndex(self.clock().now().0.rem_euclid(count.into()) as i32);
             let mut partitions: BTreeMap<PartitionIndex, Vec<Record>> = BTreeMap::new();
             let located = take_partitions(&mut records);

@@ -12,7 +12,7 @@ use vltava_metadata::security::{Operation, Resource};
 use vltava_monitor::collect::visible::is_protected;
 use vltava_node::access::append::RECORD_OVERHEAD_BYTES;
 use vltava_node::resources::Use;
-use vltava_protocol::ids::{PartitionIndex, TopicId};
+use vltava_protocol::ids::TopicId;
 use vltava_sql::answer::{Line, Request};
 use vltava_sql::ast::{Delete, Insert, Name, Statement};
 use vltava_sql::run::Describer;
@@ -117,18 +117,14 @@ impl Runner<'_> {
                 format!("open queries and transactions hold the memory: {exhausted} bytes");
             failed(message, "commit fewer rows at a time, or try again", SqlState::OutOfMemory)
         })?;
-        if write.is_table() && (image.partitions.len() > 1 || write.has_key_schema()) {
-            locate(self.session, &write, image.partitions.len() as i32, &mut records)?;
-        } else {
-            // Partitions may be added before the commit, which changes the default partition of a key.
-            for tombstone in records.iter_mut().filter(|it| it.value.is_none()) {
-                tombstone.partitions = vec![PartitionIndex(0)];
-            }
+        let count = image.partitions.len() as i32;
+        if write.is_table() && (count > 1 || write.has_key_schema()) {
+            locate(self.session, &write, count, &mut records)?;
         }
         let written =
             |it: &Record| (it.bytes() + RECORD_OVERHEAD_BYTES) * it.partitions.len().max(1);
         self.session.charge_write(records.iter().map(written).sum());
-        Ok(Staged { topic, records, memory })
+        Ok(Staged { topic, partition_count: write.is_table().then_some(count), records, memory })
     }
 
     /// Fails if producers use other keys than the primary key, because the statement would miss their rows.

@@ -205,8 +205,9 @@ fn tombstone_follows_its_row_when_partitions_are_added(broker: &Broker) -> Teste
     let request = CreatePartitionsRequest::default().with_topics(topics);
     kafka.call(3, &request.with_timeout_ms(requests::TIMEOUT_MS))?;
     requests::await_leaders(&mut kafka, "grown", 3)?;
-    run(&mut client, "COMMIT")?;
-    // This record follows four rows and four tombstones.
+    assert_eq!(code(client.batch_execute("COMMIT")), "40001");
+    run(&mut client, "DELETE FROM grown WHERE id IN (1, 2, 3, 4)")?;
+    // This record follows four rows and only four tombstones.
     run(&mut client, "INSERT INTO grown VALUES (1, 'last')")?;
     let select = "SELECT _partition, _offset FROM CHANGES(grown) WHERE note = 'last'";
     assert_eq!(run(&mut client, select)?, ["0 8"]);
@@ -240,6 +241,10 @@ fn tombstone_follows_a_row_that_is_held_back(broker: &Broker) -> Tested {
     producer.flush(deadline)?;
     run(&mut client, &format!("DELETE FROM {table} WHERE id = 21"))?;
     assert!(append(0)? > 1, "partition 0 has no tombstone");
+    // Keys that are not found may be held back, whatever their default partitions are.
+    let before = append(0)?;
+    run(&mut client, &format!("DELETE FROM {table} WHERE id IN (1, 2, 3, 4, 5, 6, 7, 8)"))?;
+    assert!(append(0)? > before + 9, "partition 0 lacks eight tombstones and their marker");
     Ok(producer.commit_transaction(deadline)?)
 }
 
