@@ -193,7 +193,9 @@ impl Use {
         match self {
             // One user always leaves a query to another. So do two, if a query is an eighth of the pool.
             Self::Queries => {
-                PoolLimits { total, per_user: total / 8 * 3, reserve: query_bytes(total) }
+                // The largest transaction must fit beside the search for its keys.
+                let per_user = (total / 8 * 3).max(20 * MIB);
+                PoolLimits { total, per_user, reserve: query_bytes(total) }
             }
             Self::HttpBodies | Self::HttpResponses | Self::SqlSessions => {
                 PoolLimits { total, per_user: total / 2, reserve: total / 8 }
@@ -267,7 +269,8 @@ mod tests {
             };
             let _ada = fill("ada");
             assert!(pool.used() >= query + sample_and_write, "{mib}");
-            assert!(pool.of(Some("bob")).has(query + MIB), "{mib}");
+            assert!(pool.used() >= 16 * MIB + sample_and_write, "the largest transaction: {mib}");
+            assert!(pool.of(Some("bob")).has(query), "{mib}");
             let _bob = fill("bob");
             assert_eq!(pool.of(Some("eve")).has(query), mib >= 1200, "{mib}");
             let _eve = fill("eve");

@@ -78,7 +78,9 @@ impl Query {
     ) -> Result<Self, Stop> {
         session.secrets.clone_from(&plan.secrets);
         let is_stream = matches!(mode, Mode::Changes);
-        let place = (!plan.reads.is_empty()).then(|| session.admit(is_stream)).transpose()?;
+        let lookups = found.values_mut().filter_map(|it| it.memory.take()).collect();
+        let place =
+            (!plan.reads.is_empty()).then(|| session.admit(is_stream, lookups)).transpose()?;
         let limits = Limits { rows_max, bytes_max: session.query_bytes() };
         let mut run = session.prepare(|| Run::new(plan, topics, mode, limits))??;
         // Unsealed values must not reach the disk.

@@ -78,7 +78,7 @@ impl From<RunError> for Stop {
 /// Allows a query or a sample to run until it is dropped.
 pub(super) struct Place {
     _permit: Held,
-    _memory: Held,
+    memory: Vec<Held>,
 }
 
 /// A request in progress. Its methods block.
@@ -258,14 +258,16 @@ impl Session {
         self.wait(self.account.wait())
     }
 
-    /// Reserves the place of a query, and so its memory.
-    pub(super) fn admit(&self, is_stream: bool) -> Result<Place, Stop> {
-        let bytes = self.query_bytes();
-        if is_stream {
+    /// Reserves the place of a query, and so its memory. The memory of its `lookups` becomes a part of that.
+    pub(super) fn admit(&self, is_stream: bool, lookups: Vec<Held>) -> Result<Place, Stop> {
+        let bytes = self.query_bytes().saturating_sub(lookups.iter().map(Held::amount).sum());
+        let mut place = if is_stream {
             self.reserve(Activity::Stream, "queries with EMIT CHANGES", bytes, SHORT_ADMISSION_WAIT)
         } else {
             self.reserve(Activity::Query, "queries", bytes, ADMISSION_WAIT)
-        }
+        }?;
+        place.memory.extend(lookups);
+        Ok(place)
     }
 
     /// Reserves the place of a sample. On the smallest node, it still fits beside a query of the same user.
@@ -309,7 +311,7 @@ impl Session {
             let cause = "other open queries hold the memory that this one needs";
             Stop::failed_with(SqlState::OutOfMemory, format!("{cause}: {exhausted} bytes"), help)
         })?;
-        Ok(Place { _permit: permit, _memory: memory })
+        Ok(Place { _permit: permit, memory: vec![memory] })
     }
 
     /// The most memory of a query: its state, its rows, and the records that it has not processed yet.

@@ -358,6 +358,20 @@ fn open_queries_leave_memory_for_samples_and_writes() -> Tested {
         queries.truncate(3);
         let inserted = sql(&broker, &[], "INSERT INTO orders (id) VALUES (4)")?;
         assert!(inserted.status.success(), "{inserted:?}");
+
+        // With room for only one more query, its lookup must be a part of its memory.
+        queries.truncate(count - 1);
+        succeed(
+            &broker,
+            &[],
+            "CREATE TABLE t (id text PRIMARY KEY, note text); CREATE INDEX ON t",
+        )?;
+        succeed(&broker, &[], "INSERT INTO t VALUES ('a', repeat('x', 600000))")?;
+        eventually("the query uses the index", || {
+            let counted = sql(&broker, &[], "SELECT count(*) AS n FROM t WHERE id = 'a'")?;
+            assert_eq!(counted.stdout, "n\n1\n", "{counted:?}");
+            Ok(!counted.stderr.contains("the query scans"))
+        })?;
     }
     Ok(())
 }
