@@ -30,6 +30,7 @@ use vltava_node::access::lag::lags_here;
 use vltava_node::access::look_up::LookUp;
 use vltava_node::access::pipeline_control::PipelineRequest;
 use vltava_node::access::read::ReadRecords;
+use vltava_node::access::read_held::ReadHeld;
 use vltava_node::access::share::ShareRecords;
 use vltava_node::access::transaction::{AbortTransaction, VerifyTransaction};
 use vltava_node::audit::topic::AppendAudit;
@@ -259,6 +260,11 @@ static HANDLERS: &[Handler] = &[
     handler!(|cx, it: CopyBatch| copy_batch(&cx, it).await?),
     handler!(|cx, it: LookUp| cx.access()?.look_up_here(it).await),
     handler!(|cx, it: StepTransaction| cx.access()?.step_transaction_here(it).await?),
+    handler!(|cx, it: ReadHeld| {
+        let access = cx.access()?;
+        let topic = access.topic(Operation::Read, it.topic)?;
+        topic.read_held_here(it).await?
+    }),
 ];
 
 /// Reports whether a pipeline runs on this node.

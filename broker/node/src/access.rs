@@ -62,6 +62,7 @@ pub mod pipeline_control;
 mod pipelines;
 mod quotas;
 pub mod read;
+pub mod read_held;
 pub mod schema_calls;
 pub mod schema_decoder;
 pub mod schemas;

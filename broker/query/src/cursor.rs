@@ -1,4 +1,4 @@
-//! Reads the committed records of a topic, wherever its partitions are led.
+//! Reads the committed or the held records of a topic, wherever its partitions are led.
 //!
 //! **Invariant:** no record is skipped. If a partition stays unavailable, or loses records that were not read
 //! yet, the statement fails.
@@ -11,6 +11,7 @@ use vltava_findings::text::plain_list;
 use vltava_metadata::security::Operation;
 use vltava_node::access::Topic;
 use vltava_node::access::find_offset::FoundOffset;
+use vltava_node::access::look_up::HeldRange;
 use vltava_node::access::read::RecordsRead;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicId};
@@ -37,7 +38,9 @@ pub(super) struct Cursor {
     /// Whether it has skipped older records.
     pub(super) is_sample: bool,
     /// The partitions whose ranges end at an open transaction.
-    pub(super) held: Vec<PartitionIndex>,
+    pub(super) held: Vec<HeldRange>,
+    /// Whether it reads beyond the last stable offsets.
+    reads_held: bool,
 }
 
 /// What is left to read of a partition.
@@ -66,6 +69,24 @@ impl Cursor {
         Self::new(session, name, Some(last), ADVICE_UNAVAILABLE_MAX)
     }
 
+    /// A cursor over the records that were held back, including those of open transactions.
+    pub(super) fn open_held(
+        session: &Session,
+        name: &str,
+        held: &[HeldRange],
+    ) -> Result<Self, Stop> {
+        let image = session.access().topic(Operation::Read, name).and_then(|topic| topic.image());
+        let image = image.map_err(|_| deleted(name))?;
+        let empty = Range { next: Offset::ZERO, end: Offset::ZERO, has_read: false };
+        let mut ranges = vec![empty; image.partitions.len()];
+        for &(index, next, end) in held {
+            let range = ranges.get_mut(index.0 as usize).ok_or_else(|| deleted(name))?;
+            (range.next, range.end) = (next, end);
+        }
+        let (name, id, timeout) = (name.to_owned(), image.id, UNAVAILABLE_MAX);
+        Ok(Self { name, id, ranges, timeout, is_sample: false, held: Vec::new(), reads_held: true })
+    }
+
     fn new(
         session: &Session,
         name: &str,
@@ -75,15 +96,15 @@ impl Cursor {
         let access = session.access();
         let image = access.topic(Operation::Read, name).and_then(|topic| topic.image());
         let image = image.map_err(|_| deleted(name))?;
-        let (ranges, held) = (Vec::new(), Vec::new());
+        let (name, id, ranges, held) = (name.to_owned(), image.id, Vec::new(), Vec::new());
         let mut cursor =
-            Self { name: name.to_owned(), id: image.id, ranges, timeout, is_sample: false, held };
+            Self { name, id, ranges, timeout, is_sample: false, held, reads_held: false };
         for index in (0..image.partitions.len() as i32).map(PartitionIndex) {
             let FoundOffset { offset: end, high_watermark } =
                 cursor
                     .retry(session, index, &async |topic| topic.find_offset(index, None).await)?;
             if end < high_watermark {
-                cursor.held.push(index);
+                cursor.held.push((index, end, high_watermark));
             }
             let next = access.log_start_offset(&image, index).min(end);
             cursor.ranges.push(Range { next, end, has_read: false });
@@ -155,7 +176,11 @@ impl Cursor {
         let (index, Range { next, end, .. }) =
             (PartitionIndex(partition), self.ranges[partition as usize]);
         self.retry(session, index, &async |topic| {
-            let read = topic.read(index, StartOffset::At(next), Duration::ZERO).await?;
+            let read = if self.reads_held {
+                topic.read_held(index, next, end).await?
+            } else {
+                topic.read(index, StartOffset::At(next), Duration::ZERO).await?
+            };
             let is_behind = next < end && read.batches.is_empty() && !read.is_out_of_range;
             if is_behind { Err(ErrorCode::ReplicaNotAvailable) } else { Ok(read) }
         })
@@ -167,7 +192,8 @@ impl Cursor {
         partition: i32,
         read: &RecordsRead,
     ) -> Result<Option<Batches>, Stop> {
-        let bytes_max = session.query_bytes() / READS_PART / self.ranges.len();
+        let reads = if self.reads_held { 1 } else { self.ranges.len() };
+        let bytes_max = session.query_bytes() / READS_PART / reads;
         let batches = self.ranges[partition as usize].consume(read, bytes_max);
         if let Ok(Some(batches)) = &batches {
             session.charge_read(batches.bytes.len())?;
@@ -201,7 +227,8 @@ impl Cursor {
                 Err(code) => {
                     if !session.wait(leaders.changed(deadline.into()))? {
                         let message = format!("cannot read {}-{index} ({code})", self.name);
-                        return Err(Stop::failed(message, "see `vltava doctor`"));
+                        let also = if self.reads_held { " and `vltava txn list`" } else { "" };
+                        return Err(Stop::failed(message, format!("see `vltava doctor`{also}")));
                     }
                 }
             }
@@ -262,8 +289,8 @@ fn keep_newest(ranges: &mut [Range], mut total: u64) -> bool {
 }
 
 /// The warning for the partitions with open transactions, if there are any.
-pub(super) fn held_warning(topic: &str, held: &[PartitionIndex]) -> Option<String> {
-    let held: Vec<_> = held.iter().map(|index| format!("{topic}-{index}")).collect();
+pub(super) fn held_warning(topic: &str, held: &[HeldRange]) -> Option<String> {
+    let held: Vec<_> = held.iter().map(|(index, ..)| format!("{topic}-{index}")).collect();
     (!held.is_empty()).then(|| {
         format!(
             "an open transaction holds back the newest records of {}, also those of other \

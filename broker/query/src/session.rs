@@ -198,7 +198,7 @@ impl Session {
     }
 
     /// Processes the records of a sample, which may wait for memory. The caller holds the permit from
-    /// [`Session::admit_sample`].
+    /// [`Session::admit_sample`], or from [`Access::admit_reader`].
     pub(super) fn examine<T>(&mut self, work: impl FnOnce() -> T) -> Result<T, Stop> {
         self.compute(None, work)
     }

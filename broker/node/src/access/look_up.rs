@@ -18,7 +18,7 @@ use vltava_metadata::image::TopicImage;
 use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::Operation;
 use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId};
+use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, TopicId};
 use vltava_streams::weighted::planted;
 
 use super::Access;
@@ -44,13 +44,16 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long a partition may be unavailable. An election is much shorter.
 const UNAVAILABLE_MAX: Duration = Duration::from_secs(10);
 
+/// A partition with an open transaction, with its last stable offset and its high watermark.
+pub type HeldRange = (PartitionIndex, Offset, Offset);
+
 /// The result of a lookup.
 #[derive(Debug, Default)]
 pub struct Found {
     /// The record that decides each key, unless it is a tombstone, ordered by partition and offset.
     pub records: Vec<FoundRecord>,
     /// The partitions in which an open transaction holds back the newest records.
-    pub held: Vec<PartitionIndex>,
+    pub held: Vec<HeldRange>,
     /// The reservation for a large result. Keep it for as long as the records.
     pub memory: Option<Held>,
 }
@@ -79,7 +82,7 @@ pub struct LookUp {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct LookedUp {
     rows: Vec<(PartitionIndex, String)>,
-    held: Vec<PartitionIndex>,
+    held: Vec<HeldRange>,
 }
 
 impl PeerRequest for LookUp {
@@ -263,7 +266,7 @@ impl Access {
             let replica = replica.ok_or(ErrorCode::ReplicaNotAvailable)?;
             let (log, _) = replica.log();
             if log.last_stable_offset < log.high_watermark {
-                found.held.push(index);
+                found.held.push((index, log.last_stable_offset, log.high_watermark));
             }
             replicas.push((replica, log));
         }

@@ -241,10 +241,21 @@ fn tombstone_follows_a_row_that_is_held_back(broker: &Broker) -> Tested {
     producer.flush(deadline)?;
     run(&mut client, &format!("DELETE FROM {table} WHERE id = 21"))?;
     assert!(append(0)? > 1, "partition 0 has no tombstone");
-    // Keys that are not found may be held back, whatever their default partitions are.
-    let before = append(0)?;
+    // These keys have both default partitions. The index locates the `INSERT`, and a scan the `DELETE`.
+    for id in 1..=8 {
+        let (key, row) = (id.to_string(), format!(r#"{{"id":{id}}}"#));
+        let record = BaseRecord::<str, str>::to(&topic).partition(1).key(&key).payload(&row);
+        producer.send(record).map_err(|(error, _)| error)?;
+    }
+    producer.flush(deadline)?;
+    let before = (append(0)?, append(1)?);
+    run(
+        &mut client,
+        &format!("INSERT INTO {table} VALUES (1), (2), (3), (4), (5), (6), (7), (8)"),
+    )?;
+    run(&mut client, &format!("DROP INDEX ON {table}"))?;
     run(&mut client, &format!("DELETE FROM {table} WHERE id IN (1, 2, 3, 4, 5, 6, 7, 8)"))?;
-    assert!(append(0)? > before + 9, "partition 0 lacks eight tombstones and their marker");
+    assert_eq!((append(0)?, append(1)?), (before.0 + 1, before.1 + 17));
     Ok(producer.commit_transaction(deadline)?)
 }
 

@@ -1,0 +1,86 @@
+//! Reads the records that an open transaction holds back, including those of that transaction.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use vltava_client::StartOffset;
+use vltava_metadata::ClusterVersion;
+use vltava_protocol::ErrorCode;
+use vltava_protocol::ids::{Offset, PartitionIndex, TopicId};
+use vltava_storage::scan::{Chunk, PageCache};
+
+use super::Topic;
+use super::read::RecordsRead;
+use crate::peers::hello::Purpose;
+use crate::peers::request::PeerRequest;
+use crate::tasks::spawn_blocking;
+
+/// The most bytes of a response, unless its only batch is longer.
+const CHUNK_BYTES_MAX: usize = 256 << 10;
+
+/// Reads the first batches in a range of offsets below the high watermark, without aborted records.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct ReadHeld {
+    pub topic: TopicId,
+    partition: PartitionIndex,
+    from: Offset,
+    end: Offset,
+}
+
+impl PeerRequest for ReadHeld {
+    const API: u8 = 56;
+    const PURPOSE: Purpose = Purpose::Reads;
+    type Response = RecordsRead;
+
+    fn timeout(&self) -> Duration {
+        Duration::from_secs(5)
+    }
+}
+
+impl Topic<'_> {
+    /// Sends a [`ReadHeld`] to the leader of a partition. Before cluster version 6, another node returns no
+    /// batches until the transaction has ended.
+    pub async fn read_held(
+        &self,
+        partition: PartitionIndex,
+        from: Offset,
+        end: Offset,
+    ) -> Result<RecordsRead, ErrorCode> {
+        let (node, topic) = (self.node, self.image()?.id);
+        let request = ReadHeld { topic, partition, from, end };
+        let local = node.partitions.get_by_id(topic, partition);
+        if local.is_some_and(|local| local.leadership().is_leader) {
+            return self.read_held_here(request).await;
+        }
+        if node.follower.image().version < ClusterVersion::V6 {
+            return self.read(partition, StartOffset::At(from), Duration::ZERO).await;
+        }
+        let leader =
+            node.peers.leaders.get(topic, partition).ok_or(ErrorCode::LeaderNotAvailable)?;
+        let handle = |request| self.read_held_here(request);
+        node.peers.handle_or_forward(self.caller, leader.node, request, handle).await
+    }
+
+    /// Handles a [`ReadHeld`]. A former leader may respond, since all replicas agree on these batches.
+    pub async fn read_held_here(&self, request: ReadHeld) -> Result<RecordsRead, ErrorCode> {
+        let ReadHeld { partition, from, end, .. } = request;
+        let partition = self.partition(partition)?;
+        let view = partition.view();
+        let mut read = RecordsRead {
+            from: from.0,
+            log_start_offset: view.log_start_offset.0,
+            high_watermark: view.high_watermark.0,
+            is_out_of_range: from < view.log_start_offset,
+            batches: Vec::new(),
+        };
+        if !read.is_out_of_range && from < view.high_watermark {
+            let reading = spawn_blocking(move || {
+                let chunk = view.chunk(from..end, CHUNK_BYTES_MAX, PageCache::Fill);
+                chunk.map(Chunk::without_aborted).inspect_err(|it| partition.on_read_error(it))
+            });
+            read.batches =
+                reading.await.ok().and_then(Result::ok).ok_or(ErrorCode::KafkaStorageError)?;
+        }
+        Ok(read)
+    }
+}
