@@ -17,6 +17,8 @@ use crate::suite::BINARY;
 use crate::suite::security::permissions::{ALL, READ, Rules, TOPIC, WRITE};
 use crate::suite::security::{PASSWORD, delete_user, new_user};
 
+const TIMEOUT: Duration = Duration::from_mins(1);
+
 pub(super) fn add(suite: &mut Suite) {
     let broker = &Shared::new(2, || Broker::start(options()));
     suite.add_with(broker, value_that_does_not_fit_its_sampled_type_fails);
@@ -214,6 +216,21 @@ fn tombstone_follows_its_row_when_partitions_are_added(broker: &Broker) -> Teste
     Ok(())
 }
 
+/// Writes the row with the key 21 in a transaction that stays open.
+fn hold_row(broker: &Broker, topic: &str, partition: i32) -> Tested<BaseProducer> {
+    let producer: BaseProducer = ClientConfig::new()
+        .set("bootstrap.servers", broker.bootstrap())
+        .set("transactional.id", topic)
+        .create()?;
+    producer.init_transactions(TIMEOUT)?;
+    producer.begin_transaction()?;
+    let record =
+        BaseRecord::<str, str>::to(topic).partition(partition).key("21").payload(r#"{"id":21}"#);
+    producer.send(record).map_err(|(error, _)| error)?;
+    producer.flush(TIMEOUT)?;
+    Ok(producer)
+}
+
 fn tombstone_follows_a_row_that_is_held_back(broker: &Broker) -> Tested {
     let ((user, mut client), mut kafka) =
         (log_in(broker)?, RawClient::connect(broker.bootstrap())?);
@@ -229,16 +246,7 @@ fn tombstone_follows_a_row_that_is_held_back(broker: &Broker) -> Tested {
     // The default partition of the key is 0, but the index finds it only in 1.
     assert_eq!(append(1)?, 0);
     await_index(broker, &user, &table)?;
-    let producer: BaseProducer = ClientConfig::new()
-        .set("bootstrap.servers", broker.bootstrap())
-        .set("transactional.id", &topic)
-        .create()?;
-    let deadline = Duration::from_mins(1);
-    producer.init_transactions(deadline)?;
-    producer.begin_transaction()?;
-    let record = BaseRecord::<str, str>::to(&topic).partition(0).key(key).payload(row);
-    producer.send(record).map_err(|(error, _)| error)?;
-    producer.flush(deadline)?;
+    let producer = hold_row(broker, &topic, 0)?;
     run(&mut client, &format!("DELETE FROM {table} WHERE id = 21"))?;
     assert!(append(0)? > 1, "partition 0 has no tombstone");
     // These keys have both default partitions. The index locates the `INSERT`, and a scan the `DELETE`.
@@ -247,7 +255,7 @@ fn tombstone_follows_a_row_that_is_held_back(broker: &Broker) -> Tested {
         let record = BaseRecord::<str, str>::to(&topic).partition(1).key(&key).payload(&row);
         producer.send(record).map_err(|(error, _)| error)?;
     }
-    producer.flush(deadline)?;
+    producer.flush(TIMEOUT)?;
     let before = (append(0)?, append(1)?);
     run(
         &mut client,
@@ -256,7 +264,7 @@ fn tombstone_follows_a_row_that_is_held_back(broker: &Broker) -> Tested {
     run(&mut client, &format!("DROP INDEX ON {table}"))?;
     run(&mut client, &format!("DELETE FROM {table} WHERE id IN (1, 2, 3, 4, 5, 6, 7, 8)"))?;
     assert_eq!((append(0)?, append(1)?), (before.0 + 1, before.1 + 17));
-    Ok(producer.commit_transaction(deadline)?)
+    Ok(producer.commit_transaction(TIMEOUT)?)
 }
 
 fn keys_with_other_bytes_are_reported() -> Tested {
@@ -427,5 +435,13 @@ fn every_node_looks_up_what_another_has_written() -> Tested {
             assert_eq!(run(client, select)?, [note; 4]);
         }
     }
-    Ok(())
+
+    // The default partition of the key is 0. Two nodes must read the held row from the third.
+    let producer = hold_row(&cluster.brokers()[0], "notes", 1)?;
+    for (client, note) in clients.iter_mut().zip(["x", "y", "z"]) {
+        client.execute("INSERT INTO notes VALUES (21, $1)", &[&note])?;
+    }
+    producer.commit_transaction(TIMEOUT)?;
+    let select = "SELECT _partition FROM CHANGES(notes) WHERE note IN ('x', 'y', 'z')";
+    eventually("the rows follow the held one", || Ok(run(&mut clients[0], select)? == ["1"; 3]))
 }
