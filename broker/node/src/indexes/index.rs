@@ -64,6 +64,8 @@ struct Mark {
 pub(crate) struct LogState {
     pub(crate) log_start_offset: Offset,
     pub(crate) tombstones_dropped: Offset,
+    /// A scan still sees the tombstones from here on, even if they have expired.
+    pub(crate) tombstones_removed: Offset,
     pub(crate) compacted_end: Offset,
     pub(crate) last_stable_offset: Offset,
     pub(crate) high_watermark: Offset,
@@ -306,11 +308,11 @@ impl Mark {
 }
 
 impl LogState {
-    /// Whether the record of a row has left the log. Compaction always keeps the last record.
+    /// Whether the record of a row has left the log.
     fn has_removed(&self, row: &[u8]) -> bool {
         row::offset_of(row).is_some_and(|offset| {
             offset < self.log_start_offset
-                || offset < self.tombstones_dropped.min(self.high_watermark.previous())
+                || offset < self.tombstones_removed
                     && row::record_of(row).is_some_and(|record| record.value.is_none())
         })
     }

@@ -55,14 +55,18 @@ impl Replica {
         committed.filter_map(|(offset, entry)| Some((entry.key?, offset))).collect()
     }
 
-    /// Removes replaced records and tombstones, except at the last offset.
+    /// Removes replaced records and expired tombstones, except at the last offset. Then the others expire.
     fn compact(&mut self) {
         let (last, end) = (self.scan(), self.entries.len().saturating_sub(1));
         for (offset, entry) in self.entries[..end].iter_mut().enumerate() {
-            if entry.value.is_none() || entry.key.and_then(|key| last.get(key)) != Some(&offset) {
+            let is_expired = Offset(offset as i64) < self.log.tombstones_dropped;
+            if entry.value.is_none() && is_expired
+                || entry.key.and_then(|key| last.get(key)) != Some(&offset)
+            {
                 entry.key = None;
             }
         }
+        self.log.tombstones_removed = self.log.tombstones_dropped;
         self.log.tombstones_dropped = Offset(end as i64);
         self.log.compacted_end = self.log.high_watermark;
     }
