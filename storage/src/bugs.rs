@@ -111,6 +111,20 @@ pub enum Bug {
     LocksForgotten,
     /// A record that was given back is delivered again without regard to its key.
     KeyOvertaken,
+    /// A cluster writes and deletes backups although a copy of it uses the same store.
+    OwnerNotChecked,
+    /// The commit indexes of a restore point are read while they still move.
+    CutWithoutFreeze,
+    /// A restore point has the commit index of a leader that another one has replaced.
+    CutFromDeposedLeader,
+    /// The manifest of a restore point is written before its packs are stored.
+    ManifestBeforePacks,
+    /// A backup continues after its last index although the log now has another entry there.
+    EntriesContinuedAfterTruncation,
+    /// A transaction that was open at a restore point can continue after the restore.
+    OpenTransactionRestored,
+    /// The restore of an older point assigns offsets that a newer point has.
+    OffsetsSkippedFromOlderPoint,
 }
 
 #[cfg(feature = "planted-bugs")]
