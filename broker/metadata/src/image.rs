@@ -25,6 +25,7 @@ use crate::config::layers::{Layers, Overrides};
 use crate::config::resource::{self, ResourceKind};
 use crate::config::settings::Settings;
 use crate::quotas::{QuotaEntity, QuotaValues, Quotas};
+use crate::restore::{Phase, Restore};
 use crate::security::acl::{AclBinding, AclRules};
 use crate::security::credentials::{Secret, User};
 use crate::statements::{self, Statements};
@@ -36,12 +37,14 @@ pub const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 /// The topic of the schema registry.
 pub const SCHEMAS_TOPIC: &str = "_schemas";
 
+mod contradiction;
 mod ids;
 mod losses;
 mod owners;
 mod placement;
 
 pub use crate::security::acl::AUDIT_TOPIC;
+pub use contradiction::Contradiction;
 pub use ids::{FIRST_REPLICA_ID, IDS_SKIPPED, is_loss_between, keeps_metadata};
 pub(crate) use placement::followed_in;
 
@@ -270,39 +273,6 @@ impl TopicImage {
     }
 }
 
-/// The reason why a record cannot be applied: the log contradicts itself. The node must stop.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Contradiction {
-    /// The name or id of a new topic is already in use.
-    #[error("topic {name} ({id}) is created twice")]
-    TopicExists { name: String, id: TopicId },
-    /// The topic to change or delete does not exist.
-    #[error("cannot change topic {0}: it does not exist")]
-    NoTopic(TopicId),
-    /// The partition to change does not exist.
-    #[error("cannot change partition {1} of topic {0}: it does not exist")]
-    NoPartition(TopicId, i32),
-    /// The cluster's id changes.
-    #[error("cannot change the cluster id from {had} to {got}")]
-    ClusterId {
-        /// The current id.
-        had: String,
-        /// The id in the record.
-        got: String,
-    },
-    /// The cluster's version is lowered.
-    #[error("cannot lower the cluster version from {had} to {got}")]
-    Version { had: ClusterVersion, got: ClusterVersion },
-    /// Producer ids are allocated again.
-    #[error("cannot allocate producer ids from {got}: ids up to {had} are already allocated")]
-    ProducerIds {
-        /// The first free id.
-        had: i64,
-        /// The first free id according to the record.
-        got: i64,
-    },
-}
-
 /// The cluster's metadata at one point in time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MetadataImage {
@@ -338,6 +308,7 @@ pub struct MetadataImage {
     pub statements: Arc<Statements>,
     pub workers: Arc<Workers>,
     pub audit: Arc<Outbox>,
+    pub restore: Option<Arc<Restore>>,
     /// The offset after the last record that was applied.
     pub applied: Offset,
     /// Replica ids that were skipped after a loss. It is unknown whether they were assigned.
@@ -374,6 +345,7 @@ impl Default for MetadataImage {
             statements: Arc::default(),
             workers: Arc::default(),
             audit: Arc::default(),
+            restore: None,
             applied: Offset::ZERO,
             unknown_ids: Arc::default(),
             topics: ShardedMap::default(),
@@ -399,6 +371,16 @@ impl MetadataImage {
             .map(|member| NodeId(member.node))
             .filter(|it| self.brokers.contains_key(it))
             .collect()
+    }
+
+    /// Whether a restore has started and is not finished.
+    pub fn is_restoring(&self) -> bool {
+        self.restore.is_some()
+    }
+
+    /// Whether a restore has started and has not reached `phase` yet.
+    pub fn is_restoring_before(&self, phase: Phase) -> bool {
+        self.restore.as_ref().is_some_and(|restore| restore.phase < phase)
     }
 
     /// The names of the paused pipelines.
@@ -533,6 +515,7 @@ impl MetadataImage {
             MetadataRecord::Worker { name, state } => {
                 workers::apply(&mut self.workers, name, state);
             }
+            MetadataRecord::Restore { state } => self.restore = state.map(Arc::new),
             MetadataRecord::Audit { number, event } => self.outbox().insert(number, *event),
             MetadataRecord::AuditCopied { through } => self.outbox().remove_through(through),
             // The follower looks for skipped records before it applies the log.

@@ -17,6 +17,7 @@ pub mod live_config;
 pub mod quotas;
 pub mod records;
 pub mod recovery;
+pub mod restore;
 pub mod security;
 mod sharded;
 pub mod shell;

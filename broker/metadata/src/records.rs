@@ -21,6 +21,7 @@ use crate::config::broker::HostPort;
 use crate::config::resource::ResourceKind;
 use crate::config::stored::Stored;
 use crate::quotas::{QuotaEntity, QuotaValues};
+use crate::restore::Restore;
 use crate::security::acl::AclBinding;
 use crate::security::credentials::{ScramCredential, Secret};
 use crate::statements::Statement;
@@ -143,6 +144,8 @@ pub enum MetadataRecord {
     Statement { name: String, state: Option<Box<Statement>> },
     /// The complete state of a worker. Without one, it is deleted.
     Worker { name: String, state: Option<Worker> },
+    /// The complete state of a restore. Without one, the restore is finished.
+    Restore { state: Option<Restore> },
     /// An event for the audit log. It is in the same batch as the change before it.
     Audit { number: u64, event: Box<Event> },
     /// The audit topic has the events up to this number.
@@ -279,6 +282,7 @@ impl MetadataRecord {
             | Self::ProducerIds { next: _ }
             | Self::SchemaIds { highest: _ } => ClusterVersion::FIRST,
             Self::OffsetsUsed { id: _, partition: _, extra_billions: _ }
+            | Self::Restore { state: _ }
             | Self::Unconfirmed { id: _ } => ClusterVersion::V6,
             Self::Started { node: _ } => ClusterVersion::NEXT,
         };

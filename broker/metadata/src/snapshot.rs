@@ -101,7 +101,10 @@ impl MetadataImage {
         let last = topics.chain(configs).chain(resources).chain(access).chain(statements);
         let last = schema_ids.into_iter().chain(last).chain(self.owner_records()).chain(audit);
         let first = first.into_iter().chain(founded).chain(brokers).chain(upgraded);
-        first.chain([controllers]).chain(last)
+        // Before the topics, so that a node that has only a part does not start their partitions empty.
+        let restore = self.restore.as_deref().cloned();
+        let restore = restore.map(|state| MetadataRecord::Restore { state: Some(state) });
+        first.chain([controllers]).chain(restore).chain(last)
     }
 
     pub(super) fn set_counters(&mut self, counters: Counters) {
