@@ -1,1 +1,3 @@
 //! The decisions of backup and restore.
+
+pub mod store;

@@ -8,12 +8,13 @@
 use vltava_protocol::record::batch::TimestampType;
 use vltava_storage::log::Durability;
 
+pub use self::checks::broker_key;
 use self::constants::{
     AUTHORIZERS, CLIENT_AUTH, CODECS, DURABILITIES, FLUSH, JITTER, LEVELS, MECHANISMS, MIGRATIONS,
     POLICIES, POSTGRES_LOGINS, PROTOCOL_MAP, PROTOCOLS, RETENTION, ROLL, TIMESTAMPS,
 };
 pub use self::flags::{ClusterFlags, Flags, HostPort, address, host_and_port};
-use super::key::{Bound, ConfigKey, key, unset};
+use super::key::{Bound, key, unset};
 use super::no_effect::{
     ALL_AT_ONCE, ALL_PROTOCOLS, BUFFERS, CLEANS, CORES, FIXED, GROWS, MAJORITY, NO_JITTER,
     NO_TIERS, ON_CHANGE, ONLY_ACLS, PEERS, PEM_ONLY, SENT, SYNCED, VERIFIED, VOTES, WITH_OFFSETS,
@@ -61,6 +62,15 @@ config_table! {
     auto_create_topics_enable: bool = key("auto.create.topics.enable", "true");
     /// The number of threads for background work.
     _: i32 = key("background.threads", "10").cluster_wide().no_effect(CORES);
+    /// The longest time for which a backup may delay commits on a node. Not a Kafka setting.
+    backup_freeze_max_ms: i32 =
+        key("backup.freeze.max.ms", "50").between(1, 10_000).cluster_wide().since(ClusterVersion::V6);
+    /// The time between two restore points in store.url; 0 disables periodic backups. Not a Kafka setting.
+    backup_interval_ms: i64 =
+        key("backup.interval.ms", "0").at_least(0).cluster_wide().since(ClusterVersion::V6);
+    /// The minimum time for which restore points are kept. Not a Kafka setting.
+    backup_retention_ms: i64 =
+        key("backup.retention.ms", "604800000").at_least(1).cluster_wide().since(ClusterVersion::V6);
     /// The id of this node. Set by --node-id.
     _: i32 = key("broker.id", "1").flag("--node-id");
     /// The failure domain of this node. Replicas of a partition are spread over racks.
@@ -567,6 +577,14 @@ config_table! {
     ssl_truststore_location: Option<String> = unset("ssl.truststore.location");
     /// The format of the file in `ssl.truststore.location`.
     _: String = key("ssl.truststore.type", "PEM").no_effect(PEM_ONLY);
+    /// A PEM file with the store's certificate authorities, if browsers do not trust it. Not a Kafka setting.
+    store_ca_file: Option<String> = unset("store.ca.file").since(ClusterVersion::V6);
+    /// The store's server, such as `https://minio:9000`; by default, the provider's own. Not a Kafka setting.
+    store_endpoint: Option<String> = unset("store.endpoint").since(ClusterVersion::V6);
+    /// The URLs under which this node may read backups to restore them. Not a Kafka setting.
+    store_restore_urls: Vec<String> = key("store.restore.urls", "").since(ClusterVersion::V6);
+    /// The store for backups: an `s3://`, `gs://` or `az://` URL, or a shared directory. Not a Kafka setting.
+    store_url: Option<String> = unset("store.url").since(ClusterVersion::V6);
     /// The CPU time that each pipeline thread may use, in percent of a core, even if the core is otherwise
     /// idle. Not a Kafka setting.
     streams_cpu_percent: i32 = key("streams.cpu.percent", "100").between(1, 100);
@@ -676,12 +694,6 @@ config_table! {
     /// A PEM file with the certificate authorities of workers; by default, those that browsers trust. Not a
     /// Kafka setting.
     workers_truststore_location: Option<String> = unset("workers.truststore.location");
-}
-
-/// The row of a broker's key.
-pub fn broker_key(name: &str) -> Option<&'static ConfigKey> {
-    let at = BROKER_KEYS.binary_search_by(|key| key.name.cmp(name)).ok()?;
-    Some(&BROKER_KEYS[at]).filter(|key| key.is_supported())
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! A topic's configuration: the table of its keys, and the effective values.
 //!
 //! Names, types, defaults and bounds are those of Kafka 4.4 (`TopicConfig`, `LogConfig`). Only `durability`,
-//! `placement.follows` and `vltava.*` are our own, and `confluent.*` are those of Confluent's broker. The
-//! metadata contains the values that were set for a topic, as text. After each change, the effective values
-//! are computed once and passed on as the plain fields of a [`TopicConfig`].
+//! `backup.enable`, `placement.follows` and `vltava.*` are our own, and `confluent.*` are those of
+//! Confluent's broker. The metadata contains the values that were set for a topic, as text. After each
+//! change, the effective values are computed once and passed on as the plain fields of a [`TopicConfig`].
 
 use vltava_protocol::record::batch::TimestampType;
 use vltava_protocol::record::compression::{Codec, INFLATED_BYTES_MAX};
@@ -68,6 +68,9 @@ config_table! {
         follows_registry: bool,
     }
 
+    /// Whether backups include the records of this topic. With false, the topic is restored empty. Internal
+    /// topics are always included. Not a Kafka setting.
+    backup_enable: bool = key("backup.enable", "true").since(ClusterVersion::V6);
     /// What happens to old segments: delete, compact, both, or nothing if empty.
     cleanup_policy: CleanupPolicy = key("cleanup.policy", "delete")
         .bound(Bound::Each(&["compact", "delete"]))

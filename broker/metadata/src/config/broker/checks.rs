@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use vltava_protocol::ids::NodeId;
 
 use super::flags::add_flags;
-use super::{BrokerConfig, Flags, broker_key};
+use super::{BROKER_KEYS, BrokerConfig, Flags};
 use crate::config::key::{ConfigError, ConfigKey};
 use crate::config::maxima::Maxima;
 use crate::config::mute::Mute;
@@ -105,4 +105,10 @@ impl BrokerConfig {
         };
         users.map(name).collect()
     }
+}
+
+/// The row of a broker's key.
+pub fn broker_key(name: &str) -> Option<&'static ConfigKey> {
+    let at = BROKER_KEYS.binary_search_by(|key| key.name.cmp(name)).ok()?;
+    Some(&BROKER_KEYS[at]).filter(|key| key.is_supported())
 }

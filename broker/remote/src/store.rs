@@ -1,0 +1,54 @@
+//! The object store, as backup and restore see it. The node implements it for buckets and directories.
+//!
+//! ```text
+//! <store.url>/<cluster id>/cluster
+//!                          owner/<token>
+//!                          backup/<generation>/points/<point>
+//!                          backup/<generation>/packs/<pack>
+//! ```
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::ops::Range;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+
+/// The object that marks the prefix of a cluster.
+pub const CLUSTER: &str = "cluster";
+/// A larger object is neither written nor read.
+pub const OBJECT_BYTES_MAX: u64 = 1 << 30;
+
+/// The objects of one cluster. Names are relative to the cluster's prefix. They consist of ASCII letters,
+/// digits and `-_.=+:`, with slashes between their components.
+///
+/// Retries and deadlines are inside the implementation. A request that has failed, or whose future was
+/// dropped, may still take effect later.
+#[async_trait]
+pub trait Store: Send + Sync + Debug {
+    /// Creates or replaces an object atomically and durably.
+    async fn put(&self, name: &str, data: Bytes) -> Result<(), StoreError>;
+
+    /// Reads an object, or exactly a range of it. A range that is empty or exceeds the object is an error.
+    async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Bytes, StoreError>;
+
+    /// Returns the size of an object in bytes.
+    async fn head(&self, name: &str) -> Result<u64, StoreError>;
+
+    /// Returns the full names and the sizes of all objects under a prefix, which ends in a slash.
+    async fn list(&self, prefix: &str) -> Result<BTreeMap<String, u64>, StoreError>;
+
+    /// Deletes an object. A missing object is not an error.
+    async fn delete(&self, name: &str) -> Result<(), StoreError>;
+}
+
+/// Why a request to the store has failed. It never contains credentials.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum StoreError {
+    /// The store has responded that it has no object with this name.
+    #[error("the store has no object {0}")]
+    NotFound(String),
+    /// Any other failure. It says nothing about whether the object exists.
+    #[error("{0}")]
+    Failed(String),
+}
