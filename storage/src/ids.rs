@@ -6,7 +6,9 @@ use serde::{Deserialize, Serialize};
 
 /// The position of a batch in its replicated log: the n-th batch ever appended. Internal batches, which
 /// contain no records, have an index too. So indexes and offsets differ.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
+)]
 pub struct LogIndex(pub u64);
 
 impl LogIndex {
