@@ -309,6 +309,8 @@ pub struct MetadataImage {
     pub workers: Arc<Workers>,
     pub audit: Arc<Outbox>,
     pub restore: Option<Arc<Restore>>,
+    /// The recent tokens that distinguish this cluster from a copy of it in the object store, oldest first.
+    pub store_tokens: Arc<Vec<String>>,
     /// The offset after the last record that was applied.
     pub applied: Offset,
     /// Replica ids that were skipped after a loss. It is unknown whether they were assigned.
@@ -346,6 +348,7 @@ impl Default for MetadataImage {
             workers: Arc::default(),
             audit: Arc::default(),
             restore: None,
+            store_tokens: Arc::default(),
             applied: Offset::ZERO,
             unknown_ids: Arc::default(),
             topics: ShardedMap::default(),
@@ -516,6 +519,7 @@ impl MetadataImage {
                 workers::apply(&mut self.workers, name, state);
             }
             MetadataRecord::Restore { state } => self.restore = state.map(Arc::new),
+            MetadataRecord::StoreTokens { tokens } => self.store_tokens = Arc::new(tokens),
             MetadataRecord::Audit { number, event } => self.outbox().insert(number, *event),
             MetadataRecord::AuditCopied { through } => self.outbox().remove_through(through),
             // The follower looks for skipped records before it applies the log.

@@ -162,6 +162,8 @@ pub enum MetadataRecord {
     },
     /// The schema ids up to `highest` have been given, even if `_schemas` no longer has them.
     SchemaIds { highest: u32 },
+    /// Replaces the [tokens](super::MetadataImage::store_tokens) of this cluster in the object store.
+    StoreTokens { tokens: Vec<String> },
     /// A node has started. It changes nothing, and exists so that tests can upgrade to a new kind of record.
     Started { node: i32 },
 }
@@ -283,6 +285,7 @@ impl MetadataRecord {
             | Self::SchemaIds { highest: _ } => ClusterVersion::FIRST,
             Self::OffsetsUsed { id: _, partition: _, extra_billions: _ }
             | Self::Restore { state: _ }
+            | Self::StoreTokens { tokens: _ }
             | Self::Unconfirmed { id: _ } => ClusterVersion::V6,
             Self::Started { node: _ } => ClusterVersion::NEXT,
         };

@@ -96,6 +96,8 @@ impl MetadataImage {
             number,
             event: Box::new(event.clone()),
         });
+        let tokens = Vec::clone(&self.store_tokens);
+        let tokens = (!tokens.is_empty()).then_some(MetadataRecord::StoreTokens { tokens });
         let highest = self.highest_schema_id;
         let schema_ids = (highest > 0).then_some(MetadataRecord::SchemaIds { highest });
         let last = topics.chain(configs).chain(resources).chain(access).chain(statements);
@@ -104,7 +106,7 @@ impl MetadataImage {
         // Before the topics, so that a node that has only a part does not start their partitions empty.
         let restore = self.restore.as_deref().cloned();
         let restore = restore.map(|state| MetadataRecord::Restore { state: Some(state) });
-        first.chain([controllers]).chain(restore).chain(last)
+        first.chain([controllers]).chain(restore).chain(last).chain(tokens)
     }
 
     pub(super) fn set_counters(&mut self, counters: Counters) {
@@ -277,6 +279,7 @@ mod tests {
             MetadataRecord::Worker { name: "w".into(), state: Some(Worker::at("https://w")) },
             MetadataRecord::ProducerIds { next: 1000 },
             MetadataRecord::SchemaIds { highest: 7 },
+            MetadataRecord::StoreTokens { tokens: vec!["1-0000000a".into()] },
         ] {
             image.apply(image.applied, record).unwrap();
         }
