@@ -33,6 +33,7 @@ mod partitions;
 pub mod placement;
 pub mod quotas;
 mod reassign;
+pub mod restore;
 pub mod security;
 pub mod statements;
 pub mod version;

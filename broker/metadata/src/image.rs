@@ -46,6 +46,7 @@ mod placement;
 pub use crate::security::acl::AUDIT_TOPIC;
 pub use contradiction::Contradiction;
 pub use ids::{FIRST_REPLICA_ID, IDS_SKIPPED, is_loss_between, keeps_metadata};
+pub(crate) use losses::losses_before;
 pub(crate) use placement::followed_in;
 
 /// The purpose of a topic.
@@ -87,6 +88,12 @@ impl TopicKind {
     /// Whether such a topic is internal to the broker (`Topic.isInternal`).
     pub fn is_internal(self) -> bool {
         !matches!(self, Self::Data | Self::Schemas)
+    }
+
+    /// Whether such a topic gets more replicas when nodes are added, up to
+    /// `offsets.topic.replication.factor`.
+    pub(crate) fn grows_with_cluster(self) -> bool {
+        matches!(self, Self::Offsets | Self::Schemas | Self::Audit)
     }
 
     /// Whether such a topic belongs to a pipeline. Clients cannot create one.

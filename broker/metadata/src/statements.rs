@@ -159,7 +159,7 @@ impl Statement {
     }
 }
 
-/// The name of a rebuild of a pipeline. No other one ever has it.
+/// The name of a rebuild of a pipeline. No other one of this cluster ever has it.
 pub fn rebuild_name(pipeline: &str, revision: Offset) -> String {
     format!("{pipeline}{REBUILD_INFIX}{revision}")
 }

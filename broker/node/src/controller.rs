@@ -439,7 +439,7 @@ impl Controller {
     ) -> Result<Option<Vec<Result<T, ControlError>>>, ControlError> {
         let _appending = self.appending.lock().await;
         let epoch = self.wait_until_applied().await?;
-        let (records, answers) = self.decided(&self.image(), decide);
+        let (records, answers) = self.decided(&self.image(), decide)?;
         self.append_all(epoch, &records).await?;
         self.wait_for_image().await?;
         Ok(Some(answers))
@@ -453,7 +453,7 @@ impl Controller {
         decide: impl Fn(&MetadataImage) -> Vec<Decision<T>>,
     ) -> Result<Option<Vec<Result<T, ControlError>>>, ControlError> {
         let image = self.image();
-        let (records, answers) = self.decided(&image, decide);
+        let (records, answers) = self.decided(&image, decide)?;
         let request = AppendMetadata { at: image.applied, records };
         let (end, answers) = match self.peers.ask(leader, &request).await {
             Ok(MetadataAppend::Appended { end }) => (end, Some(answers)),

@@ -440,7 +440,7 @@ impl ConfigKey {
 const SHOWN_CHARS_MAX: usize = 200;
 
 /// Formats an invalid value for a message: on one line, and with a limited length.
-pub(super) fn shown(value: &str) -> String {
+pub(crate) fn shown(value: &str) -> String {
     value.chars().take(SHOWN_CHARS_MAX).flat_map(char::escape_debug).collect()
 }
 

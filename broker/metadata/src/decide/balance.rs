@@ -17,10 +17,13 @@ use vltava_protocol::ids::{NodeId, PartitionIndex};
 
 use super::placement::rack_count;
 use super::{Decision, Reassignment, follow, reassign};
-use crate::image::{MetadataImage, TopicImage, TopicKind};
+use crate::image::{MetadataImage, TopicImage};
+use crate::restore::Phase;
 
 /// The maximum number of replicas that move to one node at a time.
 const ARRIVALS_MAX: usize = 32;
+/// The same during a restore, when there are no clients to disturb.
+const RESTORE_ARRIVALS_MAX: usize = 256;
 /// The minimum difference in replicas between the fullest and the emptiest node before any move.
 const UNEVEN_MIN: usize = 8;
 
@@ -70,8 +73,8 @@ impl Loads {
         self.leads.get(&node).copied().unwrap_or_default()
     }
 
-    fn has_capacity(&self, node: NodeId) -> bool {
-        self.arrivals.get(&node).is_none_or(|arrivals| *arrivals < ARRIVALS_MAX)
+    fn has_capacity(&self, node: NodeId, arrivals_max: usize) -> bool {
+        self.arrivals.get(&node).is_none_or(|arrivals| *arrivals < arrivals_max)
     }
 
     fn put(&mut self, nodes: &[NodeId]) {
@@ -116,6 +119,9 @@ struct Choice<'a> {
 
 /// Decides on the next moves. There are none once the cluster is at rest.
 pub fn rebalance(image: &MetadataImage, balance: &Balance) -> Vec<Decision<()>> {
+    if image.is_restoring_before(Phase::Recovering) {
+        return Vec::new();
+    }
     let rejoined = follow::rejoin(image);
     if !rejoined.is_empty() {
         return rejoined.into_iter().map(|record| Ok((Some(record), ()))).collect();
@@ -123,14 +129,26 @@ pub fn rebalance(image: &MetadataImage, balance: &Balance) -> Vec<Decision<()>> 
     reassign(image, &moves(image, balance))
 }
 
+/// The number of partitions that are moving, or lack a replica. A node that is down or full counts as one
+/// that will take replicas, unless it is drained.
+pub fn unfilled_partitions(image: &MetadataImage, balance: &Balance) -> usize {
+    let nodes = image.brokers.keys().filter(|node| !balance.drained.contains(node)).count();
+    let partitions = units(image, balance, &mut Loads::default()).into_iter().flatten();
+    partitions.filter(|it| it.is_moving || it.nodes.len() < it.factor.min(nodes)).count()
+}
+
 fn moves(image: &MetadataImage, balance: &Balance) -> Vec<Reassignment> {
+    let is_restoring = image.is_restoring_before(Phase::Ready);
+    let arrivals_max = if is_restoring { RESTORE_ARRIVALS_MAX } else { ARRIVALS_MAX };
     let mut loads = Loads::default();
     let mut units = units(image, balance, &mut loads);
     let mut moves = Vec::new();
     let mut choice = Choice { image, balance, ready: Vec::new(), anchor: Vec::new() };
     for unit in &units {
         choice.ready.clear();
-        choice.ready.extend(balance.receivers.iter().filter(|node| loads.has_capacity(**node)));
+        choice.ready.extend(
+            balance.receivers.iter().filter(|node| loads.has_capacity(**node, arrivals_max)),
+        );
         choice.anchor.clear();
         for partition in unit {
             let new = better(partition, &choice, &loads).or_else(|| closer(partition, &choice));
@@ -140,7 +158,7 @@ fn moves(image: &MetadataImage, balance: &Balance) -> Vec<Reassignment> {
             moves.extend(new.map(|nodes| begin(partition, nodes, &mut loads)));
         }
     }
-    if !moves.is_empty() || !balance.evens_out {
+    if !moves.is_empty() || !balance.evens_out || is_restoring {
         return moves;
     }
     // In a unit that is not together, a move would cause others, which could undo it.
@@ -168,8 +186,7 @@ fn units<'a>(image: &'a MetadataImage, balance: &Balance, loads: &mut Loads) -> 
         for topic in image.placement_group(&member.name) {
             seen.insert(topic.id);
             by_index.resize_with(by_index.len().max(topic.partitions.len()), Vec::new);
-            let is_urgent =
-                matches!(topic.kind(), TopicKind::Offsets | TopicKind::Schemas | TopicKind::Audit);
+            let is_urgent = topic.kind().grows_with_cluster();
             for ((index, partition), unit) in (0..).zip(&topic.partitions).zip(&mut by_index) {
                 let (nodes, is_moving) = (partition.target_nodes(), partition.is_moving());
                 let mut factor = partition.replication_factor;
@@ -281,7 +298,7 @@ fn level(
     let most = *balance.receivers.iter().max_by_key(load)?;
     let least = *balance.receivers.iter().min_by_key(load)?;
     let (high, low) = (loads.replicas(most), loads.replicas(least));
-    if !loads.has_capacity(least) || high < low + UNEVEN_MIN || low * 5 >= high * 4 {
+    if !loads.has_capacity(least, ARRIVALS_MAX) || high < low + UNEVEN_MIN || low * 5 >= high * 4 {
         return None;
     }
     let racks = |nodes: &[NodeId]| rack_count(&image.brokers, nodes);

@@ -10,7 +10,8 @@ use vltava_storage::node::MetadataReplica;
 
 use super::{PARTITIONS_PER_REQUEST_MAX, PRODUCER_ID_BLOCK};
 use crate::image::{Contradiction, PartitionImage};
-use crate::records::{MetadataRecord, RecordError};
+use crate::records::{MetadataRecord, PartitionState, RecordError};
+use crate::restore::Phase;
 use crate::{ClusterVersion, MetadataImage};
 
 /// The maximum number of new replica ids in one record. An id far ahead would use up all the ones before it.
@@ -55,19 +56,32 @@ pub fn check(image: &MetadataImage, records: &[MetadataRecord]) -> Result<(), In
     Ok(())
 }
 
-fn check_one(image: &MetadataImage, record: &MetadataRecord) -> Result<(), InvalidRecord> {
+pub(super) fn check_one(
+    image: &MetadataImage,
+    record: &MetadataRecord,
+) -> Result<(), InvalidRecord> {
     let since = record.since();
     if since > image.version {
         return Err(InvalidRecord::NotFinalized(since));
     }
     record.check_supported()?;
+    let is_importing = image.is_restoring_before(Phase::Loading);
     match record {
         MetadataRecord::Topic { name, id, partitions, .. } => {
-            let is_name = TopicName::validate(name).is_ok() && name != METADATA_TOPIC;
-            if !is_name || *id == TopicId::ZERO || partitions.is_empty() {
-                return Err(InvalidRecord::Topic { name: name.clone(), id: *id });
-            }
+            check_topic(name, *id, partitions.len())?;
             check_replicas(image, *id, partitions.iter().map(|replicas| (None, &replicas[..])))
+        }
+        MetadataRecord::TopicState { name, id, partitions, .. } if is_importing => {
+            check_topic(name, *id, partitions.len())?;
+            let is_founded =
+                |it: &PartitionState| it.replicas.iter().map(|(replica, _)| replica).eq(&it.target);
+            if !partitions.iter().all(is_founded) {
+                return Err(InvalidRecord::Replicas(*id));
+            }
+            check_replicas(image, *id, partitions.iter().map(|it| (None, &it.replicas[..])))
+        }
+        MetadataRecord::Unconfirmed { .. } | MetadataRecord::ProducerIds { .. } if is_importing => {
+            Ok(())
         }
         MetadataRecord::Partitions { id, added } => {
             check_replicas(image, *id, added.iter().map(|replicas| (None, &replicas[..])))
@@ -93,6 +107,14 @@ fn check_one(image: &MetadataImage, record: &MetadataRecord) -> Result<(), Inval
         | MetadataRecord::Counters(_) => Err(InvalidRecord::Snapshot),
         _ => Ok(()),
     }
+}
+
+fn check_topic(name: &str, id: TopicId, partitions: usize) -> Result<(), InvalidRecord> {
+    let is_name = TopicName::validate(name).is_ok() && name != METADATA_TOPIC;
+    if !is_name || id == TopicId::ZERO || partitions == 0 {
+        return Err(InvalidRecord::Topic { name: name.to_owned(), id });
+    }
+    Ok(())
 }
 
 /// Checks the replicas of partitions. New replicas need unused ids and existing nodes.

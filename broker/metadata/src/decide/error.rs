@@ -207,6 +207,11 @@ pub enum ControlError {
          the current plan"
     )]
     PlanChanged,
+    /// The change must wait for a later phase of a restore.
+    #[error(
+        "the cluster is being restored: try again when `vltava restore status` shows that it is ready"
+    )]
+    Restoring,
     /// All producer ids are used up.
     #[error("there are no producer ids left")]
     NoProducerIds,
@@ -334,6 +339,7 @@ impl ControlError {
             Self::ReplicaUnreported { .. } | Self::MetadataUnreported(_) | Self::PlanChanged => {
                 ErrorCode::ReplicaNotAvailable
             }
+            Self::Restoring => ErrorCode::LeaderNotAvailable,
             Self::InvalidRecord(_) => ErrorCode::InvalidRecord,
             Self::TimedOut | Self::StillInQuorum(_) => ErrorCode::RequestTimedOut,
             Self::Denied(code) | Self::Log(code) | Self::User(code, _) => *code,

@@ -95,7 +95,7 @@ pub fn define(image: &MetadataImage, new: &NewStatement) -> Decision<Fence> {
         Mode::Rebuild(old) => {
             replaceable(image, old)?;
             check_own_table(image, new)?;
-            let name = rebuild_name(&new.name, image.applied);
+            let name = unused_rebuild_name(image, &new.name);
             (name.clone(), name)
         }
     };
@@ -157,6 +157,18 @@ pub fn define_limited(
         limits.check(Limit::PipelineBytes, user, bytes)?;
     }
     Ok(decided)
+}
+
+/// The names of restored statements and of their state have the offsets of another cluster's log.
+fn unused_rebuild_name(image: &MetadataImage, pipeline: &str) -> String {
+    let mut number = image.applied;
+    loop {
+        let name = rebuild_name(pipeline, number);
+        if image.statements.values().all(|statement| statement.namespace != name) {
+            return name;
+        }
+        number = number.next();
+    }
 }
 
 fn store(name: String, statement: Statement) -> (Option<MetadataRecord>, Fence) {

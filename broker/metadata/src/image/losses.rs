@@ -6,12 +6,14 @@
 
 use std::sync::Arc;
 
-use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, TopicId};
+use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId};
 use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::log::OFFSETS_SKIPPED;
 
-use super::{Contradiction, IDS_SKIPPED, MetadataImage, PartitionImage, TopicImage, TopicKind};
+use super::{
+    Contradiction, EPOCHS_AHEAD, IDS_SKIPPED, MetadataImage, PartitionImage, TopicImage, TopicKind,
+};
 use crate::ClusterVersion;
 use crate::config::TopicConfig;
 use crate::records::MetadataRecord;
@@ -171,6 +173,11 @@ impl MetadataImage {
             self.topics.insert(topic.name.clone(), Arc::new(topic));
         }
     }
+}
+
+/// The [`losses`](PartitionImage::losses) with which the next restart of a group is well ahead of `epoch`.
+pub(crate) fn losses_before(epoch: LeaderEpoch) -> u16 {
+    (epoch.0.max(0).saturating_add(EPOCHS_AHEAD / 2) / EPOCHS_AHEAD) as u16
 }
 
 fn billions(count: i64) -> Offset {

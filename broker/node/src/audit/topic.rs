@@ -14,11 +14,12 @@ use vltava_coordinator::replay::{self, ReplayError, Replayed};
 use vltava_metadata::audit::Event;
 use vltava_metadata::image::AUDIT_TOPIC;
 use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp};
+use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::validate::Validated;
 use vltava_storage::read_view::ReadView;
+use vltava_storage::scan::PageCache;
 
 use crate::partition::admission::Writer;
 use crate::partition::{Partition, Waiter};
@@ -61,6 +62,7 @@ struct Recent {
     keys: HashSet<u64>,
     /// The same, oldest first.
     order: VecDeque<u64>,
+    topic: TopicId,
     /// The log was read up to here.
     end: Offset,
 }
@@ -94,7 +96,7 @@ impl Appender {
         let epoch = all_committed(partition).await?;
         let reading = Arc::clone(partition);
         let prepared = tasks::spawn_blocking(move || {
-            recent.catch_up(&reading.view());
+            recent.catch_up(reading.topic_id(), &reading.view());
             (recent.encode_new(&events, now), recent)
         });
         let (batch, _locked) = prepared.await.map_err(|_| ErrorCode::UnknownServerError)?;
@@ -123,13 +125,26 @@ async fn all_committed(partition: &Arc<Partition>) -> Result<LeaderEpoch, ErrorC
     }
 }
 
+/// The offset of the first of the latest records, but at least `floor`. The offsets that a restore or a
+/// recovery has skipped do not count.
+fn start_of_recent(view: &ReadView, floor: Offset) -> Offset {
+    let mut from = Offset(view.high_watermark.0 - RECENT_MAX as i64);
+    while from > floor.max(view.log_start_offset)
+        && let Some(Ok(batch)) = view.scan(from..view.high_watermark, 1, PageCache::Fill).next()
+        && batch.header.record_count == 0
+    {
+        from = Offset(from.0 - (batch.header.end_offset() - batch.header.base_offset).max(1));
+    }
+    from.max(floor)
+}
+
 impl Recent {
-    fn catch_up(&mut self, view: &ReadView) {
-        if view.high_watermark < self.end {
-            // An unclean election has shortened the log.
-            *self = Self::default();
+    fn catch_up(&mut self, topic: TopicId, view: &ReadView) {
+        if view.high_watermark < self.end || topic != self.topic {
+            // An unclean election has shortened the log, or a restore has replaced it.
+            *self = Self { topic, ..Self::default() };
         }
-        let from = self.end.max(Offset(view.high_watermark.0 - RECENT_MAX as i64));
+        let from = start_of_recent(view, self.end);
         let read = replay::visit(view, from, |_, replayed| {
             if let Replayed::Record { key: Some(key), .. } = replayed {
                 self.insert(key);

@@ -8,6 +8,7 @@ use tokio::time::{sleep, timeout};
 use vltava_metadata::audit::Event;
 use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
 use vltava_metadata::image::AUDIT_TOPIC;
+use vltava_metadata::restore::Phase;
 use vltava_protocol::ids::PartitionIndex;
 
 use crate::Node;
@@ -147,6 +148,9 @@ async fn send(node: &Arc<Node>, events: Vec<Event>) -> bool {
 }
 
 async fn append(node: &Arc<Node>, events: Vec<Event>) -> Result<(), String> {
+    if node.follower.image().is_restoring_before(Phase::Recovering) {
+        return Err(format!("{AUDIT_TOPIC} is being restored"));
+    }
     let access = Access::new(node.clone(), THIS_NODE);
     let created = access.ensure_coordinators_topic(AUDIT_TOPIC).await;
     created.map_err(|error| format!("cannot create {AUDIT_TOPIC}: {error}"))?;

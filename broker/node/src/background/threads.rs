@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use tokio::time::MissedTickBehavior;
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::image::PartitionImage;
+use vltava_metadata::restore::Phase;
 use vltava_storage::flush::Unwritten;
 use vltava_storage::flusher::{FlushError, FlushQueue, Flusher};
 
@@ -416,6 +417,7 @@ async fn reconcile_cluster(node: Arc<Node>) {
         let image = node.controller.image();
         let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
         let is_moving = partitions.any(PartitionImage::is_moving)
+            || image.is_restoring_before(Phase::Ready)
             || image.controllers.members.iter().any(|member| member.leaves);
         if is_moving || was_moving {
             tending.reset_after(MOVING_EVERY);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde_json::json;
 use vltava_metadata::MetadataImage;
 use vltava_metadata::audit::{Event, Outcome};
-use vltava_metadata::decide::{ControlError, Decision};
+use vltava_metadata::decide::{ControlError, Decision, restore};
 use vltava_metadata::records::MetadataRecord;
 use vltava_metadata::security::acl::AclBinding;
 
@@ -34,12 +34,12 @@ impl Controller {
     }
 
     /// Decides on a change, based on this image. The last decisions are those on its items, except for the
-    /// records of new owners.
+    /// records of new owners. Fails if the change must wait for a restore.
     pub(super) fn decided<T>(
         &self,
         image: &MetadataImage,
         decide: impl Fn(&MetadataImage) -> Vec<Decision<T>>,
-    ) -> Decided<T> {
+    ) -> Result<Decided<T>, ControlError> {
         let decisions = decide(image);
         let is_owner =
             |it: &&Decision<T>| matches!(it, Ok((Some(MetadataRecord::Owned { .. }), _)));
@@ -58,7 +58,8 @@ impl Controller {
             Ok(answer)
         };
         let answers = decisions.into_iter().enumerate().map(answer).collect();
-        (records, answers)
+        restore::check_allowed(image, &records)?;
+        Ok((records, answers))
     }
 }
 

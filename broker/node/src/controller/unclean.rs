@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use vltava_metadata::decide::{ControlError, Decision};
 use vltava_metadata::recovery::{Condition, IntactEnd, PartitionPlan, Plan, Remedy, ReplicaFacts};
+use vltava_metadata::restore::Phase;
 use vltava_metadata::{ClusterVersion, MetadataImage, decide};
 use vltava_protocol::ids::{METADATA_TOPIC, NodeId, Offset, PartitionIndex, TopicId};
 use vltava_storage::ids::ReplicaId;
@@ -51,6 +52,11 @@ impl Controller {
     pub async fn plan_recovery(&self, partitions: &[PartitionKey]) -> Result<Plan, ControlError> {
         self.check_links().await?;
         let image = self.image();
+        if !partitions.is_empty() && image.is_restoring_before(Phase::Ready) {
+            let reason = "the cluster is being restored, and a recovery would lose records that the backup \
+                has: start all nodes, or restore into a new cluster if a disk is lost";
+            return Err(ControlError::Request(reason.to_owned()));
+        }
         // The order of the partitions is part of the plan's id, and must be the same on all nodes.
         let find = |&(id, index): &PartitionKey| {
             let topic = image.topic_by_id(id)?;
