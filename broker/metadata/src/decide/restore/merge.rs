@@ -108,15 +108,18 @@ impl Merger<'_> {
                 (next > target.next_producer_id).then_some(Record::ProducerIds { next })
             }
             Record::SchemaIds { highest } => raise_schema_id(target, highest),
-            Record::TopicState { name, id, partitions, config } => self.lacks(&name, id).then(|| {
-                let partitions = self.place(&name, &partitions);
-                Record::TopicState { name, id, partitions, config }
-            }),
+            Record::TopicState { name, id, partitions, config } => {
+                self.lacks(&name, id).then(|| {
+                    let partitions = self.place(&name, &partitions);
+                    Record::TopicState { name, id, partitions, config }
+                })
+            }
             Record::Unconfirmed { id } => target.topic_by_id(id).is_some().then_some(record),
             Record::BrokerConfig { node: None, config } => {
                 let own = Overrides::clone(&target.cluster_config);
                 let config = self.portable(config);
-                Some(Record::BrokerConfig { node: None, config: self.overlay(config, own, "the cluster") })
+                let config = self.overlay(config, own, "the cluster");
+                Some(Record::BrokerConfig { node: None, config })
             }
             Record::BrokerConfig { node: Some(node), config } => {
                 for key in config.keys() {
@@ -151,7 +154,8 @@ impl Merger<'_> {
                 if let Some(state) = &mut state {
                     state.revision = target.applied;
                 }
-                let is_lacking = self.restore.topics.is_none() && !target.statements.contains_key(&name);
+                let is_lacking =
+                    self.restore.topics.is_none() && !target.statements.contains_key(&name);
                 is_lacking.then_some(Record::Statement { name, state })
             }
             Record::Owned { user, mut topics, mut groups } => {
@@ -161,17 +165,15 @@ impl Merger<'_> {
                 owns_any.then_some(Record::Owned { user, topics, groups })
             }
             Record::Restore { .. } => return Err(unusable("it was taken during a restore")),
-            // The target keeps its identity, its nodes and its own prefix in the store.
+            // The target keeps its identity, nodes and tokens. Leaders raise the offset bounds themselves,
+            // and `push_events` adds the events. No snapshot has the other kinds.
             Record::Cluster { .. }
             | Record::Version { .. }
             | Record::Broker { .. }
             | Record::Controllers { .. }
             | Record::StoreTokens { .. }
-            // Leaders raise the bounds as soon as their logs are loaded.
             | Record::OffsetsUsed { .. }
-            // See `push_events`.
             | Record::Audit { .. }
-            // No snapshot has these.
             | Record::BrokerRemoved { .. }
             | Record::Topic { .. }
             | Record::Partitions { .. }
