@@ -18,6 +18,7 @@ const NODE_LAYERS: &[&str] = &[
     "limits",
     "security",
     "telemetry",
+    "store",
     "peers",
     "log_dir",
     "partition",

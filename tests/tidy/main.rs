@@ -215,6 +215,7 @@ fn only_listed_files_of_the_product_read_the_environment() {
         "broker/cli/src/user.rs",
         "broker/fixtures/rust/src/lib.rs",
         "broker/node/src/security/outbound.rs",
+        "broker/node/src/store.rs",
         "broker/node/src/telemetry/otlp.rs",
         "broker/src/process.rs",
         "streams/src/windows/zone.rs",

@@ -24,6 +24,7 @@ pub mod offset_reset;
 pub mod resource;
 pub mod settings;
 pub mod sources;
+pub mod store;
 pub mod stored;
 pub mod topic;
 pub mod unsupported;

@@ -55,6 +55,7 @@ pub mod registry;
 pub mod resources;
 pub mod security;
 pub mod statements;
+pub mod store;
 pub mod stream_port;
 pub mod tasks;
 pub mod telemetry;

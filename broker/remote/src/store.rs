@@ -20,7 +20,7 @@ pub const CLUSTER: &str = "cluster";
 pub const OBJECT_BYTES_MAX: u64 = 1 << 30;
 
 /// The objects of one cluster. Names are relative to the cluster's prefix. They consist of ASCII letters,
-/// digits and `-_.=+:`, with slashes between their components.
+/// digits and `-_.=+:`, with slashes between their components. No component begins with a dot.
 ///
 /// Retries and deadlines are inside the implementation. A request that has failed, or whose future was
 /// dropped, may still take effect later.

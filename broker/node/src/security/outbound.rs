@@ -71,7 +71,7 @@ pub(super) fn send(
 }
 
 /// Returns the proxy that the environment names for a URL. A SOCKS proxy is ignored.
-pub(super) fn proxy_for(url: &Uri) -> Option<Intercept> {
+pub(crate) fn proxy_for(url: &Uri) -> Option<Intercept> {
     select_proxy(url, &|name| std::env::var(name).ok())
 }
 

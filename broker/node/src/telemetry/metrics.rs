@@ -46,6 +46,7 @@ pub struct Metrics {
     pub raft: RaftMetrics,
     pub audit: AuditMetrics,
     pub logins: LoginMetrics,
+    pub store: StoreMetrics,
     registry: Mutex<Registry>,
 }
 
@@ -65,6 +66,14 @@ pub struct LoginMetrics {
     pub failed: Counter,
     /// Those that had to wait because of others from their address.
     pub delayed: Counter,
+}
+
+/// Requests to the object store, by their result after all retries.
+#[derive(Clone, Debug, Default)]
+pub struct StoreMetrics {
+    pub succeeded: Counter,
+    pub not_found: Counter,
+    pub failed: Counter,
 }
 
 /// Client connections of the Kafka listeners and the PostgreSQL port.
@@ -197,6 +206,7 @@ impl Metrics {
             raft: RaftMetrics::default(),
             audit: AuditMetrics::default(),
             logins: LoginMetrics::default(),
+            store: StoreMetrics::default(),
             registry: Mutex::new(Registry::with_prefix("vltava")),
         };
         metrics.register();
@@ -267,6 +277,11 @@ impl Metrics {
             "Logins delayed by other logins from the same address",
             logins.delayed,
         );
+        let store = self.store.clone();
+        let of = registry.sub_registry_with_prefix("store_requests");
+        of.register("succeeded", "Successful requests to the object store", store.succeeded);
+        of.register("not_found", "Requests for objects that are not in the store", store.not_found);
+        of.register("failed", "Requests to the object store that failed", store.failed);
         let flush = &self.flush;
         let of = registry.sub_registry_with_prefix("flush");
         of.register("rounds", "Flush rounds", flush.rounds.clone());

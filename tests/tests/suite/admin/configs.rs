@@ -487,8 +487,8 @@ fn all_keys_of_a_topic_are_described(broker: &Broker) -> Tested {
     // The source depends on whether eligible leader replicas are enabled.
     let replicas = key(&mut client, TOPIC, &topic, "min.insync.replicas")?;
     assert_eq!((replicas.value.as_deref(), replicas.config_type), (Some("1"), 3));
-    // `durability`, and four keys for the validation of schemas.
-    let ours = if broker.is_external() { 0 } else { 5 };
+    // `backup.enable`, `durability`, and four keys for the validation of schemas.
+    let ours = if broker.is_external() { 0 } else { 6 };
     assert_eq!(result.configs.len(), TOPIC_KEYS.len() + 1 + ours);
     Ok(())
 }

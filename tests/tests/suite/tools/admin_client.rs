@@ -25,7 +25,7 @@ const RECORD: &str = "VLTAVA_TEST_RECORD";
 
 /// Deliberate differences: the prefix of Kafka's line, and our whole line; `None` for a line that only one of
 /// the two has.
-const DIFFERENCES: [(Option<&str>, Option<&str>); 15] = [
+const DIFFERENCES: [(Option<&str>, Option<&str>); 16] = [
     // Topics have a setting for their durability.
     (
         None,
@@ -34,6 +34,8 @@ const DIFFERENCES: [(Option<&str>, Option<&str>); 15] = [
              value=fsync, source=DEFAULT_CONFIG)]",
         ),
     ),
+    // Topics can be excluded from backups.
+    (None, Some("  backup.enable=true DEFAULT_CONFIG BOOLEAN []")),
     // Topics have Confluent's settings for the validation of schemas.
     (None, Some("  confluent.key.schema.validation=false DEFAULT_CONFIG STRING []")),
     (None, Some("  confluent.value.schema.validation=false DEFAULT_CONFIG STRING []")),

@@ -33,6 +33,7 @@ impl BrokerConfig {
         config.http_client_auth()?;
         config.postgres_client_auth()?;
         config.proxied_console()?;
+        config.store()?;
         config.super_user_names()?;
         config.worker_allow_list()?;
         Ok(config)

@@ -1,0 +1,264 @@
+//! A bucket of S3, GCS or Azure. The errors of `object_store` quote URLs, responses and files with
+//! credentials, so their text is never used.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::fmt;
+use std::ops::Range;
+use std::str::FromStr;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::azure::{AzureConfigKey, MicrosoftAzure, MicrosoftAzureBuilder};
+use object_store::client::HttpConnector;
+use object_store::gcp::{GoogleCloudStorage, GoogleCloudStorageBuilder, GoogleConfigKey};
+use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore};
+use object_store::path::Path;
+use object_store::{GetOptions, ObjectStore, ObjectStoreExt, RetryConfig};
+use vltava_metadata::config::store::Provider;
+use vltava_remote::store::{Store, StoreError};
+
+use super::http::Failure;
+use super::{Backend, LISTED_MAX, failed};
+
+const RETRIES_MAX: usize = 3;
+/// No retry starts later than this after the first attempt.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(45);
+/// Outside of a cloud, the address of the metadata service often does not respond at all.
+const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(8);
+const PAGES_MAX: usize = 10_000;
+
+pub(super) struct Bucket {
+    provider: Provider,
+    client: Box<dyn Client>,
+    prefix: String,
+}
+
+impl Bucket {
+    pub(super) fn new(
+        provider: Provider,
+        name: &str,
+        prefix: String,
+        endpoint: Option<&str>,
+        variables: &[(String, String)],
+        http: impl HttpConnector,
+    ) -> Result<Self, StoreError> {
+        let retry = RetryConfig {
+            max_retries: RETRIES_MAX,
+            retry_timeout: RETRY_TIMEOUT,
+            ..RetryConfig::default()
+        };
+        let invalid = |_: object_store::Error| {
+            no_credentials(provider, "the environment is incomplete or invalid")
+        };
+        let client: Box<dyn Client> = match provider {
+            Provider::S3 => {
+                // Not every compatible server can delete in bulk.
+                let mut builder = AmazonS3Builder::new().with_disable_bulk_delete(true);
+                for (key, value) in
+                    options(variables, &["AWS_"], AmazonS3ConfigKey::S3Endpoint, endpoint)
+                {
+                    builder = builder.with_config(key, value);
+                }
+                builder = builder.with_bucket_name(name).with_retry(retry);
+                Box::new(builder.with_http_connector(http).build().map_err(invalid)?)
+            }
+            Provider::Google => {
+                let mut builder = GoogleCloudStorageBuilder::new();
+                for (key, value) in
+                    options(variables, &["GOOGLE_"], GoogleConfigKey::BaseUrl, endpoint)
+                {
+                    builder = builder.with_config(key, value);
+                }
+                builder = builder.with_bucket_name(name).with_retry(retry);
+                Box::new(builder.with_http_connector(http).build().map_err(invalid)?)
+            }
+            Provider::Azure => {
+                let mut builder = MicrosoftAzureBuilder::new();
+                let starts = ["AZURE_", "IDENTITY_ENDPOINT"];
+                for (key, value) in options(variables, &starts, AzureConfigKey::Endpoint, endpoint)
+                {
+                    builder = builder.with_config(key, value);
+                }
+                builder = builder.with_container_name(name).with_retry(retry);
+                Box::new(builder.with_http_connector(http).build().map_err(invalid)?)
+            }
+        };
+        Ok(Self { provider, client, prefix })
+    }
+
+    /// Fetches the credentials before a request does, so that an error can name them as its cause.
+    async fn authenticate(&self) -> Result<(), StoreError> {
+        let cause =
+            match tokio::time::timeout(CREDENTIALS_TIMEOUT, self.client.authenticate()).await {
+                Ok(Ok(())) => return Ok(()),
+                Ok(Err(error)) => cause_of(&error, "a token is unreadable or invalid"),
+                Err(_) => "the metadata or token service does not respond".to_owned(),
+            };
+        Err(no_credentials(self.provider, &cause))
+    }
+
+    /// Authenticates, and returns the path of an object.
+    async fn prepare(&self, name: &str) -> Result<Path, StoreError> {
+        self.authenticate().await?;
+        Path::parse(format!("{}{name}", self.prefix)).map_err(|_| failed("the path is invalid"))
+    }
+
+    /// Lists the objects under a prefix, or with a delimiter only the prefixes on the next level.
+    async fn entries(
+        &self,
+        prefix: &str,
+        delimiter: Option<&'static str>,
+    ) -> Result<BTreeMap<String, u64>, StoreError> {
+        self.authenticate().await?;
+        let prefix = format!("{}{prefix}", self.prefix);
+        let mut options = PaginatedListOptions {
+            delimiter: delimiter.map(Into::into),
+            ..PaginatedListOptions::default()
+        };
+        let mut entries = BTreeMap::new();
+        for _ in 0..PAGES_MAX {
+            let page = self.client.list_paginated(Some(prefix.as_str()), options.clone()).await;
+            let PaginatedListResult { result, page_token } =
+                page.map_err(|it| request_failed(&it))?;
+            let listed: Vec<(String, u64)> = if delimiter.is_some() {
+                result.common_prefixes.into_iter().map(|it| (it.to_string(), 0)).collect()
+            } else {
+                result.objects.into_iter().map(|it| (it.location.to_string(), it.size)).collect()
+            };
+            for (path, size) in listed {
+                entries.extend(path.strip_prefix(&self.prefix).map(|name| (name.to_owned(), size)));
+            }
+            options.page_token = page_token.filter(|token| !token.is_empty());
+            if options.page_token.is_none() {
+                return Ok(entries);
+            }
+            if entries.len() > LISTED_MAX {
+                break;
+            }
+        }
+        Err(failed("the listing is too long"))
+    }
+}
+
+#[async_trait]
+impl Store for Bucket {
+    async fn put(&self, name: &str, data: Bytes) -> Result<(), StoreError> {
+        let path = self.prepare(name).await?;
+        self.client.put(&path, data.into()).await.map(drop).map_err(|it| request_failed(&it))
+    }
+
+    async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Bytes, StoreError> {
+        let path = self.prepare(name).await?;
+        let object = self.client.get_opts(&path, GetOptions::new().with_range(range)).await;
+        let object = object.map_err(|it| object_error(name, &it))?;
+        object.bytes().await.map_err(|it| request_failed(&it))
+    }
+
+    async fn head(&self, name: &str) -> Result<u64, StoreError> {
+        let path = self.prepare(name).await?;
+        Ok(self.client.head(&path).await.map_err(|it| object_error(name, &it))?.size)
+    }
+
+    async fn list(&self, prefix: &str) -> Result<BTreeMap<String, u64>, StoreError> {
+        self.entries(prefix, None).await
+    }
+
+    async fn delete(&self, name: &str) -> Result<(), StoreError> {
+        let path = self.prepare(name).await?;
+        self.client.delete(&path).await.map_err(|it| object_error(name, &it))
+    }
+}
+
+#[async_trait]
+impl Backend for Bucket {
+    async fn children(&self) -> Result<Vec<String>, StoreError> {
+        Ok(self.entries("", Some("/")).await?.into_keys().collect())
+    }
+}
+
+impl fmt::Debug for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Bucket").finish_non_exhaustive()
+    }
+}
+
+#[async_trait]
+trait Client: ObjectStore + PaginatedListStore {
+    /// Fetches the credentials, unless they are cached.
+    async fn authenticate(&self) -> object_store::Result<()>;
+}
+
+#[async_trait]
+impl Client for AmazonS3 {
+    async fn authenticate(&self) -> object_store::Result<()> {
+        self.credentials().get_credential().await.map(drop)
+    }
+}
+
+#[async_trait]
+impl Client for GoogleCloudStorage {
+    async fn authenticate(&self) -> object_store::Result<()> {
+        self.credentials().get_credential().await.map(drop)
+    }
+}
+
+#[async_trait]
+impl Client for MicrosoftAzure {
+    async fn authenticate(&self) -> object_store::Result<()> {
+        self.credentials().get_credential().await.map(drop)
+    }
+}
+
+/// Returns the options in the variables whose names have one of the `starts`, and then the endpoint.
+fn options<'a, K: FromStr>(
+    variables: &'a [(String, String)],
+    starts: &[&str],
+    endpoint_key: K,
+    endpoint: Option<&'a str>,
+) -> Vec<(K, &'a str)> {
+    variables
+        .iter()
+        .filter(|(name, _)| starts.iter().any(|start| name.starts_with(*start)))
+        // A secret that was created from a file often ends in a newline.
+        .filter_map(|(name, value)| {
+            Some((name.to_ascii_lowercase().parse::<K>().ok()?, value.trim()))
+        })
+        .filter(|(_, value)| !value.is_empty())
+        .chain(endpoint.map(|endpoint| (endpoint_key, endpoint)))
+        .collect()
+}
+
+fn no_credentials(provider: Provider, cause: &str) -> StoreError {
+    let remedy = match provider {
+        Provider::S3 => "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or use an IAM role",
+        Provider::Google => {
+            "GOOGLE_APPLICATION_CREDENTIALS to a key file, or attach a service account"
+        }
+        Provider::Azure => {
+            "AZURE_STORAGE_ACCOUNT_NAME, with AZURE_STORAGE_ACCOUNT_KEY or a managed identity"
+        }
+    };
+    failed(format!("there are no credentials (set {remedy}): {cause}"))
+}
+
+fn object_error(name: &str, error: &object_store::Error) -> StoreError {
+    match error {
+        object_store::Error::NotFound { .. } => StoreError::NotFound(name.to_owned()),
+        _ => request_failed(error),
+    }
+}
+
+fn request_failed(error: &object_store::Error) -> StoreError {
+    failed(cause_of(error, "the response is unexpected; check the endpoint and the permissions"))
+}
+
+/// Returns the transport's description of an error, or `otherwise` if the transport has succeeded.
+fn cause_of(mut error: &(dyn Error + 'static), otherwise: &str) -> String {
+    while let Some(source) = error.source() {
+        error = source;
+    }
+    error.downcast_ref::<Failure>().map_or_else(|| otherwise.to_owned(), Failure::to_string)
+}

@@ -1,0 +1,73 @@
+//! The store's own runtime.
+
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::oneshot;
+use vltava_remote::store::StoreError;
+
+use super::failed;
+use crate::tasks::{self, Task};
+
+const THREADS: usize = 2;
+/// How long a stop waits for a thread that is blocked, for example by a mount.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Threads that start when they are first used. Dropping this does not wait for them.
+#[derive(Debug, Default)]
+pub struct Threads(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    runtime: Option<Runtime>,
+    is_stopped: bool,
+}
+
+impl Threads {
+    /// Returns the runtime, for [`tasks::spawn_on`].
+    pub fn handle(&self) -> Result<Handle, StoreError> {
+        let mut state = self.0.lock();
+        if state.is_stopped {
+            return Err(failed("the node is stopping"));
+        }
+        if let Some(runtime) = &state.runtime {
+            return Ok(runtime.handle().clone());
+        }
+        let built = Builder::new_multi_thread()
+            .worker_threads(THREADS)
+            .thread_name("store")
+            .enable_all()
+            .build();
+        let runtime = built.map_err(|error| failed(format!("cannot start threads: {error}")))?;
+        Ok(state.runtime.insert(runtime).handle().clone())
+    }
+
+    /// Runs `work` on these threads. Dropping the future aborts the work.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        work: BoxFuture<'static, T>,
+    ) -> Result<T, StoreError> {
+        let (runtime, (sender, output)) = (self.handle()?, oneshot::channel());
+        let _task = Task(tasks::spawn_on(&runtime, async move { drop(sender.send(work.await)) }));
+        output.await.map_err(|_| failed("the task was stopped, or has panicked"))
+    }
+
+    /// Aborts all tasks, and rejects new ones.
+    pub async fn stop(&self) {
+        let state =
+            std::mem::replace(&mut *self.0.lock(), State { runtime: None, is_stopped: true });
+        if let Some(runtime) = state.runtime {
+            drop(tasks::spawn_blocking(move || runtime.shutdown_timeout(STOP_TIMEOUT)).await);
+        }
+    }
+}
+
+impl Drop for Threads {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.get_mut().runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
