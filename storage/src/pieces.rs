@@ -3,6 +3,7 @@
 
 use vltava_protocol::ids::{Offset, Timestamp};
 
+use crate::log::OFFSETS_SKIPPED;
 use crate::read_view::ReadView;
 use crate::segment::Segment;
 use crate::segment_header::SEGMENT_HEADER_BYTES;
@@ -21,6 +22,14 @@ pub struct SegmentPiece {
     pub max_timestamp: Timestamp,
 }
 
+impl SegmentPiece {
+    /// The number of its offsets between `from` and `to`, without those that a recovery or a restore has
+    /// skipped. They are whole billions, and a segment is too small for that many records.
+    pub fn records_between(&self, from: Offset, to: Offset) -> i64 {
+        (self.end_offset.min(to) - self.base_offset.max(from)).max(0) % OFFSETS_SKIPPED
+    }
+}
+
 /// A step towards the start of a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StepBack {
@@ -35,6 +44,20 @@ impl ReadView {
     pub fn pieces(&self) -> impl DoubleEndedIterator<Item = SegmentPiece> + '_ {
         let segments = self.segments_from(self.log_start_offset);
         segments.filter_map(|(segment, from)| self.piece(segment, from))
+    }
+
+    /// Like [`SegmentPiece::records_between`], for the committed log. All deleted offsets count.
+    pub fn records_between(&self, from: Offset, to: Offset) -> i64 {
+        if to - from < OFFSETS_SKIPPED {
+            return (to - from).max(0);
+        }
+        let kept: i64 = self.pieces().map(|piece| piece.records_between(from, to)).sum();
+        kept + (self.log_start_offset.min(to) - from).max(0)
+    }
+
+    /// The same number from the log start to the high watermark.
+    pub fn record_count(&self) -> i64 {
+        self.records_between(self.log_start_offset, self.high_watermark)
     }
 
     /// About the size of the batches after the log start.

@@ -8,8 +8,8 @@ use vltava_protocol::ids::{LeaderEpoch, Timestamp};
 use vltava_protocol::record::batch::{BATCH_PREFIX_BYTES, BatchError, BatchHeader};
 use vltava_protocol::record::control::{InternalBatch, InternalKind};
 
-use super::PartitionLog;
 use super::ring::RingEntry;
+use super::{OFFSETS_SKIPPED, PartitionLog};
 use crate::bugs::{Bug, planted};
 use crate::config::{Durability, LogConfig};
 use crate::control::Control;
@@ -355,6 +355,13 @@ impl PartitionLog {
 
     /// Whether the last segment can hold a batch at `at`.
     fn fits(&self, at: BatchStart, header: &BatchHeader) -> bool {
+        // Skipped offsets must not expire with the records before them. A consumer that has read all of those
+        // would be before the log start, and would reset its position.
+        if i64::from(header.last_offset_delta) == OFFSETS_SKIPPED - 1
+            && (at != self.tail || self.last_segment().index.read().max_timestamp().0 >= 0)
+        {
+            return false;
+        }
         let base = self.last_segment().header;
         let relative = header.end_offset() - base.base_offset;
         let end = at.position + header.size() as u64;

@@ -84,7 +84,26 @@ impl PartitionLog {
 
 #[cfg(test)]
 mod tests {
+    use vltava_protocol::ids::Timestamp;
+
     use super::*;
+    use crate::log::model::{Harness, client_batch, small};
+
+    #[test]
+    fn skipped_offsets_are_not_counted_and_expire_only_with_later_records() {
+        let mut builder = BatchBuilder::new(Codec::None, None);
+        let skip = builder.build_spanning(&BatchFields::default(), 999_999_999).unwrap();
+        let mut log = Harness::new(1, small());
+        log.append(&[client_batch(3, 10, 100), skip.clone(), skip.clone(), skip]).unwrap();
+        log.commit(log.last_index());
+        assert_eq!(log.log.retention_start(Timestamp(1000), 10, -1), Some(Offset(3)));
+
+        log.append(&[client_batch(2, 10, 200)]).unwrap();
+        log.commit(log.last_index());
+        let (view, end) = (log.log.view().read(), Offset(3 * OFFSETS_SKIPPED + 5));
+        assert_eq!((view.record_count(), view.records_between(Offset(3), end)), (5, 2));
+        assert_eq!(log.log.retention_start(Timestamp(1000), 10, -1), Some(end));
+    }
 
     #[test]
     fn loss_skips_a_billion_offsets_and_passes_exactly_one_multiple_of_a_billion() {
