@@ -278,6 +278,11 @@ pub trait PartitionAccess: Send + Sync {
         batch: &Bytes,
     ) -> Result<Pending<AppendError>, AppendError>;
 
+    /// The number of offsets in a range, without those that the local replica knows to be skipped.
+    fn records_between(&self, from: Offset, to: Offset) -> i64 {
+        to.0.saturating_sub(from.0).max(0)
+    }
+
     /// About the size of the local replica after its log start; 0 if that is not known.
     fn retained_bytes(&self) -> u64 {
         0

@@ -420,7 +420,7 @@ impl TaskInfo {
             Some(Location::Remote(response)) => response.map(|response| response.view),
             None => None,
         };
-        let lag = view.map_or(0, |view| view.end().0.saturating_sub(committable.0).max(0));
+        let lag = view.map_or(0, |view| task.access().records_between(committable, view.end()));
         let oldest = match location {
             _ if lag == 0 => None,
             Some(Location::Remote(response)) => response.and_then(|it| it.waits_since),

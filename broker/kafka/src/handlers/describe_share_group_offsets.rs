@@ -10,6 +10,7 @@ use vltava_coordinator::group::ids::TopicIdPartition;
 use vltava_coordinator::group::share::administer::ShareOffset;
 use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_metadata::security::Operation;
+use vltava_node::access::lag::without_skipped;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, TopicId, TopicPartition};
@@ -125,7 +126,8 @@ async fn measure(
     let access = cx.access.clone();
     let behind = blocking(move || access.records_after(&positions)).await;
     let progress = offsets.into_iter().zip(behind).map(|(offset, behind)| {
-        let lag = behind.map_or(-1, |records| (records - offset.done_ahead).max(0));
+        let lag = behind
+            .map_or(-1, |records| (records - without_skipped(offset.done_ahead, records)).max(0));
         // As in Kafka, polling an empty partition gives the group no offset.
         let has_offset = offset.has_moved || (offset.start.0, lag) != (0, 0);
         (offset.partition, if has_offset { (offset.start.0, lag) } else { (-1, -1) })

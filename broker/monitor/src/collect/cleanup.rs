@@ -67,7 +67,7 @@ fn count_expired(partition: &Partition, config: &TopicConfig, now: Timestamp) ->
             || config.retention_bytes >= 0 && left >= config.retention_bytes.unsigned_abs()
     };
     let deleted = pieces.iter().take_while(is_deleted);
-    deleted.map(|piece| piece.end_offset - piece.base_offset).sum()
+    deleted.map(|piece| piece.records_between(Offset::ZERO, view.high_watermark)).sum()
 }
 
 /// How many of the newest records were read, and how many of them have no key.

@@ -250,7 +250,7 @@ impl<'a> Survey<'a> {
         let counts = TrafficCounts::of(partition);
         self.total.add(counts);
         self.topics.entry(topic.clone()).or_default().add(counts);
-        let records = view.high_watermark - view.log_start_offset;
+        let records = view.record_count();
         self.records.entry(topic.clone()).or_default().push((partition.tp().partition, records));
     }
 

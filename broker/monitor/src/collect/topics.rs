@@ -13,6 +13,7 @@ use vltava_metadata::image::TopicImage;
 use vltava_node::Node;
 use vltava_node::partition::Partition;
 use vltava_protocol::ids::PartitionIndex;
+use vltava_storage::log::OFFSETS_SKIPPED;
 
 use super::cleanup::CleanupState;
 use super::progress::{GroupProgress, PartitionProgress, groups, measure};
@@ -110,7 +111,7 @@ pub(super) fn totals(
         let mut totals = TopicTotals { name, records_per_s, ..TopicTotals::default() };
         for view in led(node, topic).map(|partition| partition.view()) {
             totals.led += 1;
-            totals.records += view.high_watermark - view.log_start_offset;
+            totals.records += view.record_count();
             totals.bytes += view.size_bytes();
         }
         (totals.led > 0 || records_per_s > 0.0).then_some(totals)
@@ -170,7 +171,7 @@ fn partitions(
                 leader: node.node_id.0,
                 log_start_offset: view.log_start_offset.0,
                 high_watermark: view.high_watermark.0,
-                records: view.high_watermark - view.log_start_offset,
+                records: view.record_count(),
                 bytes: view.size_bytes(),
                 oldest_ms: pieces.first().and_then(|piece| time(piece.first_timestamp.0)),
                 newest_ms: pieces.iter().map(|it| it.max_timestamp.0).max().and_then(time),
@@ -245,12 +246,13 @@ pub fn deletions(parts: &[PartitionRow], readers: &[Reader]) -> Vec<Deletion> {
 impl Deletion {
     /// Adds a segment: its first offset, its end, and its size.
     fn add(&mut self, partition: i32, (base, end, bytes): (i64, i64, u64), readers: &[Reader]) {
-        self.records += end - base;
+        self.records += (end - base) % OFFSETS_SKIPPED;
         self.bytes += bytes;
         for reader in readers {
             let read = reader.offsets.get(&partition).copied().unwrap_or(end);
             if read < end {
-                *self.unread.entry(reader.group.clone()).or_default() += end - read.max(base);
+                *self.unread.entry(reader.group.clone()).or_default() +=
+                    (end - read.max(base)) % OFFSETS_SKIPPED;
             }
         }
     }

@@ -13,6 +13,7 @@ use vltava_findings::tracker::{
 use vltava_metadata::MetadataImage;
 use vltava_node::Node;
 use vltava_node::access::lag::lags;
+use vltava_node::access::lag::without_skipped;
 use vltava_protocol::format::stable_hash;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicPartition};
 
@@ -144,7 +145,9 @@ fn committed_state(partition: &PartitionProgress, is_led: bool) -> PartitionStat
         position: offset.0,
         owner: None,
         unread: lag.map(|lag| lag.readable),
-        has_record: lag.and_then(|lag| Some(lag.next_record? - offset < lag.readable)),
+        has_record: lag.and_then(|lag| {
+            Some(without_skipped(lag.next_record? - offset, lag.records) < lag.readable)
+        }),
         is_unfetched: false,
         blocked_key: None,
     }
@@ -237,8 +240,10 @@ fn shared_state(
     let behind_key = if summary.delayed == 0 { summary.behind_key - longest } else { 0 };
     let due = (summary.ready + behind_key) as i64;
     // A full partition reads no new records, and has a finding of its own.
-    let stable_end = from_start.unread.map(|readable| from_start.position + readable);
-    let new = stable_end.map(|end| if is_full { 0 } else { (end - shared.end().0).max(0) });
+    let new = from_start.unread.map(|readable| {
+        let read = without_skipped(shared.end().0 - from_start.position, readable);
+        if is_full { 0 } else { (readable - read).max(0) }
+    });
     let blocked_key = summary.longest_backlog.and_then(|(offset, waiting_records)| {
         let (_, run) = shared.open().overlapping(offset..=offset).next()?;
         let is_held = matches!(run.state, RunState::Held { .. });

@@ -14,7 +14,7 @@ use vltava_metadata::config::topic::TopicConfig;
 use vltava_metadata::security::Operation;
 use vltava_protocol::ids::{NodeId, Offset, Timestamp, TopicPartition};
 use vltava_protocol::record::batch::TimestampType;
-use vltava_storage::log::ReadError;
+use vltava_storage::log::{OFFSETS_SKIPPED, ReadError};
 use vltava_storage::read_view::ReadView;
 use vltava_storage::scan::{Batch, Inflater, PageCache};
 
@@ -94,6 +94,12 @@ pub fn lags_here(node: &Node, request: &Lags) -> Vec<Option<Lag>> {
     request.of.iter().take(POSITIONS_MAX).map(lag).collect()
 }
 
+/// Makes a number of offsets after a position comparable with the lag of that position, which does not count
+/// the offsets that a recovery or a restore has skipped.
+pub fn without_skipped(offsets: i64, lag_records: i64) -> i64 {
+    if offsets > lag_records { offsets % OFFSETS_SKIPPED } else { offsets }
+}
+
 /// The lag of a position; `None` without a local replica.
 fn lag_here(
     node: &Node,
@@ -128,14 +134,14 @@ fn in_records(view: &ReadView, offset: Offset, config: &TopicConfig, now: Timest
     let next = unread.filter(|piece| deletes && piece.max_timestamp.0 >= 0);
     Lag {
         end_offset,
-        records: (end_offset - offset).max(0),
-        readable: (view.last_stable_offset - offset).max(0),
+        records: view.records_between(offset, end_offset),
+        readable: view.records_between(offset, view.last_stable_offset),
         ms: None,
         next_record: None,
         lost: (view.log_start_offset - offset).max(0),
         expiring: next.map(|piece| {
             let expires_at = piece.max_timestamp.0.saturating_add(config.retention_ms);
-            (piece.end_offset - offset.max(piece.base_offset), expires_at - now.0)
+            (piece.records_between(offset, end_offset), expires_at - now.0)
         }),
         retention_ms: config.retention_ms,
     }

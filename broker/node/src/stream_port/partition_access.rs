@@ -187,6 +187,13 @@ impl PartitionAccess for ClusterPartition {
         }
     }
 
+    fn records_between(&self, from: Offset, to: Offset) -> i64 {
+        // An operator can commit any number.
+        let from = from.max(Offset::ZERO);
+        let view = self.local().map(|local| local.view()).filter(|it| it.high_watermark >= to);
+        view.map_or(to.0.saturating_sub(from.0).max(0), |view| view.records_between(from, to))
+    }
+
     fn retained_bytes(&self) -> u64 {
         self.local().map_or(0, |local| local.view().retained_bytes())
     }
