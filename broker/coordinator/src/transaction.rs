@@ -134,6 +134,12 @@ impl TransactionShard {
         self.ids.iter_committed()
     }
 
+    /// The ids that still need [`TransactionRequest::Settle`] after a restore. If there are none, all markers
+    /// of this shard are committed.
+    pub fn unsettled(&self) -> impl Iterator<Item = &TransactionalId> {
+        self.iter_committed().filter(|(_, metadata)| !metadata.is_settled()).map(|(id, _)| id)
+    }
+
     /// Decides on a request. `user` is its sender, if limits apply to that.
     fn decide(
         &mut self,
@@ -148,6 +154,7 @@ impl TransactionShard {
         let mut decision = match &request {
             TransactionRequest::Init(request) => decide::init(current, request, now),
             TransactionRequest::Abort { started } => decide::abort(current, *started, now),
+            TransactionRequest::Settle => decide::settle(current, now),
             TransactionRequest::AddPartitions { producer, partitions, connection } => {
                 let decision = decide::add_partitions(current, *producer, partitions.clone(), now);
                 if let Decision::Change(..) | Decision::Reply(TransactionResponse::Done) = decision

@@ -4,3 +4,4 @@ pub mod context;
 pub mod hanging;
 pub mod markers;
 pub mod runtime;
+pub mod settle;

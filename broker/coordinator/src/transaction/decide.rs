@@ -20,6 +20,7 @@ use std::collections::BTreeSet;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{ProducerEpoch, ProducerId, Timestamp};
 use vltava_protocol::record::TransactionResult;
+use vltava_storage::bugs::{Bug, planted};
 
 use super::records::{TransactionMetadata, TransactionPartition, TransactionState};
 use super::request::{EndRequest, InitRequest, Producer, TransactionResponse};
@@ -134,6 +135,27 @@ pub(super) fn abort(
     });
     let Some(named) = named else { return fail(ErrorCode::InvalidTxnState) };
     init(current, &InitRequest { timeout_ms: named.timeout_ms, expected: None, fresh: None }, now)
+}
+
+/// The next step for a restored id. A prepared transaction completes by itself, as after a failover.
+///
+/// The source cluster may have assigned any later epoch after the restore point. So this exhausts the epochs
+/// instead of taking the next one, and the next producer gets a new producer id.
+pub(super) fn settle(current: Option<&TransactionMetadata>, now: Timestamp) -> Decision {
+    let Some(current) = current.filter(|it| !it.is_settled() && !it.state.is_prepared()) else {
+        return Decision::Reply(TransactionResponse::Done);
+    };
+    let next = if current.state == TransactionState::Ongoing {
+        current.fenced(now)
+    } else {
+        TransactionMetadata {
+            state: TransactionState::Empty,
+            producer_epoch: next_epoch(EPOCH_MAX),
+            previous_epoch: ProducerEpoch::NONE,
+            ..current.at(now)
+        }
+    };
+    Decision::Change(next, TransactionResponse::Done)
 }
 
 fn initialized(metadata: TransactionMetadata) -> Decision {
@@ -320,6 +342,12 @@ impl TransactionMetadata {
             TransactionState::PrepareAbort => Some(TransactionResult::Abort),
             _ => None,
         }
+    }
+
+    /// Whether it has no transaction, and no existing producer can start one.
+    pub(super) fn is_settled(&self) -> bool {
+        self.state == TransactionState::Empty && self.producer_epoch > EPOCH_MAX
+            || self.state == TransactionState::Ongoing && planted(Bug::OpenTransactionRestored)
     }
 
     /// Whether this producer id is, or was, the id's.

@@ -24,6 +24,9 @@ pub enum TransactionRequest {
     Abort {
         started: Timestamp,
     },
+    /// The next step after a restore: aborts an open transaction, or else fences all producers of the id.
+    /// Repeat it while the id is [unsettled](super::TransactionShard::unsettled).
+    Settle,
     /// AddPartitionsToTxn and AddOffsetsToTxn, from clients of the old protocol.
     AddPartitions {
         producer: Producer,
@@ -75,7 +78,7 @@ pub enum TransactionResponse {
     NeedsProducerId,
     /// The producer from now on: the response to `Init` and `End`.
     Producer(Producer),
-    /// The response to `AddPartitions` and `Complete`.
+    /// The response to `AddPartitions`, `Complete` and `Settle`.
     Done,
     Verified {
         /// The start of the transaction.

@@ -530,3 +530,33 @@ fn usage_equals_a_recount_in_random_histories() {
     assert!(limits.refusal_count(Limit::TransactionalIds) > 20);
     assert!(limits.refusal_count(Limit::TransactionPartitions) > 20);
 }
+
+#[test]
+fn restore_aborts_only_undecided_transactions_and_fences_every_epoch() {
+    for result in [ABORT, COMMIT] {
+        let mut scene = Scene::new();
+        scene.ask(init(None, 7));
+        scene.ask(verify(producer(7, 0), true));
+        if result == COMMIT {
+            scene.ask(end(producer(7, 0), COMMIT, true));
+        }
+        for _ in 0..2 {
+            scene.fail_over();
+            scene.ask(TransactionRequest::Settle);
+            assert_eq!((scene.work[0].result, scene.shard.unsettled().count()), (result, 1));
+        }
+        scene.write_markers();
+        scene.send(TransactionRequest::Settle);
+        assert_eq!(scene.shard.unsettled().count(), 1, "not before the commit");
+        scene.commit();
+        scene.fail_over();
+        assert_eq!(scene.shard.unsettled().count(), 0);
+
+        for old in [0, 1, 2, 500, LAST].map(|epoch| producer(7, epoch)) {
+            for request in [verify(old, true), end(old, COMMIT, true), init(Some(old), 8)] {
+                assert_eq!(scene.ask(request), failed(ErrorCode::ProducerFenced), "{old:?}");
+            }
+        }
+        assert_eq!(scene.ask(init(None, 8)), is(8, 0));
+    }
+}
