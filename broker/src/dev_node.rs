@@ -326,6 +326,9 @@ async fn run_timers(node: &Node) -> Result<(), String> {
     for context in node.transactions.contexts() {
         context.wake();
     }
+    if image.is_restoring() {
+        return Ok(());
+    }
     node.partitions.expire_producers(node.clock.steady(), &task_producers(&image));
     for partition in node.partitions.all() {
         let Some(start) = partition.apply_retention(node.clock.now()) else { continue };

@@ -33,12 +33,12 @@ use vltava_metadata::config::broker::{BrokerConfig, ClusterFlags, Flags, HostPor
 use vltava_metadata::config::key::ConfigError;
 use vltava_metadata::config::settings::Settings;
 use vltava_metadata::config::sources::SettingsError;
-use vltava_node::Node;
 use vltava_node::security::setup;
 use vltava_node::security::setup::Setup;
 use vltava_node::stream_port::NodeLogs;
 use vltava_node::telemetry::logging;
 use vltava_node::telemetry::logging::{LogFormat, LogQueue, LoggingError};
+use vltava_node::{Node, tasks};
 use vltava_protocol::ids::NodeId;
 use vltava_streams::log_access::LogAccess;
 use vltava_streams::{Host, Keys, Pipeline};
@@ -526,7 +526,18 @@ impl Host for Broker {
         Arc::new(NodeLogs::new(self.node(), self.runtime().clone()))
     }
 
+    /// Blocks during a restore. An error would end the program, and with it a node that the restore needs.
     fn runtime(&self) -> std::io::Result<Arc<vltava_streams::Runtime>> {
+        if self.node.follower.is_restoring() {
+            tracing::warn!("the pipeline does not start until `vltava restore finish`");
+            let (follower, (finished, waiting)) =
+                (self.node.follower.clone(), mpsc::sync_channel(1));
+            drop(tasks::spawn_on(&self.runtime, async move {
+                follower.until(|| !follower.is_restoring()).await;
+                let _ = finished.try_send(());
+            }));
+            waiting.recv().map_err(|_| std::io::Error::other("the node is shutting down"))?;
+        }
         self.node.pipelines.runtime()
     }
 

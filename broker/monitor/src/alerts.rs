@@ -226,7 +226,9 @@ impl Checker {
     ) -> Vec<Event> {
         let (mutes, now_ms) = (config.mutes(), check.now_ms);
         let is_muted = |finding: &Finding| mute_of(&mutes, finding, now_ms).is_some();
-        let has_webhook = config.findings_webhook_file.is_some();
+        // A drill must not page anyone. Alerts that are still open after the restore are sent then.
+        let has_webhook =
+            config.findings_webhook_file.is_some() && !self.collector.access().is_restoring();
         let policy = Policy { mutes: &mutes, level: webhook_level(config), has_webhook };
         let is_webhook_failing = self.collector.alerting().webhook_failure().is_some();
         let mut ledger = self.collector.alerting().ledger.lock();

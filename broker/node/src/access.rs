@@ -63,6 +63,7 @@ mod pipelines;
 mod quotas;
 pub mod read;
 pub mod read_held;
+pub mod restoring;
 pub mod schema_calls;
 pub mod schema_decoder;
 pub mod schemas;
@@ -204,6 +205,7 @@ impl Access {
     /// The groups that this node coordinates. Errors: `COORDINATOR_LOAD_IN_PROGRESS`,
     /// `COORDINATOR_NOT_AVAILABLE`.
     pub fn list_groups(&self, filter: &ListFilter) -> Result<Vec<ListedGroup>, ErrorCode> {
+        restoring::check_readable(&self.node, ErrorCode::CoordinatorLoadInProgress)?;
         let metadata = self.metadata();
         let sees_all = metadata.may(Operation::Describe, Resource::Cluster);
         let is_seen = |group: &ListedGroup| {
@@ -534,6 +536,7 @@ impl Topic<'_> {
 
     /// The local replica of a partition.
     pub fn partition(&self, index: PartitionIndex) -> Result<Arc<Partition>, ErrorCode> {
+        restoring::check_readable(self.node, ErrorCode::NotLeaderOrFollower)?;
         let local = match self.key {
             TopicKey::Name(name) => self.node.partitions.get(name, index),
             TopicKey::Id(id) => self.node.partitions.get_by_id(id, index),
@@ -565,6 +568,7 @@ impl Group<'_> {
         epoch: Option<LeaderEpoch>,
         request: GroupRequest,
     ) -> Result<Response<GroupShard>, ErrorCode> {
+        restoring::check_group(&self.access.node, self.id, &request)?;
         let refusal = match &request {
             GroupRequest::OffsetCommit(commit) if commit.generation < 0 => {
                 Some(ErrorCode::UnknownMemberId)

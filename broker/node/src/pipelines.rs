@@ -41,13 +41,15 @@ struct State {
     /// The names of the pipelines that are paused in the cluster's metadata.
     paused: BTreeSet<String>,
     statements: StatementStates,
+    /// No pipeline runs during a restore.
+    is_restoring: bool,
     is_closed: bool,
 }
 
 impl State {
     fn add(&mut self, pipeline: &Pipeline) -> bool {
         self.known.retain(|_, known| !known.is_dropped());
-        if self.is_closed || self.known.contains_key(pipeline.name()) {
+        if self.is_closed || self.is_restoring || self.known.contains_key(pipeline.name()) {
             return false;
         }
         self.known.insert(pipeline.name().to_owned(), pipeline.watch());
@@ -55,6 +57,17 @@ impl State {
             pipeline.pause();
         }
         true
+    }
+
+    /// A pipeline from before a restore cannot continue after it: it has the ids of replaced schemas.
+    fn set_restoring(&mut self, is_restoring: bool) {
+        self.is_restoring = is_restoring;
+        for (pipeline, known) in &self.known {
+            if is_restoring && !known.is_stopping() {
+                tracing::error!(pipeline, "a restore stops the pipeline; restart its program");
+                known.begin_stop();
+            }
+        }
     }
 }
 
@@ -152,6 +165,7 @@ impl Pipelines {
                 pipelines.apply_paused(image.paused_pipelines());
             }
             let mut state = pipelines.state.lock();
+            state.set_restoring(image.is_restoring());
             if !Arc::ptr_eq(&state.statements.all, &image.statements) {
                 state.statements.update(image.statements.clone());
                 // The runner may wake only after their changelogs are deleted, which tasks report as a fault.

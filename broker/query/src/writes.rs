@@ -87,6 +87,9 @@ fn not_committed(NotCommitted { code, is_unknown, reason }: NotCommitted) -> Sql
         ErrorCode::InvalidTopicException => {
             (SqlState::FeatureNotSupported, "write to another topic")
         }
+        ErrorCode::PolicyViolation => {
+            (SqlState::ReadOnlySqlTransaction, "see `vltava restore status`")
+        }
         ErrorCode::UnsupportedVersion => {
             (SqlState::FeatureNotSupported, "upgrade all nodes, and run `vltava cluster finalize`")
         }

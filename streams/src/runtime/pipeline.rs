@@ -117,6 +117,7 @@ impl Topology {
     /// Runs the topology inside a broker, with one task per partition of its source topics. A task starts at
     /// the offset committed under the topology's name, or else at the start of the log. Blocks until the node
     /// has responded, so do not call it on an async worker.
+    /// While the cluster is being restored from a backup, it blocks until `vltava restore finish`.
     ///
     /// If the topology does not fit the topics or the state in the cluster, that is not an error here,
     /// because only a running broker can change them. The pipeline is then `stopped`, and

@@ -135,7 +135,7 @@ fn append(
     }
     partition.leadership().check(LeaderEpoch::NONE)?;
     let policy = partition.config().cleanup_policy;
-    if policy.compact && !policy.delete {
+    if policy.compact && !policy.delete || access.is_restoring() {
         return Err(ErrorCode::PolicyViolation);
     }
     let (start, ack) = partition.delete_records(offset)?;

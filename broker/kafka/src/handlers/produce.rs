@@ -27,6 +27,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use tracing::debug;
 use vltava_metadata::security::{Operation, TopicKey};
+use vltava_node::access::restoring::READ_ONLY;
 use vltava_node::partition::Partition;
 use vltava_node::partition::admission::{Acks, Appended, Writer};
 use vltava_node::telemetry::metrics::written::WrittenBatch;
@@ -206,6 +207,10 @@ async fn append_to_partition(
 ) -> (Option<Arc<Partition>>, Result<Appended, Refusal>) {
     let (index, key) = (PartitionIndex(data.index), topic_key(topic, cx.api_version));
     let topic = cx.topic(Operation::Write, key);
+    if topic.is_ok() && cx.is_restoring() {
+        let message = Some(READ_ONLY.into());
+        return (None, Err(Refusal { message, ..Refusal::from(ErrorCode::PolicyViolation) }));
+    }
     let found = topic.and_then(|topic| acks.and_then(|acks| Ok((topic.partition(index)?, acks))));
     match found {
         Ok((partition, acks)) => {

@@ -14,6 +14,7 @@ use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, ProducerId, Timestamp};
 use vltava_protocol::record::BatchHeader;
 
+use super::restoring::READ_ONLY;
 use super::{Topic, validation};
 use crate::Node;
 use crate::partition::Partition;
@@ -77,6 +78,7 @@ impl Topic<'_> {
         batch: &Bytes,
         deadline: Instant,
     ) -> Result<Offset, NotCommitted> {
+        check_writable(self.node)?;
         let producer = BatchHeader::parse(batch).map_or(ProducerId::NONE, |it| it.producer_id);
         let is_idempotent = producer.is_request() || transaction.is_some();
         let mut leaders = self.node.peers.watch_leaders();
@@ -123,6 +125,17 @@ impl Topic<'_> {
             code = failure => Err(NotCommitted::unknown(code)),
         }
     }
+}
+
+/// Errors: `POLICY_VIOLATION` during a restore.
+pub(super) fn check_writable(node: &Node) -> Result<(), NotCommitted> {
+    if node.follower.is_restoring() {
+        return Err(NotCommitted {
+            reason: READ_ONLY.to_owned(),
+            ..ErrorCode::PolicyViolation.into()
+        });
+    }
+    Ok(())
 }
 
 /// Appends a batch that another node has sent to this one.

@@ -30,7 +30,7 @@ use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, TransactionResul
 use vltava_sql::write::Record;
 
 use super::Access;
-use super::append::{BATCH_BYTES_MAX, NotCommitted, RECORD_OVERHEAD_BYTES};
+use super::append::{BATCH_BYTES_MAX, NotCommitted, RECORD_OVERHEAD_BYTES, check_writable};
 use super::transaction::VERIFICATION_MAX;
 use crate::peers::hello::Purpose;
 use crate::peers::request::{PeerRequest, THIS_NODE};
@@ -196,6 +196,7 @@ impl Access {
         partitions: Vec<(TransactionPartition, Batches)>,
         deadline: Instant,
     ) -> Result<(), NotCommitted> {
+        check_writable(&self.node)?;
         if self.node.follower.image().version < ClusterVersion::V6 {
             let reason = "a write of several partitions or batches needs cluster version 6".into();
             return Err(NotCommitted { reason, ..ErrorCode::UnsupportedVersion.into() });

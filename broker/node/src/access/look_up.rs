@@ -257,6 +257,7 @@ impl Access {
         mut bytes_max: usize,
     ) -> Result<Found, Miss> {
         let (node, deadline, mut found) = (&self.node, Instant::now() + WAIT_MAX, Found::default());
+        super::restoring::check_readable(node, ErrorCode::ReplicaNotAvailable)?;
         // All ends are taken first, so that the wait for one index does not move the ends of the others.
         let mut replicas = Vec::with_capacity(partitions.len());
         for &index in partitions {

@@ -194,6 +194,9 @@ impl Transaction<'_> {
         &self,
         request: TransactionRequest,
     ) -> Result<Response<TransactionShard>, ErrorCode> {
+        if self.access.is_restoring() {
+            return Err(ErrorCode::CoordinatorLoadInProgress);
+        }
         let context = self.access.node.transactions.context_of(self.id)?;
         context.submit_in(None, self.access.sender(), (self.id.into(), request))
     }

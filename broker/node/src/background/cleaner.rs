@@ -57,7 +57,9 @@ impl Cleaning {
         let backoff = Duration::from_millis(self.node.config.log_cleaner_backoff_ms.unsigned_abs());
         loop {
             tokio::time::sleep(backoff).await;
-            self.pass().await;
+            if !self.node.follower.is_restoring() {
+                self.pass().await;
+            }
         }
     }
 

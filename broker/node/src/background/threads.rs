@@ -327,7 +327,12 @@ async fn run_housekeeping(node: Arc<Node>) {
             let log_dir = node.partitions.log_dir();
             let disk = &log_dir.disk;
             if is_due || disk.is_short() {
-                node.partitions.housekeep(node.clock.now(), node.clock.steady());
+                if node.follower.is_restoring() {
+                    // Retention would delete the records of an old restore point at once.
+                    node.partitions.all().iter().for_each(|partition| partition.save_applied());
+                } else {
+                    node.partitions.housekeep(node.clock.now(), node.clock.steady());
+                }
                 if node.groups.housekeep() + node.transactions.housekeep() > 0 {
                     log_dir.note_failure("write the snapshot of a coordinator", every);
                 }
@@ -371,6 +376,9 @@ async fn expire_producers(node: Arc<Node>) {
     checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         checks.tick().await;
+        if node.follower.is_restoring() {
+            continue;
+        }
         let node = Arc::clone(&node);
         let work = tasks::spawn_blocking(move || {
             let tasks = task_producers(&node.follower.image());

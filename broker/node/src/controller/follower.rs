@@ -9,6 +9,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
@@ -89,6 +90,7 @@ pub struct Follower {
     partitions: Arc<Partitions>,
     /// The newest image.
     image: RwLock<Arc<MetadataImage>>,
+    is_restoring: AtomicBool,
     /// The last image that all subscribers have applied. Locked while they apply one; never across an await.
     followed: Mutex<Arc<MetadataImage>>,
     subscribers: RwLock<Vec<Subscriber>>,
@@ -121,6 +123,7 @@ impl Follower {
             group_zero,
             partitions,
             image: RwLock::default(),
+            is_restoring: AtomicBool::new(false),
             followed: Mutex::default(),
             subscribers: RwLock::default(),
             progress: watch::Sender::new(progress),
@@ -139,6 +142,11 @@ impl Follower {
     /// The newest image.
     pub fn image(&self) -> Arc<MetadataImage> {
         self.image.read().clone()
+    }
+
+    /// [`MetadataImage::is_restoring`] of the newest image. It takes no lock, so every request can afford it.
+    pub fn is_restoring(&self) -> bool {
+        self.is_restoring.load(Ordering::Acquire)
     }
 
     /// Calls `react` with the previous and the new image at each change: after earlier subscribers, and
@@ -255,6 +263,7 @@ impl Follower {
             return replayed;
         }
         let image = Arc::new(image);
+        self.is_restoring.store(image.is_restoring(), Ordering::Release);
         *self.image.write() = image.clone();
         self.notify(&followed, &image);
         self.progress.send_modify(|progress| progress.reached = image.applied);

@@ -76,6 +76,11 @@ struct Inner<S: CoordinatorShard> {
     next_token: u64,
     /// How far the shard's time is ahead of the steady clock. It does not change while the shard leads.
     correction_ms: i64,
+    /// Nothing expires during a restore.
+    is_restoring: bool,
+    /// Whether the shard has taken over during a restore. It does so again afterwards, and thus renews the
+    /// entries whose periods have ended meanwhile instead of deleting them.
+    was_restoring: bool,
     /// The deadline that the task sleeps until.
     due: Option<Timestamp>,
     load_failure: Option<LoadFailure>,
@@ -134,6 +139,8 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
             replies: Vec::new(),
             next_token: 0,
             correction_ms: clock.correction_ms(),
+            is_restoring: false,
+            was_restoring: false,
             due: None,
             load_failure: None,
             is_closed: false,
@@ -244,6 +251,14 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         self.waiter.notify();
     }
 
+    /// Suspends or resumes the expiry of the shard's entries.
+    pub(super) fn set_restoring(&self, is_restoring: bool) {
+        let mut inner = self.inner.lock();
+        inner.is_restoring = is_restoring;
+        inner.was_restoring |= is_restoring;
+        self.waiter.notify();
+    }
+
     /// Stops the task. Parked requests get `NOT_COORDINATOR`.
     pub fn close(&self) {
         self.inner.lock().is_closed = true;
@@ -283,9 +298,10 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         Timestamp(self.clock.steady().0.saturating_add(inner.correction_ms))
     }
 
-    /// Whether the clock was corrected, and the shard does not have the new time yet.
+    /// Whether the clock was corrected or a restore was finished, and the shard has not taken over since.
     fn is_time_outdated(&self, inner: &Inner<S>) -> bool {
         inner.correction_ms != self.clock.correction_ms()
+            || inner.was_restoring && !inner.is_restoring
     }
 
     fn check(&self, inner: &Inner<S>) -> Result<(), ErrorCode> {
@@ -347,6 +363,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
             }
             inner.depose();
             inner.correction_ms = self.clock.correction_ms();
+            inner.was_restoring = inner.is_restoring;
             now = self.now(inner);
         }
         if inner.state.epoch().is_none() {
@@ -356,7 +373,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
             }
         } else if inner.due.is_some_and(|due| due <= now) {
             let mut log = ContextLog { partition: &self.partition, acks: &mut inner.acks };
-            inner.state.doubt_clock(self.clock.is_doubted());
+            inner.state.doubt_clock(self.clock.is_doubted() || inner.is_restoring);
             inner.state.on_time(now, &mut log, &mut inner.replies);
         }
         inner.deliver(None);

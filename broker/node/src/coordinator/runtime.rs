@@ -94,6 +94,9 @@ impl<S: CoordinatorShard> CoordinatorRuntime<S> {
     /// The partitions must have applied the image already.
     fn apply_image(&self, before: &MetadataImage, image: &MetadataImage) {
         self.open_contexts(image);
+        if before.is_restoring() || image.is_restoring() {
+            self.contexts().iter().for_each(|context| context.set_restoring(image.is_restoring()));
+        }
         let gone = before.topics_gone_in(image).map(|topic| (topic.name.clone(), topic.id));
         let gone: BTreeMap<TopicName, TopicId> = gone.collect();
         if !gone.is_empty() {

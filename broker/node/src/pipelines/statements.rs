@@ -70,6 +70,11 @@ impl Pipelines {
                 state: if state.paused.contains(name) { "paused" } else { "starting" }.to_owned(),
                 ..PipelineStatus::default()
             });
+            if state.is_restoring {
+                "paused".clone_into(&mut status.state);
+                status.reason = Some("no pipeline runs until `vltava restore finish`".to_owned());
+                continue;
+            }
             let (failure, obstacle) = (failures.get(name), obstacles.get(name));
             status.reason = failure.or(obstacle).map(|(_, reason)| reason.clone());
             let phase = match statement.phase {
@@ -100,6 +105,7 @@ impl Pipelines {
             || states.started.get(&fence.name) == Some(&fence.revision)
                 && known.is_some_and(|it| !it.is_stopping())
             || states.failures.contains_key(&fence.name)
+            || state.is_restoring
     }
 
     /// The statements as this node runs them. `None` once it is shutting down.

@@ -68,6 +68,9 @@ fn work(image: &MetadataImage) -> Vec<Fence> {
 
 fn waits(image: &MetadataImage, name: &str, statement: &Statement) -> bool {
     let base = base_name(name);
+    if image.is_restoring() {
+        return false;
+    }
     statement.phase != Phase::Running
         || base != name && image.statements.get(base).is_some_and(|it| it.phase == Phase::Running)
 }

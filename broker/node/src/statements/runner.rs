@@ -119,6 +119,9 @@ fn stop_without_right(node: &Arc<Node>) {
 
 fn wanted(node: &Arc<Node>, statements: &Statements) -> BTreeMap<String, Basis> {
     let (access, image) = (system(node), node.follower.image());
+    if image.is_restoring() {
+        return BTreeMap::new();
+    }
     let basis = |(name, statement): (&String, &Arc<Statement>)| {
         let Uses { reads, writes, table, .. } = &statement.uses;
         let is_table = |topic: &String| image.topic(topic).map(|topic| is_table(topic));

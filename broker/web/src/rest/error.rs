@@ -160,7 +160,9 @@ impl RestError {
                 let text = "This record has failed the validation on the broker";
                 return Self::of_kafka(code, &format!("{text}, with its batch: {reason}"));
             }
-            ErrorCode::NotEnoughReplicas if !reason.is_empty() => reason,
+            ErrorCode::NotEnoughReplicas | ErrorCode::PolicyViolation if !reason.is_empty() => {
+                reason
+            }
             ErrorCode::NotEnoughReplicas => {
                 "Messages are rejected since there are fewer in-sync replicas than required."
             }
@@ -178,6 +180,7 @@ impl RestError {
             ErrorCode::InvalidRecord
             | ErrorCode::InvalidTimestamp
             | ErrorCode::InvalidTopicException => StatusCode::UNPROCESSABLE_ENTITY,
+            ErrorCode::PolicyViolation => StatusCode::CONFLICT,
             _ if kafka.is_retriable() => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };

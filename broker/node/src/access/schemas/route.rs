@@ -13,6 +13,7 @@ use vltava_metadata::image::SCHEMAS_TOPIC;
 use vltava_protocol::ids::PartitionIndex;
 
 use super::{Result, Schemas};
+use crate::access::restoring;
 use crate::peers::request::PeerError;
 use crate::registry::{Failure, RegistryRequest};
 
@@ -36,6 +37,9 @@ impl Schemas {
         request: RegistryRequest,
     ) -> Sending<'_> {
         Box::pin(async move {
+            if restoring::is_incomplete(&self.access.node) {
+                return Err(RegistryError::Unavailable("the cluster is being restored".to_owned()));
+            }
             let deadline = Instant::now() + wait;
             let mut leaders = self.access.watch_leaders();
             loop {

@@ -1,0 +1,66 @@
+//! What clients cannot do during a restore.
+//!
+//! Before [`Phase::Ready`], reads get retriable errors. From then on clients can read and join groups, but
+//! cannot change records or offsets. So a drill leaves the cluster as it was restored.
+
+use vltava_coordinator::group::GroupRequest;
+use vltava_metadata::restore::Phase;
+use vltava_protocol::error_code::ErrorCode;
+
+use super::Access;
+use crate::Node;
+
+/// Why a write is rejected with `POLICY_VIOLATION`.
+pub const READ_ONLY: &str =
+    "the cluster is being restored, and is read-only until `vltava restore finish`";
+
+impl Access {
+    /// Whether a restore has started and is not finished.
+    pub fn is_restoring(&self) -> bool {
+        self.node.follower.is_restoring()
+    }
+
+    /// The first producer id that no node has reserved. Errors: `COORDINATOR_LOAD_IN_PROGRESS` until a
+    /// restore has imported it.
+    pub fn first_unreserved_producer_id(&self) -> Result<i64, ErrorCode> {
+        let image = self.node.follower.image();
+        if image.is_restoring_before(Phase::Loading) {
+            return Err(ErrorCode::CoordinatorLoadInProgress);
+        }
+        Ok(image.next_producer_id)
+    }
+}
+
+/// Fails with `retriable` while the restored state may be incomplete.
+pub(super) fn check_readable(node: &Node, retriable: ErrorCode) -> Result<(), ErrorCode> {
+    if is_incomplete(node) { Err(retriable) } else { Ok(()) }
+}
+
+pub(super) fn is_incomplete(node: &Node) -> bool {
+    node.follower.is_restoring() && node.follower.image().is_restoring_before(Phase::Ready)
+}
+
+/// Rejects what would change the progress of a group. Consumers commit automatically, so the group would
+/// otherwise skip the records that a drill has read.
+pub(super) fn check_group(
+    node: &Node,
+    group: &str,
+    request: &GroupRequest,
+) -> Result<(), ErrorCode> {
+    check_readable(node, ErrorCode::CoordinatorLoadInProgress)?;
+    let is_change = matches!(
+        request,
+        GroupRequest::OffsetCommit(_)
+            | GroupRequest::CommitInTransaction(_)
+            | GroupRequest::OffsetDelete(_)
+            | GroupRequest::Delete
+            | GroupRequest::Share(_)
+            | GroupRequest::AlterShareGroup(_)
+    );
+    if is_change && node.follower.is_restoring() {
+        // Most of these responses have no field for a message.
+        tracing::warn!(group, reason = READ_ONLY, "rejecting a change to the offsets of a group");
+        return Err(ErrorCode::PolicyViolation);
+    }
+    Ok(())
+}
