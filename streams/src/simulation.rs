@@ -56,6 +56,7 @@ mod programs;
 mod quotas;
 mod reads;
 mod replica;
+mod restores;
 mod service;
 mod throttled;
 mod timed;
@@ -115,6 +116,8 @@ struct World {
     faults: [u32; 12],
     /// The same for moves, and for reads that are cut or slow.
     remote_faults: [u32; 3],
+    /// How the cluster is restored from time to time, if at all.
+    restores: Option<restores::Restores>,
 }
 
 impl World {
@@ -185,6 +188,7 @@ impl World {
             pace_ms,
             faults,
             remote_faults,
+            restores: None,
         }
     }
 
@@ -396,6 +400,7 @@ impl World {
             self.cluster.0.lock().now += self.random.random_range(1..=passed);
             self.draw_faults();
             self.draw_changes(step);
+            self.restore_if_due(step)?;
             if self.program == Program::Workers {
                 self.draw_worker_faults();
             }

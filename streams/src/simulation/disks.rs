@@ -116,6 +116,11 @@ impl Disks {
         is_up && health.is_off
     }
 
+    /// Gives all nodes empty disks.
+    pub(super) fn replace(&mut self) {
+        self.nodes.fill_with(Arc::default);
+    }
+
     /// Ends the faults that would last without further steps.
     pub(super) fn end_faults(&self) {
         self.nodes.iter().for_each(|disk| *disk.health.lock() = Health::default());

@@ -363,14 +363,7 @@ impl Partition {
         let next = end + gap;
         let mut log = truth.log[..kept].to_vec();
         if next > end {
-            // A broker leaves an empty batch with the last epoch there.
-            let epoch = log.last().map_or(0, |last| last.epoch);
-            let (base_offset, leader_epoch) = (end, LeaderEpoch(epoch));
-            let fields = BatchFields { base_offset, leader_epoch, ..BatchFields::default() };
-            let mut builder = BatchBuilder::new(Codec::None, None);
-            let batch = builder.build_spanning(&fields, (gap - 1) as i32).ok();
-            let (producer, sequences) = (NO_PRODUCER, (Sequence::NONE, Sequence::NONE));
-            log.push(Entry { epoch, end: next, batch, producer, sequences });
+            skip_offsets(&mut log, gap);
         }
         let batches = truth.batches_from(Offset::ZERO).cloned().collect();
         self.losses.push(Loss { epoch, end, next, batches });
@@ -380,6 +373,24 @@ impl Partition {
             (replica.committed, replica.current) = (log.len(), 0);
             replica.become_follower(epoch, None);
             replica.wake();
+        }
+    }
+
+    /// Gives the voters new replicas with the committed log, which then skips offsets and epochs.
+    pub(super) fn restore(&mut self, billions: usize, keeps_producers: bool) {
+        let (epoch, truth, nodes) = (self.epoch() + 1000, self.truth(), self.replicas.len());
+        let (mut log, start) = (truth.log[..truth.committed].to_vec(), truth.start);
+        for entry in log.iter_mut().filter(|_| !keeps_producers) {
+            entry.producer = NO_PRODUCER;
+        }
+        for _ in 0..billions {
+            skip_offsets(&mut log, 1_000_000_000);
+        }
+        self.moving = None;
+        self.replicas.fill_with(|| Replica::new(nodes));
+        for node in &self.voters {
+            let (log, committed) = (log.clone(), log.len());
+            self.replicas[*node] = Replica { log, epoch, committed, start, ..Replica::new(nodes) };
         }
     }
 
@@ -585,6 +596,17 @@ impl Partition {
             self.count(node);
         }
     }
+}
+
+/// Appends an empty batch with the last epoch, as a broker does.
+fn skip_offsets(log: &mut Vec<Entry>, count: i64) {
+    let (epoch, base_offset) = log.last().map_or((0, Offset::ZERO), |last| (last.epoch, last.end));
+    let fields =
+        BatchFields { base_offset, leader_epoch: LeaderEpoch(epoch), ..BatchFields::default() };
+    let batch =
+        BatchBuilder::new(Codec::None, None).build_spanning(&fields, (count - 1) as i32).ok();
+    let (producer, sequences) = (NO_PRODUCER, (Sequence::NONE, Sequence::NONE));
+    log.push(Entry { epoch, end: base_offset + count, batch, producer, sequences });
 }
 
 fn parse(batch: &Bytes) -> (BatchHeader, impl Iterator<Item = Record<'_>>) {
