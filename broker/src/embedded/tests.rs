@@ -5,9 +5,16 @@ use bytes::Bytes;
 use tokio::time::timeout;
 use vltava_client::security::ClientSecurity;
 use vltava_client::{Client, LATEST, Outgoing, Producer, ProducerOptions, Versions, admin, text};
+use vltava_coordinator::group::GroupRequest;
 use vltava_metadata::decide::NewTopic;
+use vltava_metadata::records::MetadataRecord;
+use vltava_metadata::restore::{Phase, Restore};
+use vltava_metadata::security::Operation;
 use vltava_monitor::collect::health_problems;
+use vltava_node::access::Access;
 use vltava_node::partition::admission::Writer;
+use vltava_node::peers::request::THIS_NODE;
+use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{
     Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Timestamp,
 };
@@ -327,5 +334,41 @@ async fn abandoned_request_does_not_affect_others() {
         assert!(timeout(Duration::from_millis(20), fetch).await.is_err());
         let end = client.list_offsets(&topic, &[partition], LATEST).await.unwrap();
         assert_eq!(end[&partition], start);
+    }
+}
+
+#[tokio::test]
+async fn restore_allows_reads_when_it_is_ready_and_writes_when_it_is_finished() {
+    let broker = Broker::start_async(Config::new()).await.unwrap();
+    send(&broker, "t").await.unwrap();
+    let (node, index) = (broker.node(), PartitionIndex(0));
+    let (access, group_zero) = (Access::new(node.clone(), THIS_NODE), node.controller.group_zero());
+    let rejected = ErrorCode::PolicyViolation;
+    for (phase, is_readable, written, group_error) in [
+        (Some(Phase::Recovering), false, Err(rejected), ErrorCode::CoordinatorLoadInProgress),
+        (Some(Phase::Ready), true, Err(rejected), rejected),
+        (None, true, Ok(Offset(1)), ErrorCode::NotCoordinator),
+    ] {
+        let state = phase.map(|phase| Restore {
+            url: String::new(),
+            point: String::new(),
+            time: Timestamp(7),
+            topics: None,
+            phase,
+            notes: Vec::new(),
+        });
+        let batch = batch_of(&MetadataRecord::Restore { state }.encode(), &BatchFields::default());
+        let admission =
+            group_zero.admit(Writer::Coordinator(group_zero.leadership().epoch)).unwrap();
+        let appended = group_zero.append(&admission, &Validated::own(batch), Timestamp(7)).unwrap();
+        node.follower.reached(appended.base_offset.next()).await.unwrap();
+
+        let topic = access.topic(Operation::Write, "t").unwrap();
+        assert_eq!(topic.partition(index).is_ok(), is_readable, "{phase:?}");
+        let batch = batch_of(b"x", &BatchFields::default());
+        let result = topic.append(index, &batch, (Instant::now() + LIMIT).into()).await;
+        assert_eq!(result.map_err(|failure| failure.code), written, "{phase:?}");
+        let deleted = access.group(Operation::Delete, "g").unwrap().submit(GroupRequest::Delete);
+        assert_eq!(deleted.err(), Some(group_error), "{phase:?}");
     }
 }

@@ -9,7 +9,7 @@ use vltava_coordinator::group::{Group, GroupShard};
 use vltava_findings::mirror::is_of_mirror;
 use vltava_metadata::MetadataImage;
 use vltava_node::Node;
-use vltava_node::access::lag::{Lag, lags};
+use vltava_node::access::lag::{Lag, lags, without_skipped};
 use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp, TopicId, TopicPartition};
 
 /// Once a list of all groups has so many partitions of share groups, it omits those that a group has never
@@ -251,5 +251,8 @@ pub(crate) fn measure<'a>(
             None => lag,
         };
         partition.lag = lag.map(due).or(partition.lag);
+        if let Some(lag) = lag {
+            partition.done_ahead = without_skipped(partition.done_ahead, lag.records);
+        }
     }
 }

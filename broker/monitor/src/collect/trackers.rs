@@ -12,8 +12,7 @@ use vltava_findings::tracker::{
 };
 use vltava_metadata::MetadataImage;
 use vltava_node::Node;
-use vltava_node::access::lag::lags;
-use vltava_node::access::lag::without_skipped;
+use vltava_node::access::lag::{lags, without_skipped};
 use vltava_protocol::format::stable_hash;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicPartition};
 

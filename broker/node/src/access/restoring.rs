@@ -19,16 +19,6 @@ impl Access {
     pub fn is_restoring(&self) -> bool {
         self.node.follower.is_restoring()
     }
-
-    /// The first producer id that no node has reserved. Errors: `COORDINATOR_LOAD_IN_PROGRESS` until a
-    /// restore has imported it.
-    pub fn first_unreserved_producer_id(&self) -> Result<i64, ErrorCode> {
-        let image = self.node.follower.image();
-        if image.is_restoring_before(Phase::Loading) {
-            return Err(ErrorCode::CoordinatorLoadInProgress);
-        }
-        Ok(image.next_producer_id)
-    }
 }
 
 /// Fails with `retriable` while the restored state may be incomplete.
@@ -36,7 +26,7 @@ pub(super) fn check_readable(node: &Node, retriable: ErrorCode) -> Result<(), Er
     if is_incomplete(node) { Err(retriable) } else { Ok(()) }
 }
 
-pub(super) fn is_incomplete(node: &Node) -> bool {
+pub(crate) fn is_incomplete(node: &Node) -> bool {
     node.follower.is_restoring() && node.follower.image().is_restoring_before(Phase::Ready)
 }
 

@@ -9,7 +9,7 @@ use vltava_streams::log_access::remote::{ReadError, RemoteRead};
 
 use super::partition_access::ClusterPartition;
 use crate::Node;
-use crate::access::Access;
+use crate::access::{Access, restoring};
 use crate::peers::reads::{Opened, Read};
 
 /// Starts a read at the node that has announced itself as the leader.
@@ -23,6 +23,9 @@ pub(super) fn begin_read(node: &Node, read: Read) -> Box<dyn RemoteRead> {
 
 /// The local replica for a read by another node: for one of its pipelines, or for the client `by`.
 pub fn open_for(node: &Arc<Node>, read: &Read, by: Option<Caller>) -> Opened {
+    if restoring::is_incomplete(node) {
+        return Err(ReadError::NoLeader);
+    }
     let local = node.partitions.get_by_id(read.topic, read.partition).ok_or(ReadError::NoLeader)?;
     let mut partition =
         ClusterPartition::new(Arc::downgrade(node), read.topic, local.tp().clone(), None);
