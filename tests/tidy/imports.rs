@@ -8,7 +8,8 @@ use crate::{Source, check, check_words, identifier, sources};
 const CYCLE_MODULES_MAX: usize = 3;
 
 /// Crates whose modules have a fixed order, from the ground up: each may use only the earlier ones.
-const LAYERS: [(&str, &[&str]); 2] = [("broker/node", NODE_LAYERS), ("streams", STREAMS_LAYERS)];
+const LAYERS: [(&str, &[&str]); 3] =
+    [("broker/node", NODE_LAYERS), ("broker/remote", REMOTE_LAYERS), ("streams", STREAMS_LAYERS)];
 
 const NODE_LAYERS: &[&str] = &[
     "tasks",
@@ -35,6 +36,22 @@ const NODE_LAYERS: &[&str] = &[
     "stream_port",
     "statements",
     "background",
+];
+
+const REMOTE_LAYERS: &[&str] = &[
+    "runtime",
+    "store",
+    "pack",
+    "cut",
+    "agent",
+    "load",
+    "names",
+    "manifest",
+    "catalog",
+    "cluster",
+    "owner",
+    "expiry",
+    "coordinator",
 ];
 
 const STREAMS_LAYERS: &[&str] = &[

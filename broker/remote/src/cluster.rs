@@ -1,0 +1,112 @@
+//! What the coordinator needs from the node on which it runs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use vltava_metadata::MetadataImage;
+use vltava_metadata::config::BrokerConfig;
+use vltava_protocol::ids::{LeaderEpoch, NodeId, Timestamp};
+
+use crate::agent::{Request, Response};
+use crate::manifest::ReadError;
+use crate::names::Serial;
+use crate::store::StoreError;
+
+/// The cluster, as the leader of group 0 sees it in one epoch. Any of these futures may be dropped.
+#[async_trait]
+pub trait Cluster: Send + Sync {
+    /// The wall clock, which may be wrong.
+    fn now(&self) -> Timestamp;
+
+    /// A clock that never jumps.
+    fn steady_ms(&self) -> i64;
+
+    async fn sleep(&self, duration: Duration);
+
+    fn random(&self) -> u64;
+
+    fn settings(&self) -> Settings;
+
+    /// The newest image on this node.
+    fn image(&self) -> Arc<MetadataImage>;
+
+    /// The nodes that are believed to be running, including this one.
+    fn nodes(&self) -> Vec<NodeId>;
+
+    /// Stops appends to group 0, and waits until its log is committed and applied. Fails after the epoch.
+    async fn turn(&self) -> Result<Turn, String>;
+
+    /// Commits a `StoreTokens` record. Fails after the epoch: it must not go through another leader.
+    async fn commit_tokens(&self, tokens: Vec<String>) -> Result<(), String>;
+
+    /// Sends a request to the agent of a node. Fails if no response arrives within a deadline.
+    async fn ask(&self, node: NodeId, request: Request) -> Result<Response, String>;
+}
+
+/// The controller's turn: the metadata does not change while it is held.
+pub struct Turn {
+    pub image: Arc<MetadataImage>,
+    /// The epoch in which this node leads group 0.
+    pub epoch: LeaderEpoch,
+    /// Dropping it ends the turn.
+    pub guard: Box<dyn Send>,
+}
+
+/// The settings of backups, and two constants that the simulator lowers.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Settings {
+    /// Zero if points are taken only on request.
+    pub interval_ms: i64,
+    pub retention_ms: i64,
+    pub freeze_max_ms: u64,
+    /// Smaller increments do not end a generation, however small its bases are.
+    pub increment_bytes_min: u64,
+    /// How often a long upload writes an incomplete point, from which another coordinator can continue.
+    pub interim_interval: Duration,
+}
+
+impl Settings {
+    pub fn of(config: &BrokerConfig) -> Self {
+        Self {
+            interval_ms: config.backup_interval_ms,
+            retention_ms: config.backup_retention_ms,
+            freeze_max_ms: config.backup_freeze_max_ms as u64,
+            increment_bytes_min: 256 << 20,
+            interim_interval: Duration::from_mins(10),
+        }
+    }
+}
+
+/// Why the coordinator has not written a complete point, or has not expired old ones.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum BackupError {
+    #[error(
+        "backups require cluster version 6: upgrade all nodes, then run `vltava cluster finalize`"
+    )]
+    NotFinalized,
+    #[error("backups are suspended until `vltava restore finish`")]
+    Restoring,
+    #[error(
+        "the store has no object `cluster`: check store.url, and that a directory is mounted; \
+         to use a new store, run `vltava store adopt`"
+    )]
+    Unmarked,
+    #[error(
+        "another copy of this cluster has written to the store: stop that copy or change its \
+         store.url, then run `vltava store adopt`"
+    )]
+    Foreign,
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error("cannot use the metadata log: {0}")]
+    Metadata(String),
+    #[error("cannot take a restore point: {0}")]
+    NoCut(String),
+    #[error("the restore point {point} is incomplete: {reason}")]
+    Incomplete { point: Serial, reason: String },
+    #[error("the metadata leader has changed, or has too many backup requests: repeat the command")]
+    UnknownTicket,
+}

@@ -1,0 +1,391 @@
+//! Decides when to take restore points, to begin a generation, and to expire old ones.
+//!
+//! A *lane* adds points to one generation. The bases of a new generation can take hours, so it has a second
+//! lane, and the old generation gets points until the new one can replace it.
+//!
+//! **Invariant:** a check of the store's owner precedes each point, each manifest and each expiry pass. So no
+//! node is frozen while the store is down. Nothing is kept on this node: a new coordinator continues from the
+//! newest manifest that it finds, and a deposed one can only add valid points.
+
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::future::{join, select};
+use futures_util::lock::Mutex as AsyncMutex;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use vltava_metadata::ClusterVersion;
+
+use self::chain::{Chain, Unwritten};
+use crate::catalog::{Catalog, read_state, separate_damage};
+use crate::cluster::{BackupError, Cluster};
+use crate::expiry;
+use crate::manifest::ReadError;
+use crate::names::{PointId, Serial, Token};
+use crate::owner::Owner;
+use crate::store::Store;
+
+mod attempt;
+mod chain;
+mod handle;
+
+pub use chain::is_saved;
+pub use handle::{Command, Handle, LaneStatus, Outcome, Status, Ticket};
+
+/// How often commands, settings and the time are checked.
+const TICK: Duration = Duration::from_millis(200);
+/// The pause after a failure doubles between these limits, but does not grow beyond the interval.
+const BACKOFF_MS_MIN: i64 = 3_000;
+const BACKOFF_MS_MAX: i64 = 600_000;
+/// The time between two expiry passes or checks of a chain, unless the retention is short.
+const PASS_MS_MAX: i64 = 3_600_000;
+
+/// Coordinates the backups while this node leads group 0 in one epoch. It never returns, and may be dropped
+/// at any time. It does not use the store until backups are enabled or requested.
+pub async fn run(cluster: &dyn Cluster, store: &dyn Store, handle: &Handle) {
+    let coordinator = Coordinator {
+        cluster,
+        store,
+        handle,
+        owner: AsyncMutex::default(),
+        token: Mutex::default(),
+        cuts: AsyncMutex::default(),
+        written: Mutex::default(),
+    };
+    loop {
+        let work = Box::pin(join(coordinator.take_points(), coordinator.expire_regularly()));
+        select(work, pin!(coordinator.until(|| handle.is_waiting(Command::Adopt)))).await;
+        *coordinator.status_of(Role::Current) = LaneStatus::default();
+        *coordinator.status_of(Role::Next) = LaneStatus::default();
+        let submitted = handle.submitted();
+        let outcome = coordinator.adopt().await;
+        handle.complete(Command::Adopt, submitted, &outcome);
+    }
+}
+
+struct Coordinator<'a> {
+    cluster: &'a dyn Cluster,
+    store: &'a dyn Store,
+    handle: &'a Handle,
+    owner: AsyncMutex<Owner>,
+    /// A copy of the owner's newest token, because a cut must not wait for the store.
+    token: Mutex<Token>,
+    /// The number of cuts. It is locked during one, so that the freezes of two lanes do not overlap.
+    cuts: AsyncMutex<u64>,
+    /// The generation of the last point, if one was written since the last expiry pass.
+    written: Mutex<Option<Serial>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Current,
+    Next,
+}
+
+#[derive(Default)]
+struct Lane {
+    chain: Chain,
+    /// It is written before the next cut. So its upload is not lost, and a full store causes no freezes.
+    unwritten: Option<Unwritten>,
+    /// Whether the last attempt has written a point with all partitions that had a leader.
+    is_uploaded: bool,
+    /// The steady time at which the last attempt began or, if it failed, ended.
+    attempted_ms: Option<i64>,
+    /// Set if the last attempt has failed.
+    backoff_ms: Option<i64>,
+    /// The steady time of the last check of the chain.
+    checked_ms: Option<i64>,
+    /// The number of the last command before the last attempt.
+    submitted: u64,
+}
+
+impl Coordinator<'_> {
+    async fn take_points(&self) {
+        let (mut current, mut next) = self.resume().await;
+        loop {
+            self.until(|| self.is_wanted(&current)).await;
+            if current.chain.newest.is_none()
+                || next.chain.newest.is_some()
+                || self.handle.is_waiting(Command::Full)
+                || current.chain.is_exhausted(self.cluster.settings(), self.cluster.now())
+            {
+                self.renew(&mut current, &mut next).await;
+                current = std::mem::take(&mut next);
+                let status = std::mem::take(&mut *self.status_of(Role::Next));
+                *self.status_of(Role::Current) = status;
+            } else {
+                self.step(&mut current, Role::Current, true).await;
+            }
+        }
+    }
+
+    /// Waits until a point is wanted and the store can be read. Returns the current and the next lane.
+    async fn resume(&self) -> (Lane, Lane) {
+        let mut waiting = Lane::default();
+        loop {
+            self.until(|| self.is_wanted(&waiting)).await;
+            let submitted = self.handle.submitted();
+            let lanes = self.read_lanes().await;
+            self.record(&mut waiting, Role::Current, lanes.as_ref().err());
+            let outcome = match lanes {
+                Ok(lanes) => return lanes,
+                Err(error) => Err(error),
+            };
+            self.handle.complete(Command::Point, submitted, &outcome);
+            self.handle.complete(Command::Full, submitted, &outcome);
+        }
+    }
+
+    /// The current generation is the newest one with a complete point. A newer one is still being uploaded.
+    async fn read_lanes(&self) -> Result<(Lane, Lane), BackupError> {
+        self.check_owner().await?;
+        let mut points = Catalog::list(self.store).await?.points;
+        let owner = self.owner.lock().await;
+        points.retain(|id| owner.owns(id.serial.token));
+        drop(owner);
+        points.sort_unstable_by_key(|id| (id.generation, id.serial));
+        let generation = points.iter().rfind(|id| id.is_complete).map(|id| id.generation);
+        let current = points.iter().copied().rfind(|id| Some(id.generation) == generation);
+        let next = points.last().copied().filter(|id| Some(*id) != current);
+        Ok((self.read_lane(current).await?, self.read_lane(next).await?))
+    }
+
+    async fn read_lane(&self, newest: Option<PointId>) -> Result<Lane, ReadError> {
+        let mut lane = Lane::default();
+        if let Some(id) = newest {
+            match separate_damage(read_state(self.store, id).await)? {
+                Ok(state) => lane.chain = Chain { newest, state, metadata: Vec::new() },
+                Err(damage) => self.report_damage(&damage),
+            }
+        }
+        Ok(lane)
+    }
+
+    /// Runs both lanes until `next` lacks only partitions that `current` cannot save either.
+    async fn renew(&self, current: &mut Lane, next: &mut Lane) {
+        let (is_alone, is_done) = (AtomicBool::new(false), AtomicBool::new(false));
+        let old = async {
+            while current.chain.newest.is_some() && !is_done.load(Ordering::Relaxed) {
+                if self.is_scheduled(current) || self.handle.is_waiting(Command::Point) {
+                    self.step(current, Role::Current, true).await;
+                }
+                self.cluster.sleep(TICK).await;
+            }
+            is_alone.store(true, Ordering::Relaxed);
+        };
+        let new = async {
+            while !is_done.load(Ordering::Relaxed) {
+                self.cluster.sleep(TICK).await;
+                if self.handle.is_waiting(Command::Full) {
+                    *next = Lane::default();
+                }
+                let serves = is_alone.load(Ordering::Relaxed);
+                // Without a schedule, each command gives this lane one attempt.
+                let is_requested = next.submitted < self.handle.submitted()
+                    || (serves && self.handle.is_waiting(Command::Point));
+                if is_requested || self.is_scheduled(next) {
+                    self.step(next, Role::Next, serves).await;
+                    let status = self.status_of(Role::Current);
+                    let stale = &next.chain.state.stale;
+                    let is_as_good = stale.iter().all(|it| status.stale.binary_search(it).is_ok());
+                    is_done.store(next.is_uploaded && (serves || is_as_good), Ordering::Relaxed);
+                }
+            }
+        };
+        join(Box::pin(old), Box::pin(new)).await;
+    }
+
+    /// Tries to add a point. If the lane `serves` the commands for a point, they get the result.
+    async fn step(&self, lane: &mut Lane, role: Role, serves: bool) {
+        let is_full = lane.chain.newest.is_none() && lane.unwritten.is_none();
+        lane.submitted = self.handle.submitted();
+        (lane.attempted_ms, lane.is_uploaded) = (Some(self.cluster.steady_ms()), false);
+        let outcome = Box::pin(self.add_point(lane, role)).await;
+        self.record(lane, role, outcome.as_ref().err());
+        if outcome == Ok(None) {
+            // The commands wait for the new generation.
+            *lane = Lane::default();
+            return;
+        }
+        if serves {
+            self.handle.complete(Command::Point, lane.submitted, &outcome);
+        }
+        if is_full {
+            self.handle.complete(Command::Full, lane.submitted, &outcome);
+        }
+    }
+
+    /// Returns a new complete point, or `None` if the chain is damaged.
+    async fn add_point(&self, lane: &mut Lane, role: Role) -> Outcome {
+        self.check_owner().await?;
+        self.flush(lane).await?;
+        // An operator may destroy the cluster after a requested point, so its chain is always checked.
+        if self.is_pass_due(lane.checked_ms) || self.handle.is_waiting(Command::Point) {
+            if let Some(damage) = self.check_points(lane.chain.newest).await? {
+                self.report_damage(&damage);
+                return Ok(None);
+            }
+            lane.checked_ms = Some(self.cluster.steady_ms());
+        }
+        let taken = attempt::take(self, &lane.chain, role).await?;
+        let id = taken.point.id;
+        lane.unwritten = Some(taken.point);
+        self.flush(lane).await?;
+        lane.is_uploaded = taken.is_uploaded;
+        match taken.problem {
+            Some(reason) => Err(BackupError::Incomplete { point: id.serial, reason }),
+            None => Ok(Some(id)),
+        }
+    }
+
+    async fn flush(&self, lane: &mut Lane) -> Result<(), BackupError> {
+        if let Some(point) = &mut lane.unwritten {
+            self.write(point).await?;
+            lane.chain = std::mem::take(&mut point.chain);
+            lane.unwritten = None;
+        }
+        Ok(())
+    }
+
+    async fn write(&self, point: &Unwritten) -> Result<(), BackupError> {
+        let id = point.id;
+        self.check_owner().await?;
+        self.store.put(&id.object(), point.manifest.clone()).await?;
+        tracing::debug!(point = %id.serial, is_complete = id.is_complete, "wrote a restore point");
+        *self.written.lock() = Some(id.generation);
+        let mut status = self.handle.status.lock();
+        status.newest_complete = status.newest_complete.max(id.is_complete.then_some(id));
+        Ok(())
+    }
+
+    /// Finds the newest usable point for the status, and returns the damage in the chain of `newest`.
+    async fn check_points(&self, newest: Option<PointId>) -> Result<Option<ReadError>, ReadError> {
+        let known = self.handle.status.lock().newest_complete;
+        let mut catalog = Catalog::list(self.store).await?;
+        let mut usable = catalog.points.clone();
+        usable.extend(known);
+        usable.retain(|id| id.is_complete);
+        usable.sort_unstable();
+        while let Some(id) = usable.last().copied()
+            && catalog.damage(id).await?.is_some()
+        {
+            usable.pop();
+        }
+        let damage = if let Some(id) = newest { catalog.damage(id).await? } else { None };
+        let mut status = self.handle.status.lock();
+        status.is_known = true;
+        // The other lane may have written a point in the meantime.
+        if status.newest_complete == known {
+            status.newest_complete = usable.pop();
+        }
+        Ok(damage)
+    }
+
+    /// Only new points let old ones expire, so there is no pass while backups are off or fail.
+    async fn expire_regularly(&self) {
+        let mut passed_ms = None;
+        loop {
+            self.until(|| self.is_pass_due(passed_ms)).await;
+            let Some(in_use) = self.written.lock().take() else { continue };
+            let error = self.expire(in_use).await.err();
+            if let Some(error) = &error {
+                tracing::warn!(%error, "cannot delete expired objects from the store");
+            }
+            self.handle.status.lock().expiry_error = error;
+            passed_ms = Some(self.cluster.steady_ms());
+        }
+    }
+
+    async fn expire(&self, in_use: Serial) -> Result<(), BackupError> {
+        let mut catalog = Catalog::list(self.store).await?;
+        let (settings, now) = (self.cluster.settings(), self.cluster.now());
+        let mut names = expiry::expired_objects(&mut catalog, in_use, settings, now).await?;
+        self.check_owner().await?;
+        if !names.is_empty() {
+            tracing::info!(objects = names.len(), "deleting expired backups");
+        }
+        names.extend(self.owner.lock().await.obsolete());
+        Ok(expiry::delete(self.store, names).await?)
+    }
+
+    async fn adopt(&self) -> Outcome {
+        self.check_allowed()?;
+        self.owner.lock().await.adopt(self.cluster, self.store).await?;
+        tracing::info!("adopted the store");
+        *self.handle.status.lock() = Status::default();
+        self.check_owner().await.map(|()| None)
+    }
+
+    async fn check_owner(&self) -> Result<(), BackupError> {
+        self.check_allowed()?;
+        let mut owner = self.owner.lock().await;
+        let token = owner.check(self.cluster, self.store).await;
+        self.handle.status.lock().has_foreign_owner = owner.foreign.is_some();
+        *self.token.lock() = token?;
+        Ok(())
+    }
+
+    fn check_allowed(&self) -> Result<(), BackupError> {
+        let image = self.cluster.image();
+        if image.version < ClusterVersion::V6 {
+            return Err(BackupError::NotFinalized);
+        }
+        if image.is_restoring() { Err(BackupError::Restoring) } else { Ok(()) }
+    }
+
+    /// Publishes the result of an attempt, and delays the next one after a failure.
+    fn record(&self, lane: &mut Lane, role: Role, error: Option<&BackupError>) {
+        let previous_ms = lane.backoff_ms.take().unwrap_or(0);
+        if let Some(error) = error {
+            tracing::warn!(%error, "a backup has failed");
+            lane.backoff_ms = Some((2 * previous_ms).clamp(BACKOFF_MS_MIN, BACKOFF_MS_MAX));
+            lane.attempted_ms = Some(self.cluster.steady_ms());
+        }
+        let stale = lane.chain.state.stale.clone();
+        *self.status_of(role) = LaneStatus { error: error.cloned(), stale, upload: None };
+    }
+
+    fn report_damage(&self, damage: &ReadError) {
+        tracing::error!(%damage, "the newest backup is damaged; starting a full backup");
+        self.handle.status.lock().damage = Some((self.cluster.now(), damage.to_string()));
+    }
+
+    fn status_of(&self, role: Role) -> MappedMutexGuard<'_, LaneStatus> {
+        MutexGuard::map(self.handle.status.lock(), |status| match role {
+            Role::Current => &mut status.current,
+            Role::Next => &mut status.next,
+        })
+    }
+
+    fn is_wanted(&self, lane: &Lane) -> bool {
+        self.is_scheduled(lane)
+            || self.handle.is_waiting(Command::Point)
+            || self.handle.is_waiting(Command::Full)
+    }
+
+    fn is_scheduled(&self, lane: &Lane) -> bool {
+        let interval_ms = self.cluster.settings().interval_ms;
+        let backoff_ms = lane.backoff_ms.map(|it| it.min(interval_ms).max(BACKOFF_MS_MIN));
+        interval_ms > 0
+            && self.has_elapsed(lane.attempted_ms, backoff_ms.unwrap_or(interval_ms))
+            && !self.cluster.image().is_restoring()
+    }
+
+    fn is_pass_due(&self, last_ms: Option<i64>) -> bool {
+        self.has_elapsed(last_ms, PASS_MS_MAX.min(self.cluster.settings().retention_ms / 4))
+    }
+
+    fn has_elapsed(&self, since_ms: Option<i64>, duration_ms: i64) -> bool {
+        since_ms.is_none_or(|since_ms| self.cluster.steady_ms() - since_ms >= duration_ms)
+    }
+
+    /// Waits for at least one tick, so that no loop can spin.
+    async fn until(&self, condition: impl Fn() -> bool) {
+        loop {
+            self.cluster.sleep(TICK).await;
+            if condition() {
+                return;
+            }
+        }
+    }
+}

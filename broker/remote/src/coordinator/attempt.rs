@@ -1,0 +1,250 @@
+//! The requests to the nodes for one restore point.
+//!
+//! ```text
+//! Prepare ─> controller's turn ─> Freeze ─> the instant ─> Thaw ─> cut::decide ─> Upload, Poll ... ─> End
+//! ```
+//!
+//! A node that fails makes only its own partitions stale.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::pending;
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::{join_all, select};
+use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use vltava_metadata::MetadataImage;
+use vltava_protocol::ids::NodeId;
+use vltava_storage::bugs::{Bug, planted};
+use vltava_storage::ids::ReplicaId;
+
+use super::chain::{Chain, Cut, Unwritten, is_saved};
+use super::{Coordinator, Role};
+use crate::agent::{Request, Response, Uploaded};
+use crate::cluster::{BackupError, Turn};
+use crate::cut::decide;
+use crate::names::{BACKUP, Serial};
+use crate::pack::{PartitionKey, Position};
+
+/// How often a cut or a request for an upload is tried, and the pause between two tries.
+const TRIES_MAX: u32 = 3;
+const PAUSE: Duration = Duration::from_secs(3);
+/// The number of serials that a cut reserves: for its interim points, and then for its final one.
+const POINTS_PER_CUT_MAX: u64 = 100;
+
+/// The result of an upload.
+pub(super) struct Taken {
+    pub(super) point: Unwritten,
+    /// Why the point is incomplete.
+    pub(super) problem: Option<String>,
+    /// Whether all partitions with a proven position were saved.
+    pub(super) is_uploaded: bool,
+}
+
+/// Takes a cut, and uploads what `chain` lacks of it. Only the last try may leave out partitions.
+pub(super) async fn take(
+    cx: &Coordinator<'_>,
+    chain: &Chain,
+    role: Role,
+) -> Result<Taken, BackupError> {
+    let mut tries = 1;
+    loop {
+        let (id, nodes) = (cx.cluster.random(), cx.cluster.nodes());
+        let (problems, uploads) = (Mutex::default(), Mutex::default());
+        let attempt = Attempt { cx, chain, role, id, problems, uploads };
+        let is_whole = |cut: &Cut| cut.wanted().iter().all(|key| cut.positions.contains_key(key));
+        let result = match attempt.cut(&nodes).await {
+            Ok(cut) if tries == TRIES_MAX || is_whole(&cut) => Some(Ok(attempt.upload(&cut).await)),
+            Err(error) if tries == TRIES_MAX => Some(Err(error)),
+            _ => None,
+        };
+        attempt.ask_all(&nodes, &Request::End { attempt: id }).await;
+        if let Some(result) = result {
+            return result;
+        }
+        tries += 1;
+        cx.cluster.sleep(PAUSE).await;
+    }
+}
+
+struct Attempt<'a> {
+    cx: &'a Coordinator<'a>,
+    chain: &'a Chain,
+    role: Role,
+    id: u64,
+    /// The first failure of each node.
+    problems: Mutex<BTreeMap<NodeId, String>>,
+    uploads: Mutex<BTreeMap<NodeId, Uploaded>>,
+}
+
+impl Attempt<'_> {
+    async fn cut(&self, nodes: &[NodeId]) -> Result<Cut, BackupError> {
+        let (cluster, attempt) = (self.cx.cluster, self.id);
+        let excluded: BTreeSet<_> =
+            cluster.image().topics().filter(|it| !is_saved(it)).map(|it| it.id).collect();
+        let prepare = Request::Prepare {
+            attempt,
+            saved: self.chain.state.positions.clone().into_iter().collect(),
+            excluded: excluded.iter().copied().collect(),
+        };
+        let mut responses = self.ask_all(nodes, &prepare).await;
+        let reachable: Vec<_> = responses.keys().copied().collect();
+        responses.retain(|_, response| *response == Response::Done);
+        let prepared: Vec<_> = responses.into_keys().collect();
+
+        let mut cuts = self.cx.cuts.lock().await;
+        let Turn { image, epoch, guard } = cluster.turn().await.map_err(BackupError::Metadata)?;
+        if image.is_restoring() {
+            return Err(BackupError::Restoring);
+        }
+        let frozen = self.freeze(&prepared).await;
+        let time = cluster.now();
+        let serial = Serial { token: *self.cx.token.lock(), counter: *cuts * POINTS_PER_CUT_MAX };
+        *cuts += 1;
+        // Group 0 is frozen too, so changes of the metadata need not wait for the slowest node to thaw.
+        drop(guard);
+        let mut thawed = BTreeMap::new();
+        for (node, response) in self.ask_all(&reachable, &Request::Thaw { attempt }).await {
+            let Response::Thawed(mut response) = response else { continue };
+            if !frozen.contains(&node) {
+                response.reports.clear();
+                self.note(node, "it has not responded within backup.freeze.max.ms");
+            }
+            thawed.insert(node, response);
+        }
+        drop(cuts);
+
+        let mut positions = decide(&thawed, &|key, replica| is_assigned(&image, key, replica));
+        // No node has prepared a topic whose `backup.enable` was set in the meantime.
+        positions.retain(|key, _| {
+            !excluded.contains(&key.topic)
+                || image.topic_by_id(key.topic).is_none_or(|it| !is_saved(it))
+        });
+        match positions.get(&PartitionKey::METADATA) {
+            Some((_, at)) if at.epoch == epoch && at.end_offset == image.applied => {
+                Ok(Cut { serial, time, image, positions })
+            }
+            _ => {
+                Err(BackupError::NoCut(self.explain("the metadata log has no confirmed position")))
+            }
+        }
+    }
+
+    /// Returns the nodes that have responded in time. The rest of the limit is left for `Thaw` to arrive.
+    async fn freeze(&self, nodes: &[NodeId]) -> BTreeSet<NodeId> {
+        let max_ms = self.cx.cluster.settings().freeze_max_ms;
+        let request = Request::Freeze { attempt: self.id, max_ms };
+        let asks: FuturesUnordered<_> =
+            nodes.iter().map(|node| self.ask(*node, &request)).collect();
+        let deadline = self.cx.cluster.sleep(Duration::from_millis(max_ms) * 4 / 5);
+        let responses: Vec<_> = asks.take_until(deadline).boxed().collect().await;
+        responses.into_iter().flatten().filter(|it| it.1 == Response::Done).map(|it| it.0).collect()
+    }
+
+    async fn upload(&self, cut: &Cut) -> Taken {
+        let mut parts = BTreeMap::<NodeId, Vec<_>>::new();
+        for key in cut.wanted() {
+            if let Some((node, position)) = cut.positions.get(&key) {
+                parts.entry(*node).or_default().push((key, *position));
+            }
+        }
+        let nodes: Vec<_> =
+            parts.into_iter().map(|(node, part)| self.upload_on(cut, node, part)).collect();
+        let mut number = 0;
+        select(pin!(join_all(nodes)), pin!(self.write_interim_points(cut, &mut number))).await;
+        let point = self.chain.extended(cut, &self.uploads.lock(), number);
+        let stale = &point.chain.state.stale;
+        let problem = stale.first().map(|key| {
+            let is_proven = cut.positions.contains_key(key);
+            let what = if is_proven { "was not uploaded" } else { "has no confirmed leader" };
+            self.explain(&format!("{} {what} (stale partitions: {})", cut.name(*key), stale.len()))
+        });
+        let is_uploaded = !stale.iter().any(|key| cut.positions.contains_key(key));
+        Taken { point, problem, is_uploaded }
+    }
+
+    /// Follows the upload of one node until it ends, or the node fails.
+    async fn upload_on(&self, cut: &Cut, node: NodeId, part: Vec<(PartitionKey, Position)>) {
+        let attempt = self.id;
+        let prefix = format!("{BACKUP}{}/packs/{attempt:016x}-{node}-", self.chain.generation(cut));
+        let mut request = Request::Upload { attempt, prefix, cut: part };
+        let mut failures = 0;
+        while failures < TRIES_MAX {
+            let Some((_, response)) = self.ask(node, &request).await else {
+                failures += 1;
+                self.cx.cluster.sleep(PAUSE).await;
+                continue;
+            };
+            let Response::Uploaded(mut newer) = response else { return };
+            if planted(Bug::ManifestBeforePacks) {
+                (newer.saved, newer.is_done) = (cut.wanted(), true);
+            }
+            if let Some((key, reason)) = newer.failed.first() {
+                self.problems.lock().insert(node, format!("{}: {reason}", cut.name(*key)));
+            }
+            let mut uploads = self.uploads.lock();
+            uploads.entry(node).or_default().update(newer);
+            let stored = uploads.values().flat_map(|it| &it.packs).map(|it| it.bytes).sum();
+            let total = uploads.values().map(|it| it.total_bytes).sum();
+            self.cx.status_of(self.role).upload = Some((stored, total));
+            if uploads[&node].is_done {
+                return;
+            }
+            request = Request::Poll { attempt, known_packs: uploads[&node].packs.len() };
+            failures = 0;
+        }
+    }
+
+    /// Records the partitions that are saved so far, because a restart of this node would otherwise lose an
+    /// upload of hours. These points have the same predecessor as the final one. It never returns.
+    async fn write_interim_points(&self, cut: &Cut, number: &mut u64) {
+        let mut recorded = 0;
+        while *number + 1 < POINTS_PER_CUT_MAX {
+            self.cx.cluster.sleep(self.cx.cluster.settings().interim_interval).await;
+            let saved: usize = self.uploads.lock().values().map(|it| it.saved.len()).sum();
+            if saved > recorded {
+                let point = self.chain.extended(cut, &self.uploads.lock(), *number);
+                *number += 1;
+                match self.cx.write(&point).await {
+                    Ok(()) => recorded = saved,
+                    Err(error) => tracing::warn!(%error, "cannot record the progress of a backup"),
+                }
+            }
+        }
+        pending::<()>().await;
+    }
+
+    async fn ask_all(&self, nodes: &[NodeId], request: &Request) -> BTreeMap<NodeId, Response> {
+        let asks: Vec<_> = nodes.iter().map(|node| self.ask(*node, request)).collect();
+        join_all(asks).await.into_iter().flatten().collect()
+    }
+
+    async fn ask(&self, node: NodeId, request: &Request) -> Option<(NodeId, Response)> {
+        let response = self.cx.cluster.ask(node, request.clone()).await;
+        if let Ok(Response::Failed(problem)) | Err(problem) = &response {
+            self.note(node, problem);
+        }
+        Some((node, response.ok()?))
+    }
+
+    fn note(&self, node: NodeId, problem: &str) {
+        self.problems.lock().entry(node).or_insert_with(|| problem.to_owned());
+    }
+
+    /// Adds the failures of the nodes to a message.
+    fn explain(&self, message: &str) -> String {
+        let mut parts = vec![message.to_owned()];
+        parts.extend(self.problems.lock().iter().map(|(node, it)| format!("node {node}: {it}")));
+        parts.join("; ")
+    }
+}
+
+fn is_assigned(image: &MetadataImage, key: PartitionKey, replica: ReplicaId) -> bool {
+    if key == PartitionKey::METADATA {
+        return image.controllers.members.iter().any(|member| member.replica == replica);
+    }
+    let partition = image.topic_by_id(key.topic).and_then(|topic| topic.partition(key.partition));
+    partition.is_some_and(|partition| partition.node_of(replica).is_some())
+}

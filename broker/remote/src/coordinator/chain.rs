@@ -1,0 +1,206 @@
+//! Computes the next point of a generation. It needs only the newest point, however long the chain is.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use vltava_metadata::MetadataImage;
+use vltava_metadata::config::TopicConfig;
+use vltava_metadata::config::layers::Layers;
+use vltava_metadata::config::settings::Settings as NodeSettings;
+use vltava_metadata::image::{TopicImage, TopicKind};
+use vltava_metadata::records::MetadataRecord;
+use vltava_protocol::ids::{NodeId, PartitionIndex, Timestamp};
+
+use crate::agent::Uploaded;
+use crate::cluster::Settings;
+use crate::manifest::{Highest, Manifest, State};
+use crate::names::{PointId, Serial};
+use crate::pack::{PartitionKey, Position};
+
+/// These limit the time and the memory that a restore needs to read a chain.
+const POINTS_MAX: u64 = 2_000;
+const INCREMENT_PIECES_MAX: u64 = 2_000_000;
+
+/// The end of a chain. The default begins a new generation.
+#[derive(Debug, Default)]
+pub(super) struct Chain {
+    pub(super) newest: Option<PointId>,
+    pub(super) state: State,
+    /// Empty after a change of the coordinator, so that the next manifest has the metadata.
+    pub(super) metadata: Vec<MetadataRecord>,
+}
+
+/// The cluster at one instant.
+#[derive(Debug, Default)]
+pub(super) struct Cut {
+    /// The points of this cut have this serial and the following ones.
+    pub(super) serial: Serial,
+    pub(super) time: Timestamp,
+    pub(super) image: Arc<MetadataImage>,
+    /// The proven positions, each with its leader.
+    pub(super) positions: BTreeMap<PartitionKey, (NodeId, Position)>,
+}
+
+impl Cut {
+    /// The partitions that a complete point has.
+    pub(super) fn wanted(&self) -> Vec<PartitionKey> {
+        let mut keys = Vec::new();
+        for topic in self.image.topics().filter(|topic| is_saved(topic)) {
+            let indexes = (0..topic.partitions.len() as i32).map(PartitionIndex);
+            keys.extend(indexes.map(|partition| PartitionKey { topic: topic.id, partition }));
+        }
+        keys.sort_unstable();
+        keys
+    }
+
+    /// The name of a partition, for messages.
+    pub(super) fn name(&self, key: PartitionKey) -> String {
+        let topic = self.image.topic_by_id(key.topic);
+        topic.map_or_else(|| key.to_string(), |it| format!("{}-{}", it.name, key.partition))
+    }
+}
+
+/// Whether backups include the records of a topic.
+pub fn is_saved(topic: &TopicImage) -> bool {
+    // The key inherits nothing from the settings of a node.
+    let effective =
+        || TopicConfig::effective(&topic.config, &Layers::of_start(&NodeSettings::default()));
+    topic.kind() != TopicKind::Data
+        || !topic.config.contains_key("backup.enable")
+        || effective().backup_enable
+}
+
+impl Chain {
+    pub(super) fn generation(&self, cut: &Cut) -> Serial {
+        self.newest.map_or(cut.serial, |id| id.generation)
+    }
+
+    /// Whether the next generation should begin.
+    pub(super) fn is_exhausted(&self, settings: Settings, now: Timestamp) -> bool {
+        let totals = self.state.totals;
+        let is_large = totals.increment_bytes > totals.base_bytes.max(settings.increment_bytes_min);
+        let is_old = now.0.saturating_sub(totals.since.0) >= settings.retention_ms;
+        // A new generation would have nothing of a partition that is offline.
+        ((is_large || is_old) && self.state.stale.is_empty())
+            || totals.points >= POINTS_MAX
+            || totals.increment_pieces >= INCREMENT_PIECES_MAX
+    }
+
+    /// The chain with one more point, and its manifest. `number` counts the earlier points of the cut.
+    pub(super) fn extended(
+        &self,
+        cut: &Cut,
+        uploads: &BTreeMap<NodeId, Uploaded>,
+        number: u64,
+    ) -> Unwritten {
+        let saved = uploads.values().flat_map(|it| &it.saved).copied().collect();
+        let packs: Vec<_> = uploads.values().flat_map(Uploaded::saved_packs).collect();
+        let mut state = self.state_at(cut, &saved);
+        let totals = &mut state.totals;
+        totals.points = totals.points.saturating_add(1);
+        if self.newest.is_none() {
+            totals.since = cut.time;
+        }
+        for piece in packs.iter().flat_map(|pack| &pack.pieces) {
+            if self.state.positions.contains_key(&piece.key) {
+                totals.increment_bytes = totals.increment_bytes.saturating_add(piece.bytes);
+                totals.increment_pieces = totals.increment_pieces.saturating_add(1);
+            } else {
+                totals.base_bytes = totals.base_bytes.saturating_add(piece.bytes);
+            }
+        }
+        let id = PointId {
+            serial: Serial { counter: cut.serial.counter + number, ..cut.serial },
+            generation: self.generation(cut),
+            time: cut.time,
+            is_complete: state.stale.is_empty(),
+        };
+        let mut metadata: Vec<_> = cut.image.snapshot().collect();
+        metadata.retain(|record| !matches!(record, MetadataRecord::StoreTokens { .. }));
+        let changed = (metadata != self.metadata).then_some(&metadata[..]);
+        let manifest = Manifest::encode(id, self.newest, &packs, &state, changed);
+        Unwritten { id, manifest, chain: Self { newest: Some(id), state, metadata } }
+    }
+
+    /// A topic that is no longer saved loses its positions, so it needs new bases if it is saved again.
+    fn state_at(&self, cut: &Cut, saved: &BTreeSet<PartitionKey>) -> State {
+        let (mut positions, mut stale) = (BTreeMap::new(), Vec::new());
+        for key in cut.wanted() {
+            if let Some((_, position)) = cut.positions.get(&key).filter(|_| saved.contains(&key)) {
+                positions.insert(key, *position);
+            } else {
+                stale.push(key);
+                positions.extend(self.state.positions.get(&key).map(|earlier| (key, *earlier)));
+            }
+        }
+        let mut highest = Highest {
+            partitions: BTreeMap::new(),
+            next_producer_id: cut.image.next_producer_id,
+            schema_id: cut.image.highest_schema_id,
+        };
+        highest.include(&self.state);
+        for (key, (_, position)) in &cut.positions {
+            highest.raise(*key, position.end_offset, position.epoch);
+        }
+        highest.partitions.retain(|key, numbers| {
+            positions.get(key).is_none_or(|it| (it.end_offset, it.epoch) != *numbers)
+        });
+        let (cluster_id, version) = (cut.image.cluster_id.clone(), cut.image.version);
+        State { cluster_id, version, positions, stale, highest, totals: self.state.totals }
+    }
+}
+
+/// A point whose packs are in the store, but whose manifest may not be.
+#[derive(Debug)]
+pub(super) struct Unwritten {
+    pub(super) id: PointId,
+    pub(super) manifest: Bytes,
+    pub(super) chain: Chain,
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_protocol::ids::{Offset, TopicId};
+
+    use super::*;
+
+    #[test]
+    fn position_follows_uploads_and_highest_offset_follows_cuts() {
+        let key = PartitionKey { topic: TopicId::from_bits(1), partition: PartitionIndex(0) };
+        let mut chain = Chain::default();
+        // The expected values are the saved end, the completeness, and the highest end.
+        for (case, enable, end, is_uploaded, expected) in [
+            ("saved", Some("true"), Some(10), true, (Some(10), true, 10)),
+            ("no leader", Some("true"), None, false, (Some(10), false, 10)),
+            ("failed upload", Some("true"), Some(20), false, (Some(10), false, 20)),
+            ("disabled", Some("false"), Some(30), false, (None, true, 30)),
+            ("enabled again", Some("true"), None, false, (None, false, 30)),
+            ("saved again", Some("true"), Some(40), true, (Some(40), true, 40)),
+            ("deleted", None, None, false, (None, true, 40)),
+        ] {
+            let mut cut = Cut::default();
+            if let Some(enable) = enable {
+                let topic = MetadataRecord::Topic {
+                    name: "rivers".into(),
+                    id: key.topic,
+                    partitions: vec![vec![(1000, 1)]],
+                    config: [("backup.enable".to_owned(), enable.to_owned())].into(),
+                };
+                Arc::make_mut(&mut cut.image).apply(Offset::ZERO, topic).unwrap();
+            }
+            let position =
+                end.map(|end| Position { end_offset: Offset(end), ..Position::default() });
+            cut.positions.extend(position.map(|position| (key, (NodeId(1), position))));
+            let mut uploaded = Uploaded::default();
+            uploaded.saved.extend(is_uploaded.then_some(key));
+            let point = chain.extended(&cut, &BTreeMap::from([(NodeId(1), uploaded)]), 0);
+            chain = point.chain;
+            let mut highest = Highest::default();
+            highest.include(&chain.state);
+            let saved = chain.state.positions.get(&key).map(|it| it.end_offset.0);
+            let (Offset(highest), _) = highest.partitions[&key];
+            assert_eq!((saved, point.id.is_complete, highest), expected, "{case}");
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Detects a copy of the cluster that uses the same store. A copied data directory has the same cluster id.
+//!
+//! The coordinator regularly commits a new token in group 0, and then writes it to `owner/`. A token there
+//! that the metadata does not have is *foreign*, and stops backups and expiry. A stopped cluster still
+//! writes tokens, so the other copy stops too.
+//!
+//! A new token is higher than all in the store, and tokens below the oldest one in the metadata are ignored.
+//! So a late PUT or a stale listing causes no false alarm, although the metadata has only recent tokens. To
+//! *adopt* the store, the cluster replaces its tokens with a single one, far above all others.
+
+use bytes::Bytes;
+use vltava_storage::bugs::{Bug, planted};
+
+use crate::cluster::{BackupError, Cluster};
+use crate::names::Token;
+use crate::store::{CLUSTER, Store, StoreError};
+
+const OWNER: &str = "owner/";
+/// A check commits a new token if the newest one has this age.
+const ROTATION_MS: i64 = 600_000;
+const TOKENS_MAX: usize = 16;
+/// An adoption continues the sequence at the next multiple of this. Rotations take 19 years to reach that,
+/// and then only cause a new generation.
+const SEQUENCES_PER_ADOPTION: u64 = 1_000_000;
+
+/// What one coordinator knows about the owners of the store.
+#[derive(Debug, Default)]
+pub(crate) struct Owner {
+    /// The tokens in the metadata, oldest first.
+    tokens: Vec<Token>,
+    /// The tokens in the last listing.
+    listed: Vec<Token>,
+    /// The steady time at which this coordinator has committed its newest token.
+    rotated_ms: Option<i64>,
+    /// That token is not in the store yet. No other one is committed meanwhile.
+    is_unwritten: bool,
+    /// Only an adoption clears it.
+    pub(crate) foreign: Option<Token>,
+}
+
+impl Owner {
+    /// Checks that the store is reachable and has no foreign token. Returns this coordinator's newest token.
+    pub(crate) async fn check(
+        &mut self,
+        cluster: &dyn Cluster,
+        store: &dyn Store,
+    ) -> Result<Token, BackupError> {
+        if self.rotated_ms.is_none() {
+            self.load(cluster).await?;
+        }
+        match store.head(CLUSTER).await {
+            Err(StoreError::NotFound(_)) if self.tokens.is_empty() => mark(cluster, store).await?,
+            Err(StoreError::NotFound(_)) => return Err(BackupError::Unmarked),
+            Err(error) => return Err(error.into()),
+            Ok(_) => {}
+        }
+        let is_old = self.rotated_ms.is_none_or(|at| cluster.steady_ms() - at >= ROTATION_MS);
+        let mut is_due = is_old && !self.is_unwritten;
+        // The last step is always a listing, so that one of two copies that start together sees the other.
+        loop {
+            if self.is_unwritten {
+                store.put(&format!("{OWNER}{}", self.newest()), Bytes::new()).await?;
+                self.is_unwritten = false;
+            }
+            self.list(store).await?;
+            let foreign =
+                self.foreign.or(self.listed.iter().copied().find(|it| self.is_foreign(*it)));
+            if !is_due && foreign == self.foreign {
+                return if foreign.is_some() {
+                    Err(BackupError::Foreign)
+                } else {
+                    Ok(self.newest())
+                };
+            }
+            // A deposed coordinator fails here, and does not report the token of its successor.
+            self.commit(cluster, self.rotated(cluster.random() as u32, foreign.is_some())).await?;
+            (self.foreign, is_due) = (foreign, false);
+        }
+    }
+
+    /// Makes this cluster the only owner. The next check writes the new token.
+    pub(crate) async fn adopt(
+        &mut self,
+        cluster: &dyn Cluster,
+        store: &dyn Store,
+    ) -> Result<(), BackupError> {
+        // If the commit fails but takes effect, the next check must read the metadata again.
+        (self.rotated_ms, self.is_unwritten) = (None, false);
+        self.load(cluster).await?;
+        mark(cluster, store).await?;
+        self.list(store).await?;
+        let sequence = self.next_sequence().div_ceil(SEQUENCES_PER_ADOPTION);
+        let sequence = sequence.saturating_mul(SEQUENCES_PER_ADOPTION);
+        self.commit(cluster, vec![Token { sequence, random: cluster.random() as u32 }]).await?;
+        self.foreign = None;
+        Ok(())
+    }
+
+    /// The listed objects that are no longer needed. The previous token stays, for stale listings.
+    pub(crate) fn obsolete(&self) -> Vec<String> {
+        let Some(kept) = self.tokens.iter().rev().take(2).min() else { return Vec::new() };
+        let obsolete = self.listed.iter().filter(|it| *it < kept && !self.is_foreign(**it));
+        obsolete.map(|token| format!("{OWNER}{token}")).collect()
+    }
+
+    /// Whether a point with this token may be continued. A copy of the cluster can have other entries at the
+    /// same indexes and epochs, and any point before the last adoption may come from one.
+    pub(crate) fn owns(&self, token: Token) -> bool {
+        let adoptions = |token: Token| token.sequence / SEQUENCES_PER_ADOPTION;
+        adoptions(token) == adoptions(self.newest()) && !self.is_foreign(token)
+    }
+
+    fn is_foreign(&self, token: Token) -> bool {
+        let is_recent = self.tokens.first().is_none_or(|it| token.sequence >= it.sequence);
+        is_recent && !self.tokens.contains(&token) && !planted(Bug::OwnerNotChecked)
+    }
+
+    fn newest(&self) -> Token {
+        self.tokens.last().copied().unwrap_or_default()
+    }
+
+    fn next_sequence(&self) -> u64 {
+        self.listed.iter().copied().fold(self.newest(), Ord::max).sequence.saturating_add(1)
+    }
+
+    /// The tokens with a new one. While the cluster is stopped, the oldest one stays, so that the foreign
+    /// token never becomes old enough to be ignored. For the same reason, the first list begins with zero.
+    fn rotated(&self, random: u32, is_stopped: bool) -> Vec<Token> {
+        let mut tokens = self.tokens.clone();
+        if tokens.is_empty() {
+            tokens.push(Token::default());
+        } else if tokens.len() >= TOKENS_MAX {
+            tokens.remove(usize::from(is_stopped));
+        }
+        tokens.push(Token { sequence: self.next_sequence(), random });
+        tokens
+    }
+
+    async fn load(&mut self, cluster: &dyn Cluster) -> Result<(), BackupError> {
+        // The turn waits until the image has the tokens of all earlier coordinators.
+        let turn = cluster.turn().await.map_err(BackupError::Metadata)?;
+        self.tokens = turn.image.store_tokens.iter().filter_map(|it| Token::parse(it)).collect();
+        Ok(())
+    }
+
+    async fn list(&mut self, store: &dyn Store) -> Result<(), StoreError> {
+        let objects = store.list(OWNER).await?;
+        self.listed =
+            objects.keys().filter_map(|it| Token::parse(it.strip_prefix(OWNER)?)).collect();
+        Ok(())
+    }
+
+    async fn commit(
+        &mut self,
+        cluster: &dyn Cluster,
+        tokens: Vec<Token>,
+    ) -> Result<(), BackupError> {
+        let texts = tokens.iter().map(Token::to_string).collect();
+        cluster.commit_tokens(texts).await.map_err(BackupError::Metadata)?;
+        (self.tokens, self.rotated_ms, self.is_unwritten) =
+            (tokens, Some(cluster.steady_ms()), true);
+        Ok(())
+    }
+}
+
+/// Writes the object by which nodes recognize the cluster's prefix.
+async fn mark(cluster: &dyn Cluster, store: &dyn Store) -> Result<(), StoreError> {
+    store.put(CLUSTER, cluster.image().cluster_id.clone().into()).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn own_token_is_never_foreign_however_late_it_appears() {
+        let mut owner = Owner::default();
+        for random in 0..50 {
+            owner.tokens = owner.rotated(random, false);
+            owner.listed.push(owner.newest());
+            assert!(owner.listed.iter().all(|token| owner.owns(*token)));
+        }
+        assert_eq!((owner.tokens.len(), owner.obsolete().len()), (TOKENS_MAX, 48));
+    }
+
+    #[test]
+    fn old_copy_and_its_original_both_stop_and_stay_stopped() {
+        let (mut original, mut copy) = (Owner::default(), Owner::default());
+        for _ in 0..50 {
+            original.tokens = original.rotated(1, false);
+        }
+        copy.listed.push(original.newest());
+        for _ in 0..50 {
+            copy.tokens = copy.rotated(2, true);
+            assert!(copy.is_foreign(original.newest()) && original.is_foreign(copy.newest()));
+            assert!(copy.obsolete().is_empty());
+        }
+    }
+}
