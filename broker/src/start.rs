@@ -7,7 +7,6 @@
 //! clean, so that the next start knows that no page-cache topic has lost its latest records.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::fs::Permissions;
 use std::io;
 use std::net::SocketAddr;
@@ -20,14 +19,13 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
-use vltava_coordinator::group::{GroupConfig, GroupShard};
-use vltava_coordinator::transaction::{IdExpiry, TransactionShard};
 use vltava_kafka::connection::DRAIN_MS_MAX;
 use vltava_kafka::handlers;
+use vltava_metadata::config::ConfigError;
 use vltava_metadata::config::broker::{BrokerConfig, Flags};
 use vltava_metadata::config::listeners::Listener;
 use vltava_metadata::decide::ControlError;
-use vltava_metadata::image::{BrokerInfo, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use vltava_metadata::image::BrokerInfo;
 use vltava_metadata::limits::UserLimits;
 use vltava_metadata::live_config::LiveConfig;
 use vltava_metadata::security::Policy;
@@ -42,8 +40,6 @@ use vltava_node::background::{audit, leader_balance, scrubber};
 use vltava_node::clock::Clock;
 use vltava_node::controller::Controller;
 use vltava_node::controller::follower::{FollowError, Follower, Following};
-use vltava_node::coordinator::markers::MarkerWriter;
-use vltava_node::coordinator::runtime::CoordinatorRuntime;
 use vltava_node::indexes::Indexes;
 use vltava_node::limits::quotas::ClientQuotas;
 use vltava_node::listener::Server;
@@ -61,6 +57,7 @@ use vltava_node::security::guesses::Guesses;
 use vltava_node::security::issued::IssueError;
 use vltava_node::security::oauth::IdentityProvider;
 use vltava_node::security::tls::TlsError;
+use vltava_node::store::Stores;
 use vltava_node::telemetry::metrics::Metrics;
 #[cfg(feature = "otlp")]
 use vltava_node::telemetry::otlp::Otlp;
@@ -85,6 +82,7 @@ pub use crate::faults::Faults;
 mod background;
 mod certificate;
 mod cluster;
+mod coordinators;
 mod first_user;
 mod founding;
 mod listeners;
@@ -118,6 +116,8 @@ pub enum StartError {
     Lock(#[from] LockError),
     #[error("cannot use workers.truststore.location: {0}")]
     WorkerTruststore(String),
+    #[error(transparent)]
+    Config(#[from] ConfigError),
     #[error("cannot accept tokens: {0}")]
     Tokens(String),
     #[error("cannot use the data directory {}: {source}", dir.display())]
@@ -288,15 +288,13 @@ async fn start_node(
     if cluster.controllers.len() == 1 {
         wait_for_leader(&group_zero).await?;
     }
-    let follower = Arc::new(Follower::new(group_zero.clone(), partitions.clone()));
-    let serving = partitions.clone();
-    let following = follower.start(move || serving.stop_serving());
+    let (follower, following) = follow(&group_zero, partitions.clone());
     let can_follow = can_follow(&follower, &group_zero, &peers, &log_dir).await?;
     let controller = controller(group_zero, &follower, &partitions, &peers, &clock, &config);
     let live_config = Arc::new(LiveConfig::new(config.clone()));
     let limits = UserLimits::following(&live_config, resources.bytes());
-    let groups = groups(&config, &partitions, &clock, limits.clone());
-    let markers = markers(&controller, &groups, &partitions, &peers, &clock);
+    let groups = coordinators::groups(&config, &partitions, &clock, limits.clone());
+    let markers = coordinators::markers(&controller, &groups, &partitions, &peers, &clock);
     let registry =
         RegistryRuntime::new(&controller, &partitions, &peers, &clock, &live_config, &resources);
     let node = Arc::new(Node {
@@ -306,11 +304,12 @@ async fn start_node(
         registry,
         controller,
         groups,
-        transactions: transactions(&config, &markers, limits.clone()),
+        transactions: coordinators::transactions(&config, &markers, limits.clone()),
         markers,
         pipelines: Arc::new(Pipelines::new(&config, &resources)),
         indexes: Indexes::default(),
         workers,
+        stores: Stores::new(config.store()?, metrics.store.clone()),
         resources,
         validator: Validator::default(),
         commits: Commits::new(sealed.keys().cloned().collect()),
@@ -431,6 +430,13 @@ fn partitions(
     Arc::new(Partitions::new(node, config.clone(), log_dir.clone(), peers.clone(), raft))
 }
 
+/// Starts to apply the metadata log.
+fn follow(group_zero: &Arc<Partition>, partitions: Arc<Partitions>) -> (Arc<Follower>, Following) {
+    let follower = Arc::new(Follower::new(group_zero.clone(), partitions.clone()));
+    let following = follower.start(move || partitions.stop_serving());
+    (follower, following)
+}
+
 fn controller(
     group_zero: Arc<Partition>,
     follower: &Arc<Follower>,
@@ -448,50 +454,6 @@ fn controller(
         clock.clone(),
         config.clone(),
     ))
-}
-
-/// The coordinators of consumer groups.
-fn groups(
-    config: &BrokerConfig,
-    partitions: &Arc<Partitions>,
-    clock: &Arc<Clock>,
-    limits: Arc<UserLimits>,
-) -> Arc<CoordinatorRuntime<GroupShard>> {
-    let config = GroupConfig::from(config);
-    let make = move |seed| GroupShard::new(config.clone(), seed).with_limits(limits.clone());
-    let worker = Arc::new(|_, work: Infallible| match work {});
-    CoordinatorRuntime::new(OFFSETS_TOPIC, partitions.clone(), clock.clone(), make, worker)
-}
-
-fn markers(
-    controller: &Arc<Controller>,
-    groups: &Arc<CoordinatorRuntime<GroupShard>>,
-    partitions: &Arc<Partitions>,
-    peers: &Arc<Peers>,
-    clock: &Arc<Clock>,
-) -> Arc<MarkerWriter> {
-    Arc::new(MarkerWriter {
-        partitions: partitions.clone(),
-        peers: peers.clone(),
-        controller: controller.clone(),
-        groups: groups.clone(),
-        clock: clock.clone(),
-    })
-}
-
-/// The coordinators of transactions.
-fn transactions(
-    config: &BrokerConfig,
-    markers: &Arc<MarkerWriter>,
-    limits: Arc<UserLimits>,
-) -> Arc<CoordinatorRuntime<TransactionShard>> {
-    let expiry = IdExpiry {
-        after_ms: config.transactional_id_expiration_ms.into(),
-        interval_ms: config.transaction_remove_expired_transaction_cleanup_interval_ms.into(),
-    };
-    let make = move |_| TransactionShard::new(expiry).with_limits(limits.clone());
-    let (partitions, clock) = (markers.partitions.clone(), markers.clock.clone());
-    CoordinatorRuntime::new(TRANSACTIONS_TOPIC, partitions, clock, make, markers.worker())
 }
 
 /// Locks and recovers the data directory.
@@ -649,6 +611,7 @@ impl RunningNode {
         node.transactions.shutdown().await;
         node.groups.shutdown().await;
         drop(peer_listener);
+        node.stores.threads.stop().await;
         node.peers.set_addresses(&BTreeMap::new());
         tracing::info!(partitions = node.partitions.all().len(), "closing the logs");
         let ending = tasks::spawn_blocking(move || {

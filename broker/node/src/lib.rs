@@ -34,6 +34,7 @@ use crate::resources::Resources;
 use crate::security::guesses::Guesses;
 use crate::security::issued::IssuedCertificate;
 use crate::security::oauth::IdentityProvider;
+use crate::store::Stores;
 use crate::telemetry::metrics::Metrics;
 use crate::workers::Workers;
 
@@ -83,6 +84,7 @@ pub struct Node {
     pub pipelines: Arc<Pipelines>,
     pub indexes: Indexes,
     pub workers: Arc<Workers>,
+    pub stores: Arc<Stores>,
     pub resources: Arc<Resources>,
     pub validator: Validator,
     pub commits: Commits,
