@@ -257,6 +257,7 @@ impl PartitionLog {
             segments: segments.clone(),
             compacted: compacted.segments.clone(),
             compacted_end: compacted.loaded.set.end,
+            tombstones_from: compacted.loaded.set.tombstones_from(),
             tombstones_dropped: state.tombstones_dropped,
             log_start_offset: state.log_start.offset,
             high_watermark: parts.high_watermark,

@@ -61,6 +61,8 @@ pub struct ReadView {
     pub(crate) compacted: Arc<Vec<Arc<Segment>>>,
     /// The offset after the compacted part, or 0.
     pub compacted_end: Offset,
+    /// The log has no tombstones before this offset, which is at most `compacted_end`.
+    pub tombstones_from: Offset,
     /// State that was computed from records before this offset cannot be continued, because tombstones may be
     /// gone.
     pub tombstones_dropped: Offset,

@@ -100,7 +100,7 @@ impl IndexedReplica {
         let log = LogState {
             log_start_offset: view.log_start_offset,
             tombstones_dropped: view.tombstones_dropped,
-            tombstones_removed: self.partition.tombstones_removed(view.tombstones_dropped),
+            tombstones_removed: view.tombstones_from.min(view.tombstones_dropped),
             compacted_end: view.compacted_end,
             last_stable_offset: view.last_stable_offset,
             high_watermark: view.high_watermark,

@@ -55,6 +55,11 @@ impl CompactedSet {
         self.first_tombstone.get_or_insert(offset);
     }
 
+    /// The offset of the first tombstone, or the end if there is none.
+    pub(crate) fn tombstones_from(&self) -> Offset {
+        self.first_tombstone.unwrap_or(self.end)
+    }
+
     /// The size of all segments.
     pub fn bytes(&self) -> u64 {
         self.segments.iter().map(|segment| segment.end_position).sum()

@@ -423,6 +423,27 @@ fn log_size_is_bounded_under_continuous_load() {
     history.check();
 }
 
+#[test]
+fn view_has_the_first_tombstone_after_compactions_restarts_and_snapshots() {
+    let has_tombstone = |replica: &Harness| {
+        let state = replica.log.compaction_state(Timestamp(0), 0);
+        let published = replica.log.view().read().tombstones_from;
+        assert_eq!(published, state.first_tombstone.unwrap_or(state.end));
+        state.first_tombstone.is_some()
+    };
+    let mut has_seen_one = false;
+    for seed in 0..5 {
+        let mut history = History::new(seed);
+        for _ in 0..150 {
+            history.step();
+            has_seen_one |= has_tombstone(&history.log);
+        }
+        history.commit();
+        has_seen_one |= has_tombstone(&follower_of(&mut history, seed).0);
+    }
+    assert!(has_seen_one);
+}
+
 /// New runs finish before the leftovers of earlier ones are deleted.
 #[test]
 fn steady_load_leaves_no_stale_files() {

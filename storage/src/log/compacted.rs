@@ -182,7 +182,7 @@ impl PartitionLog {
         }
         // The replicated log must not end before the compacted part does, even after a power failure.
         self.sync_what_is_in_memory();
-        let end = loaded.set.end;
+        let (end, tombstones_from) = (loaded.set.end, loaded.set.tombstones_from());
         self.state.compacted = Some(loaded.list);
         if !planted(Bug::CompactedPartUnnamed) {
             self.save_state();
@@ -206,6 +206,7 @@ impl PartitionLog {
         self.view.update(|view| {
             view.compacted = segments;
             view.compacted_end = end;
+            view.tombstones_from = tombstones_from;
         });
         true
     }

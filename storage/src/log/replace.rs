@@ -110,6 +110,7 @@ impl PartitionLog {
             segments: self.segments.clone(),
             compacted: self.compacted.segments.clone(),
             compacted_end: self.compacted.loaded.set.end,
+            tombstones_from: self.compacted.loaded.set.tombstones_from(),
             tombstones_dropped: self.state.tombstones_dropped,
             log_start_offset,
             high_watermark: manifest.end_offset,

@@ -74,6 +74,7 @@ impl Recovery<'_> {
             segments: Arc::new(segments),
             compacted: Arc::new(compacted.segments),
             compacted_end: compacted.set.end,
+            tombstones_from: compacted.set.tombstones_from(),
             tombstones_dropped: self.state.tombstones_dropped,
             log_start_offset: start.offset,
             high_watermark: end_offset,

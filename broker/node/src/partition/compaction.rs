@@ -100,16 +100,6 @@ impl Partition {
         Ok((is_done == Some(true)).then_some(CompactionResult { read_bytes, written_bytes }))
     }
 
-    /// The offset before which the local log has no tombstones. Those before `dropped` may be removed, but
-    /// stay until the next compaction.
-    pub(crate) fn tombstones_removed(&self, dropped: Offset) -> Offset {
-        if dropped == Offset::ZERO {
-            return dropped;
-        }
-        let state = self.replica.lock().log().map(|log| log.compaction_state(Timestamp(0), 0));
-        state.map_or(Offset::ZERO, |it| it.first_tombstone.unwrap_or(it.end).min(dropped))
-    }
-
     /// Deletes what earlier compactions have replaced.
     pub fn release_compacted(&self, steady: Timestamp) {
         self.replica.lock().release_compacted(steady, |replica| {
