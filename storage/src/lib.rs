@@ -14,6 +14,7 @@ pub mod disk;
 pub mod dump;
 pub mod epochs;
 mod error;
+pub mod extent;
 pub mod flush;
 pub mod flusher;
 pub mod ids;

@@ -63,6 +63,7 @@ mod write_back;
 
 pub use compacted::{CompactionState, Followed};
 pub use files::{RequiredFile, verify_files};
+pub use holds::Holder;
 pub use skip_offsets::{OFFSETS_SKIPPED, next_after_loss};
 
 pub use crate::config::{Durability, LogConfig};
@@ -127,7 +128,7 @@ pub struct PartitionLog {
     spare: Option<SpareFile>,
     /// The start of the last segment's age: the timestamp of its first record, or the clock.
     active_since: Option<Timestamp>,
-    /// The snapshot transfers that keep old segments.
+    /// The snapshot transfers and backups that keep old segments.
     holds: Vec<Hold>,
     /// The last applied log start entry. The first index may not move past the batch after it.
     floor_limit: LogIndex,

@@ -55,6 +55,28 @@ pub enum ManifestError {
 }
 
 impl SnapshotManifest {
+    /// The snapshot of a log without batches and members. Like the log of a new group, it starts after index
+    /// 1, so that further replicas are filled by a snapshot.
+    pub fn empty() -> Self {
+        let (index, epoch) = (LogIndex(1), LeaderEpoch(1));
+        Self {
+            index,
+            epoch,
+            end_offset: Offset::ZERO,
+            log_start: LogStart {
+                first_index: index.next(),
+                epoch_before: epoch,
+                offset: Offset::ZERO,
+            },
+            memberships: Vec::new(),
+            segments: Vec::new(),
+            epochs: Epochs::new(epoch, index.next()),
+            producers: Bytes::new(),
+            compacted: None,
+            tombstones_dropped: Offset::ZERO,
+        }
+    }
+
     /// The membership in effect at the snapshot's index.
     pub fn membership(&self) -> Option<&Membership> {
         self.memberships.last().map(|(_, membership)| membership)

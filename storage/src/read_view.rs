@@ -173,12 +173,17 @@ impl ReadView {
         range: Range<LogIndex>,
         max_bytes: u64,
     ) -> Result<Vec<(LogIndex, LeaderEpoch, Bytes)>, ReadError> {
+        self.check_committed(&range)?;
+        read_batches(&self.segments, range, max_bytes, self.recent)
+    }
+
+    pub(crate) fn check_committed(&self, range: &Range<LogIndex>) -> Result<(), ReadError> {
         let (first, last) = (self.first_index, self.committed);
         if range.start < first || range.end > last.next() {
             let index = if range.start < first { range.start } else { range.end.prev() };
             return Err(ReadError::IndexOutOfRange { index, first, last });
         }
-        read_batches(&self.segments, range, max_bytes, self.recent)
+        Ok(())
     }
 
     /// The error for reads beyond the intact part of a damaged log.

@@ -54,6 +54,7 @@ use self::vote_suspension::VoteSuspension;
 
 mod campaign;
 pub mod compaction;
+mod freeze;
 mod install;
 mod log_store;
 mod losses;
@@ -145,6 +146,7 @@ pub struct Replica<W> {
     received: Option<Box<SnapshotReceived>>,
     /// Boxed for the same reason.
     suspension: Option<Box<VoteSuspension>>,
+    frozen: Option<Box<freeze::Deferred>>,
     ticks_since_save: u32,
     /// The replica that campaigns first, if this one was opened with an empty log.
     first_candidate: Option<ReplicaId>,
@@ -270,6 +272,7 @@ impl<W> Replica<W> {
         message: PeerMessage,
         output: &mut Output<W>,
     ) -> Result<(), MessageRefused> {
+        let Some(message) = self.defer_message(message, output) else { return Ok(()) };
         let (leaves_at_rest, from) = (Self::leaves_at_rest(&message), message.from);
         let rests_too = matches!(message.body, PeerBody::Heartbeat { rests: true, .. });
         if self.rests > 0 && matches!(message.body, PeerBody::RequestVote { .. }) {
@@ -517,6 +520,9 @@ impl<W> Replica<W> {
     /// Completes the steps that are durable with `ticket`: notifies raft, and sends the
     /// messages that waited for them.
     fn complete_steps(&mut self, ticket: u64, output: &mut Output<W>) {
+        if self.defer_ticket(ticket) {
+            return;
+        }
         let Some(step) = self.unpersisted.take_steps(ticket) else { return };
         self.active().on_durable(step);
         while let Some(promises) = self.unpersisted.take_promises(step) {

@@ -17,8 +17,8 @@ use vltava_protocol::record::{BatchBuilder, BatchFields, Records, TimestampType}
 use super::{Compacted, CompactionError};
 use crate::disk::sim::{Fault, FaultPlan};
 use crate::ids::ReplicaId;
-use crate::log::Followed;
 use crate::log::model::{Harness, Rng, small};
+use crate::log::{Followed, Holder};
 use crate::manifest::SnapshotManifest;
 use crate::read_view::ReadView;
 use crate::snapshot::SnapshotInstall;
@@ -575,7 +575,7 @@ fn compaction_continues_while_a_follower_fetches_an_earlier_part() {
     history.round();
     let manifest = history.log.log.manifest(history.log.log.committed()).unwrap();
     let offered = read(&history.log.log.view().read(), Offset::ZERO, manifest.end_offset);
-    history.log.log.hold_for(FOLLOWER);
+    history.log.log.hold_for(Holder::Follower(FOLLOWER));
     for _ in 0..10 {
         history.round();
     }
@@ -585,7 +585,7 @@ fn compaction_continues_while_a_follower_fetches_an_earlier_part() {
     let follower = fetch(&history, &manifest, 8);
     assert_eq!(read(&follower.log.view().read(), Offset::ZERO, manifest.end_offset), offered);
     assert_eq!(history.log.log.first_index(), manifest.log_start.first_index);
-    history.log.log.release_for(FOLLOWER);
+    history.log.log.release_for(Holder::Follower(FOLLOWER));
     history.round();
     assert!(history.disk_bytes() < 5_000, "{} bytes are left", history.disk_bytes());
     history.check();
@@ -597,7 +597,7 @@ fn nothing_is_kept_for_followers_on_a_disk_that_is_nearly_full() {
         let mut history = History::new(9);
         history.round();
         if is_held {
-            history.log.log.hold_for(FOLLOWER);
+            history.log.log.hold_for(Holder::Follower(FOLLOWER));
         }
         for _ in 0..40 {
             history.produce();

@@ -44,7 +44,8 @@ impl PartitionLog {
         self.active.id.segment
     }
 
-    pub(crate) fn disk(&self) -> &Arc<dyn Disk> {
+    /// The disk that has the files.
+    pub fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk
     }
 

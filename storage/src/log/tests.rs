@@ -378,11 +378,11 @@ fn a_held_first_index_moves_when_it_is_released() {
     for timestamp in [1000, 2000, 3000] {
         log.produce(&client_batch(1, 500, timestamp)).unwrap();
     }
-    log.log.hold_for(crate::ids::ReplicaId(8));
+    log.log.hold_for(super::Holder::Follower(crate::ids::ReplicaId(8)));
     log.move_start(Offset(2)).unwrap();
     assert_eq!(log.log.first_index(), LogIndex(2));
     log.check();
-    log.log.release_for(crate::ids::ReplicaId(8));
+    log.log.release_for(super::Holder::Follower(crate::ids::ReplicaId(8)));
     assert_eq!(log.log.first_index(), LogIndex(4));
     log.check();
 }

@@ -83,6 +83,7 @@ impl<W> Replica<W> {
             rejections: super::install::Rejections::default(),
             received: None,
             suspension: None,
+            frozen: None,
             ticks_since_save: 0,
             first_candidate: None,
             campaign_in: None,

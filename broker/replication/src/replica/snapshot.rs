@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::ids::{LogIndex, ReplicaId};
-use vltava_storage::log::PartitionLog;
+use vltava_storage::log::{Holder, PartitionLog};
 use vltava_storage::snapshot::{InstallError, SnapshotInstall, SnapshotManifest};
 use vltava_storage::state::Membership;
 
@@ -51,13 +51,13 @@ impl SnapshotsSent {
     /// Keeps the segments of the snapshot at `index`, which was offered to `peer`.
     pub(super) fn offered(&mut self, peer: ReplicaId, index: LogIndex, log: &mut PartitionLog) {
         self.peers.insert(peer, Sent { index, idle_ticks: 0, has_begun: false, matched: None });
-        log.hold_for(peer);
+        log.hold_for(Holder::Follower(peer));
     }
 
     /// Stops keeping the segments of the snapshot at `index`, which `peer` will not fetch.
     pub(super) fn declined(&self, peer: ReplicaId, index: LogIndex, log: &mut PartitionLog) {
         if self.peers.get(&peer).is_some_and(|sent| sent.index == index && sent.matched.is_none()) {
-            log.release_for(peer);
+            log.release_for(Holder::Follower(peer));
         }
     }
 
@@ -98,7 +98,7 @@ impl SnapshotsSent {
         }
         let idle = self.peers.extract_if(.., |_, sent| sent.idle_ticks > STALL_TICKS_MAX);
         let stalled = idle.filter_map(|(peer, sent)| {
-            log.release_for(peer);
+            log.release_for(Holder::Follower(peer));
             sent.matched.is_none().then_some((peer, sent.has_begun))
         });
         stalled.collect()
@@ -108,14 +108,14 @@ impl SnapshotsSent {
     /// snapshot.
     pub(super) fn ended(&mut self, peer: ReplicaId, log: &mut PartitionLog) -> bool {
         let Some(sent) = self.peers.remove(&peer) else { return false };
-        log.release_for(peer);
+        log.release_for(Holder::Follower(peer));
         sent.has_begun && sent.matched.is_none()
     }
 
     /// Stops keeping segments, because this replica no longer leads.
     pub(super) fn end_all(&mut self, log: &mut PartitionLog) {
         while let Some((peer, _)) = self.peers.pop_first() {
-            log.release_for(peer);
+            log.release_for(Holder::Follower(peer));
         }
     }
 

@@ -53,15 +53,21 @@ pub fn continue_alone(
         (0..losses_to_skip(last_term, current_term)).try_for_each(|_| log.skip_offsets())?;
         log.skip_offsets_to(offset_bound)?;
     }
-    let commit = log.last_index();
-    log.commit_to(commit);
     if is_wrong {
         log.forget_terms();
     }
+    become_only_voter(log, current_term);
+    Ok(())
+}
+
+/// Commits all entries of a log that is in no group, skips the terms that lost replicas may have used after
+/// `current_term`, and then makes its replica the only voter.
+pub fn become_only_voter(log: &mut PartitionLog, current_term: u64) {
+    let (replica, commit) = (log.replica(), log.last_index());
+    log.commit_to(commit);
     log.save_vote(VoteState { term: current_term + EPOCHS_AHEAD, vote: 0, commit });
     log.set_membership(commit, Membership::alone(replica));
     log.suspend_vote(None);
-    Ok(())
 }
 
 /// [Skips the offsets](PartitionLog::skip_lost_tail) of a tail that the only replica may have lost, and as
