@@ -298,3 +298,33 @@ fn new_leader_counts_a_learner_as_empty_only_after_it_has_rejected_an_append() {
         assert_eq!(group.replicas[&leader].group().unwrap().may_have_entries(learner), !is_empty);
     }
 }
+
+#[test]
+fn no_replica_commits_until_a_frozen_leader_thaws_or_learns_of_a_lost_tail() {
+    for is_tail_lost in [false, true] {
+        let mut group = Group::new();
+        group.settle();
+        let [leader, follower, _] = REPLICAS;
+        group.drive(leader, |replica, output| {
+            replica.freeze();
+            replica.propose_log_start(Offset::ZERO, output).unwrap();
+        });
+        group.settle();
+        for log in group.replicas.values().map(|replica| replica.log().unwrap()) {
+            assert_eq!((log.committed(), log.last_index()), (FIRST_INDEX, FIRST_INDEX.next()));
+        }
+        group.drive(leader, |replica, output| {
+            assert!(!replica.thaw_if_idle());
+            if is_tail_lost {
+                let body = PeerBody::TailLost { nonce: 1, last_index: FIRST_INDEX, last_term: 2 };
+                replica
+                    .step(PeerMessage { from: follower, to: leader, term: 2, body }, output)
+                    .unwrap();
+                assert!(replica.group().unwrap().matched().contains(&(follower, LogIndex(0))));
+            } else {
+                replica.thaw(output);
+            }
+            assert_eq!(replica.log().unwrap().committed(), FIRST_INDEX.next());
+        });
+    }
+}

@@ -1,0 +1,320 @@
+//! One attempt at a cut, on one node.
+//!
+//! A replica takes part only if it leads in one term from `Prepare` to `Thaw`. So its base and its entries
+//! are from one log. Afterwards the upload needs only the files, whoever leads.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, WeakShared};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
+use vltava_protocol::ids::{LeaderEpoch, TopicId};
+use vltava_replication::replica::Replica;
+use vltava_storage::bugs::{Bug, planted};
+use vltava_storage::log::Holder;
+use vltava_storage::read_view::ReadView;
+use vltava_storage::snapshot::SnapshotManifest;
+
+use super::packer::{Filled, Packer, Source};
+use super::{AgentError, Host, Uploaded};
+use crate::cut::Report;
+use crate::pack::{PartitionKey, Position};
+use crate::runtime::unblock;
+use crate::store::{CLUSTER, Store};
+
+/// The most packs of one upload in memory, including the one that is being filled.
+const PACKS_MAX: usize = 3;
+
+pub(super) struct Attempt<H: Host> {
+    host: Arc<H>,
+    holder: Holder,
+    leaders: OnceLock<BTreeMap<PartitionKey, Leader<H::Handle>>>,
+    is_thawed: AtomicBool,
+    is_ended: AtomicBool,
+    progress: Mutex<Uploaded>,
+    /// The task of the upload, for requests that wait for its end.
+    pub(super) uploading: OnceLock<WeakShared<BoxFuture<'static, ()>>>,
+    /// Whether a request has arrived since the last check for expiry.
+    pub(super) was_requested: AtomicBool,
+}
+
+struct Leader<R> {
+    handle: R,
+    epoch: LeaderEpoch,
+    /// `None` if the partition is excluded, or the upload has taken it.
+    source: Mutex<Option<Result<Source, AgentError>>>,
+    /// The log at the start of the freeze.
+    frozen: OnceLock<(Position, ReadView)>,
+}
+
+impl<H: Host> Attempt<H> {
+    pub(super) fn new(host: Arc<H>, id: u64) -> Self {
+        Self {
+            host,
+            holder: Holder::Backup(id),
+            leaders: OnceLock::new(),
+            is_thawed: AtomicBool::new(false),
+            is_ended: AtomicBool::new(false),
+            progress: Mutex::default(),
+            uploading: OnceLock::new(),
+            was_requested: AtomicBool::new(false),
+        }
+    }
+
+    fn leaders(&self) -> impl Iterator<Item = (&PartitionKey, &Leader<H::Handle>)> {
+        self.leaders.get().into_iter().flatten()
+    }
+
+    fn leader(&self, key: PartitionKey) -> Option<&Leader<H::Handle>> {
+        self.leaders.get()?.get(&key)
+    }
+
+    /// Finds the leaders, and where their uploads start. Blocks on the disk.
+    pub(super) fn prepare(&self, saved: Vec<(PartitionKey, Position)>, excluded: Vec<TopicId>) {
+        let saved: HashMap<_, _> = saved.into_iter().collect();
+        let excluded: HashSet<_> = excluded.into_iter().chain([TopicId::ZERO]).collect();
+        let leaders = self.host.replicas().into_iter().filter_map(|(key, handle)| {
+            let epoch = self.host.lock(&handle, |replica| position_of(replica))?.epoch;
+            let is_saved = !excluded.contains(&key.topic);
+            let source = Mutex::new(is_saved.then(|| self.hold(&handle, saved.get(&key))));
+            Some((key, Leader { handle, epoch, source, frozen: OnceLock::new() }))
+        });
+        self.leaders.get_or_init(|| leaders.collect());
+        if self.is_ended.load(Ordering::SeqCst) {
+            self.end();
+        }
+    }
+
+    /// Holds a log, and takes a base unless the log continues the `saved` position.
+    fn hold(&self, handle: &H::Handle, saved: Option<&Position>) -> Result<Source, AgentError> {
+        if let Some(saved) = saved
+            && self.hold_after(handle, saved)?
+        {
+            return Ok(Source::after(saved.index));
+        }
+        let held = self.host.lock(handle, |replica| {
+            replica.with_log(|log| {
+                log.hold_for(self.holder);
+                (log.manifest(log.state().vote.commit), log.view().read())
+            })
+        });
+        let (manifest, view) = held.ok_or(AgentError::Changed)?;
+        let base = manifest?.encode();
+        // A base that no restore would accept must fail now.
+        let index = SnapshotManifest::decode(&base)?.index;
+        Ok(Source::with_base(index, base, view.snapshot_extents(index)?))
+    }
+
+    /// Holds a log, and returns whether it has the entries after `saved`.
+    fn hold_after(&self, handle: &H::Handle, saved: &Position) -> Result<bool, AgentError> {
+        let held = self.host.lock(handle, |replica| {
+            replica.with_log(|log| {
+                log.hold_for(self.holder);
+                (log.epoch_at(saved.index), log.view().read())
+            })
+        });
+        let (epoch, view) = held.ok_or(AgentError::Changed)?;
+        let Some(epoch) = epoch.filter(|_| saved.index <= view.committed) else { return Ok(false) };
+        // After a loss, a batch that skips offsets can have the index and the epoch of a saved one.
+        Ok(planted(Bug::EntriesContinuedAfterTruncation)
+            || (epoch == saved.epoch && view.end_offset_at(saved.index)? == saved.end_offset))
+    }
+
+    pub(super) fn freeze(&self) {
+        for (_, leader) in self.leaders() {
+            self.host.lock(&leader.handle, |replica| {
+                // This is checked under the lock, so that no replica freezes after a thaw has passed it.
+                if self.is_thawed.load(Ordering::SeqCst) {
+                    return None;
+                }
+                let position = position_of(replica).filter(|it| it.epoch == leader.epoch)?;
+                if !planted(Bug::CutWithoutFreeze) {
+                    replica.freeze();
+                }
+                leader.frozen.set((position, replica.view().read())).ok()
+            });
+        }
+    }
+
+    pub(super) async fn thaw_after(self: Arc<Self>, limit: Duration) {
+        self.host.sleep(limit).await;
+        if !self.is_thawed.load(Ordering::SeqCst) {
+            self.thaw();
+        }
+    }
+
+    /// Ends the freeze, and reports the leaders that have committed nothing since its start.
+    pub(super) fn thaw(&self) -> Vec<Report> {
+        // A second call could end the freeze of another attempt.
+        let is_first = !self.is_thawed.swap(true, Ordering::SeqCst);
+        let mut reports = Vec::new();
+        for (key, leader) in self.leaders() {
+            let has_deferred = self.host.lock(&leader.handle, |replica| {
+                reports.extend(leader.frozen.get().and_then(|(it, _)| report(*key, *it, replica)));
+                Some(is_first && !replica.thaw_if_idle())
+            });
+            if has_deferred == Some(true) {
+                self.host.thaw(&leader.handle);
+            }
+        }
+        reports
+    }
+
+    /// Uploads the logs up to `cut`. The result is in [`Self::progress`].
+    pub(super) async fn upload(
+        self: Arc<Self>,
+        prefix: String,
+        cut: Vec<(PartitionKey, Position)>,
+        pack_bytes: usize,
+    ) {
+        let packer = Packer::new(prefix, pack_bytes, self.sources(&cut));
+        self.progress.lock().total_bytes = packer.estimated_bytes();
+        let result = self.put_all(packer).await;
+        let Uploaded { saved, failed, is_done, .. } = &mut *self.progress.lock();
+        if let Err(error) = result {
+            let known: HashSet<_> = failed.iter().map(|it| it.0).chain(saved.clone()).collect();
+            let rest = cut.iter().filter(|(key, _)| !known.contains(key));
+            failed.extend(rest.map(|(key, _)| (*key, error.to_string())));
+        }
+        *is_done = true;
+    }
+
+    /// The logs that have something to upload. Records the result for the others.
+    fn sources(&self, cut: &[(PartitionKey, Position)]) -> Vec<(PartitionKey, Source)> {
+        let mut sources = Vec::new();
+        for (key, position) in cut {
+            match self.source(*key, position) {
+                Ok(source) if source.is_empty() => self.progress.lock().saved.push(*key),
+                Ok(source) => sources.push((*key, source)),
+                Err(error) => self.fail(*key, &error),
+            }
+        }
+        sources
+    }
+
+    fn source(&self, key: PartitionKey, position: &Position) -> Result<Source, AgentError> {
+        let leader = self.leader(key).ok_or(AgentError::Changed)?;
+        let frozen = leader.frozen.get().filter(|(frozen, _)| frozen == position);
+        let (_, view) = frozen.ok_or(AgentError::Changed)?;
+        let source = leader.source.lock().take().ok_or(AgentError::Changed)??;
+        Ok(source.with_entries(view)?)
+    }
+
+    async fn put_all(self: &Arc<Self>, packer: Packer) -> Result<(), AgentError> {
+        if packer.is_empty() {
+            return Ok(());
+        }
+        let store = self.host.store()?;
+        // This detects a wrong URL or a directory that is not mounted on this node.
+        store.head(CLUSTER).await?;
+        let attempt = self.clone();
+        let mut stored = stream::try_unfold(packer, move |packer| attempt.clone().fill(packer))
+            .map_ok(move |filled| put(store.clone(), filled))
+            .try_buffered(PACKS_MAX)
+            .boxed();
+        while let Some(Filled { pack, finished, .. }) = stored.try_next().await? {
+            // The pack comes first, so that no response has a saved partition without all its pieces.
+            self.progress.lock().packs.extend(pack);
+            for (key, result) in finished {
+                match result {
+                    Ok(()) => self.progress.lock().saved.push(key),
+                    Err(error) => self.fail(key, &error.into()),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Fills the next pack, and releases the logs that end in it.
+    async fn fill(
+        self: Arc<Self>,
+        mut packer: Packer,
+    ) -> Result<Option<(Filled, Packer)>, AgentError> {
+        if packer.is_empty() {
+            return Ok(None);
+        }
+        if self.is_ended.load(Ordering::SeqCst) {
+            return Err(AgentError::Unknown);
+        }
+        let host = self.host.clone();
+        let work = move || {
+            let filled = packer.fill();
+            for leader in filled.finished.iter().filter_map(|(key, _)| self.leader(*key)) {
+                self.release(leader);
+            }
+            Some((filled, packer))
+        };
+        Ok(unblock(&*host, work).await?)
+    }
+
+    fn fail(&self, key: PartitionKey, error: &AgentError) {
+        if let (AgentError::Read(error), Some(leader)) = (error, self.leader(key))
+            && error.is_damage()
+        {
+            self.host.on_damage(&leader.handle, &error.to_string());
+        }
+        self.progress.lock().failed.push((key, error.to_string()));
+    }
+
+    /// The state of the upload, without the first `known_packs`.
+    pub(super) fn progress(&self, known_packs: usize) -> Uploaded {
+        let progress = self.progress.lock();
+        Uploaded {
+            packs: progress.packs.iter().skip(known_packs).cloned().collect(),
+            saved: progress.saved.clone(),
+            failed: progress.failed.clone(),
+            ..*progress
+        }
+    }
+
+    /// Stops the upload, and releases all logs. Blocks on the disk.
+    pub(super) fn end(&self) {
+        self.is_ended.store(true, Ordering::SeqCst);
+        for (_, leader) in self.leaders() {
+            self.release(leader);
+        }
+    }
+
+    fn release(&self, leader: &Leader<H::Handle>) {
+        self.host.lock(&leader.handle, |it| it.with_log(|log| log.release_for(self.holder)));
+    }
+}
+
+async fn put(store: Arc<dyn Store>, mut filled: Filled) -> Result<Filled, AgentError> {
+    let data = std::mem::take(&mut filled.data);
+    if let Some(pack) = &filled.pack {
+        store.put(&pack.name, data).await?;
+    }
+    Ok(filled)
+}
+
+/// The position of a leader that has committed an entry of its own term.
+fn position_of<W>(replica: &Replica<W>) -> Option<Position> {
+    let log = replica.group().filter(|group| group.is_confirmed())?.log();
+    Some(Position {
+        index: log.committed(),
+        epoch: replica.leading()?,
+        end_offset: log.high_watermark(),
+        log_start: log.state().log_start.offset,
+    })
+}
+
+/// The report of a leader that is still at `position`.
+fn report<W>(key: PartitionKey, position: Position, replica: &Replica<W>) -> Option<Report> {
+    let now = position_of(replica)?;
+    if (now.index, now.epoch) != (position.index, position.epoch) && !planted(Bug::CutWithoutFreeze)
+    {
+        return None;
+    }
+    let members = replica.membership();
+    Some(Report {
+        key,
+        leader: replica.id(),
+        position,
+        voters: members.voters,
+        outgoing: members.outgoing,
+    })
+}

@@ -1,0 +1,238 @@
+//! Writes the pieces of one partition to its log. Each step can be repeated after an error.
+
+use bytes::Bytes;
+use vltava_protocol::ids::{LeaderEpoch, Offset};
+use vltava_protocol::record::batch::split_batches;
+use vltava_protocol::record::control::{InternalBatch, InternalKind};
+use vltava_replication::replica::unclean_recovery::become_only_voter;
+use vltava_storage::ids::LogIndex;
+use vltava_storage::log::{
+    AppendError, Durability, OFFSETS_SKIPPED, PartitionLog, ReadError, next_after_loss,
+};
+use vltava_storage::snapshot::{InstallError, ManifestError, SnapshotInstall, SnapshotManifest};
+
+use crate::pack::{PartitionKey, PieceKind, Position};
+
+/// One step appends entries until they have this size.
+const STEP_BYTES: usize = 1 << 20;
+/// The most offsets that a log skips. Each billion takes a batch.
+const SKIPPED_MAX: i64 = 100_000 * OFFSETS_SKIPPED;
+/// A later epoch would leave too few for the restored partition.
+const EPOCH_MAX: i32 = i32::MAX - 1_000_000;
+
+/// A log to load.
+#[derive(Debug)]
+pub struct Target {
+    pub key: PartitionKey,
+    /// A new log that starts at index 1 and has no members, or what a crash has left of it.
+    pub log: PartitionLog,
+    /// The position in the point; `None` if the point has no records of the partition.
+    pub position: Option<Position>,
+    /// The highest end offset in any point. The log continues at least a billion offsets later.
+    pub highest_offset: Offset,
+    /// The highest epoch in any point. The log skips as many more as after a loss.
+    pub highest_epoch: LeaderEpoch,
+}
+
+/// Why a log cannot be loaded.
+#[derive(Debug, thiserror::Error)]
+pub enum TargetError {
+    #[error("the disk is full")]
+    DiskFull,
+    #[error("the backup is inconsistent: {0}")]
+    Inconsistent(&'static str),
+    #[error(transparent)]
+    Manifest(#[from] ManifestError),
+    #[error(transparent)]
+    Install(#[from] InstallError),
+    #[error(transparent)]
+    Append(#[from] AppendError),
+    #[error(transparent)]
+    Read(#[from] ReadError),
+}
+
+/// Whether the log of a [`Target`] is complete, so that its replica may start.
+pub fn is_loaded(log: &PartitionLog) -> bool {
+    !log.state().memberships.is_empty()
+}
+
+pub(super) struct Loading {
+    pub(super) target: Target,
+    /// The base, while its segments are being written.
+    install: Option<Box<SnapshotInstall>>,
+}
+
+impl Loading {
+    pub(super) fn new(mut target: Target) -> Self {
+        if !is_loaded(&target.log) {
+            // A complete log must not lose a tail. Its replica sets the topic's durability.
+            target.log.set_durability(Durability::Fsync);
+            target.log.suspend_vote(None);
+        }
+        Self { target, install: None }
+    }
+
+    fn has_base(&self) -> bool {
+        self.target.log.last_index() > LogIndex(0)
+    }
+
+    /// Whether the log lacks any part of a piece. A piece with entries ends with the index `end`.
+    pub(super) fn lacks(&self, kind: PieceKind, end: LogIndex) -> bool {
+        match (kind, &self.install) {
+            (PieceKind::Entries { .. }, _) => self.target.log.last_index() < end,
+            (_, None) => !self.has_base(),
+            (PieceKind::Base, Some(_)) => false,
+            (PieceKind::Segment { base_index, position }, Some(install)) => {
+                install.missing() <= Some((base_index, position))
+            }
+        }
+    }
+
+    /// Writes a piece, or its first entries. Returns the written bytes, and the kind of the rest.
+    pub(super) fn write(
+        &mut self,
+        kind: PieceKind,
+        data: &Bytes,
+    ) -> Result<(usize, PieceKind), TargetError> {
+        self.prepare_to_write()?;
+        match kind {
+            PieceKind::Base => self.begin_base(SnapshotManifest::decode(data)?)?,
+            PieceKind::Segment { base_index, position } => {
+                let install = self.install.take();
+                let mut install =
+                    install.ok_or(TargetError::Inconsistent("a segment has no base"))?;
+                let written = install.write_chunk(base_index, position, data);
+                self.continue_base(install, written)?;
+            }
+            PieceKind::Entries { first } => return self.append(first, data),
+        }
+        Ok((data.len(), kind))
+    }
+
+    fn prepare_to_write(&mut self) -> Result<(), TargetError> {
+        let log = &mut self.target.log;
+        if log.disk().is_short() {
+            return Err(TargetError::DiskFull);
+        }
+        // The same bytes are written again, so the seal need not be durable first.
+        log.seal_failed_write()?;
+        log.failed_write_sealed();
+        Ok(())
+    }
+
+    fn begin_base(&mut self, mut manifest: SnapshotManifest) -> Result<(), TargetError> {
+        let is_too_late = self.target.position.is_some_and(|it| manifest.index > it.index);
+        require(!is_too_late, "the base ends after the point")?;
+        manifest.memberships.clear();
+        let install = SnapshotInstall::begin(&self.target.log, manifest)?;
+        self.continue_base(Box::new(install), Ok(()))
+    }
+
+    /// Installs the base if it is complete. Removes its files after an error.
+    fn continue_base(
+        &mut self,
+        mut install: Box<SnapshotInstall>,
+        written: Result<(), InstallError>,
+    ) -> Result<(), TargetError> {
+        if written.is_ok() && install.missing().is_some() {
+            self.install = Some(install);
+            return Ok(());
+        }
+        if let Err(error) = written.and_then(|()| install.finish()) {
+            install.abandon();
+            return Err(error.into());
+        }
+        Ok(self.target.log.install(*install)?)
+    }
+
+    fn append(&mut self, first: LogIndex, data: &Bytes) -> Result<(usize, PieceKind), TargetError> {
+        let last = self.target.log.last_index();
+        require(self.has_base() && first <= last.next(), "a part of the log is missing")?;
+        let (mut index, mut bytes, mut batches) = (first, 0, Vec::new());
+        for batch in split_batches(data) {
+            let (header, batch) = batch.map_err(AppendError::from)?;
+            bytes += batch.len();
+            if index > last {
+                batches.push((index, header.leader_epoch, batch));
+            }
+            index = index.next();
+            if bytes >= STEP_BYTES {
+                break;
+            }
+        }
+        let is_in_point = self.target.position.is_some_and(|it| index.prev() <= it.index);
+        require(is_in_point, "the entries end after the point")?;
+        self.target.log.append_all(&batches)?;
+        apply(&mut self.target.log)?;
+        Ok((bytes, PieceKind::Entries { first: index }))
+    }
+
+    /// Checks the end of the log, skips the numbers that the source may have used, and marks it as loaded.
+    pub(super) fn finish(&mut self) -> Result<(), TargetError> {
+        if is_loaded(&self.target.log) {
+            return Ok(());
+        }
+        self.prepare_to_write()?;
+        if self.target.position.is_none() && !self.has_base() {
+            self.begin_base(SnapshotManifest::empty())?;
+        }
+        require(self.has_base(), "the base is incomplete")?;
+        let Target { log, position, highest_offset, highest_epoch, .. } = &mut self.target;
+        apply(log)?;
+        if let Some(position) = position {
+            // After a crash, batches that skip offsets may already follow.
+            let is_reached = log.epoch_at(position.index) == Some(position.epoch)
+                && log.view().read().end_offset_at(position.index)? == position.end_offset;
+            require(is_reached, "the log does not end at the point")?;
+            // The repair of a damaged log can keep a log start without its entry.
+            move_start(log, position.index, Some(position.log_start))?;
+        }
+        let used = position.unwrap_or_default().end_offset.max(*highest_offset);
+        let epoch = log.epochs().last().max(*highest_epoch);
+        let has_room = used.0.saturating_sub(log.end_offset().0) <= SKIPPED_MAX
+            && used.0 <= i64::MAX - SKIPPED_MAX
+            && (0..=EPOCH_MAX).contains(&epoch.0);
+        require(has_room, "the highest offset or epoch is out of range")?;
+        log.skip_offsets_to(next_after_loss(used))?;
+        // After a crash, the term may already be saved, and the highest epoch may have expired since.
+        log.forget_terms();
+        become_only_voter(log, epoch.0 as u64);
+        Ok(())
+    }
+}
+
+/// Commits and applies all entries. Only those that move the log start take effect. Memberships are those of
+/// the source. Tombstones must stay, because this log still has the records that they delete.
+fn apply(log: &mut PartitionLog) -> Result<(), TargetError> {
+    let last = log.last_index();
+    log.commit_to(last);
+    for index in (log.state().vote.commit.next().0..=last.0).map(LogIndex) {
+        if log.internal_at(index) == Some(InternalKind::LogStart) {
+            let batch = log.batches(index..index.next(), u64::MAX)?.pop();
+            let parsed = batch.and_then(|(.., batch)| InternalBatch::parse(&batch).ok());
+            move_start(
+                log,
+                index,
+                parsed.and_then(|(_, body)| InternalBatch::parse_log_start(&body)),
+            )?;
+        }
+    }
+    log.set_applied(last);
+    Ok(())
+}
+
+fn move_start(
+    log: &mut PartitionLog,
+    index: LogIndex,
+    offset: Option<Offset>,
+) -> Result<(), TargetError> {
+    let offset = offset.filter(|offset| *offset <= log.high_watermark());
+    let offset = offset.ok_or(TargetError::Inconsistent("a log start is invalid"))?;
+    log.set_applied(index.max(log.state().vote.commit));
+    log.apply_log_start(index, offset);
+    Ok(())
+}
+
+fn require(is_true: bool, otherwise: &'static str) -> Result<(), TargetError> {
+    if is_true { Ok(()) } else { Err(TargetError::Inconsistent(otherwise)) }
+}
