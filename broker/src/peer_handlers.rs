@@ -57,6 +57,7 @@ use vltava_node::peers::request::relay::Relay;
 use vltava_node::peers::request::{Call, PeerRefusal, PeerRequest, Reply, newer};
 use vltava_node::peers::{Peers, membership};
 use vltava_node::registry::RegistryRequest;
+use vltava_node::restores::{self, ReportRestore};
 use vltava_node::stream_port::offsets;
 use vltava_node::stream_port::partition_access::append_for;
 use vltava_node::stream_port::remote::open_for;
@@ -265,6 +266,7 @@ static HANDLERS: &[Handler] = &[
         let topic = access.topic(Operation::Read, it.topic)?;
         topic.read_held_here(it).await?
     }),
+    handler!(|cx, _: ReportRestore| restores::report(cx.node()?)),
 ];
 
 /// Reports whether a pipeline runs on this node.

@@ -53,6 +53,7 @@ use vltava_node::peers::tls::NodeTlsError;
 use vltava_node::pipelines::Pipelines;
 use vltava_node::registry::RegistryRuntime;
 use vltava_node::resources::Resources;
+use vltava_node::restores::Restores;
 use vltava_node::security::guesses::Guesses;
 use vltava_node::security::issued::IssueError;
 use vltava_node::security::oauth::IdentityProvider;
@@ -316,6 +317,7 @@ async fn start_node(
         quotas: Arc::new(ClientQuotas::new(&config)),
         audit: Audit::new(&config, clock.clone(), metrics.audit.clone()),
         guesses: Guesses::of(&config),
+        restores: Restores::default(),
         rollout: Rollout::default(),
         verdict: VerdictSource::default(),
         policy,
@@ -615,6 +617,7 @@ impl RunningNode {
         node.peers.set_addresses(&BTreeMap::new());
         tracing::info!(partitions = node.partitions.all().len(), "closing the logs");
         let ending = tasks::spawn_blocking(move || {
+            node.restores.stop();
             threads.close(&node.partitions);
             #[cfg(feature = "otlp")]
             node.otlp.stop();

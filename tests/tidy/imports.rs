@@ -31,6 +31,7 @@ const NODE_LAYERS: &[&str] = &[
     "pipelines",
     "indexes",
     "workers",
+    "restores",
     "access",
     "listener",
     "stream_port",

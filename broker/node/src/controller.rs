@@ -59,6 +59,7 @@ pub mod producer_ids;
 mod quotas;
 mod reconcile;
 pub mod repair;
+mod restore;
 mod schemas;
 mod statements;
 pub mod unclean;

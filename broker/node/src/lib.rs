@@ -31,6 +31,7 @@ use crate::peers::Peers;
 use crate::pipelines::Pipelines;
 use crate::registry::RegistryRuntime;
 use crate::resources::Resources;
+use crate::restores::Restores;
 use crate::security::guesses::Guesses;
 use crate::security::issued::IssuedCertificate;
 use crate::security::oauth::IdentityProvider;
@@ -54,6 +55,7 @@ pub mod peers;
 pub mod pipelines;
 pub mod registry;
 pub mod resources;
+pub mod restores;
 pub mod security;
 pub mod statements;
 pub mod store;
@@ -91,6 +93,7 @@ pub struct Node {
     pub quotas: Arc<ClientQuotas>,
     pub audit: Audit,
     pub guesses: Guesses,
+    pub restores: Restores,
     pub rollout: Rollout,
     pub verdict: VerdictSource,
     /// The certificates, if a listener uses TLS.

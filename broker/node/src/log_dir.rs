@@ -80,6 +80,10 @@ pub enum OpenError {
          `vltava cluster recover`"
     )]
     Deleted,
+    #[error(
+        "the records that were restored are missing from the data directory: restore into a new cluster"
+    )]
+    NotLoaded,
 }
 
 impl OpenError {
@@ -497,6 +501,11 @@ impl LogDir {
         self.recovered.lock().replicas.get(&replica).is_some_and(|state| {
             state.has_parted || state.partition.is_some_and(|known| known != partition)
         })
+    }
+
+    /// Whether recovery has found a replica that knows its group, and it is not open yet.
+    pub fn has_members(&self, replica: ReplicaId) -> bool {
+        self.recovered.lock().replicas.get(&replica).is_some_and(|it| !it.memberships.is_empty())
     }
 
     /// Takes the replicas that recovery found and that will never be opened. Their files stay.

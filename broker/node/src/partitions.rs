@@ -35,6 +35,7 @@ use crate::telemetry::metrics::RaftMetrics;
 pub mod intact;
 mod opening;
 pub mod removal;
+pub(crate) mod restoring;
 
 /// How many partitions transfer their leadership at the same time.
 const TRANSFER_AT_ONCE: usize = 50;
@@ -279,7 +280,7 @@ impl Partitions {
             }
             changed && !is_first
         };
-        let mut changed: Vec<_> = if inherited_changed {
+        let mut changed: Vec<_> = if inherited_changed || before.restore != image.restore {
             image.topics().cloned().collect()
         } else {
             image.topics_unlike(before).cloned().collect()
@@ -370,7 +371,7 @@ impl Partitions {
         let mut partitions = Vec::new();
         for (index, partition) in topic.partitions.iter().enumerate() {
             let Some(replica) = partition.replica_on(self.node) else { continue };
-            if self.by_replica(replica).is_some() {
+            if self.by_replica(replica).is_some() || self.awaits_restore(image, replica) {
                 continue;
             }
             let identity = Identity {
@@ -383,6 +384,8 @@ impl Partitions {
             };
             let tp = identity.tp.clone();
             let checked = self.log_dir.check_not_deleted(image, replica);
+            let checked =
+                checked.and_then(|()| self.check_loaded(image, topic, partition, replica));
             let opened = checked.and_then(|()| self.open(identity.clone(), partition, &config));
             let opened = match opened {
                 Err(OpenError::Recover(damage @ RecoverError::Damaged { .. })) => {

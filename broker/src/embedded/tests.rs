@@ -345,7 +345,7 @@ async fn restore_allows_reads_when_it_is_ready_and_writes_when_it_is_finished() 
     let (access, group_zero) = (Access::new(node.clone(), THIS_NODE), node.controller.group_zero());
     let rejected = ErrorCode::PolicyViolation;
     for (phase, is_readable, written, group_error) in [
-        (Some(Phase::Recovering), false, Err(rejected), ErrorCode::CoordinatorLoadInProgress),
+        (Some(Phase::Importing), false, Err(rejected), ErrorCode::CoordinatorLoadInProgress),
         (Some(Phase::Ready), true, Err(rejected), rejected),
         (None, true, Ok(Offset(1)), ErrorCode::NotCoordinator),
     ] {

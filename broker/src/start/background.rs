@@ -13,6 +13,7 @@ use vltava_node::background::registry::RegistryKeeper;
 use vltava_node::background::rollout::ReadinessCheck;
 use vltava_node::background::scrubber::Scrubber;
 use vltava_node::background::threads::Housekeeper;
+use vltava_node::restores::RestoreDriver;
 use vltava_node::statements::StatementTasks;
 
 /// The background tasks of a node. Dropping this stops them.
@@ -25,6 +26,7 @@ pub(super) type BackgroundTasks = (
     StatementTasks,
     RegistryKeeper,
     AuditWriter,
+    RestoreDriver,
     ReadinessCheck,
     Indexer,
 );
@@ -40,6 +42,7 @@ pub(super) fn start(node: &Arc<Node>, collector: &Collector) -> BackgroundTasks 
         StatementTasks::start(node),
         RegistryKeeper::start(node),
         AuditWriter::start(node),
+        RestoreDriver::start(node),
         ReadinessCheck::start(node),
         Indexer::start(node),
     )

@@ -15,9 +15,10 @@ mod merge;
 mod source;
 
 pub use super::balance::unfilled_partitions;
+pub use merge::{is_selected, sentence};
 pub use source::Source;
 
-/// Starts a restore, with the phase and the notes decided here. Rejects it if its [`import`] would fail.
+/// Starts a restore, sets its phase, and adds to its notes. Rejects it if its [`import`] would fail.
 pub fn start(
     image: &MetadataImage,
     restore: Restore,
@@ -31,9 +32,10 @@ pub fn start(
             return Err(rejection(format!("the restore point has no data topic {name:?}")));
         }
     }
-    let restore = Restore { phase: Phase::Importing, ..restore };
+    let mut restore = Restore { phase: Phase::Importing, ..restore };
     let notes = merge::merge(image, &restore, source, config, balance)?.notes;
-    Ok((Some(MetadataRecord::Restore { state: Some(Restore { notes, ..restore }) }), ()))
+    restore.notes.extend(notes);
+    Ok((Some(MetadataRecord::Restore { state: Some(restore) }), ()))
 }
 
 /// Imports the metadata of the source, and enters [`Phase::Loading`] with the last record. If only some of

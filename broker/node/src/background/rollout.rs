@@ -15,7 +15,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use vltava_metadata::image::PartitionImage;
-use vltava_protocol::ids::NodeId;
+use vltava_metadata::restore::Phase;
+use vltava_protocol::ids::{NodeId, TopicId};
 use vltava_storage::ids::ReplicaId;
 
 pub use self::decide::Intent;
@@ -265,8 +266,11 @@ impl Round {
     /// them during joint consensus.
     fn quorums(&self, node: &Node) -> (Vec<Arc<Partition>>, Vec<Quorum>) {
         let (mut partitions, mut quorums) = (Vec::new(), Vec::new());
+        // No client is served yet, and filling the replicas of a restore can take hours.
+        let is_restoring = node.follower.image().is_restoring_before(Phase::Ready);
         for_each_replica(node, |replica, partition| {
             let local = node.partitions.by_replica(replica);
+            let local = local.filter(|it| !is_restoring || it.topic_id() == TopicId::ZERO);
             let Some(local) = local.filter(|it| !it.leadership().is_offline && !it.is_retired())
             else {
                 return;

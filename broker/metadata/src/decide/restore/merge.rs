@@ -190,12 +190,7 @@ impl Merger<'_> {
 
     /// Whether a topic is part of the restore, and is not imported yet.
     fn lacks(&self, name: &str, id: TopicId) -> bool {
-        let is_selected = |names: &BTreeSet<String>| match TopicKind::of(name) {
-            TopicKind::Data => names.contains(name),
-            kind => !kind.belongs_to_pipeline(),
-        };
-        self.restore.topics.as_ref().is_none_or(is_selected)
-            && self.target.topic_by_id(id).is_none()
+        is_selected(self.restore.topics.as_ref(), name) && self.target.topic_by_id(id).is_none()
     }
 
     /// Gives each partition a founder: on the node of its placement group, or else round-robin from the
@@ -290,7 +285,16 @@ impl Merger<'_> {
     }
 }
 
-fn sentence(text: &str, names: &BTreeSet<String>) -> String {
+/// Whether a restore of these [topics](Restore::topics) includes the topic `name`.
+pub fn is_selected(topics: Option<&BTreeSet<String>>, name: &str) -> bool {
+    topics.is_none_or(|names| match TopicKind::of(name) {
+        TopicKind::Data => names.contains(name),
+        kind => !kind.belongs_to_pipeline(),
+    })
+}
+
+/// One of the [notes](Restore::notes): a text, and the first of the names to which it applies.
+pub fn sentence(text: &str, names: &BTreeSet<String>) -> String {
     let first: Vec<_> = names.iter().take(NAMES_MAX).map(String::as_str).collect();
     match names.len() - first.len() {
         0 => format!("{text}: {}.", first.join(", ")),

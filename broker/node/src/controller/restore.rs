@@ -1,0 +1,43 @@
+//! The changes of the metadata that make up a restore. [`restore`] decides on them.
+
+use vltava_metadata::MetadataImage;
+use vltava_metadata::decide::ControlError;
+use vltava_metadata::decide::restore::{self, Source};
+use vltava_metadata::restore::{Phase, Restore};
+
+use super::Controller;
+
+impl Controller {
+    /// Returns the restore with all its notes.
+    pub(crate) async fn start_restore(
+        &self,
+        wanted: &Restore,
+        source: &Source,
+    ) -> Result<Restore, ControlError> {
+        let decide = |image: &MetadataImage| {
+            vec![restore::start(image, wanted.clone(), source, &self.config, &self.balance(image))]
+        };
+        self.change(decide).await?.remove(0)?;
+        Ok(self.image().restore.as_deref().unwrap_or(wanted).clone())
+    }
+
+    /// Fails unless this node leads group 0: the records may be too many for a request to the leader.
+    pub(crate) async fn import(&self, source: &Source) -> Result<(), ControlError> {
+        let decide = |image: &MetadataImage| {
+            restore::import(image, source, &self.config, &self.balance(image))
+        };
+        self.change_here(decide).await?.into_iter().flatten().collect()
+    }
+
+    pub(crate) async fn advance_restore(&self, completed: Phase) -> Result<(), ControlError> {
+        self.change(|image| vec![Ok((restore::advance(image, completed), ()))]).await?.remove(0)
+    }
+
+    pub(crate) async fn finish_restore(&self) -> Result<(), ControlError> {
+        self.change(|image| vec![restore::finish(image)]).await?.remove(0)
+    }
+
+    pub(crate) fn unfilled_partitions(&self, image: &MetadataImage) -> usize {
+        restore::unfilled_partitions(image, &self.balance(image))
+    }
+}

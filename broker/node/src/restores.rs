@@ -1,0 +1,112 @@
+//! Runs a [restore](vltava_metadata::restore). Nothing here checks a permission.
+//!
+//! ```text
+//!              every node                     the leader of group 0
+//! Importing                                   appends the metadata of the point
+//! Loading      loads and starts its founders  waits until all partitions have a leader
+//! Recovering   ends its transactions          waits for that, and for the other replicas
+//! ```
+//!
+//! **Invariant:** the source's store is only read, and only if this node's `store.restore.urls` allows it.
+//!
+//! The progress is in group 0 and in the logs, so each node continues after a crash. A step that fails is
+//! reported and retried, and never skipped.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use vltava_metadata::decide::ControlError;
+use vltava_metadata::restore::{Phase, Restore};
+use vltava_remote::catalog::Wanted;
+use vltava_remote::names::PointId;
+
+use self::backup::Backup;
+pub use self::driver::RestoreDriver;
+pub use self::local::Restores;
+pub use self::progress::{Report, ReportRestore, Status, report};
+use crate::Node;
+use crate::controller::Controller;
+
+mod backup;
+mod driver;
+mod error;
+mod local;
+mod progress;
+
+/// The pause between two checks of the other nodes.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a command waits for a node to apply the newest metadata.
+const APPLY_WAIT: Duration = Duration::from_secs(5);
+
+/// A restore that has just started.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Started {
+    pub restore: Restore,
+    pub point: PointId,
+    /// The newer points that cannot be used, with the reasons. The notes of the restore name them too.
+    pub passed_over: Vec<(PointId, String)>,
+}
+
+/// Selects a point, and starts to restore it. `controller` may have an audit event for that change.
+pub async fn start(
+    node: &Node,
+    controller: &Controller,
+    url: &str,
+    at: Wanted,
+    topics: Option<BTreeSet<String>>,
+    accepts_incomplete: bool,
+) -> Result<Started, ControlError> {
+    let backup = Backup::choose(&node.stores, url, at, accepts_incomplete).await;
+    let backup = backup.map_err(|error| ControlError::Request(error.to_string()))?;
+    let point = backup.point.id;
+    let restore = Restore {
+        url: backup.url.to_string(),
+        point: point.object(),
+        time: point.time,
+        notes: backup.notes(topics.as_ref()),
+        topics,
+        phase: Phase::Importing,
+    };
+    let restore = controller.start_restore(&restore, &backup.source()?).await?;
+    tracing::info!(url = %backup.url, point = %point.serial, "started a restore");
+    Ok(Started { restore, point, passed_over: backup.passed_over })
+}
+
+/// Asks all nodes for their progress. Returns `None` if no restore is in progress.
+pub async fn status(node: &Node) -> Option<Status> {
+    if !node.follower.is_restoring() {
+        // Another node may just have started one. Without a leader, the local metadata must do.
+        let _ = tokio::time::timeout(APPLY_WAIT, node.controller.newest_image()).await;
+    }
+    Status::collect(node).await
+}
+
+/// Puts the restored cluster into service, and waits until the running nodes accept records. Until then they
+/// respond with an error that clients do not retry.
+pub async fn finish(node: &Node, controller: &Controller) -> Result<(), ControlError> {
+    controller.finish_restore().await?;
+    tracing::info!("finished the restore");
+    let image = node.follower.image();
+    let has_applied = |(id, report): &(_, Option<Report>)| match report {
+        Some(report) => report.applied >= image.applied,
+        None => !node.peers.is_alive(*id),
+    };
+    let applied = async {
+        while !progress::ask_all(node, &image).await.iter().all(has_applied) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    if tokio::time::timeout(APPLY_WAIT, applied).await.is_err() {
+        tracing::warn!(
+            "a node has not applied the end of the restore yet, and may still reject records"
+        );
+    }
+    Ok(())
+}
+
+/// The restore, if this node's metadata has it in this phase.
+fn in_phase(node: &Node, phase: Phase) -> Option<Arc<Restore>> {
+    node.follower.image().restore.clone().filter(|restore| restore.phase == phase)
+}

@@ -1,0 +1,142 @@
+//! Reads the manifests of a restore point. That runs on the store's threads, since they can be large.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use vltava_metadata::decide::ControlError;
+use vltava_metadata::decide::restore::{Source, is_selected, sentence};
+use vltava_metadata::records::MetadataRecord;
+use vltava_metadata::restore::Restore;
+use vltava_protocol::ids::PartitionIndex;
+use vltava_remote::catalog::{Catalog, Choice, Point, Wanted};
+use vltava_remote::load::Target;
+use vltava_remote::manifest::{Highest, ReadError};
+use vltava_remote::names::PointId;
+use vltava_remote::pack::PartitionKey;
+use vltava_remote::store::Store;
+use vltava_storage::log::PartitionLog;
+
+use super::error::RestoreError;
+use crate::store::{StoreUrl, Stores};
+
+/// The most characters of an item in a note. Its text comes from the store.
+const ITEM_CHARS_MAX: usize = 300;
+
+const PASSED_OVER: &str = "These newer points were passed over";
+const UNREADABLE: &str =
+    "Offsets and ids may be assigned again if they are far higher in these manifests";
+const OLDER: &str = "The point is incomplete, and has an earlier state of these partitions";
+const MISSING: &str = "The point is incomplete, and these partitions are restored empty";
+const EXCLUDED: &str = "These topics were not backed up, and are restored empty";
+
+/// A restore point, and its store.
+pub(super) struct Backup {
+    pub(super) url: StoreUrl,
+    pub(super) store: Arc<dyn Store>,
+    pub(super) point: Point,
+    pub(super) passed_over: Vec<(PointId, String)>,
+    highest: Highest,
+    /// The errors of the manifests whose numbers `highest` lacks.
+    unreadable: Vec<ReadError>,
+}
+
+impl Backup {
+    /// Reads the newest usable point that matches.
+    pub(super) async fn choose(
+        stores: &Arc<Stores>,
+        url: &str,
+        wanted: Wanted,
+        accepts_incomplete: bool,
+    ) -> Result<Self, RestoreError> {
+        let url = stores.resolve(&stores.restore_url(url)?).await?;
+        let store = stores.open(&url);
+        let read = async move {
+            let mut catalog = Catalog::list(&*store).await?;
+            let Choice { point, passed_over } = catalog.choose(wanted, accepts_incomplete).await?;
+            let Some(point) = point else {
+                let newest = passed_over.first().map(with_reason);
+                return Err(newest.map_or(RestoreError::NoPoint, RestoreError::Unusable));
+            };
+            let (highest, unreadable) = catalog.highest(&point).await?;
+            Ok(Self { url, store: store.clone(), point, passed_over, highest, unreadable })
+        };
+        stores.threads.run(Box::pin(read)).await?
+    }
+
+    /// Reads the point of a running restore.
+    pub(super) async fn read(
+        stores: &Arc<Stores>,
+        restore: &Restore,
+    ) -> Result<Self, RestoreError> {
+        let url = stores.restore_url(&restore.url)?;
+        let id = PointId::of_object(&restore.point).ok_or(RestoreError::NoPoint)?;
+        let store = stores.open(&url);
+        let read = async move {
+            let mut catalog = Catalog::list(&*store).await?;
+            let point = catalog.read(id).await?;
+            let (highest, unreadable) = catalog.highest(&point).await?;
+            for error in &unreadable {
+                tracing::warn!(%error, "cannot read the highest offsets and ids of another restore point");
+            }
+            let (store, passed_over) = (store.clone(), Vec::new());
+            Ok::<_, RestoreError>(Self { url, store, point, passed_over, highest, unreadable })
+        };
+        stores.threads.run(Box::pin(read)).await?
+    }
+
+    /// The metadata to import.
+    pub(super) fn source(&self) -> Result<Source, ControlError> {
+        let Highest { partitions, next_producer_id, schema_id } = &self.highest;
+        Source::new(&self.point.metadata, *next_producer_id, *schema_id, |topic, partition| {
+            partitions.get(&PartitionKey { topic, partition }).map(|(_, epoch)| *epoch)
+        })
+    }
+
+    /// What to load into the log of a partition.
+    pub(super) fn target(&self, key: PartitionKey, log: PartitionLog) -> Target {
+        let position = self.point.state.positions.get(&key).copied();
+        let (highest_offset, highest_epoch) =
+            self.highest.partitions.get(&key).copied().unwrap_or_default();
+        Target { key, log, position, highest_offset, highest_epoch }
+    }
+
+    /// The [notes](Restore::notes) on what a restore of these topics will lack.
+    pub(super) fn notes(&self, topics: Option<&BTreeSet<String>>) -> Vec<String> {
+        let state = &self.point.state;
+        let (mut older, mut missing, mut excluded) = (Vec::new(), Vec::new(), Vec::new());
+        for record in &self.point.metadata {
+            let MetadataRecord::TopicState { name, id, partitions, .. } = record else { continue };
+            if !is_selected(topics, name) {
+                continue;
+            }
+            for partition in (0..partitions.len() as i32).map(PartitionIndex) {
+                let key = PartitionKey { topic: *id, partition };
+                match (state.stale.binary_search(&key).is_ok(), state.positions.contains_key(&key))
+                {
+                    (true, true) => older.push(format!("{name}-{partition}")),
+                    (true, false) => missing.push(format!("{name}-{partition}")),
+                    (false, false) => excluded.push(name.clone()),
+                    (false, true) => {}
+                }
+            }
+        }
+        let notes = [
+            note(PASSED_OVER, self.passed_over.iter().map(with_reason)),
+            note(UNREADABLE, self.unreadable.iter().map(ToString::to_string)),
+            note(OLDER, older),
+            note(MISSING, missing),
+            note(EXCLUDED, excluded),
+        ];
+        notes.into_iter().flatten().collect()
+    }
+}
+
+fn with_reason((point, reason): &(PointId, String)) -> String {
+    format!("{} ({reason})", point.serial)
+}
+
+fn note(text: &str, items: impl IntoIterator<Item = String>) -> Option<String> {
+    let shorten = |item: String| item.chars().take(ITEM_CHARS_MAX).collect::<String>();
+    let items: BTreeSet<_> = items.into_iter().map(shorten).collect();
+    (!items.is_empty()).then(|| sentence(text, &items))
+}

@@ -1,0 +1,148 @@
+//! The progress of a restore on all nodes. The operator sees the same numbers that end each phase.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use vltava_metadata::MetadataImage;
+use vltava_metadata::image::TRANSACTIONS_TOPIC;
+use vltava_metadata::restore::{Phase, Restore};
+use vltava_protocol::ids::{NodeId, Offset, PartitionIndex};
+
+use crate::partition::Leadership;
+use crate::{Node, peer_request};
+
+peer_request!(57, ReportRestore -> Report, Duration::from_secs(3));
+
+/// Asks a node for its progress. It is only sent once a restore has started, so from cluster version 6 on.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct ReportRestore;
+
+/// The response to [`ReportRestore`].
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Report {
+    /// How far the node has applied the metadata.
+    pub(super) applied: Offset,
+    bytes: Option<(u64, u64)>,
+    /// The number of restored partitions that it leads. A founder leads only once its log is durable.
+    led: usize,
+    settled: Vec<PartitionIndex>,
+    error: Option<String>,
+}
+
+/// The progress of the cluster.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Status {
+    pub restore: Restore,
+    /// The loaded and the total bytes in [`Phase::Loading`], if all nodes have reported theirs.
+    pub bytes: Option<(u64, u64)>,
+    /// The partitions that are loaded and have a leader, and all partitions. Both are 0 during the import.
+    pub partitions: (usize, usize),
+    /// The partitions that lack a replica. They wait for a node that is down or full, unless it is drained.
+    pub unfilled_partitions: usize,
+    /// The coordinator partitions whose transactions are not known to have ended.
+    pub unsettled_shards: usize,
+    pub errors: BTreeMap<NodeId, String>,
+    pub unresponsive: Vec<NodeId>,
+}
+
+impl Status {
+    pub(super) async fn collect(node: &Node) -> Option<Self> {
+        let image = node.follower.image();
+        let restore = image.restore.as_deref()?.clone();
+        let mut bytes = (restore.phase == Phase::Loading).then_some((0_u64, 0_u64));
+        let (mut led, mut settled) = (0_usize, BTreeSet::<PartitionIndex>::new());
+        let (mut errors, mut unresponsive) = (BTreeMap::new(), Vec::new());
+        for (id, report) in ask_all(node, &image).await {
+            let Some(report) = report else {
+                bytes = None;
+                unresponsive.push(id);
+                continue;
+            };
+            let both = bytes.zip(report.bytes);
+            bytes =
+                both.map(|(sum, own)| (sum.0.saturating_add(own.0), sum.1.saturating_add(own.1)));
+            led = led.saturating_add(report.led);
+            settled.extend(report.settled);
+            errors.extend(report.error.map(|error| (id, error)));
+        }
+        let total = if restore.phase == Phase::Importing { 0 } else { image.partition_count() };
+        let shards = image.topic(TRANSACTIONS_TOPIC).filter(|_| restore.phase < Phase::Ready);
+        Some(Self {
+            restore,
+            bytes,
+            partitions: (led.min(total), total),
+            unfilled_partitions: node.controller.unfilled_partitions(&image),
+            unsettled_shards: shards
+                .map_or(0, |it| it.partitions.len())
+                .saturating_sub(settled.len()),
+            errors,
+            unresponsive,
+        })
+    }
+
+    /// The count of leaders is exact while the logs are loaded, because each partition has one replica then.
+    pub(super) fn is_phase_complete(&self) -> bool {
+        let are_all_led = self.partitions.0 == self.partitions.1;
+        match self.restore.phase {
+            Phase::Loading => are_all_led,
+            Phase::Recovering => {
+                are_all_led && self.unfilled_partitions == 0 && self.unsettled_shards == 0
+            }
+            Phase::Importing | Phase::Ready => false,
+        }
+    }
+}
+
+/// This node's progress.
+pub fn report(node: &Node) -> Report {
+    let image = node.follower.image();
+    // The topics from before the import must not count.
+    let is_imported = image.is_restoring() && !image.is_restoring_before(Phase::Loading);
+    let led = node.partitions.all().into_iter().filter(|partition| {
+        let Leadership { is_leader, confirmed, is_offline, .. } = partition.leadership();
+        let is_restored = is_imported && image.topic_by_id(partition.topic_id()).is_some();
+        is_restored && is_leader && confirmed && !is_offline
+    });
+    let (led, settled) = (led.count(), node.restores.settled.lock().clone());
+    let error = node.restores.error().or_else(|| obstacle(node));
+    Report { applied: image.applied, bytes: node.restores.bytes(), led, settled, error }
+}
+
+/// A problem of the node that stalls the restore although none of its steps fails.
+fn obstacle(node: &Node) -> Option<String> {
+    let Node { partitions, follower, transactions, .. } = node;
+    let flush_failure = partitions.log_dir().flush_failure.lock().clone();
+    if partitions.is_disk_failed() {
+        Some("the disk has failed".to_owned())
+    } else if partitions.log_dir().disk.is_short() {
+        Some("the disk is full".to_owned())
+    } else if let Some(failure) = follower.failure() {
+        Some(failure.to_string())
+    } else if let Some(replica) = partitions.unopened().first() {
+        Some(format!("cannot open the log of {}: {}", replica.tp, replica.error))
+    } else if !partitions.damaged().is_empty() {
+        Some("a replica is damaged or out of service: see `vltava doctor`".to_owned())
+    } else if let Some(failure) = transactions.contexts().iter().find_map(|it| it.failure()) {
+        Some(format!("cannot load the transactions: {failure}"))
+    } else {
+        flush_failure
+    }
+}
+
+/// The report of each node, or `None` if it does not respond.
+pub(super) async fn ask_all(node: &Node, image: &MetadataImage) -> Vec<(NodeId, Option<Report>)> {
+    let requests: Vec<_> = image.brokers.keys().map(|id| ask(node, *id)).collect();
+    join_all(requests).await
+}
+
+async fn ask(node: &Node, id: NodeId) -> (NodeId, Option<Report>) {
+    if id == node.node_id {
+        (id, Some(report(node)))
+    } else if node.peers.is_alive(id) {
+        (id, node.peers.ask(id, &ReportRestore).await.ok())
+    } else {
+        (id, None)
+    }
+}
