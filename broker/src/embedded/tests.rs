@@ -12,11 +12,13 @@ use vltava_metadata::restore::{Phase, Restore};
 use vltava_metadata::security::Operation;
 use vltava_monitor::collect::health_problems;
 use vltava_node::access::Access;
+use vltava_node::background::rollout::unready_reason;
 use vltava_node::partition::admission::Writer;
 use vltava_node::peers::request::THIS_NODE;
+use vltava_node::restores;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{
-    Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Timestamp,
+    Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Timestamp, TopicId,
 };
 use vltava_protocol::messages::ProduceRequest;
 use vltava_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
@@ -337,32 +339,75 @@ async fn abandoned_request_does_not_affect_others() {
     }
 }
 
+fn restore_in(phase: Option<Phase>) -> MetadataRecord {
+    let state = phase.map(|phase| Restore {
+        url: "s3://forbidden/cluster".to_owned(),
+        point: String::new(),
+        time: Timestamp(7),
+        topics: None,
+        phase,
+        notes: Vec::new(),
+    });
+    MetadataRecord::Restore { state }
+}
+
+/// Commits a record without the controller's checks, and waits until it is applied.
+async fn commit(node: &Node, record: &MetadataRecord) {
+    let group_zero = node.controller.group_zero();
+    let batch = batch_of(&record.encode(), &BatchFields::default());
+    let admission = group_zero.admit(Writer::Coordinator(group_zero.leadership().epoch)).unwrap();
+    let appended = group_zero.append(&admission, &Validated::own(batch), Timestamp(7)).unwrap();
+    node.follower.reached(appended.base_offset.next()).await.unwrap();
+}
+
+#[tokio::test]
+async fn founder_that_cannot_be_loaded_is_reported_and_does_not_start_empty() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = Config::new().data_dir(dir.path());
+    let broker = Broker::start_async(config.clone()).await.unwrap();
+    let node = broker.node();
+    commit(node, &restore_in(Some(Phase::Importing))).await;
+    let topic = MetadataRecord::Topic {
+        name: "t".to_owned(),
+        id: TopicId(uuid::Uuid::from_u128(7)),
+        partitions: vec![vec![(node.follower.image().next_replica_id, node.node_id.0)]],
+        config: [].into(),
+    };
+    commit(node, &topic).await;
+    commit(node, &restore_in(Some(Phase::Loading))).await;
+    broker.shutdown();
+
+    let broker = Broker::start_async(config).await.unwrap();
+    let node = broker.node();
+    let is_ready_and_stalled = async {
+        while node.restores.error().is_none() || unready_reason(node).is_some() {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(LIMIT, is_ready_and_stalled).await.unwrap();
+    let status = restores::status(node).await.unwrap();
+    assert_eq!((status.restore.phase, status.bytes), (Phase::Loading, None));
+    assert!(status.errors[&node.node_id].contains("store.restore.urls"), "{status:?}");
+    assert!(node.partitions.unopened().is_empty(), "waiting is no failure of the replica");
+
+    commit(node, &restore_in(Some(Phase::Recovering))).await;
+    assert!(node.partitions.get("t", PartitionIndex(0)).is_none());
+    assert!(node.partitions.unopened()[0].error.contains("restore into a new cluster"));
+}
+
 #[tokio::test]
 async fn restore_allows_reads_when_it_is_ready_and_writes_when_it_is_finished() {
     let broker = Broker::start_async(Config::new()).await.unwrap();
     send(&broker, "t").await.unwrap();
     let (node, index) = (broker.node(), PartitionIndex(0));
-    let (access, group_zero) = (Access::new(node.clone(), THIS_NODE), node.controller.group_zero());
+    let access = Access::new(node.clone(), THIS_NODE);
     let rejected = ErrorCode::PolicyViolation;
     for (phase, is_readable, written, group_error) in [
         (Some(Phase::Importing), false, Err(rejected), ErrorCode::CoordinatorLoadInProgress),
         (Some(Phase::Ready), true, Err(rejected), rejected),
         (None, true, Ok(Offset(1)), ErrorCode::NotCoordinator),
     ] {
-        let state = phase.map(|phase| Restore {
-            url: String::new(),
-            point: String::new(),
-            time: Timestamp(7),
-            topics: None,
-            phase,
-            notes: Vec::new(),
-        });
-        let batch = batch_of(&MetadataRecord::Restore { state }.encode(), &BatchFields::default());
-        let admission =
-            group_zero.admit(Writer::Coordinator(group_zero.leadership().epoch)).unwrap();
-        let appended = group_zero.append(&admission, &Validated::own(batch), Timestamp(7)).unwrap();
-        node.follower.reached(appended.base_offset.next()).await.unwrap();
-
+        commit(node, &restore_in(phase)).await;
         let topic = access.topic(Operation::Write, "t").unwrap();
         assert_eq!(topic.partition(index).is_ok(), is_readable, "{phase:?}");
         let batch = batch_of(b"x", &BatchFields::default());

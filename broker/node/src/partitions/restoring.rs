@@ -38,8 +38,8 @@ impl Unloaded {
 }
 
 impl Partitions {
-    /// Whether a replica that is not open must wait for the restore. A node that replays the import opens not
-    /// even loaded ones: a coordinator would take the topics that are still missing for deleted.
+    /// Whether a replica that is not open must wait for the restore. While a node replays the import, even
+    /// loaded ones wait, because a coordinator could treat the missing topics as deleted.
     pub(super) fn awaits_restore(&self, image: &MetadataImage, replica: ReplicaId) -> bool {
         image.is_restoring_before(Phase::Loading)
             || image.is_restoring_before(Phase::Recovering) && !self.log_dir.has_members(replica)

@@ -42,6 +42,11 @@ impl Restores {
 
     /// Blocks until the current write has ended, and prevents further ones. Call it before the logs close.
     pub fn stop(&self) {
+        if self.is_stopped.is_locked() {
+            tracing::info!(
+                "waiting for a step of the restore; the verification of a large log takes long"
+            );
+        }
         *self.is_stopped.write() = true;
     }
 
