@@ -35,6 +35,7 @@ use vltava_node::access::share::ShareRecords;
 use vltava_node::access::transaction::{AbortTransaction, VerifyTransaction};
 use vltava_node::audit::topic::AppendAudit;
 use vltava_node::background::rollout::{self, ReportReplicas};
+use vltava_node::backups::BackupStep;
 use vltava_node::controller::repair::VerifyReplica;
 use vltava_node::controller::repair::batches::{BatchCopy, CopyBatch};
 use vltava_node::controller::unclean::DescribeLogs;
@@ -54,7 +55,7 @@ use vltava_node::peers::messages::{
 };
 use vltava_node::peers::reads::{Opened, Read};
 use vltava_node::peers::request::relay::Relay;
-use vltava_node::peers::request::{Call, PeerRefusal, PeerRequest, Reply, newer};
+use vltava_node::peers::request::{Call, PeerRefusal, PeerRequest, Reply, THIS_NODE, newer};
 use vltava_node::peers::{Peers, membership};
 use vltava_node::registry::RegistryRequest;
 use vltava_node::restores::{self, ReportRestore};
@@ -78,6 +79,8 @@ const REQUEST_BYTES_MAX: usize = 1 << 20;
 const LIST_BYTES_MAX: usize = 8 << 20;
 /// The same for new metadata records, since one of them may contain a topic with all its partitions.
 const METADATA_BYTES_MAX: usize = 64 << 20;
+/// The same for a step of a backup, which has up to 200 bytes for each partition of the cluster.
+const BACKUP_BYTES_MAX: usize = 64 << 20;
 /// The response to an append while this node is starting, which makes the sender retry.
 const STARTING: Refused = Refused::new(u8::MAX, 0);
 
@@ -267,6 +270,13 @@ static HANDLERS: &[Handler] = &[
         topic.read_held_here(it).await?
     }),
     handler!(|cx, _: ReportRestore| restores::report(cx.node()?)),
+    handler!(|cx, it: BackupStep| {
+        if cx.by != THIS_NODE {
+            return Err(ErrorCode::ClusterAuthorizationFailed.into());
+        }
+        cx.node()?.backups.respond(it).await
+    })
+    .up_to(BACKUP_BYTES_MAX),
 ];
 
 /// Reports whether a pipeline runs on this node.

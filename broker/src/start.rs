@@ -37,6 +37,7 @@ use vltava_node::audit::Audit;
 use vltava_node::background::rollout::Rollout;
 use vltava_node::background::threads::Threads;
 use vltava_node::background::{audit, leader_balance, scrubber};
+use vltava_node::backups::Backups;
 use vltava_node::clock::Clock;
 use vltava_node::controller::Controller;
 use vltava_node::controller::follower::{FollowError, Follower, Following};
@@ -298,6 +299,7 @@ async fn start_node(
     let markers = coordinators::markers(&controller, &groups, &partitions, &peers, &clock);
     let registry =
         RegistryRuntime::new(&controller, &partitions, &peers, &clock, &live_config, &resources);
+    let stores = Stores::new(config.store()?, metrics.store.clone());
     let node = Arc::new(Node {
         #[cfg(feature = "otlp")]
         otlp: Otlp::start(flags.node_id, &metrics, &clock, &log_dir.failures),
@@ -310,7 +312,8 @@ async fn start_node(
         pipelines: Arc::new(Pipelines::new(&config, &resources)),
         indexes: Indexes::default(),
         workers,
-        stores: Stores::new(config.store()?, metrics.store.clone()),
+        backups: Backups::new(partitions.clone(), &stores, &cluster.id),
+        stores,
         resources,
         validator: Validator::default(),
         commits: Commits::new(sealed.keys().cloned().collect()),
@@ -337,11 +340,8 @@ async fn start_node(
     });
     let collector = Collector::new(&node);
     peer_handlers.serve(&node, &collector);
-    let mut registering = cluster::Registering::default();
-    if can_follow {
-        let info = listeners::broker_info(&node.config, &listeners, &own_address);
-        registering = observe_metadata(&node, &cluster, info).await?;
-    }
+    let info = listeners::broker_info(&node.config, &listeners, &own_address);
+    let registering = observe_metadata(&node, &cluster, info, can_follow).await?;
     let background = background::start(&node, &collector);
     let servers = listeners::serve(listeners, |it, access| tls.of(it, access), &node, &faults);
     let servers = servers.map_err(StartError::Thread)?;
@@ -366,7 +366,11 @@ async fn observe_metadata(
     node: &Arc<Node>,
     cluster: &Cluster,
     info: BrokerInfo,
+    can_follow: bool,
 ) -> Result<cluster::Registering, StartError> {
+    if !can_follow {
+        return Ok(cluster::Registering::default());
+    }
     let Node { follower, controller, partitions, peers, live_config, .. } = &**node;
     // Subscribers see a change in this order.
     let live = live_config.clone();
@@ -613,6 +617,7 @@ impl RunningNode {
         node.transactions.shutdown().await;
         node.groups.shutdown().await;
         drop(peer_listener);
+        node.backups.stop().await;
         node.stores.threads.stop().await;
         node.peers.set_addresses(&BTreeMap::new());
         tracing::info!(partitions = node.partitions.all().len(), "closing the logs");

@@ -32,6 +32,7 @@ const NODE_LAYERS: &[&str] = &[
     "indexes",
     "workers",
     "restores",
+    "backups",
     "access",
     "listener",
     "stream_port",

@@ -17,6 +17,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tokio::sync::OwnedMutexGuard;
 use vltava_metadata::MetadataImage;
 use vltava_metadata::audit::Event;
 use vltava_metadata::config::BrokerConfig;
@@ -496,6 +497,14 @@ impl Controller {
         }
         self.append_all(epoch, records).await?;
         Ok(MetadataAppend::Appended { end: self.group_zero.view().high_watermark })
+    }
+
+    /// Blocks all changes until the guard is dropped, and waits until the image has the earlier ones. Fails
+    /// unless this node leads group 0 in `epoch`.
+    pub async fn turn(&self, epoch: LeaderEpoch) -> Result<OwnedMutexGuard<()>, ControlError> {
+        let appending = self.appending.clone().lock_owned().await;
+        let is_leader = self.wait_until_applied().await? == epoch;
+        is_leader.then_some(appending).ok_or(ControlError::Log(ErrorCode::NotController))
     }
 
     /// Plans to skip the metadata record at `offset`. Fails unless that record has stopped this node.

@@ -19,6 +19,7 @@ use crate::access::validation::Validator;
 use crate::access::verdict::VerdictSource;
 use crate::audit::Audit;
 use crate::background::rollout::Rollout;
+use crate::backups::Backups;
 use crate::clock::Clock;
 use crate::controller::Controller;
 use crate::controller::follower::Follower;
@@ -42,6 +43,7 @@ use crate::workers::Workers;
 pub mod access;
 pub mod audit;
 pub mod background;
+pub mod backups;
 pub mod clock;
 pub mod controller;
 pub mod coordinator;
@@ -87,6 +89,7 @@ pub struct Node {
     pub indexes: Indexes,
     pub workers: Arc<Workers>,
     pub stores: Arc<Stores>,
+    pub backups: Backups,
     pub resources: Arc<Resources>,
     pub validator: Validator,
     pub commits: Commits,

@@ -482,6 +482,16 @@ impl Partition {
         self.is_retired.load(Ordering::Relaxed)
     }
 
+    /// Runs a call without output under the lock. It does not count as activity of a quiescent group.
+    pub(crate) fn with_replica<R>(&self, call: impl FnOnce(&mut Replica<Sender>) -> R) -> R {
+        call(&mut self.replica.lock())
+    }
+
+    /// Ends the freeze of a backup.
+    pub(crate) fn thaw(&self) {
+        self.drive(Replica::thaw);
+    }
+
     /// Runs a call under the lock, then sends answers and wakes waiters without it.
     fn drive<R>(&self, call: impl FnOnce(&mut Replica<Sender>, &mut Output<Sender>) -> R) -> R {
         self.drive_locked(self.replica.lock(), call)

@@ -139,9 +139,10 @@ struct Peer {
     clock_ahead_ms: Mutex<Option<i64>>,
     /// Its last report of its secrets and authorities.
     keys: Mutex<Option<KeyIds>>,
-    /// The connections that carry requests, and those that carry reads.
+    /// The connections that carry requests, reads, and the requests of backups.
     requests: Arc<Pool>,
     reads: Arc<Pool>,
+    backups: Arc<Pool>,
 }
 
 /// The node that is expected at an address.
@@ -375,6 +376,7 @@ impl Peers {
             keys: Mutex::default(),
             requests: Arc::new(Pool::new(listener::REQUESTS_MAX)),
             reads: Arc::new(Pool::new(listener::READS_MAX)),
+            backups: Arc::new(Pool::new(listener::REQUESTS_MAX)),
         }
     }
 

@@ -28,6 +28,8 @@ mod directory;
 mod http;
 mod threads;
 
+/// The number of threads for requests.
+const THREADS: usize = 2;
 /// The maximum number of entries in a listing.
 const LISTED_MAX: usize = 2_000_000;
 /// The maximum number of prefixes that are searched for a cluster.
@@ -65,7 +67,13 @@ impl Stores {
         variables: Vec<(String, String)>,
     ) -> Arc<Self> {
         let file_operations = Arc::new(Semaphore::new(FILE_OPERATIONS_MAX));
-        Arc::new(Self { threads: Threads::default(), config, variables, metrics, file_operations })
+        Arc::new(Self {
+            threads: Threads::new("store", THREADS),
+            config,
+            variables,
+            metrics,
+            file_operations,
+        })
     }
 
     /// Returns the prefix of a cluster in `store.url`.

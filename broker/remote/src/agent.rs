@@ -68,6 +68,11 @@ pub trait Host: Runtime + 'static {
 
     /// Runs a task until it ends or the node stops.
     fn spawn(&self, task: BoxFuture<'static, ()>);
+
+    /// Starts to measure a freeze. The agent calls the result when the last replica has thawed.
+    fn measure_freeze(&self) -> Box<dyn FnOnce() + Send> {
+        Box::new(|| {})
+    }
 }
 
 /// Why a request, or the upload of a partition, has failed.

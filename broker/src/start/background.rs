@@ -13,6 +13,7 @@ use vltava_node::background::registry::RegistryKeeper;
 use vltava_node::background::rollout::ReadinessCheck;
 use vltava_node::background::scrubber::Scrubber;
 use vltava_node::background::threads::Housekeeper;
+use vltava_node::backups::BackupTask;
 use vltava_node::restores::RestoreDriver;
 use vltava_node::statements::StatementTasks;
 
@@ -29,6 +30,7 @@ pub(super) type BackgroundTasks = (
     RestoreDriver,
     ReadinessCheck,
     Indexer,
+    BackupTask,
 );
 
 pub(super) fn start(node: &Arc<Node>, collector: &Collector) -> BackgroundTasks {
@@ -45,6 +47,7 @@ pub(super) fn start(node: &Arc<Node>, collector: &Collector) -> BackgroundTasks 
         RestoreDriver::start(node),
         ReadinessCheck::start(node),
         Indexer::start(node),
+        BackupTask::start(node),
     )
 }
 

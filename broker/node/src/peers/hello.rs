@@ -50,6 +50,8 @@ pub enum Purpose {
     Appends,
     /// Reads of partitions that the listener leads: by pipelines and, from cluster version 6 on, by clients.
     PipelineReads,
+    /// From cluster version 6 on: the requests of backups, which must not wait for those of clients.
+    Backups,
 }
 
 /// The dialer's message.

@@ -31,8 +31,8 @@ use crate::resources::Use;
 use crate::telemetry::failures::Failures;
 use crate::{tasks, wakeups};
 
-/// The maximum number of connections that one member may use for requests. It has one more for each
-/// lane, one for appends, and one for the reads of records.
+/// The maximum number of connections that one member may use for requests, and again for backups. It has
+/// one more for each lane, one for appends, and one for the reads of records.
 pub(super) const REQUESTS_MAX: usize = 8;
 /// The same for requests that may wait for records, and must not hold up the others.
 pub(super) const READS_MAX: usize = 1024;
@@ -104,7 +104,7 @@ impl Caller {
     fn most(self) -> usize {
         match self {
             Self::Unauthenticated(_) => UNAUTHENTICATED_MAX / 2,
-            Self::Member(_, Purpose::Requests) => REQUESTS_MAX,
+            Self::Member(_, Purpose::Requests | Purpose::Backups) => REQUESTS_MAX,
             Self::Member(_, Purpose::Reads) => READS_MAX,
             // If a node connects again, it has lost the previous connection.
             Self::Member(..) => 1,
@@ -292,7 +292,7 @@ async fn serve_connection(
         return Ok(());
     }
     match hello.purpose {
-        Purpose::Requests | Purpose::Reads => loop {
+        Purpose::Requests | Purpose::Reads | Purpose::Backups => loop {
             respond(shared, &mut stream, &mut intake, hello, slot).await?;
         },
         Purpose::Appends => {

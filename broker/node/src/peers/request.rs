@@ -203,6 +203,7 @@ impl Peers {
     async fn exchange_with_node(&self, node: NodeId, request: &Encoded) -> io::Result<Reply> {
         let pool = self.nodes.read().get(&node).map(|peer| match request.purpose {
             Purpose::Reads => peer.reads.clone(),
+            Purpose::Backups => peer.backups.clone(),
             _ => peer.requests.clone(),
         });
         let pool = pool.ok_or_else(|| io::Error::other(format!("node {node} is unknown")))?;

@@ -324,6 +324,7 @@ async fn secret_alone_cannot_impersonate_a_node() {
         Purpose::Requests,
         Purpose::Appends,
         Purpose::PipelineReads,
+        Purpose::Backups,
         Purpose::Frames(Lane::Control),
     ] {
         let hello = Hello::new(identity(2), purpose);

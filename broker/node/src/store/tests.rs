@@ -73,7 +73,7 @@ async fn only_abandoned_partial_files_are_removed() {
 
 #[tokio::test]
 async fn hung_mount_times_out_and_does_not_prevent_a_stop() {
-    let (threads, permits) = (Threads::default(), Arc::new(Semaphore::new(1)));
+    let (threads, permits) = (Threads::new("store", THREADS), Arc::new(Semaphore::new(1)));
     let directory = Directory::new(&url_of(Path::new("/")), permits.clone());
     let (_release, released) = std::sync::mpsc::channel::<()>();
     let hung = threads.run(Box::pin(async move {

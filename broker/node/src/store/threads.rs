@@ -1,4 +1,4 @@
-//! The store's own runtime.
+//! A runtime apart from that of the clients, for the store or for backups.
 
 use std::time::Duration;
 
@@ -11,13 +11,16 @@ use vltava_remote::store::StoreError;
 use super::failed;
 use crate::tasks::{self, Task};
 
-const THREADS: usize = 2;
 /// How long a stop waits for a thread that is blocked, for example by a mount.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Threads that start when they are first used. Dropping this does not wait for them.
-#[derive(Debug, Default)]
-pub struct Threads(Mutex<State>);
+#[derive(Debug)]
+pub struct Threads {
+    name: &'static str,
+    count: usize,
+    state: Mutex<State>,
+}
 
 #[derive(Debug, Default)]
 struct State {
@@ -26,9 +29,13 @@ struct State {
 }
 
 impl Threads {
+    pub(crate) fn new(name: &'static str, count: usize) -> Self {
+        Self { name, count, state: Mutex::default() }
+    }
+
     /// Returns the runtime, for [`tasks::spawn_on`].
     pub fn handle(&self) -> Result<Handle, StoreError> {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         if state.is_stopped {
             return Err(failed("the node is stopping"));
         }
@@ -36,8 +43,8 @@ impl Threads {
             return Ok(runtime.handle().clone());
         }
         let built = Builder::new_multi_thread()
-            .worker_threads(THREADS)
-            .thread_name("store")
+            .worker_threads(self.count)
+            .thread_name(self.name)
             .enable_all()
             .build();
         let runtime = built.map_err(|error| failed(format!("cannot start threads: {error}")))?;
@@ -57,7 +64,7 @@ impl Threads {
     /// Aborts all tasks, and rejects new ones.
     pub async fn stop(&self) {
         let state =
-            std::mem::replace(&mut *self.0.lock(), State { runtime: None, is_stopped: true });
+            std::mem::replace(&mut *self.state.lock(), State { runtime: None, is_stopped: true });
         if let Some(runtime) = state.runtime {
             drop(tasks::spawn_blocking(move || runtime.shutdown_timeout(STOP_TIMEOUT)).await);
         }
@@ -66,7 +73,7 @@ impl Threads {
 
 impl Drop for Threads {
     fn drop(&mut self) {
-        if let Some(runtime) = self.0.get_mut().runtime.take() {
+        if let Some(runtime) = self.state.get_mut().runtime.take() {
             runtime.shutdown_background();
         }
     }

@@ -33,6 +33,7 @@ pub(super) struct Attempt<H: Host> {
     holder: Holder,
     leaders: OnceLock<BTreeMap<PartitionKey, Leader<H::Handle>>>,
     is_thawed: AtomicBool,
+    on_thawed: Mutex<Option<Box<dyn FnOnce() + Send>>>,
     is_ended: AtomicBool,
     progress: Mutex<Uploaded>,
     /// The task of the upload, for requests that wait for its end.
@@ -57,6 +58,7 @@ impl<H: Host> Attempt<H> {
             holder: Holder::Backup(id),
             leaders: OnceLock::new(),
             is_thawed: AtomicBool::new(false),
+            on_thawed: Mutex::default(),
             is_ended: AtomicBool::new(false),
             progress: Mutex::default(),
             uploading: OnceLock::new(),
@@ -124,6 +126,7 @@ impl<H: Host> Attempt<H> {
     }
 
     pub(super) fn freeze(&self) {
+        self.on_thawed.lock().get_or_insert_with(|| self.host.measure_freeze());
         for (_, leader) in self.leaders() {
             self.host.lock(&leader.handle, |replica| {
                 // This is checked under the lock, so that no replica freezes after a thaw has passed it.
@@ -159,6 +162,9 @@ impl<H: Host> Attempt<H> {
             if has_deferred == Some(true) {
                 self.host.thaw(&leader.handle);
             }
+        }
+        if is_first && let Some(on_thawed) = self.on_thawed.lock().take() {
+            on_thawed();
         }
         reports
     }

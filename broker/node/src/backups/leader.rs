@@ -1,0 +1,107 @@
+//! Gives the coordinator of backups the metadata, the time and the other nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
+use vltava_metadata::MetadataImage;
+use vltava_metadata::records::MetadataRecord;
+use vltava_protocol::ids::{LeaderEpoch, NodeId, Timestamp};
+use vltava_remote::agent::{POLL_WAIT, Request, Response};
+use vltava_remote::cluster::{Cluster, Settings, Turn};
+
+use crate::Node;
+use crate::peers::hello::Purpose;
+use crate::peers::request::PeerRequest;
+
+/// How long an agent may take to respond, apart from its wait for an upload.
+const STEP_TIMEOUT: Duration = Duration::from_secs(15);
+/// The same for `Prepare`, which may read from every log.
+const PREPARE_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// A request of the coordinator of backups to the agent of a node.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct BackupStep(pub(super) Request);
+
+impl PeerRequest for BackupStep {
+    const API: u8 = 58;
+    const PURPOSE: Purpose = Purpose::Backups;
+    type Response = Response;
+
+    fn timeout(&self) -> Duration {
+        match self.0 {
+            Request::Prepare { .. } => PREPARE_TIMEOUT,
+            Request::Upload { .. } | Request::Poll { .. } => POLL_WAIT + STEP_TIMEOUT,
+            Request::Freeze { .. } | Request::Thaw { .. } | Request::End { .. } => STEP_TIMEOUT,
+        }
+    }
+}
+
+/// This node as the leader of group 0 in one epoch.
+pub(super) struct Leader {
+    pub(super) node: Arc<Node>,
+    pub(super) epoch: LeaderEpoch,
+}
+
+#[async_trait]
+impl Cluster for Leader {
+    fn now(&self) -> Timestamp {
+        self.node.clock.now()
+    }
+
+    fn steady_ms(&self) -> i64 {
+        self.node.clock.steady().0
+    }
+
+    async fn sleep(&self, duration: Duration) {
+        tokio::time::sleep(duration).await;
+    }
+
+    fn random(&self) -> u64 {
+        random()
+    }
+
+    fn settings(&self) -> Settings {
+        Settings::of(&self.node.live_config.get())
+    }
+
+    fn image(&self) -> Arc<MetadataImage> {
+        self.node.follower.image()
+    }
+
+    fn nodes(&self) -> Vec<NodeId> {
+        let image = self.image();
+        let members = image.controllers.members.iter().map(|member| NodeId(member.node));
+        let mut nodes: Vec<_> = members.filter(|node| self.node.peers.is_alive(*node)).collect();
+        nodes.sort_unstable();
+        nodes.dedup();
+        nodes
+    }
+
+    async fn turn(&self) -> Result<Turn, String> {
+        let guard = self.node.controller.turn(self.epoch).await.map_err(|it| it.to_string())?;
+        Ok(Turn { image: self.image(), epoch: self.epoch, guard: Box::new(guard) })
+    }
+
+    async fn commit_tokens(&self, tokens: Vec<String>) -> Result<(), String> {
+        let _turn = self.turn().await?;
+        let records = [MetadataRecord::StoreTokens { tokens }];
+        self.node.controller.append_all(self.epoch, &records).await.map_err(|it| it.to_string())
+    }
+
+    async fn ask(&self, node: NodeId, request: Request) -> Result<Response, String> {
+        let step = BackupStep(request);
+        if node != self.node.node_id {
+            return self.node.peers.ask(node, &step).await.map_err(|error| error.to_string());
+        }
+        let response = tokio::time::timeout(step.timeout(), self.node.backups.respond(step));
+        response.await.map_err(|_| "timed out".to_owned())
+    }
+}
+
+pub(super) fn random() -> u64 {
+    // Each half has a few fixed bits, at different positions.
+    let (high, low) = uuid::Uuid::new_v4().as_u64_pair();
+    high ^ low
+}
