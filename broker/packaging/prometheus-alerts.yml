@@ -77,3 +77,10 @@ groups:
         annotations:
           summary: "Data on {{ $labels.instance }} is damaged"
           description: "vltava doctor names the partition and the remedy"
+      - alert: VltavaBackupOverdue
+        expr: max(vltava_backup_interval_seconds) > 0 unless min(vltava_backup_age_seconds) <= 3 * max(vltava_backup_interval_seconds)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The newest complete restore point is older than three intervals, missing or unknown"
+          description: "For the cause: vltava doctor"

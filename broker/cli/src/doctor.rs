@@ -84,6 +84,9 @@ fn print(overview: &Overview, lists_all: bool) -> Result<(), CommandError> {
             "Not checked: {omitted}. Each node checks only those with the greatest lag."
         ))?;
     }
+    if let Some(newest) = overview.backup {
+        output::line(&format!("{}.", newest.describe()))?;
+    }
     let Overview { groups_total, groups_late, groups_unknown, topics, nodes, nodes_total, .. } =
         overview;
     let unknown =

@@ -11,6 +11,7 @@ pub mod action;
 pub mod alerting;
 pub mod alerts;
 pub mod audit;
+pub mod backups;
 pub mod group_report;
 pub mod health;
 pub mod limits;

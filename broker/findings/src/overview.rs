@@ -5,6 +5,7 @@ use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
 
+use crate::backups::NewestPoint;
 use crate::rules::{About, Commands, FINDINGS_MAX, Finding, LATE_MS, Level, findings};
 use crate::stats::{
     ClientStats, GroupKind, GroupStats, NodeStats, PipelineNode, PipelineStats, PipelineWait,
@@ -63,6 +64,9 @@ pub struct Overview {
     pub fullest_node: i32,
     /// For the disk that is full first.
     pub full_in_ms: Option<i64>,
+    /// Absent if periodic backups are off and no point is known, or if the overview is restricted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<NewestPoint>,
 }
 
 impl Overview {
@@ -257,6 +261,7 @@ impl Cluster {
             free_bytes: fullest_node.map_or(0, |node| node.disk.free_bytes),
             fullest_node: fullest_node.map_or(0, |node| node.node),
             full_in_ms: self.nodes.iter().filter_map(|node| node.disk.full_in_ms).min(),
+            backup: NewestPoint::of(&self.nodes),
             findings: findings.into_iter().take(shown_max).collect(),
         }
     }

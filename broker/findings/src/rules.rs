@@ -11,6 +11,7 @@
 use serde::{Deserialize, Serialize};
 use vltava_metadata::shell::{argument, word};
 
+pub(crate) use self::backups::is_backup_undecided;
 pub use self::groups::is_group_undecided;
 pub use self::nodes::unresponsive_node;
 pub use self::pipelines::restart_step;
@@ -24,6 +25,7 @@ use crate::text::sentence;
 
 mod abandoned;
 mod audit;
+mod backups;
 mod certificates;
 mod clients;
 mod disks;
@@ -169,8 +171,16 @@ impl Commands {
     /// `vltava WHAT`.
     pub fn plain(&self, what: &str) -> String {
         let mut command = format!("vltava {what}");
-        let admin_commands =
-            ["pipeline", "worker", "find", "doctor", "group explain", "topic explain"];
+        let admin_commands = [
+            "pipeline",
+            "worker",
+            "find",
+            "doctor",
+            "backup",
+            "restore",
+            "group explain",
+            "topic explain",
+        ];
         let uses_admin = admin_commands.iter().any(|it| what.starts_with(it));
         let options = [
             ("bootstrap", &self.bootstrap, !uses_admin || what.starts_with("group")),
@@ -220,6 +230,8 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
     found.extend(placement::apart_inputs(nodes, commands));
     found.extend(upgrade::not_finalized(nodes, commands));
     found.extend(nodes::cluster(nodes, down, commands));
+    found.extend(backups::all(nodes, commands));
+    backups::remove_effects_of_restore(&mut found, nodes, down);
     effects::demote(&mut found);
     found.sort_unstable_by(|a, b| {
         (a.level, a.rule, &a.title, &a.about, &a.cause)

@@ -14,6 +14,7 @@ pub use self::diagnosis::{Diagnosis, FailingKey, GrowingBacklog, Stall, StallCau
 pub use self::statement::{JoinStats, StatementStats};
 use crate::alerting::AlertingStats;
 use crate::audit::AuditStats;
+use crate::backups::BackupStats;
 use crate::health::HealthProblem;
 use crate::limits::LimitStats;
 use crate::quotas::ThrottledClient;
@@ -83,6 +84,8 @@ pub struct NodeStats {
     pub alerting: AlertingStats,
     pub provider_outage: Option<ProviderOutage>,
     pub upgrade: Option<PendingUpgrade>,
+    #[serde(default, skip_serializing_if = "Since::is_absent")]
+    pub backup: Since<6, BackupStats>,
     /// It is never sent: the node that collects the statistics adds it.
     #[serde(skip)]
     pub observed: Observed,

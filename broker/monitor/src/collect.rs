@@ -39,6 +39,7 @@ use self::topics::Reader;
 
 mod alerting;
 mod audit;
+mod backups;
 mod certificates;
 pub mod cleanup;
 pub mod clients;
@@ -144,6 +145,7 @@ impl Collector {
         let sampler = Arc::new(Sampler::new(node.clone()));
         node.metrics.gather(&sampler, metrics::write);
         node.metrics.gather(node, limits::write_metrics);
+        node.metrics.gather(node, backups::write_metrics);
         let data_dir = &node.config.flags.data_dir;
         let shared = Shared {
             node: node.clone(),

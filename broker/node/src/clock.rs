@@ -13,7 +13,7 @@ use vltava_protocol::ids::Timestamp;
 use vltava_storage::bugs::{Bug, planted};
 
 /// Synchronized clocks differ by less than this, even if the report of one of them was delayed.
-pub(crate) const DIFFERENCE_MS_MAX: u64 = 120_000;
+pub const DIFFERENCE_MS_MAX: u64 = 120_000;
 /// The smallest change that counts as a jump. A synchronized clock drifts less between two checks.
 const JUMP_MS_MIN: u64 = 60_000;
 /// How long the clock is distrusted after a jump: time for an operator to notice and correct it.

@@ -28,6 +28,8 @@ use vltava_protocol::record::validate::Validated;
 
 use super::*;
 
+mod backups;
+
 /// Longer than any step takes on a busy machine.
 const LIMIT: Duration = Duration::from_mins(1);
 

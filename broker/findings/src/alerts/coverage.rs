@@ -1,6 +1,6 @@
 //! Decides whether a check could have found a problem. If not, its absence says nothing.
 
-use crate::rules::{About, Rule, is_group_undecided};
+use crate::rules::{About, Rule, is_backup_undecided, is_group_undecided};
 use crate::stats::NodeStats;
 
 /// The checks for which a node must have observed a subject before it can say that a problem has ended:
@@ -58,6 +58,7 @@ impl Check<'_> {
         match (rule, about) {
             _ if !self.trusts(rule, about) => false,
             (_, About::Group(name)) if is_group_undecided(self.nodes, rule, name) => false,
+            (_, About::Cluster) if is_backup_undecided(self.nodes, rule) => false,
             (_, About::Node(id)) => match self.node(*id) {
                 Some(_) if matches!(rule, Rule::NodeDown | Rule::DiskFull) => true,
                 Some(node) => {

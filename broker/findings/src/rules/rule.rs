@@ -111,6 +111,21 @@ rules! {
     IdentityProviderUnavailable [Critical, Warning]:
         "A node cannot fetch the identity provider's keys. Tokens with a key that it does not have \
          cannot be verified.",
+    RestoreUnfinished [Critical, Warning]:
+        "A restore is running, or waits for `vltava restore finish`, so the cluster accepts no records. The \
+         finding is critical while the restore fails on a node.",
+    StoreOwnerConflict [Critical]:
+        "A copy of the cluster has written to the same store, so backups have stopped. This finding \
+         replaces `BackupOverdue`.",
+    BackupDamaged [Warning]:
+        "Objects of the newest backup were missing or unreadable, so a full backup was started. The finding \
+         stays for a day, or until the node that has found the damage stops.",
+    BackupOverdue [Warning, Info]:
+        "The newest complete restore point is older than three times `backup.interval.ms`, or there is \
+         none, or its age is unknown. A failed backup is a remark at first, and a warning at the latest \
+         when its point is 10 minutes late.",
+    BackupsNotExpiring [Warning]:
+        "Restore points that are older than `backup.retention.ms` cannot be deleted from the store.",
     AuditEventsDropped [Warning]:
         "Events are missing from the audit log, because a node had more events than it could queue \
          or count. The finding stays for a day, or until that node restarts.",

@@ -74,7 +74,8 @@ impl ClusterQuery for Stats {
     fn run(&self, collector: &Collector, _: &Cancellation) -> NodeStats {
         let stats = NodeStats::clone(&collector.shared.sampler.stats());
         let alerting = collector.alerting_stats(&stats.alerting);
-        NodeStats { unreachable: collector.unreachable_nodes(), alerting, ..stats }
+        let backup = super::backups::stats(&collector.shared.node);
+        NodeStats { unreachable: collector.unreachable_nodes(), alerting, backup, ..stats }
     }
 }
 

@@ -15,6 +15,7 @@ use vltava_metadata::ClusterVersion;
 use vltava_metadata::image::{OFFSETS_TOPIC, PartitionImage, TopicImage, TopicKind};
 use vltava_node::Node;
 use vltava_node::partition::Partition;
+use vltava_protocol::format::Since;
 use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId, TopicName};
 
 use super::cleanup::most_frequent_key;
@@ -144,8 +145,9 @@ impl Sampler {
             blocked_replicas: super::space::blocked_replicas(&partitions),
             leaderless,
             alerting: AlertingStats { lasting_leaderless, ..AlertingStats::default() },
-            // Links change faster than samples are taken, so each query adds them.
+            // Links and backups change faster than samples are taken, so each query adds them.
             unreachable: Vec::new(),
+            backup: Since::default(),
             leads: survey.leads,
             replicas: survey.replicas,
             moving: survey.moving,

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | the name of a group, pipeline, topic or transactional id | Describe on it or on the cluster |
 //! | the retention of a topic | DescribeConfigs on it; in findings, Describe on the cluster suffices |
-//! | nodes, disks, clients and the schema registry | Describe on the cluster |
+//! | nodes, disks, clients, backups and the schema registry | Describe on the cluster |
 //! | a throttled client | Describe on the cluster, unless the caller is the client's user |
 //! | text that may quote a record | Read on its topic, and permission to use the secrets of its pipeline |
 //! | a statement, and the reason why it has stopped | see [`Metadata::visible_statement`] |
@@ -115,6 +115,7 @@ fn restrict_to_own_resources(stats: &mut NodeStats, metadata: &Metadata<'_>) {
         alerting,
         provider_outage,
         upgrade,
+        backup,
         observed,
     } = stats;
 
@@ -161,6 +162,7 @@ fn restrict_to_own_resources(stats: &mut NodeStats, metadata: &Metadata<'_>) {
     alerting.webhook_failure = None;
     *provider_outage = None;
     *upgrade = None;
+    *backup = Since::default();
     *observed = Observed::default();
 }
 
@@ -285,15 +287,16 @@ mod tests {
     use std::net::Ipv4Addr;
     use std::sync::Arc;
 
+    use vltava_findings::backups::BackupStats;
     use vltava_findings::rules::{Commands, findings};
     use vltava_findings::stats::{
         Diagnosis, FailingKey, FieldType, PipelineJump, PipelineNode, PipelineWait, QueueStats,
         RecordLoss, RecordPosition, Stall, TransactionStats, UnevenTopic,
     };
-    use vltava_metadata::MetadataImage;
     use vltava_metadata::records::MetadataRecord;
     use vltava_metadata::security::acl::{AclBinding, PatternType, Permission, ResourceType};
     use vltava_metadata::security::{Caller, Policy};
+    use vltava_metadata::{ClusterVersion, MetadataImage};
     use vltava_protocol::ids::Offset;
     use vltava_samples::field_paths;
     use vltava_streams::PipelineStatus;
@@ -348,8 +351,10 @@ mod tests {
             writes: vec![topic()],
             ..PipelineStats::default()
         };
+        let backup = BackupStats { url: Some("s3://hidden".to_owned()), ..BackupStats::default() };
         let key = Some(("card 4111".to_owned(), 0.9));
         NodeStats {
+            backup: Since::new(ClusterVersion::V6, backup),
             groups: vec![group],
             pipelines: vec![pipeline],
             uneven: vec![UnevenTopic { topic: topic(), key, ..UnevenTopic::default() }],

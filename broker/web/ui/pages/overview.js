@@ -31,6 +31,16 @@ const omittedGroups = ({ groups_omitted: omitted }) =>
 /** Whether no node has reported a group, while some did not answer. */
 const lacksGroups = (overview) => overview.groups_total === 0 && overview.unanswered.length > 0;
 
+function restorePoint({ backup, findings: found }) {
+  const absent = backup.is_known ? "None" : "Unknown";
+  return {
+    label: "Backup age",
+    value: backup.age_ms == null ? absent : duration(backup.age_ms),
+    tone: found.find(({ rule }) => rule === "BackupOverdue" || rule === "StoreOwnerConflict")?.level,
+    note: "Newest complete point",
+  };
+}
+
 function figures(overview) {
   const { nodes, nodes_total: allNodes, full_in_ms: fullIn } = overview;
   const measured = (value) => (overview.measured_ms > 0 ? value : null);
@@ -66,6 +76,7 @@ function figures(overview) {
       value: bytes(nodes > 0 ? overview.free_bytes : null),
       note: forecast || (nodes > 1 && `Least, on node ${overview.fullest_node}`),
     },
+    overview.backup && restorePoint(overview),
   ]);
 }
 

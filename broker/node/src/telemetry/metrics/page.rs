@@ -44,6 +44,12 @@ impl Page<'_> {
         value.encode(self.0.encode_descriptor(name, help, None, MetricType::Histogram)?)
     }
 
+    /// Writes a gauge without labels, which has no sample while its value is unknown.
+    pub fn optional_gauge(&mut self, name: &str, help: &str, value: Option<f64>) -> fmt::Result {
+        let mut metric = self.0.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        value.map_or(Ok(()), |value| metric.encode_gauge(&value))
+    }
+
     /// Writes a counter with labels.
     pub fn counters<L: EncodeLabelSet, V: EncodeCounterValue>(
         &mut self,
