@@ -2,6 +2,7 @@
 
 changes    under load: install, roll, roll with a pod down, lose each volume, 3 to 5 to 3 nodes, uninstall.
 reinstall  invalid values; uninstall, and install again with other DNS names.
+restore    back up to a shared volume, lose all other volumes, and restore.
 
 No acknowledged record may be lost, and no node may stop while another one is not ready. It needs root, and runs in
 network, mount and process namespaces of its own, so nothing outlives it. The status is 1 after a failure.

@@ -22,7 +22,7 @@ PORT = 10250
 RESTART_DELAY_S = 2
 # If a container has any other field, the test would pass without having tried it.
 CONTAINER_FIELDS = {"name", "image", "imagePullPolicy", "args", "env", "ports", "readinessProbe", "volumeMounts"}
-CONTAINER_FIELDS |= {"resources", "securityContext", "terminationMessagePath", "terminationMessagePolicy"}
+CONTAINER_FIELDS |= {"envFrom", "resources", "securityContext", "terminationMessagePath", "terminationMessagePolicy"}
 # As in a kubelet, a probe does not verify the certificate.
 PROBE_TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 PROBE_TLS.check_hostname, PROBE_TLS.verify_mode = False, ssl.CERT_NONE
@@ -173,6 +173,9 @@ class Pod:
         metadata, variables = self.item["metadata"], {}
         fields = {f"metadata.labels['{key}']": value for key, value in metadata["labels"].items()}
         fields["metadata.name"] = self.name
+        for source in self.container.get("envFrom", []):
+            secret = self.api.call("GET", f"{self.namespace}/secrets/{source['secretRef']['name']}")
+            variables |= {key: base64.b64decode(value).decode() for key, value in secret["data"].items()}
         for variable in self.container.get("env", []):
             source = variable.get("valueFrom", {})
             if key := source.get("configMapKeyRef"):

@@ -45,6 +45,16 @@ class Release:
         external = {"domain": EXTERNAL_DOMAIN, "annotations": {HOSTNAME: f"$(POD_NAME).{EXTERNAL_DOMAIN}"}}
         self.values |= {"tlsSecret": "tls", "external": external}
 
+    def add_store(self):
+        """Adds a directory as the store. It ignores the values for a bucket, which only have to reach the pods."""
+        spec = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
+        self.api.call("POST", f"{self.path}/persistentvolumeclaims", {"metadata": {"name": "store"}, "spec": spec})
+        self.create_secret("credentials", {"AWS_REGION": "test"})
+        self.create_secret("store-ca", {"ca.crt": "certificate"})
+        bucket = {"endpoint": "https://store.example", "caSecret": "store-ca", "credentialsSecret": "credentials"}
+        self.values["store"] = {"url": "/store", "restoreUrls": ["/store"], "existingClaim": "store"} | bucket
+        self.values["serviceAccount"] = {"annotations": {"example.com/role": "backup"}}
+
     def host(self, service):
         return self.kubelet.network.name_of(service, {"namespace": self.namespace})
 

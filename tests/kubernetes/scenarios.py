@@ -5,7 +5,7 @@ import urllib.request
 
 from load import PARTITIONS, RECORDS_PER_S, TOPIC, Reader, Writer
 from release import NAME, Release
-from support import log, until
+from support import attempt, log, until
 
 INVALID_KEY = "no.such.key"
 
@@ -199,6 +199,8 @@ def reinstall(kubelet, chart, directory):
         ({"existingSecret": ""}, "set existingSecret"),
         ({"external": {"domain": "kafka.example"}}, "external.domain needs tlsSecret"),
         ({"settings": {"listeners": "PLAINTEXT://:1"}}, "remove listeners from settings"),
+        ({"store": {"url": "/store"}}, "/store with store.existingClaim"),
+        ({"store": {"url": "s3://a"}, "settings": {"store.url": "s3://b"}}, "remove store.url from settings"),
         ({"replica": 5}, "'replica' not allowed"),
     ]:
         status, output = release.try_apply(**values)
@@ -221,4 +223,35 @@ def reinstall(kubelet, chart, directory):
     uninstall(release, observer)
 
 
-ALL = {it.__name__: it for it in (changes, reinstall)}
+def restore(kubelet, chart, _directory):
+    """Without TLS. Only the store outlives the release."""
+    release = Release(kubelet, chart, "restore")
+    release.add_store()
+    observer, admin = Observer(release), "--admin=127.0.0.1:9644"
+    log("install")
+    install(release, observer)
+    pod = release.brokers()[0]
+    assert (pod.environment["AWS_REGION"], pod.spec["serviceAccountName"]) == ("test", NAME)
+    assert (pod.root / "etc/vltava/store/ca.crt").read_text() == "certificate"
+    create_topic(release)
+    writer = Writer(release.internal_client())
+    writer.await_progress()
+    acknowledged = writer.close()
+    status, output = attempt(*pod.command(["backup", "now"]), env=pod.environment)
+    assert status == 1 and "needs a login" in output, output
+    release.vltava("backup", "now", admin)
+    url = json.loads(release.vltava("backup", "verify", "--from=/store", "--json"))["url"]
+    log("lose all volumes of the nodes, and restore")
+    uninstall(release, observer)
+    for index in range(3):
+        release.delete_claim(index)
+    claims = f"{release.path}/persistentvolumeclaims"
+    until("only the store is left", lambda: len(release.api.call("GET", claims)["items"]) == 1)
+    install(release, observer)
+    release.vltava("restore", "start", f"--from={url}", admin)
+    release.vltava("restore", "finish", admin)
+    read_again(release.internal_client(), acknowledged)
+    uninstall(release, observer)
+
+
+ALL = {it.__name__: it for it in (changes, reinstall, restore)}

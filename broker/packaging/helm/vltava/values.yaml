@@ -39,6 +39,28 @@ storage:
   # Empty means the default class.
   className: ""
 
+# The store for backups (docs/operate/backup.md).
+store:
+  # An s3://, gs:// or az:// URL, or /store with existingClaim. Empty means no backups.
+  url: ""
+  # The time between two restore points, if url is set. With 0, only `vltava backup now` takes one.
+  backupIntervalSeconds: 300
+  # The URLs from which this cluster may be restored.
+  restoreUrls: []
+  # The server, such as https://minio.example:9000. Empty means the provider's own.
+  endpoint: ""
+  # A Secret with the key ca.crt, if the server's certificate is not from a public certificate authority.
+  caSecret: ""
+  # A Secret whose keys become environment variables, such as AWS_REGION, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  # A change takes effect when a pod restarts.
+  credentialsSecret: ""
+  # A ReadWriteMany volume claim, which all pods mount at /store.
+  existingClaim: ""
+
+serviceAccount:
+  # With annotations, such as eks.amazonaws.com/role-arn, the brokers get a service account with the release's name.
+  annotations: {}
+
 # How long a stopping node continues to serve while its stop would make a partition unwritable.
 stopTimeoutSeconds: 600
 

@@ -45,6 +45,25 @@ app.kubernetes.io/component: broker
   {{- $_ := set $fixed "listener.security.protocol.map" "SASL_SSL:SASL_SSL,EXTERNAL:SASL_SSL" }}
   {{- $_ := set $fixed "advertised.listeners" (printf "EXTERNAL://$(POD_NAME).%s:9094" .) }}
 {{- end }}
+{{- $store := .Values.store | default dict }}
+{{- with $store.url }}
+  {{- $isOnClaim := and $store.existingClaim (regexMatch "^(file://)?/store(/|$)" .) }}
+  {{- if not (or $isOnClaim (regexMatch "^(s3|gs|az)://" .)) }}
+    {{- fail "store.url must be an s3://, gs:// or az:// URL, or /store with store.existingClaim" }}
+  {{- end }}
+  {{- $seconds := required "set store.backupIntervalSeconds" $store.backupIntervalSeconds }}
+  {{- $_ := set $fixed "store.url" . }}
+  {{- $_ := set $fixed "backup.interval.ms" (mul $seconds 1000) }}
+{{- end }}
+{{- with $store.restoreUrls }}
+  {{- $_ := set $fixed "store.restore.urls" (join "," .) }}
+{{- end }}
+{{- with $store.endpoint }}
+  {{- $_ := set $fixed "store.endpoint" . }}
+{{- end }}
+{{- if $store.caSecret }}
+  {{- $_ := set $fixed "store.ca.file" "/etc/vltava/store/ca.crt" }}
+{{- end }}
 {{- range $key, $value := .Values.settings }}
   {{- if hasKey $fixed $key }}
     {{- fail (printf "remove %s from settings: the chart sets it" $key) }}
@@ -57,7 +76,7 @@ app.kubernetes.io/component: broker
 {{- toJson $settings }}
 {{- end }}
 
-{{/* What the pods of the brokers and of the job have in common. */}}
+{{/* What the pods of the brokers and of the job have in common. It ends with the list of volumes. */}}
 {{- define "vltava.pod" -}}
 # Kubernetes would set variables such as VLTAVA_PORT, which the broker takes for settings.
 enableServiceLinks: false

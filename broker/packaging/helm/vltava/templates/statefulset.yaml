@@ -1,5 +1,6 @@
 {{- $name := include "vltava.name" . }}
 {{- $host := printf "$(POD_NAME).%s" (include "vltava.podDomain" .) }}
+{{- $store := .Values.store | default dict }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -24,6 +25,21 @@ spec:
       {{- end }}
     spec:
       {{- include "vltava.pod" . | nindent 6 }}
+        {{- with $store.caSecret }}
+        - name: store-ca
+          secret:
+            secretName: {{ quote . }}
+            items: [{ key: ca.crt, path: ca.crt }]
+            defaultMode: 288
+        {{- end }}
+        {{- with $store.existingClaim }}
+        - name: store
+          persistentVolumeClaim:
+            claimName: {{ quote . }}
+        {{- end }}
+      {{- if (.Values.serviceAccount).annotations }}
+      serviceAccountName: {{ $name }}
+      {{- end }}
       automountServiceAccountToken: {{ .Values.automountServiceAccountToken | default false }}
       terminationGracePeriodSeconds: {{ add .Values.stopTimeoutSeconds 60 }}
       {{- with .Values.onePodPer }}
@@ -39,6 +55,15 @@ spec:
           {{- include "vltava.container" . | nindent 10 }}
             - name: data
               mountPath: /data
+            {{- if $store.caSecret }}
+            - name: store-ca
+              mountPath: /etc/vltava/store
+              readOnly: true
+            {{- end }}
+            {{- if $store.existingClaim }}
+            - name: store
+              mountPath: /store
+            {{- end }}
           args:
             - serve
             # The broker changes the mode of its directory, and the root of a volume belongs to the kubelet.
@@ -58,6 +83,11 @@ spec:
             {{- range .Values.extraArgs }}
             - {{ quote . }}
             {{- end }}
+          {{- with $store.credentialsSecret }}
+          envFrom:
+            - secretRef:
+                name: {{ quote . }}
+          {{- end }}
           env:
             - name: POD_NAME
               valueFrom:
