@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use vltava_client::ClientError;
 use vltava_client::http::{self, HttpResponse, StreamingResponse};
 
-use super::{CommandError, security};
+use super::{CommandError, output, security};
 
 pub use vltava_client::http::percent_encoded;
 
@@ -19,6 +19,18 @@ pub async fn get(address: &str, path: &str, limit: Duration) -> Result<HttpRespo
 
 pub async fn post(address: &str, path: &str, limit: Duration) -> Result<HttpResponse, ClientError> {
     http::post(address, path, limit, security()).await
+}
+
+pub async fn post_json(
+    address: &str,
+    path: &str,
+    body: &impl Serialize,
+    limit: Duration,
+) -> Result<HttpResponse, ClientError> {
+    http::post_streaming(address, path, &output::json_text(body), limit, security())
+        .await?
+        .finish()
+        .await
 }
 
 /// Posts JSON, for a response that is read line by line. `limit` applies to each line.
@@ -46,6 +58,20 @@ pub fn read<T: DeserializeOwned>(
         return Ok(value);
     }
     Err(error_of(address, response))
+}
+
+/// Like [`read`], for a command that retries. The inner error means that the node is down, starting or busy.
+pub fn read_unless_down<T: DeserializeOwned>(
+    address: &str,
+    response: Result<HttpResponse, ClientError>,
+) -> Result<Result<T, CommandError>, CommandError> {
+    match response {
+        Err(error) if error.is_transient() => Ok(Err(error.into())),
+        Ok(response) if [429, 503].contains(&response.status) => {
+            Ok(Err(error_of(address, &response)))
+        }
+        response => read(address, &response?).map(Ok),
+    }
 }
 
 /// The body of an error response.

@@ -11,6 +11,7 @@ pub mod admin;
 pub mod alert;
 mod allocator;
 pub mod audit;
+pub mod backup;
 pub mod cluster;
 pub mod completion;
 pub mod config;
@@ -29,6 +30,7 @@ pub mod pipeline;
 pub mod produce;
 pub mod progress;
 pub mod quota;
+pub mod restore;
 pub mod schema;
 pub mod security;
 pub mod serve;
@@ -110,6 +112,15 @@ enum Command {
     Schema(schema::SchemaCommand),
     /// Copy topics from a running Kafka cluster, with their offsets and the committed offsets of its groups.
     Mirror(mirror::MirrorArgs),
+    /// Take, list and verify the restore points of a cluster.
+    #[command(subcommand)]
+    Backup(backup::BackupCommand),
+    /// Restore a backup into a new cluster.
+    #[command(subcommand)]
+    Restore(restore::RestoreCommand),
+    /// Make this cluster the owner of its store for backups.
+    #[command(subcommand)]
+    Store(backup::StoreCommand),
     /// Query topics and create pipelines with SQL.
     Sql(sql::SqlArgs),
     /// Show, control and query the pipelines that run inside brokers.
@@ -339,6 +350,9 @@ pub fn main_with(test: serve::TestSetup) -> ExitCode {
         Command::Txn(command) => run(txn::run(command)),
         Command::Schema(command) => run(schema::run(command)),
         Command::Mirror(args) => run(mirror::run(args)),
+        Command::Backup(command) => run(backup::run(command)),
+        Command::Restore(command) => run(restore::run(command)),
+        Command::Store(command) => run(backup::run_store(command)),
         Command::Quota(command) => run(quota::run(command)),
         Command::User(command) => run(user::run(command)),
         Command::Acl(command) => run(acl::run(command)),
@@ -441,6 +455,11 @@ mod tests {
             "vltava acl deny User:* all --cluster --host 10.0.0.1",
             "vltava acl explain User:ada read --group g",
             "vltava log dump a.log b.log --records --json",
+            "vltava backup now --full --admin 127.0.0.1:1",
+            "vltava backup verify --from s3://a --endpoint http://b --ca-file c --json",
+            "vltava restore start --from /a --at 2026-11-24 --topics t,u --accept-incomplete",
+            "vltava restore status --wait",
+            "vltava store adopt",
             "vltava completion zsh",
             "vltava sql",
             "vltava sql a.sql b.sql --yes --json --admin 127.0.0.1:1",

@@ -76,6 +76,15 @@ impl Progress {
         }
     }
 
+    /// Like [`Progress::at`], for work whose size changes.
+    pub fn at_of(&mut self, done: u64, total: u64) {
+        self.total = total;
+        if let Some(bar) = &self.bar {
+            bar.set_length(total);
+        }
+        self.at(done);
+    }
+
     /// Sets the total that is done.
     pub fn at(&mut self, done: u64) {
         self.done = done;

@@ -46,6 +46,7 @@ use crate::telemetry::metrics::clients::{ClientTraffic, RefusedRecords};
 mod actions;
 mod admin;
 pub mod append;
+pub mod backups;
 mod changes;
 pub mod commit;
 pub mod dead_letters;

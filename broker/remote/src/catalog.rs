@@ -5,10 +5,13 @@
 //! point is valid with its own chain.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::iter::successors;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use serde::{Deserialize, Serialize};
 use vltava_metadata::records::MetadataRecord;
+use vltava_metadata::time;
 use vltava_protocol::ids::Timestamp;
 use vltava_storage::bugs::{Bug, planted};
 
@@ -55,11 +58,21 @@ pub struct Point {
 }
 
 /// Which point to restore.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Wanted {
     Newest,
     AtOrBefore(Timestamp),
     Point(Serial),
+}
+
+impl fmt::Display for Wanted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Newest => f.write_str("newest"),
+            Self::AtOrBefore(at) => f.write_str(&time::show(*at)),
+            Self::Point(serial) => write!(f, "{serial}"),
+        }
+    }
 }
 
 /// The result of [`Catalog::choose`].

@@ -1,5 +1,6 @@
 //! The admin listener, for operators: `/metrics` in Prometheus' text format, `/health`, `/pipelines`
 //! (`admin/pipelines.rs`), `/workers` (`admin/workers.rs`), and the console with `/groups/<name>` and `/sql`.
+//! The commands of backups use `/backup` and `/restore` (`admin/backups.rs`).
 //!
 //! `/health` responds with 200 `ok` while the node serves clients, and otherwise with 503. Either way, it
 //! lists what is wrong, one problem per line.
@@ -45,6 +46,7 @@ use crate::http::{
 };
 use crate::rest::SealedTopics;
 
+mod backups;
 mod guard;
 mod pipelines;
 mod workers;
@@ -92,7 +94,11 @@ pub fn start(
     };
     let proxied = proxied_url(access.config());
     let guard = from_fn_with_state(Guard { access, login }, guard::authorize);
-    let pages = pages(metrics, problems).merge(pipelines).layer(guard).merge(console);
+    let pages = pages(metrics, problems)
+        .merge(pipelines)
+        .merge(backups::routes())
+        .layer(guard)
+        .merge(console);
     let pages = pages.layer(from_fn(reserve_response));
     let pages = pages.layer(from_fn_with_state(Turns::default(), usage::measure));
     let (tls, failures) = (tls.map(HttpTls::Running), collector.access().failures());

@@ -38,6 +38,7 @@ const RECORDS: &str = r#"{"records":[{"key":?,"value":?}]}"#;
 const USER_CHANGE: &str = r#"{"change":{"name":?,"password":"a"}}"#;
 const QUOTA_CHANGE: &str =
     r#"{"change":{"entity":{"user":{"exact":?}},"key":"request_percentage","value":"1"}}"#;
+const RESTORE: &str = r#"{"url":?,"at":"Newest","topics":[?],"accepts_incomplete":true}"#;
 const ROUTES: &[Route] = &[
     (Admin, "GET /health", "", ""),
     (Admin, "GET /ready", "", ""),
@@ -61,6 +62,11 @@ const ROUTES: &[Route] = &[
     (Admin, "POST /workers/{name}", "", r#"{"url":"http://127.0.0.1:1","timeout_ms":?}"#),
     (Admin, "POST /workers/{name}", "", r"{?:1}"),
     (Admin, "POST /workers/{name}/delete", "force=true", "?"),
+    (Admin, "POST /backup", "", r#"{"Submit":?}"#),
+    (Admin, "POST /backup", "", r#"{"Poll":{"handle":1,"number":1,?:1}}"#),
+    (Admin, "GET /restore", "", ""),
+    (Admin, "POST /restore/start", "", RESTORE),
+    (Admin, "POST /restore/finish", "", "?"),
     (Admin, "POST /sql", "", r#"{"sql":?}"#),
     (Admin, "POST /sql", "", r#"{"sql":"SHOW TOPICS; SHOW PIPELINES",?:1}"#),
     (Admin, "POST /sql", "", r#"{"sql":"SHOW TOPICS; SHOW PIPELINES; DESCRIBE \"{topic}\""}"#),
@@ -407,7 +413,9 @@ fn hostile_http_requests_get_small_responses_without_secrets() -> Tested {
         let mut unseen = visible.to_vec();
         // The right to change workers also shows the whole cluster on the other pages.
         let is_admin = right.is_some_and(|(resource, ..)| resource == CLUSTER);
-        let is_sent = |(line, _): &&(String, String)| !is_admin || line.contains(" /workers");
+        let is_sent = |(line, _): &&(String, String)| {
+            !is_admin || line.contains(" /workers") || line.contains(" /backup")
+        };
         // To the registry, the right to write a topic is the same as that to read it.
         let registry = registry.iter().filter(|_| right.is_none_or(|(.., it)| it == READ));
         for (listener, requests) in all.iter().chain(registry) {
@@ -426,10 +434,14 @@ fn hostile_http_requests_get_small_responses_without_secrets() -> Tested {
         }
         assert!(unseen.is_empty(), "no response shows {unseen:?} with {right:?}");
     }
-    // Only with all rights do requests reach the code that changes the registry.
+    // Only with all rights do requests reach the code that changes the registry, or starts a restore.
     let changes = registry.iter().flat_map(|(_, all)| all).filter(|it| !it.0.starts_with("GET"));
     for (line, body) in changes {
         harmless_response(broker.http()?, line, &[], body)?;
+    }
+    for (line, body) in all.iter().flat_map(|(_, all)| all).filter(|it| it.0.contains(" /restore"))
+    {
+        harmless_response(broker.admin(), line, &[], body)?;
     }
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Authentication and authorization on every listener of a broker: logins, users and ACLs.
 
 mod audit;
+mod backups;
 mod certificate_formats;
 mod certificate_names;
 mod certificates;
@@ -70,6 +71,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(statements::statement_runs_only_while_its_owner_has_the_permissions).takes(2, 40);
     suite.add(statements::internal_topics_of_a_statement_count_for_its_owner).takes(2, 40);
     suite.add(statements::statement_needs_permissions_on_its_routes_and_secrets).takes(1, 40);
+    suite.add(backups::backup_needs_alter_and_restore_needs_a_super_user).takes(2, 40);
     suite.add(workers::worker_needs_an_allowed_url_and_is_called_only_for_its_users).takes(2, 40);
     teams::add(suite);
     tokens::add(suite);

@@ -1,0 +1,145 @@
+//! `vltava backup` and `vltava store`: take and check restore points.
+
+use std::time::Duration;
+
+use clap::Subcommand;
+use serde::Serialize;
+use serde_json::json;
+use vltava_client::waiting::Wait;
+use vltava_metadata::time;
+use vltava_node::access::backups::{BackupCall, BackupProgress};
+use vltava_protocol::ids::Timestamp;
+use vltava_remote::coordinator::Command;
+use vltava_remote::names::PointId;
+
+use crate::admin::{post_json, read_unless_down};
+use crate::pipeline::ListArgs;
+use crate::progress::Progress;
+use crate::{CommandError, output};
+
+pub(crate) mod points;
+
+/// Longer than a broker waits for the other nodes, and for a change of the metadata.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(45);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a command waits for a node to restart, or for an error to end.
+pub(crate) const OUTAGE_MAX: Duration = Duration::from_mins(1);
+
+/// `vltava backup`.
+#[derive(Debug, Subcommand)]
+pub enum BackupCommand {
+    /// Take a restore point, and wait until it is complete. It has all records that were acknowledged with
+    /// acks=all before the command.
+    #[command(after_help = "Example:
+  vltava backup now")]
+    Now {
+        /// Upload all data again, so that the point depends on no earlier one.
+        #[arg(long)]
+        full: bool,
+        #[command(flatten)]
+        list: ListArgs,
+    },
+    /// List the restore points in a store, and check that their objects exist. Needs no running broker.
+    #[command(after_help = "Example:
+  vltava backup list --from /mnt/backups")]
+    List(points::SourceArgs),
+    /// Read all restore points in a store, and verify their checksums. Needs no running broker.
+    #[command(
+        after_help = "The exit status is 1 if an object is missing or damaged, or if no point is complete.
+
+Example:
+  vltava backup verify --from s3://backups/vltava --endpoint https://minio.example:9000"
+    )]
+    Verify(points::SourceArgs),
+}
+
+/// `vltava store`.
+#[derive(Debug, Subcommand)]
+pub enum StoreCommand {
+    /// Continue the backups in a new store, or in one that a copy of this cluster has used. Stop that copy
+    /// first: its restore points will expire. The next point uploads all data again.
+    #[command(after_help = "Example:
+  vltava store adopt")]
+    Adopt(ListArgs),
+}
+
+/// The JSON of a restore point.
+#[derive(Serialize)]
+struct PointJson {
+    point: String,
+    generation: String,
+    time: Timestamp,
+    complete: bool,
+}
+
+impl PointJson {
+    fn of(id: PointId) -> Self {
+        let (point, generation) = (id.serial.to_string(), id.generation.to_string());
+        Self { point, generation, time: id.time, complete: id.is_complete }
+    }
+}
+
+pub async fn run(command: BackupCommand) -> Result<(), CommandError> {
+    match command {
+        BackupCommand::Now { full, list } => {
+            let point =
+                execute(&list.admin, if full { Command::Full } else { Command::Point }).await?;
+            let id =
+                point.ok_or_else(|| CommandError::failed("the response has no restore point"))?;
+            if list.json {
+                return output::json(&PointJson::of(id));
+            }
+            output::line(&format!(
+                "restore point {} of {} is complete",
+                id.serial,
+                time::show(id.time)
+            ))
+        }
+        BackupCommand::List(args) => points::list(&args).await,
+        BackupCommand::Verify(args) => points::verify(&args).await,
+    }
+}
+
+pub async fn run_store(StoreCommand::Adopt(args): StoreCommand) -> Result<(), CommandError> {
+    execute(&args.admin, Command::Adopt).await?;
+    if args.json {
+        return output::json(&json!({ "adopted": true }));
+    }
+    output::line(
+        "this cluster owns the store; `vltava backup now` waits for its next restore point",
+    )
+}
+
+/// Submits a command, again if the coordinator changes, and waits for its result.
+async fn execute(admin: &str, command: Command) -> Result<Option<PointId>, CommandError> {
+    let (mut call, mut has_responded) = (BackupCall::Submit(command), false);
+    let (mut bar, mut outage, mut running) = (Progress::bytes(0), Wait::begin(), Wait::begin());
+    loop {
+        let response = read_unless_down(admin, post_json(admin, "/backup", &call, TIMEOUT).await)?;
+        has_responded |= response.is_ok();
+        let error = match response {
+            Ok(BackupProgress::Done(point)) => return Ok(point),
+            Ok(BackupProgress::Failed(cause)) => return Err(CommandError::Failed(cause)),
+            Ok(BackupProgress::Running { ticket, upload }) => {
+                (call, outage) = (BackupCall::Poll(ticket), Wait::begin());
+                bar.suspend(|| running.note(&"the cluster is executing the command"));
+                if let Some((done, total)) = upload {
+                    bar.at_of(done, total);
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
+            }
+            Ok(BackupProgress::Interrupted) => {
+                call = BackupCall::Submit(command);
+                CommandError::failed("the leader of the metadata has changed")
+            }
+            Ok(BackupProgress::Unavailable) => {
+                CommandError::Failed(format!("{admin} cannot reach a leader of the metadata"))
+            }
+            Err(error) => error,
+        };
+        if !has_responded || !outage.retry(OUTAGE_MAX, &error).await {
+            return Err(error);
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! `vltava backup list` and `verify`. They read the store directly, and never write to it.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use clap::Args;
+use parking_lot::Mutex;
+use serde::Serialize;
+use serde_json::json;
+use vltava_findings::text::{plain_list, plural};
+use vltava_metadata::records::MetadataRecord;
+use vltava_metadata::time;
+use vltava_node::store::{StoreConfig, StoreUrl, Stores, parse_endpoint};
+use vltava_node::telemetry::metrics::StoreMetrics;
+use vltava_protocol::ids::TopicId;
+use vltava_remote::catalog::{Catalog, read_state};
+use vltava_remote::manifest::ReadError;
+use vltava_remote::store::Store;
+
+use super::PointJson;
+use crate::progress::Progress;
+use crate::{CommandError, output};
+
+/// Options of the commands that read a store.
+#[derive(Debug, Args)]
+pub struct SourceArgs {
+    /// The `store.url` of the cluster, followed by its id if several clusters use that store. Credentials
+    /// come from the environment.
+    #[arg(long, value_name = "URL")]
+    from: String,
+    /// The server of the store, as in `store.endpoint`.
+    #[arg(long, value_name = "URL")]
+    endpoint: Option<String>,
+    /// The certificate authorities of that server, as in `store.ca.file`.
+    #[arg(long, value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+    /// Print JSON instead of tables.
+    #[arg(long)]
+    json: bool,
+}
+
+/// A restore point with the result of its check.
+#[derive(Serialize)]
+struct Row {
+    #[serde(flatten)]
+    id: PointJson,
+    damage: Option<String>,
+    /// The partitions that make it incomplete. Only `verify` reads them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    stale: Vec<String>,
+}
+
+pub(super) async fn list(args: &SourceArgs) -> Result<(), CommandError> {
+    let (url, store) = open(args).await?;
+    let mut catalog = Catalog::list(&*store).await.map_err(CommandError::failed)?;
+    let rows = check_points(&mut catalog).await.map_err(CommandError::failed)?;
+    if args.json {
+        return output::json(&json!({ "url": url, "points": rows }));
+    }
+    print(&format!("{url}: {}", plural(rows.len(), "restore point")), &rows)
+}
+
+pub(super) async fn verify(args: &SourceArgs) -> Result<(), CommandError> {
+    let (url, store) = open(args).await?;
+    let (mut rows, damaged) = read_all(&*store).await.map_err(CommandError::failed)?;
+    let is_usable = |row: &Row| row.id.complete && row.damage.is_none();
+    let (all, usable) = (rows.len(), rows.iter().filter(|row| is_usable(row)).count());
+    let printed = if args.json {
+        output::json(&json!({ "url": url, "points": rows, "damaged_objects": damaged }))
+    } else {
+        rows.retain(|row| !is_usable(row));
+        let title =
+            format!("{url}: {}, {usable} complete and intact", plural(all, "restore point"));
+        print(&title, &rows).and_then(|()| damaged.iter().try_for_each(|it| output::line(it)))
+    };
+    // A closed output counts as a success, so it must not hide these.
+    if !damaged.is_empty() {
+        return Err(CommandError::Failed(format!(
+            "the backup has {}. If its cluster is running, `vltava backup now --full` takes a point that \
+             depends on no earlier one",
+            plural(damaged.len(), "missing or damaged object")
+        )));
+    }
+    if usable == 0 {
+        return Err(CommandError::failed("the backup has no complete restore point"));
+    }
+    printed
+}
+
+/// Parses `--from`. An error of clap would quote the value, which may contain credentials.
+pub(crate) fn parse_url(text: &str) -> Result<StoreUrl, CommandError> {
+    text.parse::<StoreUrl>()
+        .map_err(|reason| CommandError::Usage(format!("invalid --from: {reason}")))
+}
+
+/// Returns the URL of one cluster's backup, and its store.
+async fn open(args: &SourceArgs) -> Result<(String, Arc<dyn Store>), CommandError> {
+    let endpoint = args.endpoint.as_deref().map(parse_endpoint).transpose();
+    let endpoint =
+        endpoint.map_err(|reason| CommandError::Usage(format!("invalid --endpoint: {reason}")))?;
+    let config = StoreConfig { endpoint, ca_file: args.ca_file.clone(), ..StoreConfig::default() };
+    let stores = Stores::new(config, StoreMetrics::default());
+    let url = stores.resolve(&parse_url(&args.from)?).await.map_err(CommandError::failed)?;
+    Ok((url.to_string(), stores.open(&url)))
+}
+
+/// Returns one row for each point of the catalog, in its order.
+async fn check_points(catalog: &mut Catalog<'_>) -> Result<Vec<Row>, ReadError> {
+    let (mut rows, mut bar) = (Vec::new(), Progress::items(catalog.points.len() as u64, "points"));
+    for id in catalog.points.clone() {
+        let damage = catalog.damage(id).await?.map(|damage| damage.to_string());
+        rows.push(Row { id: PointJson::of(id), damage, stale: Vec::new() });
+        bar.add(1);
+    }
+    Ok(rows)
+}
+
+/// Reads all objects. Returns the points, and a message for each missing or damaged object.
+async fn read_all(store: &dyn Store) -> Result<(Vec<Row>, Vec<String>), ReadError> {
+    let mut catalog = Catalog::list(store).await?;
+    let total = catalog.objects.values().copied().fold(0, u64::saturating_add);
+    let bar = Mutex::new(Progress::bytes(total));
+    let damaged = catalog.verify(&|bytes| bar.lock().add(bytes)).await?;
+    drop(bar);
+    let mut rows = check_points(&mut catalog).await?;
+    let mut names = BTreeMap::<TopicId, String>::new();
+    let points = catalog.points.clone().into_iter().zip(&mut rows);
+    for (id, row) in points.filter(|(id, row)| !id.is_complete && row.damage.is_none()) {
+        let stale = read_state(store, id).await?.stale;
+        // Only the whole chain has the names.
+        if stale.iter().any(|key| !names.contains_key(&key.topic)) {
+            for record in catalog.read(id).await?.metadata {
+                if let MetadataRecord::TopicState { id, name, .. } = record {
+                    names.insert(id, name);
+                }
+            }
+        }
+        row.stale.extend(stale.iter().map(|key| match names.get(&key.topic) {
+            Some(name) => format!("{name}-{}", key.partition),
+            None => key.to_string(),
+        }));
+    }
+    Ok((rows, damaged.iter().map(ToString::to_string).collect()))
+}
+
+fn print(title: &str, rows: &[Row]) -> Result<(), CommandError> {
+    output::line(title)?;
+    if rows.is_empty() {
+        return Ok(());
+    }
+    let cells = rows.iter().map(|Row { id, damage, stale }| {
+        let state = match damage {
+            Some(damage) => format!("damaged: {damage}"),
+            None if id.complete => "complete".to_owned(),
+            None if stale.is_empty() => "incomplete".to_owned(),
+            None => format!("incomplete: {}", plain_list(stale)),
+        };
+        vec![id.point.clone(), time::show(id.time), id.generation.clone(), state]
+    });
+    output::table(&["POINT", "TIME", "GENERATION", "STATE"], cells.collect())
+}

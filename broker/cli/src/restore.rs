@@ -1,0 +1,238 @@
+//! `vltava restore`: fills a new cluster from a restore point. The nodes do the work, so it continues if the
+//! command ends.
+
+use std::cmp::Reverse;
+use std::time::{Duration, Instant};
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+use vltava_client::waiting::Wait;
+use vltava_findings::text::{bytes, plural};
+use vltava_metadata::restore::Phase;
+use vltava_metadata::time;
+use vltava_node::access::backups::StartRestore;
+use vltava_node::restores::{Started, Status};
+use vltava_remote::catalog::Wanted;
+use vltava_remote::names::{PointId, Serial};
+
+use crate::admin::{get, post, post_json, read, read_unless_down};
+use crate::backup::points::parse_url;
+use crate::backup::{OUTAGE_MAX, POLL_INTERVAL, TIMEOUT};
+use crate::pipeline::ListArgs;
+use crate::progress::Progress;
+use crate::{CommandError, output};
+
+/// The node may read thousands of manifests before it responds.
+const START_TIMEOUT: Duration = Duration::from_hours(1);
+const NO_RESTORE: &str = "no restore is in progress";
+
+/// `vltava restore`.
+#[derive(Debug, Subcommand)]
+pub enum RestoreCommand {
+    /// Fill a new cluster from a restore point, and wait until it can be read.
+    #[command(after_help = "Examples:
+  vltava restore start --from /mnt/backups
+  vltava restore start --from s3://backups/vltava --at 2026-11-24T18:30:00Z --topics orders")]
+    Start(StartArgs),
+    /// Show the progress of a restore, and how the cluster differs from the original.
+    #[command(after_help = "Example:
+  vltava restore status --wait")]
+    Status {
+        /// Wait until the cluster can be read.
+        #[arg(long)]
+        wait: bool,
+        #[command(flatten)]
+        list: ListArgs,
+    },
+    /// Put a restored cluster into service. Retention deletes old records, and pipelines write to databases
+    /// and call workers, so do not run this in a drill.
+    #[command(after_help = "Example:
+  vltava restore finish")]
+    Finish(ListArgs),
+}
+
+/// `vltava restore start`.
+#[derive(Debug, Args)]
+pub struct StartArgs {
+    /// The `store.url` of the original cluster, followed by its id if several clusters use that store. It
+    /// must be under `store.restore.urls` of each node.
+    #[arg(long, value_name = "URL")]
+    from: String,
+    /// Restore this point, or the newest one at or before this time, instead of the newest of all. A time
+    /// without a zone is in UTC.
+    #[arg(long, value_name = "TIME|POINT", value_parser = wanted)]
+    at: Option<Wanted>,
+    /// Restore only these data topics, separated by commas, and no pipelines.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    topics: Option<Vec<String>>,
+    /// Also accept a point in which some partitions are older than the others, or empty.
+    #[arg(long)]
+    accept_incomplete: bool,
+    #[command(flatten)]
+    list: ListArgs,
+}
+
+fn wanted(text: &str) -> Result<Wanted, String> {
+    if let Some(serial) = Serial::parse(text) {
+        return Ok(Wanted::Point(serial));
+    }
+    let time = time::datetime(text).map(Wanted::AtOrBefore);
+    time.map_err(|error| format!("{error}, or a point of `vltava backup list`"))
+}
+
+pub async fn run(command: RestoreCommand) -> Result<(), CommandError> {
+    match command {
+        RestoreCommand::Start(args) => start(args).await,
+        RestoreCommand::Status { wait, list: ListArgs { admin, json } } => {
+            match read::<Option<Status>>(&admin, &get(&admin, "/restore", TIMEOUT).await?)? {
+                Some(_) if wait => print(follow(&admin).await?, json),
+                Some(status) => print(status, json),
+                None if wait => Err(CommandError::failed(NO_RESTORE)),
+                None if json => output::json(&json!({ "restore": null })),
+                None => output::line(NO_RESTORE),
+            }
+        }
+        RestoreCommand::Finish(ListArgs { admin, json }) => {
+            read::<()>(&admin, &post(&admin, "/restore/finish", TIMEOUT).await?)?;
+            if json {
+                return output::json(&json!({ "finished": true }));
+            }
+            output::line("the restore is finished, and the cluster accepts records")
+        }
+    }
+}
+
+async fn start(args: StartArgs) -> Result<(), CommandError> {
+    let ListArgs { admin, json } = args.list;
+    let request = StartRestore {
+        url: parse_url(&args.from)?.to_string(),
+        at: args.at.unwrap_or(Wanted::Newest),
+        topics: args.topics.map(|topics| topics.into_iter().collect()),
+        accepts_incomplete: args.accept_incomplete,
+    };
+    let response =
+        post_json(&admin, "/restore/start", &request, START_TIMEOUT).await.map_err(|error| {
+            CommandError::Failed(format!(
+                "{error}. `vltava restore status` shows whether the restore has started"
+            ))
+        })?;
+    let Started { point, passed_over, .. } = read(&admin, &response)?;
+    for (id, reason) in passed_over {
+        output::warn(&format!(
+            "passed over point {} of {}: {reason}",
+            id.serial,
+            time::show(id.time)
+        ));
+    }
+    output::warn(&format!("restoring point {} of {}", point.serial, time::show(point.time)));
+    print(follow(&admin).await?, json)
+}
+
+/// Waits until the restore is ready. Fails if a problem lasts, and nothing progresses meanwhile.
+async fn follow(admin: &str) -> Result<Status, CommandError> {
+    let (mut phase, mut furthest, mut healthy_at) = (None, None, Instant::now());
+    let (mut bar, mut in_phase, mut outage) = (Progress::none(), Wait::begin(), Wait::begin());
+    loop {
+        let response = get(admin, "/restore", TIMEOUT).await;
+        let problem = match read_unless_down::<Option<Status>>(admin, response)? {
+            Ok(Some(status)) if status.restore.phase == Phase::Ready => return Ok(status),
+            Ok(Some(status)) => {
+                let is_filling = status.restore.phase == Phase::Recovering;
+                if phase.replace(status.restore.phase) != Some(status.restore.phase) {
+                    bar = if is_filling {
+                        Progress::items(0, "partitions")
+                    } else {
+                        Progress::bytes(0)
+                    };
+                    in_phase = Wait::begin();
+                }
+                bar.suspend(|| in_phase.note(&activity(&status)));
+                let (all, unfilled) =
+                    (status.partitions.1 as u64, status.unfilled_partitions as u64);
+                let filled = is_filling.then_some((all.saturating_sub(unfilled), all));
+                if let Some((done, total)) = filled.or(status.bytes) {
+                    bar.at_of(done, total);
+                }
+                let reached = Some((phase, status.bytes, filled, Reverse(status.unsettled_shards)));
+                if reached > furthest {
+                    (furthest, healthy_at) = (reached, Instant::now());
+                }
+                problems(&status).join("; ")
+            }
+            // A node that has just restarted may have old metadata.
+            Ok(None) => format!("{admin} reports that {NO_RESTORE}"),
+            Err(error) => error.to_string(),
+        };
+        if problem.is_empty() {
+            (healthy_at, outage) = (Instant::now(), Wait::begin());
+        } else if healthy_at.elapsed() < OUTAGE_MAX {
+            bar.suspend(|| outage.note(&problem));
+        } else {
+            return Err(CommandError::Failed(format!(
+                "{problem}. The nodes keep retrying: fix the cause, and run `vltava restore status --wait`"
+            )));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn activity(status: &Status) -> String {
+    match (status.restore.phase, status.bytes) {
+        (Phase::Importing, _) => "importing the metadata".to_owned(),
+        (Phase::Loading, None) => "loading the records".to_owned(),
+        (Phase::Loading, Some((done, total))) => {
+            format!("loading the records: {} of {}", bytes(done), bytes(total))
+        }
+        (Phase::Recovering, _) if status.unfilled_partitions > 0 => format!(
+            "filling the replicas of {}, which waits for nodes that are down or full",
+            plural(status.unfilled_partitions, "partition")
+        ),
+        (Phase::Recovering, _) => "ending the open transactions".to_owned(),
+        (Phase::Ready, _) => {
+            "ready: the cluster is read-only until `vltava restore finish`".to_owned()
+        }
+    }
+}
+
+fn problems(status: &Status) -> Vec<String> {
+    let errors = status.errors.iter().map(|(node, error)| format!("node {node}: {error}"));
+    errors
+        .chain(status.unresponsive.iter().map(|node| format!("node {node} does not respond")))
+        .collect()
+}
+
+fn print(mut status: Status, as_json: bool) -> Result<(), CommandError> {
+    // The metadata has the name of the point's manifest.
+    if let Some(id) = PointId::of_object(&status.restore.point) {
+        status.restore.point = id.serial.to_string();
+    }
+    if as_json {
+        return output::json(&status);
+    }
+    let restore = &status.restore;
+    output::line(&format!(
+        "point {} of {} from {}",
+        restore.point,
+        time::show(restore.time),
+        restore.url
+    ))?;
+    if let Some(topics) = &restore.topics {
+        output::line(&format!("topics: {}", output::list(topics)))?;
+    }
+    restore.notes.iter().try_for_each(|note| output::line(&format!("note: {note}")))?;
+    problems(&status).iter().try_for_each(|it| output::line(&format!("problem: {it}")))?;
+    output::line(&activity(&status))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn at_is_a_point_or_a_time() {
+        let parsed = |text: &str| wanted(text).ok().map(|it| it.to_string());
+        assert_eq!(parsed("12-9f3a11c2-40").as_deref(), Some("12-9f3a11c2-40"));
+        assert_eq!(parsed("2026-11-24").as_deref(), Some("2026-11-24T00:00:00.000Z"));
+        assert_eq!(parsed("yesterday"), None);
+    }
+}

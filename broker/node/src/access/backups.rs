@@ -1,0 +1,177 @@
+//! The commands of backups and restores. Any node accepts them.
+//!
+//! A restore point needs the Alter permission on the cluster. A restore imports users and ACLs, and an
+//! adoption lets this cluster delete the points of a copy, so those need a super user.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use vltava_metadata::ClusterVersion;
+use vltava_metadata::decide::ControlError;
+use vltava_metadata::security::{Operation, Resource};
+use vltava_protocol::error_code::ErrorCode;
+use vltava_remote::catalog::Wanted;
+use vltava_remote::cluster::BackupError;
+use vltava_remote::coordinator::{Command, Ticket};
+use vltava_remote::names::PointId;
+
+use super::{Access, Action};
+use crate::controller::Controller;
+use crate::peer_request;
+use crate::restores::{self, Started, Status};
+use crate::store::StoreUrl;
+
+peer_request!(57, BackupCall -> BackupProgress, Duration::from_secs(3));
+
+/// A request to the coordinator of backups. It never waits, because an upload can take hours.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum BackupCall {
+    Submit(Command),
+    Poll(Ticket),
+}
+
+impl BackupCall {
+    pub fn needs_super_user(self) -> bool {
+        self == Self::Submit(Command::Adopt)
+    }
+}
+
+/// The state of a command.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum BackupProgress {
+    /// `upload` has the stored bytes, and an estimate of their total.
+    Running {
+        ticket: Ticket,
+        upload: Option<(u64, u64)>,
+    },
+    /// An adoption has no point.
+    Done(Option<PointId>),
+    Failed(String),
+    /// No coordinator has responded. The call can be repeated.
+    Unavailable,
+    /// The coordinator has changed, so the command must be submitted again.
+    Interrupted,
+}
+
+/// The options of `vltava restore start`.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct StartRestore {
+    pub url: String,
+    pub at: Wanted,
+    pub topics: Option<BTreeSet<String>>,
+    pub accepts_incomplete: bool,
+}
+
+impl Access {
+    /// Sends a call to the leader of group 0. A command is audited when it is submitted.
+    pub async fn call_backup(&self, call: BackupCall) -> Result<BackupProgress, ControlError> {
+        let change = self.begin_if(matches!(call, BackupCall::Submit(_)), || match call {
+            BackupCall::Submit(Command::Adopt) => Action::of_cluster("store.adopt"),
+            _ => Action::of_cluster("backup.create")
+                .and("full", call == BackupCall::Submit(Command::Full)),
+        });
+        let change = change.allowed_by(|access| access.check_backup(call))?;
+        let progress = self.forward_backup(call).await;
+        change.finish(match progress {
+            BackupProgress::Failed(_) => Err(ErrorCode::InvalidRequest),
+            BackupProgress::Unavailable => Err(ErrorCode::RequestTimedOut),
+            _ => Ok(()),
+        });
+        Ok(progress)
+    }
+
+    async fn forward_backup(&self, call: BackupCall) -> BackupProgress {
+        if self.node.follower.image().version < ClusterVersion::V6 {
+            return BackupProgress::Failed(BackupError::NotFinalized.to_string());
+        }
+        let Some(leader) = self.controller_id() else { return BackupProgress::Unavailable };
+        let handle = |call| std::future::ready(self.call_backup_here(call));
+        match self.node.peers.handle_or_forward(&self.caller, leader, call, handle).await {
+            Ok(progress) => progress,
+            Err(code) if code.is_retriable() => BackupProgress::Unavailable,
+            Err(code) => BackupProgress::Failed(format!(
+                "node {leader} has rejected the command: {}",
+                code.name()
+            )),
+        }
+    }
+
+    /// Handles a [`BackupCall`] on the leader of group 0.
+    pub fn call_backup_here(&self, call: BackupCall) -> Result<BackupProgress, ErrorCode> {
+        self.check_backup(call)?;
+        let backups = &self.node.backups;
+        let ticket = match call {
+            BackupCall::Poll(ticket) => ticket,
+            BackupCall::Submit(command) => match backups.submit(command) {
+                Ok(ticket) => ticket.ok_or(ErrorCode::NotController)?,
+                Err(error) => return Ok(BackupProgress::Failed(error.to_string())),
+            },
+        };
+        let coordinator = backups.coordinator().ok_or(ErrorCode::NotController)?;
+        Ok(match coordinator.outcome(ticket) {
+            Some(Ok(point)) => BackupProgress::Done(point),
+            Some(Err(BackupError::UnknownTicket)) => BackupProgress::Interrupted,
+            Some(Err(error)) => BackupProgress::Failed(error.to_string()),
+            None => {
+                let status = coordinator.status();
+                BackupProgress::Running {
+                    ticket,
+                    upload: status.next.upload.or(status.current.upload),
+                }
+            }
+        })
+    }
+
+    /// Selects a restore point, which can take minutes, and starts to restore it.
+    pub async fn start_restore(&self, request: StartRestore) -> Result<Started, ControlError> {
+        let StartRestore { url, at, topics, accepts_incomplete } = request;
+        let change = self.begin(|| {
+            // An invalid URL may contain credentials.
+            let url = url.parse::<StoreUrl>().ok().map(|url| url.to_string());
+            let topics = Action::list(topics.iter().flatten().map(String::as_str));
+            Action::of_cluster("restore.start").with(json!({
+                "from": url, "at": at.to_string(), "topics": topics, "accept_incomplete": accepts_incomplete,
+            }))
+        });
+        let mut change = change.allowed_by(Self::check_super_user)?;
+        let start = async |it: Controller| {
+            restores::start(&self.node, &it, &url, at, topics, accepts_incomplete).await
+        };
+        change.commit(start).await
+    }
+
+    /// Returns `None` if no restore is in progress. A status can name any user and topic.
+    pub async fn restore_status(&self) -> Result<Option<Status>, ControlError> {
+        self.check_super_user().map_err(ControlError::Denied)?;
+        Ok(restores::status(&self.node).await)
+    }
+
+    /// Puts the restored cluster into service.
+    pub async fn finish_restore(&self) -> Result<(), ControlError> {
+        let change = self.begin(|| Action::of_cluster("restore.finish"));
+        let mut change = change.allowed_by(Self::check_super_user)?;
+        change.commit(async |it: Controller| restores::finish(&self.node, &it).await).await
+    }
+
+    fn check_backup(&self, call: BackupCall) -> Result<(), ErrorCode> {
+        if call.needs_super_user() {
+            return self.check_super_user();
+        }
+        self.check(Operation::Alter, Resource::Cluster)
+    }
+
+    /// Neither an ACL nor a dry run of the authorizer allows what needs a super user.
+    fn check_super_user(&self) -> Result<(), ErrorCode> {
+        if self.node.policy.is_unlimited(&self.caller) {
+            // This notes the rule for the audit log.
+            return self.check(Operation::Alter, Resource::Cluster);
+        }
+        if let Some(trail) = &self.trail {
+            trail.note(false, "not a super user".to_owned());
+        }
+        Err(ErrorCode::ClusterAuthorizationFailed)
+    }
+}
