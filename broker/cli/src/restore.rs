@@ -116,14 +116,7 @@ async fn start(args: StartArgs) -> Result<(), CommandError> {
                 "{error}. `vltava restore status` shows whether the restore has started"
             ))
         })?;
-    let Started { point, passed_over, .. } = read(&admin, &response)?;
-    for (id, reason) in passed_over {
-        output::warn(&format!(
-            "passed over point {} of {}: {reason}",
-            id.serial,
-            time::show(id.time)
-        ));
-    }
+    let Started { point, .. } = read(&admin, &response)?;
     output::warn(&format!("restoring point {} of {}", point.serial, time::show(point.time)));
     print(follow(&admin).await?, json)
 }
