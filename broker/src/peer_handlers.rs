@@ -23,6 +23,7 @@ use vltava_monitor::search::Search;
 use vltava_monitor::trace::{OutputQuery, RecordQuery};
 use vltava_node::access::Access;
 use vltava_node::access::append::append_request;
+use vltava_node::access::backups::BackupCall;
 use vltava_node::access::commit::StepTransaction;
 use vltava_node::access::find_offset::FindOffset;
 use vltava_node::access::group_changes::ChangeGroup;
@@ -277,6 +278,7 @@ static HANDLERS: &[Handler] = &[
         cx.node()?.backups.respond(it).await
     })
     .up_to(BACKUP_BYTES_MAX),
+    handler!(|cx, it: BackupCall| cx.access()?.call_backup_here(it)?),
 ];
 
 /// Reports whether a pipeline runs on this node.

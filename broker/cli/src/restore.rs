@@ -11,7 +11,7 @@ use vltava_findings::text::{bytes, plural};
 use vltava_metadata::restore::Phase;
 use vltava_metadata::time;
 use vltava_node::access::backups::StartRestore;
-use vltava_node::restores::{Started, Status};
+use vltava_node::restores::Status;
 use vltava_remote::catalog::Wanted;
 use vltava_remote::names::{PointId, Serial};
 
@@ -116,7 +116,7 @@ async fn start(args: StartArgs) -> Result<(), CommandError> {
                 "{error}. `vltava restore status` shows whether the restore has started"
             ))
         })?;
-    let Started { point, .. } = read(&admin, &response)?;
+    let point: PointId = read(&admin, &response)?;
     output::warn(&format!("restoring point {} of {}", point.serial, time::show(point.time)));
     print(follow(&admin).await?, json)
 }

@@ -16,7 +16,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::restore::{Phase, Restore};
 use vltava_remote::catalog::Wanted;
@@ -40,15 +39,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a command waits for a node to apply the newest metadata.
 const APPLY_WAIT: Duration = Duration::from_secs(5);
 
-/// A restore that has just started.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Started {
-    pub restore: Restore,
-    pub point: PointId,
-    /// The newer points that cannot be used, with the reasons. The notes of the restore name them too.
-    pub passed_over: Vec<(PointId, String)>,
-}
-
 /// Selects a point, and starts to restore it. `controller` may have an audit event for that change.
 pub async fn start(
     node: &Node,
@@ -57,7 +47,7 @@ pub async fn start(
     at: Wanted,
     topics: Option<BTreeSet<String>>,
     accepts_incomplete: bool,
-) -> Result<Started, ControlError> {
+) -> Result<PointId, ControlError> {
     let backup = Backup::choose(&node.stores, url, at, accepts_incomplete).await;
     let backup = backup.map_err(|error| ControlError::Request(error.to_string()))?;
     let point = backup.point.id;
@@ -69,9 +59,9 @@ pub async fn start(
         topics,
         phase: Phase::Importing,
     };
-    let restore = controller.start_restore(&restore, &backup.source()?).await?;
+    controller.start_restore(&restore, &backup.source()?).await?;
     tracing::info!(url = %backup.url, point = %point.serial, "started a restore");
-    Ok(Started { restore, point, passed_over: backup.passed_over })
+    Ok(point)
 }
 
 /// Asks all nodes for their progress. Returns `None` if no restore is in progress.

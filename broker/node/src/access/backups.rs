@@ -20,10 +20,10 @@ use vltava_remote::names::PointId;
 use super::{Access, Action};
 use crate::controller::Controller;
 use crate::peer_request;
-use crate::restores::{self, Started, Status};
+use crate::restores::{self, Status};
 use crate::store::StoreUrl;
 
-peer_request!(57, BackupCall -> BackupProgress, Duration::from_secs(3));
+peer_request!(59, BackupCall -> BackupProgress, Duration::from_secs(3));
 
 /// A request to the coordinator of backups. It never waits, because an upload can take hours.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -126,7 +126,7 @@ impl Access {
     }
 
     /// Selects a restore point, which can take minutes, and starts to restore it.
-    pub async fn start_restore(&self, request: StartRestore) -> Result<Started, ControlError> {
+    pub async fn start_restore(&self, request: StartRestore) -> Result<PointId, ControlError> {
         let StartRestore { url, at, topics, accepts_incomplete } = request;
         let change = self.begin(|| {
             // An invalid URL may contain credentials.

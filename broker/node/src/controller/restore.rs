@@ -8,17 +8,15 @@ use vltava_metadata::restore::{Phase, Restore};
 use super::Controller;
 
 impl Controller {
-    /// Returns the restore with all its notes.
     pub(crate) async fn start_restore(
         &self,
         wanted: &Restore,
         source: &Source,
-    ) -> Result<Restore, ControlError> {
+    ) -> Result<(), ControlError> {
         let decide = |image: &MetadataImage| {
             vec![restore::start(image, wanted.clone(), source, &self.config, &self.balance(image))]
         };
-        self.change(decide).await?.remove(0)?;
-        Ok(self.image().restore.as_deref().unwrap_or(wanted).clone())
+        self.change(decide).await?.remove(0)
     }
 
     /// Fails unless this node leads group 0: the records may be too many for a request to the leader.

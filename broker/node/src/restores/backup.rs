@@ -34,7 +34,7 @@ pub(super) struct Backup {
     pub(super) url: StoreUrl,
     pub(super) store: Arc<dyn Store>,
     pub(super) point: Point,
-    pub(super) passed_over: Vec<(PointId, String)>,
+    passed_over: Vec<(PointId, String)>,
     highest: Highest,
     /// The errors of the manifests whose numbers `highest` lacks.
     unreadable: Vec<ReadError>,
