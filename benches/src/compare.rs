@@ -19,7 +19,7 @@ use crate::error::BenchError;
 use crate::vltava::find_or_build;
 
 mod bare;
-mod cluster;
+pub(crate) mod cluster;
 pub(crate) mod contents;
 pub(crate) mod kafka;
 mod kafka_streams;

@@ -4,6 +4,8 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
+use crate::compare::cluster::backup;
+
 mod client;
 mod compare;
 mod embed;
@@ -31,6 +33,8 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Measure what backups cost: the latency of producers, the duration of freezes, and a restore.
+    Backup(backup::Options),
     /// Compare Vltava with Apache Kafka under the same loads; writes `benches/results`.
     Compare(compare::Options),
     /// Run a broker with pipelines inside, controlled by lines on its input: a part of `compare` and `sql`.
@@ -56,6 +60,7 @@ enum Command {
 
 fn main() -> ExitCode {
     let result = match Cli::parse().command {
+        Command::Backup(options) => backup::run(&options).map_err(|error| error.to_string()),
         Command::Compare(options) => compare::run(&options).map_err(|error| error.to_string()),
         Command::Embed(options) => embed::run(&options).map_err(|error| error.to_string()),
         Command::Lookups(options) => lookups::run(&options).map_err(|error| error.to_string()),

@@ -23,6 +23,7 @@ use crate::client::{Client, until_served};
 use crate::error::{BenchError, foreign};
 use crate::vltava::scratch;
 
+pub(crate) mod backup;
 mod small_batches;
 
 /// The names of the two parts, for `--only`.

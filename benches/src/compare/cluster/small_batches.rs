@@ -28,14 +28,14 @@ use crate::compare::target::Kind;
 use crate::compare::wire::{Wire, wait};
 use crate::error::BenchError;
 
-const TOPIC: &str = "small";
+pub(super) const TOPIC: &str = "small";
 const BACKLOG_TOPIC: &str = "backlog";
-const PARTITIONS: i32 = 16;
+pub(super) const PARTITIONS: i32 = 16;
 /// The time between two requests, and their shape. A batch of this size has five records.
 const PERIOD: Duration = Duration::from_millis(1);
 const REQUEST_BATCHES: usize = 2;
-const BATCH_BYTES: usize = 11 << 9;
-const RECORD_BYTES: usize = 1 << 10;
+pub(super) const BATCH_BYTES: usize = 11 << 9;
+pub(super) const RECORD_BYTES: usize = 1 << 10;
 /// The consumer reads a mebibyte in this time, about as much as is produced.
 const READ_PACE: Duration = Duration::from_millis(100);
 /// The first tenth of a run warms up caches and compilers, and does not count.
@@ -45,7 +45,7 @@ const WARM_UP_PART: Duration = Duration::from_millis(500);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A prepared request, and the index of the node that leads its partitions.
-struct Request {
+pub(super) struct Request {
     node: usize,
     frame: Bytes,
 }
@@ -145,7 +145,7 @@ fn measure(nodes: &Nodes<'_>, length: Duration) -> Result<Run, BenchError> {
 
 /// One request for each partition, which also has the next partitions of the same leader. So all partitions
 /// get the same number of batches.
-fn requests(leaders: &[usize], batch: &Bytes) -> Vec<Request> {
+pub(super) fn requests(leaders: &[usize], batch: &Bytes) -> Vec<Request> {
     let request = |(first, node): (usize, &usize)| {
         let all = (0..leaders.len()).map(|step| (first + step) % leaders.len());
         let partitions = all.filter(|it| leaders[*it] == *node).take(REQUEST_BATCHES).map(|it| {
@@ -166,7 +166,7 @@ fn requests(leaders: &[usize], batch: &Bytes) -> Vec<Request> {
 
 /// Sends the requests in turn, each when it is due, also if earlier ones have no response yet. Returns their
 /// latencies. Fails unless every batch is acknowledged.
-fn produce(
+pub(super) fn produce(
     wires: &mut [Wire],
     requests: &[Request],
     length: Duration,
