@@ -12,7 +12,8 @@ use rdkafka::producer::Producer;
 use rdkafka::topic_partition_list::TopicPartitionListElem;
 use serde_json::{Value, json};
 use vltava_kit::{
-    Broker, BrokerOptions, Cluster, RawClient, Tested, eventually, process, report, requests, until,
+    Broker, BrokerOptions, Cluster, RawClient, Tested, eventually, paths, process, report,
+    requests, until,
 };
 
 use self::librdkafka::{DEADLINE, Writer, commit_after, config, member, read, receive, values};
@@ -151,6 +152,35 @@ fn sql_pipeline_filters_existing_and_new_records() {
         let rows = rows.iter().map(|row| serde_json::from_str(row));
         let expected = [json!({ "id": 1, "total": 10 }), json!({ "id": 4, "total": 40 })];
         assert_eq!(rows.collect::<Result<Vec<Value>, _>>()?, expected);
+        Ok(())
+    });
+}
+
+#[test]
+fn new_broker_restores_records_and_offsets_from_a_directory() {
+    with_logs(|| {
+        let store = paths::fresh("store")?;
+        let url = store.path().display().to_string();
+        // A busy machine cannot keep the default limit of a freeze.
+        let source = options().set("store.url", &url).set("backup.freeze.max.ms", "10000");
+        let source = Broker::start(source)?;
+        let (topic, old) = (create_topic(source.bootstrap(), 1)?, config(source.bootstrap()));
+        let (mut writer, reader) = (Writer::new(&old, &topic)?, member(&old, &topic)?);
+        writer.write(0, &["consumed", "saved"])?;
+        commit_after(&reader, &receive(&reader, 2)?[0])?;
+        drop(reader);
+        vltava(&["backup", "now", "--admin", source.admin()])?;
+        writer.write(0, &["lost"])?;
+        drop((writer, source));
+
+        vltava(&["backup", "verify", "--from", &url])?;
+        let target = Broker::start(options().set("store.restore.urls", &url))?;
+        vltava(&["restore", "start", "--from", &url, "--admin", target.admin()])?;
+        vltava(&["restore", "finish", "--admin", target.admin()])?;
+        let new = config(target.bootstrap());
+        Writer::new(&new, &topic)?.write(0, &["later"])?;
+        assert_eq!(read(&new, &topic, 3)?, ["consumed", "saved", "later"]);
+        assert_eq!(values(&receive(&member(&new, &topic)?, 2)?), ["saved", "later"]);
         Ok(())
     });
 }
