@@ -25,6 +25,8 @@ pub enum Need {
     GoWorker,
     /// The clients in `tests/clients/node`.
     Node,
+    /// The S3 server `minio`, for which Debian has no package.
+    Minio,
     /// A program, and its Debian package.
     Program(&'static str, &'static str),
     /// Permission to mount a [`Volume`].
@@ -65,6 +67,9 @@ impl Need {
             Self::Maven(_) => programs(&[("javac", "default-jdk-headless"), ("mvn", "maven")]),
             Self::Go | Self::GoWorker => programs(&[("go", "golang")]),
             Self::Node => programs(&[("node", "nodejs"), ("npm", "npm")]),
+            Self::Minio => toolchain::minio().map(drop).ok_or_else(|| {
+                Missing::Other("needs minio, which `.ci/run` installs with micromamba".to_owned())
+            }),
             Self::Program(program, package) => programs(&[(program, package)]),
             Self::Mounts | Self::Namespaces if !geteuid().is_root() => Err(Missing::Root),
             Self::Mounts => {
@@ -99,7 +104,11 @@ impl Need {
             Self::Go => ("go", Box::new(|| toolchain::go().map(drop))),
             Self::GoWorker => ("go-worker", Box::new(|| toolchain::go_worker().map(drop))),
             Self::Node => ("node", Box::new(|| toolchain::node().map(drop))),
-            Self::Program(..) | Self::Mounts | Self::Namespaces | Self::OpenFiles(_) => {
+            Self::Minio
+            | Self::Program(..)
+            | Self::Mounts
+            | Self::Namespaces
+            | Self::OpenFiles(_) => {
                 return None;
             }
         })

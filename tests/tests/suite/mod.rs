@@ -1,6 +1,7 @@
 //! The system tests, with a folder per area. A test is named by the path of its function in this module.
 
 mod admin;
+mod backup;
 mod chaos;
 mod cli;
 mod clients;
@@ -52,6 +53,7 @@ pub(crate) fn main() -> ExitCode {
     }
     let mut suite = Suite::new(module_path!());
     admin::add(&mut suite);
+    backup::add(&mut suite);
     chaos::add(&mut suite);
     cli::add(&mut suite);
     clients::add(&mut suite);

@@ -17,6 +17,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::Request;
 use serde::{Deserialize, Serialize};
+use vltava_protocol::ErrorCode;
 use vltava_tests::harness::batch::TRANSACTIONAL;
 use vltava_tests::harness::requests::{self, topic_name};
 use vltava_tests::harness::{RawBatch, Tested};
@@ -62,6 +63,22 @@ pub(super) fn begin(site: &Site) -> Tested<Members> {
 
 pub(super) fn complete(site: &Site, members: &Members) -> Tested {
     end_transaction(site, "open", members.open_transaction, true)?;
+    continue_groups(site, members)
+}
+
+/// Checks that the producer of the open transaction can no longer commit it.
+pub(super) fn expect_fenced(site: &Site, members: &Members) -> Tested {
+    let request = end_request("open", members.open_transaction, true);
+    retry("the producer is fenced", || {
+        let mut client = requests::transaction_coordinator(&site.bootstrap, "open")?;
+        match client.call(3, &request)?.error_code {
+            code if code == ErrorCode::ProducerFenced.code() => Ok(()),
+            code => Err(format!("error {code}").into()),
+        }
+    })
+}
+
+pub(super) fn continue_groups(site: &Site, members: &Members) -> Tested {
     assert_eq!(sync_classic(site, &members.classic, Vec::new())?, ASSIGNMENT);
     commit(site, "classic", &members.classic, 3)?;
     commit(site, "consumer", &members.consumer, 4)?;
@@ -206,13 +223,17 @@ fn begin_transaction(site: &Site, name: &str) -> Tested<(i64, i16)> {
     Ok((producer.0, epoch))
 }
 
-/// Returns when the marker is in the log, so that the offsets of later records are always the same.
-fn end_transaction(site: &Site, name: &str, (id, epoch): (i64, i16), is_committed: bool) -> Tested {
-    let request = EndTxnRequest::default()
+fn end_request(name: &str, (id, epoch): (i64, i16), is_committed: bool) -> EndTxnRequest {
+    EndTxnRequest::default()
         .with_transactional_id(TransactionalId(name.to_owned().into()))
         .with_producer_id(id.into())
         .with_producer_epoch(epoch)
-        .with_committed(is_committed);
+        .with_committed(is_committed)
+}
+
+/// Returns when the marker is in the log, so that the offsets of later records are always the same.
+fn end_transaction(site: &Site, name: &str, producer: (i64, i16), is_committed: bool) -> Tested {
+    let request = end_request(name, producer, is_committed);
     ask_transaction(site, name, &request, |it| it.error_code)?;
     retry("the marker", || {
         let fetched =

@@ -23,11 +23,13 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tempfile::TempDir;
 use vltava_tests::harness::{Failed, Need, Release, Suite, Tested, now_ms, paths, process, until};
 
 use self::site::{Machine, Site};
 use crate::suite::BINARY;
 
+mod backup;
 mod coordinators;
 mod listing;
 mod logs;
@@ -41,6 +43,8 @@ const TIMEOUT: Duration = Duration::from_mins(2);
 const START_MS: i64 = 1_767_225_600_000;
 /// The environment variable that enables [`record`].
 const RELEASED_BINARY: &str = "VLTAVA_TEST_RELEASED_BINARY";
+/// The directory with the archives of backups, next to those of the releases.
+const STORES: &str = "stores";
 const TAR: &[Need] = &[Need::Program("tar", "tar")];
 
 /// The name of an archive, and its number of nodes.
@@ -61,7 +65,7 @@ struct Clients {
 
 pub(super) fn add(suite: &mut Suite) {
     let releases = std::fs::read_dir(root()).into_iter().flatten().flatten();
-    for release in releases.map(|entry| entry.path()) {
+    for release in releases.map(|entry| entry.path()).filter(|path| !path.ends_with(STORES)) {
         // A node that was stopped in order does not read the boot id.
         for (archive, is_rebooted) in
             [(STOPPED, true), (KILLED, false), (KILLED, true), (MOVING, false), (MOVING, true)]
@@ -76,6 +80,7 @@ pub(super) fn add(suite: &mut Suite) {
             test.needs(TAR).takes(10 * archive.1 as u32, 80);
         }
     }
+    backup::add(suite);
     suite.add(release_of_this_build_has_archives);
     if std::env::var(RELEASED_BINARY).is_ok() {
         suite.add(record).needs(TAR).exclusive();
@@ -103,11 +108,7 @@ fn data_of_a_release_is_continued(
     (name, nodes): Archive,
     is_rebooted: bool,
 ) -> Tested {
-    let dir = paths::fresh("golden")?;
-    let tar = zstd::decode_all(&*std::fs::read(release.join(format!("{name}.tar.zst")))?)?;
-    process::succeed(Command::new("tar").arg("-xC").arg(dir.path()), &tar, TIMEOUT)?;
-    let clients: Clients =
-        serde_json::from_slice(&std::fs::read(dir.path().join("clients.json"))?)?;
+    let (dir, clients) = unpack(&release.join(format!("{name}.tar.zst")))?;
     let boot_id = if is_rebooted { "another boot" } else { &clients.boot_id };
     let machine = Machine { ahead_ms: clients.time_ms - now_ms(), boot_id };
     let released_version = cluster_version(dir.path())?;
@@ -127,6 +128,14 @@ fn data_of_a_release_is_continued(
     site.run_until_success("cluster finalize")?;
     site.restart_as_next_release()?;
     listing::expect(&site, &continued)
+}
+
+fn unpack(archive: &Path) -> Tested<(TempDir, Clients)> {
+    let packed = std::fs::read(archive).map_err(|it| format!("{}: {it}", archive.display()))?;
+    let (dir, tar) = (paths::fresh("golden")?, zstd::decode_all(&*packed)?);
+    process::succeed(Command::new("tar").arg("-xC").arg(dir.path()), &tar, TIMEOUT)?;
+    let clients = serde_json::from_slice(&std::fs::read(dir.path().join("clients.json"))?)?;
+    Ok((dir, clients))
 }
 
 /// The cluster version in the data directory of the first node.
@@ -176,7 +185,7 @@ fn record() -> Tested {
 }
 
 fn pack(binary: &str, archive: Archive, written: &str) -> Tested<Vec<u8>> {
-    let (dir, out) = (paths::fresh("golden")?, paths::fresh("archive")?);
+    let dir = paths::fresh("golden")?;
     let mut site = Site::start(binary, dir.path(), archive.1, None)?;
     let clients = first_half(&site)?;
     listing::expect(&site, written)?;
@@ -184,21 +193,26 @@ fn pack(binary: &str, archive: Archive, written: &str) -> Tested<Vec<u8>> {
         logs::begin_move(&site)?;
     }
     if archive == STOPPED { site.terminate() } else { site.kill() }?;
-    let clients = serde_json::to_vec(&Clients { time_ms: now_ms(), ..clients })?;
-    std::fs::write(dir.path().join("clients.json"), clients)?;
     // The only file with the path of the directory.
     let settings = dir.path().join("keys/admin.properties");
     let relative = std::fs::read_to_string(&settings)?.replace(&*dir.path().to_string_lossy(), ".");
     std::fs::write(settings, relative)?;
+    compress(dir.path(), &Clients { time_ms: now_ms(), ..clients })
+}
+
+/// Returns the archive of a directory.
+fn compress(dir: &Path, clients: &Clients) -> Tested<Vec<u8>> {
+    std::fs::write(dir.join("clients.json"), serde_json::to_vec(clients)?)?;
+    let out = paths::fresh("archive")?;
     let (mut tar, file) = (Command::new("tar"), out.path().join("tar"));
     tar.args(["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "--exclude=reserve"]);
-    process::succeed(tar.arg("-cf").arg(&file).arg("-C").arg(dir.path()).arg("."), b"", TIMEOUT)?;
+    process::succeed(tar.arg("-cf").arg(&file).arg("-C").arg(dir).arg("."), b"", TIMEOUT)?;
     let mut encoder = zstd::Encoder::new(Vec::new(), 19)?;
     // The replicas of a log are far apart in the archive.
     encoder.long_distance_matching(true)?;
     std::io::copy(&mut std::fs::File::open(file)?, &mut encoder)?;
     let packed = encoder.finish()?;
-    assert!(packed.len() <= ARCHIVE_BYTES_MAX, "{} has {} bytes", archive.0, packed.len());
+    assert!(packed.len() <= ARCHIVE_BYTES_MAX, "the archive has {} bytes", packed.len());
     Ok(packed)
 }
 

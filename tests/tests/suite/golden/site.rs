@@ -50,6 +50,17 @@ impl Site {
         nodes: usize,
         machine: Option<Machine<'_>>,
     ) -> Tested<Self> {
+        Self::start_with(binary, dir, nodes, machine, |options| options)
+    }
+
+    /// Like [`Site::start`], with additional options for each node.
+    pub(super) fn start_with(
+        binary: &str,
+        dir: &Path,
+        nodes: usize,
+        machine: Option<Machine<'_>>,
+        set: impl Fn(BrokerOptions) -> BrokerOptions,
+    ) -> Tested<Self> {
         let peers = if nodes > 1 { Cluster::peer_addresses(nodes)? } else { Vec::new() };
         let configure = |options: BrokerOptions, node: usize| {
             let addresses = Addresses::choose()?;
@@ -63,7 +74,7 @@ impl Site {
                 options = options.environment("VLTAVA_CLOCK_AHEAD_MS", &ahead_ms.to_string());
                 options = options.environment("VLTAVA_BOOT_ID", boot_id);
             }
-            Ok(options)
+            Ok(set(options))
         };
         let cluster = Cluster::form(binary, nodes, peers, configure)?;
         Ok(Self { bootstrap: cluster.bootstrap(), cluster })

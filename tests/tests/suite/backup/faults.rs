@@ -1,0 +1,181 @@
+//! Backups that are damaged or incomplete, and clusters that must not write any.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use vltava_kit::Process;
+use vltava_tests::harness::{
+    Broker, BrokerOptions, Release, Suite, Tested, eventually, paths, process,
+};
+
+use super::{
+    Cli, directory, execute, file_name, has_printed, objects, point_id, start, start_with,
+    with_store,
+};
+use crate::suite::BINARY;
+use crate::suite::cli::COMMAND_DEADLINE;
+
+pub(super) fn add(suite: &mut Suite) {
+    suite.add(corrupt_pack_is_named_and_stops_a_restore_until_it_is_repaired).takes(8, 30);
+    suite.add(missing_pack_is_named_and_its_point_is_passed_over).takes(6, 30);
+    suite.add(incomplete_point_is_restored_only_on_request).takes(20, 30);
+    suite.add(copied_data_directory_stops_backups_until_the_store_is_adopted).takes(6, 30);
+    suite.add(store_is_unused_until_the_upgrade_is_finalized).takes(4, 30);
+}
+
+/// Takes a point after each of two records. Returns their ids, and the pack that only the second one needs.
+fn two_points(source: &Cli, store: &Path) -> Tested<([String; 2], PathBuf)> {
+    source.run("topic create orders")?;
+    source.run("produce orders --value first")?;
+    let (older, packs) = (source.back_up()?, objects(store, "packs")?);
+    source.run("produce orders --value second")?;
+    let newer = source.back_up()?;
+    source.run("backup verify --from URL")?;
+    let pack = objects(store, "packs")?.into_keys().find(|it| !packs.contains_key(it));
+    Ok(([older, newer], pack.ok_or("the second point has no pack")?))
+}
+
+fn corrupt_pack_is_named_and_stops_a_restore_until_it_is_repaired() -> Tested {
+    let (store, url) = directory()?;
+    let (_source_nodes, source) = start(1, &url)?;
+    let (_, pack) = two_points(&source, store.path())?;
+    let (name, intact) = (file_name(&pack)?, std::fs::read(&pack)?);
+    let mut corrupt = intact.clone();
+    corrupt[memchr::memmem::find(&intact, b"second").ok_or("the pack lacks the record")?] ^= 1;
+    std::fs::write(&pack, corrupt)?;
+    source.fail("backup verify --from URL", &name)?;
+
+    let (mut target_nodes, target) = start(1, &url)?;
+    let command = Process::start(&mut target.command("restore start --from URL"))?;
+    eventually("the status names the pack", || {
+        Ok(has_printed(&execute(&mut target.command("restore status"))?, &name))
+    })?;
+    target.fail("restore finish", "not ready")?;
+
+    // The restore survives both its command and a crash.
+    drop(command);
+    target_nodes.node(1).kill9()?;
+    std::fs::write(&pack, intact)?;
+    target_nodes.node(1).restart()?;
+    target.run("restore status --wait")?;
+    assert_eq!(target.values("orders")?, ["first", "second"]);
+    Ok(())
+}
+
+fn missing_pack_is_named_and_its_point_is_passed_over() -> Tested {
+    let (store, url) = directory()?;
+    let (_source_nodes, source) = start(1, &url)?;
+    let ([older, newer], pack) = two_points(&source, store.path())?;
+    let name = file_name(&pack)?;
+    std::fs::remove_file(&pack)?;
+    source.fail("backup verify --from URL", &name)?;
+
+    let (_target_nodes, target) = start(1, &url)?;
+    target.fail(&format!("restore start --from URL --at {newer}"), &name)?;
+    let status = target.json("restore start --from URL")?;
+    assert_eq!(point_id(&status["restore"])?, older);
+    assert!(status["restore"]["notes"].to_string().contains(&name), "{status}");
+    assert_eq!(target.values("orders")?, ["first"]);
+
+    // The next point does not depend on the missing pack.
+    source.back_up()?;
+    let list = source.json("backup list --from URL")?;
+    let points = list["points"].as_array().ok_or("no points")?;
+    let are_intact: Vec<_> = points.iter().map(|it| it["damage"].is_null()).collect();
+    assert_eq!(are_intact, [true, false, true], "{list}");
+    Ok(())
+}
+
+fn incomplete_point_is_restored_only_on_request() -> Tested {
+    let (_store, url) = directory()?;
+    let (mut source_nodes, mut source) = start(3, &url)?;
+    source.run("topic create orders")?;
+    source.run("topic create unreplicated --replication-factor 1")?;
+    source.run("produce unreplicated --value first")?;
+    source.back_up()?;
+    source.run("produce unreplicated --value second")?;
+    let lost = source_nodes.leader("unreplicated", 0)?;
+    source_nodes.node(lost).kill9()?;
+    source_nodes.node(lost % 3 + 1).bootstrap().clone_into(&mut source.bootstrap);
+    source_nodes.await_in_sync("orders", 2)?;
+    source.run("produce orders --value third")?;
+    source.fail("backup now", "is incomplete: unreplicated")?;
+    drop(source_nodes);
+
+    let (_target_nodes, target) = start(1, &url)?;
+    let verified = target.json("backup verify --from URL")?;
+    let point = &verified["points"][1];
+    assert!(point["stale"].to_string().contains("unreplicated"), "{verified}");
+    target.fail(&format!("restore start --from URL --at {}", point_id(point)?), "incomplete")?;
+    let status = target.json("restore start --from URL --accept-incomplete")?;
+    assert!(status["restore"]["notes"].to_string().contains("unreplicated"), "{status}");
+    assert_eq!(target.values("unreplicated")?, ["first"]);
+    assert_eq!(target.values("orders")?, ["third"]);
+    Ok(())
+}
+
+fn copied_data_directory_stops_backups_until_the_store_is_adopted() -> Tested {
+    const REMEDY: &str = "vltava store adopt";
+    let ((store, url), scratch) = (directory()?, paths::fresh("copy")?);
+    let (mut original_nodes, original) = start(1, &url)?;
+    original.run("topic create orders")?;
+    original.back_up()?;
+    let (node, copied) = (original_nodes.node(1), scratch.path().join("data"));
+    node.terminate()?;
+    let mut cp = Command::new("cp");
+    process::succeed(cp.arg("-Rp").arg(node.data_dir()).arg(&copied), b"", COMMAND_DEADLINE)?;
+    node.restart()?;
+    original.run("produce orders --value original")?;
+    original.back_up()?;
+
+    let before = objects(store.path(), "backup")?;
+    let (_copy_nodes, copy) = start_with(1, &url, |options| options.data_dir(&copied))?;
+    copy.run("produce orders --value diverged")?;
+    for cli in [&copy, &original] {
+        cli.fail("backup now", REMEDY)?;
+        cli.run("config alter cluster --set backup.interval.ms=3600000")?;
+        eventually("the other copy is a finding", || cli.has_finding(REMEDY))?;
+    }
+    drop(original_nodes);
+    copy.fail("backup now", REMEDY)?;
+    assert_eq!(objects(store.path(), "backup")?, before);
+
+    // Both logs have the same positions, so an increment would keep the record of the original.
+    copy.run("store adopt")?;
+    copy.back_up()?;
+    eventually("the finding ends", || Ok(!copy.has_finding(REMEDY)?))?;
+    let (_target_nodes, target) = start(1, &url)?;
+    target.run("restore start --from URL")?;
+    assert_eq!(target.values("orders")?, ["diverged"]);
+    Ok(())
+}
+
+fn store_is_unused_until_the_upgrade_is_finalized() -> Tested {
+    let (store, url) = directory()?;
+    let options = BrokerOptions::new(BINARY).stable_port()?;
+    let old = Release::First.options(options.clone());
+    let new = with_store(options, &url).set("backup.interval.ms", "200");
+    let mut broker = Broker::start(old.clone())?;
+    let cli = Cli { bootstrap: broker.bootstrap().to_owned(), url };
+    let mut restart = |options: &BrokerOptions| {
+        broker.next_options(|_| options.clone());
+        broker.restart()
+    };
+
+    restart(&new)?;
+    for line in [
+        "backup now",
+        "store adopt",
+        "config alter cluster --set backup.interval.ms=1000",
+        "topic create unsaved --config backup.enable=false",
+    ] {
+        cli.fail(line, "vltava cluster finalize")?;
+    }
+    restart(&old)?;
+    cli.run("topic create after-the-rollback")?;
+    restart(&new)?;
+    assert_eq!(std::fs::read_dir(store.path())?.count(), 0);
+
+    cli.run("cluster finalize")?;
+    eventually("periodic backups begin", || Ok(objects(store.path(), "points")?.len() >= 2))
+}

@@ -1,0 +1,146 @@
+//! Backups in a bucket of a real S3 server.
+
+use vltava_node::store::{StoreConfig, StoreUrl, Stores};
+use vltava_node::telemetry::metrics::StoreMetrics;
+use vltava_tests::harness::cluster::LoadedCluster;
+use vltava_tests::harness::reader::read_topic;
+use vltava_tests::harness::{
+    BrokerOptions, Cluster, Shared, Suite, Tested, eventually, good_client,
+};
+
+use super::server::{Fault, Proxy, Server};
+use super::{CREDENTIALS, Cli, FREEZE_MS_MAX, SECRET_KEY, expect_failure, start_with};
+
+#[allow(clippy::unwrap_used, reason = "it is a part of the node's unit tests")]
+#[path = "../../../../broker/node/src/store/tests/conformance.rs"]
+mod conformance;
+
+/// No server listens here.
+const NOWHERE: &str = "http://127.0.0.1:1";
+const UNREACHABLE: &str = "network connection";
+
+pub(super) fn add(suite: &mut Suite) {
+    let (server, needs) = (Shared::new(4, Server::start), Server::needs());
+    suite.add_with(&server, bucket_behaves_like_every_store).needs(needs);
+    suite.add_with(&server, outage_delays_no_record_and_is_a_finding).needs(needs).takes(25, 70);
+    suite.add_with(&server, idle_cluster_costs_one_put_per_point).needs(needs).takes(4, 30);
+    suite.add_with(&server, wrong_url_or_credentials_are_named).needs(needs).takes(6, 30);
+}
+
+fn bucket_behaves_like_every_store(server: &Server) -> Tested {
+    let config = StoreConfig { endpoint: Some(server.endpoint()), ..StoreConfig::default() };
+    let variables = CREDENTIALS.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let stores = Stores::with_variables(config, StoreMetrics::default(), variables.into());
+    let store = stores.open(&server.create_store()?.parse::<StoreUrl>()?);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(conformance::check(&*store));
+    Ok(())
+}
+
+fn outage_delays_no_record_and_is_a_finding(server: &Server) -> Tested {
+    let (url, proxy) = (server.create_store()?, Proxy::start(server)?);
+    let set = |options: BrokerOptions| options.set("store.endpoint", &proxy.endpoint);
+    let await_point = || {
+        eventually("a periodic backup is complete", || {
+            Ok(proxy.take_puts().iter().any(|line| line.contains("_complete")))
+        })
+    };
+    let (source_nodes, source) = start_with(3, &url, set)?;
+    let loaded = LoadedCluster::start(source_nodes)?;
+    source.run("config alter cluster --set backup.interval.ms=1000")?;
+    await_point()?;
+
+    let before = loaded.count();
+    proxy.set(Some(Fault::PacksHang));
+    eventually("an upload hangs", || Ok(proxy.has_hanging_request()))?;
+    loaded.await_progress()?;
+    source.run("topic create during-the-upload")?;
+    proxy.set(Some(Fault::Down));
+    source.fail("backup now", UNREACHABLE)?;
+    loaded.await_progress()?;
+    // A record that waits for the timeout of a freeze or of a request takes longer.
+    let delay_ms = loaded.longest_delay_ms(before);
+    assert!(delay_ms < FREEZE_MS_MAX * 9 / 10, "a record has waited for {delay_ms} ms");
+    let topics = loaded.topics.clone();
+    let source_nodes = loaded.finish()?;
+    eventually("the outage is a finding", || source.has_finding(UNREACHABLE))?;
+
+    proxy.set(None);
+    await_point()?;
+    eventually("the finding ends", || Ok(!source.has_finding(UNREACHABLE)?))?;
+    source.back_up()?;
+    let read = |cli: &Cli| {
+        topics.iter().map(|topic| read_topic(&cli.bootstrap, topic, 3)).collect::<Tested<Vec<_>>>()
+    };
+    let records = read(&source)?;
+    check_secret_is_hidden(&source_nodes)?;
+    drop(source_nodes);
+
+    source.run(&format!("backup verify --from URL --endpoint {}", proxy.endpoint))?;
+    let (target_nodes, target) = start_with(2, &url, set)?;
+    target.run("restore start --from URL")?;
+    assert_eq!(read(&target)?, records);
+    topics.iter().try_for_each(|topic| target_nodes.await_in_sync(topic, 2))?;
+    check_secret_is_hidden(&target_nodes)
+}
+
+fn idle_cluster_costs_one_put_per_point(server: &Server) -> Tested {
+    let (url, proxy) = (server.create_store()?, Proxy::start(server)?);
+    let (_nodes, cli) = start_with(1, &url, |it| it.set("store.endpoint", &proxy.endpoint))?;
+    cli.run("topic create orders --partitions 3")?;
+    cli.run("produce orders --value first")?;
+    assert_eq!(proxy.take_puts().len(), 0, "backups are off");
+    cli.back_up()?;
+    assert_eq!(proxy.take_puts().iter().filter(|line| line.contains("/packs/")).count(), 1);
+    for _ in 0..3 {
+        let (point, puts) = (cli.back_up()?, proxy.take_puts());
+        assert!(puts.len() == 1 && puts[0].contains(&format!("/points/{point}")), "{puts:?}");
+    }
+    Ok(())
+}
+
+fn wrong_url_or_credentials_are_named(server: &Server) -> Tested {
+    const INVALID: &str = "the credentials are invalid";
+    let (url, endpoint) = (server.create_store()?, server.endpoint());
+    let wrong_key = format!("{SECRET_KEY}-mistyped");
+    let (nodes, cli) = start_with(1, &url, |options| {
+        options
+            .set("store.endpoint", &endpoint)
+            .environment("AWS_SECRET_ACCESS_KEY", &wrong_key)
+            .argument("--log-level=debug")
+    })?;
+    cli.fail("backup now", INVALID)?;
+    cli.fail("restore start --from URL", INVALID)?;
+    let with_login = format!("s3://user:{SECRET_KEY}@bucket");
+    cli.fail(&format!("restore start --from {with_login}"), "come from the environment")?;
+    good_client::check(&cli.bootstrap)?;
+    check_secret_is_hidden(&nodes)?;
+
+    let list =
+        |from: &str| cli.command(&format!("backup list --from {from} --endpoint {endpoint}"));
+    for (from, cause) in [
+        ("URL", "has no backup"),
+        ("s3://no-such-bucket", "the bucket in the URL does not exist"),
+        ("ftp://bucket", "expected s3://"),
+        (with_login.as_str(), "come from the environment"),
+    ] {
+        expect_failure(&mut list(from), cause)?;
+    }
+    cli.fail(&format!("backup list --from URL --endpoint {NOWHERE}"), UNREACHABLE)?;
+    expect_failure(list("URL").env("AWS_SECRET_ACCESS_KEY", &wrong_key), INVALID)?;
+    // A machine in a cloud would otherwise use the credentials of its own role.
+    expect_failure(
+        list("URL").env_clear().env("AWS_METADATA_ENDPOINT", NOWHERE),
+        "there are no credentials (set AWS_ACCESS_KEY_ID",
+    )
+}
+
+fn check_secret_is_hidden(cluster: &Cluster) -> Tested {
+    for (node, broker) in (1..).zip(cluster.brokers()) {
+        let overview = cluster.get_admin(node, "/console/api/overview?all=true")?;
+        for text in [broker.stderr()?, cluster.metrics(node)?, overview] {
+            assert!(!text.contains(SECRET_KEY), "{text}");
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,141 @@
+//! Upgrades and backs up the clusters of release 1.0, restores them, and continues their work. Their listings
+//! are the expected results, so those do not depend on the code under test.
+//!
+//! `tests/testdata/golden/stores` has such a backup for each cluster version, which every later build must
+//! restore. This writes the one of the newest version, unless it exists:
+//!
+//! ```text
+//! VLTAVA_BLESS=1 cargo test --workspace --test system golden::backup::store
+//! ```
+
+use std::path::Path;
+
+use serde_json::Value;
+use tempfile::TempDir;
+use vltava_tests::harness::{Release, Suite, Tested, now_ms, paths, requests};
+
+use super::site::{Machine, Site};
+use super::{
+    Archive, Clients, MOVING, STOPPED, STORES, TAR, check, compress, coordinators, listing, logs,
+    pipelines, root, second_half, unpack,
+};
+use crate::suite::BINARY;
+use crate::suite::backup::{Cli, OFFSETS_SKIPPED, directory, point_id, with_store};
+
+const RELEASE: &str = "1.0";
+/// The first cluster version with backups.
+const FIRST_VERSION: u16 = 6;
+
+pub(super) fn add(suite: &mut Suite) {
+    for (case, archive, nodes) in
+        [("three_nodes_to_one", MOVING, 1), ("one_node_to_three", STOPPED, 3)]
+    {
+        let test = suite.add_case(cluster_is_restored, case, move |test| test(archive, nodes));
+        test.needs(TAR).takes(25, 80);
+    }
+    for version in FIRST_VERSION..=Release::Current.version() {
+        let case = format!("version_{version}");
+        suite
+            .add_case(store_is_restored, &case, move |test| test(version))
+            .needs(TAR)
+            .takes(10, 80);
+    }
+}
+
+fn cluster_is_restored(archive: Archive, nodes: usize) -> Tested {
+    let (store, clients) = back_up(archive)?;
+    check_store(store.path(), &clients, nodes)
+}
+
+fn store_is_restored(version: u16) -> Tested {
+    let path = root().join(STORES).join(format!("{version}.tar.zst"));
+    let is_newest = version == Release::Current.version();
+    if is_newest && !path.exists() && std::env::var_os("VLTAVA_BLESS").is_some() {
+        let (store, clients) = back_up(MOVING)?;
+        std::fs::create_dir_all(root().join(STORES))?;
+        std::fs::write(&path, compress(store.path(), &clients)?)?;
+    }
+    let (store, clients) = unpack(&path)?;
+    check_store(store.path(), &clients, 1)
+}
+
+/// Returns a store with two points: the bases before the second half of the work, and an increment after it.
+fn back_up((name, nodes): Archive) -> Tested<(TempDir, Clients)> {
+    let (dir, clients) = unpack(&root().join(RELEASE).join(format!("{name}.tar.zst")))?;
+    let (store, url) = directory()?;
+    let (site, cli) = start(dir.path(), nodes, &url, clients.time_ms)?;
+    listing::expect(&site, &read_listing("written.txt")?)?;
+    site.run_until_success("cluster finalize")?;
+    cli.back_up()?;
+    second_half(&site, &clients)?;
+    listing::expect(&site, &read_listing("continued.txt")?)?;
+    cli.back_up()?;
+    Ok((store, clients))
+}
+
+/// Restores the newer point on one node. Then restores the older one on `nodes`, and does the second half of
+/// the work there.
+fn check_store(store: &Path, clients: &Clients, nodes: usize) -> Tested {
+    let url = store.display().to_string();
+    let cli = Cli { bootstrap: String::new(), url: url.clone() };
+    let verified = cli.json("backup verify --from URL")?;
+    let (written, continued) =
+        (restored_listing("written.txt")?, restored_listing("continued.txt")?);
+
+    let dir = paths::fresh("restored")?;
+    let (site, _) = restore(dir.path(), 1, &url, &verified["points"][1])?;
+    listing::expect(&site, &continued)?;
+    drop(site);
+
+    let dir = paths::fresh("restored")?;
+    let (site, cli) = restore(dir.path(), nodes, &url, &verified["points"][0])?;
+    // The open transaction is aborted, and new records follow the skipped offsets.
+    let (marker, next) = (end_offset(&site, "ledger")? - 1, end_offset(&site, "trimmed")?);
+    assert!(marker.min(next) > OFFSETS_SKIPPED, "{marker} and {next}");
+    let aborted = format!(
+        "ledger 4: (aborted) from here\nledger 4: open 1\nledger {marker}: (marker) [0, 0, 0, 0]\n"
+    );
+    listing::expect(&site, &written.replace("moved 0:", &format!("{aborted}moved 0:")))?;
+
+    cli.run("restore finish")?;
+    coordinators::expect_fenced(&site, &clients.members)?;
+    logs::post(&site)?;
+    logs::repeat_last_batch(&site, clients.idempotent_producer)?;
+    coordinators::continue_groups(&site, &clients.members)?;
+    pipelines::complete(&site)?;
+    let continued = continued
+        .replace("ledger 4: open 1\nledger 5: (marker) [0, 0, 0, 1]\n", &aborted)
+        .replace("group open: jobs 7 \"\"\n", "")
+        .replace("trimmed 8:", &format!("trimmed {next}:"));
+    listing::expect(&site, &continued)
+}
+
+/// Starts nodes whose clocks continue at `time_ms`, so that no timer or session has expired.
+fn start(dir: &Path, nodes: usize, url: &str, time_ms: i64) -> Tested<(Site, Cli)> {
+    let machine = Machine { ahead_ms: time_ms - now_ms(), boot_id: "another boot" };
+    let site = Site::start_with(BINARY, dir, nodes, Some(machine), |it| with_store(it, url))?;
+    let cli = Cli { bootstrap: site.bootstrap.clone(), url: url.to_owned() };
+    Ok((site, cli))
+}
+
+fn restore(dir: &Path, nodes: usize, url: &str, point: &Value) -> Tested<(Site, Cli)> {
+    let (site, cli) = start(dir, nodes, url, point["time"].as_i64().ok_or("a point is missing")?)?;
+    cli.run(&format!("restore start --from URL --at {}", point_id(point)?))?;
+    Ok((site, cli))
+}
+
+fn read_listing(name: &str) -> Tested<String> {
+    Ok(std::fs::read_to_string(root().join(RELEASE).join(name))?)
+}
+
+/// A restore fences all transactional producers, which leaves their ids without a transaction.
+fn restored_listing(name: &str) -> Tested<String> {
+    let states = ["CompleteCommit", "CompleteAbort", "Ongoing"].into_iter();
+    Ok(states.fold(read_listing(name)?, |listing, state| listing.replace(state, "Empty")))
+}
+
+fn end_offset(site: &Site, topic: &str) -> Tested<i64> {
+    let mut leader = requests::leader(&site.bootstrap, topic, 0)?;
+    let end = requests::list_offsets(&mut leader, requests::LIST_OFFSETS_VERSION, topic, -1)?;
+    check(end.error_code).map(|()| end.offset)
+}
