@@ -15,7 +15,7 @@ use crate::segment::Segment;
 /// How long replaced segments are kept at most for a reader with an older view, and the replicated log for a
 /// follower whose node is away.
 const KEPT_MS: i64 = 60_000;
-/// How long the replicated log is kept for a follower that does not advance.
+/// How long the replicated log is kept for a follower or a backup that does not advance.
 const KEPT_FOR_FOLLOWERS_MS: i64 = 600_000;
 
 /// The compacted part, and the segments that it has replaced.
@@ -28,6 +28,8 @@ pub(super) struct CompactedPart {
     pub(super) released: Offset,
     /// The runs whose leftovers are still there, oldest first.
     finished: Vec<FinishedRun>,
+    /// See [`PartitionLog::note_backup`].
+    backed_up: Option<LogIndex>,
 }
 
 #[derive(Debug)]
@@ -59,7 +61,7 @@ impl CompactedPart {
     /// The part that a start has found. Nobody reads what it has replaced.
     pub(super) fn new(loaded: LoadedSet) -> Self {
         let (segments, released) = (Arc::new(loaded.segments.clone()), loaded.set.end);
-        Self { loaded, segments, released, finished: Vec::new() }
+        Self { loaded, segments, released, finished: Vec::new(), backed_up: None }
     }
 
     fn replaced(&self) -> impl Iterator<Item = &Arc<Segment>> {
@@ -190,6 +192,7 @@ impl PartitionLog {
         let old = std::mem::replace(&mut self.compacted, CompactedPart::new(loaded));
         self.compacted.released = old.released;
         self.compacted.finished = old.finished;
+        self.compacted.backed_up = old.backed_up;
         let (replaced, readers) = (old.segments.to_vec(), Arc::downgrade(&old.segments));
         let replaced_list = basis.1;
         self.compacted.finished.push(FinishedRun {
@@ -211,11 +214,27 @@ impl PartitionLog {
         true
     }
 
+    /// Notes that the next backup needs the batches after `index`. They are kept as for a follower, since the
+    /// backup would otherwise copy the whole log after each compaction.
+    pub fn note_backup(&mut self, index: LogIndex) {
+        self.compacted.backed_up = Some(index);
+    }
+
+    /// The index after which batches are kept for a backup. `None` if some are gone already, or if the
+    /// compacted part that replaces them is smaller.
+    fn kept_for_backup(&self) -> Option<LogIndex> {
+        let index = self.compacted.backed_up.filter(|it| self.first_index().prev() <= *it)?;
+        let set = &self.compacted.loaded.set;
+        let ends = self.segments.iter().map(|segment| segment.index.read().end());
+        let kept = ends.filter(|end| end.index.prev() > index && end.offset <= set.end);
+        (kept.map(|end| end.position).sum::<u64>() < set.bytes()).then_some(index)
+    }
+
     /// Deletes what earlier runs have replaced, once no reader can be about to open it and no follower
     /// fetches it. The replicated log is kept for a while where a follower lacks it, if there is space.
     pub fn release_compacted(&mut self, now: Timestamp, followed: Followed) {
         self.limit_holds();
-        let is_crowded = self.is_crowded();
+        let (is_crowded, backed_up) = (self.is_crowded(), self.kept_for_backup());
         // A reader that comes too late tries again.
         let kept_ms_max = if self.disk.is_tight() { 0 } else { KEPT_MS };
         let (mut replaced, mut released) = (Vec::new(), self.compacted.released);
@@ -233,6 +252,7 @@ impl PartitionLog {
                 continue;
             }
             let needed = if is_recent { followed.by_all } else { followed.by_living };
+            let needed = backed_up.map_or(needed, |index| needed.min(index));
             let ends = self.segments.iter().map(|segment| segment.index.read().end());
             let passed = ends.take_while(|it| it.offset <= run.end && it.index.prev() <= needed);
             released = passed.last().map_or(released, |it| released.max(it.offset));

@@ -100,7 +100,9 @@ impl<H: Host> Attempt<H> {
         let held = self.host.lock(handle, |replica| {
             replica.with_log(|log| {
                 log.hold_for(self.holder);
-                (log.manifest(log.state().vote.commit), log.view().read())
+                let applied = log.state().vote.commit;
+                log.note_backup(applied);
+                (log.manifest(applied), log.view().read())
             })
         });
         let (manifest, view) = held.ok_or(AgentError::Changed)?;
@@ -115,6 +117,7 @@ impl<H: Host> Attempt<H> {
         let held = self.host.lock(handle, |replica| {
             replica.with_log(|log| {
                 log.hold_for(self.holder);
+                log.note_backup(saved.index);
                 (log.epoch_at(saved.index), log.view().read())
             })
         });

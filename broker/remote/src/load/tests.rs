@@ -293,12 +293,18 @@ impl Backup {
         }
     }
 
-    /// Appends a batch of a new producer. Some are larger than a pack and a segment.
+    /// Appends a random batch. Some are larger than a pack and a segment.
     fn produce(&mut self, at: usize) {
-        let end = self.node.view(at).log_end_offset;
-        let value = vec![7; if self.rng.random_bool(0.1) { 1000 } else { 100 }];
+        let bytes = if self.rng.random_bool(0.1) { 1000 } else { 100 };
+        let key = self.rng.random_range(0..5_u8);
+        self.append(at, key, bytes);
+    }
+
+    /// Appends a batch of a new producer.
+    fn append(&mut self, at: usize, key: u8, bytes: usize) {
+        let (end, value) = (self.node.view(at).log_end_offset, vec![7; bytes]);
         let mut builder = BatchBuilder::new(Codec::None, None);
-        builder.append(NOW, Some(&[self.rng.random_range(0..5_u8)]), Some(&value), &[]);
+        builder.append(NOW, Some(&[key]), Some(&value), &[]);
         let fields = BatchFields {
             producer_id: ProducerId(end.0),
             producer_epoch: ProducerEpoch(0),
@@ -493,6 +499,30 @@ fn idle_log_uploads_nothing_unless_it_differs_from_the_saved_one() {
     backup.saved[1].1.epoch = LeaderEpoch(9);
     let pieces = backup.point().packs.into_iter().flat_map(|pack| pack.pieces);
     assert_eq!(pieces.filter(|piece| piece.kind == PieceKind::Base).count(), PARTITIONS);
+}
+
+#[test]
+fn compaction_causes_a_new_base_only_if_that_is_smaller_or_the_backup_is_late() {
+    let mut backup = Backup::new(0);
+    backup.point();
+    for (records, delay_ms, has_base) in
+        [(40, 0, true), (1, 0, false), (1, 0, false), (1, 600_000, true)]
+    {
+        for record in 0..records {
+            backup.append(0, record % 20, 100);
+        }
+        backup.node.drive(0, |replica, _| {
+            replica.with_log(|log| {
+                log.roll_if_overdue(Timestamp(NOW.0 + 1), 0);
+                let compacted = log.begin_compaction(NOW, 0).unwrap().run(1000, &mut ()).unwrap();
+                assert!(log.finish_compaction(compacted, NOW));
+            });
+            // Readers, such as earlier attempts, get a minute.
+            replica.release_compacted(Timestamp(NOW.0 + 60_000 + delay_ms), |_| false);
+        });
+        let first = backup.point().packs[0].pieces[0].kind;
+        assert_eq!(first == PieceKind::Base, has_base, "{records} records, {delay_ms} ms");
+    }
 }
 
 #[test]
