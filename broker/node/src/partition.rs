@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::oneshot;
@@ -485,6 +485,11 @@ impl Partition {
     /// Runs a call without output under the lock. It does not count as activity of a quiescent group.
     pub(crate) fn with_replica<R>(&self, call: impl FnOnce(&mut Replica<Sender>) -> R) -> R {
         call(&mut self.replica.lock())
+    }
+
+    /// Waits for the lock, and returns whether that has timed out.
+    pub(crate) fn stays_locked(&self, timeout: Duration) -> bool {
+        self.replica.try_lock_for(timeout).is_none()
     }
 
     /// Ends the freeze of a backup.

@@ -57,6 +57,11 @@ pub trait Host: Runtime + 'static {
         call: impl FnOnce(&mut Replica<Self::Waiter>) -> Option<R>,
     ) -> Option<R>;
 
+    /// Waits about a millisecond for the replica's lock, and returns whether another thread still has it.
+    fn is_busy(&self, _handle: &Self::Handle) -> bool {
+        false
+    }
+
     /// Calls [`Replica::thaw`], and handles its output.
     fn thaw(&self, handle: &Self::Handle);
 

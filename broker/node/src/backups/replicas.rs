@@ -53,6 +53,10 @@ impl Host for Replicas {
         handle.with_replica(call)
     }
 
+    fn is_busy(&self, handle: &Self::Handle) -> bool {
+        handle.stays_locked(Duration::from_millis(1))
+    }
+
     fn thaw(&self, handle: &Self::Handle) {
         handle.thaw();
     }

@@ -3,7 +3,7 @@
 //! A replica takes part only if it leads in one term from `Prepare` to `Thaw`. So its base and its entries
 //! are from one log. Afterwards the upload needs only the files, whoever leads.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -157,7 +157,13 @@ impl<H: Host> Attempt<H> {
         // A second call could end the freeze of another attempt.
         let is_first = !self.is_thawed.swap(true, Ordering::SeqCst);
         let mut reports = Vec::new();
-        for (key, leader) in self.leaders() {
+        let mut rest: VecDeque<_> = self.leaders().collect();
+        while let Some((key, leader)) = rest.pop_front() {
+            // A replica that waits for the disk must not keep the others frozen.
+            if !rest.is_empty() && self.host.is_busy(&leader.handle) {
+                rest.push_back((key, leader));
+                continue;
+            }
             let has_deferred = self.host.lock(&leader.handle, |replica| {
                 reports.extend(leader.frozen.get().and_then(|(it, _)| report(*key, *it, replica)));
                 Some(is_first && !replica.thaw_if_idle())
