@@ -185,9 +185,11 @@ impl<H: Host> Attempt<H> {
         cut: Vec<(PartitionKey, Position)>,
         pack_bytes: usize,
     ) {
-        let packer = Packer::new(prefix, pack_bytes, self.sources(&cut));
-        self.progress.lock().total_bytes = packer.estimated_bytes();
-        let result = self.put_all(packer).await;
+        let (attempt, wanted) = (self.clone(), cut.clone());
+        let result = match unblock(&*self.host, move || attempt.sources(&wanted)).await {
+            Ok(sources) => self.put_all(Packer::new(prefix, pack_bytes, sources)).await,
+            Err(error) => Err(error.into()),
+        };
         let Uploaded { saved, failed, is_done, .. } = &mut *self.progress.lock();
         if let Err(error) = result {
             let known: HashSet<_> = failed.iter().map(|it| it.0).chain(saved.clone()).collect();
@@ -197,7 +199,7 @@ impl<H: Host> Attempt<H> {
         *is_done = true;
     }
 
-    /// The logs that have something to upload. Records the result for the others.
+    /// The logs that have something to upload. Records the result for the others, and releases them.
     fn sources(&self, cut: &[(PartitionKey, Position)]) -> Vec<(PartitionKey, Source)> {
         let mut sources = Vec::new();
         for (key, position) in cut {
@@ -206,6 +208,10 @@ impl<H: Host> Attempt<H> {
                 Ok(source) => sources.push((*key, source)),
                 Err(error) => self.fail(*key, &error),
             }
+        }
+        let needed: HashSet<_> = sources.iter().map(|(key, _)| *key).collect();
+        for (_, leader) in self.leaders().filter(|(key, _)| !needed.contains(*key)) {
+            self.release(leader);
         }
         sources
     }
@@ -222,6 +228,7 @@ impl<H: Host> Attempt<H> {
         if packer.is_empty() {
             return Ok(());
         }
+        self.progress.lock().total_bytes = packer.estimated_bytes();
         let store = self.host.store()?;
         // This detects a wrong URL or a directory that is not mounted on this node.
         store.head(CLUSTER).await?;

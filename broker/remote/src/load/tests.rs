@@ -490,6 +490,19 @@ fn abandoned_attempt_thaws_and_releases_its_logs() {
 }
 
 #[test]
+fn unchanged_log_is_released_before_the_attempt_ends() {
+    let mut backup = Backup::new(0);
+    backup.produce(0);
+    backup.point();
+    backup.prepare();
+    backup.freeze();
+    let cut = backup.thaw();
+    backup.ask(Request::Upload { attempt: backup.attempt, prefix: String::new(), cut });
+    backup.node.drive(0, |replica, output| replica.propose_log_start(Offset(1), output)).unwrap();
+    assert_eq!(backup.node.view(0).size_bytes(), 0);
+}
+
+#[test]
 fn idle_log_uploads_nothing_unless_it_differs_from_the_saved_one() {
     let mut backup = Backup::new(0);
     backup.point();
