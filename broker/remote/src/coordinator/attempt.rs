@@ -11,9 +11,9 @@ use std::future::pending;
 use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::future::{join_all, select};
+use futures_util::future::{Either, join_all, select};
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use vltava_metadata::MetadataImage;
 use vltava_protocol::ids::NodeId;
@@ -28,9 +28,16 @@ use crate::cut::decide;
 use crate::names::{BACKUP, Serial};
 use crate::pack::{PartitionKey, Position};
 
-/// How often a cut or a request for an upload is tried, and the pause between two tries.
+/// How often the cut of one partition or a request for an upload is tried, and the pause between two tries.
 const TRIES_MAX: u32 = 3;
 const PAUSE: Duration = Duration::from_secs(3);
+/// The most cuts for one point. While leaders move, each cut may lack other partitions.
+const CUTS_MAX: u32 = 10;
+/// How long changes of the metadata wait for new partitions to elect leaders, and then at most for `Prepare`.
+const ELECTION_WAIT: Duration = Duration::from_millis(500);
+/// An upload that stores no pack for this long has failed. The store's deadlines are shorter, but a read from
+/// a disk has none.
+const STALL_MS_MAX: i64 = 900_000;
 /// The number of serials that a cut reserves: for its interim points, and then for its final one.
 const POINTS_PER_CUT_MAX: u64 = 100;
 
@@ -49,23 +56,44 @@ pub(super) async fn take(
     chain: &Chain,
     role: Role,
 ) -> Result<Taken, BackupError> {
-    let mut tries = 1;
+    let (mut misses, mut awaits_elections) = (Misses::default(), false);
     loop {
         let (id, nodes) = (cx.cluster.random(), cx.cluster.nodes());
         let (problems, uploads) = (Mutex::default(), Mutex::default());
         let attempt = Attempt { cx, chain, role, id, problems, uploads };
-        let is_whole = |cut: &Cut| cut.wanted().iter().all(|key| cut.positions.contains_key(key));
-        let result = match attempt.cut(&nodes).await {
-            Ok(cut) if tries == TRIES_MAX || is_whole(&cut) => Some(Ok(attempt.upload(&cut).await)),
-            Err(error) if tries == TRIES_MAX => Some(Err(error)),
-            _ => None,
-        };
-        attempt.ask_all(&nodes, &Request::End { attempt: id }).await;
-        if let Some(result) = result {
-            return result;
+        let cut = attempt.cut(&nodes, awaits_elections).await;
+        let missing = cut.as_ref().map_or_else(|_| vec![PartitionKey::METADATA], Cut::unproven);
+        let is_last = misses.record(&missing);
+        if is_last && let Ok(cut) = &cut {
+            return Ok(attempt.upload(cut, &nodes).await);
         }
-        tries += 1;
+        attempt.ask_all(&nodes, &Request::End { attempt: id }).await;
+        match cut {
+            Ok(_) => awaits_elections |= missing.iter().any(|key| !chain.knows(*key)),
+            Err(error) if is_last => return Err(error),
+            Err(_) => {}
+        }
         cx.cluster.sleep(PAUSE).await;
+    }
+}
+
+/// Counts the cuts for one point, and how many of them have lacked each partition.
+#[derive(Default)]
+struct Misses {
+    cuts: u32,
+    partitions: BTreeMap<PartitionKey, u32>,
+}
+
+impl Misses {
+    /// Counts a cut, and returns whether it is the last one.
+    fn record(&mut self, missing: &[PartitionKey]) -> bool {
+        self.cuts += 1;
+        for key in missing {
+            *self.partitions.entry(*key).or_default() += 1;
+        }
+        missing.is_empty()
+            || self.cuts == CUTS_MAX
+            || self.partitions.values().any(|count| *count == TRIES_MAX)
     }
 }
 
@@ -80,8 +108,15 @@ struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    async fn cut(&self, nodes: &[NodeId]) -> Result<Cut, BackupError> {
+    async fn cut(&self, nodes: &[NodeId], awaits_elections: bool) -> Result<Cut, BackupError> {
         let (cluster, attempt) = (self.cx.cluster, self.id);
+        let mut cuts = self.cx.cuts.lock().await;
+        let mut turn = None;
+        if awaits_elections {
+            // If topics are created all the time, each cut would otherwise find one without a leader.
+            turn = Some(cluster.turn().await.map_err(BackupError::Metadata)?);
+            cluster.sleep(ELECTION_WAIT).await;
+        }
         let excluded: BTreeSet<_> =
             cluster.image().topics().filter(|it| !is_saved(it)).map(|it| it.id).collect();
         let prepare = Request::Prepare {
@@ -89,13 +124,23 @@ impl Attempt<'_> {
             saved: self.chain.state.positions.clone().into_iter().collect(),
             excluded: excluded.iter().copied().collect(),
         };
-        let mut responses = self.ask_all(nodes, &prepare).await;
+        let asks = self.ask_all(nodes, &prepare).boxed();
+        let mut responses = match select(asks, cluster.sleep(ELECTION_WAIT)).await {
+            Either::Left((responses, _)) => responses,
+            Either::Right(((), asks)) => {
+                // A slow node must not delay changes of the metadata.
+                turn = None;
+                asks.await
+            }
+        };
         let reachable: Vec<_> = responses.keys().copied().collect();
         responses.retain(|_, response| *response == Response::Done);
         let prepared: Vec<_> = responses.into_keys().collect();
 
-        let mut cuts = self.cx.cuts.lock().await;
-        let Turn { image, epoch, guard } = cluster.turn().await.map_err(BackupError::Metadata)?;
+        let Turn { image, epoch, guard } = match turn {
+            Some(turn) => turn,
+            None => cluster.turn().await.map_err(BackupError::Metadata)?,
+        };
         if image.is_restoring() {
             return Err(BackupError::Restoring);
         }
@@ -143,7 +188,7 @@ impl Attempt<'_> {
         responses.into_iter().flatten().filter(|it| it.1 == Response::Done).map(|it| it.0).collect()
     }
 
-    async fn upload(&self, cut: &Cut) -> Taken {
+    async fn upload(&self, cut: &Cut, nodes: &[NodeId]) -> Taken {
         let mut parts = BTreeMap::<NodeId, Vec<_>>::new();
         for key in cut.wanted() {
             if let Some((node, position)) = cut.positions.get(&key) {
@@ -151,18 +196,35 @@ impl Attempt<'_> {
             }
         }
         let nodes: Vec<_> =
-            parts.into_iter().map(|(node, part)| self.upload_on(cut, node, part)).collect();
+            nodes.iter().map(|node| self.finish_on(cut, *node, parts.remove(node))).collect();
         let mut number = 0;
         select(pin!(join_all(nodes)), pin!(self.write_interim_points(cut, &mut number))).await;
         let point = self.chain.extended(cut, &self.uploads.lock(), number);
         let stale = &point.chain.state.stale;
         let problem = stale.first().map(|key| {
             let is_proven = cut.positions.contains_key(key);
-            let what = if is_proven { "was not uploaded" } else { "has no confirmed leader" };
+            let what = if is_proven {
+                "was not uploaded"
+            } else {
+                "has no confirmed leader, or has thawed after backup.freeze.max.ms"
+            };
             self.explain(&format!("{} {what} (stale partitions: {})", cut.name(*key), stale.len()))
         });
         let is_uploaded = !stale.iter().any(|key| cut.positions.contains_key(key));
         Taken { point, problem, is_uploaded }
+    }
+
+    /// Uploads the part of one node, and ends the attempt there. Other nodes may take hours longer.
+    async fn finish_on(
+        &self,
+        cut: &Cut,
+        node: NodeId,
+        part: Option<Vec<(PartitionKey, Position)>>,
+    ) {
+        if let Some(part) = part {
+            self.upload_on(cut, node, part).await;
+        }
+        self.ask(node, &Request::End { attempt: self.id }).await;
     }
 
     /// Follows the upload of one node until it ends, or the node fails.
@@ -170,7 +232,7 @@ impl Attempt<'_> {
         let attempt = self.id;
         let prefix = format!("{BACKUP}{}/packs/{attempt:016x}-{node}-", self.chain.generation(cut));
         let mut request = Request::Upload { attempt, prefix, cut: part };
-        let mut failures = 0;
+        let (mut failures, mut progressed_ms) = (0, self.cx.cluster.steady_ms());
         while failures < TRIES_MAX {
             let Some((_, response)) = self.ask(node, &request).await else {
                 failures += 1;
@@ -184,12 +246,20 @@ impl Attempt<'_> {
             if let Some((key, reason)) = newer.failed.first() {
                 self.problems.lock().insert(node, format!("{}: {reason}", cut.name(*key)));
             }
+            let now_ms = self.cx.cluster.steady_ms();
+            if !newer.packs.is_empty() {
+                progressed_ms = now_ms;
+            }
             let mut uploads = self.uploads.lock();
             uploads.entry(node).or_default().update(newer);
             let stored = uploads.values().flat_map(|it| &it.packs).map(|it| it.bytes).sum();
             let total = uploads.values().map(|it| it.total_bytes).sum();
             self.cx.status_of(self.role).upload = Some((stored, total));
             if uploads[&node].is_done {
+                return;
+            }
+            if now_ms - progressed_ms > STALL_MS_MAX {
+                self.note(node, "its upload has stalled: check its disk");
                 return;
             }
             request = Request::Poll { attempt, known_packs: uploads[&node].packs.len() };
@@ -247,4 +317,23 @@ fn is_assigned(image: &MetadataImage, key: PartitionKey, replica: ReplicaId) -> 
     }
     let partition = image.topic_by_id(key.topic).and_then(|topic| topic.partition(key.partition));
     partition.is_some_and(|partition| partition.node_of(replica).is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_protocol::ids::{PartitionIndex, TopicId};
+
+    use super::*;
+
+    #[test]
+    fn cuts_continue_only_while_they_lack_different_partitions() {
+        let key = |at| PartitionKey { topic: TopicId::from_bits(1), partition: PartitionIndex(at) };
+        let last = |missing: &dyn Fn(i32) -> Vec<PartitionKey>| {
+            let mut misses = Misses::default();
+            (1..100).find(|cut| misses.record(&missing(*cut)))
+        };
+        assert_eq!(last(&|_| vec![]), Some(1));
+        assert_eq!(last(&|cut| vec![key(0), key(cut)]), Some(3), "one partition is offline");
+        assert_eq!(last(&|cut| vec![key(cut)]), Some(10), "leaders move");
+    }
 }

@@ -54,6 +54,11 @@ impl Cut {
         keys
     }
 
+    /// The wanted partitions without a proven position.
+    pub(super) fn unproven(&self) -> Vec<PartitionKey> {
+        self.wanted().into_iter().filter(|key| !self.positions.contains_key(key)).collect()
+    }
+
     /// The name of a partition, for messages.
     pub(super) fn name(&self, key: PartitionKey) -> String {
         let topic = self.image.topic_by_id(key.topic);
@@ -74,6 +79,11 @@ pub fn is_saved(topic: &TopicImage) -> bool {
 impl Chain {
     pub(super) fn generation(&self, cut: &Cut) -> Serial {
         self.newest.map_or(cut.serial, |id| id.generation)
+    }
+
+    /// Whether the newest point has a partition, or lists it as stale.
+    pub(super) fn knows(&self, key: PartitionKey) -> bool {
+        self.state.positions.contains_key(&key) || self.state.stale.binary_search(&key).is_ok()
     }
 
     /// Whether the next generation should begin.
