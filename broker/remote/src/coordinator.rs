@@ -50,7 +50,7 @@ pub async fn run(cluster: &dyn Cluster, store: &dyn Store, handle: &Handle) {
         owner: AsyncMutex::default(),
         token: Mutex::default(),
         cuts: AsyncMutex::default(),
-        written: Mutex::default(),
+        in_use: Mutex::default(),
     };
     loop {
         let work = Box::pin(join(coordinator.take_points(), coordinator.expire_regularly()));
@@ -72,8 +72,8 @@ struct Coordinator<'a> {
     token: Mutex<Token>,
     /// The number of cuts. It is locked during one, so that the freezes of two lanes do not overlap.
     cuts: AsyncMutex<u64>,
-    /// The generation of the last point, if one was written since the last expiry pass.
-    written: Mutex<Option<Serial>>,
+    /// The generation of the last point, if one was written or attempted since the last expiry pass.
+    in_use: Mutex<Option<Serial>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -218,6 +218,10 @@ impl Coordinator<'_> {
     /// Returns a new complete point, or `None` if the chain is damaged.
     async fn add_point(&self, lane: &mut Lane, role: Role) -> Outcome {
         self.check_owner().await?;
+        if let Some(newest) = lane.chain.newest {
+            // A full store accepts no point, but a shorter retention must still make room there.
+            *self.in_use.lock() = Some(newest.generation);
+        }
         self.flush(lane).await?;
         // An operator may destroy the cluster after a requested point, so its chain is always checked.
         if self.is_pass_due(lane.checked_ms) || self.handle.is_waiting(Command::Point) {
@@ -252,7 +256,7 @@ impl Coordinator<'_> {
         self.check_owner().await?;
         self.store.put(&id.object(), point.manifest.clone()).await?;
         tracing::debug!(point = %id.serial, is_complete = id.is_complete, "wrote a restore point");
-        *self.written.lock() = Some(id.generation);
+        *self.in_use.lock() = Some(id.generation);
         let mut status = self.handle.status.lock();
         status.newest_complete = status.newest_complete.max(id.is_complete.then_some(id));
         Ok(())
@@ -281,12 +285,12 @@ impl Coordinator<'_> {
         Ok(damage)
     }
 
-    /// Only new points let old ones expire, so there is no pass while backups are off or fail.
+    /// A pass follows an attempt at a point, so there is none while backups are off or the store is down.
     async fn expire_regularly(&self) {
         let mut passed_ms = None;
         loop {
             self.until(|| self.is_pass_due(passed_ms)).await;
-            let Some(in_use) = self.written.lock().take() else { continue };
+            let Some(in_use) = self.in_use.lock().take() else { continue };
             let error = self.expire(in_use).await.err();
             if let Some(error) = &error {
                 tracing::warn!(%error, "cannot delete expired objects from the store");
