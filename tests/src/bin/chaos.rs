@@ -5,6 +5,7 @@
 //! chaos --minutes 60             new seeds
 //! chaos --minutes 0 --seed 42    the steps of one round again, but with other timing
 //! chaos --minutes 0 --upgrade    one round that upgrades, rolls back, upgrades and finalizes
+//! chaos --restores               destroys the cluster several times in a round, and restores a random point
 //! chaos --binary ./vltava        a release binary as the nodes
 //! chaos --disasters              more faults than replication tolerates, and an operator who follows advice
 //! ```
@@ -26,6 +27,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Injects faults into a cluster, and changes it, while clients use it.
 #[derive(Parser)]
+#[allow(clippy::struct_excessive_bools, reason = "they are the flags of a command")]
 struct Arguments {
     /// Stop after this many minutes, at the end of a round.
     #[arg(long, default_value_t = 5.0)]
@@ -33,12 +35,15 @@ struct Arguments {
     /// The seed of the first round; random by default.
     #[arg(long)]
     seed: Option<u64>,
-    /// The steps of a round, in addition to those that add, remove or upgrade nodes.
+    /// The steps of a round, in addition to those that add, remove, upgrade or restore nodes.
     #[arg(long, default_value_t = 18)]
     steps: usize,
     /// Upgrade three nodes, roll them back, upgrade them again and finalize, instead of adding nodes.
     #[arg(long)]
     upgrade: bool,
+    /// Destroy the cluster several times and restore a random point on other nodes, instead of adding nodes.
+    #[arg(long, conflicts_with_all = ["upgrade", "disasters"])]
+    restores: bool,
     /// Run this `vltava` instead of the tests' own build. It has no pipelines in Rust, and no next version.
     #[arg(long, value_name = "PATH", conflicts_with = "upgrade")]
     binary: Option<String>,
@@ -76,7 +81,13 @@ fn run(arguments: &Arguments) -> Tested {
         None => Binaries { vltava: own, pipelines: Some(own) },
     };
     let first = arguments.seed.unwrap_or_else(|| uuid::Uuid::new_v4().as_u64_pair().0 >> 16);
-    let plan = if arguments.upgrade { Schedule::upgrade } else { Schedule::new };
+    let plan: fn(u64, usize) -> Schedule = if arguments.upgrade {
+        Schedule::upgrade
+    } else if arguments.restores {
+        Schedule::restores
+    } else {
+        Schedule::new
+    };
     let plan_disasters = |seed| disasters::schedule::Schedule::new(seed, arguments.steps);
     if arguments.dry_run {
         if arguments.disasters {

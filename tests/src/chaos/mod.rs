@@ -5,6 +5,7 @@
 //! | [`schedule`] | the steps of a round, which follow from its seed |
 //! | `nodes` | the processes of the cluster, and their faults |
 //! | `operator` | the commands of the operator |
+//! | `store`, `backups` | the store of the backups; its outages, and restores into new clusters |
 //! | `site` | addresses, users and topics: what a workload needs to start |
 //! | `workloads` | the clients, each with its checker; a new feature adds a file there |
 //! | `watchdog` | the check that `vltava doctor` names whatever makes no progress for 30 seconds |
@@ -12,15 +13,17 @@
 //! | [`disasters`] | other rounds, with more faults than replication tolerates |
 //!
 //! After each step, every workload must continue on every partition, every group must have a coordinator,
-//! and every checker must accept the history so far. A round fails if a node exits by itself, or if
-//! its memory pools do not drain at the end.
+//! and every checker must accept the history so far. A round fails if a node exits by itself, if its
+//! memory pools do not drain at the end, or if a backup is damaged.
 #![allow(clippy::disallowed_methods, reason = "tests of real processes use real files and clocks")]
 
+mod backups;
 pub mod disasters;
 mod nodes;
 mod operator;
 pub mod schedule;
 mod site;
+mod store;
 mod watchdog;
 mod webhook;
 mod workloads;
@@ -34,7 +37,7 @@ use self::operator::Operator;
 use self::schedule::{Command, Fault, Schedule, Step};
 use self::site::Site;
 use self::workloads::Workloads;
-use crate::harness::{Failed, Tested, Worker, eventually};
+use crate::harness::{Failed, Tested, Worker, eventually, now_ms};
 
 /// The programs that a round starts.
 #[derive(Clone, Copy, Debug)]
@@ -53,8 +56,7 @@ pub struct Binaries<'a> {
 pub fn run(binaries: Binaries<'_>, schedule: &Schedule, selects: &dyn Fn(&str) -> bool) -> Tested {
     let Schedule { seed, layout, steps } = schedule;
     println!("seed {seed}: {layout:?}, {} steps", steps.len());
-    let joining = steps.iter().filter(|step| **step == Step::Grow).count();
-    let site = Arc::new(Site::new(binaries, layout.founders() + joining)?);
+    let site = Arc::new(Site::new(binaries, schedule.node_id_max())?);
     let mut nodes = Nodes::start(binaries.pipelines.unwrap_or(binaries.vltava), &site, *layout)?;
     run_on(&site, &mut nodes, steps, selects).map_err(|failed| {
         let saved = nodes.save_logs(*seed).map(|path| path.display().to_string());
@@ -72,29 +74,38 @@ fn run_on(
     let begun = Instant::now();
     let workloads = Arc::new(Workloads::start(site, selects)?);
     let watchdog = watchdog::start(Arc::clone(site), Arc::clone(&workloads));
-    let mut round = Round { site, nodes, workloads: &workloads, watchdog: &watchdog };
-    round.await_progress()?;
+    let mut round = Round { site, nodes, workloads, watchdog, running_since_ms: 0 };
+    round.await_running()?;
     for step in steps {
         println!("{:4} s  {step:?}", begun.elapsed().as_secs());
         let done = round.apply(step).and_then(|()| round.check());
         // What the watchdog has seen is the earlier failure.
-        watchdog.check().and(done).map_err(|failed| format!("{step:?}: {}", message(&failed)))?;
+        let done = round.watchdog.check().and(done);
+        done.map_err(|failed| format!("{step:?}: {}", message(&failed)))?;
     }
     round.nodes.await_in_sync()?;
     round.await_progress()?;
+    if site.store.is_some() {
+        backups::take_point(site)?;
+    }
+    let Round { nodes, workloads, watchdog, .. } = round;
     watchdog.finish()?;
     println!("{:4} s  the workloads finish", begun.elapsed().as_secs());
     Arc::into_inner(workloads).expect("the watchdog has ended").finish(site)?;
     site.webhook.finish()?;
     nodes.check_running()?;
-    nodes.await_pools_drained()
+    nodes.await_pools_drained()?;
+    nodes.destroy()?;
+    site.store.as_ref().map_or(Ok(()), |store| backups::verify(site, &store.url()).map(drop))
 }
 
 struct Round<'a> {
-    site: &'a Site,
+    site: &'a Arc<Site>,
     nodes: &'a mut Nodes,
-    workloads: &'a Workloads,
-    watchdog: &'a Worker,
+    workloads: Arc<Workloads>,
+    watchdog: Worker,
+    /// Since when all workloads run on this cluster. Earlier points may lack their topics.
+    running_since_ms: i64,
 }
 
 impl Round<'_> {
@@ -111,6 +122,8 @@ impl Round<'_> {
             Step::Upgrade { node } => self.nodes.upgrade(node),
             Step::RollBack { node } => self.nodes.roll_back(node),
             Step::RefusedRollBack { node } => self.nodes.fail_to_roll_back(node),
+            Step::StoreOutage { fault } => self.fail_store(fault),
+            Step::Restore { nodes, choice, fault } => self.restore(nodes, choice, fault),
             Step::Grow => self.nodes.grow(),
             Step::DrainAndUndrain { node, fault } => {
                 self.command(Command::Drain { node }, fault)?;
@@ -141,7 +154,14 @@ impl Round<'_> {
     }
 
     fn await_progress(&self) -> Tested {
-        await_progress(self.workloads, self.watchdog)
+        await_progress(&self.workloads, &self.watchdog)
+    }
+
+    /// Waits until the workloads run on a new cluster.
+    fn await_running(&mut self) -> Tested {
+        self.await_progress()?;
+        self.running_since_ms = now_ms();
+        Ok(())
     }
 
     fn check(&mut self) -> Tested {

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::thread::sleep;
+use std::thread::{self, sleep};
 use std::time::Duration;
 
 use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
@@ -11,7 +11,8 @@ use super::schedule::{Fault, Layout, REPLICAS};
 use super::site::{LOGIN_LIFETIME, PARTITIONS, Site};
 use super::{operator, watchdog};
 use crate::harness::{
-    BrokerOptions, Cluster, Failed, PeerProxy, RawClient, Release, Tested, http, paths, requests,
+    Broker, BrokerOptions, Cluster, Failed, PeerProxy, RawClient, Release, Tested, http, paths,
+    requests,
 };
 
 /// Long enough for the watchdog to ask `vltava doctor`, and for its answer.
@@ -37,6 +38,7 @@ const SETTINGS: [(&str, &str); 11] = [
 ];
 
 pub(super) struct Nodes {
+    binary: String,
     site: Arc<Site>,
     layout: Layout,
     cluster: Cluster,
@@ -44,18 +46,55 @@ pub(super) struct Nodes {
     proxy: Option<PeerProxy>,
     /// The nodes that have joined and were not removed.
     members: Vec<usize>,
+    /// The logs of the previous cluster, by node.
+    source_logs: Vec<String>,
 }
 
 impl Nodes {
     pub(super) fn start(binary: &str, site: &Arc<Site>, layout: Layout) -> Tested<Self> {
-        let count = layout.founders();
-        let proxy = (layout.proxied() > 0).then(|| PeerProxy::start(count)).transpose()?;
-        let options = |it, node| options(site, it, node);
-        let cluster = match &proxy {
-            Some(proxy) => Cluster::start_behind(binary, proxy, options),
-            None => Cluster::start_with(binary, count, options),
-        }?;
-        Ok(Self { site: Arc::clone(site), layout, cluster, proxy, members: (1..=count).collect() })
+        let (cluster, proxy) =
+            form(binary, layout, |it, node| with_pipelines(site, options(site, it, node)))?;
+        Ok(Self {
+            binary: binary.to_owned(),
+            site: Arc::clone(site),
+            layout,
+            cluster,
+            proxy,
+            members: (1..=layout.founders()).collect(),
+            source_logs: Vec::new(),
+        })
+    }
+
+    /// Kills all nodes, and deletes their directories.
+    pub(super) fn destroy(&mut self) -> Tested {
+        self.check_running()?;
+        self.cluster.in_parallel(|broker, _| broker.wipe())
+    }
+
+    /// Starts a new cluster in place of the destroyed one. It has no pipelines in Rust yet: they would create
+    /// their topics, and a restore needs an empty cluster.
+    pub(super) fn replace(&mut self, count: usize) -> Tested {
+        let (site, layout) = (&self.site, Layout::Fixed(count));
+        let (cluster, proxy) = form(&site.binary, layout, |it, node| options(site, it, node))?;
+        (self.layout, self.proxy) = (layout, proxy);
+        self.members = (1..=count).collect();
+        let source = std::mem::replace(&mut self.cluster, cluster);
+        self.source_logs = source.brokers().iter().map(Broker::stderr).collect::<Tested<_>>()?;
+        // On this thread, the logs of all earlier clusters would be added to the report of a failure.
+        Ok(thread::spawn(move || drop(source)).join().map_err(|_| "a thread panicked")?)
+    }
+
+    /// Restarts the nodes of a restored cluster with the pipelines in Rust, if the round has them.
+    pub(super) fn start_pipelines(&mut self) -> Tested {
+        if !self.site.has_rust_pipelines {
+            return Ok(());
+        }
+        for node in &self.members {
+            let (site, binary) = (&self.site, Some(PathBuf::from(&self.binary)));
+            self.cluster.node(*node).next_options(|it| with_pipelines(site, it).substitute(binary));
+        }
+        self.inject(Fault::KillAll, || Ok(()))?;
+        self.await_in_sync()
     }
 
     pub(super) fn members(&self) -> &[usize] {
@@ -203,7 +242,9 @@ impl Nodes {
     }
 
     pub(super) fn grow(&mut self) -> Tested {
-        let node = self.cluster.join_with(|it, node| options(&self.site, it, node))?;
+        let site = &self.site;
+        let node =
+            self.cluster.join_with(|it, node| with_pipelines(site, options(site, it, node)))?;
         self.members.push(node);
         Ok(())
     }
@@ -279,8 +320,16 @@ impl Nodes {
         self.members.iter().copied().filter(move |member| *member != node)
     }
 
+    /// Saves the logs of this cluster and the previous one, and the backups.
     pub(super) fn save_logs(&self, seed: u64) -> Tested<PathBuf> {
-        save_logs(&self.cluster, seed)
+        let directory = save_logs(&self.cluster, seed)?;
+        for (log, node) in self.source_logs.iter().zip(1..) {
+            std::fs::write(directory.join(format!("source-node-{node}.log")), log)?;
+        }
+        if let Some(store) = &self.site.store {
+            store.save(&directory.join("store"))?;
+        }
+        Ok(directory)
     }
 }
 
@@ -298,12 +347,30 @@ fn value_in(topic: &str) -> String {
     format!("value-in-{topic}.")
 }
 
+fn form(
+    binary: &str,
+    layout: Layout,
+    options: impl Fn(BrokerOptions, usize) -> BrokerOptions,
+) -> Tested<(Cluster, Option<PeerProxy>)> {
+    let count = layout.founders();
+    let proxy = (layout.proxied() > 0).then(|| PeerProxy::start(count)).transpose()?;
+    let cluster = match &proxy {
+        Some(proxy) => Cluster::start_behind(binary, proxy, options),
+        None => Cluster::start_with(binary, count, options),
+    }?;
+    Ok((cluster, proxy))
+}
+
+fn with_pipelines(site: &Site, options: BrokerOptions) -> BrokerOptions {
+    if site.has_rust_pipelines { options.argument("--counts").argument("--parts") } else { options }
+}
+
 fn options(site: &Site, options: BrokerOptions, node: usize) -> BrokerOptions {
     let addresses = &site.addresses[node - 1];
     let options = site.secure(options, addresses).argument("--http").argument(&addresses.http);
     let mut options = site.webhook.configure(options);
-    if site.has_rust_pipelines {
-        options = options.argument("--counts").argument("--parts");
+    if let Some(store) = &site.store {
+        options = store.configure(options);
     }
     if site.has_postgres {
         options = options.argument("--postgres").argument(&addresses.postgres);

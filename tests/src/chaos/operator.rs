@@ -14,6 +14,7 @@ use rand_chacha::ChaCha8Rng;
 use super::message;
 use super::schedule::{Command, REPLICAS};
 use super::site::{Change, Site, Topic};
+use crate::harness::timeline::Span;
 use crate::harness::{Failed, RawClient, Tested, requests, until};
 
 /// Keys, and values that lose no record and refuse none.
@@ -95,34 +96,29 @@ impl Operator<'_> {
     fn add_partition(&self, topic: &Topic) -> Tested {
         let count = topic.partitions() + 1;
         let alter = format!("topic alter {} --partitions {count}", topic.name);
-        self.change(topic, &alter, |now| {
-            now.is_some_and(|it| it.partitions.len() as i32 == count)
-        })?;
+        self.change(topic, &alter, topic.generation(), count)?;
         topic.partitions.store(count, Ordering::SeqCst);
         Ok(())
     }
 
     fn recreate(&self, topic: &Topic) -> Tested {
         topic.generation.fetch_add(1, Ordering::SeqCst);
-        self.change(topic, &format!("topic delete {}", topic.name), |now| now.is_none())?;
-        self.change(topic, &topic.create_command(), |now| now.is_some())?;
+        self.change(topic, &format!("topic delete {}", topic.name), topic.generation(), 0)?;
+        self.change(topic, &topic.create_command(), topic.generation() + 1, topic.partitions())?;
         topic.generation.fetch_add(1, Ordering::SeqCst);
         Ok(())
     }
 
-    /// Runs a command that fails if it is repeated, and waits until all nodes show its effect.
-    fn change(
-        &self,
-        topic: &Topic,
-        arguments: &str,
-        is_done: impl Fn(Option<&MetadataResponseTopic>) -> bool,
-    ) -> Tested {
+    /// Runs a command that fails if it is repeated, and waits until all nodes show that the topic has these
+    /// `partitions`. A deleted topic has none.
+    fn change(&self, topic: &Topic, arguments: &str, generation: u32, partitions: i32) -> Tested {
+        let span = Span::begin();
         let check = || {
             self.members.iter().try_for_each(|node| {
                 let topics = all_topics(&self.site.addresses[node - 1].plain)?;
                 let name = Some(requests::topic_name(&topic.name));
-                let is_shown = is_done(topics.iter().find(|it| it.name == name));
-                if is_shown {
+                let shown = topics.iter().find(|it| it.name == name);
+                if shown.map_or(0, |it| it.partitions.len() as i32) == partitions {
                     Ok(())
                 } else {
                     Err(format!("node {node} lacks: {arguments}").into())
@@ -135,7 +131,9 @@ impl Operator<'_> {
                 _ => Err(failed),
             })
         })?;
-        retry(check)
+        retry(check)?;
+        topic.changes.lock().push(span.end(), (generation, partitions));
+        Ok(())
     }
 
     fn configure(&self, random: &mut ChaCha8Rng) -> Tested {
@@ -161,7 +159,7 @@ impl Operator<'_> {
 }
 
 /// Repeats an action until it succeeds.
-fn retry(mut action: impl FnMut() -> Tested) -> Tested {
+pub(super) fn retry<T>(mut action: impl FnMut() -> Tested<T>) -> Tested<T> {
     let mut last = Failed::from("");
     let done = until("a command succeeds", || Ok(action().map_err(|failed| last = failed).ok()));
     Ok(done.map_err(|failed| format!("{}\n{}", message(&failed), message(&last)))?)

@@ -11,6 +11,8 @@ pub const REPLICAS: usize = 3;
 /// The most nodes of a cluster.
 pub const NODES_MAX: usize = 5;
 const PAUSE_MS: RangeInclusive<u64> = 0..=3_000;
+/// The steps that are drawn between two restores.
+const STEPS_PER_RESTORE: usize = 4;
 
 /// How the number of nodes changes in a round.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -19,6 +21,8 @@ pub enum Layout {
     FromOne,
     /// Three nodes grow to five, and shrink to the first three again, whose links can be cut.
     FromThree,
+    /// This many nodes found the cluster, and none joins or leaves.
+    Fixed(usize),
 }
 
 /// Something that happens to nodes. All of them run again afterwards.
@@ -113,6 +117,17 @@ pub enum Step {
     RefusedRollBack {
         node: usize,
     },
+    /// The store of the backups is gone for a while.
+    StoreOutage {
+        fault: Option<Fault>,
+    },
+    /// All nodes and their directories are destroyed. A new cluster of `nodes` nodes restores the complete
+    /// point that `choice` selects, and has the fault meanwhile.
+    Restore {
+        nodes: usize,
+        choice: u16,
+        fault: Option<Fault>,
+    },
     /// The node with the next id joins.
     Grow,
     /// A node is drained and removed.
@@ -165,18 +180,48 @@ impl Schedule {
         }
         Self { seed, layout: planner.layout, steps: planner.steps }
     }
+
+    /// Begins with a restore of three nodes, and draws `count` other steps with more restores in between.
+    pub fn restores(seed: u64, count: usize) -> Self {
+        let layout = Layout::Fixed(REPLICAS);
+        let mut planner = Planner::new(seed, layout);
+        planner.restore();
+        for drawn in 1..=count {
+            planner.draw();
+            if drawn.is_multiple_of(STEPS_PER_RESTORE) {
+                planner.restore();
+            } else if !planner.is_redundant && planner.members.len() >= REPLICAS {
+                let step = planner.move_partitions();
+                planner.steps.push(step);
+            }
+        }
+        Self { seed, layout, steps: planner.steps }
+    }
+
+    /// The highest node id in the round.
+    pub fn node_id_max(&self) -> usize {
+        self.steps.iter().fold(self.layout.founders(), |highest, step| match step {
+            Step::Grow => highest + 1,
+            Step::Restore { nodes, .. } => highest.max(*nodes),
+            _ => highest,
+        })
+    }
 }
 
 impl Layout {
     /// The number of nodes that found the cluster.
     pub fn founders(self) -> usize {
-        if self == Self::FromThree { REPLICAS } else { 1 }
+        match self {
+            Self::FromOne => 1,
+            Self::FromThree => REPLICAS,
+            Self::Fixed(nodes) => nodes,
+        }
     }
 
     /// The number of the first nodes that are behind a proxy. They are never removed. A node that joins
     /// cannot be behind one: it has no address for the others but the one at which it listens.
     pub fn proxied(self) -> usize {
-        if self == Self::FromThree { REPLICAS } else { 0 }
+        if self.founders() > 1 { self.founders() } else { 0 }
     }
 }
 
@@ -198,7 +243,7 @@ const SHORT_FAULTS: [fn(&mut Planner) -> Option<Fault>; 6] = [
     },
 ];
 
-const CARDS: [Card; 20] = [
+const CARDS: [Card; 21] = [
     |it| SHORT_FAULTS[0](it).map(Step::Fault),
     |it| SHORT_FAULTS[1](it).map(Step::Fault),
     |it| SHORT_FAULTS[2](it).map(Step::Fault),
@@ -216,6 +261,7 @@ const CARDS: [Card; 20] = [
     |it| (it.members.len() > 1).then(|| Step::Command(Command::BalanceLeaders, it.fault())),
     |it| Some(Step::Command(Command::ChangeSecret, it.fault())),
     |_| Some(Step::RollingRestart),
+    |it| Some(Step::StoreOutage { fault: it.fault() }),
     Planner::damage,
     Planner::drain,
     Planner::drain,
@@ -283,6 +329,19 @@ impl Planner {
         self.steps.push(Step::Shrink { node, fault });
     }
 
+    fn restore(&mut self) {
+        let nodes =
+            (self.members.len() + self.random.random_range(0..NODES_MAX - 1)) % NODES_MAX + 1;
+        self.layout = Layout::Fixed(nodes);
+        self.members = (1..=nodes).collect();
+        // Topics from a small cluster may have fewer replicas, and the point may precede their next move.
+        let is_small =
+            |step: &Step| matches!(step, Step::Restore { nodes, .. } if *nodes < REPLICAS);
+        let fault = if self.steps.is_empty() { None } else { self.fault() };
+        self.steps.push(Step::Restore { nodes, choice: self.random.random(), fault });
+        self.is_redundant = !self.steps.iter().any(is_small);
+    }
+
     fn move_partitions(&mut self) -> Step {
         self.is_redundant = self.members.len() >= REPLICAS;
         Step::Command(Command::Move { choice: self.random.random() }, self.fault())
@@ -343,6 +402,20 @@ mod tests {
                 (most, replicas) = (most.max(members.len()), replicas.min(members.len()));
             }
             assert_eq!((most, members.len()), (NODES_MAX, founders), "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn each_restore_changes_the_number_of_nodes() {
+        for seed in 0..200 {
+            let mut sizes = vec![REPLICAS];
+            for step in Schedule::restores(seed, 18).steps {
+                if let Step::Restore { nodes, .. } = step {
+                    assert!(nodes <= NODES_MAX && sizes.last() != Some(&nodes), "seed {seed}");
+                    sizes.push(nodes);
+                }
+            }
+            assert_eq!(sizes.len(), 6);
         }
     }
 }

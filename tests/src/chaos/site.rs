@@ -16,9 +16,11 @@ use tempfile::TempDir;
 use vltava_node::security::setup::Setup;
 
 use super::Binaries;
+use super::store::Store;
 use super::webhook::Webhook;
 use crate::harness::broker::Addresses;
-use crate::harness::{BrokerOptions, RawClient, Tested, paths, process};
+use crate::harness::timeline::{Span, Timeline};
+use crate::harness::{BrokerOptions, RawClient, Tested, paths, process, requests};
 
 /// The partitions of a new topic.
 pub(super) const PARTITIONS: i32 = crate::numbers::audit::PARTITIONS;
@@ -29,7 +31,8 @@ pub(super) const LOGIN_LIFETIME: Duration = Duration::from_secs(30);
 pub(super) const PASSWORD: &str = "pencil";
 
 pub(super) struct Site {
-    binary: String,
+    /// Has the command line of `vltava`.
+    pub binary: String,
     keys: TempDir,
     /// Whether the nodes run the pipelines of [`numbers`](crate::numbers).
     pub has_rust_pipelines: bool,
@@ -40,6 +43,8 @@ pub(super) struct Site {
     /// By node id, from 1, including nodes that have not joined yet or were removed.
     pub addresses: Vec<Addresses>,
     pub webhook: Webhook,
+    /// Release 1.0 has no backups.
+    pub store: Option<Store>,
     topics: Mutex<Vec<Topic>>,
 }
 
@@ -60,12 +65,15 @@ pub(super) struct Topic {
     pub partitions: Arc<AtomicI32>,
     /// Grows before the topic is deleted, and again once all nodes know the new one. So it is odd in between.
     pub generation: Arc<AtomicU32>,
+    /// The generation and the number of partitions after each change. A deleted topic has no partitions.
+    pub changes: Arc<Mutex<Timeline<(u32, i32)>>>,
 }
 
 impl Topic {
     pub(super) fn new(name: &str, configs: &'static [&'static str], change: Change) -> Self {
         let (partitions, generation) = (Arc::new(PARTITIONS.into()), Arc::default());
-        Self { name: name.to_owned(), configs, change, partitions, generation }
+        let changes = Arc::new(Mutex::new(Timeline::new((0, PARTITIONS))));
+        Self { name: name.to_owned(), configs, change, partitions, generation, changes }
     }
 
     pub(super) fn partitions(&self) -> i32 {
@@ -90,6 +98,8 @@ impl Site {
         let addresses = (0..nodes).map(|_| Addresses::choose()).collect::<Tested<_>>()?;
         let mut serve = process::isolated(binaries.vltava);
         let help = process::succeed(serve.args(["serve", "--help"]), b"", COMMAND_DEADLINE)?;
+        let mut backup = process::isolated(binaries.vltava);
+        let backup = process::run(backup.args(["backup", "--help"]), b"", COMMAND_DEADLINE)?;
         Ok(Self {
             binary: binaries.vltava.to_owned(),
             keys,
@@ -98,6 +108,7 @@ impl Site {
             admin_settings,
             addresses,
             webhook: Webhook::start()?,
+            store: backup.status.success().then(Store::new).transpose()?,
             topics: Mutex::default(),
         })
     }
@@ -184,6 +195,28 @@ impl Site {
     /// Lets the operator change a topic that exists.
     pub(super) fn add_topic(&self, topic: &Topic) {
         self.topics.lock().push(topic.clone());
+    }
+
+    /// Checks that a restore has the topics of an instant, and forgets their later changes.
+    pub(super) fn rewind_topics(&self, instant_ms: i64) -> Tested {
+        let mut client = RawClient::connect(&self.plain())?;
+        for topic in self.topics() {
+            let response = client.call(12, &requests::metadata_request(&[&topic.name]))?;
+            let count = response.topics[0].partitions.len() as i32;
+            let found = format!("{} with {count} partitions", topic.name);
+            let mut changes = topic.changes.lock();
+            changes.rewind(instant_ms, &found, |it| it.1 == count)?;
+            if count == 0 {
+                // The point is from between a deletion and the creation that follows it.
+                self.run(&topic.create_command())?;
+                let generation = changes.last().0 + 1;
+                changes.push(Span::PAST, (generation, topic.partitions()));
+            }
+            let (generation, partitions) = *changes.last();
+            topic.generation.store(generation, Ordering::SeqCst);
+            topic.partitions.store(partitions, Ordering::SeqCst);
+        }
+        Ok(())
     }
 
     /// The topics that the operator changes, by name.

@@ -53,6 +53,8 @@ enum About {
 impl Finding {
     fn names(&self, counter: &Counter) -> bool {
         match &self.about {
+            // A problem with backups must stall nothing.
+            _ if ["Backup", "Restore", "Store"].iter().any(|it| self.rule.contains(*it)) => false,
             About::Node(_) | About::Cluster => self.level == "critical",
             About::Subject(_) | About::User(_) => false,
             // After rejected records, or with inputs on other nodes, a pipeline should continue.
@@ -163,6 +165,8 @@ mod tests {
     const OWN: &str = r#"[{"level":"warning","title":"","about":{"kind":"group","name":"own-1"}}]"#;
     const WAITS: &str = r#"[{"level":"warning","rule":"PipelineWaits","title":"",
         "about":{"kind":"pipeline","name":"own"}}]"#;
+    const BACKUP: &str = r#"[{"level":"critical","rule":"BackupOverdue","title":"",
+        "about":{"kind":"cluster"}}]"#;
     const OTHER: &str = r#"[{"level":"critical","title":"","about":{"kind":"group","name":"x"}}]"#;
 
     /// Whether these samples pass: the second, the value of one counter, and the findings. Another counter
@@ -186,6 +190,7 @@ mod tests {
             (NODE_DOWN, false),
             (OTHER, false),
             (WAITS, false),
+            (BACKUP, false),
             (OWN, true),
             (LEADERLESS, true),
         ] {

@@ -17,7 +17,8 @@ use rdkafka::message::Message;
 use rdkafka::producer::{BaseProducer, BaseRecord, DeliveryResult, Producer, ProducerContext};
 use rdkafka::types::RDKafkaErrorCode;
 
-use super::{Failed, RawClient, RawRecord, Tested, Worker, batch, eventually, now_ms, requests};
+use super::timeline::Span;
+use super::{Clients, Failed, RawClient, RawRecord, Tested, batch, eventually, now_ms, requests};
 
 /// How long the producers may take to deliver pending records once the broker is up.
 const FLUSH_DEADLINE: Duration = Duration::from_mins(1);
@@ -31,6 +32,8 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// any are queued. So a producer holds them back until then, but at most [`HELD_BACK_MAX`].
 const IN_FLIGHT_MAX: u64 = 5;
 const HELD_BACK_MAX: u64 = 400;
+/// More than a producer makes for one partition between two restores.
+const NUMBERS_PER_RESTORE: u64 = 1_000_000;
 
 /// One acknowledged record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,6 +50,15 @@ pub struct Acknowledged {
     pub number: u64,
     /// The time from its timestamp to its acknowledgement.
     pub delay_ms: i64,
+    /// Its timestamp.
+    pub sent_ms: i64,
+}
+
+impl Acknowledged {
+    /// When it was sent and acknowledged.
+    pub fn span(&self) -> Span {
+        Span { sent_ms: self.sent_ms, acknowledged_ms: Some(self.sent_ms + self.delay_ms) }
+    }
 }
 
 /// All responses to the producers, in the order in which they arrived.
@@ -56,6 +68,8 @@ struct Ledger {
     /// The number of acknowledged records by partition, of all topics.
     counts: BTreeMap<i32, u64>,
     failed: Vec<String>,
+    /// The number with which the producers start.
+    first_number: u64,
 }
 
 /// What a [`Load`] writes, and how fast.
@@ -139,8 +153,10 @@ impl ProducerContext for Context {
                     return;
                 };
                 let (partition, offset) = (message.partition(), message.offset());
-                let delay_ms = message.timestamp().to_millis().map_or(0, |at| now_ms() - at);
-                let record = Acknowledged { topic, partition, offset, producer, number, delay_ms };
+                let sent_ms = message.timestamp().to_millis().unwrap_or_else(now_ms);
+                let delay_ms = now_ms() - sent_ms;
+                let record =
+                    Acknowledged { topic, partition, offset, producer, number, delay_ms, sent_ms };
                 ledger.acknowledged.push(record);
                 *ledger.counts.entry(partition).or_default() += 1;
                 let mut positions =
@@ -155,7 +171,7 @@ impl ProducerContext for Context {
 pub struct Load {
     topics: Arc<Vec<String>>,
     ledger: Arc<Mutex<Ledger>>,
-    workers: Vec<Worker>,
+    pub clients: Clients,
 }
 
 impl Load {
@@ -175,17 +191,30 @@ impl Load {
     pub fn start_with(config: &ClientConfig, shape: &Shape) -> Tested<Load> {
         let topics = Arc::new(shape.topics.clone());
         let ledger = Arc::new(Mutex::new(Ledger::default()));
-        let mut workers = Vec::new();
+        // An invalid setting fails here, and not later in a thread.
+        config.create_native_config()?;
+        let mut clients = Clients::default();
         for producer in 0..shape.producers {
-            let context = Context {
-                topics: Arc::clone(&topics),
-                ledger: Arc::clone(&ledger),
-                positions: Mutex::default(),
-            };
-            let (client, shape) = (polled(config.create_with_context(context)?), shape.clone());
-            workers.push(Worker::spawn(move |stop| produce(&client, producer, &shape, stop)));
+            let (topics, ledger) = (Arc::clone(&topics), Arc::clone(&ledger));
+            let (config, shape) = (config.clone(), shape.clone());
+            clients.push(move |stop| {
+                let context = Context {
+                    topics: Arc::clone(&topics),
+                    ledger: Arc::clone(&ledger),
+                    positions: Mutex::default(),
+                };
+                produce(&polled(config.create_with_context(context)?), producer, &shape, stop)
+            });
         }
-        Ok(Load { topics, ledger, workers })
+        Ok(Load { topics, ledger, clients })
+    }
+
+    /// Forgets all records except those that are `restored`. The producers must be stopped. All loads
+    /// continue with the same unused number, so that their records can still be joined.
+    pub fn rewind(&self, restored: Vec<Acknowledged>) {
+        let mut ledger = self.ledger.lock().expect("no holder of the ledger panics");
+        ledger.acknowledged = restored;
+        ledger.first_number += NUMBERS_PER_RESTORE;
     }
 
     /// The number of acknowledged records so far by partition, of all topics.
@@ -195,7 +224,7 @@ impl Load {
 
     /// Checks that the producers are running and have delivered everything that is no longer pending.
     pub fn check(&self) -> Tested {
-        self.workers.iter().try_for_each(Worker::check)?;
+        self.clients.check()?;
         let ledger = self.ledger.lock().expect("no holder of the ledger panics");
         match ledger.failed.first() {
             None => Ok(()),
@@ -246,7 +275,7 @@ impl Load {
     ///
     /// Errors: a producer could not deliver a record, or got a sequence error.
     pub fn finish(mut self) -> Tested<Vec<Acknowledged>> {
-        Worker::finish_all(std::mem::take(&mut self.workers))?;
+        std::mem::take(&mut self.clients).finish()?;
         self.check()?;
         Ok(self.acknowledged())
     }
@@ -277,7 +306,8 @@ fn produce(
     stop: &AtomicBool,
 ) -> Tested {
     let key = producer.to_string();
-    let mut first = 0_u64;
+    let mut first =
+        client.context().ledger.lock().expect("no holder of the ledger panics").first_number;
     'records: while !stop.load(Ordering::Relaxed) {
         let partitions = shape.partitions.load(Ordering::Relaxed);
         for place in (0..shape.topics.len()).flat_map(|it| (0..partitions).map(move |at| (it, at)))
@@ -509,8 +539,15 @@ mod tests {
         for (offset, number, is_right) in
             [(1, 5, true), (-1, 5, true), (0, 5, false), (2, 6, false), (-1, 6, false)]
         {
-            let record =
-                Acknowledged { topic: 0, partition: 0, offset, producer: 7, number, delay_ms: 0 };
+            let record = Acknowledged {
+                topic: 0,
+                partition: 0,
+                offset,
+                producer: 7,
+                number,
+                delay_ms: 0,
+                sent_ms: 0,
+            };
             assert_eq!(
                 check_acknowledged(&log(&[4, 5]), &[record]).is_ok(),
                 is_right,

@@ -17,7 +17,8 @@ use rdkafka::error::KafkaError;
 use rdkafka::message::Message;
 use rdkafka::{ClientContext, Offset, TopicPartitionList};
 
-use super::{Failed, Tested, Worker, requests};
+use super::timeline::Span;
+use super::{Clients, Failed, Tested, requests};
 
 /// The session timeout.
 pub const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,6 +37,8 @@ struct Ledger {
     /// The highest acknowledged commit of each partition.
     committed: BTreeMap<Place, i64>,
     commits: usize,
+    /// Every offset that was sent in a commit.
+    sent: Vec<(Place, i64, Span)>,
     /// Every record that was read.
     read: HashSet<(usize, i32, i64)>,
 }
@@ -90,7 +93,7 @@ pub struct Members {
     group: String,
     topics: Arc<Vec<String>>,
     ledger: Arc<Mutex<Ledger>>,
-    workers: Vec<Worker>,
+    pub clients: Clients,
 }
 
 impl Members {
@@ -104,20 +107,39 @@ impl Members {
         let group = config.get("group.id").ok_or("the settings name no group")?.to_owned();
         let topics = Arc::new(topics.to_vec());
         let ledger = Arc::new(Mutex::new(Ledger::default()));
-        let mut workers = Vec::new();
+        let mut clients = Clients::default();
         for _ in 0..count {
-            let consumer: BaseConsumer<Quiet> = config.create_with_context(Quiet::default())?;
-            let names: Vec<&str> = topics.iter().map(String::as_str).collect();
-            consumer.subscribe(&names)?;
-            let (topics, ledger) = (Arc::clone(&topics), Arc::clone(&ledger));
-            workers.push(Worker::spawn(move |stop| work(&consumer, &topics, &ledger, stop)));
+            let (config, topics, ledger) =
+                (config.clone(), Arc::clone(&topics), Arc::clone(&ledger));
+            clients.push(move |stop| {
+                let consumer: BaseConsumer<Quiet> = config.create_with_context(Quiet::default())?;
+                let names: Vec<&str> = topics.iter().map(String::as_str).collect();
+                consumer.subscribe(&names)?;
+                work(&consumer, &topics, &ledger, stop)
+            });
         }
-        Ok(Members { group, topics, ledger, workers })
+        Ok(Members { group, topics, ledger, clients })
+    }
+
+    /// Checks the offsets in a cluster that was restored to an instant, and continues from them: the records
+    /// after them must be read again. The members must be stopped.
+    pub fn rewind(&self, bootstrap: &str, instant_ms: i64) -> Tested {
+        let mut ledger = self.ledger();
+        let places: BTreeMap<_, _> = ledger.sent.iter().map(|(place, ..)| (*place, 0)).collect();
+        let mut found = fetch(bootstrap, &self.group, &self.topics, &places)?;
+        found.retain(|_, offset| *offset >= 0);
+        check_restored(&ledger.sent, &found, instant_ms)?;
+        ledger.read.retain(|&(topic, partition, offset)| {
+            found.get(&(topic, partition)).is_some_and(|committed| offset < *committed)
+        });
+        ledger.sent = found.iter().map(|(place, offset)| (*place, *offset, Span::PAST)).collect();
+        ledger.committed = found;
+        Ok(())
     }
 
     /// Checks that the members are running.
     pub fn check(&self) -> Tested {
-        self.workers.iter().try_for_each(Worker::check)
+        self.clients.check()
     }
 
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
@@ -183,7 +205,7 @@ impl Members {
     ///
     /// Errors: a member failed.
     pub fn finish(self) -> Tested {
-        Worker::finish_all(self.workers)
+        self.clients.finish()
     }
 }
 
@@ -196,6 +218,27 @@ fn check_commits(committed: &BTreeMap<Place, i64>, found: &BTreeMap<Place, i64>)
         }
     }
     Ok(())
+}
+
+/// Checks that no commit from before an instant is lost, and that each offset was sent before it.
+fn check_restored(
+    sent: &[(Place, i64, Span)],
+    found: &BTreeMap<Place, i64>,
+    instant_ms: i64,
+) -> Tested {
+    let mut unexplained = found.clone();
+    for &(place, offset, span) in sent {
+        if span.is_before(instant_ms) {
+            check_commits(&BTreeMap::from([(place, offset)]), found)?;
+        }
+        if !span.is_after(instant_ms) && found.get(&place) == Some(&offset) {
+            unexplained.remove(&place);
+        }
+    }
+    if unexplained.is_empty() {
+        return Ok(());
+    }
+    Err(format!("these restored offsets were not sent before the point: {unexplained:?}").into())
 }
 
 fn work(
@@ -243,10 +286,14 @@ fn commit(
     for ((topic, partition), offset) in &next {
         offsets.add_partition_offset(&topics[*topic], *partition, Offset::Offset(*offset))?;
     }
-    if next.is_empty() || consumer.commit(&offsets, CommitMode::Sync).is_err() {
+    let span = Span::begin();
+    let is_acknowledged = !next.is_empty() && consumer.commit(&offsets, CommitMode::Sync).is_ok();
+    let span = if is_acknowledged { span.end() } else { span };
+    let mut ledger = ledger.lock().expect("no holder of the ledger panics");
+    ledger.sent.extend(next.iter().map(|(place, offset)| (*place, *offset, span)));
+    if !is_acknowledged {
         return Ok(());
     }
-    let mut ledger = ledger.lock().expect("no holder of the ledger panics");
     ledger.commits += 1;
     for (place, offset) in next {
         let known = ledger.committed.entry(place).or_insert(offset);
@@ -314,6 +361,7 @@ fn fetch(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::harness::timeline::sent_at;
 
     #[test]
     fn audit_rejects_a_commit_that_went_back_or_is_missing() {
@@ -321,5 +369,14 @@ mod tests {
         assert!(check_commits(&at(5), &at(6)).is_ok());
         assert!(check_commits(&at(5), &at(4)).is_err());
         assert!(check_commits(&at(5), &BTreeMap::new()).is_err());
+    }
+
+    #[test]
+    fn restored_offset_must_be_that_of_the_instant() {
+        let sent = [1, 2, 3, 4].map(|offset: i64| ((0, 0), offset, sent_at(10 * offset)));
+        let passes =
+            |offset| check_restored(&sent, &BTreeMap::from([((0, 0), offset)]), 32).is_ok();
+        assert_eq!([1, 2, 3, 4].map(passes), [false, true, true, false]);
+        assert!(check_restored(&sent, &BTreeMap::new(), 32).is_err());
     }
 }

@@ -25,6 +25,7 @@ mod runner;
 mod scheduler;
 pub mod sql;
 mod suite;
+pub mod timeline;
 pub mod toolchain;
 pub mod tools;
 pub mod volume;
@@ -39,7 +40,7 @@ pub use vltava_kit::{
     Tested, batch, broker, eventually, network, paths, process, raw, report, requests, until,
 };
 pub use volume::Volume;
-pub use worker::Worker;
+pub use worker::{Clients, Worker};
 
 impl Fixture for Broker {
     fn log(&self) -> String {

@@ -14,7 +14,7 @@ use rdkafka::message::{BorrowedMessage, Message};
 use rdkafka::types::RDKafkaErrorCode;
 use rdkafka::{ClientContext, Offset, TopicPartitionList};
 
-use super::{Failed, Tested, Worker};
+use super::{Clients, Failed, Tested};
 
 const DEADLINE: Duration = Duration::from_mins(2);
 const POLL: Duration = Duration::from_millis(100);
@@ -33,16 +33,17 @@ pub type Records = Vec<Vec<Record>>;
 /// Follows all partitions of a topic from their beginning.
 pub struct Reader {
     records: Arc<Mutex<Records>>,
-    worker: Worker,
+    /// After a restart, it reads from the beginning again.
+    pub client: Clients,
 }
 
 impl Reader {
     /// Starts to read with settings that begin as [`reader_config`]. `partitions` may grow.
-    pub fn start(config: &ClientConfig, topic: &str, partitions: Arc<AtomicI32>) -> Tested<Self> {
-        let consumer = create(config)?;
+    pub fn start(config: &ClientConfig, topic: &str, partitions: Arc<AtomicI32>) -> Self {
         let records = Arc::new(Mutex::new(Records::new()));
-        let (topic, read) = (topic.to_owned(), Arc::clone(&records));
-        let worker = Worker::spawn(move |stop| {
+        let (config, topic, read) = (config.clone(), topic.to_owned(), Arc::clone(&records));
+        let client = Clients::spawn(move |stop| {
+            let consumer = create(&config)?;
             let mut assigned = 0;
             while !stop.load(Ordering::Relaxed) {
                 let count = partitions.load(Ordering::Relaxed);
@@ -57,16 +58,17 @@ impl Reader {
                     None => {}
                 }
             }
+            read.lock().clear();
             Ok(())
         });
-        Ok(Self { records, worker })
+        Self { records, client }
     }
 
     /// What it has read so far. It waits while the guard exists.
     ///
     /// Errors: the reader has failed.
     pub fn records(&self) -> Tested<MutexGuard<'_, Records>> {
-        self.worker.check().map(|()| self.records.lock())
+        self.client.check().map(|()| self.records.lock())
     }
 
     /// The number of records so far, by partition.

@@ -12,12 +12,13 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde_json::{Value, json};
 
-use super::sql::{Counts, any_node, check_copies, values, write};
-use super::{Counters, Started, Workload, by_partition};
+use super::sql::{any_node, check_copies, rewind_input, values, write};
+use super::written::{Counts, Written};
+use super::{Counters, Restore, Started, Workload, by_partition};
 use crate::chaos::site::{Change, PARTITIONS, Site, Topic};
 use crate::harness::load::producer_config;
 use crate::harness::reader::{Reader, Records, reader_config};
-use crate::harness::{Tested, Worker, eventually, http};
+use crate::harness::{Clients, Tested, eventually, http, now_ms};
 
 const STATEMENTS: [&str; 2] = [
     "CREATE PIPELINE called_chain AS INSERT INTO called_links \
@@ -27,8 +28,8 @@ const STATEMENTS: [&str; 2] = [
 
 struct Called {
     topic: Topic,
-    written: Arc<Mutex<Counts>>,
-    writer: Worker,
+    written: Arc<Mutex<Written>>,
+    writer: Clients,
     links: Reader,
     seen: Arc<Mutex<Seen>>,
 }
@@ -39,6 +40,8 @@ struct Seen {
     /// The events that the first one has answered, including repeated ones. This is also the newest token.
     events: u64,
     pushed: Counts,
+    /// The times of all requests.
+    calls_ms: Vec<i64>,
     /// The first request that was wrong.
     violation: Option<String>,
 }
@@ -62,10 +65,10 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
         any_node(site, name)?.run(text)?;
     }
     let config = user.config(|bootstrap| reader_config(bootstrap, "called-reader"));
-    let links = Reader::start(&config, "called_links", Arc::new(PARTITIONS.into()))?;
-    let written = Arc::new(Mutex::new(Counts::new()));
+    let links = Reader::start(&config, "called_links", Arc::new(PARTITIONS.into()));
+    let written = Arc::<Mutex<Written>>::default();
     let (config, input, counts) = (user.config(producer_config), topic.clone(), written.clone());
-    let writer = Worker::spawn(move |stop| write(&config, &input, &counts, stop));
+    let writer = Clients::spawn(move |stop| write(&config, &input, &counts, stop));
     Ok(Box::new(Called { topic, written, writer, links, seen }))
 }
 
@@ -75,6 +78,7 @@ fn serve(seen: Weak<Mutex<Seen>>, handler: Handler) -> Tested<String> {
     http::serve(move |(_, body)| {
         let seen = seen.upgrade()?;
         let (mut seen, request) = (seen.lock(), serde_json::from_slice(&body).unwrap_or_default());
+        seen.calls_ms.push(now_ms());
         let answer = handler(&mut seen, &request).unwrap_or_else(|failed| {
             seen.violation.get_or_insert(format!("{}: {request}", crate::chaos::message(&failed)));
             Value::Null
@@ -114,6 +118,19 @@ impl Seen {
         Ok(Value::Null)
     }
 
+    /// The workers keep what they have seen. But new records reuse the numbers of the lost ones, and must be
+    /// pushed too.
+    fn rewind(&mut self, restored: &Counts, restore: &Restore) -> Tested {
+        if self.calls_ms.iter().any(|at_ms| restore.unfinished_ms.contains(at_ms)) {
+            return Err("a worker was called before the restore was finished".into());
+        }
+        for (part, pushed) in &mut self.pushed {
+            *pushed = restored.get(part).copied().unwrap_or_default().min(*pushed);
+        }
+        self.pushed.retain(|_, pushed| *pushed > 0);
+        Ok(())
+    }
+
     fn pushed(&self) -> Tested<Counts> {
         self.violation.as_ref().map_or_else(|| Ok(self.pushed.clone()), |it| Err(it.into()))
     }
@@ -125,16 +142,27 @@ impl Workload for Called {
         let partitions = self.topic.partitions();
         let linked = by_partition("results", partitions, &check_links(&*self.links.records()?)?);
         let pushed = by_partition("pushes", partitions, &self.seen.lock().pushed()?);
-        Ok([by_partition("writes", partitions, &self.written.lock()), linked, pushed].concat())
+        let written = by_partition("writes", partitions, &self.written.lock().counts());
+        Ok([written, linked, pushed].concat())
     }
 
     fn audit(&self, _: &Site) -> Tested {
         self.progress().map(drop)
     }
 
+    fn clients(&mut self) -> Vec<&mut Clients> {
+        vec![&mut self.writer, &mut self.links.client]
+    }
+
+    fn rewind(&mut self, site: &Site, restore: &Restore) -> Tested {
+        let mut written = self.written.lock();
+        rewind_input(site, &self.topic, &mut written, restore.instant_ms)?;
+        self.seen.lock().rewind(&written.counts(), restore)
+    }
+
     fn finish(self: Box<Self>, _: &Site) -> Tested<String> {
-        Worker::finish_all(vec![self.writer])?;
-        let written = self.written.lock().clone();
+        self.writer.finish()?;
+        let written = self.written.lock().counts();
         eventually("all records have results", || {
             Ok(check_links(&*self.links.records()?)? == written)
         })?;
@@ -180,5 +208,15 @@ mod tests {
         let mut seen = Seen::default();
         let passed = [0, 1, 0, 3].map(|it| seen.push(&json!({ "part": 0, "number": it })).is_ok());
         assert_eq!(passed, [true, true, true, false]);
+    }
+
+    #[test]
+    fn call_before_the_end_of_a_restore_is_rejected() {
+        let restore = Restore { instant_ms: 10, unfinished_ms: 20..30 };
+        let passes = |at_ms| {
+            let mut seen = Seen { calls_ms: vec![at_ms], ..Seen::default() };
+            seen.rewind(&Counts::new(), &restore).is_ok()
+        };
+        assert_eq!([15, 25, 35].map(passes), [true, false, true]);
     }
 }

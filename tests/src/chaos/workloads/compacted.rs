@@ -12,11 +12,13 @@ use parking_lot::Mutex;
 use rdkafka::ClientConfig;
 
 use super::sender::Sender;
-use super::{Counters, PAUSE, Started, Workload, by_partition};
+use super::written::Written;
+use super::{Counters, PAUSE, Restore, Started, Workload, by_partition};
 use crate::chaos::site::{Change, Site, Topic};
 use crate::harness::load::{self, producer_config};
 use crate::harness::reader::{self, Records};
-use crate::harness::{Tested, Worker, until};
+use crate::harness::timeline::Span;
+use crate::harness::{Clients, Tested, until};
 
 const CONFIGS: &[&str] = &[
     "cleanup.policy=compact",
@@ -36,8 +38,7 @@ fn record_at(offset: i64) -> (i64, bool) {
 
 #[derive(Default)]
 struct Ledger {
-    /// The number of acknowledged records by partition.
-    written: BTreeMap<i32, u64>,
+    written: Written,
     /// The number of records that the last reader did not find any more.
     removed: BTreeMap<i32, u64>,
     reads: usize,
@@ -52,7 +53,7 @@ struct Table {
 
 struct Compacted {
     table: Table,
-    workers: Vec<Worker>,
+    clients: Clients,
 }
 
 pub(super) fn start(site: &Site, name: &str) -> Started {
@@ -60,15 +61,15 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
     let topic = site.create_topic(name, CONFIGS, Change::AddPartitions)?;
     let table = Table { topic, bootstrap: site.plain(), ledger: Arc::default() };
     let (written, read) = (table.clone(), table.clone());
-    let writer = Worker::spawn(move |stop| written.write(&config, stop));
-    let reader = Worker::spawn(move |stop| {
+    let mut clients = Clients::spawn(move |stop| written.write(&config, stop));
+    clients.push(move |stop| {
         while !stop.load(Ordering::Relaxed) {
             sleep(READ_INTERVAL);
             read.read()?;
         }
         Ok(())
     });
-    Ok(Box::new(Compacted { table, workers: vec![writer, reader] }))
+    Ok(Box::new(Compacted { table, clients }))
 }
 
 impl Table {
@@ -76,12 +77,12 @@ impl Table {
         let producer = Sender::new(config)?;
         while !stop.load(Ordering::Relaxed) {
             for partition in 0..self.topic.partitions() {
-                let next = self.ledger.lock().written.get(&partition).copied().unwrap_or_default();
+                let (next, span) = (self.ledger.lock().written.count(partition), Span::begin());
                 let (key, is_tombstone) = record_at(next as i64);
                 let value = (!is_tombstone).then(|| next.to_string());
                 match producer.send(&self.topic.name, partition, &key.to_string(), value.as_deref())
                 {
-                    Ok(()) => drop(self.ledger.lock().written.insert(partition, next + 1)),
+                    Ok(()) => self.ledger.lock().written.add(partition, span.end()),
                     Err(error) if load::is_transient(&error) => {}
                     Err(error) => return Err(error.into()),
                 }
@@ -93,12 +94,14 @@ impl Table {
 
     /// Reads and checks the whole topic.
     fn read(&self) -> Tested {
-        let (written, records) = until("a read is faster than the removal of tombstones", || {
-            let (begun, written) = (Instant::now(), self.ledger.lock().written.clone());
-            let records =
-                reader::read_topic(&self.bootstrap, &self.topic.name, self.topic.partitions())?;
-            Ok((begun.elapsed() < READ_TIME_MAX).then_some((written, records)))
-        })?;
+        let (written, mut records) =
+            until("a read is faster than the removal of tombstones", || {
+                let (begun, written) = (Instant::now(), self.ledger.lock().written.counts());
+                let records =
+                    reader::read_topic(&self.bootstrap, &self.topic.name, self.topic.partitions())?;
+                Ok((begun.elapsed() < READ_TIME_MAX).then_some((written, records)))
+            })?;
+        self.ledger.lock().written.renumber(&mut records);
         check(&written, &records)?;
         let mut ledger = self.ledger.lock();
         ledger.reads += 1;
@@ -112,21 +115,31 @@ impl Table {
 
 impl Workload for Compacted {
     fn progress(&self) -> Tested<Counters> {
-        self.workers.iter().try_for_each(Worker::check)?;
+        self.clients.check()?;
         let (ledger, partitions) = (self.table.ledger.lock(), self.table.topic.partitions());
         let removed = by_partition("compaction", partitions, &ledger.removed);
-        Ok([by_partition("writes", partitions, &ledger.written), removed].concat())
+        Ok([by_partition("writes", partitions, &ledger.written.counts()), removed].concat())
     }
 
     fn audit(&self, _: &Site) -> Tested {
         self.table.read()
     }
 
+    fn clients(&mut self) -> Vec<&mut Clients> {
+        vec![&mut self.clients]
+    }
+
+    fn rewind(&mut self, site: &Site, restore: &Restore) -> Tested {
+        self.table.ledger.lock().written.rewind(site, &self.table.topic, restore.instant_ms)?;
+        self.table.ledger.lock().removed.clear();
+        self.table.read()
+    }
+
     fn finish(self: Box<Self>, _: &Site) -> Tested<String> {
-        Worker::finish_all(self.workers)?;
+        self.clients.finish()?;
         self.table.read()?;
         let Ledger { written, removed, reads } = &*self.table.ledger.lock();
-        let [written, removed] = [written, removed].map(|it| it.values().sum::<u64>());
+        let [written, removed] = [&written.counts(), removed].map(|it| it.values().sum::<u64>());
         Ok(format!("{written} records, {removed} removed by compaction, {reads} reads"))
     }
 }

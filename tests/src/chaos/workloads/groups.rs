@@ -3,12 +3,12 @@
 use std::slice;
 
 use super::producers::Producers;
-use super::{Counters, Started, Workload, by_partition};
+use super::{Counters, Restore, Started, Workload, by_partition};
 use crate::chaos::site::{Change, Site};
-use crate::harness::Tested;
 use crate::harness::cluster::RECOVERY_DEADLINE;
 use crate::harness::load::producer_config;
 use crate::harness::members::{Members, Protocol, member_config};
+use crate::harness::{Clients, Tested};
 
 const MEMBERS: usize = 2;
 
@@ -48,6 +48,21 @@ impl Workload for Group {
     fn audit(&self, site: &Site) -> Tested {
         self.input.audit(site)?;
         self.members.audit(&site.plain(), &self.members.committed())
+    }
+
+    fn clients(&mut self) -> Vec<&mut Clients> {
+        vec![&mut self.input.load.clients, &mut self.members.clients]
+    }
+
+    fn rewind(&mut self, site: &Site, restore: &Restore) -> Tested {
+        let found = self.input.rewind_to(restore.instant_ms)?;
+        self.members.rewind(&site.plain(), restore.instant_ms)?;
+        for ((topic, partition), offset) in self.members.committed() {
+            if !found.contains_key(&(topic, partition, offset - 1)) {
+                return Err(format!("[{partition}] lacks the record before offset {offset}").into());
+            }
+        }
+        Ok(())
     }
 
     fn finish(self: Box<Self>, site: &Site) -> Tested<String> {

@@ -26,10 +26,12 @@ use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedPr
 
 use super::events::Events;
 use super::sql::any_node;
-use super::{Counters, PAUSE, Started, Workload};
+use super::{Counters, PAUSE, Restore, Started, Workload};
+use crate::chaos::operator::retry;
 use crate::chaos::site::{Change, PASSWORD, Site, User};
 use crate::harness::load::producer_config;
-use crate::harness::{Tested, Worker, eventually, seed};
+use crate::harness::timeline::{Span, Timeline};
+use crate::harness::{Clients, Tested, eventually, seed};
 
 pub(super) const NAME: &str = "lookups";
 /// Tombstones are kept, because they hide the rows from before partitions were added.
@@ -53,7 +55,7 @@ type Changes = BTreeMap<i32, Option<i32>>;
 /// An error is an effect of a fault. A violated rule is a panic.
 type Attempt<T = ()> = Result<T, postgres::Error>;
 
-#[derive(Default, Debug)]
+#[derive(Clone, Default, Debug)]
 struct Model {
     rows: Rows,
     /// The transactions with an unknown outcome. They may commit at any time, so their keys are not reused.
@@ -65,6 +67,10 @@ struct Model {
 #[derive(Default)]
 struct History {
     model: Model,
+    /// The model after each transaction.
+    models: Timeline<Model>,
+    /// The number of the last transaction before the client has stopped.
+    number: i32,
     commits: u64,
     /// The commits, and the first attempt at each. The reads and the commit each get the time of a stall.
     steps: u64,
@@ -77,7 +83,7 @@ struct History {
 
 struct Lookups {
     history: Arc<Mutex<History>>,
-    workers: Vec<Worker>,
+    clients: Clients,
 }
 
 pub(super) fn start(site: &Site, name: &str) -> Started {
@@ -88,28 +94,43 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
     let addresses: Vec<_> = site.addresses.iter().map(|it| it.postgres.clone()).collect();
     let history = Arc::<Mutex<History>>::default();
     let (of_client, of_producer) = (Arc::clone(&history), Arc::clone(&history));
-    let client = Worker::spawn(move |stop| {
+    let mut clients = Clients::spawn(move |stop| {
         run_client(&addresses, &of_client, stop);
         Ok(())
     });
-    let producer = Worker::spawn(move |stop| run_producer(&user, &of_producer, stop));
-    Ok(Box::new(Lookups { history, workers: vec![client, producer] }))
+    clients.push(move |stop| run_producer(&user, &of_producer, stop));
+    Ok(Box::new(Lookups { history, clients }))
 }
 
 impl Workload for Lookups {
     fn progress(&self) -> Tested<Counters> {
-        self.workers.iter().try_for_each(Worker::check)?;
+        self.clients.check()?;
         // Comparisons are no counter: the transaction of a killed node may stay open longer than a stall.
         let History { steps, lookups, .. } = *self.history.lock();
         Ok(vec![("steps of commits".to_owned(), steps), ("uses of the index".to_owned(), lookups)])
     }
 
     fn audit(&self, _: &Site) -> Tested {
-        self.workers.iter().try_for_each(Worker::check)
+        self.clients.check()
     }
 
     fn recent_events(&self) -> Vec<String> {
         self.history.lock().errors.lines()
+    }
+
+    fn clients(&mut self) -> Vec<&mut Clients> {
+        vec![&mut self.clients]
+    }
+
+    fn rewind(&mut self, site: &Site, restore: &Restore) -> Tested {
+        let rows = retry(|| {
+            let session = Session::open(&site.addresses[0].postgres, &self.history);
+            let found = session.and_then(|mut it| it.read(None)).map_err(|it| format!("{it:?}"))?;
+            if found.is_held_back { Err("a transaction is open".into()) } else { Ok(found.rows) }
+        })?;
+        let History { model, models, .. } = &mut *self.history.lock();
+        *model = models.rewind(restore.instant_ms, &rows, |it| it.accepts(&rows))?;
+        Ok(())
     }
 
     fn finish(self: Box<Self>, site: &Site) -> Tested<String> {
@@ -120,7 +141,7 @@ impl Workload for Lookups {
             Ok(history.comparisons > before && history.aborts > 0)
         })
         .inspect_err(|_| println!("{}", self.recent_events().join("\n")))?;
-        Worker::finish_all(self.workers)?;
+        self.clients.finish()?;
         let History { model, commits, aborts, lookups, comparisons, .. } = &*self.history.lock();
         Ok(format!(
             "{commits} committed, {aborts} aborted, {} unknown, {lookups} lookups, {comparisons} scans",
@@ -131,7 +152,7 @@ impl Workload for Lookups {
 
 fn run_client(addresses: &[String], history: &Mutex<History>, stop: &AtomicBool) {
     let mut nodes: Vec<(_, Option<Session<'_>>)> = addresses.iter().map(|it| (it, None)).collect();
-    let (mut random, mut number) = (ChaCha8Rng::seed_from_u64(seed()), 0);
+    let (mut random, mut number) = (ChaCha8Rng::seed_from_u64(seed()), history.lock().number);
     while !stop.load(Ordering::Relaxed) {
         nodes.shuffle(&mut random);
         for (address, kept) in &mut nodes {
@@ -155,6 +176,7 @@ fn run_client(addresses: &[String], history: &Mutex<History>, stop: &AtomicBool)
         }
         sleep(2 * PAUSE);
     }
+    history.lock().number = number;
 }
 
 struct Session<'a> {
@@ -235,6 +257,7 @@ impl<'a> Session<'a> {
         let changes = draw(&keys, number, random);
         let text = statements(&changes);
         let text = if random.random() { format!("BEGIN; {text}; COMMIT") } else { text };
+        let span = Span::begin();
         let outcome = self.client.batch_execute(&text);
         let mut history = self.history.lock();
         match &outcome {
@@ -243,6 +266,8 @@ impl<'a> Session<'a> {
             Err(_) => history.model.unknown.push(changes.clone()),
         }
         history.model.possible.insert(number);
+        let model = history.model.clone();
+        history.models.push(span.end(), model);
         outcome?;
         history.commits += 1;
         history.steps += 1;

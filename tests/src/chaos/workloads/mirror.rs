@@ -2,7 +2,7 @@
 //! exits, and the copy has the records of the original at the same offsets.
 
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::slice;
 use std::sync::Arc;
@@ -11,12 +11,14 @@ use parking_lot::Mutex;
 use rdkafka::ClientConfig;
 
 use super::producers::Producers;
-use super::{Counters, Started, Workload, by_partition};
+use super::written::Counts;
+use super::{Counters, Restore, Started, Workload, by_partition};
+use crate::chaos::operator::all_topics;
 use crate::chaos::site::{COMMAND_DEADLINE, Change, Site, Topic};
 use crate::harness::broker::Addresses;
 use crate::harness::load::{self, Found, producer_config};
-use crate::harness::reader::{Reader, Records, reader_config};
-use crate::harness::{Broker, Failed, Tested, process};
+use crate::harness::reader::{Reader, Records, read_topic, reader_config};
+use crate::harness::{Broker, Clients, Failed, Tested, eventually, now_ms, process, requests};
 
 /// One end of a mirror.
 struct End {
@@ -27,6 +29,9 @@ struct End {
 struct Mirror {
     input: Producers,
     copy: Reader,
+    /// Times, and how many records the copy had by then.
+    copied: Mutex<Vec<(i64, Counts)>>,
+    is_inbound: bool,
     source: End,
     target: End,
     process: Mutex<Process>,
@@ -69,15 +74,14 @@ fn start(
     [source, target]: [End; 2],
 ) -> Started {
     let output = other.stderr_path().with_file_name("mirror");
-    let file = File::create(&output)?;
-    let mut command = command(site, &topic, &source, &target);
-    let child = command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).spawn()?;
+    let child = spawn(command(site, &topic, &source, &target), &output)?;
     let process = Mutex::new(Process { child, output });
     let mut config = reader_config(&target.plain, "reader");
     config.set("topic.metadata.refresh.interval.ms", "1000").set("metadata.max.age.ms", "900000");
-    let copy = Reader::start(&config, &topic.name, Arc::clone(&topic.partitions))?;
+    let copy = Reader::start(&config, &topic.name, Arc::clone(&topic.partitions));
     let input = Producers::start(producer, topic, source.plain.clone())?;
-    Ok(Box::new(Mirror { input, copy, source, target, process, _other: other }))
+    let (copied, is_inbound) = (Mutex::default(), target.plain == site.plain());
+    Ok(Box::new(Mirror { input, copy, copied, is_inbound, source, target, process, _other: other }))
 }
 
 fn command(site: &Site, topic: &Topic, source: &End, target: &End) -> Command {
@@ -89,10 +93,37 @@ fn command(site: &Site, topic: &Topic, source: &End, target: &End) -> Command {
     command
 }
 
+fn spawn(mut command: Command, output: &Path) -> Tested<Child> {
+    let file = File::create(output)?;
+    Ok(command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).spawn()?)
+}
+
+impl Mirror {
+    /// Checks that the copy has what was read from it before an instant, and nothing that was sent later.
+    fn check_restored_copy(&self, instant_ms: i64) -> Tested {
+        let (name, partitions) = (&self.input.topic.name, self.input.topic.partitions());
+        let copy = read_topic(&self.target.plain, name, partitions)?;
+        let mut original = load::read_all(&self.source.plain, slice::from_ref(name), partitions)?;
+        for record in self.input.acknowledged().iter().filter(|it| it.span().is_after(instant_ms)) {
+            original.remove(&(0, record.partition, record.offset));
+        }
+        let copied = self.copied.lock();
+        let earlier = copied.iter().rfind(|(at_ms, _)| *at_ms < instant_ms);
+        for (partition, count) in earlier.into_iter().flat_map(|(_, counts)| counts) {
+            if (copy[*partition as usize].len() as u64) < *count {
+                return Err(format!("[{partition}] has lost some of its {count} records").into());
+            }
+        }
+        check(&original, &copy)
+    }
+}
+
 impl Workload for Mirror {
     fn progress(&self) -> Tested<Counters> {
         self.process.lock().check()?;
-        let copied = by_partition("copies", self.input.topic.partitions(), &self.copy.counts()?);
+        let counts = self.copy.counts()?;
+        let copied = by_partition("copies", self.input.topic.partitions(), &counts);
+        self.copied.lock().push((now_ms(), counts));
         Ok([self.input.progress()?, copied].concat())
     }
 
@@ -101,6 +132,39 @@ impl Workload for Mirror {
         let (copy, topic) = (self.copy.records()?.clone(), &self.input.topic);
         let names = slice::from_ref(&topic.name);
         check(&load::read_all(&self.source.plain, names, topic.partitions())?, &copy)
+    }
+
+    fn clients(&mut self) -> Vec<&mut Clients> {
+        let input = (!self.is_inbound).then_some(&mut self.input.load.clients);
+        input.into_iter().chain([&mut self.copy.client]).collect()
+    }
+
+    fn stop(&mut self, _: &Site) -> Tested {
+        let process = self.process.get_mut();
+        process.check()?;
+        process.child.kill()?;
+        process.child.wait()?;
+        Clients::stop_all(self.clients())
+    }
+
+    fn rewind(&mut self, site: &Site, restore: &Restore) -> Tested {
+        if self.is_inbound {
+            self.check_restored_copy(restore.instant_ms)?;
+        } else {
+            self.input.rewind(site, restore)?;
+        }
+        // A mirror cannot resume across the skipped offsets, so it makes a new copy.
+        let topic = &self.input.topic;
+        site.run(&format!("topic delete {} --bootstrap {}", topic.name, self.target.tls))?;
+        let name = Some(requests::topic_name(&topic.name));
+        eventually("all nodes have deleted the copy", || {
+            let mut topics = self.target.plain.split(',').flat_map(all_topics).flatten();
+            Ok(topics.all(|topic| topic.name != name))
+        })?;
+        self.copied.get_mut().clear();
+        let process = self.process.get_mut();
+        process.child = spawn(command(site, topic, &self.source, &self.target), &process.output)?;
+        Ok(())
     }
 
     fn finish(self: Box<Self>, site: &Site) -> Tested<String> {
@@ -145,9 +209,10 @@ impl Drop for Process {
 /// Checks that each partition of the copy is a beginning of the original.
 fn check(original: &Found, copy: &Records) -> Tested {
     for (partition, records) in (0..).zip(copy) {
-        for (offset, record) in (0..).zip(records) {
-            let found = (record.offset, record.value.as_deref().and_then(load::parse));
-            let expected = (offset, original.get(&(0, partition, offset)).copied());
+        let mut originals = original.range((0, partition, 0)..=(0, partition, i64::MAX));
+        for record in records {
+            let found = Some((record.offset, record.value.as_deref().and_then(load::parse)));
+            let expected = originals.next().map(|(at, made)| (at.2, Some(*made)));
             if found != expected {
                 return Err(format!("[{partition}] has {found:?} instead of {expected:?}").into());
             }

@@ -17,14 +17,16 @@ mod sql;
 mod tables;
 mod throttled;
 mod transactional;
+mod written;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 use std::{fmt, thread};
 
 use super::message;
 use super::site::Site;
-use crate::harness::{Failed, Tested};
+use crate::harness::{Clients, Tested};
 
 /// The time between two requests of a client. The rates are low, because faults find more than load does,
 /// and because saturated processors stall workloads by themselves.
@@ -45,8 +47,28 @@ trait Workload: Send + Sync {
         Vec::new()
     }
 
+    /// All its clients that connect to the cluster.
+    fn clients(&mut self) -> Vec<&mut Clients>;
+
+    /// Stops the clients before the cluster is destroyed.
+    fn stop(&mut self, _: &Site) -> Tested {
+        Clients::stop_all(self.clients())
+    }
+
+    /// Checks that a restored cluster has the state of one instant, and forgets the history after it. The
+    /// clients start again afterwards. The topics of the site are already rewound, and pipelines run.
+    fn rewind(&mut self, site: &Site, restore: &Restore) -> Tested;
+
     /// Stops the clients, waits until their work is complete, checks it, and says how much it was.
     fn finish(self: Box<Self>, site: &Site) -> Tested<String>;
+}
+
+/// The times of a restore, in milliseconds since 1970.
+pub(super) struct Restore {
+    /// The instant of its point.
+    pub instant_ms: i64,
+    /// From `restore start` to `restore finish`.
+    pub unfinished_ms: Range<i64>,
 }
 
 type Counters = Vec<(String, u64)>;
@@ -63,10 +85,6 @@ impl Kind {
     /// A workload with the first prefix as its name.
     const fn new(prefixes: &'static [&'static str], start: fn(&Site, &str) -> Started) -> Self {
         Self { name: prefixes[0], prefixes, start }
-    }
-
-    fn failed(&self, failed: &Failed) -> Failed {
-        Failed::from(format!("{}: {}", self.name, message(failed)))
     }
 }
 
@@ -128,8 +146,8 @@ impl Workloads {
 
     pub(super) fn progress(&self) -> Tested<Progress> {
         let mut progress = Progress::new();
-        for (kind, workload) in &self.0 {
-            for (what, value) in workload.progress().map_err(|it| kind.failed(&it))? {
+        for (kind, counters) in all(self.0.iter().map(|(kind, it)| (*kind, it.progress())))? {
+            for (what, value) in counters {
                 progress
                     .insert(Counter { workload: kind.name, what, prefixes: kind.prefixes }, value);
             }
@@ -149,7 +167,22 @@ impl Workloads {
     }
 
     pub(super) fn audit(&self, site: &Site) -> Tested {
-        self.0.iter().try_for_each(|(kind, it)| it.audit(site).map_err(|it| kind.failed(&it)))
+        all(self.0.iter().map(|(kind, it)| (*kind, it.audit(site)))).map(drop)
+    }
+
+    pub(super) fn stop(&mut self, site: &Site) -> Tested {
+        let workloads = self.0.iter_mut().map(|(kind, workload)| (*kind, workload));
+        side_by_side(workloads, |_, workload| workload.stop(site)).map(drop)
+    }
+
+    /// Checks a restored cluster, and starts the clients again.
+    pub(super) fn resume(&mut self, site: &Site, restore: &Restore) -> Tested {
+        let workloads = self.0.iter_mut().map(|(kind, workload)| (*kind, workload));
+        side_by_side(workloads, |_, workload| workload.rewind(site, restore))?;
+        for (_, workload) in &mut self.0 {
+            workload.clients().into_iter().for_each(Clients::start);
+        }
+        Ok(())
     }
 
     pub(super) fn finish(self, site: &Site) -> Tested {
@@ -168,13 +201,24 @@ fn side_by_side<A: Send, B: Send>(
     thread::scope(|scope| {
         let spawn = |(kind, input)| (kind, scope.spawn(move || work(kind, input)));
         let threads: Vec<_> = inputs.into_iter().map(spawn).collect();
-        let results = threads.into_iter().map(|(kind, thread)| {
-            let result = thread.join().unwrap_or_else(|_| Err("panicked".into()));
-            result.map(|output| (kind, output)).map_err(|failed| kind.failed(&failed))
-        });
-        // All are joined, or the scope would panic.
-        results.collect::<Vec<_>>().into_iter().collect()
+        all(threads
+            .into_iter()
+            .map(|(kind, thread)| (kind, thread.join().unwrap_or_else(|_| Err("panicked".into())))))
     })
+}
+
+/// The outputs of all workloads, or the errors of all that have failed.
+fn all<T>(
+    results: impl Iterator<Item = (&'static Kind, Tested<T>)>,
+) -> Tested<Vec<(&'static Kind, T)>> {
+    let (mut outputs, mut errors) = (Vec::new(), Vec::new());
+    for (kind, result) in results {
+        match result {
+            Ok(output) => outputs.push((kind, output)),
+            Err(failed) => errors.push(format!("{}: {}", kind.name, message(&failed))),
+        }
+    }
+    if errors.is_empty() { Ok(outputs) } else { Err(errors.join("\n").into()) }
 }
 
 /// A counter for each partition, so that one that stalls alone is noticed, even if it never began.

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use vltava_streams::PipelineReport;
 
 use super::producers::{PRODUCERS, Producers};
-use super::{Counters, Started, Workload, by_partition};
+use super::{Counters, Restore, Started, Workload, by_partition};
 use crate::chaos::site::{COMMAND_DEADLINE, Change, PARTITIONS, Site, Topic};
 use crate::harness::load::{Acknowledged, producer_config};
 use crate::harness::reader::{Reader, Record, reader_config};
-use crate::harness::{Tested, eventually, process};
+use crate::harness::{Clients, Tested, eventually, process};
 use crate::numbers::event_time::{self, EVENT_TIME, SUMS, WEIGHTS};
 use crate::numbers::parts::{self, EVEN, EVEN_AT_LEAST_ONCE, FILTER, GROWING, JOIN, OTHERS, PAIRS};
 use crate::numbers::{COUNTED, COUNTS, NUMBERS, PER_SECOND, Part, SECONDS, audit};
@@ -53,12 +53,12 @@ pub(super) fn start(site: &Site, _: &str) -> Started {
     let growing = write(GROWING)?;
     site.add_topic(&growing.topic);
     Ok(Box::new(Pipelines {
-        counts: read(COUNTED)?,
-        windows: read(PER_SECOND)?,
-        sums: read(SUMS)?,
-        even: read(EVEN)?,
-        even_at_least_once: read(EVEN_AT_LEAST_ONCE)?,
-        pairs: read(PAIRS)?,
+        counts: read(COUNTED),
+        windows: read(PER_SECOND),
+        sums: read(SUMS),
+        even: read(EVEN),
+        even_at_least_once: read(EVEN_AT_LEAST_ONCE),
+        pairs: read(PAIRS),
         numbers: write(NUMBERS)?,
         others: write(OTHERS)?,
         growing,
@@ -103,6 +103,29 @@ impl Workload for Pipelines {
         audit::read_windows(&site.plain())?;
         event_time::audit(&site.plain())?;
         parts::audit(&site.plain(), self.growing.topic.partitions())
+    }
+
+    fn clients(&mut self) -> Vec<&mut Clients> {
+        let inputs = [&mut self.numbers, &mut self.others, &mut self.growing];
+        let outputs = [
+            &mut self.counts,
+            &mut self.windows,
+            &mut self.sums,
+            &mut self.even,
+            &mut self.even_at_least_once,
+            &mut self.pairs,
+        ];
+        let inputs = inputs.into_iter().map(|input| &mut input.load.clients);
+        inputs.chain(outputs.into_iter().map(|output| &mut output.client)).collect()
+    }
+
+    fn rewind(&mut self, site: &Site, restore: &Restore) -> Tested {
+        for input in [&self.numbers, &self.others, &self.growing] {
+            input.rewind_to(restore.instant_ms)?;
+        }
+        // The audits compare the outputs with the inputs that the cluster has.
+        audit::await_counts(&site.plain())?;
+        self.audit(site)
     }
 
     fn finish(self: Box<Self>, site: &Site) -> Tested<String> {
@@ -192,6 +215,7 @@ mod tests {
                 producer: 1,
                 number: 2,
                 delay_ms,
+                sent_ms: 0,
             };
             assert_eq!(check_late(&late, &[record]).is_ok(), is_right);
         }

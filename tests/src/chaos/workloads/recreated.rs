@@ -13,11 +13,12 @@ use rdkafka::error::KafkaError;
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 
 use super::sender::Sender;
-use super::{Counters, PAUSE, Started, Workload, by_partition};
+use super::{Counters, PAUSE, Restore, Started, Workload, by_partition};
 use crate::chaos::site::{Change, Site, Topic};
 use crate::harness::load::{self, producer_config};
 use crate::harness::reader::reader_config;
-use crate::harness::{Tested, Worker, members, until};
+use crate::harness::timeline::{Span, Timeline};
+use crate::harness::{Clients, Tested, members, until};
 
 /// An acknowledged record, with the [generation](Topic::generation) at its request and at its response.
 #[derive(Clone, Copy, Debug)]
@@ -25,23 +26,26 @@ struct Written {
     number: u64,
     sent_in: u32,
     acknowledged_in: u32,
+    span: Span,
 }
 
 #[derive(Default)]
 struct Ledger {
+    /// The number of the next record.
+    next: u64,
     written: Vec<Written>,
     counts: BTreeMap<i32, u64>,
     /// The number of failed writes, by error. The producer is replaced after a fatal one, and if it is stuck.
     errors: BTreeMap<String, usize>,
     /// The generation in which the group has last committed an offset.
-    committed_in: Option<u32>,
+    committed_in: Timeline<Option<u32>>,
 }
 
 struct Recreated {
     topic: Topic,
     ledger: Arc<Mutex<Ledger>>,
-    writer: Worker,
-    group: BaseConsumer,
+    writer: Clients,
+    group: ClientConfig,
 }
 
 pub(super) fn start(site: &Site, name: &str) -> Started {
@@ -50,8 +54,8 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
     let (mut config, ledger) = (user.config(producer_config), Arc::<Mutex<Ledger>>::default());
     config.set("allow.auto.create.topics", "false");
     let shared = (topic.clone(), Arc::clone(&ledger));
-    let writer = Worker::spawn(move |stop| write(&config, &shared.0, &shared.1, stop));
-    let group = user.config(|bootstrap| reader_config(bootstrap, name)).create()?;
+    let writer = Clients::spawn(move |stop| write(&config, &shared.0, &shared.1, stop));
+    let group = user.config(|bootstrap| reader_config(bootstrap, name));
     let workload = Recreated { topic, ledger, writer, group };
     workload.commit()?;
     Ok(Box::new(workload))
@@ -66,20 +70,22 @@ fn write(
     let create = || Tested::Ok((topic.generation(), Sender::new(config)?));
     let (mut created_in, mut sender) = create()?;
     // The generation of the last success in each partition. Only a deletion since then excuses an error.
-    let mut worked_in = vec![0; topic.partitions() as usize];
-    for number in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+    let mut worked_in = vec![created_in; topic.partitions() as usize];
+    let first = ledger.lock().next;
+    for number in (first..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+        ledger.lock().next = number + 1;
         let (sent_in, partition) =
             (topic.generation(), (number % topic.partitions() as u64) as i32);
         // librdkafka ignores the leaders of a new topic whose epochs are lower (librdkafka#4898).
         let is_stuck = || topic.generation() != created_in;
-        let value = format!("0 {number}");
+        let (value, span) = (format!("0 {number}"), Span::begin());
         let sent = sender.send_unless(&topic.name, partition, "", Some(value.as_bytes()), is_stuck);
-        let now = topic.generation();
+        let (now, span) = (topic.generation(), span.end());
         match sent {
             Ok(()) => {
                 worked_in[partition as usize] = sent_in;
                 let mut ledger = ledger.lock();
-                ledger.written.push(Written { number, sent_in, acknowledged_in: now });
+                ledger.written.push(Written { number, sent_in, acknowledged_in: now, span });
                 *ledger.counts.entry(partition).or_default() += 1;
             }
             Err(KafkaError::Canceled) => {
@@ -105,12 +111,21 @@ fn write(
 }
 
 impl Recreated {
+    /// The numbers in the topic.
+    fn read(&self, site: &Site) -> Tested<BTreeSet<u64>> {
+        let names = slice::from_ref(&self.topic.name);
+        let found = load::read_all(&site.plain(), names, self.topic.partitions())?;
+        Ok(found.values().map(|(_, number)| *number).collect())
+    }
+
     /// Commits an offset, which the next deletion must remove.
     fn commit(&self) -> Tested {
         let mut offsets = TopicPartitionList::new();
         offsets.add_partition_offset(&self.topic.name, 0, Offset::Offset(1))?;
-        until("a commit", || Ok(self.group.commit(&offsets, CommitMode::Sync).ok()))?;
-        self.ledger.lock().committed_in = Some(self.topic.generation());
+        let group: BaseConsumer = self.group.create()?;
+        let span = Span::begin();
+        until("a commit", || Ok(group.commit(&offsets, CommitMode::Sync).ok()))?;
+        self.ledger.lock().committed_in.push(span.end(), Some(self.topic.generation()));
         Ok(())
     }
 }
@@ -124,9 +139,8 @@ impl Workload for Recreated {
     fn audit(&self, site: &Site) -> Tested {
         let (name, generation) = (&self.topic.name, self.topic.generation());
         let written = self.ledger.lock().written.clone();
-        let found = load::read_all(&site.plain(), slice::from_ref(name), self.topic.partitions())?;
-        check(&written, generation, &found.values().map(|(_, number)| *number).collect())?;
-        let is_new = self.ledger.lock().committed_in != Some(generation);
+        check(&written, generation, &self.read(site)?)?;
+        let is_new = *self.ledger.lock().committed_in.last() != Some(generation);
         match members::committed_offset(&site.plain(), name, name)? {
             -1 if is_new => self.commit(),
             1 if !is_new => Ok(()),
@@ -134,6 +148,27 @@ impl Workload for Recreated {
                 Err(format!("the group has the offset {offset} in generation {generation}").into())
             }
         }
+    }
+
+    fn clients(&mut self) -> Vec<&mut Clients> {
+        vec![&mut self.writer]
+    }
+
+    fn rewind(&mut self, site: &Site, restore: &Restore) -> Tested {
+        let (name, generation) = (&self.topic.name, self.topic.generation());
+        let (found, instant_ms) = (self.read(site)?, restore.instant_ms);
+        let mut ledger = self.ledger.lock();
+        for record in ledger.written.iter().filter(|it| found.contains(&it.number)) {
+            record.span.check(instant_ms, true, record)?;
+        }
+        ledger.written.retain(|it| it.span.is_before(instant_ms) || found.contains(&it.number));
+        check(&ledger.written, generation, &found)?;
+        let offset = members::committed_offset(&site.plain(), name, name)?;
+        let found = format!("the offset {offset} in generation {generation}");
+        ledger
+            .committed_in
+            .rewind(instant_ms, &found, |it| (*it == Some(generation)) == (offset == 1))?;
+        Ok(())
     }
 
     fn finish(self: Box<Self>, site: &Site) -> Tested<String> {
@@ -170,6 +205,7 @@ mod tests {
             number,
             sent_in,
             acknowledged_in,
+            span: Span::PAST,
         });
         let passes = |found: &[u64]| check(&written, 2, &found.iter().copied().collect()).is_ok();
         assert!(passes(&[2]) && passes(&[1, 2]));

@@ -20,13 +20,14 @@ use serde_json::{Value, json};
 use vltava_schemas::wire;
 
 use super::sender::Sender;
-use super::sql::Counts;
-use super::{Counters, PAUSE, Started, Workload, by_partition};
+use super::written::{Counts, Written};
+use super::{Counters, PAUSE, Restore, Started, Workload, by_partition};
 use crate::chaos::site::{Change, PASSWORD, Site, Topic};
 use crate::harness::batch::put_varint;
 use crate::harness::load::{self, producer_config};
 use crate::harness::reader::{Records, read_topic};
-use crate::harness::{Tested, Worker, eventually, http, until};
+use crate::harness::timeline::Span;
+use crate::harness::{Clients, Tested, eventually, http, until};
 
 /// After this time, a request is sent to the next node. The first one may still execute it. The time grows
 /// by as much when all nodes were tried, because on a busy machine each of them needs seconds.
@@ -39,8 +40,23 @@ const AUDITED: usize = 6;
 struct Registration {
     id: u32,
     name: String,
-    /// Whether its deletion was acknowledged. No other one is ever deleted.
-    is_deleted: bool,
+    registered: Span,
+    /// Its acknowledged deletion. No other one is ever deleted.
+    deleted: Option<Span>,
+}
+
+impl Registration {
+    /// Checks whether a restore has kept it. A lost one counts as deleted, so its id must never return.
+    fn rewind(&mut self, instant_ms: i64, is_restored: bool) -> Tested {
+        match self.deleted.filter(|deleted| !deleted.is_after(instant_ms)) {
+            Some(deleted) => {
+                deleted.check(instant_ms, !is_restored, &format!("the deletion of {self:?}"))?;
+            }
+            None => self.registered.check(instant_ms, is_restored, &*self)?,
+        }
+        self.deleted = (!is_restored).then_some(Span::PAST);
+        Ok(())
+    }
 }
 
 #[derive(Default)]
@@ -51,7 +67,7 @@ struct Ledger {
     versions: Vec<Registration>,
     /// The answered requests about them.
     answers: u64,
-    written: Counts,
+    written: Written,
     refused: u64,
 }
 
@@ -59,7 +75,7 @@ struct Schemas {
     topic: Topic,
     registry: Arc<Registry>,
     ledger: Arc<Mutex<Ledger>>,
-    workers: Vec<Worker>,
+    clients: Clients,
 }
 
 pub(super) fn start(site: &Site, name: &str) -> Started {
@@ -75,11 +91,10 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
     let ledger = Arc::<Mutex<Ledger>>::default();
     let shared = || (topic.clone(), Arc::clone(&registry), Arc::clone(&ledger));
     let (one, other, config) = (shared(), shared(), user.config(producer_config));
-    let workers = vec![
-        Worker::spawn(move |stop| register_and_delete(&one.0.name, &one.1, &one.2, stop)),
-        Worker::spawn(move |stop| write(&config, &other.0, &other.1, &other.2, stop)),
-    ];
-    Ok(Box::new(Schemas { topic, registry, ledger, workers }))
+    let mut clients =
+        Clients::spawn(move |stop| register_and_delete(&one.0.name, &one.1, &one.2, stop));
+    clients.push(move |stop| write(&config, &other.0, &other.1, &other.2, stop));
+    Ok(Box::new(Schemas { topic, registry, ledger, clients }))
 }
 
 /// The HTTP listeners of all nodes, including those that do not run.
@@ -127,9 +142,10 @@ impl Registry {
         let fields = [json!({ "name": "number", "type": "long" })];
         let schema = json!({ "type": "record", "name": "Number", "doc": name, "fields": fields });
         let body = json!({ "schema": schema.to_string() }).to_string();
+        let span = Span::begin();
         let answer = self.request(&format!("POST /subjects/{subject}/versions"), &body)?;
         let id = answer.and_then(|it| it["id"].as_u64()).ok_or("a registration has no id")?;
-        Ok(Registration { id: id.try_into()?, name, is_deleted: false })
+        Ok(Registration { id: id.try_into()?, name, registered: span.end(), deleted: None })
     }
 
     /// Whether an id has its schema. Errors: it has another one.
@@ -144,7 +160,7 @@ impl Registry {
     }
 
     fn verify(&self, expected: &Registration) -> Tested {
-        if expected.is_deleted {
+        if expected.deleted.is_some() {
             // A node may serve it from its cache for a moment.
             eventually(&format!("{expected:?} is gone"), || Ok(!self.has(expected)?))
         } else if self.has(expected)? {
@@ -161,7 +177,8 @@ fn register_and_delete(
     ledger: &Mutex<Ledger>,
     stop: &AtomicBool,
 ) -> Tested {
-    for number in (0_u64..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+    let first = ledger.lock().single.len();
+    for number in (first..).take_while(|_| !stop.load(Ordering::Relaxed)) {
         // A subject for each, so that a request that is executed late cannot affect a later schema.
         let subject = format!("{prefix}-{number}");
         let mut registration = registry.register(&subject, subject.clone())?;
@@ -169,11 +186,12 @@ fn register_and_delete(
         registry.verify(&registration)?;
         ledger.lock().answers += 1;
         if !number.is_multiple_of(4) {
+            let span = Span::begin();
             for query in ["", "?permanent=true"] {
                 registry.request(&format!("DELETE /subjects/{subject}{query}"), "")?;
                 ledger.lock().answers += 1;
             }
-            registration.is_deleted = true;
+            registration.deleted = Some(span.end());
         }
         ledger.lock().single.push(registration);
         sleep(4 * PAUSE);
@@ -202,16 +220,17 @@ fn write(
     let careless =
         Sender::new(config.set("client.id", "careless").set("enable.idempotence", "false"))?;
     let subject = format!("{}-value", topic.name);
-    for round in (0_usize..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+    let first = ledger.lock().versions.len();
+    for round in (first..).take_while(|_| !stop.load(Ordering::Relaxed)) {
         let version = registry.register(&subject, format!("version-{round}"))?;
         let id = version.id;
         ledger.lock().versions.push(version);
         for partition in 0..topic.partitions() {
-            let number = ledger.lock().written.get(&partition).copied().unwrap_or_default();
+            let (number, span) = (ledger.lock().written.count(partition), Span::begin());
             match producer
                 .send_unless(&topic.name, partition, "", Some(&value(id, number)), || false)
             {
-                Ok(()) => drop(ledger.lock().written.insert(partition, number + 1)),
+                Ok(()) => ledger.lock().written.add(partition, span.end()),
                 Err(error) if load::is_transient(&error) => {}
                 Err(error) => return Err(format!("a record with the schema {id}: {error}").into()),
             }
@@ -244,9 +263,10 @@ impl Ledger {
 
 impl Workload for Schemas {
     fn progress(&self) -> Tested<Counters> {
-        self.workers.iter().try_for_each(Worker::check)?;
+        self.clients.check()?;
         let ledger = self.ledger.lock();
-        let mut counters = by_partition("writes", self.topic.partitions(), &ledger.written);
+        let mut counters =
+            by_partition("writes", self.topic.partitions(), &ledger.written.counts());
         counters.push(("answers".to_owned(), ledger.answers));
         counters.push(("refusals".to_owned(), ledger.refused));
         Ok(counters)
@@ -255,25 +275,43 @@ impl Workload for Schemas {
     fn audit(&self, site: &Site) -> Tested {
         let (registrations, written) = {
             let ledger = self.ledger.lock();
-            (ledger.registrations(), ledger.written.clone())
+            (ledger.registrations(), ledger.written.counts())
         };
         check_ids(&registrations)?;
         let mut sample = registrations.iter().step_by(registrations.len() / AUDITED + 1);
         sample.try_for_each(|it| self.registry.verify(it))?;
         let records = read_topic(&site.plain(), &self.topic.name, self.topic.partitions())?;
-        let ids = self.ledger.lock().versions.iter().map(|it| it.id).collect();
+        let ledger = self.ledger.lock();
+        let ids =
+            ledger.versions.iter().filter(|it| it.deleted.is_none()).map(|it| it.id).collect();
         check_records(&records, &ids, &written)
     }
 
+    fn clients(&mut self) -> Vec<&mut Clients> {
+        vec![&mut self.clients]
+    }
+
+    fn rewind(&mut self, site: &Site, restore: &Restore) -> Tested {
+        {
+            let Ledger { single, versions, written, .. } = &mut *self.ledger.lock();
+            written.rewind(site, &self.topic, restore.instant_ms)?;
+            for registration in single.iter_mut().chain(versions) {
+                let is_restored = self.registry.has(registration)?;
+                registration.rewind(restore.instant_ms, is_restored)?;
+            }
+        }
+        self.audit(site)
+    }
+
     fn finish(mut self: Box<Self>, site: &Site) -> Tested<String> {
-        Worker::finish_all(std::mem::take(&mut self.workers))?;
+        std::mem::take(&mut self.clients).finish()?;
         self.audit(site)?;
         let registrations = self.ledger.lock().registrations();
         registrations.iter().try_for_each(|it| self.registry.verify(it))?;
         let ledger = self.ledger.lock();
         let (ids, refused) = (registrations.len(), ledger.refused);
-        let deleted = ledger.single.iter().filter(|it| it.is_deleted).count();
-        let records: u64 = ledger.written.values().sum();
+        let deleted = ledger.single.iter().filter(|it| it.deleted.is_some()).count();
+        let records: u64 = ledger.written.counts().values().sum();
         Ok(format!("{ids} ids, {deleted} deleted; {records} records accepted, {refused} refused"))
     }
 }
@@ -312,11 +350,17 @@ fn check_records(records: &Records, ids: &BTreeSet<u32>, written: &Counts) -> Te
 mod tests {
     use super::*;
     use crate::harness::reader::Record;
+    use crate::harness::timeline::sent_at;
 
     #[test]
     fn checks_reject_a_reused_id_and_an_invalid_or_lost_record() {
         let given = |ids: [u32; 2]| {
-            ids.map(|id| Registration { id, name: String::new(), is_deleted: true })
+            ids.map(|id| Registration {
+                id,
+                name: String::new(),
+                registered: Span::PAST,
+                deleted: None,
+            })
         };
         assert!(check_ids(&given([1, 2])).is_ok() && check_ids(&given([2, 2])).is_err());
         let passes = |values: &[Vec<u8>]| {
@@ -329,5 +373,17 @@ mod tests {
         for second in [value(6, 1), value(7, 0), [value(7, 1), vec![0]].concat(), b"{}".to_vec()] {
             assert!(!passes(&[value(5, 0), second]));
         }
+    }
+
+    #[test]
+    fn schema_must_be_restored_only_between_its_registration_and_its_deletion() {
+        let passes = |instant_ms, is_restored| {
+            let (registered, deleted) = (sent_at(10), Some(sent_at(30)));
+            let mut schema = Registration { id: 1, name: String::new(), registered, deleted };
+            schema.rewind(instant_ms, is_restored).is_ok()
+        };
+        let instants_ms = [5, 12, 20, 32, 40];
+        assert_eq!(instants_ms.map(|it| passes(it, true)), [false, true, true, true, false]);
+        assert_eq!(instants_ms.map(|it| passes(it, false)), [true, true, false, true, true]);
     }
 }

@@ -12,11 +12,12 @@ use parking_lot::Mutex;
 use self::member::Member;
 use super::events::Events;
 use super::producers::Producers;
-use super::{Counters, Started, Workload, by_partition};
+use super::{Counters, Restore, Started, Workload, by_partition};
 use crate::chaos::message;
 use crate::chaos::site::{Change, Site};
-use crate::harness::load::{Acknowledged, producer_config};
-use crate::harness::{Tested, Worker, eventually};
+use crate::harness::load::{Acknowledged, Found, producer_config};
+use crate::harness::timeline::Span;
+use crate::harness::{Clients, Tested, eventually, now_ms, requests};
 
 const MEMBERS: usize = 2;
 /// No record may be set aside, however often faults interrupt its delivery.
@@ -32,8 +33,10 @@ type Place = (i32, i64);
 struct Job {
     /// The producer and the number in its value.
     made: (u32, u64),
-    /// An acceptance was sent, so it may be done even without a confirmation.
-    may_be_done: bool,
+    /// The time of its first delivery.
+    delivered_ms: i64,
+    /// From its first acceptance to the confirmation. It may be done even without a confirmation.
+    acceptance: Option<Span>,
     /// The number of confirmed acceptances before its own.
     accepted_at: Option<u64>,
 }
@@ -67,7 +70,8 @@ impl Ledger {
         if !self.jobs.contains_key(&place) {
             self.check_order(place, made.0);
         }
-        let job = self.jobs.entry(place).or_insert(Job { made, ..Job::default() });
+        let first = Job { made, delivered_ms: now_ms(), ..Job::default() };
+        let job = self.jobs.entry(place).or_insert(first);
         if job.accepted_at.is_some_and(|at| at < fetched_at) {
             self.violation.get_or_insert(format!("{place:?} is delivered after it was accepted"));
         } else if job.made != made {
@@ -79,7 +83,7 @@ impl Ledger {
     fn check_order(&mut self, (partition, offset): Place, key: u32) {
         let before = self.newest.as_mut().and_then(|it| it.insert((partition, key), offset));
         if let Some(before) = before
-            && (before > offset || !self.jobs[&(partition, before)].may_be_done)
+            && (before > offset || self.jobs[&(partition, before)].acceptance.is_none())
         {
             let problem =
                 format!("[{partition}] {offset} is out of order with {before} of its key");
@@ -88,15 +92,40 @@ impl Ledger {
     }
 
     fn send_acceptance(&mut self, place: Place) {
-        self.jobs.entry(place).or_default().may_be_done = true;
+        self.jobs.entry(place).or_default().acceptance.get_or_insert_with(Span::begin);
     }
 
     fn confirm_acceptance(&mut self, place: Place) {
         let now = self.now();
         *self.accepted.entry(place.0).or_default() += 1;
-        if self.jobs.entry(place).or_default().accepted_at.replace(now).is_some() {
+        let job = self.jobs.entry(place).or_default();
+        job.acceptance = job.acceptance.map(Span::end);
+        if job.accepted_at.replace(now).is_some() {
             self.violation.get_or_insert(format!("{place:?} is accepted twice"));
         }
+    }
+
+    /// Forgets what has happened after an instant. So a record that was accepted later must be delivered
+    /// again, and one whose acceptance was confirmed earlier must not.
+    fn rewind(&mut self, instant_ms: i64, restored: &Found) -> Tested {
+        self.jobs.retain(|_, job| job.delivered_ms <= instant_ms);
+        self.newest = self.newest.is_some().then(HashMap::new);
+        for (&(partition, offset), job) in &mut self.jobs {
+            if !job.acceptance.is_some_and(|it| it.is_before(instant_ms)) {
+                job.accepted_at = None;
+                job.acceptance = job.acceptance.filter(|it| !it.is_after(instant_ms));
+            }
+            if !restored.contains_key(&(0, partition, offset)) {
+                if job.delivered_ms < instant_ms {
+                    return Err(format!("[{partition}] {offset} is lost: {job:?}").into());
+                }
+            } else if let Some(newest) = &mut self.newest {
+                let highest = newest.entry((partition, job.made.0)).or_insert(offset);
+                *highest = offset.max(*highest);
+            }
+        }
+        self.jobs.retain(|place, _| restored.contains_key(&(0, place.0, place.1)));
+        Ok(())
     }
 
     /// Checks the history, and returns the first of these records that is not done.
@@ -111,7 +140,7 @@ impl Ledger {
                 Some(job) if job.made != (record.producer, record.number) => {
                     return Err(format!("{record:?} is delivered as {job:?}").into());
                 }
-                Some(job) if job.may_be_done => {}
+                Some(job) if job.acceptance.is_some() => {}
                 _ => open = open.or(Some(*record)),
             }
         }
@@ -122,7 +151,7 @@ impl Ledger {
 struct Queue {
     input: Producers,
     ledger: Arc<Mutex<Ledger>>,
-    members: Vec<Worker>,
+    members: Clients,
 }
 
 pub(super) fn start_unordered(site: &Site, name: &str) -> Started {
@@ -138,18 +167,20 @@ fn start(site: &Site, name: &str, settings: &str, ledger: Ledger) -> Started {
     let topic = site.create_topic(name, &[], Change::AddPartitions)?;
     site.run(&format!("config alter group {name} {settings}"))?;
     let ledger = Arc::new(Mutex::new(ledger));
-    let members = (0..MEMBERS).map(|_| {
-        let member = Member::new(user.clone(), Arc::clone(&ledger));
-        Worker::spawn(|stop| member.run(stop))
-    });
-    let members = members.collect();
+    let mut members = Clients::default();
+    for _ in 0..MEMBERS {
+        // It keeps its id. A restored member would otherwise hold its partitions for longer than a stall.
+        let (user, id, ledger) = (user.clone(), requests::unique("member"), Arc::clone(&ledger));
+        members
+            .push(move |stop| Member::new(user.clone(), id.clone(), Arc::clone(&ledger)).run(stop));
+    }
     let input = Producers::start(&user.config(producer_config), topic, site.plain())?;
     Ok(Box::new(Queue { input, ledger, members }))
 }
 
 impl Workload for Queue {
     fn progress(&self) -> Tested<Counters> {
-        self.members.iter().try_for_each(Worker::check)?;
+        self.members.check()?;
         let accepted =
             by_partition("accepts", self.input.topic.partitions(), &self.ledger.lock().accepted);
         Ok([self.input.progress()?, accepted].concat())
@@ -164,6 +195,15 @@ impl Workload for Queue {
         self.ledger.lock().events.lines()
     }
 
+    fn clients(&mut self) -> Vec<&mut Clients> {
+        vec![&mut self.input.load.clients, &mut self.members]
+    }
+
+    fn rewind(&mut self, _: &Site, restore: &Restore) -> Tested {
+        let found = self.input.rewind_to(restore.instant_ms)?;
+        self.ledger.lock().rewind(restore.instant_ms, &found)
+    }
+
     fn finish(self: Box<Self>, _: &Site) -> Tested<String> {
         let (records, mut open) = (self.input.stop()?, None);
         let done = eventually("all records are accepted", || {
@@ -171,7 +211,7 @@ impl Workload for Queue {
             Ok(open.is_none())
         });
         done.map_err(|failed| format!("{}; the first open one is {open:?}", message(&failed)))?;
-        Worker::finish_all(self.members)?;
+        self.members.finish()?;
         let ledger = self.ledger.lock();
         ledger.check(&records)?;
         let (records, deliveries, accepted) = (records.len(), ledger.deliveries, ledger.now());
@@ -182,10 +222,18 @@ impl Workload for Queue {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::harness::timeline::sent_at;
 
     const PLACE: Place = (0, 3);
-    const RECORD: Acknowledged =
-        Acknowledged { topic: 0, partition: 0, offset: 3, producer: 1, number: 2, delay_ms: 0 };
+    const RECORD: Acknowledged = Acknowledged {
+        topic: 0,
+        partition: 0,
+        offset: 3,
+        producer: 1,
+        number: 2,
+        delay_ms: 0,
+        sent_ms: 0,
+    };
 
     fn accepted() -> Ledger {
         let mut ledger = Ledger::default();
@@ -227,5 +275,21 @@ mod tests {
         assert!(ledger.check(&[Acknowledged { number: 9, ..RECORD }]).is_err());
         ledger.confirm_acceptance(PLACE);
         assert!(ledger.check(&[]).is_err());
+    }
+
+    #[test]
+    fn restore_must_undo_only_the_acceptances_after_the_instant() {
+        for (instant_ms, must_return, may_return) in
+            [(5, true, true), (15, true, true), (22, false, true), (30, false, false)]
+        {
+            let mut ledger = accepted();
+            let job = ledger.jobs.get_mut(&PLACE).unwrap();
+            (job.delivered_ms, job.acceptance) = (10, Some(sent_at(20)));
+            ledger.rewind(instant_ms, &Found::from([((0, 0, 3), (1, 2))])).unwrap();
+            assert_eq!(ledger.check(&[RECORD]).unwrap().is_some(), must_return, "{instant_ms}");
+            ledger.deliver(PLACE, (1, 2), ledger.now());
+            assert_eq!(ledger.check(&[]).is_ok(), may_return, "{instant_ms}");
+        }
+        assert!(accepted().rewind(i64::MAX, &Found::new()).is_err(), "a delivered record is lost");
     }
 }

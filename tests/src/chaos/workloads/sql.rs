@@ -2,7 +2,6 @@
 //! which every audit rebuilds. Each record is copied once, and every row that the table ever has is the sum
 //! of a beginning of its partition. Every third audit also lets the pipelines exhaust their quotas.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread::sleep;
@@ -12,12 +11,14 @@ use rdkafka::ClientConfig;
 use serde_json::{Value, json};
 
 use super::sender::Sender;
-use super::{Counters, PAUSE, Started, Workload, by_partition};
+use super::written::{Counts, Written};
+use super::{Counters, PAUSE, Restore, Started, Workload, by_partition};
 use crate::chaos::site::{Change, PARTITIONS, PASSWORD, Site, Topic};
 use crate::harness::load::{self, producer_config};
-use crate::harness::reader::{Reader, Records, reader_config};
+use crate::harness::reader::{Reader, Records, read_topic, reader_config};
 use crate::harness::sql::Sql;
-use crate::harness::{Tested, Worker, eventually};
+use crate::harness::timeline::{Span, Timeline};
+use crate::harness::{Clients, Tested, eventually, until};
 
 const COPY: &str = "CREATE PIPELINE sql_copy AS INSERT INTO sql_copies SELECT * FROM sql";
 /// The usual quotas of the pipelines. Only a rebuild of a long history reaches them.
@@ -35,16 +36,15 @@ fn sums(number: u32) -> String {
     )
 }
 
-/// A count for each partition of the input.
-pub(super) type Counts = BTreeMap<i32, u64>;
-
 struct Statements {
     topic: Topic,
-    written: Arc<Mutex<Counts>>,
-    writer: Worker,
+    written: Arc<Mutex<Written>>,
+    writer: Clients,
     copies: Reader,
     sums: Reader,
     rebuilds: AtomicU32,
+    /// The statements of the pipeline that sums.
+    texts: Mutex<Timeline<String>>,
 }
 
 pub(super) fn start(site: &Site, name: &str) -> Started {
@@ -56,13 +56,22 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
     for text in [COPY, &sums(0)] {
         any_node(site, name)?.run(text)?;
     }
+    let texts = Mutex::new(Timeline::new(sums(0)));
     let config = user.config(|bootstrap| reader_config(bootstrap, "sql-reader"));
     let read = |name| Reader::start(&config, name, Arc::new(PARTITIONS.into()));
-    let (copies, sums) = (read("sql_copies")?, read("sql_sums")?);
-    let written = Arc::new(Mutex::new(Counts::new()));
+    let (copies, sums) = (read("sql_copies"), read("sql_sums"));
+    let written = Arc::<Mutex<Written>>::default();
     let (config, input, counts) = (user.config(producer_config), topic.clone(), written.clone());
-    let writer = Worker::spawn(move |stop| write(&config, &input, &counts, stop));
-    Ok(Box::new(Statements { topic, written, writer, copies, sums, rebuilds: AtomicU32::new(0) }))
+    let writer = Clients::spawn(move |stop| write(&config, &input, &counts, stop));
+    Ok(Box::new(Statements {
+        topic,
+        written,
+        writer,
+        copies,
+        sums,
+        rebuilds: AtomicU32::new(0),
+        texts,
+    }))
 }
 
 fn set_quotas(site: &Site, quotas: &str) -> Tested {
@@ -91,21 +100,37 @@ pub(super) fn any_node(site: &Site, user: &str) -> Tested<Sql> {
 pub(super) fn write(
     config: &ClientConfig,
     topic: &Topic,
-    written: &Mutex<Counts>,
+    written: &Mutex<Written>,
     stop: &AtomicBool,
 ) -> Tested {
     let producer = Sender::new(config)?;
     while !stop.load(Ordering::Relaxed) {
         for part in 0..topic.partitions() {
-            let number = written.lock().get(&part).copied().unwrap_or_default();
+            let (number, span) = (written.lock().count(part), Span::begin());
             let value = json!({ "part": part, "number": number }).to_string();
             match producer.send(&topic.name, part, &part.to_string(), Some(&value)) {
-                Ok(()) => drop(written.lock().insert(part, number + 1)),
+                Ok(()) => written.lock().add(part, span.end()),
                 Err(error) if load::is_transient(&error) => {}
                 Err(error) => return Err(error.into()),
             }
         }
         sleep(2 * PAUSE);
+    }
+    Ok(())
+}
+
+/// Checks the restored numbers of an input. Its writer continues after them, so an output of a lost record
+/// would be repeated.
+pub(super) fn rewind_input(
+    site: &Site,
+    topic: &Topic,
+    written: &mut Written,
+    instant_ms: i64,
+) -> Tested {
+    written.rewind(site, topic, instant_ms)?;
+    let found = check_copies(&read_topic(&site.plain(), &topic.name, topic.partitions())?)?;
+    if found != written.counts() {
+        return Err(format!("the input has {found:?} instead of {:?}", written.counts()).into());
     }
     Ok(())
 }
@@ -116,13 +141,16 @@ impl Workload for Statements {
         let partitions = self.topic.partitions();
         let copied = by_partition("copies", partitions, &check_copies(&*self.copies.records()?)?);
         let summed = by_partition("sums", partitions, &check_sums(&*self.sums.records()?)?);
-        Ok([by_partition("writes", partitions, &self.written.lock()), copied, summed].concat())
+        let written = by_partition("writes", partitions, &self.written.lock().counts());
+        Ok([written, copied, summed].concat())
     }
 
     fn audit(&self, site: &Site) -> Tested {
         let number = self.rebuilds.fetch_add(1, Ordering::Relaxed) + 1;
         let (sql, text) = (any_node(site, "sql")?, sums(number));
+        let span = Span::begin();
         sql.run(&text)?;
+        self.texts.lock().push(span.end(), text.clone());
         if number.is_multiple_of(3) {
             exhaust_quotas(site, &sql)?;
         }
@@ -130,9 +158,25 @@ impl Workload for Statements {
         self.progress().map(drop)
     }
 
+    fn clients(&mut self) -> Vec<&mut Clients> {
+        vec![&mut self.writer, &mut self.copies.client, &mut self.sums.client]
+    }
+
+    fn rewind(&mut self, site: &Site, restore: &Restore) -> Tested {
+        rewind_input(site, &self.topic, &mut self.written.lock(), restore.instant_ms)?;
+        // The point may be from the middle of an audit, with tiny quotas and a rebuild.
+        set_quotas(site, QUOTAS)?;
+        let sql = any_node(site, "sql")?;
+        let text = until("the restored pipeline runs, and its rebuild is complete", || {
+            let text = sql.report("sql_sum")?["statement"]["text"].clone();
+            Ok(sql.runs("sql_sum", text.as_str().unwrap_or_default())?.then_some(text))
+        })?;
+        self.texts.get_mut().rewind(restore.instant_ms, &text, |it| text == it.as_str()).map(drop)
+    }
+
     fn finish(self: Box<Self>, _: &Site) -> Tested<String> {
-        Worker::finish_all(vec![self.writer])?;
-        let written = self.written.lock().clone();
+        self.writer.finish()?;
+        let written = self.written.lock().counts();
         eventually("all records are copied", || {
             Ok(check_copies(&*self.copies.records()?)? == written)
         })?;

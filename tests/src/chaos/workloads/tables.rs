@@ -11,12 +11,14 @@ use rdkafka::ClientConfig;
 use serde::{Deserialize, Serialize};
 
 use super::sender::Sender;
-use super::sql::{Counts, any_node};
-use super::{Counters, PAUSE, Started, Workload, by_partition};
+use super::sql::any_node;
+use super::written::{Counts, Written};
+use super::{Counters, PAUSE, Restore, Started, Workload, by_partition};
 use crate::chaos::site::{Change, PARTITIONS, Site, Topic};
 use crate::harness::load::{self, producer_config};
 use crate::harness::reader::{Reader, Records, reader_config};
-use crate::harness::{Tested, Worker, eventually};
+use crate::harness::timeline::Span;
+use crate::harness::{Clients, Tested, eventually};
 
 const STATEMENT: &str = "CREATE PIPELINE tables_join AS INSERT INTO tables_totals \
     SELECT a.part, max(a.number) AS newest, sum(b.number) AS sum \
@@ -42,8 +44,8 @@ struct Total {
 struct Tables {
     topic: Topic,
     /// The writer pauses while this is locked.
-    written: Arc<Mutex<Counts>>,
-    writer: Worker,
+    written: Arc<Mutex<Written>>,
+    writer: Clients,
     totals: Reader,
 }
 
@@ -54,10 +56,10 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
     let topic = site.create_topic(name, &["cleanup.policy=compact"], Change::AddPartitions)?;
     any_node(site, name)?.run(STATEMENT)?;
     let config = user.config(|bootstrap| reader_config(bootstrap, "tables-reader"));
-    let totals = Reader::start(&config, "tables_totals", Arc::new(PARTITIONS.into()))?;
-    let written = Arc::new(Mutex::new(Counts::new()));
+    let totals = Reader::start(&config, "tables_totals", Arc::new(PARTITIONS.into()));
+    let written = Arc::<Mutex<Written>>::default();
     let (config, input, counts) = (user.config(producer_config), topic.clone(), written.clone());
-    let writer = Worker::spawn(move |stop| write(&config, &input, &counts, stop));
+    let writer = Clients::spawn(move |stop| write(&config, &input, &counts, stop));
     Ok(Box::new(Tables { topic, written, writer, totals }))
 }
 
@@ -69,18 +71,18 @@ fn row(part: i32, number: u64) -> Option<Row> {
 fn write(
     config: &ClientConfig,
     topic: &Topic,
-    written: &Mutex<Counts>,
+    written: &Mutex<Written>,
     stop: &AtomicBool,
 ) -> Tested {
     let producer = Sender::new(config)?;
     while !stop.load(Ordering::Relaxed) {
         for part in 0..topic.partitions() {
             let mut written = written.lock();
-            let number = written.get(&part).copied().unwrap_or_default();
+            let (number, span) = (written.count(part), Span::begin());
             let key = format!("{part}-{}", number % KEYS);
             let value = row(part, number).as_ref().map(serde_json::to_string).transpose()?;
             match producer.send(&topic.name, part, &key, value.as_deref()) {
-                Ok(()) => drop(written.insert(part, number + 1)),
+                Ok(()) => written.add(part, span.end()),
                 Err(error) if load::is_transient(&error) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -106,15 +108,28 @@ impl Workload for Tables {
         await_totals(&self.totals, &self.written.lock())
     }
 
+    fn clients(&mut self) -> Vec<&mut Clients> {
+        vec![&mut self.writer, &mut self.totals.client]
+    }
+
+    fn rewind(&mut self, site: &Site, restore: &Restore) -> Tested {
+        let mut written = self.written.lock();
+        written.rewind(site, &self.topic, restore.instant_ms)?;
+        // New rows would soon replace a wrong one, so the totals are checked before the writer starts.
+        self.totals.client.start();
+        await_totals(&self.totals, &written)
+    }
+
     fn finish(self: Box<Self>, _: &Site) -> Tested<String> {
-        Worker::finish_all(vec![self.writer])?;
+        self.writer.finish()?;
         let written = self.written.lock();
         await_totals(&self.totals, &written)?;
-        Ok(format!("{} changes joined", written.values().sum::<u64>()))
+        Ok(format!("{} changes joined", written.counts().values().sum::<u64>()))
     }
 }
 
-fn await_totals(totals: &Reader, written: &Counts) -> Tested {
+fn await_totals(totals: &Reader, written: &Written) -> Tested {
+    let written = &written.counts();
     let is_complete = || Ok(check(&*totals.records()?, written).is_ok());
     eventually("the totals are complete", is_complete)
         .or_else(|timeout| check(&*totals.records()?, written).and(Err(timeout)))

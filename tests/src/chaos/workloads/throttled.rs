@@ -3,12 +3,16 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use kafka_protocol::messages::DescribeClientQuotasRequest;
+use parking_lot::Mutex;
+
 use super::producers::Producers;
-use super::{Counters, Started, Workload};
+use super::{Counters, Restore, Started, Workload};
 use crate::chaos::site::{Change, Site, User};
 use crate::harness::load::producer_config;
 use crate::harness::raw::RESPONSE_DEADLINE;
-use crate::harness::{Tested, requests};
+use crate::harness::timeline::{Span, Timeline};
+use crate::harness::{Clients, RawClient, Tested, requests};
 
 /// In turn. The first is less than the producers send.
 const QUOTAS: [&str; 3] = [
@@ -21,6 +25,7 @@ struct Throttled {
     user: User,
     producers: Producers,
     changes: AtomicUsize,
+    quotas: Mutex<Timeline<&'static str>>,
 }
 
 pub(super) fn start(site: &Site, name: &str) -> Started {
@@ -31,7 +36,8 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
     // So that records wait in batches, and not each in a request of its own.
     config.set("max.in.flight", "1");
     let producers = Producers::start(&config, topic, site.plain())?;
-    Ok(Box::new(Throttled { user, producers, changes: AtomicUsize::new(0) }))
+    let quotas = Mutex::new(Timeline::new(QUOTAS[0]));
+    Ok(Box::new(Throttled { user, producers, changes: AtomicUsize::new(0), quotas }))
 }
 
 impl Workload for Throttled {
@@ -52,8 +58,33 @@ impl Workload for Throttled {
             }
         }
         let next = QUOTAS[(self.changes.fetch_add(1, Ordering::Relaxed) + 1) % QUOTAS.len()];
+        let span = Span::begin();
         site.run(&format!("quota set --user {} {next}", self.user.name))?;
+        self.quotas.lock().push(span.end(), next);
         self.producers.audit(site)
+    }
+
+    fn clients(&mut self) -> Vec<&mut Clients> {
+        self.producers.clients()
+    }
+
+    fn stop(&mut self, site: &Site) -> Tested {
+        // The producers could not deliver their backlog in time. The restore brings the quotas back.
+        site.run(&format!("quota delete --user {}", self.user.name))?;
+        Clients::stop_all(self.clients())
+    }
+
+    fn rewind(&mut self, site: &Site, restore: &Restore) -> Tested {
+        let request = DescribeClientQuotasRequest::default();
+        let entries = RawClient::connect(&site.plain())?.call(1, &request)?.entries;
+        let name = Some(self.user.name.as_str());
+        let own = entries.iter().flatten().filter(|it| it.entity[0].entity_name.as_deref() == name);
+        let found: Vec<_> =
+            own.flat_map(|it| &it.values).map(|it| format!("{}={}", it.key, it.value)).collect();
+        self.quotas.get_mut().rewind(restore.instant_ms, &found, |quotas| {
+            quotas.split(' ').all(|quota| found.iter().any(|it| it == quota))
+        })?;
+        self.producers.rewind(site, restore)
     }
 
     fn finish(self: Box<Self>, site: &Site) -> Tested<String> {

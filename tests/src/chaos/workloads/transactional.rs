@@ -12,14 +12,15 @@ use parking_lot::Mutex;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
-use rdkafka::{Offset, TopicPartitionList};
+use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 
 use super::events::Events;
-use super::{Counters, PAUSE, Started, Workload, by_partition};
+use super::{Counters, PAUSE, Restore, Started, Workload, by_partition};
 use crate::chaos::site::{Change, Site, Topic, User};
 use crate::harness::load::{self, producer_config};
 use crate::harness::reader::{self, Reader, Records, reader_config};
-use crate::harness::{Tested, Worker, eventually, members};
+use crate::harness::timeline::Span;
+use crate::harness::{Clients, Tested, eventually, members};
 
 const ABORT_EVERY: usize = 5;
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,6 +40,8 @@ enum Outcome {
 struct Transaction {
     partitions: i32,
     outcome: Outcome,
+    /// The request to commit it.
+    commit: Option<Span>,
 }
 
 #[derive(Default)]
@@ -53,7 +56,7 @@ struct History {
 struct Transactions {
     topic: Topic,
     history: Arc<Mutex<History>>,
-    writer: Worker,
+    writer: Clients,
     reader: Reader,
 }
 
@@ -61,26 +64,22 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
     let user = site.add_user(name)?;
     let topic = site.create_topic(name, &[], Change::AddPartitions)?;
     let config = user.config(|bootstrap| reader_config(bootstrap, name));
-    let reader = Reader::start(&config, name, Arc::clone(&topic.partitions))?;
+    let reader = Reader::start(&config, name, Arc::clone(&topic.partitions));
     let history = Arc::<Mutex<History>>::default();
-    let writer = Writer {
-        user,
-        group: config.create()?,
-        topic: topic.clone(),
-        history: Arc::clone(&history),
-    };
+    let writer =
+        Writer { user, group: config, topic: topic.clone(), history: Arc::clone(&history) };
     Ok(Box::new(Transactions {
         topic,
         history,
-        writer: Worker::spawn(move |stop| writer.run(stop)),
+        writer: Clients::spawn(move |stop| writer.run(stop)),
         reader,
     }))
 }
 
 struct Writer {
     user: User,
-    /// Only names the group of the offsets.
-    group: BaseConsumer,
+    /// The settings of a consumer that only names the group of the offsets.
+    group: ClientConfig,
     topic: Topic,
     history: Arc<Mutex<History>>,
 }
@@ -88,6 +87,7 @@ struct Writer {
 impl Writer {
     /// As applications do, it replaces its producer after an error. The new one ends the open transaction.
     fn run(&self, stop: &AtomicBool) -> Tested {
+        let group: BaseConsumer = self.group.create()?;
         let mut config = self.user.config(producer_config);
         let timeout_ms = TIMEOUT.as_millis().to_string();
         config.set("transactional.id", &self.user.name);
@@ -96,7 +96,7 @@ impl Writer {
             let client: Client = config.create()?;
             let mut result = client.init_transactions(TIMEOUT);
             while result.is_ok() && !stop.load(Ordering::Relaxed) {
-                result = self.transact(&client);
+                result = self.transact(&client, &group);
                 sleep(PAUSE);
             }
             if let Err(error) = result {
@@ -109,14 +109,17 @@ impl Writer {
         Ok(())
     }
 
-    fn transact(&self, client: &Client) -> KafkaResult<()> {
+    fn transact(&self, client: &Client, group: &BaseConsumer) -> KafkaResult<()> {
         let (name, partitions) = (&self.topic.name, self.topic.partitions());
         let number = self.history.lock().transactions.len();
-        self.history
-            .lock()
-            .transactions
-            .push(Transaction { partitions, outcome: Outcome::Aborted });
-        let set = |outcome| self.history.lock().transactions[number].outcome = outcome;
+        self.history.lock().transactions.push(Transaction {
+            partitions,
+            outcome: Outcome::Aborted,
+            commit: None,
+        });
+        let set = |outcome, commit| {
+            self.history.lock().transactions[number] = Transaction { partitions, outcome, commit };
+        };
         client.begin_transaction()?;
         let value = number.to_string();
         for partition in 0..partitions {
@@ -130,15 +133,16 @@ impl Writer {
         }
         let mut offsets = TopicPartitionList::new();
         offsets.add_partition_offset(name, 0, Offset::Offset(number as i64))?;
-        let group = self.group.group_metadata().ok_or(KafkaError::Canceled)?;
+        let group = group.group_metadata().ok_or(KafkaError::Canceled)?;
         client.send_offsets_to_transaction(&offsets, &group, TIMEOUT)?;
         // An abort would otherwise discard the records before they are written.
         client.flush(TIMEOUT)?;
         if number % ABORT_EVERY == 1 {
             return client.abort_transaction(TIMEOUT);
         }
-        set(Outcome::Unknown);
-        client.commit_transaction(TIMEOUT).map(|()| set(Outcome::Committed))
+        let span = Span::begin();
+        set(Outcome::Unknown, Some(span));
+        client.commit_transaction(TIMEOUT).map(|()| set(Outcome::Committed, Some(span.end())))
     }
 }
 
@@ -164,6 +168,17 @@ impl Workload for Transactions {
 
     fn recent_events(&self) -> Vec<String> {
         self.history.lock().errors.lines()
+    }
+
+    fn clients(&mut self) -> Vec<&mut Clients> {
+        vec![&mut self.writer, &mut self.reader.client]
+    }
+
+    fn rewind(&mut self, site: &Site, restore: &Restore) -> Tested {
+        let name = &self.topic.name;
+        let read = numbers(&reader::read_topic(&site.plain(), name, self.topic.partitions())?)?;
+        let offset = members::committed_offset(&site.plain(), name, name)?;
+        rewind(&mut self.history.lock().transactions, &read, offset, restore.instant_ms)
     }
 
     fn finish(self: Box<Self>, site: &Site) -> Tested<String> {
@@ -224,15 +239,39 @@ fn check(transactions: &[Transaction], read: &[Vec<usize>], offset: i64) -> Test
     Ok(is_complete)
 }
 
+/// Checks what a restore has kept. It has ended all transactions, so no outcome is unknown any more.
+fn rewind(
+    transactions: &mut [Transaction],
+    read: &[Vec<usize>],
+    offset: i64,
+    instant_ms: i64,
+) -> Tested {
+    let visible: BTreeSet<usize> = read.iter().flatten().copied().collect();
+    for (number, transaction) in transactions.iter_mut().enumerate() {
+        let Some(commit) = transaction.commit else { continue };
+        let is_visible = visible.contains(&number);
+        commit.check(instant_ms, is_visible, &format!("transaction {number} ({commit:?})"))?;
+        transaction.outcome = if is_visible { Outcome::Committed } else { Outcome::Aborted };
+        transaction.commit = is_visible.then_some(Span::PAST);
+    }
+    if check(transactions, read, offset)? {
+        return Ok(());
+    }
+    let ends: Vec<_> = read.iter().map(|numbers| numbers.last()).collect();
+    Err(format!("the partitions end with the transactions {ends:?}, and the group with {offset}")
+        .into())
+}
+
 #[cfg(test)]
 mod tests {
     use super::Outcome::{Aborted, Committed, Unknown};
     use super::*;
+    use crate::harness::timeline::sent_at;
 
     #[test]
     fn check_rejects_aborted_partial_repeated_and_lost_transactions() {
         let history = [Committed, Aborted, Unknown, Committed];
-        let history = history.map(|outcome| Transaction { partitions: 2, outcome });
+        let history = history.map(|outcome| Transaction { partitions: 2, outcome, commit: None });
         let run =
             |a: &[usize], b: &[usize], offset| check(&history, &[a.into(), b.into()], offset).ok();
         assert_eq!(run(&[0, 3], &[0, 3], 3), Some(true));
@@ -244,5 +283,22 @@ mod tests {
         assert_eq!(run(&[0, 2, 3], &[0, 3], 3), None, "partial");
         assert_eq!(run(&[0, 0, 3], &[0, 3], 3), None, "repeated");
         assert_eq!(run(&[3], &[3], 3), None, "lost");
+    }
+
+    #[test]
+    fn restore_must_keep_whole_transactions_up_to_the_instant() {
+        let passes = |a: &[usize], b: &[usize], offset| {
+            let mut history = [10, 20, 30].map(|sent_ms| Transaction {
+                partitions: 2,
+                outcome: Committed,
+                commit: Some(sent_at(sent_ms)),
+            });
+            rewind(&mut history, &[a.into(), b.into()], offset, 22).is_ok()
+        };
+        assert!(passes(&[0], &[0], 0) && passes(&[0, 1], &[0, 1], 1));
+        assert!(!passes(&[], &[], -1), "lost");
+        assert!(!passes(&[0, 1, 2], &[0, 1, 2], 2), "later");
+        assert!(!passes(&[0, 1], &[0], 1), "partial");
+        assert!(!passes(&[0, 1], &[0, 1], 0) && !passes(&[0], &[0], 1), "the offset differs");
     }
 }

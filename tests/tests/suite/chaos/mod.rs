@@ -16,6 +16,7 @@ pub(super) fn add(suite: &mut Suite) {
     // workloads together saturate two slow cores.
     suite.add(clients_and_sql_survive_faults_and_an_operator).exclusive();
     suite.add(rust_pipelines_and_tables_survive_faults_and_an_operator).exclusive();
+    suite.add(clients_continue_after_a_restore_on_fewer_nodes).exclusive();
     suite.add(disasters::advice_after_disasters_loses_only_what_a_plan_names).takes(40, 50);
 }
 
@@ -25,6 +26,14 @@ fn clients_and_sql_survive_faults_and_an_operator() -> Tested {
 
 fn rust_pipelines_and_tables_survive_faults_and_an_operator() -> Tested {
     short_round(Some(PIPELINES_BINARY), &|name| HEAVY.contains(&name))
+}
+
+fn clients_continue_after_a_restore_on_fewer_nodes() -> Tested {
+    let binaries = Binaries { vltava: BINARY, pipelines: None };
+    let steps = vec![Step::Restore { nodes: 2, choice: 0, fault: None }];
+    // These workloads need the least time to continue in all partitions.
+    let selects = |name: &str| ["transactional", "sql", "called", "audited"].contains(&name);
+    chaos::run(binaries, &Schedule { seed: 0, layout: Layout::Fixed(3), steps }, &selects)
 }
 
 fn short_round(pipelines: Option<&str>, selects: &dyn Fn(&str) -> bool) -> Tested {

@@ -38,11 +38,11 @@ struct Outputs {
 impl Outputs {
     fn of(cluster: &Cluster, name: &'static str) -> Tested<Self> {
         let config = reader_config(&cluster.bootstrap(), "reader");
-        let read = |topic: &str, partitions: i32| {
+        let read = |topic: &str, partitions: i32| -> Tested<Reader> {
             cluster.await_that(|it| {
                 Ok((it.partitions(topic)?.len() == partitions as usize).then_some(()))
             })?;
-            Reader::start(&config, topic, Arc::new(partitions.into()))
+            Ok(Reader::start(&config, topic, Arc::new(partitions.into())))
         };
         let (totals, errors) = (format!("{name}_totals"), format!("{name}.errors"));
         Ok(Self { name, totals: read(&totals, PARTITIONS)?, errors: read(&errors, 1)? })

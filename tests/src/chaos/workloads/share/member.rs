@@ -42,9 +42,9 @@ struct Session {
 }
 
 impl Member {
-    pub(super) fn new(user: User, ledger: Arc<Mutex<Ledger>>) -> Self {
+    pub(super) fn new(user: User, id: String, ledger: Arc<Mutex<Ledger>>) -> Self {
         Self {
-            membership: share::Member::new(&user.name, requests::unique("member"), &user.name),
+            membership: share::Member::new(&user.name, id, &user.name),
             user,
             coordinator: None,
             leaders: BTreeMap::new(),
