@@ -64,7 +64,7 @@ mod write_back;
 pub use compacted::{CompactionState, Followed};
 pub use files::{RequiredFile, verify_files};
 pub use holds::Holder;
-pub use skip_offsets::{OFFSETS_SKIPPED, next_after_loss};
+pub use skip_offsets::{OFFSETS_SKIPPED, before_skipped, next_after_loss};
 
 pub use crate::config::{Durability, LogConfig};
 pub use crate::error::{AppendError, LogError, ReadError};

@@ -106,8 +106,12 @@ impl ReadView {
         let max_timestamp_before = if from > beginning {
             sparse.max_timestamp_before(from)
         } else {
-            let older = self.segments_from(Offset(from.0 - 1)).next();
-            older.map_or(Timestamp::NONE, |(older, _)| older.index.read().max_timestamp())
+            // A segment with only skipped offsets has no timestamp.
+            let older = self.pieces().rev().filter(|piece| piece.base_offset < from);
+            older
+                .map(|piece| piece.max_timestamp)
+                .find(|time| time.0 >= 0)
+                .unwrap_or(Timestamp::NONE)
         };
         Some(StepBack { from, max_timestamp_before })
     }

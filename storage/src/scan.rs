@@ -15,6 +15,7 @@ use vltava_protocol::record::compression::{CompressionError, decompress};
 use vltava_protocol::record::{Codec, Records};
 
 use crate::error::{ReadError, damaged};
+use crate::log::{OFFSETS_SKIPPED, before_skipped};
 use crate::read_view::{AbortedTransaction, ReadView};
 
 /// The most bytes that are decompressed for one sample.
@@ -64,6 +65,21 @@ impl ReadView {
     pub fn scan(&self, range: Range<Offset>, chunk_bytes: usize, cache: PageCache) -> Scan<'_> {
         let unread = range.start..range.end.min(self.high_watermark);
         Scan { view: self, unread, chunk_bytes, cache, batches: Vec::new().into_iter() }
+    }
+
+    /// The first of the last `count` committed offsets that were not [skipped](before_skipped), or the log
+    /// start. It stops at a batch that it cannot read, so that a scan from there reports the error.
+    pub fn start_of_newest(&self, count: i64) -> Offset {
+        let (start, end) = (self.log_start_offset, self.high_watermark);
+        let mut from = Offset(end.0 - count);
+        while end - start >= OFFSETS_SKIPPED
+            && from > start
+            && let Some(Ok(batch)) = self.scan(from..end, 1, PageCache::Fill).next()
+            && let Some(earlier) = before_skipped(from, &batch.header)
+        {
+            from = earlier;
+        }
+        from.max(start)
     }
 
     /// Reads the first batches of a scan: at most `bytes_max`, but at least one if there is any. The chunk

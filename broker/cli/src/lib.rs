@@ -35,6 +35,7 @@ pub mod schema;
 pub mod security;
 pub mod serve;
 pub mod settings;
+mod skipped;
 pub mod sql;
 pub mod topic;
 pub mod txn;

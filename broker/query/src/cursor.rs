@@ -12,10 +12,10 @@ use vltava_metadata::security::Operation;
 use vltava_node::access::Topic;
 use vltava_node::access::find_offset::FoundOffset;
 use vltava_node::access::look_up::HeldRange;
-use vltava_node::access::read::RecordsRead;
+use vltava_node::access::read::{OFFSETS_SKIPPED, RecordsRead, before_skipped};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicId};
-use vltava_protocol::record::batch::split_batches;
+use vltava_protocol::record::batch::{BatchHeader, split_batches};
 
 use super::session::{Session, Stop};
 
@@ -110,7 +110,13 @@ impl Cursor {
             cursor.ranges.push(Range { next, end, has_read: false });
         }
         if let Some(last) = last {
-            cursor.is_sample = keep_newest(&mut cursor.ranges, last);
+            let mut ranges = std::mem::take(&mut cursor.ranges);
+            let is_sample = keep_newest(&mut ranges, last, &|partition, range| {
+                let read = cursor.read(session, partition, range)?;
+                let first = read.batches.first().and_then(|batch| BatchHeader::parse(batch).ok());
+                Ok(first.and_then(|header| before_skipped(range.next, &header)))
+            })?;
+            (cursor.ranges, cursor.is_sample) = (ranges, is_sample);
         }
         Ok(cursor)
     }
@@ -149,11 +155,11 @@ impl Cursor {
         partition: i32,
     ) -> Result<Option<Batches>, Stop> {
         loop {
-            let Range { next, end, .. } = self.ranges[partition as usize];
-            if next >= end {
+            let range = self.ranges[partition as usize];
+            if range.next >= range.end {
                 return Ok(None);
             }
-            let read = self.read(session, partition)?;
+            let read = self.read(session, partition, range)?;
             if let Some(batches) = self.consume(session, partition, &read)? {
                 return Ok(Some(batches));
             }
@@ -166,15 +172,14 @@ impl Cursor {
         session: &mut Session,
         partition: i32,
     ) -> Result<Option<Batches>, Stop> {
-        let read = self.read(session, partition)?;
+        let read = self.read(session, partition, self.ranges[partition as usize])?;
         let range = &mut self.ranges[partition as usize];
         (range.end, range.has_read) = (range.end.max(Offset(read.high_watermark)), true);
         self.consume(session, partition, &read)
     }
 
-    fn read(&self, session: &Session, partition: i32) -> Result<RecordsRead, Stop> {
-        let (index, Range { next, end, .. }) =
-            (PartitionIndex(partition), self.ranges[partition as usize]);
+    fn read(&self, session: &Session, partition: i32, range: Range) -> Result<RecordsRead, Stop> {
+        let (index, Range { next, end, .. }) = (PartitionIndex(partition), range);
         self.retry(session, index, &async |topic| {
             let read = if self.reads_held {
                 topic.read_held(index, next, end).await?
@@ -274,18 +279,30 @@ impl Range {
 }
 
 /// Shortens the ranges to `total` offsets, in shares that are as equal as possible. Returns whether any is
-/// shorter now.
-fn keep_newest(ranges: &mut [Range], mut total: u64) -> bool {
-    let mut ranges: Vec<&mut Range> = ranges.iter_mut().collect();
-    ranges.sort_by_key(|range| range.len());
+/// shorter now. Skipped offsets do not count: `correct` is [`before_skipped`] for the start of a range.
+fn keep_newest(
+    ranges: &mut [Range],
+    mut total: u64,
+    correct: &dyn Fn(i32, Range) -> Result<Option<Offset>, Stop>,
+) -> Result<bool, Stop> {
+    let mut ranges: Vec<(i32, &mut Range)> = (0..).zip(ranges).collect();
+    ranges.sort_by_key(|(_, range)| range.len() % OFFSETS_SKIPPED.unsigned_abs());
     let mut is_shorter = false;
-    for (left, range) in (1..=ranges.len() as u64).rev().zip(ranges) {
-        let share = range.len().min(total / left);
-        is_shorter |= share < range.len();
+    for (left, (partition, range)) in (1..=ranges.len() as u64).rev().zip(ranges) {
+        let (start, share) = (range.next, range.len().min(total / left));
         range.next = Offset(range.end.0 - share as i64);
-        total -= share;
+        while range.end - start >= OFFSETS_SKIPPED
+            && (start.next()..range.end).contains(&range.next)
+            && let Some(earlier) = correct(partition, *range)?
+        {
+            range.next = earlier;
+        }
+        let lacking = (start - range.next).max(0).unsigned_abs();
+        total -= share.saturating_sub(lacking);
+        is_shorter |= range.next > start;
+        range.next = range.next.max(start);
     }
-    is_shorter
+    Ok(is_shorter)
 }
 
 /// The warning for the partitions with open transactions, if there are any.
@@ -345,8 +362,22 @@ mod tests {
             (u64::MAX, [100, 0, 1, 10], false),
         ] {
             let mut ranges = [range(0, 100), range(7, 7), range(3, 4), range(10, 20)];
-            assert_eq!(keep_newest(&mut ranges, total), is_shorter);
+            assert_eq!(keep_newest(&mut ranges, total, &|_, _| Ok(None)).ok(), Some(is_shorter));
             assert_eq!(ranges.map(|range| range.len()), lengths);
+        }
+    }
+
+    #[test]
+    fn sample_does_not_count_skipped_offsets() {
+        let restored: [i64; 3] = [100, 0, 3];
+        let correct = |partition: i32, range: Range| -> Result<Option<Offset>, Stop> {
+            let is_skipped = range.next.0 >= restored[partition as usize];
+            Ok(is_skipped.then_some(Offset(range.next.0 - OFFSETS_SKIPPED)))
+        };
+        for (total, starts, is_shorter) in [(10, [93, 0, 0], true), (200, [0, 0, 0], false)] {
+            let mut ranges = restored.map(|end| range(0, end + 2 * OFFSETS_SKIPPED));
+            assert_eq!(keep_newest(&mut ranges, total, &correct).ok(), Some(is_shorter));
+            assert_eq!(ranges.map(|range| range.next.0), starts);
         }
     }
 

@@ -1,9 +1,9 @@
 //! Skips offsets after a loss, so that none is assigned twice.
 
 use vltava_protocol::ids::Offset;
-use vltava_protocol::record::Codec;
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::control::InternalKind;
+use vltava_protocol::record::{BatchHeader, Codec};
 
 use super::PartitionLog;
 use crate::bugs::{Bug, planted};
@@ -23,6 +23,15 @@ pub fn next_after_loss(end: Offset) -> Offset {
         return Offset((end.0 / OFFSETS_SKIPPED + 1) * OFFSETS_SKIPPED);
     }
     end + OFFSETS_SKIPPED
+}
+
+/// Corrects an offset that was counted backward from a later one. If it is among the skipped offsets of
+/// `batch`, returns the offset that the count reaches without them. That may be skipped too, or be before the
+/// log start. After compaction, the skipped offsets are the end of a batch with records.
+pub fn before_skipped(offset: Offset, batch: &BatchHeader) -> Option<Offset> {
+    let end = batch.end_offset();
+    let skipped = (end - batch.base_offset) / OFFSETS_SKIPPED * OFFSETS_SKIPPED;
+    (1..=skipped).contains(&(end - offset)).then(|| Offset(offset.0 - skipped))
 }
 
 impl PartitionLog {
@@ -102,7 +111,19 @@ mod tests {
         log.commit(log.last_index());
         let (view, end) = (log.log.view().read(), Offset(3 * OFFSETS_SKIPPED + 5));
         assert_eq!((view.record_count(), view.records_between(Offset(3), end)), (5, 2));
+        let starts = [0, 2, 3, 4, 9].map(|count| view.start_of_newest(count).0);
+        assert_eq!(starts, [end.0, end.0 - 2, 2, 1, 0]);
+        assert!(view.step_back(end, 1 << 20).unwrap().max_timestamp_before >= Timestamp(100));
         assert_eq!(log.log.retention_start(Timestamp(1000), 10, -1), Some(end));
+    }
+
+    #[test]
+    fn count_continues_in_the_records_of_a_compacted_batch() {
+        let mut builder = BatchBuilder::new(Codec::None, None);
+        let batch = builder.build_spanning(&BatchFields::default(), 2_000_000_004).unwrap();
+        let header = BatchHeader::parse(&batch).unwrap();
+        let found = [2_000_000_005, 2_000_000_004, 4].map(|at| before_skipped(Offset(at), &header));
+        assert_eq!(found, [None, Some(Offset(4)), None]);
     }
 
     #[test]

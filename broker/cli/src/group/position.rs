@@ -8,7 +8,9 @@ use vltava_client::group::{Committed, GroupDescription, GroupMember};
 use vltava_client::{Client, ClusterTopic, LATEST};
 use vltava_findings::text::plural;
 use vltava_protocol::ids::{Offset, PartitionIndex};
+use vltava_storage::log::OFFSETS_SKIPPED;
 
+use crate::skipped::start_of_newest;
 use crate::{CommandError, output};
 
 /// The progress of a group in a partition that it reads or has committed an offset for.
@@ -19,8 +21,8 @@ pub(super) struct Position {
     pub committed: Option<Committed>,
     /// The end of the log; none if it is unknown, as for a deleted topic.
     pub end: Option<Offset>,
-    /// The lag of a share group, if the broker reports it.
-    pub share_lag: Option<i64>,
+    /// The lag without skipped offsets, or that of a share group as the broker reports it.
+    pub known_lag: Option<i64>,
     /// The member that reads it, by its index in the description.
     pub owner: Option<usize>,
 }
@@ -29,7 +31,7 @@ impl Position {
     /// The number of unread records.
     pub(super) fn lag(&self) -> Option<i64> {
         let committed = self.committed.as_ref()?.offset;
-        self.share_lag.or_else(|| Some((self.end?.0 - committed.0).max(0)))
+        self.known_lag.or_else(|| Some((self.end?.0 - committed.0).max(0)))
     }
 
     /// The member that reads it.
@@ -98,10 +100,21 @@ pub(super) async fn positions(
     let position = |(place, owner): ((String, PartitionIndex), Option<usize>)| Position {
         committed: committed.remove(&place),
         end: ends.get(&place).copied(),
-        share_lag: shared.get(&place).and_then(|offset| offset.lag),
+        known_lag: shared.get(&place).and_then(|offset| offset.lag),
         owner,
         topic: place.0,
         partition: place.1,
     };
-    Ok(owners.into_iter().map(position).collect())
+    let mut positions: Vec<Position> = owners.into_iter().map(position).collect();
+    for position in positions.iter_mut().filter(|position| position.known_lag.is_none()) {
+        if let (Some(lag), Some(end)) = (position.lag(), position.end) {
+            // Offsets are skipped in whole billions, so counting past the remainder reaches them.
+            let (topic, start) = (&topics[&position.topic], Offset(end.0 - lag));
+            let count = lag % OFFSETS_SKIPPED + 1;
+            let from =
+                start_of_newest(client, topic, position.partition, start..end, count).await?;
+            position.known_lag = Some(from - start + count);
+        }
+    }
+    Ok(positions)
 }

@@ -6,6 +6,8 @@ use std::time::Duration;
 use vltava_client::{Client, ClientError, ConsumedRecord, StartOffset};
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
 
+use crate::skipped::start_of_newest;
+
 /// The records exist already, so a Fetch has nothing to wait for.
 const FETCH_WAIT: Duration = Duration::from_millis(100);
 
@@ -39,9 +41,12 @@ async fn within(
     let mut positions = client.start_offsets(&topic, &partitions, StartOffset::Earliest).await?;
     let ends = client.start_offsets(&topic, &partitions, StartOffset::Latest).await?;
     let end = |partition: &PartitionIndex| ends.get(partition).copied().unwrap_or(Offset(0));
-    let is_all = positions.iter().all(|(partition, start)| end(partition).0 - start.0 <= span);
+    let mut is_all = true;
     for (partition, position) in &mut positions {
-        *position = Offset(position.0.max(end(partition).0.saturating_sub(span)));
+        let from =
+            start_of_newest(client, &topic, *partition, *position..end(partition), span).await?;
+        is_all &= from <= *position;
+        *position = from.max(*position);
     }
     let mut newest = Newest::default();
     loop {

@@ -195,7 +195,7 @@ fn read_samples(partition: &Partition, known: Option<Offset>) -> [(Side, Named);
     let mut named = [Side::Key, Side::Value].map(|side| (side, Named::new()));
     let mut inflater = Inflater::default();
     // The log may end with the marker of a transaction.
-    let last = [1, 2].map(|back| Offset(end.0 - back));
+    let last = [1, 2].map(|count| view.start_of_newest(count));
     let mut done: Vec<RangeInclusive<Offset>> = Vec::new();
     for offset in known.into_iter().chain([start, start + between.cast_signed()]).chain(last) {
         if offset < start || done.iter().any(|range| range.contains(&offset)) {

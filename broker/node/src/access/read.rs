@@ -17,6 +17,7 @@ use vltava_client::{EARLIEST, LATEST, StartOffset};
 use vltava_metadata::ClusterVersion;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, TopicId};
+pub use vltava_storage::log::{OFFSETS_SKIPPED, before_skipped};
 use vltava_storage::read_view::ReadView;
 use vltava_streams::log_access::remote::{ReadError, ReadState, RemoteRead};
 use vltava_streams::log_access::{Position, View};

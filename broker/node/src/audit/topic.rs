@@ -19,7 +19,6 @@ use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::validate::Validated;
 use vltava_storage::read_view::ReadView;
-use vltava_storage::scan::PageCache;
 
 use crate::partition::admission::Writer;
 use crate::partition::{Partition, Waiter};
@@ -125,26 +124,13 @@ async fn all_committed(partition: &Arc<Partition>) -> Result<LeaderEpoch, ErrorC
     }
 }
 
-/// The offset of the first of the latest records, but at least `floor`. The offsets that a restore or a
-/// recovery has skipped do not count.
-fn start_of_recent(view: &ReadView, floor: Offset) -> Offset {
-    let mut from = Offset(view.high_watermark.0 - RECENT_MAX as i64);
-    while from > floor.max(view.log_start_offset)
-        && let Some(Ok(batch)) = view.scan(from..view.high_watermark, 1, PageCache::Fill).next()
-        && batch.header.record_count == 0
-    {
-        from = Offset(from.0 - (batch.header.end_offset() - batch.header.base_offset).max(1));
-    }
-    from.max(floor)
-}
-
 impl Recent {
     fn catch_up(&mut self, topic: TopicId, view: &ReadView) {
         if view.high_watermark < self.end || topic != self.topic {
             // An unclean election has shortened the log, or a restore has replaced it.
             *self = Self { topic, ..Self::default() };
         }
-        let from = start_of_recent(view, self.end);
+        let from = self.end.max(view.start_of_newest(RECENT_MAX as i64));
         let read = replay::visit(view, from, |_, replayed| {
             if let Replayed::Record { key: Some(key), .. } = replayed {
                 self.insert(key);

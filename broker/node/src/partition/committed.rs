@@ -52,8 +52,9 @@ impl Partition {
     /// Takes a [sample](Self::sample) of the newest records.
     pub fn sample_newest(&self, visit: &mut dyn FnMut(&BatchHeader, Records<'_>)) {
         let view = self.view();
-        if let Some(step) = view.step_back(view.high_watermark, NEWEST_BYTES) {
-            self.sample(step.from..view.high_watermark, &mut Inflater::default(), visit);
+        let end = view.start_of_newest(1).next().min(view.high_watermark);
+        if let Some(step) = view.step_back(end, NEWEST_BYTES) {
+            self.sample(step.from..end, &mut Inflater::default(), visit);
         }
     }
 }
