@@ -66,7 +66,9 @@ impl World {
 fn run(seed: u64, restores: Restores) -> Result<(), String> {
     programs::begin();
     let mut world = World::new(seed);
-    if world.program.moves_offsets() {
+    if seed % 4 == 3 {
+        world = World::with(seed, Some(programs::Program::Workers));
+    } else if world.program.moves_offsets() {
         // The checks of these programs assume that every offset has a record.
         world = World::with(seed, Some(programs::Program::Groups));
     }

@@ -63,6 +63,11 @@ impl Access {
     /// once during an outage. Dropping the future cancels it.
     pub async fn call_worker(&self, name: &str, request: CallRequest) -> Result<Bytes, CallError> {
         self.metadata().check_call(name).map_err(CallError::Outage)?;
+        if self.is_restoring() {
+            return Err(CallError::Outage(
+                "no worker is called until `vltava restore finish`".to_owned(),
+            ));
+        }
         self.node.workers.call_once(name, request).await
     }
 }
