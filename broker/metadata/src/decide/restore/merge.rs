@@ -11,8 +11,9 @@ use vltava_storage::ids::ReplicaId;
 use super::{Source, in_phase, rejection, unusable};
 use crate::config::BrokerConfig;
 use crate::config::key::shown;
-use crate::config::layers::Overrides;
+use crate::config::layers::{ConfigSource, Overrides};
 use crate::config::mute::{MUTES, Mute};
+use crate::config::topic::topic_key;
 use crate::decide::{Balance, ControlError, check, follow, raise_schema_id};
 use crate::image::{AUDIT_TOPIC, MetadataImage, PartitionImage, TopicKind};
 use crate::records::{MetadataRecord, PartitionState};
@@ -29,6 +30,8 @@ const FEWER_REPLICAS: &str = "Until nodes are added, these topics have fewer rep
     and accept writes even if that is below min.insync.replicas";
 const ONE_REPLICA: &str = "As in the source, these topics have partitions with only one replica";
 const EVENTS_DELETED: &str = "The events of this cluster from before the restore are deleted from";
+const NODE_DEFAULTS: &str = "After `vltava restore finish`, records are deleted according to these settings \
+    of the new nodes, which may differ from those of the source";
 const LOWER_LIMITS: &str = "Unlike in the source, nodes with little memory have lower defaults for";
 
 pub(super) struct Merged {
@@ -69,6 +72,9 @@ pub(super) fn merge(
         LOWER_LIMITS,
         "user.max.*",
     );
+    for setting in retention_of_node(&merger.target, config) {
+        merger.note_if(true, NODE_DEFAULTS, &setting);
+    }
 
     let layers = merger.target.layers(config.flags.node_id, &config.settings);
     let effective = config.effective(&layers).map_err(unusable)?;
@@ -283,6 +289,30 @@ impl Merger<'_> {
             self.notes.entry(text).or_default().insert(shown(name));
         }
     }
+}
+
+/// The settings of this node by which topics delete records. A backup does not have those of its nodes.
+fn retention_of_node(image: &MetadataImage, config: &BrokerConfig) -> BTreeSet<String> {
+    let (layers, mut settings) =
+        (image.layers(config.flags.node_id, &config.settings), BTreeSet::new());
+    for key in
+        ["cleanup.policy", "retention.bytes", "retention.ms"].into_iter().filter_map(topic_key)
+    {
+        for topic in image.topics().filter(|topic| topic.kind() == TopicKind::Data) {
+            if let Some(given) = layers.of_topic(key, &topic.config).first()
+                && !matches!(given.source, ConfigSource::Topic | ConfigSource::Cluster)
+                && given.value != "-1"
+            {
+                settings.insert(format!("{}={}", given.name, given.value));
+            }
+        }
+    }
+    // The nodes overwrite the retention of the audit log.
+    let audit_ms = config.audit_retention_ms.to_string();
+    if image.topic(AUDIT_TOPIC).is_some_and(|it| it.config.get("retention.ms") != Some(&audit_ms)) {
+        settings.insert(format!("audit.retention.ms={audit_ms}"));
+    }
+    settings
 }
 
 /// Whether a restore of these [topics](Restore::topics) includes the topic `name`.

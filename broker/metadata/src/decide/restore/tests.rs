@@ -292,6 +292,7 @@ fn founders_are_spread_evenly_and_differences_are_noted() {
         "not restored: cluster.drain.nodes, log.retention.ms of node 2, the mutes of nodes.",
         "min.insync.replicas: a.",
         "one replica: b.",
+        "those of the source: log.cleanup.policy=delete.",
     ] {
         assert!(notes.contains(expected), "{notes}");
     }
