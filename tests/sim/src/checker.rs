@@ -25,6 +25,13 @@ impl std::fmt::Display for Violation {
     }
 }
 
+/// An error of the product that no fault explains.
+impl<E: std::error::Error> From<E> for Violation {
+    fn from(error: E) -> Self {
+        Self(error.to_string())
+    }
+}
+
 /// Returns a violation from the enclosing check.
 macro_rules! violated {
     ($($text:tt)*) => { return Err($crate::checker::Violation(format!($($text)*))) };
@@ -270,6 +277,23 @@ impl Model {
     pub fn has(&self, index: LogIndex, batch: &Bytes) -> bool {
         let known = self.entries.get((index.0 - FIRST) as usize);
         known.is_some_and(|known| known.bytes.is_empty() || known.bytes == *batch)
+    }
+
+    /// The epoch and the end offset of the committed entry at `index`, if a replica has shown it.
+    pub fn end_of(&self, index: LogIndex) -> Option<(LeaderEpoch, Offset)> {
+        let entry = self.entries.get((index.0 - FIRST) as usize)?;
+        (!entry.bytes.is_empty()).then_some((entry.epoch, entry.end_offset))
+    }
+
+    /// The model of a group that is restored from this one. It has the same entries, and other leaders.
+    #[must_use]
+    pub fn saved(&self) -> Self {
+        Self {
+            leaders: BTreeMap::new(),
+            answers: BTreeMap::new(),
+            lost: BTreeMap::new(),
+            ..self.clone()
+        }
     }
 
     /// Whether offsets were skipped at `index`. A lost batch may have had the same index and epoch.

@@ -4,7 +4,7 @@
 //! [`CoordinatorState`] over the same shard, over the replica's log.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::rc::Rc;
+use std::sync::Arc;
 
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
@@ -52,6 +52,36 @@ pub struct Outcome {
     pub scenario: Vec<(Time, crate::plan::Action)>,
 }
 
+/// A world with its clients, which can continue in a restored cluster.
+pub(crate) trait Workload: Send {
+    fn world(&mut self) -> &mut World;
+
+    /// Lets the coordinators and the clients act once.
+    fn act(&mut self) -> Result<(), Violation>;
+
+    /// Captures the promises that the clients have got so far.
+    fn continuation(&self) -> Continuation;
+}
+
+/// Runs a workload to its end, in a world that has what was committed when this was captured. Returns a name
+/// for the coverage.
+pub(crate) type Continuation = Arc<dyn Fn(World) -> Result<&'static str, Violation> + Send + Sync>;
+
+/// Only the world's own producers.
+impl Workload for World {
+    fn world(&mut self) -> &mut World {
+        self
+    }
+
+    fn act(&mut self) -> Result<(), Violation> {
+        Ok(())
+    }
+
+    fn continuation(&self) -> Continuation {
+        Arc::new(|mut world: World| world.finish().map(|()| "producers continued"))
+    }
+}
+
 /// A world with these partitions, each with replicas on the first nodes.
 pub(crate) fn world(seed: u64, groups: &[Durability], rng: &mut ChaCha8Rng) -> World {
     let group = |durability: &Durability| ((0..REPLICAS).collect(), *durability);
@@ -86,7 +116,7 @@ pub(crate) struct Coordinator<S: CoordinatorShard> {
     /// Its uncommitted appends, oldest first.
     info: VecDeque<AppendInfo>,
     /// The clock of its broker. Without one, it uses [`now`].
-    clock: Option<Rc<Clock>>,
+    clock: Option<Arc<Clock>>,
     /// The correction of that clock which the shard's time includes.
     correction_ms: i64,
 }
@@ -146,7 +176,7 @@ impl<S: CoordinatorShard> Coordinators<S> {
     }
 
     /// Gives each coordinator the clock of its node's broker.
-    pub(crate) fn use_clocks(&mut self, clock_of: impl Fn(NodeId) -> Rc<Clock>) {
+    pub(crate) fn use_clocks(&mut self, clock_of: impl Fn(NodeId) -> Arc<Clock>) {
         for coordinator in self.all.values_mut() {
             coordinator.clock = Some(clock_of(coordinator.node));
         }

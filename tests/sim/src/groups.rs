@@ -46,7 +46,9 @@ use self::modern::ModernConsumer;
 use self::queue::Worker;
 use self::transactional::TransactionalProducer;
 use crate::checker::{Violation, violated};
-use crate::coordinators::{Coordinators, Outcome, Sent, faults, now, world};
+use crate::coordinators::{
+    Continuation, Coordinators, Outcome, Sent, Workload, faults, now, world,
+};
 use crate::coverage::Coverage;
 use crate::network::Time;
 use crate::world::{TICK, World};
@@ -97,7 +99,7 @@ pub fn run(seed: u64) -> Outcome {
 }
 
 /// The workload of groups: their coordinators, and their simulated members.
-struct Groups {
+pub(crate) struct Groups {
     world: World,
     rng: ChaCha8Rng,
     coordinators: Coordinators<GroupShard>,
@@ -115,7 +117,12 @@ impl Groups {
     fn new(seed: u64) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x6f66_6673);
         let world = world(seed, &[Durability::Fsync], &mut rng);
-        let image = metadata(seed % RETRY_DELAY_EVERY == RETRY_DELAY_EVERY - 1);
+        Self::in_world(world, rng)
+    }
+
+    /// It uses the first group of the world.
+    pub(crate) fn in_world(world: World, mut rng: ChaCha8Rng) -> Self {
+        let image = metadata(world.setup.seed % RETRY_DELAY_EVERY == RETRY_DELAY_EVERY - 1);
         let metadata = || Arc::clone(&image);
         let mut members: Vec<Box<dyn Client>> = Vec::new();
         for number in 0..rng.random_range(2..6) {
@@ -149,6 +156,11 @@ impl Groups {
         while self.world.now() < LENGTH {
             self.step()?;
         }
+        self.end()
+    }
+
+    /// Ends all faults, waits until all members work, and checks all replicas.
+    fn end(&mut self) -> Result<(), Violation> {
         self.world.heal();
         self.is_steady = true;
         let before = self.acknowledged();
@@ -187,11 +199,7 @@ impl Groups {
     /// Advances the world, then lets coordinators and members act.
     fn step(&mut self) -> Result<(), Violation> {
         self.world.run_until(self.world.now() + SLICE)?;
-        self.keep_coordinators()?;
-        for member in 0..self.members.len() {
-            self.ask(member)?;
-        }
-        Ok(())
+        self.act()
     }
 
     /// Every active replica has a coordinator, which checks for changes.
@@ -317,6 +325,30 @@ impl Groups {
             }
         }
         Ok(())
+    }
+}
+
+impl Workload for Groups {
+    fn world(&mut self) -> &mut World {
+        &mut self.world
+    }
+
+    fn act(&mut self) -> Result<(), Violation> {
+        self.keep_coordinators()?;
+        (0..self.members.len()).try_for_each(|member| self.ask(member))
+    }
+
+    /// The members return to this moment too, so the restore must look to them like a power cut of all nodes.
+    fn continuation(&self) -> Continuation {
+        let members: Vec<_> = self.members.iter().map(Member::disconnected).collect();
+        let promises = self.promises.clone();
+        Arc::new(move |world: World| {
+            let rng = ChaCha8Rng::seed_from_u64(world.setup.seed);
+            let members = members.iter().map(Member::disconnected).collect();
+            let mut restored =
+                Self { members, promises: promises.clone(), ..Self::in_world(world, rng) };
+            restored.end().map(|()| "groups continued")
+        })
     }
 }
 

@@ -3,7 +3,7 @@
 //!
 //! [`plan`] turns a seed into faults, [`world`] runs them, and [`checker`] verifies the invariants.
 //! [`groups`] and [`transactions`] add coordinators and their clients, and [`expiry`] gives them wrong
-//! clocks. [`script`] runs hand-written scenarios.
+//! clocks. [`store`] takes backups and restores them. [`script`] runs hand-written scenarios.
 //! [`recovery`] is a separate simulator of disasters and of the operator who recovers from them.
 
 pub mod checker;
@@ -19,6 +19,7 @@ pub mod planted;
 pub mod recovery;
 pub mod script;
 pub mod simulate;
+pub mod store;
 pub mod transactions;
 pub mod workload;
 pub mod world;

@@ -7,10 +7,10 @@ use vltava_storage::bugs::{Bug, plant};
 
 use crate::plan::Plan;
 use crate::simulate::run;
-use crate::{expiry, groups, recovery, transactions};
+use crate::{expiry, groups, recovery, store, transactions};
 
 /// All planted bugs, with their names.
-pub const BUGS: [(&str, Bug); 48] = [
+pub const BUGS: [(&str, Bug); 55] = [
     ("creation-missing-from-wal", Bug::CreationMissingFromWal),
     ("stale-round-resurrected", Bug::StaleRoundResurrected),
     ("cut-recovered-from-older-segment", Bug::CutRecoveredFromOlderSegment),
@@ -59,6 +59,13 @@ pub const BUGS: [(&str, Bug); 48] = [
     ("delivered-before-commit", Bug::DeliveredBeforeCommit),
     ("locks-forgotten", Bug::LocksForgotten),
     ("key-overtaken", Bug::KeyOvertaken),
+    ("owner-not-checked", Bug::OwnerNotChecked),
+    ("cut-without-freeze", Bug::CutWithoutFreeze),
+    ("cut-from-deposed-leader", Bug::CutFromDeposedLeader),
+    ("manifest-before-packs", Bug::ManifestBeforePacks),
+    ("entries-continued-after-truncation", Bug::EntriesContinuedAfterTruncation),
+    ("open-transaction-restored", Bug::OpenTransactionRestored),
+    ("offsets-skipped-from-older-point", Bug::OffsetsSkippedFromOlderPoint),
 ];
 
 /// How a bug was found.
@@ -98,6 +105,13 @@ pub fn hunt(bug: Bug, first: u64, seeds_max: u64) -> Option<Caught> {
             | Bug::DamagedLogIgnored
             | Bug::SkipEndsAtBillion
             | Bug::OffsetBoundNotRaised => recovery::run(seed).violation,
+            Bug::OwnerNotChecked
+            | Bug::CutWithoutFreeze
+            | Bug::CutFromDeposedLeader
+            | Bug::ManifestBeforePacks
+            | Bug::EntriesContinuedAfterTruncation
+            | Bug::OpenTransactionRestored
+            | Bug::OffsetsSkippedFromOlderPoint => store::run(seed).violation,
             _ => run(&Plan::of_seed(seed), false).violation,
         };
         Some(Caught { seeds: at + 1, violation: violation?.0 })

@@ -5,7 +5,7 @@
 
 use crate::coordinators::Outcome;
 use crate::plan::Plan;
-use crate::{expiry, groups, recovery, simulate, transactions};
+use crate::{expiry, groups, recovery, simulate, store, transactions};
 
 const FIRST_SEED: u64 = 1000;
 
@@ -42,6 +42,14 @@ fn expiry_keeps_its_invariant_and_repeats_its_history() {
 #[test]
 fn recoveries_keep_their_invariants_and_repeat_their_history() {
     check_coordinators("recovery", recovery::run);
+}
+
+#[test]
+fn backups_keep_their_invariants_and_repeat_their_history() {
+    check_coordinators("store", store::run);
+    for seed in FIRST_SEED + 1..FIRST_SEED + 4 {
+        assert_eq!(store::run(seed).violation, None, "simulate --of store --seeds 1 --seed {seed}");
+    }
 }
 
 fn check_coordinators(subject: &str, run: fn(u64) -> Outcome) {

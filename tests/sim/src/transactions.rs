@@ -46,6 +46,7 @@ mod history;
 mod late;
 mod markers;
 mod producer;
+mod restored;
 
 /// The partition of the coordinators.
 const STATE: GroupId = 0;
@@ -83,7 +84,7 @@ pub fn run(seed: u64) -> Outcome {
 }
 
 /// The workload of transactions: producers, coordinators and markers.
-struct Transactions {
+pub(crate) struct Transactions {
     world: World,
     rng: ChaCha8Rng,
     coordinators: Coordinators<TransactionShard>,
@@ -100,10 +101,17 @@ struct Transactions {
 }
 
 impl Transactions {
+    /// The number of groups that it uses. They are the first ones of its world.
+    pub(crate) const GROUPS: usize = TARGETS.end;
+
     fn new(seed: u64) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x7478_6e73);
         let last = if rng.random() { Durability::PageCache } else { Durability::Fsync };
         let world = world(seed, &[Durability::Fsync, Durability::Fsync, last], &mut rng);
+        Self::in_world(world, rng)
+    }
+
+    pub(crate) fn in_world(world: World, mut rng: ChaCha8Rng) -> Self {
         let producers = 0..rng.random_range(2..=PRODUCERS_MAX);
         let producers = producers.map(|number| Producer::new(number, &mut rng));
         Self {
@@ -125,6 +133,11 @@ impl Transactions {
         while self.world.now() < LENGTH {
             self.step()?;
         }
+        self.end()
+    }
+
+    /// Ends all faults and transactions, and checks all replicas.
+    fn end(&mut self) -> Result<(), Violation> {
         self.world.heal();
         self.producers.iter_mut().for_each(Producer::finish);
         let deadline = self.world.now() + SETTLE;
@@ -160,6 +173,10 @@ impl Transactions {
     /// Advances the world, then lets coordinators, producers and markers act.
     fn step(&mut self) -> Result<(), Violation> {
         self.world.run_until(self.world.now() + SLICE)?;
+        self.round()
+    }
+
+    fn round(&mut self) -> Result<(), Violation> {
         self.coordinators.keep(&self.world, &mut self.rng, &mut self.coverage);
         for id in self.coordinators.ids() {
             let sent = self.coordinators.turn(id, &mut self.world, &mut self.coverage)?;

@@ -44,6 +44,7 @@ use crate::workload::{Outgoing, Producer, Token};
 mod clients;
 mod compaction;
 pub(crate) mod controls;
+mod copies;
 mod ending;
 mod faults;
 mod leadership;
@@ -621,6 +622,15 @@ impl World {
             }
         }
         lives
+    }
+
+    /// The active replicas on a node.
+    pub(crate) fn lives_on(&self, node: NodeId) -> impl Iterator<Item = (ReplicaId, &Live)> {
+        let slots = self.machines[node].broker.iter().flat_map(|broker| &broker.slots);
+        slots.filter_map(|(id, slot)| match slot {
+            Slot::Open(live) => Some((*id, &**live)),
+            Slot::Refused => None,
+        })
     }
 
     /// The leader in the newest epoch, as far as the running nodes know.

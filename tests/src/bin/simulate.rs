@@ -16,7 +16,7 @@ use clap::{Parser, ValueEnum};
 use vltava_sim::coverage::Coverage;
 use vltava_sim::plan::Plan;
 use vltava_sim::simulate::{Outcome, run, scenario, shrink};
-use vltava_sim::{coordinators, expiry, groups, recovery, transactions};
+use vltava_sim::{coordinators, expiry, groups, recovery, store, transactions};
 
 /// The fewest steps of a history that counts toward `--seeds`.
 const STEPS_MIN: u64 = 2000;
@@ -68,6 +68,8 @@ enum Subject {
     Expiry,
     /// Lost disks, damaged files, and an operator who accepts every plan of a recovery.
     Recovery,
+    /// Backups to a faulty object store, and restores from it.
+    Store,
 }
 
 fn main() -> ExitCode {
@@ -88,10 +90,11 @@ fn main() -> ExitCode {
         Subject::Transactions => coordinate(&arguments, first, transactions::run),
         Subject::Expiry => coordinate(&arguments, first, expiry::run),
         Subject::Recovery => coordinate(&arguments, first, recovery::run),
+        Subject::Store => coordinate(&arguments, first, store::run),
     }
 }
 
-/// Runs histories of coordinators or recoveries. Their scenarios are not shortened.
+/// Runs histories of coordinators, recoveries or backups. Their scenarios are not shortened.
 fn coordinate(
     arguments: &Arguments,
     first: u64,

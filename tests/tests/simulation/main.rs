@@ -6,6 +6,7 @@ mod fuzz_frames;
 mod recovery;
 mod replication;
 mod scenarios;
+mod store;
 
 use std::process::ExitCode;
 
@@ -22,5 +23,6 @@ fn main() -> ExitCode {
     recovery::add(&mut suite);
     replication::add(&mut suite);
     scenarios::add(&mut suite);
+    store::add(&mut suite);
     suite.run()
 }

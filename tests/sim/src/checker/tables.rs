@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use vltava_protocol::ids::Offset;
-use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader};
+use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, split_batches};
 use vltava_protocol::record::record::Records;
 
 use super::{Entry, Model, Violation, violated};
@@ -20,6 +20,16 @@ pub struct Record {
     /// `None` deletes the key.
     pub value: Option<Bytes>,
     timestamp: i64,
+}
+
+impl Record {
+    /// Sets or deletes its key.
+    pub fn apply_to(self, table: &mut Table) {
+        match self.value {
+            Some(_) => _ = table.insert(self.key, self.offset),
+            None => _ = table.remove(&self.key),
+        }
+    }
 }
 
 /// The records of an uncompressed batch.
@@ -67,6 +77,22 @@ impl Model {
             }
         }
         Ok(())
+    }
+
+    /// Checks that `batches` are the whole committed log from `start` on, which may be compacted.
+    pub fn on_whole_log(&self, start: Offset, batches: &Bytes) -> Result<(), Violation> {
+        let end = self.on_read("a consumer", start, self.end_offset(), batches)?;
+        if end != self.end_offset() {
+            violated!("the records end at {end} instead of {}", self.end_offset());
+        }
+        if !self.is_compacted || !self.has_table() || start == end {
+            return Ok(());
+        }
+        let mut table = Table::new();
+        for record in split_batches(batches).flatten().flat_map(|(_, batch)| records_of(&batch)) {
+            record.apply_to(&mut table);
+        }
+        self.on_table(&table)
     }
 
     /// Checks the table of a consumer that has read the whole log, each part from another replica.

@@ -4,7 +4,7 @@
 //! each other node after a random delay, whatever the state of their link, and never forgets it.
 
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::sync::Arc;
 
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
@@ -39,7 +39,7 @@ pub(super) struct Clocks {
 
 struct Broker {
     boot: u64,
-    clock: Rc<Clock>,
+    clock: Arc<Clock>,
     /// How far each machine was ahead of the steady clock at its last report.
     reports: BTreeMap<ids::NodeId, i64>,
     /// Whether it has known two correct clocks at once.
@@ -57,8 +57,8 @@ impl Clocks {
     }
 
     /// The clock of a broker that was running at the last [step](Self::step).
-    pub(super) fn of(&self, node: NodeId) -> Rc<Clock> {
-        Rc::clone(&self.brokers[&node].clock)
+    pub(super) fn of(&self, node: NodeId) -> Arc<Clock> {
+        Arc::clone(&self.brokers[&node].clock)
     }
 
     /// How far a broker is behind without being able to know it.
@@ -100,7 +100,7 @@ impl Clocks {
                 if ahead_ms != 0 {
                     coverage.hit("node started with a wrong clock");
                 }
-                let clock = Rc::new(Clock::simulated(machine));
+                let clock = Arc::new(Clock::simulated(machine));
                 Broker { boot, clock, reports: BTreeMap::new(), has_heard_majority: false }
             });
         }

@@ -37,7 +37,7 @@ enum Phase {
     Reading,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum Question {
     Join,
     Sync,
@@ -48,7 +48,7 @@ enum Question {
 }
 
 /// The state of a member that uses the classic protocol.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct ClassicConsumer {
     group: &'static str,
     number: usize,
@@ -141,6 +141,10 @@ impl ClassicConsumer {
 }
 
 impl Client for ClassicConsumer {
+    fn copy(&self) -> Box<dyn Client> {
+        Box::new(self.clone())
+    }
+
     fn group(&self) -> &'static str {
         self.group
     }

@@ -19,7 +19,7 @@ use crate::coverage::Coverage;
 pub(super) type Offsets = BTreeMap<i32, i64>;
 
 /// What the members of a group know together.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Commits {
     /// The number of acknowledged commits.
     pub(super) acknowledged: usize,

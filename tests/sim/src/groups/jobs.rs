@@ -30,7 +30,7 @@ const PARTITIONS_MAX: usize = 3;
 pub(super) type Position = (i32, i64);
 
 /// The records of the topic, and what the workers know about them.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Queue {
     pub(super) metadata: Arc<MetadataImage>,
     /// Whether a worker has joined. Partitions are added only then, so the group must read all of them.
@@ -40,7 +40,7 @@ pub(super) struct Queue {
     at_work: BTreeMap<Position, (usize, Timestamp)>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Job {
     key: u64,
     not_before: Timestamp,

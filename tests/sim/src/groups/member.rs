@@ -19,7 +19,9 @@ use crate::coverage::Coverage;
 const PATIENCE_MS: i64 = 400;
 
 /// How a member speaks with its group.
-pub(super) trait Client {
+pub(super) trait Client: Send + Sync {
+    fn copy(&self) -> Box<dyn Client>;
+
     fn group(&self) -> &'static str;
 
     /// Its next request, if it has one.
@@ -80,7 +82,7 @@ impl Turn<'_> {
 }
 
 /// The combined knowledge of all members.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Promises {
     /// By group.
     pub(super) commits: BTreeMap<&'static str, Commits>,
@@ -105,6 +107,15 @@ pub(super) struct Member {
 impl Member {
     pub(super) fn new(client: Box<dyn Client>) -> Self {
         Self { client, coordinator: None, waiting: None, silent_until: Timestamp(0) }
+    }
+
+    /// A copy that has lost its connection, and with it the response that it waits for.
+    pub(super) fn disconnected(&self) -> Self {
+        let mut client = self.client.copy();
+        if self.waiting.is_some() {
+            client.miss();
+        }
+        Self::new(client)
     }
 
     pub(super) fn group(&self) -> &'static str {

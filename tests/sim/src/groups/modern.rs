@@ -20,7 +20,7 @@ use super::{SESSION_MS, TOPIC};
 use crate::checker::{Violation, violated};
 use crate::coverage::Coverage;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum Question {
     Heartbeat,
     Fetch { promised: Offsets },
@@ -30,7 +30,7 @@ enum Question {
 }
 
 /// The state of a member that uses the consumer protocol.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct ModernConsumer {
     group: &'static str,
     id: MemberId,
@@ -137,6 +137,10 @@ impl ModernConsumer {
 }
 
 impl Client for ModernConsumer {
+    fn copy(&self) -> Box<dyn Client> {
+        Box::new(self.clone())
+    }
+
     fn group(&self) -> &'static str {
         self.group
     }

@@ -26,7 +26,7 @@ use super::jobs::{GROUP, Queue, TOPIC};
 use super::member::{Client, Turn};
 use crate::checker::{Violation, violated};
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum Question {
     Heartbeat,
     Leave,
@@ -34,7 +34,7 @@ enum Question {
 }
 
 /// A member of the group.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Worker {
     number: usize,
     settings: ShareSettings,
@@ -224,6 +224,10 @@ impl Worker {
 }
 
 impl Client for Worker {
+    fn copy(&self) -> Box<dyn Client> {
+        Box::new(self.clone())
+    }
+
     fn group(&self) -> &'static str {
         GROUP
     }

@@ -30,7 +30,7 @@ enum Phase {
 }
 
 /// A simulated producer that commits offsets in transactions.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct TransactionalProducer {
     /// Also its producer id.
     partition: i32,
@@ -79,6 +79,10 @@ impl TransactionalProducer {
 }
 
 impl Client for TransactionalProducer {
+    fn copy(&self) -> Box<dyn Client> {
+        Box::new(self.clone())
+    }
+
     fn group(&self) -> &'static str {
         GROUP
     }

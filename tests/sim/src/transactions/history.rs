@@ -24,7 +24,7 @@ pub(super) type TransactionKey = (usize, u64);
 pub(super) type TransactionName = (String, Timestamp);
 
 /// The records and the outcome of each transaction, against which reads are checked.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct History {
     names: BTreeMap<TransactionKey, TransactionName>,
     /// The transactions whose producer has asked for a commit.
@@ -106,6 +106,10 @@ impl History {
             self.aborts.insert((work.producer.id, work.producer.epoch.0));
         }
         Ok(())
+    }
+
+    pub(super) fn decided_count(&self) -> usize {
+        self.decided.len()
     }
 
     /// Whether an abort has ended the epoch of this producer.

@@ -130,6 +130,11 @@ impl Producer {
         name(self.number)
     }
 
+    /// Skips the transactions and the producer ids that it may have had before a restore.
+    pub(super) fn skip_numbers(&mut self) {
+        (self.transaction, self.ids) = (500_000, 500_000);
+    }
+
     /// From now on it starts no transaction.
     pub(super) fn finish(&mut self) {
         self.is_closing = true;

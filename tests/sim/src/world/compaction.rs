@@ -262,10 +262,7 @@ impl World {
         reader.next = end;
         for (_, batch) in split_batches(&bytes).flatten() {
             for record in records_of(&batch).into_iter().filter(|record| record.offset >= next) {
-                match record.value {
-                    Some(_) => _ = reader.table.insert(record.key, record.offset),
-                    None => _ = reader.table.remove(&record.key),
-                }
+                record.apply_to(&mut reader.table);
             }
         }
     }

@@ -106,38 +106,40 @@ impl World {
                 violated!("the remaining nodes do not continue: {waiting:?}");
             }
             self.run_until(self.now + TICK)?;
-            waiting.retain(|(group, id)| {
-                let Group { assignment, dead, .. } = self.cluster.groups[*group].clone();
-                let is_gone = |id: ReplicaId| !assignment.contains_key(&id) || dead.contains(&id);
-                if let Some(log) = self.live(*id).and_then(|live| live.replica.log()) {
-                    let (committed, end) = (log.committed(), log.last_index());
-                    let tail =
-                        log.batches(committed.next()..end.next(), u64::MAX).unwrap_or_default();
-                    let model = &self.models[*group];
-                    let same = tail.iter().take_while(|(index, _, batch)| model.has(*index, batch));
-                    let agreed = same.last().map_or(committed, |(index, ..)| *index);
-                    self.models[*group].give_up(agreed, end);
-                }
-                let goes_on = self.drive(left, *id, |replica, output| {
-                    replica.recover_unclean(Offset::ZERO, is_gone, output)
-                });
-                let broker = self.machines[left].broker.as_mut();
-                if let Some(Slot::Open(live)) = broker.and_then(|it| it.slots.get_mut(id)) {
-                    // It restarts at the operator's request.
-                    live.is_opening |= live.replica.group().is_none();
-                }
-                goes_on != Some(true)
-            });
+            waiting.retain(|(group, id)| !self.continue_unclean(left, *group, *id));
         }
         self.settle(self.now + SETTLE_TICKS * TICK)
     }
 
+    /// Lets the replica on the node that is `left` continue without the dead ones. Returns whether it does.
+    pub(crate) fn continue_unclean(&mut self, left: NodeId, group: GroupId, id: ReplicaId) -> bool {
+        let Group { assignment, dead, .. } = self.cluster.groups[group].clone();
+        let is_gone = |id: ReplicaId| !assignment.contains_key(&id) || dead.contains(&id);
+        if let Some(log) = self.live(id).and_then(|live| live.replica.log()) {
+            let (committed, end) = (log.committed(), log.last_index());
+            let tail = log.batches(committed.next()..end.next(), u64::MAX).unwrap_or_default();
+            let model = &self.models[group];
+            let same = tail.iter().take_while(|(index, _, batch)| model.has(*index, batch));
+            let agreed = same.last().map_or(committed, |(index, ..)| *index);
+            self.models[group].give_up(agreed, end);
+        }
+        let goes_on = self.drive(left, id, |replica, output| {
+            replica.recover_unclean(Offset::ZERO, is_gone, output)
+        });
+        let broker = self.machines[left].broker.as_mut();
+        if let Some(Slot::Open(live)) = broker.and_then(|it| it.slots.get_mut(&id)) {
+            // It restarts at the operator's request.
+            live.is_opening |= live.replica.group().is_none();
+        }
+        goes_on == Some(true)
+    }
+
     /// Adds a group on these nodes.
-    pub(super) fn add_group(&mut self, nodes: &[NodeId], durability: Durability) {
-        self.cluster.create(nodes, durability);
+    pub(crate) fn add_group(&mut self, nodes: &[NodeId], durability: Durability) -> GroupId {
         self.models.push(Model::default());
         self.memberships.push(Memberships::default());
         self.retargeted.push(self.now);
+        self.cluster.create(nodes, durability)
     }
 
     /// Continues with an earlier version of the metadata. The nodes that were excluded return with all their
@@ -178,7 +180,7 @@ impl World {
     }
 
     /// What is still wrong with a group.
-    fn unwell(&self, group: GroupId) -> Option<String> {
+    pub(crate) fn unwell(&self, group: GroupId) -> Option<String> {
         let amiss = |what: String| Some(format!("group {group}: {what}"));
         let Some((_, leader, epoch)) = self.leader(group) else {
             return amiss(format!("no leader, {}", self.describe(group)));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rand::RngExt;
-use vltava_node::log_dir::{LogDir, LogDirConfig, LogDirError, OpenError};
+use vltava_node::log_dir::{LogDir, LogDirConfig, LogDirError, OpenError, OpenedLogDir};
 use vltava_protocol::ids::{self, PartitionIndex, TopicId};
 use vltava_replication::codec::EpochFilter;
 use vltava_replication::replica::Replica;
@@ -36,6 +36,11 @@ enum Down {
     Again(String),
     /// Durable data is missing.
     Damaged(String),
+}
+
+/// The partition that the logs of a group name.
+pub(super) fn partition_of(group: GroupId) -> (TopicId, PartitionIndex) {
+    (TopicId::from_bits(group as u128), PartitionIndex(0))
 }
 
 impl World {
@@ -96,9 +101,8 @@ impl World {
         known[self.rng.random_range(0..known.len())].1.clone()
     }
 
-    fn try_boot(&mut self, node: NodeId) -> Result<Broker, Down> {
-        let machine = &mut self.machines[node];
-        machine.boots += 1;
+    pub(crate) fn open_log_dir(&self, node: NodeId) -> Result<OpenedLogDir, LogDirError> {
+        let machine = &self.machines[node];
         let config = LogDirConfig {
             node_id: ids::NodeId(node as i32),
             boot_id: machine.kernel.to_string(),
@@ -106,8 +110,12 @@ impl World {
             wal: self.setup.wal_config(),
             version: Arc::default(),
         };
-        let opened = LogDir::open(Arc::new(machine.disk.clone()), config);
-        let opened = opened.map_err(|error| match error {
+        LogDir::open(Arc::new(machine.disk.clone()), config)
+    }
+
+    fn try_boot(&mut self, node: NodeId) -> Result<Broker, Down> {
+        self.machines[node].boots += 1;
+        let opened = self.open_log_dir(node).map_err(|error| match error {
             LogDirError::Wal(WalError::Io { .. }) => Down::Again(error.to_string()),
             _ => Down::Damaged(error.to_string()),
         })?;
@@ -202,7 +210,7 @@ impl World {
         let broker = machine.broker.as_mut().expect("it runs");
         let this = &broker.image.groups[group];
         let config = self.setup.log_config(this.durability);
-        let partition = (TopicId::from_bits(group as u128), PartitionIndex(0));
+        let partition = partition_of(group);
         let (log, report) = match broker.log_dir.open_log(id, partition, &this.image(), config) {
             Ok(opened) => opened,
             Err(OpenError::Create(_) | OpenError::Recover(RecoverError::Io(_))) => {

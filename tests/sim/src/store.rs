@@ -1,0 +1,92 @@
+//! Simulates backups and restores: a cluster with faults writes restore points to a store with faults. Then
+//! a random point is loaded on another number of nodes, and the workload continues there.
+//!
+//! ```text
+//! faults, ending ──▶ site: replicas, workload ◀──▶ agents, coordinators ──▶ bucket ──▶ checker
+//!                                              new cluster ◀── restore ◀── selection ◀──┘
+//! ```
+//!
+//! **Real:** all of `vltava_remote`, the replicas and their logs, the images of the metadata, and the
+//! coordinators of groups and transactions.
+//!
+//! **Modeled:** the controller, and the order of the steps of a restore. The metadata is never lost, and a
+//! restore compares it but does not import it. A node restarts between loading its logs and using them.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use rand::SeedableRng;
+use rand_chacha::ChaCha8Rng;
+
+use self::bucket::Bucket;
+use self::executor::Executor;
+use self::faults::{LENGTH, source_world};
+use self::site::{Config, Site};
+use crate::checker::Violation;
+use crate::coordinators::Outcome;
+use crate::groups::Groups;
+use crate::network::Time;
+use crate::plan::Action;
+use crate::transactions::Transactions;
+
+mod bucket;
+mod checker;
+mod ending;
+mod executor;
+mod faults;
+mod metadata;
+mod node;
+mod restore;
+mod selection;
+mod site;
+
+/// Runs the history of a seed.
+pub fn run(seed: u64) -> Outcome {
+    let (site, mut scenario) = (site_of(seed), Vec::new());
+    let result = catch_unwind(AssertUnwindSafe(|| live(&site, &mut scenario)));
+    let violation =
+        result.map_or_else(|_| Some(Violation("a task has panicked".to_owned())), Result::err);
+    let mut coverage = site.executor.coverage.lock().clone();
+    site.bucket.with(|it| coverage.add(&it.checker.coverage));
+    Outcome { steps: site.executor.steps(), coverage, violation, scenario }
+}
+
+/// Transactions and groups take much more CPU time than plain records, so only some seeds have them.
+fn site_of(seed: u64) -> Arc<Site> {
+    let executor = Executor::new(seed);
+    let (bucket, config) = (Bucket::new(executor.clone()), Config::random(&executor));
+    bucket.with(|it| {
+        (it.checker.interval, it.checker.retention) = (config.interval, config.retention);
+    });
+    let rng = ChaCha8Rng::seed_from_u64(executor.random());
+    if seed.is_multiple_of(4) {
+        let (world, metadata) = source_world(&executor, Transactions::GROUPS);
+        Site::new(bucket, config, Box::new(Transactions::in_world(world, rng)), metadata)
+    } else if seed % 16 == 1 {
+        let (world, metadata) = source_world(&executor, 1);
+        Site::new(bucket, config, Box::new(Groups::in_world(world, rng)), metadata)
+    } else {
+        let (world, metadata) = source_world(&executor, 0);
+        Site::new(bucket, config, Box::new(world), metadata)
+    }
+}
+
+fn live(site: &Arc<Site>, scenario: &mut Vec<(Time, Action)>) -> Result<(), Violation> {
+    let (executor, bucket) = (&site.executor, &site.bucket);
+    executor.spawn(Box::pin(node::serve(site.clone())));
+    executor.block_on(async {
+        faults::inject(site, scenario).await;
+        ending::run(site).await
+    })?;
+    site.world(|world| executor.coverage.lock().add(&world.coverage));
+    if executor.one_in(2) {
+        // The disaster was in the middle of the faults, and perhaps of an upload or an expiry pass.
+        bucket.with(|it| it.checker.objects = it.objects_at(executor.within(LENGTH / 2..LENGTH)));
+    }
+    let Some(selected) = executor.block_on(selection::select(bucket))? else {
+        executor.hit("no point to restore");
+        return Ok(());
+    };
+    let result = executor.block_on(restore::run(bucket, &selected));
+    result.map_err(|it| Violation(format!("in a restore of {}: {it}", selected.point.id.object())))
+}

@@ -1,0 +1,133 @@
+//! A cluster that takes backups: its world, its workload and its metadata, which all its tasks share.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use vltava_protocol::ids::Timestamp;
+use vltava_remote::cluster::Settings;
+use vltava_remote::coordinator::Handle;
+
+use super::bucket::Bucket;
+use super::checker::Step;
+use super::executor::Executor;
+use super::metadata::Metadata;
+use crate::coordinators::Workload;
+use crate::coordinators::faults::NODES;
+use crate::network::{NodeId, Time};
+use crate::world::{TICK, World};
+
+/// The time of an exact wall clock at the start of a history.
+const START: Timestamp = Timestamp(1_800_000_000_000);
+
+/// What is constant in one history.
+#[derive(Clone, Copy)]
+pub(super) struct Config {
+    pub(super) interval: Time,
+    pub(super) retention: Time,
+    /// How much faster than their timers the clocks of the nodes run, so that owner tokens are rotated.
+    pub(super) pace: i64,
+    pub(super) settings: Settings,
+    pub(super) pack_bytes: usize,
+    /// Whether a cut link blocks only Raft. Then a coordinator reaches deposed leaders.
+    pub(super) has_separate_links: bool,
+}
+
+impl Config {
+    pub(super) fn random(executor: &Executor) -> Self {
+        let (interval, retention) =
+            (executor.within(10..16) * TICK, executor.within(25..50) * TICK);
+        let pace = executor.one_of(&[1_i64, 10, 50]);
+        let settings = Settings {
+            interval_ms: interval as i64 * pace,
+            retention_ms: retention as i64 * pace,
+            freeze_max_ms: executor.within(TICK..3 * TICK),
+            increment_bytes_min: executor.one_of(&[0, u64::MAX]),
+            interim_interval: Duration::from_secs(3),
+        };
+        let pack_bytes = executor.one_of(&[2_000, 8_000, 30_000]);
+        Self {
+            interval,
+            retention,
+            pace,
+            settings,
+            pack_bytes,
+            has_separate_links: executor.one_in(2),
+        }
+    }
+}
+
+pub(super) struct Site {
+    pub(super) executor: Arc<Executor>,
+    pub(super) bucket: Bucket,
+    pub(super) config: Config,
+    state: Mutex<State>,
+}
+
+pub(super) struct State {
+    pub(super) workload: Box<dyn Workload>,
+    pub(super) metadata: Metadata,
+    /// How far the wall clock of each node is ahead.
+    pub(super) clock_errors_ms: [i64; NODES],
+    /// The handle of the newest coordinator.
+    pub(super) handle: Arc<Handle>,
+    /// Whether the workload is paused.
+    pub(super) is_idle: bool,
+    pub(super) is_stopped: bool,
+}
+
+impl Site {
+    pub(super) fn new(
+        bucket: Bucket,
+        config: Config,
+        workload: Box<dyn Workload>,
+        metadata: Metadata,
+    ) -> Arc<Self> {
+        let state = Mutex::new(State {
+            workload,
+            metadata,
+            clock_errors_ms: [0; NODES],
+            handle: Arc::new(Handle::new(0)),
+            is_idle: false,
+            is_stopped: false,
+        });
+        Arc::new(Self { executor: bucket.executor.clone(), bucket, config, state })
+    }
+
+    /// Brings the world to the executor's time, and runs `call` as an event of it.
+    pub(super) fn with<R>(&self, call: impl FnOnce(&mut State) -> R) -> R {
+        let state = &mut *self.state.lock();
+        self.executor.check(state.workload.world().run_until(self.executor.now()));
+        let result = call(state);
+        self.executor.check(state.workload.world().end_event());
+        result
+    }
+
+    /// Like [`Self::with`], for the world alone.
+    pub(super) fn world<R>(&self, call: impl FnOnce(&mut World) -> R) -> R {
+        self.with(|state| call(state.workload.world()))
+    }
+
+    pub(super) fn steady_ms(&self) -> i64 {
+        self.executor.now() as i64 * self.config.pace
+    }
+
+    pub(super) fn wall_clock(&self, node: NodeId) -> Timestamp {
+        Timestamp(START.0 + self.steady_ms() + self.state.lock().clock_errors_ms[node])
+    }
+
+    /// Tells the checker what is committed now, at a cut of the coordinator on `node`.
+    pub(super) fn record_step(&self, node: NodeId) {
+        let time = self.wall_clock(node);
+        let step = self.with(|State { workload, metadata, .. }| {
+            let continuation = workload.continuation();
+            let world = workload.world();
+            let image = metadata.image(world, world.models[metadata.group].end_offset());
+            let groups = world.cluster.groups.iter().zip(&world.models);
+            let groups =
+                groups.map(|(group, model)| (group.durability, Arc::new(model.saved()))).collect();
+            Step { at: world.now(), time, image, groups, continuation }
+        });
+        self.bucket.with(|it| it.checker.steps.push(Arc::new(step)));
+    }
+}
