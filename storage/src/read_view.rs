@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::RwLock;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
-use vltava_protocol::record::batch::BatchHeader;
+use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader};
 
 use crate::bugs::{Bug, planted};
 use crate::error::{ReadError, damaged};
@@ -23,6 +23,9 @@ use crate::slice::LogSlice;
 use crate::walk::Access;
 
 pub use crate::index::AbortedTransaction;
+
+/// The most batches that [`ReadView::after_empty_batches`] passes.
+const PASSED_BATCHES_MAX: usize = 1_000;
 
 /// Where a log publishes its view. The lock is held only to copy a few words.
 #[derive(Debug)]
@@ -137,6 +140,32 @@ impl ReadView {
             }
         }
         Ok(slices)
+    }
+
+    /// Narrows the range of a [read](Self::read), so that it begins with a batch that has records. It ends
+    /// with the segment of that batch, because the next one may begin with skipped offsets.
+    pub fn after_empty_batches(&self, range: Range<Offset>) -> Result<Range<Offset>, ReadError> {
+        let (mut from, limit, mut passed) = (range.start, range.end.min(self.high_watermark), 0);
+        if from < self.log_start_offset || from >= limit {
+            return Ok(range);
+        }
+        for (segment, start) in self.segments_from(from) {
+            let begin = segment.index.read().before_offset(start.max(segment.header.base_offset));
+            let mut cursor = self.cursor(segment, begin)?;
+            let is_needed = |it: &BatchHeader| it.end_offset() > start && !it.is_internal();
+            while let Some(header) = cursor.here_if(is_needed)? {
+                if is_needed(&header) {
+                    // A damaged count must not hide records, so the size decides.
+                    let is_empty = header.size() == BATCH_HEADER_BYTES;
+                    if !is_empty || from >= limit || passed == PASSED_BATCHES_MAX {
+                        return Ok(from..limit.min(cursor.end().offset));
+                    }
+                    (from, passed) = (header.end_offset(), passed + 1);
+                }
+                cursor.pass(&header);
+            }
+        }
+        Ok(from..limit)
     }
 
     /// The aborted transactions that may have records in the slices of a read from `from` on, by their first

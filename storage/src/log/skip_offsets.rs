@@ -127,6 +127,28 @@ mod tests {
     }
 
     #[test]
+    fn read_can_avoid_skipped_offsets() {
+        let mut builder = BatchBuilder::new(Codec::None, None);
+        let skip = builder.build_spanning(&BatchFields::default(), 999_999_999).unwrap();
+        let mut log = Harness::new(1, small());
+        log.append(&[client_batch(3, 10, 100), skip.clone(), skip.clone(), skip]).unwrap();
+        log.append(&[client_batch(2, 10, 200)]).unwrap();
+        log.commit(log.last_index());
+        let (view, next) = (log.log.view().read(), 3 * OFFSETS_SKIPPED + 3);
+        for (from, limit, expected) in [
+            (1, next + 2, (1, 3)),
+            (3, next + 2, (next, next + 2)),
+            (70, next + 2, (next, next + 2)),
+            (3, next, (next, next)),
+            (next + 1, next + 2, (next + 1, next + 2)),
+            (-1, next, (-1, next)),
+        ] {
+            let range = view.after_empty_batches(Offset(from)..Offset(limit)).unwrap();
+            assert_eq!((range.start.0, range.end.0), expected, "from {from} to {limit}");
+        }
+    }
+
+    #[test]
     fn loss_skips_a_billion_offsets_and_passes_exactly_one_multiple_of_a_billion() {
         for end in [0, 1, 999_999_995, 1_000_000_000, 7_999_999_999] {
             let next = next_after_loss(Offset(end)).0;

@@ -21,6 +21,10 @@
 //!
 //! **Quotas** can make a response smaller, or leave it without records: see [`crate::throttle`].
 //!
+//! **Empty batches.** kafka-go returns to offset 1 if a response has only batches without records, and panics
+//! at consecutive ones. Every restored partition has them, so its requests do not get those that skip
+//! offsets. Other clients need them, because their position must reach the end of the log.
+//!
 //! **Versions.** Sessions ([`crate::sessions::fetch`]) exist from version 7, topic ids replace names from
 //! version 13.
 
@@ -44,7 +48,7 @@ use crate::backlog::Charged;
 use crate::connection::{Reply, Stage};
 use crate::context::{ENTRY_BYTES, RequestContext};
 use crate::sessions::fetch::{
-    EPOCH_INITIAL, FetchContext, PartitionFetch, PartitionKey, SESSION_NONE, TopicKey,
+    EPOCH_FINAL, EPOCH_INITIAL, FetchContext, PartitionFetch, PartitionKey, SESSION_NONE, TopicKey,
 };
 
 mod read;
@@ -61,6 +65,8 @@ const TOPIC_IDS_FROM: i16 = 13;
 const RACK_FROM: i16 = 11;
 /// First version with the replica id in a tagged field.
 const REPLICA_STATE_FROM: i16 = 15;
+/// kafka-go sends this version without a session. So may Sarama, which does not expose its position.
+const KAFKA_GO_VERSION: i16 = 10;
 
 /// Opens the session and reads. Returns once the request's place in the order is fixed.
 pub async fn start(cx: RequestContext, body: Bytes) -> Stage {
@@ -159,6 +165,7 @@ struct Fetch {
     targets: Vec<Result<Arc<Partition>, ErrorCode>>,
     isolation: Isolation,
     rack: Option<String>,
+    avoids_empty_batches: bool,
     budget: Budget,
     min_bytes: usize,
     deadline: Option<Instant>,
@@ -209,6 +216,8 @@ impl Fetch {
             isolation: Isolation::from_wire(request.isolation_level),
             rack: Some(request.rack_id.to_string())
                 .filter(|rack| cx.api_version >= RACK_FROM && !rack.is_empty()),
+            avoids_empty_batches: cx.api_version == KAFKA_GO_VERSION
+                && request.session_epoch == EPOCH_FINAL,
             budget,
             min_bytes: size(request.min_bytes).min(max_bytes),
             deadline: (wait > 0).then(|| cx.begun + cx.wait_max(Duration::from_millis(wait))),
@@ -224,6 +233,7 @@ impl Fetch {
             access: &self.cx,
             knows_followers: self.cx.api_version >= RACK_FROM,
             rack: self.rack.as_deref(),
+            avoids_empty_batches: self.avoids_empty_batches,
         };
         let pairs = self.context.partitions().iter().zip(&self.targets);
         pairs

@@ -107,6 +107,18 @@ fn older_point_assigns_no_offset_twice() -> Tested {
     target.run("restore finish")?;
     for (topic, expected) in [("saved", vec!["first", "next"]), ("unsaved", vec!["next"])] {
         let mut leader = requests::leader(&target.bootstrap, topic, 0)?;
+        // Only a request like those of kafka-go does not get the empty batches.
+        for (version, session_epoch, is_empty) in [(10, -1, true), (10, 0, false), (11, -1, false)]
+        {
+            let request = requests::fetch_request(topic, 1).with_session_epoch(session_epoch);
+            let fetched = leader.call(version, &request)?.responses.remove(0).partitions.remove(0);
+            assert_eq!(fetched.error_code, 0);
+            assert_eq!(
+                fetched.records.unwrap_or_default().is_empty(),
+                is_empty,
+                "version {version}"
+            );
+        }
         let batch = RawBatch::of_value("next", now_ms()).encode();
         let appended = requests::produce(&mut leader, topic, batch)?;
         assert!(appended.base_offset > i64::from(i32::MAX) + OFFSETS_SKIPPED, "{appended:?}");

@@ -156,6 +156,8 @@ pub(super) struct Reader<'a> {
     pub(super) knows_followers: bool,
     /// The client's rack.
     pub(super) rack: Option<&'a str>,
+    /// Whether a batch without records may break the client.
+    pub(super) avoids_empty_batches: bool,
 }
 
 impl Reader<'_> {
@@ -216,7 +218,10 @@ pub(super) fn read(
         return read;
     }
     let (most, at_least_one) = budget.grant(fetch.max_bytes);
-    match view.read(fetch.fetch_offset, isolation.limit(&view), most, at_least_one) {
+    let range = fetch.fetch_offset..isolation.limit(&view);
+    let range =
+        if reader.avoids_empty_batches { view.after_empty_batches(range) } else { Ok(range) };
+    match range.and_then(|range| view.read(range.start, range.end, most, at_least_one)) {
         Ok(slices) => {
             read.bytes = slices.iter().map(LogSlice::len).sum();
             if isolation == Isolation::ReadCommitted && read.bytes > 0 {
