@@ -384,8 +384,7 @@ impl Partitions {
             };
             let tp = identity.tp.clone();
             let checked = self.log_dir.check_not_deleted(image, replica);
-            let checked =
-                checked.and_then(|()| self.check_loaded(image, topic, partition, replica));
+            let checked = checked.and_then(|()| self.check_loaded(image, partition, replica));
             let opened = checked.and_then(|()| self.open(identity.clone(), partition, &config));
             let opened = match opened {
                 Err(OpenError::Recover(damage @ RecoverError::Damaged { .. })) => {

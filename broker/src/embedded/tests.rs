@@ -370,7 +370,7 @@ async fn founder_that_cannot_be_loaded_is_reported_and_does_not_start_empty() {
     let node = broker.node();
     commit(node, &restore_in(Some(Phase::Importing))).await;
     let topic = MetadataRecord::Topic {
-        name: "t".to_owned(),
+        name: "__consumer_offsets".to_owned(),
         id: TopicId(uuid::Uuid::from_u128(7)),
         partitions: vec![vec![(node.follower.image().next_replica_id, node.node_id.0)]],
         config: [].into(),
@@ -393,7 +393,7 @@ async fn founder_that_cannot_be_loaded_is_reported_and_does_not_start_empty() {
     assert!(node.partitions.unopened().is_empty(), "waiting is no failure of the replica");
 
     commit(node, &restore_in(Some(Phase::Recovering))).await;
-    assert!(node.partitions.get("t", PartitionIndex(0)).is_none());
+    assert!(node.partitions.get("__consumer_offsets", PartitionIndex(0)).is_none());
     assert!(node.partitions.unopened()[0].error.contains("restore into a new cluster"));
 }
 

@@ -7,7 +7,7 @@
 
 use super::{Balance, ControlError, Decision};
 use crate::config::BrokerConfig;
-use crate::image::{MetadataImage, TopicKind};
+use crate::image::MetadataImage;
 use crate::records::MetadataRecord;
 use crate::restore::{Phase, Restore};
 
@@ -101,10 +101,9 @@ fn allowed_from(record: &MetadataRecord) -> Phase {
         | Record::LoginSecret(_)
         | Record::Audit { .. }
         | Record::Restore { .. } => Phase::Importing,
-        // Coordinators create their topics on demand.
-        Record::Topic { name, .. } if TopicKind::of(name).is_internal() => Phase::Recovering,
         // A move would copy a log that is not loaded. Audit events wait for the restored topic.
         Record::Replicas { .. } | Record::AuditCopied { .. } => Phase::Recovering,
+        // Until then all topics are restored ones, so nodes know that no founder may start empty.
         Record::Topic { .. }
         | Record::Partitions { .. }
         | Record::TopicDeleted { .. }

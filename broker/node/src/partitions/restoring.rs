@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use vltava_metadata::MetadataImage;
-use vltava_metadata::image::{PartitionImage, TopicImage};
+use vltava_metadata::image::PartitionImage;
 use vltava_metadata::restore::Phase;
 use vltava_protocol::ids::{PartitionIndex, TopicPartition};
 use vltava_remote::pack::PartitionKey;
@@ -45,17 +45,14 @@ impl Partitions {
             || image.is_restoring_before(Phase::Recovering) && !self.log_dir.has_members(replica)
     }
 
-    /// Fails if a founder lacks the log that it has loaded, as in an older copy of the directory. Internal
-    /// topics are not checked, because they may also be new.
+    /// Fails if a founder lacks the log that it has loaded, as in an older copy of the directory.
     pub(super) fn check_loaded(
         &self,
         image: &MetadataImage,
-        topic: &TopicImage,
         partition: &PartitionImage,
         replica: ReplicaId,
     ) -> Result<(), OpenError> {
-        let is_restored = image.is_restoring_before(Phase::Ready) && !topic.kind().is_internal();
-        if is_restored
+        if image.is_restoring_before(Phase::Ready)
             && partition.founders.contains(&replica)
             && !self.log_dir.has_members(replica)
         {

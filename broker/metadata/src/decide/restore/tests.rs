@@ -334,7 +334,7 @@ fn other_changes_wait_for_their_phase() {
         (user("ada", 1), Phase::Importing),
         (Record::ProducerIds { next: 1000 }, Phase::Loading),
         (Record::AuditCopied { through: 0 }, Phase::Recovering),
-        (topic(AUDIT_TOPIC, 1, 1, 1), Phase::Recovering),
+        (topic(AUDIT_TOPIC, 1, 1, 1), Phase::Ready),
         (topic("t", 1, 1, 1), Phase::Ready),
     ] {
         for phase in [Phase::Importing, Phase::Loading, Phase::Recovering, Phase::Ready] {
