@@ -180,7 +180,10 @@ fn activity(status: &Status) -> String {
             "filling the replicas of {}, which waits for nodes that are down or full",
             plural(status.unfilled_partitions, "partition")
         ),
-        (Phase::Recovering, _) => "ending the open transactions".to_owned(),
+        (Phase::Recovering, _) if status.unsettled_shards > 0 => {
+            "ending the open transactions".to_owned()
+        }
+        (Phase::Recovering, _) => "waiting until all partitions have a leader".to_owned(),
         (Phase::Ready, _) => {
             "ready: the cluster is read-only until `vltava restore finish`".to_owned()
         }

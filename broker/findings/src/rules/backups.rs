@@ -153,7 +153,7 @@ fn restore(nodes: &[NodeStats], commands: &Commands) -> Option<Finding> {
     if let Some((node, error)) =
         restores().filter_map(|(node, it)| Some((node, it.error.as_ref()?))).min()
     {
-        let cause = format!("Node {node} keeps retrying: {}.", printable(error));
+        let cause = format!("Node {node} cannot continue: {}.", printable(error));
         return Some(finding(Rule::RestoreUnfinished, "The restore is failing", cause, step));
     }
     let cause = if restore.is_ready {

@@ -2,7 +2,7 @@
 
 use vltava_metadata::decide::ControlError;
 use vltava_protocol::ids::TopicPartition;
-use vltava_remote::load::LoadError;
+use vltava_remote::load::{LoadError, TargetError};
 use vltava_remote::manifest::ReadError;
 use vltava_remote::runtime::Interrupted;
 use vltava_remote::store::StoreError;
@@ -43,6 +43,10 @@ impl RestoreError {
             _ if self.is_final() => "restart this node",
             Self::Read(error) if error.is_damage() => OBJECT,
             Self::Load(LoadError::Damaged(_) | LoadError::Store(StoreError::NotFound(_))) => OBJECT,
+            Self::Load(LoadError::Target(
+                _,
+                TargetError::Inconsistent(_) | TargetError::Manifest(_),
+            )) => "restore a point of another generation into a new cluster",
             Self::Open(_, error) if error.is_damage() => {
                 "check the disk, and restore into a new cluster"
             }

@@ -36,8 +36,8 @@ impl Restores {
     /// Why this node makes no progress. The text may name topics and the URL.
     pub fn error(&self) -> Option<String> {
         let (error, loaded) = self.failure.lock().clone()?;
-        // The next attempt may run for hours, so any progress ends the failure.
-        (loaded == self.progress().0).then_some(error)
+        // The next attempt may run for hours, so new progress ends the failure. A repeated base is not new.
+        (self.progress().0 <= loaded).then_some(error)
     }
 
     /// Blocks until the current write has ended, and prevents further ones. Call it before the logs close.
