@@ -85,8 +85,8 @@ pub async fn run(command: RestoreCommand) -> Result<(), CommandError> {
         RestoreCommand::Start(args) => start(args).await,
         RestoreCommand::Status { wait, list: ListArgs { admin, json } } => {
             match read::<Option<Status>>(&admin, &get(&admin, "/restore", TIMEOUT).await?)? {
-                Some(_) if wait => print(follow(&admin).await?, json),
-                Some(status) => print(status, json),
+                Some(_) if wait => print(&follow(&admin).await?, json),
+                Some(status) => print(&status, json),
                 None if wait => Err(CommandError::failed(NO_RESTORE)),
                 None if json => output::json(&json!({ "restore": null })),
                 None => output::line(NO_RESTORE),
@@ -118,7 +118,7 @@ async fn start(args: StartArgs) -> Result<(), CommandError> {
         })?;
     let point: PointId = read(&admin, &response)?;
     output::warn(&format!("restoring point {} of {}", point.serial, time::show(point.time)));
-    print(follow(&admin).await?, json)
+    print(&follow(&admin).await?, json)
 }
 
 /// Waits until the restore is ready. Fails if a problem lasts, and nothing progresses meanwhile.
@@ -197,13 +197,9 @@ fn problems(status: &Status) -> Vec<String> {
         .collect()
 }
 
-fn print(mut status: Status, as_json: bool) -> Result<(), CommandError> {
-    // The metadata has the name of the point's manifest.
-    if let Some(id) = PointId::of_object(&status.restore.point) {
-        status.restore.point = id.serial.to_string();
-    }
+fn print(status: &Status, as_json: bool) -> Result<(), CommandError> {
     if as_json {
-        return output::json(&status);
+        return output::json(status);
     }
     let restore = &status.restore;
     output::line(&format!(
@@ -216,8 +212,8 @@ fn print(mut status: Status, as_json: bool) -> Result<(), CommandError> {
         output::line(&format!("topics: {}", output::list(topics)))?;
     }
     restore.notes.iter().try_for_each(|note| output::line(&format!("note: {note}")))?;
-    problems(&status).iter().try_for_each(|it| output::line(&format!("problem: {it}")))?;
-    output::line(&activity(&status))
+    problems(status).iter().try_for_each(|it| output::line(&format!("problem: {it}")))?;
+    output::line(&activity(status))
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use vltava_protocol::ids::Timestamp;
 pub struct Restore {
     /// The location of the backup, including the id of the source cluster.
     pub url: String,
-    /// The name of the restore point's manifest.
+    /// The id of the restore point.
     pub point: String,
     /// When the point was taken.
     pub time: Timestamp,

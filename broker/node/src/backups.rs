@@ -121,16 +121,9 @@ impl fmt::Debug for Backups {
     }
 }
 
-/// Runs a coordinator whenever this node leads group 0, until it is dropped.
-#[derive(Debug)]
-pub struct BackupTask {
-    _task: Task,
-}
-
-impl BackupTask {
-    pub fn start(node: &Arc<Node>) -> Self {
-        Self { _task: Task(tasks::spawn(follow_leadership(node.clone()))) }
-    }
+/// Runs a coordinator whenever this node leads group 0.
+pub fn spawn(node: &Arc<Node>) -> Task {
+    Task(tasks::spawn(follow_leadership(node.clone())))
 }
 
 async fn follow_leadership(node: Arc<Node>) {

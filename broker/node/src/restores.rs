@@ -22,7 +22,7 @@ use vltava_remote::catalog::Wanted;
 use vltava_remote::names::PointId;
 
 use self::backup::Backup;
-pub use self::driver::RestoreDriver;
+pub use self::driver::spawn;
 pub use self::local::Restores;
 pub use self::progress::{Report, ReportRestore, Status, report};
 use crate::Node;
@@ -53,7 +53,7 @@ pub async fn start(
     let point = backup.point.id;
     let restore = Restore {
         url: backup.url.to_string(),
-        point: point.object(),
+        point: point.serial.to_string(),
         time: point.time,
         notes: backup.notes(topics.as_ref()),
         topics,

@@ -105,7 +105,7 @@ where
 
 /// Dropping this aborts the task.
 #[derive(Debug)]
-pub(crate) struct Task(pub(crate) JoinHandle<()>);
+pub struct Task(pub(crate) JoinHandle<()>);
 
 impl Drop for Task {
     fn drop(&mut self) {

@@ -344,7 +344,7 @@ async fn abandoned_request_does_not_affect_others() {
 fn restore_in(phase: Option<Phase>) -> MetadataRecord {
     let state = phase.map(|phase| Restore {
         url: "s3://forbidden/cluster".to_owned(),
-        point: String::new(),
+        point: "1-00000000-1".to_owned(),
         time: Timestamp(7),
         topics: None,
         phase,

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use vltava_monitor::alerts::Alerts;
 use vltava_monitor::collect::Collector;
 use vltava_monitor::collect::series::Recorder;
-use vltava_node::Node;
 use vltava_node::background::audit::AuditWriter;
 use vltava_node::background::cleaner::Cleaner;
 use vltava_node::background::indexer::Indexer;
@@ -13,9 +12,9 @@ use vltava_node::background::registry::RegistryKeeper;
 use vltava_node::background::rollout::ReadinessCheck;
 use vltava_node::background::scrubber::Scrubber;
 use vltava_node::background::threads::Housekeeper;
-use vltava_node::backups::BackupTask;
-use vltava_node::restores::RestoreDriver;
 use vltava_node::statements::StatementTasks;
+use vltava_node::tasks::Task;
+use vltava_node::{Node, backups, restores};
 
 /// The background tasks of a node. Dropping this stops them.
 pub(super) type BackgroundTasks = (
@@ -27,10 +26,9 @@ pub(super) type BackgroundTasks = (
     StatementTasks,
     RegistryKeeper,
     AuditWriter,
-    RestoreDriver,
     ReadinessCheck,
     Indexer,
-    BackupTask,
+    [Task; 2],
 );
 
 pub(super) fn start(node: &Arc<Node>, collector: &Collector) -> BackgroundTasks {
@@ -44,10 +42,9 @@ pub(super) fn start(node: &Arc<Node>, collector: &Collector) -> BackgroundTasks 
         StatementTasks::start(node),
         RegistryKeeper::start(node),
         AuditWriter::start(node),
-        RestoreDriver::start(node),
         ReadinessCheck::start(node),
         Indexer::start(node),
-        BackupTask::start(node),
+        [backups::spawn(node), restores::spawn(node)],
     )
 }
 

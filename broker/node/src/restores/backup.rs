@@ -11,7 +11,7 @@ use vltava_protocol::ids::PartitionIndex;
 use vltava_remote::catalog::{Catalog, Choice, Point, Wanted};
 use vltava_remote::load::Target;
 use vltava_remote::manifest::{Highest, ReadError};
-use vltava_remote::names::PointId;
+use vltava_remote::names::{PointId, Serial};
 use vltava_remote::pack::PartitionKey;
 use vltava_remote::store::Store;
 use vltava_storage::log::PartitionLog;
@@ -58,6 +58,9 @@ impl Backup {
                 return Err(newest.map_or(RestoreError::NoPoint, RestoreError::Unusable));
             };
             let (highest, unreadable) = catalog.highest(&point).await?;
+            for error in &unreadable {
+                tracing::warn!(%error, "cannot read the highest offsets and ids of another restore point");
+            }
             Ok(Self { url, store: store.clone(), point, passed_over, highest, unreadable })
         };
         stores.threads.run(Box::pin(read)).await?
@@ -68,20 +71,8 @@ impl Backup {
         stores: &Arc<Stores>,
         restore: &Restore,
     ) -> Result<Self, RestoreError> {
-        let url = stores.restore_url(&restore.url)?;
-        let id = PointId::of_object(&restore.point).ok_or(RestoreError::NoPoint)?;
-        let store = stores.open(&url);
-        let read = async move {
-            let mut catalog = Catalog::list(&*store).await?;
-            let point = catalog.read(id).await?;
-            let (highest, unreadable) = catalog.highest(&point).await?;
-            for error in &unreadable {
-                tracing::warn!(%error, "cannot read the highest offsets and ids of another restore point");
-            }
-            let (store, passed_over) = (store.clone(), Vec::new());
-            Ok::<_, RestoreError>(Self { url, store, point, passed_over, highest, unreadable })
-        };
-        stores.threads.run(Box::pin(read)).await?
+        let serial = Serial::parse(&restore.point).ok_or(RestoreError::NoPoint)?;
+        Self::choose(stores, &restore.url, Wanted::Point(serial), true).await
     }
 
     /// The metadata to import.

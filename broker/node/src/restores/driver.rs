@@ -19,22 +19,14 @@ use crate::coordinator::settle::settle_transactions;
 use crate::partitions::restoring::Unloaded;
 use crate::tasks::{self, Task};
 
-/// Dropping this stops the task.
-#[derive(Debug)]
-pub struct RestoreDriver {
-    _task: Task,
-}
-
-impl RestoreDriver {
-    pub fn start(node: &Arc<Node>) -> Self {
-        let node = Arc::clone(node);
-        let task = tasks::spawn(async move {
-            if let Err(error) = run(&node).await {
-                node.restores.note_failure(&error);
-            }
-        });
-        Self { _task: Task(task) }
-    }
+/// Starts the task, which waits for a restore.
+pub fn spawn(node: &Arc<Node>) -> Task {
+    let node = Arc::clone(node);
+    Task(tasks::spawn(async move {
+        if let Err(error) = run(&node).await {
+            node.restores.note_failure(&error);
+        }
+    }))
 }
 
 async fn run(node: &Arc<Node>) -> Result<(), RestoreError> {

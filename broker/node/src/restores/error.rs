@@ -41,8 +41,11 @@ impl RestoreError {
             none, find another point with `vltava backup verify`, and restore it into a new cluster";
         let remedy = match self {
             _ if self.is_final() => "restart this node",
-            Self::Read(error) if error.is_damage() => OBJECT,
-            Self::Load(LoadError::Damaged(_) | LoadError::Store(StoreError::NotFound(_))) => OBJECT,
+            Self::NoPoint
+            | Self::Unusable(_)
+            | Self::Load(LoadError::Damaged(_) | LoadError::Store(StoreError::NotFound(_))) => {
+                OBJECT
+            }
             Self::Load(LoadError::Target(
                 _,
                 TargetError::Inconsistent(_) | TargetError::Manifest(_),
