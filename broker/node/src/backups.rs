@@ -147,8 +147,11 @@ async fn follow_leadership(node: Arc<Node>) {
                 waiter.notified().await;
             }
         };
+        // The points from before a restore have only an empty cluster. A new coordinator takes one at once.
+        let was_restoring = node.follower.is_restoring();
         tokio::select! {
             () = deposed => {}
+            () = node.follower.until(|| node.follower.is_restoring() != was_restoring) => {}
             () = coordinate(&node, &term) => {}
         }
         let damage = node.backups.damage();

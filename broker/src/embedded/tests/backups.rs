@@ -6,10 +6,11 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 use vltava_findings::overview::Overview;
 use vltava_findings::rules::{Commands, Rule};
+use vltava_metadata::restore::Phase;
 use vltava_monitor::collect::Collector;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
 
-use super::{LIMIT, send};
+use super::{LIMIT, commit, restore_in, send};
 use crate::{Broker, Config};
 
 /// Waits until the overview of `vltava doctor` meets a condition.
@@ -33,7 +34,7 @@ fn hourly() -> Config {
 }
 
 #[tokio::test]
-async fn periodic_backup_appears_in_the_overview_and_the_metrics() {
+async fn periodic_backup_is_reported_and_is_repeated_right_after_a_restore() {
     let store = tempfile::tempdir().unwrap();
     let config = hourly().set("store.url", &format!("file://{}", store.path().display()));
     let broker = Broker::start_async(config).await.unwrap();
@@ -41,6 +42,13 @@ async fn periodic_backup_appears_in_the_overview_and_the_metrics() {
     let metrics = broker.node().metrics.encode();
     assert!(metrics.contains("\nvltava_backup_age_seconds "), "{metrics}");
     assert!(broker.node().backups.freezes.counts().iter().sum::<u64>() > 0);
+
+    let newest = || broker.node().backups.status().and_then(|(.., status)| status.newest_complete);
+    let before = newest();
+    commit(broker.node(), &restore_in(Some(Phase::Ready))).await;
+    until(&broker, |overview| overview.backup.is_none()).await;
+    commit(broker.node(), &restore_in(None)).await;
+    until(&broker, |_| newest() > before).await;
 }
 
 #[tokio::test]
