@@ -113,7 +113,11 @@ fn check_store(store: &Path, clients: &Clients, nodes: usize) -> Tested {
 /// Starts nodes whose clocks continue at `time_ms`, so that no timer or session has expired.
 fn start(dir: &Path, nodes: usize, url: &str, time_ms: i64) -> Tested<(Site, Cli)> {
     let machine = Machine { ahead_ms: time_ms - now_ms(), boot_id: "another boot" };
-    let site = Site::start_with(BINARY, dir, nodes, Some(machine), |it| with_store(it, url))?;
+    let site = Site::start_with(BINARY, dir, nodes, Some(machine), |options| {
+        // A restore rolls the active segments. Compaction would then remove the earlier rows of tables,
+        // which the listings have in order to show that each result is written exactly once.
+        with_store(options, url).set("log.cleaner.min.cleanable.ratio", "1")
+    })?;
     let cli = Cli { bootstrap: site.bootstrap.clone(), url: url.to_owned() };
     Ok((site, cli))
 }
