@@ -86,7 +86,10 @@ impl Stores {
     pub fn restore_url(&self, text: &str) -> Result<StoreUrl, StoreError> {
         let url = text.parse::<StoreUrl>().map_err(failed)?;
         if !self.config.restore_urls.iter().any(|allowed| url.is_under(allowed)) {
-            return Err(failed(format!("{url} is not under any URL in store.restore.urls")));
+            return Err(failed(format!(
+                "{url} is not under any URL in store.restore.urls; add it on each node of the new \
+                 cluster, and restart them"
+            )));
         }
         Ok(url)
     }

@@ -29,7 +29,10 @@ pub fn start(
     check_target(image, &source.image)?;
     for name in restore.topics.iter().flatten() {
         if source.image.topic(name).is_none_or(|topic| topic.kind().belongs_to_pipeline()) {
-            return Err(rejection(format!("the restore point has no data topic {name:?}")));
+            return Err(rejection(format!(
+                "the restore point has no data topic {name:?}; if it was deleted, choose an earlier \
+                 point with --at"
+            )));
         }
     }
     let mut restore = Restore { phase: Phase::Importing, ..restore };
@@ -125,9 +128,13 @@ fn check_target(image: &MetadataImage, source: &MetadataImage) -> Result<(), Con
             source.version
         )));
     }
-    let reason = if image.cluster_id == source.cluster_id {
-        "has written the restore point".to_owned()
-    } else if let Some(topic) = image.topics().find(|topic| !topic.kind().is_internal()) {
+    if image.cluster_id == source.cluster_id {
+        return Err(rejection(
+            "this cluster has written the restore point: restore into a new cluster. If this is the \
+             new one, --from must end with the id of the original",
+        ));
+    }
+    let reason = if let Some(topic) = image.topics().find(|topic| !topic.kind().is_internal()) {
         format!("has the topic {}", topic.name)
     } else if let Some(name) = image.statements.keys().next() {
         format!("has the pipeline {name}")
