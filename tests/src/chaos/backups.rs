@@ -16,12 +16,14 @@ use super::schedule::Fault;
 use super::site::Site;
 use super::workloads::Restore;
 use super::{Round, message, watchdog};
-use crate::harness::{Tested, eventually, now_ms};
+use crate::harness::{Tested, now_ms, until};
 
 /// A user who is added after the last point that may be restored.
 const LOST_USER: &str = "lost-user";
 /// The longest time from the start of a restore to its fault.
-const FAULT_DELAY_MS_MAX: u64 = 2_000;
+const FAULT_DELAY_MAX: Duration = Duration::from_secs(5);
+/// That time is halved less often than this. Most delays are short, because the first phases are.
+const FAULT_DELAY_HALVINGS: u16 = 9;
 
 /// The output of `vltava backup verify --json`.
 #[derive(Deserialize)]
@@ -79,7 +81,7 @@ impl Round<'_> {
         self.nodes.replace(count)?;
         let (begun_ms, start) = (now_ms(), format!("restore start --from {url} --at {}", point.id));
         if let Some(fault) = fault {
-            let delay = Duration::from_millis(u64::from(choice) % FAULT_DELAY_MS_MAX);
+            let delay = FAULT_DELAY_MAX / 2_u32.pow(u32::from(choice % FAULT_DELAY_HALVINGS));
             start_with_fault(site, self.nodes, &start, fault, delay)?;
         } else {
             run(site, &start)?;
@@ -116,10 +118,13 @@ fn start_with_fault(
     };
     thread::scope(|scope| -> Tested {
         let command = scope.spawn(|| run(site, start));
-        eventually("the restore begins", || Ok(command.is_finished() || !phase()?.is_null()))?;
+        let first = until("the restore begins", || {
+            let current = phase()?;
+            Ok((command.is_finished() || !current.is_null()).then_some(current))
+        })?;
         thread::sleep(delay);
         let has_ended = command.is_finished();
-        println!("        the fault happens in the phase {}", phase()?);
+        println!("        the fault happens {delay:?} after the phase was {first}");
         nodes.inject(fault, || Ok(()))?;
         match command.join().map_err(|_| "the operator panicked")? {
             Err(failed) if has_ended => return Err(failed),

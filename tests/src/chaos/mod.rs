@@ -167,6 +167,7 @@ impl Round<'_> {
     fn check(&mut self) -> Tested {
         let continued = self.await_progress();
         self.nodes.check_running().and(continued)?;
+        println!("        every workload continues; the audits begin");
         self.nodes.await_coordinators()?;
         self.workloads.audit(self.site)
     }

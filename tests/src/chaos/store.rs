@@ -12,8 +12,8 @@ const SETTINGS: [(&str, &str); 3] = [
     // All nodes and clients share one machine, which may be busy.
     ("backup.freeze.max.ms", "2000"),
     ("backup.interval.ms", "5000"),
-    // Generations begin and expire within a round.
-    ("backup.retention.ms", "120000"),
+    // The first generation expires after twice this time, which must be less than that between two restores.
+    ("backup.retention.ms", "60000"),
 ];
 
 pub(super) struct Store {
