@@ -105,10 +105,7 @@ impl Stores {
         if prefix.has(CLUSTER).await? {
             return Ok(url.clone());
         }
-        let mut children =
-            prefix.request("list", "", |it, _| async move { it.children().await }).await?;
-        children.retain(|child| is_name(child));
-        children.sort_unstable();
+        let children = prefix.children().await?;
         if children.len() > CANDIDATES_MAX {
             return Err(failed(format!(
                 "{url} has too many entries; append the id of a cluster to it"
@@ -130,6 +127,18 @@ impl Stores {
                 ids.join(", ")
             ))),
         }
+    }
+
+    /// Returns the prefixes in `store.url` that may have the backup of a cluster.
+    pub async fn neighbors(self: &Arc<Self>) -> Result<Vec<StoreUrl>, StoreError> {
+        let Some(url) = &self.config.url else { return Ok(Vec::new()) };
+        let children = Prefix::new(self, url).children().await?;
+        if children.len() > CANDIDATES_MAX {
+            return Err(failed(format!(
+                "{url} has too many entries to search it for other clusters"
+            )));
+        }
+        children.iter().map(|child| url.join(child).map_err(failed)).collect()
     }
 
     fn backend(&self, url: &StoreUrl) -> Result<Arc<dyn Backend>, StoreError> {
@@ -170,6 +179,14 @@ struct Prefix {
 impl Prefix {
     fn new(stores: &Arc<Stores>, url: &StoreUrl) -> Self {
         Self { stores: stores.clone(), url: url.clone(), backend: Arc::default() }
+    }
+
+    async fn children(&self) -> Result<Vec<String>, StoreError> {
+        let mut children =
+            self.request("list", "", |it, _| async move { it.children().await }).await?;
+        children.retain(|child| is_name(child));
+        children.sort_unstable();
+        Ok(children)
     }
 
     /// It reads the object, because the response to a HEAD request does not say why it has failed.

@@ -216,11 +216,31 @@ impl<'a> Catalog<'a> {
         &mut self,
         restored: &Point,
     ) -> Result<(Highest, Vec<ReadError>), ReadError> {
-        let (mut highest, mut unreadable) = (Highest::default(), Vec::new());
+        let mut highest = Highest::default();
         highest.include(&restored.state);
         if planted(Bug::OffsetsSkippedFromOlderPoint) {
-            return Ok((highest, unreadable));
+            return Ok((highest, Vec::new()));
         }
+        let unreadable = self.raise(&mut highest).await?;
+        Ok((highest, unreadable))
+    }
+
+    /// Raises `highest` to the numbers of this cluster if its newest point has one of those partitions. Only
+    /// a restore gives two clusters the same topic id. Returns the errors of unreadable manifests.
+    pub async fn raise_if_related(
+        &mut self,
+        highest: &mut Highest,
+    ) -> Result<Vec<ReadError>, ReadError> {
+        let Some(newest) = self.points.last().copied() else { return Ok(Vec::new()) };
+        let mut own = Highest::default();
+        own.include(&read_state(self.store, newest).await?);
+        own.partitions.remove(&PartitionKey::METADATA);
+        let is_related = own.partitions.keys().any(|key| highest.partitions.contains_key(key));
+        if is_related { self.raise(highest).await } else { Ok(Vec::new()) }
+    }
+
+    async fn raise(&mut self, highest: &mut Highest) -> Result<Vec<ReadError>, ReadError> {
+        let mut unreadable = Vec::new();
         // A state includes the numbers of its predecessors, so only the end of each chain is read.
         let mut included = BTreeSet::new();
         for id in self.all_points().await?.into_iter().rev() {
@@ -235,7 +255,7 @@ impl<'a> Catalog<'a> {
             }
             included.extend(self.links[&id].predecessor);
         }
-        Ok((highest, unreadable))
+        Ok(unreadable)
     }
 
     /// Reads all manifests and packs, and returns an error for each that is missing or corrupt. Afterwards,

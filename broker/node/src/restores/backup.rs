@@ -49,7 +49,7 @@ impl Backup {
         accepts_incomplete: bool,
     ) -> Result<Self, RestoreError> {
         let url = stores.resolve(&stores.restore_url(url)?).await?;
-        let store = stores.open(&url);
+        let (store, all_stores) = (stores.open(&url), stores.clone());
         let read = async move {
             let mut catalog = Catalog::list(&*store).await?;
             let Choice { point, passed_over } = catalog.choose(wanted, accepts_incomplete).await?;
@@ -57,7 +57,8 @@ impl Backup {
                 let newest = passed_over.first().map(with_reason);
                 return Err(newest.map_or(RestoreError::NoPoint, RestoreError::Unusable));
             };
-            let (highest, unreadable) = catalog.highest(&point).await?;
+            let (mut highest, mut unreadable) = catalog.highest(&point).await?;
+            unreadable.extend(raise_to_other_restores(&all_stores, &url, &mut highest).await);
             for error in &unreadable {
                 tracing::warn!(%error, "cannot read the highest offsets and ids of another restore point");
             }
@@ -120,6 +121,32 @@ impl Backup {
         ];
         notes.into_iter().flatten().collect()
     }
+}
+
+/// Includes the numbers of the related clusters in `store.url`. An earlier restore of `source` has continued
+/// at the same offsets, so a database sink or a worker would take new records for repeated ones.
+///
+/// Returns the errors instead of failing, because the backup of another cluster must not prevent a restore.
+async fn raise_to_other_restores(
+    stores: &Arc<Stores>,
+    source: &StoreUrl,
+    highest: &mut Highest,
+) -> Vec<ReadError> {
+    let mut urls = match stores.neighbors().await {
+        Ok(urls) => urls,
+        Err(error) => return vec![error.into()],
+    };
+    urls.retain(|url| url != source);
+    let mut errors = Vec::new();
+    for url in urls {
+        let store = stores.open(&url);
+        let unreadable = match Catalog::list(&*store).await {
+            Ok(mut catalog) => catalog.raise_if_related(highest).await,
+            Err(error) => Err(error.into()),
+        };
+        errors.extend(unreadable.unwrap_or_else(|error| vec![error]));
+    }
+    errors
 }
 
 fn with_reason((point, reason): &(PointId, String)) -> String {

@@ -17,6 +17,7 @@ use crate::suite::cli::COMMAND_DEADLINE;
 pub(super) fn add(suite: &mut Suite) {
     suite.add(restored_cluster_is_idle_until_finish_and_then_continues).takes(10, 50);
     suite.add(older_point_assigns_no_offset_twice).takes(5, 30);
+    suite.add(second_restore_skips_the_offsets_of_the_first).takes(5, 30);
     suite.add(deleted_topic_is_copied_back_into_the_running_cluster).takes(8, 40);
 }
 
@@ -123,6 +124,28 @@ fn older_point_assigns_no_offset_twice() -> Tested {
         let appended = requests::produce(&mut leader, topic, batch)?;
         assert!(appended.base_offset > i64::from(i32::MAX) + OFFSETS_SKIPPED, "{appended:?}");
         assert_eq!(target.values(topic)?, expected);
+    }
+    Ok(())
+}
+
+fn second_restore_skips_the_offsets_of_the_first() -> Tested {
+    let (_store, url) = directory()?;
+    let (_source_nodes, source) = start(1, &url)?;
+    source.run("topic create orders")?;
+    source.back_up()?;
+    let list = source.json("backup list --from URL")?;
+    let from = list["url"].as_str().ok_or("no URL")?;
+    let mut used = 0;
+    for _ in 0..2 {
+        let (_target_nodes, target) = start(1, &url)?;
+        target.run(&format!("restore start --from {from}"))?;
+        target.run("restore finish")?;
+        let mut leader = requests::leader(&target.bootstrap, "orders", 0)?;
+        let appended =
+            requests::produce(&mut leader, "orders", RawBatch::of(1, now_ms()).encode())?;
+        assert!(appended.base_offset >= used + OFFSETS_SKIPPED, "{appended:?}");
+        used = appended.base_offset;
+        target.back_up()?;
     }
     Ok(())
 }
