@@ -16,6 +16,7 @@ use crate::bugs::{Bug, planted};
 use crate::error::{ReadError, damaged};
 use crate::ids::{LogIndex, Place};
 use crate::index::BatchStart;
+use crate::log::OFFSETS_SKIPPED;
 use crate::segment::Segment;
 use crate::segment_header::SEGMENT_HEADER_BYTES;
 use crate::segments::{BatchCursor, epochs_of, read_batches};
@@ -145,6 +146,28 @@ impl ReadView {
     /// Narrows the range of a [read](Self::read), so that it begins with a batch that has records. It ends
     /// with the segment of that batch, because the next one may begin with skipped offsets.
     pub fn after_empty_batches(&self, range: Range<Offset>) -> Result<Range<Offset>, ReadError> {
+        self.after_batches(range, |_| false)
+    }
+
+    /// The end of the skipped offsets at the start of `range`, if it seems to begin among some. After
+    /// compaction they are the end of a batch with records, so a reader must not omit that part.
+    pub fn end_of_skipped(&self, range: Range<Offset>) -> Result<Option<Offset>, ReadError> {
+        let from = range.start;
+        let is_far = |end: Offset| end.0.saturating_sub(from.0) >= OFFSETS_SKIPPED / 2;
+        if !is_far(range.end) {
+            return Ok(None);
+        }
+        let rest =
+            self.after_batches(range, |it| it.base_offset < from && is_far(it.end_offset()))?;
+        Ok(is_far(rest.start).then_some(rest.start))
+    }
+
+    /// Like [`Self::after_empty_batches`], but also passes the batches that match.
+    fn after_batches(
+        &self,
+        range: Range<Offset>,
+        matches: impl Fn(&BatchHeader) -> bool,
+    ) -> Result<Range<Offset>, ReadError> {
         let (mut from, limit, mut passed) = (range.start, range.end.min(self.high_watermark), 0);
         if from < self.log_start_offset || from >= limit {
             return Ok(range);
@@ -156,8 +179,8 @@ impl ReadView {
             while let Some(header) = cursor.here_if(is_needed)? {
                 if is_needed(&header) {
                     // A damaged count must not hide records, so the size decides.
-                    let is_empty = header.size() == BATCH_HEADER_BYTES;
-                    if !is_empty || from >= limit || passed == PASSED_BATCHES_MAX {
+                    let is_passed = header.size() == BATCH_HEADER_BYTES || matches(&header);
+                    if !is_passed || from >= limit || passed == PASSED_BATCHES_MAX {
                         return Ok(from..limit.min(cursor.end().offset));
                     }
                     (from, passed) = (header.end_offset(), passed + 1);

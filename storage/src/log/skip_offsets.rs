@@ -146,6 +146,9 @@ mod tests {
             let range = view.after_empty_batches(Offset(from)..Offset(limit)).unwrap();
             assert_eq!((range.start.0, range.end.0), expected, "from {from} to {limit}");
         }
+        let ends = [-1, 1, 3, 70, next]
+            .map(|from| view.end_of_skipped(Offset(from)..Offset(next + 2)).unwrap());
+        assert_eq!(ends, [None, None, Some(Offset(next)), Some(Offset(next)), None]);
     }
 
     #[test]

@@ -25,6 +25,10 @@
 //! at consecutive ones. Every restored partition has them, so its requests do not get those that skip
 //! offsets. Other clients need them, because their position must reach the end of the log.
 //!
+//! `KafkaJS` moves its position only past records, so it fetches skipped offsets repeatedly. Its requests
+//! look like those of clients that need these batches. So they get them, but wait as if there were none, and
+//! also get the next batch whatever its size.
+//!
 //! **Versions.** Sessions ([`crate::sessions::fetch`]) exist from version 7, topic ids replace names from
 //! version 13.
 
@@ -42,7 +46,7 @@ use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicNa
 use vltava_protocol::messages::FetchRequest;
 use vltava_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
 
-use self::read::{Budget, Isolation, PartitionRead, Reader};
+use self::read::{Budget, EmptyBatches, Isolation, PartitionRead, Reader};
 use super::{INLINE_BYTES_MAX, blocking, decode_partitions};
 use crate::backlog::Charged;
 use crate::connection::{Reply, Stage};
@@ -67,6 +71,8 @@ const RACK_FROM: i16 = 11;
 const REPLICA_STATE_FROM: i16 = 15;
 /// kafka-go sends this version without a session. So may Sarama, which does not expose its position.
 const KAFKA_GO_VERSION: i16 = 10;
+/// `KafkaJS` sends this version without a session.
+const KAFKA_JS_VERSION: i16 = 11;
 
 /// Opens the session and reads. Returns once the request's place in the order is fixed.
 pub async fn start(cx: RequestContext, body: Bytes) -> Stage {
@@ -165,7 +171,7 @@ struct Fetch {
     targets: Vec<Result<Arc<Partition>, ErrorCode>>,
     isolation: Isolation,
     rack: Option<String>,
-    avoids_empty_batches: bool,
+    empty_batches: EmptyBatches,
     budget: Budget,
     min_bytes: usize,
     deadline: Option<Instant>,
@@ -216,8 +222,11 @@ impl Fetch {
             isolation: Isolation::from_wire(request.isolation_level),
             rack: Some(request.rack_id.to_string())
                 .filter(|rack| cx.api_version >= RACK_FROM && !rack.is_empty()),
-            avoids_empty_batches: cx.api_version == KAFKA_GO_VERSION
-                && request.session_epoch == EPOCH_FINAL,
+            empty_batches: match (cx.api_version, request.session_epoch) {
+                (KAFKA_GO_VERSION, EPOCH_FINAL) => EmptyBatches::Fails,
+                (KAFKA_JS_VERSION, EPOCH_FINAL) => EmptyBatches::Repeats,
+                _ => EmptyBatches::Passes,
+            },
             budget,
             min_bytes: size(request.min_bytes).min(max_bytes),
             deadline: (wait > 0).then(|| cx.begun + cx.wait_max(Duration::from_millis(wait))),
@@ -233,7 +242,7 @@ impl Fetch {
             access: &self.cx,
             knows_followers: self.cx.api_version >= RACK_FROM,
             rack: self.rack.as_deref(),
-            avoids_empty_batches: self.avoids_empty_batches,
+            empty_batches: self.empty_batches,
         };
         let pairs = self.context.partitions().iter().zip(&self.targets);
         pairs
@@ -250,7 +259,8 @@ impl Fetch {
         {
             return true;
         }
-        let bytes: usize = reads.iter().map(|read| read.bytes).sum();
+        let bytes: usize =
+            reads.iter().filter(|read| !read.is_only_skipped).map(|read| read.bytes).sum();
         if bytes >= self.min_bytes {
             return true;
         }

@@ -124,6 +124,10 @@ fn older_point_assigns_no_offset_twice() -> Tested {
         let appended = requests::produce(&mut leader, topic, batch)?;
         assert!(appended.base_offset > i64::from(i32::MAX) + OFFSETS_SKIPPED, "{appended:?}");
         assert_eq!(target.values(topic)?, expected);
+        // KafkaJS never passes the empty batches unless a record follows them in the same response.
+        let request = requests::fetch_request(topic, 1).with_session_epoch(-1).with_max_bytes(1);
+        let fetched = leader.call(11, &request)?.responses.remove(0).partitions.remove(0);
+        assert!(String::from_utf8_lossy(&fetched.records.unwrap_or_default()).contains("next"));
     }
     Ok(())
 }

@@ -39,6 +39,14 @@ impl Isolation {
     }
 }
 
+/// What a client may do with a batch without records.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum EmptyBatches {
+    Passes,
+    Repeats,
+    Fails,
+}
+
 /// The byte budget of a response, spent in the order of its partitions (`ReplicaManager.readFromLog`). The
 /// first partition that has records returns at least one batch, whatever the limits. Later ones return only
 /// what fits.
@@ -84,6 +92,8 @@ pub(super) struct PartitionRead {
     pub(super) preferred_read_replica: Option<NodeId>,
     /// The offset is beyond the end of this follower's log, so only the leader can decide whether it exists.
     pub(super) is_behind: bool,
+    /// The slices only skip offsets, so they do not end the wait for records.
+    pub(super) is_only_skipped: bool,
     /// The aborted transactions among the records, for a consumer that skips them.
     pub(super) aborted: Option<Vec<AbortedTransaction>>,
     /// The total size of the slices.
@@ -102,6 +112,7 @@ impl PartitionRead {
             diverging: None,
             preferred_read_replica: None,
             is_behind: false,
+            is_only_skipped: false,
             aborted: None,
             bytes: 0,
             slices: Vec::new(),
@@ -156,8 +167,7 @@ pub(super) struct Reader<'a> {
     pub(super) knows_followers: bool,
     /// The client's rack.
     pub(super) rack: Option<&'a str>,
-    /// Whether a batch without records may break the client.
-    pub(super) avoids_empty_batches: bool,
+    pub(super) empty_batches: EmptyBatches,
 }
 
 impl Reader<'_> {
@@ -200,6 +210,7 @@ pub(super) fn read(
         diverging: None,
         preferred_read_replica: reader.preferred_read_replica(partition),
         is_behind,
+        is_only_skipped: false,
         aborted: (isolation == Isolation::ReadCommitted).then(Vec::new),
         bytes: 0,
         slices: Vec::new(),
@@ -218,10 +229,23 @@ pub(super) fn read(
         return read;
     }
     let (most, at_least_one) = budget.grant(fetch.max_bytes);
-    let range = fetch.fetch_offset..isolation.limit(&view);
-    let range =
-        if reader.avoids_empty_batches { view.after_empty_batches(range) } else { Ok(range) };
-    match range.and_then(|range| view.read(range.start, range.end, most, at_least_one)) {
+    let (from, limit) = (fetch.fetch_offset, isolation.limit(&view));
+    let slices = match reader.empty_batches {
+        EmptyBatches::Passes => view.read(from, limit, most, at_least_one),
+        EmptyBatches::Repeats => view.end_of_skipped(from..limit).and_then(|next| {
+            read.is_only_skipped = next.is_some_and(|next| next >= limit);
+            match next {
+                Some(next) if at_least_one && next < limit => {
+                    view.read(from, next + 1, usize::MAX, true)
+                }
+                _ => view.read(from, limit, most, at_least_one),
+            }
+        }),
+        EmptyBatches::Fails => view
+            .after_empty_batches(from..limit)
+            .and_then(|range| view.read(range.start, range.end, most, at_least_one)),
+    };
+    match slices {
         Ok(slices) => {
             read.bytes = slices.iter().map(LogSlice::len).sum();
             if isolation == Isolation::ReadCommitted && read.bytes > 0 {
