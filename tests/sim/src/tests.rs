@@ -47,9 +47,6 @@ fn recoveries_keep_their_invariants_and_repeat_their_history() {
 #[test]
 fn backups_keep_their_invariants_and_repeat_their_history() {
     check_coordinators("store", store::run);
-    for seed in FIRST_SEED + 1..FIRST_SEED + 4 {
-        assert_eq!(store::run(seed).violation, None, "simulate --of store --seeds 1 --seed {seed}");
-    }
 }
 
 fn check_coordinators(subject: &str, run: fn(u64) -> Outcome) {

@@ -33,7 +33,8 @@ const MUST_HAPPEN: &[&str] = &[
     "incomplete point",
     "chain continued with another token",
     "new base after a loss",
-    "new base after a deletion",
+    "new base without a loss",
+    "log continued without a base",
     "all old generations expired",
     "object removed from the current chain",
     "both copies stopped",
@@ -44,6 +45,7 @@ const MUST_HAPPEN: &[&str] = &[
     "older point restored",
     "partition restored empty",
     "restore ended open transactions",
+    "producers continued",
     "groups continued",
 ];
 

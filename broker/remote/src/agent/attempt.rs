@@ -308,7 +308,10 @@ impl<H: Host> Attempt<H> {
 async fn put(store: Arc<dyn Store>, mut filled: Filled) -> Result<Filled, AgentError> {
     let data = std::mem::take(&mut filled.data);
     if let Some(pack) = &filled.pack {
-        store.put(&pack.name, data).await?;
+        let stored = store.put(&pack.name, data).await;
+        if !planted(Bug::ManifestBeforePacks) {
+            stored?;
+        }
     }
     Ok(filled)
 }

@@ -17,7 +17,6 @@ use futures_util::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use vltava_metadata::MetadataImage;
 use vltava_protocol::ids::NodeId;
-use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::ids::ReplicaId;
 
 use super::chain::{Chain, Cut, Unwritten, is_saved};
@@ -239,10 +238,7 @@ impl Attempt<'_> {
                 self.cx.cluster.sleep(PAUSE).await;
                 continue;
             };
-            let Response::Uploaded(mut newer) = response else { return };
-            if planted(Bug::ManifestBeforePacks) {
-                (newer.saved, newer.is_done) = (cut.wanted(), true);
-            }
+            let Response::Uploaded(newer) = response else { return };
             if let Some((key, reason)) = newer.failed.first() {
                 self.problems.lock().insert(node, format!("{}: {reason}", cut.name(*key)));
             }

@@ -179,6 +179,10 @@ impl Checker {
                 || committed.is_some_and(|it| it != (saved.epoch, saved.end_offset))
         };
         let mut last = saved.filter(|it| !is_lost(it)).map(|it| it.index);
+        let first = packs.iter().flat_map(|pack| &pack.pieces).find(|piece| piece.key == key);
+        if first.is_some_and(|piece| matches!(piece.kind, PieceKind::Entries { .. })) {
+            self.coverage.hit("log continued without a base");
+        }
         for pack in packs {
             for piece in pack.pieces.iter().filter(|piece| piece.key == key) {
                 let content = self.sent.get(&pack.name).and_then(|data| piece.content(data, 0));
@@ -188,7 +192,7 @@ impl Checker {
                         self.coverage.hit(match (saved, last) {
                             (None, _) => "first base",
                             (Some(_), None) => "new base after a loss",
-                            (Some(_), Some(_)) => "new base after a deletion",
+                            (Some(_), Some(_)) => "new base without a loss",
                         });
                         last = Some(SnapshotManifest::decode(&content)?.index);
                     }
@@ -269,6 +273,9 @@ fn logs_at(
             violated!(
                 "group {group} has {position:?}, but had committed index {index} and offset {end}"
             );
+        }
+        if model.end_of(position.index).is_some_and(|(epoch, _)| epoch != position.epoch) {
+            violated!("group {group} has {position:?}, but that entry has another epoch");
         }
         logs.insert(key, (*position, model.clone()));
     }
