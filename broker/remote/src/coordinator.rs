@@ -16,7 +16,7 @@ use futures_util::lock::Mutex as AsyncMutex;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use vltava_metadata::ClusterVersion;
 
-use self::chain::{Chain, Unwritten};
+use self::chain::{Chain, Unwritten, lacks_all_topics};
 use crate::catalog::{Catalog, read_state, separate_damage};
 use crate::cluster::{BackupError, Cluster};
 use crate::expiry;
@@ -275,6 +275,15 @@ impl Coordinator<'_> {
         {
             usable.pop();
         }
+        if known.is_none()
+            && let Some(id) = usable.last().copied()
+        {
+            let state = separate_damage(read_state(self.store, id).await)?;
+            // The age of such a point would suggest that the data is safe.
+            if state.is_ok_and(|state| lacks_all_topics(&state, &self.cluster.image())) {
+                usable.clear();
+            }
+        }
         let damage = if let Some(id) = newest { catalog.damage(id).await? } else { None };
         let mut status = self.handle.status.lock();
         status.is_known = true;
@@ -346,7 +355,9 @@ impl Coordinator<'_> {
             lane.attempted_ms = Some(self.cluster.steady_ms());
         }
         let stale = lane.chain.state.stale.clone();
-        *self.status_of(role) = LaneStatus { error: error.cloned(), stale, upload: None };
+        let mut status = self.status_of(role);
+        let failures = if error.is_some() { status.failures.saturating_add(1) } else { 0 };
+        *status = LaneStatus { error: error.cloned(), failures, stale, upload: None };
     }
 
     fn report_damage(&self, damage: &ReadError) {

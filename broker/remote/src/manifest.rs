@@ -97,7 +97,7 @@ pub struct State {
 /// The size of a chain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Totals {
-    /// The time of the first point.
+    /// The earliest time of its points.
     pub since: Timestamp,
     pub points: u64,
     /// The bytes with which each partition was first saved.

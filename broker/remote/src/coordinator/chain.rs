@@ -76,6 +76,13 @@ pub fn is_saved(topic: &TopicImage) -> bool {
         || effective().backup_enable
 }
 
+/// Whether the cluster has topics to save, and a point has none of them. That is true for the points from
+/// before a restore, which replaces all topics.
+pub(super) fn lacks_all_topics(state: &State, image: &MetadataImage) -> bool {
+    image.topics().any(|topic| is_saved(topic))
+        && state.positions.keys().all(|key| image.topic_by_id(key.topic).is_none())
+}
+
 impl Chain {
     pub(super) fn generation(&self, cut: &Cut) -> Serial {
         self.newest.map_or(cut.serial, |id| id.generation)
@@ -109,7 +116,8 @@ impl Chain {
         let mut state = self.state_at(cut, &saved);
         let totals = &mut state.totals;
         totals.points = totals.points.saturating_add(1);
-        if self.newest.is_none() {
+        // A generation that began while the clock was ahead must still end by age.
+        if self.newest.is_none() || cut.time < totals.since {
             totals.since = cut.time;
         }
         for piece in packs.iter().flat_map(|pack| &pack.pieces) {
@@ -206,11 +214,26 @@ mod tests {
             uploaded.saved.extend(is_uploaded.then_some(key));
             let point = chain.extended(&cut, &BTreeMap::from([(NodeId(1), uploaded)]), 0);
             chain = point.chain;
+            assert_eq!(
+                lacks_all_topics(&chain.state, &cut.image),
+                case == "enabled again",
+                "{case}"
+            );
             let mut highest = Highest::default();
             highest.include(&chain.state);
             let saved = chain.state.positions.get(&key).map(|it| it.end_offset.0);
             let (Offset(highest), _) = highest.partitions[&key];
             assert_eq!((saved, point.id.is_complete, highest), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn age_of_a_generation_counts_from_its_earliest_time() {
+        let mut chain = Chain::default();
+        for (time, since) in [(9_000, 9_000), (10, 10), (20, 10)] {
+            let cut = Cut { time: Timestamp(time), ..Cut::default() };
+            chain = chain.extended(&cut, &BTreeMap::new(), 0).chain;
+            assert_eq!(chain.state.totals.since, Timestamp(since));
         }
     }
 }

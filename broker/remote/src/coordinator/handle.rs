@@ -65,6 +65,8 @@ pub struct Status {
 pub struct LaneStatus {
     /// Why the last attempt has not resulted in a complete point.
     pub error: Option<BackupError>,
+    /// The number of consecutive attempts that have failed.
+    pub failures: u32,
     /// The stale partitions of the newest point.
     pub stale: Vec<PartitionKey>,
     /// The stored bytes of the running upload, and an estimate of its total.
