@@ -32,6 +32,8 @@ pub struct CoordinatorStats {
     pub has_foreign_owner: bool,
     /// Why the last attempt has not resulted in a complete point.
     pub error: Option<String>,
+    /// The number of consecutive attempts that have failed.
+    pub failures: u32,
     /// Why expired points were not deleted.
     pub expiry_error: Option<String>,
     /// The stored bytes of the running upload, and an estimate of its total.

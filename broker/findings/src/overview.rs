@@ -6,7 +6,9 @@ use std::ops::Deref;
 use serde::{Deserialize, Serialize};
 
 use crate::backups::NewestPoint;
-use crate::rules::{About, Commands, FINDINGS_MAX, Finding, LATE_MS, Level, findings};
+use crate::rules::{
+    About, Commands, FINDINGS_MAX, Finding, LATE_MS, Level, findings, not_finalized,
+};
 use crate::stats::{
     ClientStats, GroupKind, GroupStats, NodeStats, PipelineNode, PipelineStats, PipelineWait,
     all_clients, rounded,
@@ -89,6 +91,9 @@ impl Overview {
                 plural(self.unconfirmed, "alert")
             ));
         }
+        if self.backup.is_some_and(|newest| newest.age_ms.is_none()) {
+            gaps.push("Backups are on, but are not known to work.".to_owned());
+        }
         if self.is_restricted {
             let line = "You lack permission to describe the cluster, so you see only some of its findings.";
             gaps.push(line.to_owned());
@@ -157,6 +162,16 @@ impl Cluster {
     pub fn new(nodes: Vec<NodeStats>, down: Vec<i32>, commands: &Commands) -> Self {
         let findings = findings(&nodes, &down, commands).into_iter().map(Into::into).collect();
         Self { nodes, down, findings }
+    }
+
+    /// Reports if this node's `backup.interval.ms` waits for an upgrade. The statistics of earlier cluster
+    /// versions cannot have that setting.
+    pub fn expect_backups(&mut self, commands: &Commands) {
+        if let Some(finding) = not_finalized(&self.nodes, commands, true) {
+            self.findings.retain(|it| it.rule != finding.rule);
+            let index = self.findings.partition_point(|it| it.level <= finding.level);
+            self.findings.insert(index, finding.into());
+        }
     }
 
     /// All groups except those of pipelines, the greatest lag first.
@@ -400,6 +415,9 @@ mod tests {
         let stopped = Overview { nodes: 2, nodes_total: 3, ..Overview::default() };
         assert_eq!(stopped.gaps(), ["Not checked: 1 node that cannot be reached."]);
         assert!(!stopped.is_clear());
+        assert!(
+            !Overview { backup: Some(NewestPoint::default()), ..Overview::default() }.is_clear()
+        );
         assert!(Overview { nodes: 3, ..stopped }.is_clear());
     }
 

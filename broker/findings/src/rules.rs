@@ -17,6 +17,7 @@ pub use self::nodes::unresponsive_node;
 pub use self::pipelines::restart_step;
 pub use self::rule::Rule;
 pub use self::statements::statement_warnings;
+pub(crate) use self::upgrade::not_finalized;
 use crate::action::Action;
 use crate::health::{DELETED_LINE_END, HealthProblem, MEMORY_LINE_START, ProblemKind};
 use crate::overview::all_pipelines;
@@ -228,7 +229,7 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
     found.extend(limits::all(nodes, commands));
     found.extend(schemas::all(nodes, commands));
     found.extend(placement::apart_inputs(nodes, commands));
-    found.extend(upgrade::not_finalized(nodes, commands));
+    found.extend(not_finalized(nodes, commands, false));
     found.extend(nodes::cluster(nodes, down, commands));
     found.extend(backups::all(nodes, commands));
     backups::remove_effects_of_restore(&mut found, nodes, down);

@@ -14,6 +14,8 @@ use crate::text::{bytes, duration, printable};
 const INTERVALS_MAX: i64 = 3;
 /// While attempts fail, it is already overdue this long after one interval.
 const FAILING_MS_MAX: i64 = 600_000;
+/// This many consecutive failures are a problem, however new the point is.
+const LASTING_FAILURES: u32 = 3;
 /// How long a new coordinator may take to read the store.
 const UNKNOWN_MS_MAX: i64 = 120_000;
 const DAMAGE_SHOWN_MS: i64 = 24 * 3_600_000;
@@ -96,7 +98,8 @@ fn overdue(
         "Fix the cause. To take a point and see the result:",
         commands.plain("backup now"),
     );
-    let level = if is_overdue { Level::Warning } else { Level::Info };
+    let is_lasting = coordinator.failures >= LASTING_FAILURES;
+    let level = if is_overdue || is_lasting { Level::Warning } else { Level::Info };
     Some(Finding { level, ..finding(Rule::BackupOverdue, &newest.describe(), cause, step) })
 }
 
@@ -302,5 +305,13 @@ mod tests {
         assert_eq!(found(false, Some("503".to_owned()), &[]), ["C The restore is failing"]);
         assert_eq!(found(true, None, &[])[0], "C 4 partitions have no leader");
         assert!(found(false, None, &[3])[0].starts_with('C'));
+    }
+
+    #[test]
+    fn lasting_failures_are_a_problem_before_the_point_is_overdue() {
+        for (failures, level) in [(2, Level::Info), (3, Level::Warning)] {
+            let stats = CoordinatorStats { error: Some("503".to_owned()), failures, ..aged(0) };
+            assert_eq!(of_node(leader(stats))[0].level, level);
+        }
     }
 }

@@ -122,8 +122,8 @@ rules! {
          stays for a day, or until the node that has found the damage stops.",
     BackupOverdue [Warning, Info]:
         "The newest complete restore point is older than three times `backup.interval.ms`, or there is \
-         none, or its age is unknown. A failed backup is a remark at first, and a warning at the latest \
-         when its point is 10 minutes late.",
+         none, or its age is unknown. A failed backup is a remark at first, and a warning after three \
+         attempts, or when its point is 10 minutes late.",
     BackupsNotExpiring [Warning]:
         "Restore points that are older than `backup.retention.ms` cannot be deleted from the store.",
     AuditEventsDropped [Warning]:
@@ -251,7 +251,7 @@ rules! {
     UpgradeNotFinalized [Warning, Info]:
         "A node has been running a newer release for a week, but the cluster version was not \
          finalized. If finalizing was interrupted, the finding is a warning and appears \
-         immediately.",
+         immediately. The same applies, without an alert, while `backup.interval.ms` has no effect.",
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! The reminder to finalize an upgrade.
 
+use vltava_metadata::ClusterVersion;
+
 use super::{About, Commands, Finding, Level, Rule, step};
 use crate::stats::{NodeStats, PendingUpgrade};
 use crate::text::plural;
@@ -7,14 +9,19 @@ use crate::text::plural;
 /// An operator may want to observe a new release for this long.
 const DAYS_MIN: u32 = 7;
 
-pub(super) fn not_finalized(nodes: &[NodeStats], commands: &Commands) -> Option<Finding> {
+pub(crate) fn not_finalized(
+    nodes: &[NodeStats],
+    commands: &Commands,
+    expects_backups: bool,
+) -> Option<Finding> {
     let upgrades = nodes.iter().filter_map(|node| node.upgrade);
     let stored = upgrades.clone().filter(|it| it.is_stored).count();
     let PendingUpgrade { cluster_version, supported_version, days, .. } =
         upgrades.max_by_key(|it| it.days)?;
     // A node that is only behind with the metadata has stored the version, too. Others then have no upgrade.
     let is_interrupted = stored > 0 && nodes.iter().all(|node| node.upgrade.is_some());
-    if !is_interrupted && days < DAYS_MIN {
+    let blocks_backups = expects_backups && cluster_version < ClusterVersion::V6.0;
+    if !is_interrupted && !blocks_backups && days < DAYS_MIN {
         return None;
     }
     let next = match nodes.iter().filter(|node| node.upgrade.is_none()).count() {
@@ -27,10 +34,11 @@ pub(super) fn not_finalized(nodes: &[NodeStats], commands: &Commands) -> Option<
         0 => "Its new features are off, and nodes can still be downgraded".to_owned(),
         older => format!("The release is still missing on {}", plural(older, "node")),
     };
+    let effect = if blocks_backups { ", so no backups are taken" } else { "" };
     Some(Finding {
-        level: if is_interrupted { Level::Warning } else { Level::Info },
+        level: if is_interrupted || blocks_backups { Level::Warning } else { Level::Info },
         rule: Rule::UpgradeNotFinalized,
-        title: "An upgrade is not finalized".to_owned(),
+        title: format!("An upgrade is not finalized{effect}"),
         cause: format!(
             "The cluster has version {cluster_version}, although a release with version \
              {supported_version} has been running for {}. {next}.",
@@ -61,7 +69,7 @@ mod tests {
             };
             let nodes =
                 days.map(|it| NodeStats { upgrade: it.map(upgrade), ..NodeStats::default() });
-            not_finalized(&nodes, &Commands::default()).map(|finding| finding.cause)
+            not_finalized(&nodes, &Commands::default(), false).map(|finding| finding.cause)
         };
         assert_eq!(cause([None, None]), None);
         assert_eq!(cause([Some(6), Some(6)]), None);
@@ -69,5 +77,15 @@ mod tests {
             cause([Some(7), Some(0)]).unwrap().contains("for 7 days. Its new features are off")
         );
         assert!(cause([None, Some(9)]).unwrap().ends_with("still missing on 1 node."));
+    }
+
+    #[test]
+    fn upgrade_that_blocks_backups_is_a_warning_at_once() {
+        for (cluster_version, level) in [(5, Some(Level::Warning)), (6, None)] {
+            let upgrade =
+                PendingUpgrade { cluster_version, supported_version: 7, days: 0, is_stored: false };
+            let nodes = [NodeStats { upgrade: Some(upgrade), ..NodeStats::default() }];
+            assert_eq!(not_finalized(&nodes, &Commands::default(), true).map(|it| it.level), level);
+        }
     }
 }

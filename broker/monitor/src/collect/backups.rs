@@ -52,6 +52,7 @@ fn coordinator(node: &Node) -> Option<CoordinatorStats> {
         newest: NewestPoint { is_known, age_ms: age_ms.filter(|_| is_known).map(|it| it.max(0)) },
         has_foreign_owner: status.has_foreign_owner,
         error: status.current.error.or(status.next.error).map(|error| error.to_string()),
+        failures: status.current.failures.max(status.next.failures),
         expiry_error: status.expiry_error.map(|error| error.to_string()),
         upload: status.current.upload.or(status.next.upload),
     })

@@ -48,6 +48,9 @@ impl Collector {
     pub async fn cluster(&self, commands: &Commands) -> (Cluster, Vec<i32>) {
         let Responses { parts, unresponsive, down } = self.visible_stats().await;
         let mut cluster = Cluster::new(parts, down, commands);
+        if self.shared.node.live_config.get().backup_interval_ms > 0 {
+            cluster.expect_backups(commands);
+        }
         let (mutes, now_ms) = (self.access.live_config().mutes(), self.access.clock().now().0);
         let ledger = self.alerting().ledger.lock();
         for shown in &mut cluster.findings {
