@@ -104,7 +104,7 @@ impl TaskLog {
     pub(super) fn end_replay(&mut self) -> (i64, Vec<Output>) {
         let Replay { at, from, outputs, .. } =
             self.replaying.take().expect("only a replaying task is activated");
-        (at.map_or(0, |at| at.offset.0 - from.0), outputs)
+        (at.map_or(0, |at| self.log.records_between(from, at.offset)), outputs)
     }
 
     /// Takes the outputs and the changed rows of the task, and encodes them as the entry of a step.
@@ -201,7 +201,7 @@ impl TaskLog {
         }
         let has_more = at.offset < view.high_watermark;
         if has_more && self.checkpoints.must_wait() {
-            report_replay(cx, from, at, &view);
+            report_replay(cx, self.access(), from, at, &view);
             return Err(Pause::Woken);
         }
         let found = if has_more { self.log.read(at.offset, REPLAY_BYTES) } else { Ok(Vec::new()) };
@@ -209,7 +209,7 @@ impl TaskLog {
             if planted(Bug::ReplayedTwice) {
                 self.replaying = Some(Replay::default());
             }
-            report_replay(cx, from, at, &view);
+            report_replay(cx, self.access(), from, at, &view);
             // The log start may have just moved; the next attempt sees it.
             return Err(Pause::Retry);
         };
@@ -233,7 +233,7 @@ impl TaskLog {
             self.checkpoints.on_committed(end, batches.len());
         }
         let at = replay.at.unwrap_or(at);
-        report_replay(cx, from, at, &view);
+        report_replay(cx, self.access(), from, at, &view);
         self.drop_delivered(cx)?;
         if is_leader && !has_more {
             // The former leader may have deleted entries since this node last followed it.
@@ -399,8 +399,15 @@ fn pause_if_rows_are_lost(cx: &Execution) -> Result<(), Pause> {
 }
 
 /// Reports a replay that has not reached the high watermark of `view` as restoring.
-fn report_replay(cx: &Execution, from: Offset, at: Position, view: &View) {
-    let (replayed, left) = (at.offset.0 - from.0, view.high_watermark.0 - at.offset.0);
+fn report_replay(
+    cx: &Execution,
+    log: &dyn PartitionAccess,
+    from: Offset,
+    at: Position,
+    view: &View,
+) {
+    let replayed = log.records_between(from, at.offset);
+    let left = log.records_between(at.offset, view.high_watermark);
     let total = replayed.saturating_add(left);
     cx.set_restoring((left > 0).then_some(Restoring { node: None, replayed, total: Some(total) }));
 }
