@@ -18,6 +18,7 @@ function health(overview) {
   if (overview.problems > 0) return badge(plural(overview.problems, "problem"), overview.findings[0].level);
   if (overview.unanswered.length) return badge("Incomplete", "warning");
   if (overview.unconfirmed > 0) return badge(`${plural(overview.unconfirmed, "alert")} still open`, "warning");
+  if (overview.backup && overview.backup.age_ms == null) return badge("No known backup", "warning");
   return badge(overview.is_restricted ? "No problems that you may see" : "No problems", "ok");
 }
 
