@@ -41,7 +41,7 @@ pub enum BackupCommand {
     },
     /// List the restore points in a store, and check that their objects exist. Needs no running broker.
     #[command(after_help = "Example:
-  vltava backup list --from /mnt/backups")]
+  vltava backup list --from /mnt/nfs/vltava")]
     List(points::SourceArgs),
     /// Read all restore points in a store, and verify their checksums. Needs no running broker.
     #[command(

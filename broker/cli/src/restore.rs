@@ -31,7 +31,7 @@ const NO_RESTORE: &str = "no restore is in progress";
 pub enum RestoreCommand {
     /// Fill a new cluster from a restore point, and wait until it can be read.
     #[command(after_help = "Examples:
-  vltava restore start --from /mnt/backups
+  vltava restore start --from /mnt/nfs/vltava
   vltava restore start --from s3://backups/vltava --at 2026-11-24T18:30:00Z --topics orders")]
     Start(StartArgs),
     /// Show the progress of a restore, and how the cluster differs from the original.
