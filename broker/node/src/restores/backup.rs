@@ -73,7 +73,13 @@ impl Backup {
         restore: &Restore,
     ) -> Result<Self, RestoreError> {
         let serial = Serial::parse(&restore.point).ok_or(RestoreError::NoPoint)?;
-        Self::choose(stores, &restore.url, Wanted::Point(serial), true).await
+        let mut backup = Self::choose(stores, &restore.url, Wanted::Point(serial), true).await?;
+        // Unless the operator was warned at the start, a failed request must not lower the skipped numbers.
+        let is_noted = restore.notes.iter().any(|note| note.starts_with(UNREADABLE));
+        match backup.unreadable.iter().position(|error| !error.is_damage()) {
+            Some(failed) if !is_noted => Err(backup.unreadable.swap_remove(failed).into()),
+            _ => Ok(backup),
+        }
     }
 
     /// The metadata to import.
