@@ -10,6 +10,7 @@ use vltava_metadata::records::MetadataRecord;
 use vltava_protocol::ids::{LeaderEpoch, NodeId, Timestamp};
 use vltava_remote::agent::{POLL_WAIT, Request, Response};
 use vltava_remote::cluster::{Cluster, Settings, Turn};
+use vltava_remote::store::StoreError;
 
 use crate::Node;
 use crate::peers::hello::Purpose;
@@ -42,6 +43,26 @@ impl PeerRequest for BackupStep {
 pub(super) struct Leader {
     pub(super) node: Arc<Node>,
     pub(super) epoch: LeaderEpoch,
+}
+
+impl Leader {
+    /// Checks that the first pack of another node is in this node's store. The agent cannot tell a copy of
+    /// the store from the original, because both have the object `cluster`.
+    async fn check_store(&self, request: &Request, response: &Response) -> Result<(), String> {
+        let is_first =
+            matches!(request, Request::Upload { .. } | Request::Poll { known_packs: 0, .. });
+        let Response::Uploaded(uploaded) = response else { return Ok(()) };
+        let Some(pack) = uploaded.packs.first().filter(|_| is_first) else { return Ok(()) };
+        let store = self.node.backups.store.as_ref().map_err(StoreError::to_string)?;
+        match store.head(&pack.name).await {
+            Ok(_) => Ok(()),
+            Err(StoreError::NotFound(_)) => Err(format!(
+                "its upload is not in the store of node {}: check store.url and the mount on both nodes",
+                self.node.node_id
+            )),
+            Err(error) => Err(error.to_string()),
+        }
+    }
 }
 
 #[async_trait]
@@ -93,7 +114,9 @@ impl Cluster for Leader {
     async fn ask(&self, node: NodeId, request: Request) -> Result<Response, String> {
         let step = BackupStep(request);
         if node != self.node.node_id {
-            return self.node.peers.ask(node, &step).await.map_err(|error| error.to_string());
+            let response = self.node.peers.ask(node, &step).await.map_err(|it| it.to_string())?;
+            self.check_store(&step.0, &response).await?;
+            return Ok(response);
         }
         let response = tokio::time::timeout(step.timeout(), self.node.backups.respond(step));
         response.await.map_err(|_| "timed out".to_owned())

@@ -20,6 +20,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(missing_pack_is_named_and_its_point_is_passed_over).takes(6, 30);
     suite.add(incomplete_point_is_restored_only_on_request).takes(20, 30);
     suite.add(copied_data_directory_stops_backups_until_the_store_is_adopted).takes(6, 30);
+    suite.add(upload_to_a_copy_of_the_store_makes_the_point_incomplete).takes(20, 30);
     suite.add(store_is_unused_until_the_upgrade_is_finalized).takes(4, 30);
 }
 
@@ -148,6 +149,21 @@ fn copied_data_directory_stops_backups_until_the_store_is_adopted() -> Tested {
     target.run("restore start --from URL")?;
     assert_eq!(target.values("orders")?, ["diverged"]);
     Ok(())
+}
+
+fn upload_to_a_copy_of_the_store_makes_the_point_incomplete() -> Tested {
+    let ((_store, url), (_copy, copy_url)) = (directory()?, directory()?);
+    let (mut nodes, cli) = start(3, &url)?;
+    cli.back_up()?;
+    let mut cp = Command::new("cp");
+    process::succeed(cp.arg("-Rp").arg(format!("{url}/.")).arg(&copy_url), b"", COMMAND_DEADLINE)?;
+    cli.run("topic create orders --partitions 3 --replication-factor 1")?;
+    nodes.node(3).next_options(|options| options.set("store.url", &copy_url));
+    nodes.node(3).restart()?;
+    for partition in 0..3 {
+        cli.run(&format!("produce orders --partition {partition} --value first"))?;
+    }
+    cli.fail("backup now", "its upload is not in the store of node")
 }
 
 fn store_is_unused_until_the_upgrade_is_finalized() -> Tested {
