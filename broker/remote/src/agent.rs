@@ -90,8 +90,8 @@ enum AgentError {
     #[error("the leader or the settings of the partition have changed")]
     Changed,
     #[error(
-        "a part of the log was deleted during the upload: the disk is nearly full, or the replica was \
-         replaced or removed"
+        "a part of the log was deleted during the upload: the topic was deleted, the disk is nearly full, \
+         or the replica was replaced or removed"
     )]
     Deleted,
     #[error("cannot read the log: {0}")]
