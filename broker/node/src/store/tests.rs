@@ -25,7 +25,7 @@ fn assert_fails<T: fmt::Debug>(result: Result<T, StoreError>, expected: &str) {
     let StoreError::Failed(text) = result.unwrap_err() else {
         panic!("not found, instead of: {expected}")
     };
-    assert!(text.contains(expected) && !text.contains("SECRET"), "{text}");
+    assert!(text.contains(expected) && !text.contains("CANARY"), "{text}");
 }
 
 #[tokio::test]

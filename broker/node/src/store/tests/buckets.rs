@@ -32,8 +32,8 @@ use crate::store::{StoreConfig, StoreUrl, Stores};
 use crate::tasks;
 use crate::telemetry::metrics::StoreMetrics;
 
-const KEYS: &str = "AWS_ACCESS_KEY_ID=SECRET_ID\n,AWS_SECRET_ACCESS_KEY=SECRET";
-const SAS: &str = "AZURE_STORAGE_ACCOUNT_NAME=a,AZURE_STORAGE_SAS_TOKEN=sig=SECRET";
+const KEYS: &str = "AWS_ACCESS_KEY_ID=CANARY_ID\n,AWS_SECRET_ACCESS_KEY=CANARY";
+const SAS: &str = "AZURE_STORAGE_ACCOUNT_NAME=a,AZURE_STORAGE_SAS_TOKEN=sig=CANARY";
 
 /// Sends the requests for all hosts to one server.
 #[derive(Clone, Debug)]
@@ -105,7 +105,7 @@ fn response(status: u16, body: &str) -> Response<String> {
 }
 
 fn error(status: u16, code: &str) -> Response<String> {
-    response(status, &format!("<Error><Code>{code}</Code><Token>SECRET</Token></Error>"))
+    response(status, &format!("<Error><Code>{code}</Code><Token>CANARY</Token></Error>"))
 }
 
 /// A page of an S3 listing with at most one entry.
@@ -168,7 +168,7 @@ async fn bucket_conforms_and_resolves() {
     let store = stores.open(&url);
     conformance::check(&*store).await;
     assert_eq!(stores.resolve(&root).await, Ok(url));
-    assert!(!format!("{store:?}").contains("SECRET"));
+    assert!(!format!("{store:?}").contains("CANARY"));
 }
 
 #[tokio::test]
@@ -176,7 +176,7 @@ async fn errors_name_their_cause_without_credentials() {
     for (status, code, cause) in [
         (403, "InvalidAccessKeyId", "the credentials are invalid"),
         (404, "NoSuchBucket", "the bucket in the URL does not exist"),
-        (404, "sig=SECRET", "the URL or the endpoint is wrong"),
+        (404, "sig=CANARY", "the URL or the endpoint is wrong"),
         (301, "PermanentRedirect", "AWS_REGION"),
         (507, "XMinioStorageFull", "the store is full"),
     ] {
@@ -233,7 +233,7 @@ fn cloud(head: &Parts) -> Response<String> {
         "/latest/meta-data/iam/security-credentials/role" | "/pod" => {
             r#"{"AccessKeyId":"a","SecretAccessKey":"b","Token":"ISSUED","Expiration":"2099-01-01T00:00:00Z"}"#
         }
-        "/" if head.uri.to_string().contains("WebIdentityToken=SECRET") => {
+        "/" if head.uri.to_string().contains("WebIdentityToken=CANARY") => {
             "<Response><AssumeRoleWithWebIdentityResult><Credentials><AccessKeyId>a</AccessKeyId>\
              <SecretAccessKey>b</SecretAccessKey><SessionToken>ISSUED</SessionToken>\
              <Expiration>2099-01-01T00:00:00Z</Expiration>\
@@ -250,7 +250,7 @@ fn cloud(head: &Parts) -> Response<String> {
 #[tokio::test]
 async fn credentials_come_from_token_services() {
     let mut token = tempfile::NamedTempFile::new().unwrap();
-    token.write_all(b"SECRET").unwrap();
+    token.write_all(b"CANARY").unwrap();
     let rejecting = serve(|_, _| error(404, "NoSuchKey")).await;
     for (provider, environment, service) in [
         (Provider::S3, "", "/latest/api/token"),
@@ -286,9 +286,9 @@ async fn credentials_come_from_token_services() {
 #[test]
 fn invalid_credentials_are_not_quoted() {
     for (provider, environment) in [
-        (Provider::S3, "AWS_ACCESS_KEY_ID=SECRET"),
-        (Provider::Google, "GOOGLE_SERVICE_ACCOUNT_KEY=\"SECRET\""),
-        (Provider::Azure, "AZURE_STORAGE_ACCOUNT_KEY=SECRET"),
+        (Provider::S3, "AWS_ACCESS_KEY_ID=CANARY"),
+        (Provider::Google, "GOOGLE_SERVICE_ACCOUNT_KEY=\"CANARY\""),
+        (Provider::Azure, "AZURE_STORAGE_ACCOUNT_KEY=CANARY"),
     ] {
         let (variables, http) = (variables(environment), Redirect(String::new()));
         assert_fails(
