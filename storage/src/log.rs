@@ -61,10 +61,11 @@ mod transactions;
 mod truncate;
 mod write_back;
 
+pub use crate::ids::OFFSETS_SKIPPED;
 pub use compacted::{CompactionState, Followed};
 pub use files::{RequiredFile, verify_files};
 pub use holds::Holder;
-pub use skip_offsets::{OFFSETS_SKIPPED, before_skipped, next_after_loss};
+pub use skip_offsets::{before_skipped, next_after_loss};
 
 pub use crate::config::{Durability, LogConfig};
 pub use crate::error::{AppendError, LogError, ReadError};

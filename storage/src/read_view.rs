@@ -14,9 +14,8 @@ use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader};
 
 use crate::bugs::{Bug, planted};
 use crate::error::{ReadError, damaged};
-use crate::ids::{LogIndex, Place};
+use crate::ids::{LogIndex, OFFSETS_SKIPPED, Place};
 use crate::index::BatchStart;
-use crate::log::OFFSETS_SKIPPED;
 use crate::segment::Segment;
 use crate::segment_header::SEGMENT_HEADER_BYTES;
 use crate::segments::{BatchCursor, epochs_of, read_batches};

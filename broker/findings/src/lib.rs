@@ -11,7 +11,6 @@ pub mod action;
 pub mod alerting;
 pub mod alerts;
 pub mod audit;
-pub mod backups;
 pub mod group_report;
 pub mod health;
 pub mod limits;

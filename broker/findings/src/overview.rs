@@ -5,10 +5,10 @@ use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
 
-use crate::backups::NewestPoint;
 use crate::rules::{
     About, Commands, FINDINGS_MAX, Finding, LATE_MS, Level, findings, not_finalized,
 };
+use crate::stats::backups::NewestPoint;
 use crate::stats::{
     ClientStats, GroupKind, GroupStats, NodeStats, PipelineNode, PipelineStats, PipelineWait,
     all_clients, rounded,

@@ -10,17 +10,18 @@ use std::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 use vltava_protocol::format::Since;
 
+use self::backups::BackupStats;
 pub use self::diagnosis::{Diagnosis, FailingKey, GrowingBacklog, Stall, StallCause, Undecided};
 pub use self::statement::{JoinStats, StatementStats};
 use crate::alerting::AlertingStats;
 use crate::audit::AuditStats;
-use crate::backups::BackupStats;
 use crate::health::HealthProblem;
 use crate::limits::LimitStats;
 use crate::quotas::ThrottledClient;
 use crate::schemas::SchemaStats;
 use crate::workers::{PipelineWorker, WorkerCalls};
 
+pub mod backups;
 mod diagnosis;
 mod statement;
 

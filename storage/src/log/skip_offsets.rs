@@ -8,14 +8,8 @@ use vltava_protocol::record::{BatchHeader, Codec};
 use super::PartitionLog;
 use crate::bugs::{Bug, planted};
 use crate::error::AppendError;
-use crate::ids::LogIndex;
+use crate::ids::{LogIndex, OFFSETS_SKIPPED};
 use crate::state::Membership;
-
-/// After a loss, a log continues this far after its end. Consumers, groups and sinks that had read the lost
-/// records are past the log's end, but before that offset, so they miss nothing new.
-pub const OFFSETS_SKIPPED: i64 = 1_000_000_000;
-// A single batch can span them all, and a segment can contain it.
-const _: () = assert!(OFFSETS_SKIPPED < i32::MAX as i64);
 
 /// The next offset of a log that ends at `end` and may have lost more.
 pub fn next_after_loss(end: Offset) -> Offset {

@@ -6,8 +6,8 @@
 use vltava_metadata::shell::word;
 
 use super::{About, Commands, Finding, Level, Rule, Step};
-use crate::backups::{CoordinatorStats, by_node, coordinator, interval_ms};
 use crate::stats::NodeStats;
+use crate::stats::backups::{CoordinatorStats, by_node, coordinator, interval_ms};
 use crate::text::{bytes, duration, printable};
 
 /// A point is overdue after this many intervals.
@@ -185,7 +185,7 @@ mod tests {
     use super::super::tests::{of_node, titles};
     use super::*;
     use crate::alerts::{Check, Ledger, Policy, Tracker};
-    use crate::backups::{BackupStats, NewestPoint, RestoreStats};
+    use crate::stats::backups::{BackupStats, NewestPoint, RestoreStats};
 
     const HOUR: i64 = 3_600_000;
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use vltava_findings::backups::{BackupStats, CoordinatorStats, NewestPoint, RestoreStats};
+use vltava_findings::stats::backups::{BackupStats, CoordinatorStats, NewestPoint, RestoreStats};
 use vltava_metadata::restore::Phase;
 use vltava_node::Node;
 use vltava_node::clock::DIFFERENCE_MS_MAX;

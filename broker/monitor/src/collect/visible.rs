@@ -287,8 +287,8 @@ mod tests {
     use std::net::Ipv4Addr;
     use std::sync::Arc;
 
-    use vltava_findings::backups::BackupStats;
     use vltava_findings::rules::{Commands, findings};
+    use vltava_findings::stats::backups::BackupStats;
     use vltava_findings::stats::{
         Diagnosis, FailingKey, FieldType, PipelineJump, PipelineNode, PipelineWait, QueueStats,
         RecordLoss, RecordPosition, Stall, TransactionStats, UnevenTopic,
