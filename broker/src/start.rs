@@ -63,6 +63,7 @@ use vltava_node::store::Stores;
 use vltava_node::telemetry::metrics::Metrics;
 #[cfg(feature = "otlp")]
 use vltava_node::telemetry::otlp::Otlp;
+use vltava_node::tiering::Tiering;
 use vltava_node::workers::Workers;
 use vltava_node::{Node, tasks};
 use vltava_postgres::PostgresServer;
@@ -265,9 +266,8 @@ async fn start_node(
     faults: Faults,
 ) -> Result<RunningNode, StartError> {
     obstacles::check_directory(&config.flags.data_dir)?;
-    let policy = Policy::of(&config);
+    let (policy, clock) = (Policy::of(&config), faults.clock.clone());
     let listeners = listeners::bind(&config, &policy)?;
-    let clock = faults.clock.clone();
     let tls = Tls::open(&config, &listeners, &clock)?;
     let (pages, stage) = Pages::bind(&mut config, tls.http.clone())?;
     let config = Arc::new(config);
@@ -313,6 +313,7 @@ async fn start_node(
         indexes: Indexes::default(),
         workers,
         backups: Backups::new(partitions.clone(), &stores, &cluster.id),
+        tiering: Tiering::new(&stores, &follower, &cluster.id),
         stores,
         resources,
         validator: Validator::default(),

@@ -31,6 +31,7 @@ const NODE_LAYERS: &[&str] = &[
     "pipelines",
     "indexes",
     "workers",
+    "tiering",
     "restores",
     "backups",
     "access",
@@ -43,6 +44,7 @@ const NODE_LAYERS: &[&str] = &[
 const REMOTE_LAYERS: &[&str] = &[
     "runtime",
     "store",
+    "lineage",
     "pack",
     "cut",
     "agent",

@@ -315,6 +315,8 @@ pub struct MetadataImage {
     pub statements: Arc<Statements>,
     pub workers: Arc<Workers>,
     pub audit: Arc<Outbox>,
+    /// After a restore: the URLs with remote segments that are not copied yet, the newest cluster first.
+    pub sources: Arc<Vec<String>>,
     pub restore: Option<Arc<Restore>>,
     /// The recent tokens that distinguish this cluster from a copy of it in the object store, oldest first.
     pub store_tokens: Arc<Vec<String>>,
@@ -354,6 +356,7 @@ impl Default for MetadataImage {
             statements: Arc::default(),
             workers: Arc::default(),
             audit: Arc::default(),
+            sources: Arc::default(),
             restore: None,
             store_tokens: Arc::default(),
             applied: Offset::ZERO,
@@ -525,6 +528,7 @@ impl MetadataImage {
             MetadataRecord::Worker { name, state } => {
                 workers::apply(&mut self.workers, name, state);
             }
+            MetadataRecord::Sources { urls } => self.sources = Arc::new(urls),
             MetadataRecord::Restore { state } => self.restore = state.map(Arc::new),
             MetadataRecord::StoreTokens { tokens } => self.store_tokens = Arc::new(tokens),
             MetadataRecord::Audit { number, event } => self.outbox().insert(number, *event),

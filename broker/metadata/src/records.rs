@@ -146,6 +146,8 @@ pub enum MetadataRecord {
     Worker { name: String, state: Option<Worker> },
     /// The complete state of a restore. Without one, the restore is finished.
     Restore { state: Option<Restore> },
+    /// Replaces the [sources](super::MetadataImage::sources) of this cluster.
+    Sources { urls: Vec<String> },
     /// An event for the audit log. It is in the same batch as the change before it.
     Audit { number: u64, event: Box<Event> },
     /// The audit topic has the events up to this number.
@@ -284,6 +286,7 @@ impl MetadataRecord {
             | Self::ProducerIds { next: _ }
             | Self::SchemaIds { highest: _ } => ClusterVersion::FIRST,
             Self::OffsetsUsed { id: _, partition: _, extra_billions: _ }
+            | Self::Sources { urls: _ }
             | Self::Restore { state: _ }
             | Self::StoreTokens { tokens: _ }
             | Self::Unconfirmed { id: _ } => ClusterVersion::V6,

@@ -103,6 +103,8 @@ impl MetadataImage {
         let last = topics.chain(configs).chain(resources).chain(access).chain(statements);
         let last = schema_ids.into_iter().chain(last).chain(self.owner_records()).chain(audit);
         let first = first.into_iter().chain(founded).chain(brokers).chain(upgraded);
+        let urls = Vec::clone(&self.sources);
+        let first = first.chain((!urls.is_empty()).then_some(MetadataRecord::Sources { urls }));
         // Before the topics, so that a node that has only a part does not start their partitions empty.
         let restore = self.restore.as_deref().cloned();
         let restore = restore.map(|state| MetadataRecord::Restore { state: Some(state) });
@@ -278,6 +280,7 @@ mod tests {
             MetadataRecord::Acls { removed: vec![rule("a")], added: vec![rule("c")] },
             MetadataRecord::Worker { name: "w".into(), state: Some(Worker::at("https://w")) },
             MetadataRecord::ProducerIds { next: 1000 },
+            MetadataRecord::Sources { urls: vec!["s3://a/b".into()] },
             MetadataRecord::SchemaIds { highest: 7 },
             MetadataRecord::StoreTokens { tokens: vec!["1-0000000a".into()] },
         ] {

@@ -38,6 +38,7 @@ use crate::security::issued::IssuedCertificate;
 use crate::security::oauth::IdentityProvider;
 use crate::store::Stores;
 use crate::telemetry::metrics::Metrics;
+use crate::tiering::Tiering;
 use crate::workers::Workers;
 
 pub mod access;
@@ -64,6 +65,7 @@ pub mod store;
 pub mod stream_port;
 pub mod tasks;
 pub mod telemetry;
+pub mod tiering;
 pub mod wakeups;
 pub mod workers;
 
@@ -90,6 +92,7 @@ pub struct Node {
     pub workers: Arc<Workers>,
     pub stores: Arc<Stores>,
     pub backups: Backups,
+    pub tiering: Tiering,
     pub resources: Arc<Resources>,
     pub validator: Validator,
     pub commits: Commits,

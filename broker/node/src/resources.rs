@@ -65,10 +65,12 @@ pub enum Use {
     Compaction,
     /// Parsed schemas. The cache takes only the size, and counts for itself.
     SchemaCache,
+    /// Remote segments on their way to or from the object store.
+    Tiering,
 }
 
 /// Each use in the order of the enum, with its name, its parts of the memory, and its maximum in bytes.
-const USES: [(Use, &str, usize, usize); 14] = [
+const USES: [(Use, &str, usize, usize); 15] = [
     (Use::KafkaRequests, "kafka_requests", 4, 256 * MIB),
     (Use::PeerRequests, "peer_requests", 2, 128 * MIB),
     (Use::PeerAppends, "peer_appends", 4, usize::MAX),
@@ -83,6 +85,7 @@ const USES: [(Use, &str, usize, usize); 14] = [
     (Use::Rebuilds, "rebuilds", 2, 128 * MIB),
     (Use::Compaction, "compaction", 2, 128 * MIB),
     (Use::SchemaCache, "schema_cache", 1, 64 * MIB),
+    (Use::Tiering, "tiering", 4, 256 * MIB),
 ];
 
 /// The memory and the cores of a node.

@@ -99,6 +99,11 @@ impl Stores {
         Arc::new(Prefix::new(self, url))
     }
 
+    /// Like [`Self::open`], for a URL that must be under one of `store.restore.urls`.
+    pub fn open_source(self: &Arc<Self>, url: &str) -> Result<Arc<dyn Store>, StoreError> {
+        Ok(self.open(&self.restore_url(url)?))
+    }
+
     /// Returns `url` if it is the prefix of a cluster, and otherwise the prefix of the only cluster in it.
     pub async fn resolve(self: &Arc<Self>, url: &StoreUrl) -> Result<StoreUrl, StoreError> {
         let prefix = Prefix::new(self, url);

@@ -21,6 +21,7 @@ pub mod cluster;
 pub mod coordinator;
 pub mod cut;
 mod expiry;
+pub mod lineage;
 pub mod load;
 pub mod manifest;
 pub mod names;

@@ -176,6 +176,7 @@ impl Merger<'_> {
             Record::Cluster { .. }
             | Record::Version { .. }
             | Record::Broker { .. }
+            | Record::Sources { .. }
             | Record::Controllers { .. }
             | Record::StoreTokens { .. }
             | Record::OffsetsUsed { .. }

@@ -1,0 +1,53 @@
+//! Where remote segments are read. A restored cluster finds them in the stores of its *sources* until it has
+//! copied them. It has several sources if its own source had not completed that copy.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
+use crate::store::{Store, StoreError};
+
+/// A store, or why it cannot be used.
+pub type Opened = Result<Arc<dyn Store>, StoreError>;
+
+/// The store of a cluster, followed by those of its sources. An object is missing only if all of them say so.
+#[derive(Clone, Debug, Default)]
+pub struct Lineage(pub Vec<Opened>);
+
+impl Lineage {
+    /// Reads an object from the first store that has it.
+    pub async fn get(&self, name: &str) -> Result<Bytes, StoreError> {
+        self.first(name, |store| store.get(name, None)).await
+    }
+
+    /// Returns the size of an object in the first store that has it.
+    pub async fn head(&self, name: &str) -> Result<u64, StoreError> {
+        self.first(name, |store| store.head(name)).await
+    }
+
+    fn first<'a, T: Send + 'a>(
+        &'a self,
+        name: &'a str,
+        request: impl Fn(&'a Arc<dyn Store>) -> BoxFuture<'a, Result<T, StoreError>> + Send + 'a,
+    ) -> BoxFuture<'a, Result<T, StoreError>> {
+        Box::pin(async move {
+            let mut failure = None;
+            for store in &self.0 {
+                let result = match store {
+                    Ok(store) => {
+                        let response = request(store);
+                        response.await
+                    }
+                    Err(error) => Err(error.clone()),
+                };
+                match result {
+                    Ok(found) => return Ok(found),
+                    Err(StoreError::NotFound(_)) => {}
+                    Err(error) => failure = failure.or(Some(error)),
+                }
+            }
+            Err(failure.unwrap_or_else(|| StoreError::NotFound(name.to_owned())))
+        })
+    }
+}
