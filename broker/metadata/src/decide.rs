@@ -36,6 +36,7 @@ mod reassign;
 pub mod restore;
 pub mod security;
 pub mod statements;
+mod tiering;
 pub mod version;
 pub mod workers;
 
@@ -163,6 +164,7 @@ fn create_topic(
     let layers = image.layers(config.flags.node_id, &config.settings);
     let entries = topic.configs.iter().map(|(key, value)| (key.as_str(), value.as_deref()));
     let overrides = internal::with_fixed_config(name, TopicConfig::normalize(entries, &layers)?)?;
+    tiering::check_settings(image, name, &overrides, config)?;
     Stored::of_topic(&overrides).check_finalized(image.version)?;
     follow::check_setting(image, name, &overrides)?;
     let is_manual = !topic.assignments.is_empty();

@@ -7,10 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use vltava_protocol::ids::{
-    CHANGELOG_PREFIX, LeaderEpoch, NodeId, Offset, PartitionIndex, REPARTITION_PREFIX,
-    RESULTS_PREFIX, TopicId, TopicName,
-};
+use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId, TopicName};
 use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::ids::{LogIndex, ReplicaId};
 use vltava_storage::node::MetadataReplica;
@@ -39,68 +36,19 @@ pub const SCHEMAS_TOPIC: &str = "_schemas";
 
 mod contradiction;
 mod ids;
+mod kind;
 mod losses;
 mod owners;
 mod placement;
+mod tiering;
 
 pub use crate::security::acl::AUDIT_TOPIC;
 pub use contradiction::Contradiction;
 pub use ids::{FIRST_REPLICA_ID, IDS_SKIPPED, is_loss_between, keeps_metadata};
+pub use kind::TopicKind;
 pub(crate) use losses::losses_before;
 pub(crate) use placement::followed_in;
-
-/// The purpose of a topic.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TopicKind {
-    /// Data of clients.
-    Data,
-    /// [`OFFSETS_TOPIC`].
-    Offsets,
-    /// [`TRANSACTIONS_TOPIC`].
-    Transactions,
-    /// [`SCHEMAS_TOPIC`]. It is guarded, but not internal: mirrors and backups copy it, and it is compacted
-    /// like any other topic.
-    Schemas,
-    /// Records that the tasks of a pipeline exchange. The name starts with [`REPARTITION_PREFIX`] or
-    /// [`RESULTS_PREFIX`].
-    Repartition,
-    /// The state of a pipeline's tasks. The name starts with [`CHANGELOG_PREFIX`].
-    Changelog,
-    /// [`AUDIT_TOPIC`].
-    Audit,
-}
-
-impl TopicKind {
-    /// The kind of a topic with this name.
-    pub fn of(name: &str) -> Self {
-        match name {
-            OFFSETS_TOPIC => Self::Offsets,
-            TRANSACTIONS_TOPIC => Self::Transactions,
-            SCHEMAS_TOPIC => Self::Schemas,
-            AUDIT_TOPIC => Self::Audit,
-            _ if name.starts_with(CHANGELOG_PREFIX) => Self::Changelog,
-            _ if name.starts_with(REPARTITION_PREFIX) => Self::Repartition,
-            _ if name.starts_with(RESULTS_PREFIX) => Self::Repartition,
-            _ => Self::Data,
-        }
-    }
-
-    /// Whether such a topic is internal to the broker (`Topic.isInternal`).
-    pub fn is_internal(self) -> bool {
-        !matches!(self, Self::Data | Self::Schemas)
-    }
-
-    /// Whether such a topic gets more replicas when nodes are added, up to
-    /// `offsets.topic.replication.factor`.
-    pub(crate) fn grows_with_cluster(self) -> bool {
-        matches!(self, Self::Offsets | Self::Schemas | Self::Audit)
-    }
-
-    /// Whether such a topic belongs to a pipeline. Clients cannot create one.
-    pub fn belongs_to_pipeline(self) -> bool {
-        matches!(self, Self::Changelog | Self::Repartition)
-    }
-}
+pub(crate) use tiering::is_tiered;
 
 /// A node of the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -264,11 +212,14 @@ pub struct TopicImage {
     /// Lost metadata may have changed its settings, so neither retention nor compaction removes records.
     /// The next change of its configuration ends that.
     pub is_unconfirmed: bool,
+    /// Whether it is tiered or ever was, so that the store may have objects of it.
+    pub was_tiered: bool,
 }
 
 impl TopicImage {
     fn new(name: String, id: TopicId, partitions: Vec<PartitionImage>, config: Overrides) -> Self {
-        Self { name: name.into(), id, partitions, config, is_unconfirmed: false }
+        let was_tiered = is_tiered(&config);
+        Self { name: name.into(), id, partitions, config, is_unconfirmed: false, was_tiered }
     }
 
     pub fn kind(&self) -> TopicKind {
@@ -320,6 +271,8 @@ pub struct MetadataImage {
     pub restore: Option<Arc<Restore>>,
     /// The recent tokens that distinguish this cluster from a copy of it in the object store, oldest first.
     pub store_tokens: Arc<Vec<String>>,
+    /// The deleted topics whose objects may still be in the store.
+    pub purging: Arc<BTreeSet<TopicId>>,
     /// The offset after the last record that was applied.
     pub applied: Offset,
     /// Replica ids that were skipped after a loss. It is unknown whether they were assigned.
@@ -359,6 +312,7 @@ impl Default for MetadataImage {
             sources: Arc::default(),
             restore: None,
             store_tokens: Arc::default(),
+            purging: Arc::default(),
             applied: Offset::ZERO,
             unknown_ids: Arc::default(),
             topics: ShardedMap::default(),
@@ -505,6 +459,8 @@ impl MetadataImage {
                 self.raise_extra_billions(id, partition, extra_billions)?;
             }
             MetadataRecord::Unconfirmed { id } => self.set_unconfirmed(id)?,
+            MetadataRecord::WasTiered { id } => self.set_was_tiered(id),
+            MetadataRecord::Purged { ids } => self.forget_purged(&ids),
             MetadataRecord::Apart { id, partitions } => self.set_apart(id, &partitions)?,
             MetadataRecord::TopicConfig { id, config } => self.set_topic_config(id, config)?,
             MetadataRecord::TopicDeleted { id } => self.delete_topic(id)?,

@@ -107,6 +107,11 @@ pub enum MetadataRecord {
     OffsetsUsed { id: TopicId, partition: i32, extra_billions: u32 },
     /// Follows the `TopicState` of an [unconfirmed](super::image::TopicImage::is_unconfirmed) topic.
     Unconfirmed { id: TopicId },
+    /// In a snapshot: a topic that is no longer tiered. If it does not exist, it is
+    /// [purging](super::MetadataImage::purging).
+    WasTiered { id: TopicId },
+    /// The store has no more objects of these deleted topics.
+    Purged { ids: Vec<TopicId> },
     /// All partitions of a topic that ignore its `placement.follows`, because a user has moved them.
     Apart { id: TopicId, partitions: BTreeSet<i32> },
     /// Replaces the whole configuration of a topic.
@@ -289,6 +294,8 @@ impl MetadataRecord {
             | Self::Sources { urls: _ }
             | Self::Restore { state: _ }
             | Self::StoreTokens { tokens: _ }
+            | Self::WasTiered { id: _ }
+            | Self::Purged { ids: _ }
             | Self::Unconfirmed { id: _ } => ClusterVersion::V6,
             Self::Started { node: _ } => ClusterVersion::NEXT,
         };

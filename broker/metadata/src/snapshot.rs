@@ -8,7 +8,7 @@ use std::sync::Arc;
 use vltava_protocol::ids::NodeId;
 use vltava_storage::ids::ReplicaId;
 
-use super::image::{Contradiction, PartitionImage, TopicImage};
+use super::image::{Contradiction, PartitionImage, TopicImage, is_tiered};
 use super::records::{Counters, MetadataRecord, PartitionState};
 use super::statements::Statement;
 use super::workers::Worker;
@@ -21,7 +21,7 @@ impl MetadataImage {
     /// The approximate number of records in [`MetadataImage::snapshot`].
     pub fn snapshot_len(&self) -> usize {
         let others = self.brokers.len() + self.resource_configs.len() + self.users.len();
-        let others = others + self.audit.len() + self.quotas.len();
+        let others = others + self.audit.len() + self.quotas.len() + self.purging.len();
         let partitions = self.topics().flat_map(|topic| &topic.partitions);
         let bounds = partitions.filter(|partition| partition.extra_billions > 0).count();
         self.topic_count() + bounds + self.statements.len() + self.workers.len() + others
@@ -56,7 +56,8 @@ impl MetadataImage {
             members: self.controllers.members.clone(),
             voters: self.controllers.voters.clone(),
         };
-        let topics = self.topics().flat_map(|topic| topic_records(topic));
+        let purging = self.purging.iter().map(|id| MetadataRecord::WasTiered { id: *id });
+        let topics = self.topics().flat_map(|topic| topic_records(topic)).chain(purging);
         let cluster = (!self.cluster_config.is_empty()).then_some((None, &*self.cluster_config));
         let brokers_set = self.broker_configs.iter().map(|(node, config)| (Some(node.0), config));
         let configs = cluster.into_iter().chain(brokers_set);
@@ -123,6 +124,7 @@ impl MetadataImage {
     pub(super) fn set_topic(&mut self, mut topic: TopicImage) -> Result<(), Contradiction> {
         // These have records of their own.
         topic.is_unconfirmed = self.topic_by_id(topic.id).is_some_and(|it| it.is_unconfirmed);
+        topic.was_tiered |= self.topic_by_id(topic.id).is_some_and(|it| it.was_tiered);
         let before = self.topic_by_id(topic.id).into_iter().flat_map(|it| &it.partitions);
         for (partition, before) in topic.partitions.iter_mut().zip(before) {
             partition.extra_billions = before.extra_billions;
@@ -138,7 +140,7 @@ impl MetadataImage {
     }
 }
 
-/// The state of a topic, and then what losses have added to it.
+/// The state of a topic, and then what its history has added to it.
 fn topic_records(topic: &TopicImage) -> Vec<MetadataRecord> {
     let id = topic.id;
     let mut records = vec![MetadataRecord::TopicState {
@@ -148,6 +150,9 @@ fn topic_records(topic: &TopicImage) -> Vec<MetadataRecord> {
         config: topic.config.clone(),
     }];
     records.extend(topic.is_unconfirmed.then_some(MetadataRecord::Unconfirmed { id }));
+    if topic.was_tiered && !is_tiered(&topic.config) {
+        records.push(MetadataRecord::WasTiered { id });
+    }
     for (partition, &PartitionImage { extra_billions, .. }) in (0..).zip(&topic.partitions) {
         if extra_billions > 0 {
             records.push(MetadataRecord::OffsetsUsed { id, partition, extra_billions });
@@ -265,6 +270,8 @@ mod tests {
             MetadataRecord::BrokerRemoved { node: 2 },
             topic("a.b", 1, &[1000, 1002]),
             topic("gone", 2, &[1004]),
+            MetadataRecord::WasTiered { id: id(1) },
+            MetadataRecord::WasTiered { id: id(2) },
             moved,
             MetadataRecord::OffsetsUsed { id: id(1), partition: 0, extra_billions: 4 },
             lost,

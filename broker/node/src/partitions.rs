@@ -491,8 +491,11 @@ impl Partitions {
         let count = topic.partitions.len();
         let replicas = registry.topics.entry(topic.name.clone()).or_default();
         replicas.resize(count, None);
-        let was = was
-            .filter(|was| was.config == topic.config && was.is_unconfirmed == topic.is_unconfirmed);
+        let was = was.filter(|was| {
+            was.config == topic.config
+                && was.is_unconfirmed == topic.is_unconfirmed
+                && was.was_tiered == topic.was_tiered
+        });
         let was = |index: usize| was.and_then(|was| was.partitions.get(index));
         for (index, (partition, image)) in replicas.iter().zip(&topic.partitions).enumerate() {
             if let Some(partition) = partition

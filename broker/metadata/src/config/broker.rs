@@ -16,8 +16,8 @@ use self::constants::{
 pub use self::flags::{ClusterFlags, Flags, HostPort, address, host_and_port};
 use super::key::{Bound, key, unset};
 use super::no_effect::{
-    ALL_AT_ONCE, ALL_PROTOCOLS, BUFFERS, CLEANS, CORES, FIXED, GROWS, MAJORITY, NO_JITTER,
-    NO_TIERS, ON_CHANGE, ONLY_ACLS, PEERS, PEM_ONLY, SENT, SYNCED, VERIFIED, VOTES, WITH_OFFSETS,
+    ALL_AT_ONCE, ALL_PROTOCOLS, BUFFERS, CLEANS, CORES, FIXED, GROWS, MAJORITY, NO_JITTER, NO_LAG,
+    ON_CHANGE, ONLY_ACLS, PEERS, PEM_ONLY, SENT, SYNCED, VERIFIED, VOTES, WITH_OFFSETS,
 };
 use super::settings::Settings;
 use super::value::{CleanupPolicy, CompressionType, ConnectionsPerIp};
@@ -271,9 +271,7 @@ config_table! {
     log_cleaner_dedupe_buffer_size: i64 =
         key("log.cleaner.dedupe.buffer.size", "134217728").at_least(1 << 20);
     /// How long the cleaner keeps tombstones, after all replicas have compacted the records before them.
-    _: i64 = key("log.cleaner.delete.retention.ms", "86400000")
-        .at_least(0)
-        .cluster_wide();
+    _: i64 = key("log.cleaner.delete.retention.ms", "86400000").at_least(0).cluster_wide();
     /// Whether the log cleaner compacts topics.
     _: bool = key("log.cleaner.enable", "true").no_effect(CLEANS);
     /// The maximum load factor of the log cleaner's deduplication buffer.
@@ -284,23 +282,15 @@ config_table! {
     log_cleaner_io_max_bytes_per_second: f64 =
         key("log.cleaner.io.max.bytes.per.second", "1.7976931348623157E308");
     /// A record is compacted at the latest this long after its timestamp, even if nothing more is written.
-    _: i64 = key("log.cleaner.max.compaction.lag.ms", "9223372036854775807")
-        .at_least(1)
-        .cluster_wide();
+    _: i64 = key("log.cleaner.max.compaction.lag.ms", "9223372036854775807").at_least(1).cluster_wide();
     /// The fraction of a log that must be dirty before it is compacted.
-    _: f64 = key("log.cleaner.min.cleanable.ratio", "0.5")
-        .bound(Bound::Fraction)
-        .cluster_wide();
+    _: f64 = key("log.cleaner.min.cleanable.ratio", "0.5").bound(Bound::Fraction).cluster_wide();
     /// A record is not compacted before this time has passed.
-    _: i64 = key("log.cleaner.min.compaction.lag.ms", "0")
-        .at_least(0)
-        .cluster_wide();
+    _: i64 = key("log.cleaner.min.compaction.lag.ms", "0").at_least(0).cluster_wide();
     /// The number of threads for compaction.
     _: i32 = key("log.cleaner.threads", "1").cluster_wide().no_effect(CLEANS);
     /// What happens to old segments: delete, compact, both, or nothing if empty.
-    _: CleanupPolicy = key("log.cleanup.policy", "delete")
-        .bound(Bound::Each(POLICIES))
-        .cluster_wide();
+    _: CleanupPolicy = key("log.cleanup.policy", "delete").bound(Bound::Each(POLICIES)).cluster_wide();
     /// The directory of all data. Set by --data-dir.
     _: Option<Vec<String>> = unset("log.dirs").flag("--data-dir");
     /// When a record is acknowledged: once a majority of the replicas has it on disk (fsync) or in memory
@@ -322,16 +312,14 @@ config_table! {
     /// The maximum size in bytes of the index of one segment.
     _: i32 =
         key("log.index.size.max.bytes", "10485760").at_least(4).cluster_wide().no_effect(GROWS);
-    /// The size of a partition that stays on the local disk; -2 is the whole retained log.
-    _: i64 = key("log.local.retention.bytes", "-2").at_least(-2).cluster_wide().no_effect(NO_TIERS);
-    /// How long a segment stays on the local disk; -2 is as long as it is retained.
-    _: i64 = key("log.local.retention.ms", "-2").at_least(-2).cluster_wide().no_effect(NO_TIERS);
+    /// The size of a tiered partition that stays on the local disks; -2 is the whole retained log.
+    _: i64 = key("log.local.retention.bytes", "-2").at_least(-2).cluster_wide();
+    /// How long the records of a tiered topic stay on the local disks; -2 is as long as they are retained.
+    _: i64 = key("log.local.retention.ms", "-2").at_least(-2).cluster_wide();
     /// How far a record's timestamp may be ahead of the broker's clock.
     _: i64 = key("log.message.timestamp.after.max.ms", "3600000").at_least(0).cluster_wide();
     /// How far a record's timestamp may be behind the broker's clock.
-    _: i64 = key("log.message.timestamp.before.max.ms", "9223372036854775807")
-        .at_least(0)
-        .cluster_wide();
+    _: i64 = key("log.message.timestamp.before.max.ms", "9223372036854775807").at_least(0).cluster_wide();
     /// Whether the timestamp of a record is its creation time or its append time.
     _: TimestampType = key("log.message.timestamp.type", "CreateTime")
         .bound(Bound::OneOf(TIMESTAMPS))
@@ -339,12 +327,12 @@ config_table! {
     /// Whether segment files are preallocated.
     _: bool = key("log.preallocate", "false").cluster_wide().no_effect(GROWS);
     /// The bytes that must follow a segment before it is copied to remote storage.
-    _: i64 = key("log.remote.copy.lag.bytes", "-1").at_least(-1).cluster_wide().no_effect(NO_TIERS);
+    _: i64 = key("log.remote.copy.lag.bytes", "-1").at_least(-1).cluster_wide().no_effect(NO_LAG);
     /// The age at which a segment is copied to remote storage.
-    _: i64 = key("log.remote.copy.lag.ms", "0").at_least(-1).cluster_wide().no_effect(NO_TIERS);
+    _: i64 = key("log.remote.copy.lag.ms", "0").at_least(-1).cluster_wide().no_effect(NO_LAG);
     /// The size of a partition above which its oldest segments are deleted; -1 is no limit.
     _: i64 = key("log.retention.bytes", "-1").at_least(-1).cluster_wide();
-    /// How often to check for segments to delete.
+    /// How often to check for segments to delete. The object store is checked once in twelve intervals.
     log_retention_check_interval_ms: i64 =
         key("log.retention.check.interval.ms", "300000").at_least(1);
     /// How long records are retained, in hours.
@@ -387,9 +375,7 @@ config_table! {
     max_connections_per_ip_overrides: ConnectionsPerIp =
         key("max.connections.per.ip.overrides", "").bound(Bound::ConnectionsPerIp).cluster_wide();
     /// The maximum size in bytes of one record in a compressed batch, decompressed.
-    _: i32 = key("max.decompressed.message.bytes", "2147483639")
-        .between(1, 2_147_483_639)
-        .cluster_wide();
+    _: i32 = key("max.decompressed.message.bytes", "2147483639").between(1, 2_147_483_639).cluster_wide();
     /// The maximum number of Fetch sessions that are kept.
     max_incremental_fetch_session_cache_slots: i32 =
         key("max.incremental.fetch.session.cache.slots", "1000").at_least(0);
@@ -462,6 +448,18 @@ config_table! {
     /// The length of a quota window. A new client starts with the quota of one window, and a Fetch response
     /// holds at most that much.
     quota_window_size_seconds: i32 = key("quota.window.size.seconds", "1").at_least(1);
+    /// The maximum rate at which a node uploads the records of tiered topics.
+    remote_log_manager_copy_max_bytes_per_second: i64 =
+        key("remote.log.manager.copy.max.bytes.per.second", "9223372036854775807")
+            .at_least(1)
+            .cluster_wide()
+            .since(ClusterVersion::V6);
+    /// The maximum rate at which a node downloads the records of tiered topics.
+    remote_log_manager_fetch_max_bytes_per_second: i64 =
+        key("remote.log.manager.fetch.max.bytes.per.second", "9223372036854775807")
+            .at_least(1)
+            .cluster_wide()
+            .since(ClusterVersion::V6);
     /// How much a replica fetches of a partition at once.
     _: i32 = key("replica.fetch.max.bytes", "1048576").no_effect(SENT);
     /// How long a replica waits for new records.
@@ -579,11 +577,13 @@ config_table! {
     _: String = key("ssl.truststore.type", "PEM").no_effect(PEM_ONLY);
     /// A PEM file with the store's certificate authorities, if browsers do not trust it. Not a Kafka setting.
     store_ca_file: Option<String> = unset("store.ca.file").since(ClusterVersion::V6);
+    /// The disk space for the remote segments that this node has downloaded. Not a Kafka setting.
+    store_cache_bytes: i64 = key("store.cache.bytes", "4294967296").at_least(0).since(ClusterVersion::V6);
     /// The store's server, such as `https://minio:9000`; by default, the provider's own. Not a Kafka setting.
     store_endpoint: Option<String> = unset("store.endpoint").since(ClusterVersion::V6);
     /// The URLs under which this node may read backups to restore them. Not a Kafka setting.
     store_restore_urls: Vec<String> = key("store.restore.urls", "").since(ClusterVersion::V6);
-    /// The store for backups: an `s3://`, `gs://` or `az://` URL, or a shared directory. Not a Kafka setting.
+    /// The object store: an `s3://`, `gs://` or `az://` URL, or a shared directory. Not a Kafka setting.
     store_url: Option<String> = unset("store.url").since(ClusterVersion::V6);
     /// The CPU time that each pipeline thread may use, in percent of a core, even if the core is otherwise
     /// idle. Not a Kafka setting.

@@ -113,6 +113,11 @@ pub fn parse_endpoint(text: &str) -> Result<String, &'static str> {
 }
 
 impl BrokerConfig {
+    /// Whether `store.url` is set.
+    pub fn has_store(&self) -> bool {
+        self.store_url.as_ref().is_some_and(|url| !url.is_empty())
+    }
+
     /// The settings of the store. An empty value counts as not set.
     pub fn store(&self) -> Result<StoreConfig, ConfigError> {
         let invalid = |name: &'static str, rule: &str| ConfigError::Value {

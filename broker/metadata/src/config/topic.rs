@@ -12,7 +12,7 @@ use vltava_storage::log::{Durability, LogConfig};
 
 use super::key::{Bound, ConfigError, ConfigKey, Synonym, Unit, key, unset};
 use super::layers::{Layers, Overrides};
-use super::no_effect::{ALL_AT_ONCE, GROWS, NO_JITTER, NO_THROTTLE, NO_TIERS, SYNCED, VOTES};
+use super::no_effect::{ALL_AT_ONCE, GROWS, NO_JITTER, NO_LAG, NO_THROTTLE, SYNCED, VOTES};
 use super::settings::Settings;
 use super::value::{CleanupPolicy, CompressionType, SchemaValidation, SubjectNameStrategy};
 use crate::ClusterVersion;
@@ -31,6 +31,10 @@ pub const ROWS: &str = "vltava.rows";
 pub const ROWS_TABLE: &str = "table";
 /// The `CREATE TABLE` statement that declares a topic.
 pub const TABLE: &str = "vltava.table";
+/// Whether a topic keeps records in the object store.
+pub const TIERED: &str = "remote.storage.enable";
+/// The value of `local.retention.*` that stands for the total retention.
+pub(crate) const LIKE_TOTAL: i64 = -2;
 
 const CODECS: &[&str] = &["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
 const VALIDATIONS: &[&str] = &["false", "true", "full"];
@@ -148,16 +152,13 @@ config_table! {
     _: Vec<String> = key("leader.replication.throttled.replicas", "")
         .bound(Bound::ThrottledReplicas)
         .no_effect(NO_THROTTLE);
-    /// The size of a partition that stays on the local disk; -2 is the whole retained log.
-    _: i64 = key("local.retention.bytes", "-2")
+    /// The size of a tiered partition that stays on the local disks; -2 is the value of retention.bytes.
+    local_retention_bytes: i64 = key("local.retention.bytes", "-2")
         .at_least(-2)
-        .synonyms(&[same("log.local.retention.bytes")])
-        .no_effect(NO_TIERS);
-    /// How long a segment stays on the local disk; -2 is as long as it is retained.
-    _: i64 = key("local.retention.ms", "-2")
-        .at_least(-2)
-        .synonyms(&[same("log.local.retention.ms")])
-        .no_effect(NO_TIERS);
+        .synonyms(&[same("log.local.retention.bytes")]);
+    /// How long the records of a tiered topic stay on the local disks; -2 is the value of retention.ms.
+    local_retention_ms: i64 =
+        key("local.retention.ms", "-2").at_least(-2).synonyms(&[same("log.local.retention.ms")]);
     /// A record is compacted at the latest this long after its timestamp, even if nothing more is written.
     max_compaction_lag_ms: i64 = key("max.compaction.lag.ms", "9223372036854775807")
         .at_least(1)
@@ -207,18 +208,19 @@ config_table! {
     _: i64 = key("remote.copy.lag.bytes", "-1")
         .at_least(-1)
         .synonyms(&[same("log.remote.copy.lag.bytes")])
-        .no_effect(NO_TIERS);
+        .no_effect(NO_LAG);
     /// The age at which a segment is copied to remote storage.
     _: i64 = key("remote.copy.lag.ms", "0")
         .at_least(-1)
         .synonyms(&[same("log.remote.copy.lag.ms")])
-        .no_effect(NO_TIERS);
-    /// Whether copying segments to remote storage is disabled.
-    _: bool = key("remote.log.copy.disable", "false").no_effect(NO_TIERS);
-    /// Whether remote segments are deleted when remote.storage.enable becomes false.
-    _: bool = key("remote.log.delete.on.disable", "false").no_effect(NO_TIERS);
-    /// Whether old segments move to remote storage. Only false is accepted.
-    _: bool = key("remote.storage.enable", "false").no_effect(NO_TIERS);
+        .no_effect(NO_LAG);
+    /// Stops the uploads of a tiered topic. Its remote records stay readable until they expire.
+    remote_log_copy_disable: bool = key("remote.log.copy.disable", "false");
+    /// Allows remote.storage.enable to become false, which deletes the records that are only in the store.
+    remote_log_delete_on_disable: bool = key("remote.log.delete.on.disable", "false");
+    /// Whether the topic is tiered: its records are uploaded to store.url, and old ones are kept only there.
+    /// It is then never compacted, even if log.cleanup.policy changes. It needs cluster version 6.
+    remote_storage_enable: bool = key(TIERED, "false").later_words(&[("true", ClusterVersion::V6)]);
     /// The size of a partition above which its oldest segments are deleted; -1 is no limit.
     retention_bytes: i64 = key("retention.bytes", "-1").synonyms(&[same("log.retention.bytes")]);
     /// How long records are retained; -1 is no limit.
@@ -301,6 +303,29 @@ impl TopicConfig {
         self.internal_segment_bytes.unwrap_or(self.segment_bytes)
     }
 
+    /// Whether leaders upload records to the store.
+    pub fn uploads_records(&self) -> bool {
+        self.remote_storage_enable && !self.remote_log_copy_disable
+    }
+
+    /// The age in milliseconds and the size in bytes beyond which a replica deletes its copy of uploaded
+    /// records. A negative value is no limit.
+    pub fn local_retention(&self) -> (i64, i64) {
+        if !self.uploads_records() {
+            return (-1, -1);
+        }
+        let resolve = |local: i64, total: i64| if local == LIKE_TOTAL { total } else { local };
+        (
+            resolve(self.local_retention_ms, self.retention_ms),
+            resolve(self.local_retention_bytes, self.retention_bytes),
+        )
+    }
+
+    /// Whether a user has disabled tiering, and has agreed to delete the records that are only in the store.
+    pub fn drops_remote_records(&self) -> bool {
+        !self.remote_storage_enable && self.remote_log_delete_on_disable
+    }
+
     /// How batches are recompressed; `None` keeps what the producer sent.
     pub fn recompression(&self) -> Option<(Codec, Option<i32>)> {
         let CompressionType::Fixed(codec) = self.compression_type else { return None };
@@ -361,13 +386,6 @@ fn check(overrides: &Overrides, layers: &Layers<'_>) -> Result<(), ConfigError> 
             value,
             other: max,
             other_value,
-        });
-    }
-    if overrides.get("remote.storage.enable").is_some_and(|value| value == "true") {
-        return Err(ConfigError::Unsupported {
-            name: "remote.storage.enable",
-            reason: "Tiered Storage functionality is disabled in the broker. Topic cannot be \
-                     configured with remote log storage.",
         });
     }
     Ok(())
@@ -479,7 +497,6 @@ mod tests {
             &[("retention.ms", None)],
             Err("Null value not supported for topic configs: retention.ms"),
         );
-        check(&[("remote.storage.enable", Some("true"))], Err("Tiered Storage"));
         check(
             &[("min.compaction.lag.ms", Some("9")), ("max.compaction.lag.ms", Some("8"))],
             Err("min.compaction.lag.ms (9) > max.compaction.lag.ms (8)"),

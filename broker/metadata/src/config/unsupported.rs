@@ -167,6 +167,7 @@ pub(super) fn missing_feature(name: &str) -> Option<&'static str> {
     let features = [
         ("sasl.kerberos.", "Kerberos is not supported"),
         ("delegation.token.", "delegation tokens are not supported"),
+        ("remote.log.storage.", "tiered storage needs no plug-in; set store.url instead"),
         ("group.streams.", "streams groups are not supported"),
     ];
     features.into_iter().find(|(prefix, _)| name.starts_with(prefix)).map(|(_, text)| text)

@@ -80,7 +80,11 @@ pub(super) fn check_one(
             }
             check_replicas(image, *id, partitions.iter().map(|it| (None, &it.replicas[..])))
         }
-        MetadataRecord::Unconfirmed { .. } | MetadataRecord::ProducerIds { .. } if is_importing => {
+        MetadataRecord::Unconfirmed { .. }
+        | MetadataRecord::WasTiered { .. }
+        | MetadataRecord::ProducerIds { .. }
+            if is_importing =>
+        {
             Ok(())
         }
         MetadataRecord::Partitions { id, added } => {
@@ -104,6 +108,7 @@ pub(super) fn check_one(
         MetadataRecord::SkippedRecord { .. } => Err(InvalidRecord::SkippedRecord),
         MetadataRecord::TopicState { .. }
         | MetadataRecord::Unconfirmed { .. }
+        | MetadataRecord::WasTiered { .. }
         | MetadataRecord::Counters(_) => Err(InvalidRecord::Snapshot),
         _ => Ok(()),
     }

@@ -9,7 +9,7 @@ use std::collections::HashSet;
 
 use vltava_protocol::ids::{NodeId, TopicName};
 
-use super::{ControlError, Decision, follow, internal};
+use super::{ControlError, Decision, follow, internal, tiering};
 use crate::config::key::{ConfigError, ConfigKey, Update};
 use crate::config::layers::Overrides;
 use crate::config::no_effect_log::NoEffectLog;
@@ -278,7 +278,9 @@ fn check_topic(
     TopicName::validate(name).map_err(|error| ControlError::name(name, error))?;
     let layers = image.layers(config.flags.node_id, &config.settings);
     let entries = wanted.iter().map(|(name, value)| (name.as_str(), Some(value.as_str())));
-    internal::with_fixed_config(name, TopicConfig::normalize(entries, &layers)?)
+    let overrides = internal::with_fixed_config(name, TopicConfig::normalize(entries, &layers)?)?;
+    tiering::check_settings(image, name, &overrides, config)?;
+    Ok(overrides)
 }
 
 /// Validates the new configuration of one or all brokers. Unknown keys are kept as they are, as Kafka does

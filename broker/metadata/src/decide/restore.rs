@@ -138,7 +138,9 @@ fn check_target(image: &MetadataImage, source: &MetadataImage) -> Result<(), Con
         format!("has the topic {}", topic.name)
     } else if let Some(name) = image.statements.keys().next() {
         format!("has the pipeline {name}")
-    } else if image.topics().any(|topic| source.topic_by_id(topic.id).is_some()) {
+    } else if image.topics().any(|topic| source.topic_by_id(topic.id).is_some())
+        || source.topics().any(|topic| image.purging.contains(&topic.id))
+    {
         "has been restored before".to_owned()
     } else if image.highest_schema_id > 0 {
         "has assigned schema ids".to_owned()

@@ -59,7 +59,11 @@ impl PartitionImage {
 impl TopicImage {
     /// The settings for its replicas: the `effective` ones, with limits that remove no record while it is
     /// unconfirmed. The cleanup policy stays, because it also decides which requests are valid.
-    pub fn config_in_force(&self, effective: TopicConfig) -> TopicConfig {
+    pub fn config_in_force(&self, mut effective: TopicConfig) -> TopicConfig {
+        // A tiered topic can still inherit compaction from a later `log.cleanup.policy`.
+        effective.cleanup_policy.compact &= !self.was_tiered;
+        // An image from before tiering was enabled must not look as if it had been disabled.
+        effective.remote_log_delete_on_disable &= self.was_tiered;
         if !self.is_unconfirmed {
             return effective;
         }
@@ -69,6 +73,7 @@ impl TopicImage {
             min_compaction_lag_ms: i64::MAX,
             max_compaction_lag_ms: i64::MAX,
             delete_retention_ms: i64::MAX,
+            remote_log_delete_on_disable: false,
             ..effective
         }
     }

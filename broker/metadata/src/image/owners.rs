@@ -96,6 +96,9 @@ impl MetadataImage {
         if let Some(user) = self.topic_owner(id).cloned() {
             self.disown(&user, |owned| owned.topics.remove(&id));
         }
+        if self.topic_by_id(id).is_some_and(|topic| topic.was_tiered) {
+            Arc::make_mut(&mut self.purging).insert(id);
+        }
         self.remove_topic(id)
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId, TopicName};
 
-use super::{Contradiction, MetadataImage, PartitionImage, TopicImage};
+use super::{Contradiction, MetadataImage, PartitionImage, TopicImage, is_tiered};
 use crate::config::layers::Overrides;
 use crate::config::topic::PLACEMENT_FOLLOWS;
 
@@ -59,7 +59,9 @@ impl MetadataImage {
         config: Overrides,
     ) -> Result<(), Contradiction> {
         let before = self.topic_by_id(id).cloned().ok_or(Contradiction::NoTopic(id))?;
-        let topic = TopicImage { config, is_unconfirmed: false, ..TopicImage::clone(&before) };
+        let was_tiered = before.was_tiered || is_tiered(&config);
+        let topic =
+            TopicImage { config, is_unconfirmed: false, was_tiered, ..TopicImage::clone(&before) };
         self.remove_follower(&before);
         self.add_follower(&topic);
         self.topics.insert(topic.name.clone(), Arc::new(topic));

@@ -22,7 +22,8 @@ fn config() -> BrokerConfig {
         postgres: None,
         cluster: ClusterFlags::default(),
     };
-    BrokerConfig::new(flags, Settings::default()).unwrap()
+    let config = BrokerConfig::new(flags, Settings::default()).unwrap();
+    BrokerConfig { store_url: Some("/store".to_owned()), ..config }
 }
 
 fn overrides(pairs: &[(&str, &str)]) -> Overrides {
@@ -230,4 +231,40 @@ fn loss_of_metadata_pauses_cleanup_until_the_settings_are_confirmed() {
             assert_eq!(limits(&image), running);
         }
     }
+}
+
+#[test]
+fn tiering_is_validated_and_remembered_until_the_topic_is_purged() {
+    let mut image = image();
+    let early = decide(&mut image, topic("t"), false, &[("remote.storage.enable", set("true"))]);
+    assert!(early.unwrap_err().1.contains("requires cluster version 6"));
+    image.version = ClusterVersion::V6;
+    // The topic has retention.ms=5.
+    for (name, value, rejection) in [
+        ("local.retention.ms", "6", None),
+        ("remote.storage.enable", "true", Some("more than retention.ms property value: 5")),
+        ("local.retention.ms", "4", None),
+        ("remote.storage.enable", "true", None),
+        ("local.retention.ms", "-1", Some("not be -1 as retention.ms value is set as 5.")),
+        ("remote.log.copy.disable", "true", Some("`retention.ms` must be set to the identical")),
+        ("local.retention.ms", "-2", None),
+        ("remote.log.copy.disable", "true", None),
+        ("cleanup.policy", "compact,delete", Some("only supports topics with")),
+        ("cleanup.policy", "", None),
+        ("remote.storage.enable", "false", Some("without deleting remote data")),
+        ("remote.log.delete.on.disable", "true", None),
+        ("remote.storage.enable", "false", None),
+        ("cleanup.policy", "compact", Some("was ever tiered")),
+    ] {
+        match (decide(&mut image, topic("t"), false, &[(name, set(value))]), rejection) {
+            (Ok(_), None) => {}
+            (Err((_, message)), Some(expected)) if message.contains(expected) => {}
+            (result, _) => panic!("{name}={value}: {result:?}"),
+        }
+    }
+    let id = image.topic("t").unwrap().id;
+    image.apply(image.applied, MetadataRecord::TopicDeleted { id }).unwrap();
+    assert!(image.purging.contains(&id));
+    image.apply(image.applied, MetadataRecord::Purged { ids: vec![id] }).unwrap();
+    assert!(!image.uses_tiering());
 }

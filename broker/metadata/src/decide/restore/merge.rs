@@ -32,6 +32,8 @@ const ONE_REPLICA: &str = "As in the source, these topics have partitions with o
 const EVENTS_DELETED: &str = "The events of this cluster from before the restore are deleted from";
 const NODE_DEFAULTS: &str = "After `vltava restore finish`, records are deleted according to these settings \
     of the new nodes, which may differ from those of the source";
+const NO_STORE: &str = "Until store.url is set, these tiered topics keep all new records on the disks, and \
+    depend on the store of the source";
 const LOWER_LIMITS: &str = "Unlike in the source, nodes with little memory have lower defaults for";
 
 pub(super) struct Merged {
@@ -72,6 +74,9 @@ pub(super) fn merge(
         LOWER_LIMITS,
         "user.max.*",
     );
+    for topic in source.topics().filter(|topic| topic.was_tiered && !config.has_store()) {
+        merger.note_if(is_selected(restore.topics.as_ref(), &topic.name), NO_STORE, &topic.name);
+    }
     for setting in retention_of_node(&merger.target, config) {
         merger.note_if(true, NODE_DEFAULTS, &setting);
     }
@@ -120,7 +125,9 @@ impl Merger<'_> {
                     Record::TopicState { name, id, partitions, config }
                 })
             }
-            Record::Unconfirmed { id } => target.topic_by_id(id).is_some().then_some(record),
+            Record::Unconfirmed { id } | Record::WasTiered { id } => {
+                target.topic_by_id(id).is_some().then_some(record)
+            }
             Record::BrokerConfig { node: None, config } => {
                 let own = Overrides::clone(&target.cluster_config);
                 let config = self.portable(config);
@@ -188,6 +195,7 @@ impl Merger<'_> {
             | Record::Apart { .. }
             | Record::TopicConfig { .. }
             | Record::TopicDeleted { .. }
+            | Record::Purged { .. }
             | Record::AuditCopied { .. }
             | Record::SkippedRecord { .. }
             | Record::ProducerIds { .. }
