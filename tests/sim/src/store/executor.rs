@@ -25,9 +25,9 @@ use crate::network::Time;
 use crate::world::TICK;
 
 /// How long a cluster without faults may take to do what is expected of it.
-const PATIENCE: Time = 1_500 * TICK;
+const PROGRESS_TIMEOUT: Time = 1_500 * TICK;
 /// No history is this long.
-const TIME_MAX: Time = 10 * PATIENCE;
+const TIME_MAX: Time = 10 * PROGRESS_TIMEOUT;
 /// The product's timers expire at multiples of this, so that its idle loops wake together.
 const TIMER_RESOLUTION: Time = TICK / 2;
 
@@ -124,7 +124,7 @@ impl Executor {
         &self,
         mut probe: impl FnMut() -> Result<T, String>,
     ) -> Result<T, Violation> {
-        let deadline = self.now() + PATIENCE;
+        let deadline = self.now() + PROGRESS_TIMEOUT;
         loop {
             match probe() {
                 Ok(found) => return Ok(found),
