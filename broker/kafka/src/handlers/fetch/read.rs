@@ -70,12 +70,13 @@ impl Budget {
         (most.min(self.left), self.at_least_one)
     }
 
-    /// Subtracts the bytes that a partition returned.
-    fn spend(&mut self, bytes: usize) {
-        self.left = self.left.saturating_sub(bytes);
-        if bytes > 0 {
+    /// Subtracts the bytes that a partition returned. A client may fetch skipped offsets in every request, so
+    /// they do not count as the first batch if they fit. A large batch would otherwise never be returned.
+    fn spend(&mut self, bytes: usize, is_only_skipped: bool) {
+        if bytes > self.left || (bytes > 0 && !is_only_skipped) {
             self.at_least_one = false;
         }
+        self.left = self.left.saturating_sub(bytes);
     }
 }
 
@@ -252,7 +253,7 @@ pub(super) fn read(
                 read.aborted = Some(view.aborted(fetch.fetch_offset, &slices));
             }
             read.slices = slices;
-            budget.spend(read.bytes);
+            budget.spend(read.bytes, read.is_only_skipped);
             read
         }
         // The replica was removed from this node during the read, along with its files.
@@ -326,7 +327,7 @@ mod tests {
                     }
                     bytes += batch;
                 }
-                budget.spend(bytes);
+                budget.spend(bytes, false);
                 bytes
             })
             .collect()
@@ -349,6 +350,15 @@ mod tests {
             let given = serve(max_bytes, partition_max, partitions);
             assert_eq!(given, expected, "{max_bytes} {partition_max} {partitions:?}");
         }
+    }
+
+    #[test]
+    fn skipped_offsets_do_not_block_a_large_batch_of_another_partition() {
+        let mut budget = Budget::new(100);
+        budget.spend(61, true);
+        assert_eq!(budget.grant(50), (39, true));
+        budget.spend(61, true);
+        assert_eq!(budget.grant(50), (0, false), "the response is still limited");
     }
 
     #[test]
