@@ -23,8 +23,10 @@ use crate::store::{StoreUrl, Stores};
 const ITEM_CHARS_MAX: usize = 300;
 
 const PASSED_OVER: &str = "These newer points were passed over";
-const UNREADABLE: &str =
+const DAMAGED: &str =
     "Offsets and ids may be assigned again if they are far higher in these manifests";
+const UNREADABLE: &str =
+    "The offsets and ids of an earlier restore may be assigned again, because of these errors";
 const OLDER: &str = "The point is incomplete, and has an earlier state of these partitions";
 const MISSING: &str = "The point is incomplete, and these partitions are restored empty";
 const EXCLUDED: &str = "These topics were not backed up, and are restored empty";
@@ -118,9 +120,14 @@ impl Backup {
                 }
             }
         }
+        let errors = |is_damage: bool| {
+            let errors = self.unreadable.iter().filter(move |it| it.is_damage() == is_damage);
+            errors.map(ToString::to_string)
+        };
         let notes = [
             note(PASSED_OVER, self.passed_over.iter().map(with_reason)),
-            note(UNREADABLE, self.unreadable.iter().map(ToString::to_string)),
+            note(DAMAGED, errors(true)),
+            note(UNREADABLE, errors(false)),
             note(OLDER, older),
             note(MISSING, missing),
             note(EXCLUDED, excluded),
