@@ -47,6 +47,8 @@ pub struct Move {
     pub nodes: Vec<NodeId>,
     /// Those of `nodes` that are still copying the partition.
     pub adding: Vec<NodeId>,
+    /// Those of `nodes` that lose their replicas.
+    pub removing: Vec<NodeId>,
 }
 
 /// Which replica becomes the leader.
@@ -175,6 +177,7 @@ impl Client {
                     partition: PartitionIndex(partition.partition_index),
                     nodes: partition.replicas.iter().map(|node| NodeId(node.0)).collect(),
                     adding: partition.adding_replicas.iter().map(|node| NodeId(node.0)).collect(),
+                    removing: partition.removing_replicas.iter().map(|it| NodeId(it.0)).collect(),
                 });
             }
         }

@@ -36,16 +36,9 @@ pub(super) async fn run(args: &ClientArgs) -> Result<(), CommandError> {
     tokio::time::sleep(SAMPLE_INTERVAL).await;
     let now = progress(&mut client, connectivity, moves).await;
     for (moving, (before, now)) in moves.iter().zip(before.iter().zip(&now)).take(SHOWN_MAX) {
-        let awaited = moving.adding.iter().find(|node| !connectivity.is_up(**node));
-        output::line(&match awaited {
-            Some(node) => {
-                format!(
-                    "{}-{} waits for node {node}, which is down.",
-                    moving.topic, moving.partition
-                )
-            }
-            None => sentence(moving, *before, *now),
-        })?;
+        let down: Vec<_> =
+            moving.nodes.iter().copied().filter(|it| !connectivity.is_up(*it)).collect();
+        output::line(&sentence(moving, &down, *before, *now))?;
     }
     if moves.len() > SHOWN_MAX {
         output::line(&format!("Not shown: {}.", plural(moves.len() - SHOWN_MAX, "more move")))?;
@@ -77,12 +70,19 @@ async fn progress(
     moves.iter().map(of).collect()
 }
 
-fn sentence(moving: &Move, before: MoveProgress, now: MoveProgress) -> String {
-    let Move { topic, partition, adding, .. } = moving;
+fn sentence(moving: &Move, down: &[NodeId], before: MoveProgress, now: MoveProgress) -> String {
+    let Move { topic, partition, adding, removing, .. } = moving;
     let to = adding.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     let what = format!("{topic}-{partition}");
+    if let Some(node) = down.iter().find(|node| adding.contains(node)) {
+        return format!("{what} waits for node {node}, which is down.");
+    }
+    // After a move was changed, `adding` lacks the replicas that it had added before.
+    let staying = down.iter().find(|node| !removing.contains(node));
+    let hint = staying
+        .map_or_else(String::new, |node| format!(" It may wait for node {node}, which is down."));
     if adding.is_empty() {
-        return format!("{what} removes old replicas.");
+        return format!("{what} removes old replicas.{hint}");
     }
     let left = now.of.saturating_sub(now.has);
     let rate = now.has.saturating_sub(before.has) / SAMPLE_INTERVAL.as_secs();
@@ -93,7 +93,7 @@ fn sentence(moving: &Move, before: MoveProgress, now: MoveProgress) -> String {
         (left, rate) => format!("about {} s left", left.div_ceil(rate)),
     };
     let mib = |bytes: u64| bytes.div_ceil(1 << 20);
-    format!("{what} moves to node {to}: {} of {} MiB, {when}.", mib(now.has), mib(now.of))
+    format!("{what} moves to node {to}: {} of {} MiB, {when}.{hint}", mib(now.has), mib(now.of))
 }
 
 #[cfg(test)]
@@ -107,8 +107,9 @@ mod tests {
         let moving = |adding: &[i32]| Move {
             topic: "orders".into(),
             partition: PartitionIndex(3),
-            nodes: vec![NodeId(1), NodeId(4)],
+            nodes: vec![NodeId(1), NodeId(4), NodeId(2)],
             adding: adding.iter().copied().map(NodeId).collect(),
+            removing: vec![NodeId(2)],
         };
         let progress = |mib: u64| MoveProgress { has: mib << 20, of: 100 << 20 };
         for (adding, before, now, expected) in [
@@ -123,7 +124,15 @@ mod tests {
             (&[4], 90, 100, "orders-3 moves to node 4: 100 of 100 MiB, almost done."),
             (&[], 0, 0, "orders-3 removes old replicas."),
         ] {
-            assert_eq!(sentence(&moving(adding), progress(before), progress(now)), expected);
+            assert_eq!(sentence(&moving(adding), &[], progress(before), progress(now)), expected);
+        }
+        for (down, end) in [
+            (1, "almost done. It may wait for node 1, which is down."),
+            (2, "almost done."),
+            (4, "orders-3 waits for node 4, which is down."),
+        ] {
+            let text = sentence(&moving(&[4]), &[NodeId(down)], progress(100), progress(100));
+            assert!(text.ends_with(end), "{text}");
         }
     }
 }
