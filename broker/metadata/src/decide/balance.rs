@@ -252,7 +252,14 @@ fn better(partition: &Placed<'_>, choice: &Choice<'_>, loads: &Loads) -> Option<
         let leads_less = loads.leads(replacement) < loads.leads(new[0]);
         new.insert(if leads_less { 0 } else { new.len() }, replacement);
     }
-    (new != partition.nodes && balance.can_move(&partition.nodes, &new)).then_some(new)
+    // The targets of a move may not vote yet, so they need no majority to be replaced. After an unclean
+    // election, the only voter is the survivor, and the other targets are the lost nodes.
+    let can_move = if partition.is_moving {
+        balance.has_majority(&new)
+    } else {
+        balance.can_move(&partition.nodes, &new)
+    };
+    (new != partition.nodes && can_move).then_some(new)
 }
 
 /// Moves a partition to the nodes of its anchor, as far as that is possible now.

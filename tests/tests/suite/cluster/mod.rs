@@ -63,6 +63,7 @@ fn add_without_load(suite: &mut Suite) {
     suite.add(one_of_two_replicas_refills_the_other).takes(8, 20);
     suite.add(recovery::partition_without_majority_recovers_after_accepted_loss).takes(8, 20);
     suite.add(recovery::cluster_without_majority_recovers_after_accepted_loss).takes(8, 20);
+    suite.add(recovery::lost_nodes_are_drained_and_removed_after_a_recovery).takes(25, 20);
     suite.add(recovery::empty_volume_costs_no_partition_with_a_single_replica).takes(20, 15);
     suite.add(recovery::nodes_rejoin_after_their_loss_was_accepted).takes(8, 20);
     suite.add(recovery::recovery_of_the_metadata_loses_no_record_of_a_topic).takes(8, 20);

@@ -102,6 +102,33 @@ pub(crate) fn cluster_without_majority_recovers_after_accepted_loss() -> Tested 
     Ok(())
 }
 
+/// Two of three nodes never return, and nodes with other ids take their places.
+pub(crate) fn lost_nodes_are_drained_and_removed_after_a_recovery() -> Tested {
+    let mut cluster = Cluster::start(BINARY, NODES)?;
+    let topic = filled_topic(&cluster, NODES)?;
+    for node in [2, 3] {
+        cluster.node(node).wipe()?;
+    }
+    recover_everything(&mut cluster, 1)?;
+    for _ in 0..2 {
+        cluster.add(|options, _| Ok(options))?;
+    }
+    for words in [
+        "config alter cluster --set cluster.drain.nodes=2,3",
+        "cluster drain 2",
+        "cluster drain 3",
+        "cluster remove 2",
+        "cluster remove 3",
+    ] {
+        let mut command = vltava();
+        command.args(words.split(' ')).args(["--bootstrap", cluster.node(1).bootstrap()]);
+        process::succeed(&mut command, b"", TIMEOUT)?;
+    }
+    cluster.await_in_sync(&topic, NODES)?;
+    cluster.await_that(|it| Ok((metadata_voters(it)? == NODES).then_some(())))?;
+    cluster.await_that(|cluster| is_whole(cluster, &topic, NODES))
+}
+
 /// A node starts once without its volume. Its only copy of a partition is served when the volume is back, and
 /// is abandoned only by an operator.
 pub(crate) fn empty_volume_costs_no_partition_with_a_single_replica() -> Tested {

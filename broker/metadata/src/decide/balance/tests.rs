@@ -243,6 +243,26 @@ fn balancing_waits_for_an_unreachable_node() {
 }
 
 #[test]
+fn drain_replaces_the_lost_targets_of_a_move() {
+    for (nodes, expected) in [(3, &[1][..]), (4, &[1, 4]), (5, &[1, 4, 5])] {
+        let mut scene = Scene::new(1, 0);
+        scene.create(OFFSETS_TOPIC, 1, 1);
+        scene.offsets_factor = 3;
+        (2..=3).for_each(|node| scene.join(node, 0));
+        assert!(scene.rebalance());
+        scene.away.extend([NodeId(2), NodeId(3)]);
+        (4..=nodes).for_each(|node| scene.join(node, 0));
+        for lost in [2, 3] {
+            scene.drained.insert(NodeId(lost));
+            scene.rebalance();
+        }
+        scene.settle();
+        let hosts: Vec<_> = scene.loads().iter().map(|(node, ..)| *node).collect();
+        assert_eq!(hosts, expected);
+    }
+}
+
+#[test]
 fn manual_assignments_are_not_rebalanced() {
     let mut scene = Scene::new(3, 0);
     scene.create("t", 1, 3);
