@@ -179,7 +179,7 @@ pub enum ControlError {
     /// The removal of the node has begun, but the metadata quorum may still depend on it.
     #[error(
         "node {0} has not left the metadata quorum yet: keep it running, check that the other nodes are up, \
-         and repeat the removal"
+         and repeat the removal. If another node is lost permanently, remove that one too"
     )]
     StillInQuorum(NodeId),
     /// Another node has a longer metadata log and should be used for the recovery.

@@ -113,16 +113,16 @@ pub(crate) fn lost_nodes_are_drained_and_removed_after_a_recovery() -> Tested {
     for _ in 0..2 {
         cluster.add(|options, _| Ok(options))?;
     }
-    for words in [
-        "config alter cluster --set cluster.drain.nodes=2,3",
-        "cluster drain 2",
-        "cluster drain 3",
-        "cluster remove 2",
-        "cluster remove 3",
-    ] {
-        let mut command = vltava();
-        command.args(words.split(' ')).args(["--bootstrap", cluster.node(1).bootstrap()]);
-        process::succeed(&mut command, b"", TIMEOUT)?;
+    let bootstrap = cluster.node(1).bootstrap().to_owned();
+    for step in ["drain", "remove"] {
+        cluster.in_parallel(|_, node| {
+            if [2, 3].contains(&node) {
+                let mut command = vltava();
+                command.args(["cluster", step, &node.to_string(), "--bootstrap", &bootstrap]);
+                process::succeed(&mut command, b"", TIMEOUT)?;
+            }
+            Ok(())
+        })?;
     }
     cluster.await_in_sync(&topic, NODES)?;
     cluster.await_that(|it| Ok((metadata_voters(it)? == NODES).then_some(())))?;
