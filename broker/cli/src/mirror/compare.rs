@@ -7,14 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::BuildHasher;
 use std::ops::Range;
-use std::time::Duration;
 
 use vltava_client::{ClientError, ClusterTopic, EARLIEST};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
 
 use super::Clients;
-use super::copy::{committed, records_from};
+use super::copy::{committed, fetch_at, records_from};
 use super::environment::Client;
 use super::refusal::Refusal;
 use super::topics::TopicCopy;
@@ -210,8 +209,7 @@ async fn part(
     let what = || format!("{}-{partition}", topic.name);
     let unreadable = |reason| CommandError::Failed(format!("{}: {reason}", what()));
     for _ in 0..FETCH_ATTEMPTS {
-        let fetched =
-            client.fetch_batches(topic, &[(partition, from)].into(), Duration::ZERO).await?;
+        let fetched = fetch_at(client, topic, partition, from).await?;
         let Some(fetched) = fetched.first() else { continue };
         let mut part = Part {
             start: from,

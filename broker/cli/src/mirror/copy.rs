@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use vltava_client::{ClientError, EARLIEST, FetchedBatches};
+use vltava_client::{ClientError, ClusterTopic, EARLIEST, FetchedBatches};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId, Timestamp};
 use vltava_protocol::record::batch::{BatchError, BatchHeader, split_batches, verify_crc};
@@ -14,9 +14,14 @@ use vltava_protocol::record::record::Record;
 use super::checkpoint::{Checkpoints, Observation};
 use super::environment::{Client, now_ms, warn};
 use super::refusal::Refusal;
+use super::settings::Settings;
 use super::topics::TopicCopy;
 use super::{Clients, Clusters};
 use crate::CommandError;
+
+/// How often remote records are fetched before that fails, and how long each repeated fetch waits.
+const DOWNLOAD_ATTEMPTS: usize = 60;
+const DOWNLOAD_WAIT: Duration = Duration::from_millis(500);
 
 /// What was fetched of a partition.
 struct Fetched {
@@ -92,6 +97,36 @@ pub(super) async fn step(
         checkpoints.partitions.entry(partition).or_default().extent.copied = end;
     }
     Ok(Some(undecided))
+}
+
+/// Fetches from one partition, for a caller that takes an empty result to mean that there are no records. A
+/// broker also returns none while it downloads them, so this waits for those.
+pub(super) async fn fetch_at(
+    client: &mut Client,
+    topic: &ClusterTopic,
+    partition: PartitionIndex,
+    at: Offset,
+) -> Result<Vec<FetchedBatches>, ClientError> {
+    let positions = [(partition, at)].into();
+    let lacks_records =
+        |it: &FetchedBatches| it.error == 0 && it.batches.is_empty() && at < it.stable;
+    let fetched = client.fetch_batches(topic, &positions, Duration::ZERO).await?;
+    // Kafka's compaction can leave no batch at the end of a log, but a tiered topic is never compacted.
+    let is_complete = !fetched.iter().any(lacks_records);
+    if is_complete || !Settings::describe(client, &topic.name).await?.is_tiered() {
+        return Ok(fetched);
+    }
+    for _ in 0..DOWNLOAD_ATTEMPTS {
+        let fetched = client.fetch_batches(topic, &positions, DOWNLOAD_WAIT).await?;
+        if !fetched.iter().any(lacks_records) {
+            return Ok(fetched);
+        }
+    }
+    Err(ClientError::Refused {
+        what: format!("{}-{partition}", topic.name),
+        code: ErrorCode::RequestTimedOut.code(),
+        message: Some(format!("the broker has not read offset {at} from tiered storage in time")),
+    })
 }
 
 async fn read(

@@ -22,6 +22,8 @@ const ALWAYS_COPIED: [&str; 10] = [
     "retention.ms",
 ];
 
+const TIERED: &str = "remote.storage.enable";
+
 /// The effective settings of a topic.
 #[derive(Clone, Debug)]
 pub(super) struct Settings(Vec<ConfigEntry>);
@@ -49,6 +51,10 @@ impl Settings {
         self.has_policy("compact")
     }
 
+    pub(super) fn is_tiered(&self) -> bool {
+        self.get(TIERED) == Some("true")
+    }
+
     /// The value of `retention.ms` or `retention.bytes`, if records are deleted by it.
     pub(super) fn retention(&self, key: &str) -> Option<i64> {
         self.number(key).filter(|limit| *limit >= 0 && self.has_policy("delete"))
@@ -59,14 +65,18 @@ impl Settings {
         self.number("delete.retention.ms").unwrap_or(0)
     }
 
-    /// The settings for a new copy.
+    /// The settings for a new copy, each after those that it may need to be valid.
     pub(super) fn for_copy(&self, is_outbound: bool) -> Vec<(String, String)> {
         let copied = |entry: &ConfigEntry| {
             let (key, value) = (&*entry.name, entry.value.as_ref()?);
             let has_effect = topic_key(key).is_some_and(|key| key.no_effect.is_none());
             let value = match key {
-                // The other topic may not be mirrored, and the mirror may lack the right.
-                PLACEMENT_FOLLOWS => return None,
+                // The followed topic may not be mirrored, and the mirror may lack the right. Without uploads,
+                // all remote records of the original would stay on the disks of the target. The consent to
+                // delete remote records was given only for the original.
+                PLACEMENT_FOLLOWS | "remote.log.copy.disable" | "remote.log.delete.on.disable" => {
+                    return None;
+                }
                 // Kafka would refuse the topic.
                 ROWS | TABLE if is_outbound => return None,
                 // All records would get new timestamps.
@@ -78,7 +88,11 @@ impl Settings {
             (has_effect && (entry.is_set || ALWAYS_COPIED.contains(&key)))
                 .then(|| (key.to_owned(), value))
         };
-        self.0.iter().filter_map(copied).collect()
+        let is_tiering =
+            |(key, _): &(String, String)| key == TIERED || key.starts_with("local.retention.");
+        let (tiering, others): (Vec<_>, Vec<_>) =
+            self.0.iter().filter_map(copied).partition(is_tiering);
+        [others, tiering].concat()
     }
 
     /// The settings that are not defaults and not among `applied`, as `key=value`.

@@ -198,6 +198,23 @@ fn foreign_topic_is_left_as_it_is() {
 }
 
 #[test]
+fn tiered_topic_is_resumed_although_downloads_leave_fetches_empty() {
+    let (tiered, no_uploads) = ("remote.storage.enable", "remote.log.copy.disable");
+    simulate(0, async || {
+        original(1, &[(tiered, "true"), (no_uploads, "true")], "a");
+        for _ in 0..6 {
+            world(|world| write(world, "b c"));
+            Mirror::once(&[], Ok(())).await;
+        }
+        let settings = world(|world| world.target.topics["t"].settings.clone());
+        assert!(
+            settings.contains_key(tiered) && !settings.contains_key(no_uploads),
+            "{settings:?}"
+        );
+    });
+}
+
+#[test]
 fn empty_topic_is_filled_only_if_it_fits() {
     for (partitions, setting, expected) in [
         (2, ("retention.ms", "-1"), Ok(())),

@@ -11,6 +11,7 @@ use vltava_protocol::record::batch::BatchHeader;
 
 use super::super::Clients;
 use super::super::checkpoint::Checkpoints;
+use super::super::copy::fetch_at;
 use super::super::environment::Client;
 use super::super::refusal::Refusal;
 use super::super::topics::TopicCopy;
@@ -119,8 +120,7 @@ async fn has_last_batch(
     if end < last.copy || table.producer == ProducerId::NONE {
         return Ok(end >= last.copy);
     }
-    let at = [(partition, before.copy)].into();
-    let fetched = target.fetch_batches(&copy.target, &at, Duration::ZERO).await?;
+    let fetched = fetch_at(target, &copy.target, partition, before.copy).await?;
     // Retention may have deleted it.
     let Some(fetched) = fetched.first().filter(|it| it.error != ErrorCode::OffsetOutOfRange.code())
     else {

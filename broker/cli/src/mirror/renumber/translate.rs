@@ -1,12 +1,10 @@
 //! Translates the positions of groups. A result may be early, so that records are read again, but never late.
 
-use std::time::Duration;
-
 use vltava_client::{ClientError, EARLIEST};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::Offset;
 
-use super::super::copy::{CommittedBatches, committed, records_from};
+use super::super::copy::{CommittedBatches, committed, fetch_at, records_from};
 use super::super::environment::Client;
 use super::super::groups::TopicPartition;
 use super::{Tables, Writer};
@@ -58,8 +56,7 @@ pub(super) async fn between(
         |reason| ClientError::Records { topic: topic.clone(), partition: *partition, reason };
     let mut counted = Counted { records: 0, unread: 0 };
     while at < until {
-        let positions = [(*partition, at)].into();
-        let fetched = source.fetch_batches(&described, &positions, Duration::ZERO).await?;
+        let fetched = fetch_at(source, &described, *partition, at).await?;
         let Some(fetched) = fetched.first() else { break };
         let end = if fetched.error == ErrorCode::OffsetOutOfRange.code() {
             let starts = source.list_offsets(&described, &[*partition], EARLIEST).await?;

@@ -262,6 +262,10 @@ impl Client {
         self.request(|world, side| {
             let fetch = |(partition, at): (&PartitionIndex, &Offset)| {
                 let count = world.rng.random_range(1..=4);
+                let is_tiered =
+                    find(world, side, &topic.name)?.settings.contains_key("remote.storage.enable");
+                let is_downloading = is_tiered && world.rng.random_bool(0.7);
+                let count = if is_downloading { 0 } else { count };
                 Ok(log(world, side, &topic.name, *partition)?.fetch(*partition, at.0, count))
             };
             positions.iter().map(fetch).collect()
