@@ -52,6 +52,7 @@ pub mod describe_share_group_offsets;
 pub mod describe_topic_partitions;
 pub mod describe_transactions;
 pub mod describe_user_scram_credentials;
+mod downloads;
 pub mod elect_leaders;
 pub mod end_txn;
 pub mod faults;

@@ -15,6 +15,10 @@
 //! Slices that are neither recent nor in the page cache are loaded on the blocking pool before they are
 //! written to a socket. An error of any partition ends the wait.
 //!
+//! **Remote records.** A request starts a download for each partition that needs one, and responds with what
+//! is ready, whatever `min_bytes` is. A failed download is `KAFKA_STORAGE_ERROR`. That error only shortens
+//! the wait, because clients repeat their request at once, and an outage of the store can take hours.
+//!
 //! **Replicas.** The leader serves all consumers, and followers serve those that support it. A consumer that
 //! sends its rack is directed to a replica there (KIP-392). Replication does not use this API, so a request
 //! that claims to come from a replica is rejected like one without authorization in Kafka.
@@ -46,7 +50,8 @@ use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicNa
 use vltava_protocol::messages::FetchRequest;
 use vltava_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
 
-use self::read::{Budget, EmptyBatches, Isolation, PartitionRead, Reader};
+use self::read::{Budget, EmptyBatches, Isolation, PartitionRead, Reader, Tier};
+use super::downloads::Downloads;
 use super::{INLINE_BYTES_MAX, blocking, decode_partitions};
 use crate::backlog::Charged;
 use crate::connection::{Reply, Stage};
@@ -73,6 +78,9 @@ const REPLICA_STATE_FROM: i16 = 15;
 const KAFKA_GO_VERSION: i16 = 10;
 /// `KafkaJS` sends this version without a session.
 const KAFKA_JS_VERSION: i16 = 11;
+/// How long a request without records waits for a download at least, and after a failed one at most. It is
+/// Kafka's default for `remote.fetch.max.wait.ms`.
+const REMOTE_WAIT: Duration = Duration::from_millis(500);
 
 /// Opens the session and reads. Returns once the request's place in the order is fixed.
 pub async fn start(cx: RequestContext, body: Bytes) -> Stage {
@@ -175,6 +183,7 @@ struct Fetch {
     budget: Budget,
     min_bytes: usize,
     deadline: Option<Instant>,
+    downloads: Downloads,
     /// Held by a session request until it is answered.
     _turn: Option<OwnedSemaphorePermit>,
 }
@@ -230,6 +239,7 @@ impl Fetch {
             budget,
             min_bytes: size(request.min_bytes).min(max_bytes),
             deadline: (wait > 0).then(|| cx.begun + cx.wait_max(Duration::from_millis(wait))),
+            downloads: Downloads::default(),
             _turn: turn,
             cx,
         })
@@ -243,6 +253,7 @@ impl Fetch {
             knows_followers: self.cx.api_version >= RACK_FROM,
             rack: self.rack.as_deref(),
             empty_batches: self.empty_batches,
+            downloads: (self.budget != Budget::NONE).then_some(&self.downloads),
         };
         let pairs = self.context.partitions().iter().zip(&self.targets);
         pairs
@@ -255,17 +266,30 @@ impl Fetch {
 
     /// Whether to answer now (`ReplicaManager.fetchMessages`).
     fn is_enough(&self, reads: &[PartitionRead]) -> bool {
-        if self.deadline.is_none() || reads.is_empty() || reads.iter().any(PartitionRead::is_urgent)
-        {
+        if reads.is_empty() || reads.iter().any(PartitionRead::is_urgent) {
             return true;
         }
         let bytes: usize =
             reads.iter().filter(|read| !read.is_only_skipped).map(|read| read.bytes).sum();
-        if bytes >= self.min_bytes {
+        if bytes == 0 && reads.iter().any(|read| read.tier == Tier::Downloading) {
+            return false;
+        }
+        if self.deadline.is_none() || bytes >= self.min_bytes {
             return true;
         }
+        // A consumer of remote records is far behind, and the cache may evict them during a wait.
+        let is_remote = || reads.iter().any(|read| read.tier != Tier::Local);
         // All available bytes count, even if only some whole batches fit into the response.
-        bytes > 0 && self.available(reads) >= self.min_bytes
+        bytes > 0 && (is_remote() || self.available(reads) >= self.min_bytes)
+    }
+
+    /// When to respond although these reads are not enough.
+    fn wait_end(&self, reads: &[PartitionRead]) -> Instant {
+        let requested = self.deadline.unwrap_or(self.cx.begun);
+        let remote = self.cx.begun + self.cx.wait_max(REMOTE_WAIT);
+        let has = |tier: Tier| reads.iter().any(|read| read.tier == tier);
+        let end = if has(Tier::Downloading) { requested.max(remote) } else { requested };
+        if has(Tier::Failed) { end.min(remote) } else { end }
     }
 
     fn available(&self, reads: &[PartitionRead]) -> usize {
@@ -294,7 +318,6 @@ impl Fetch {
         for partition in self.targets.iter().flatten() {
             partition.watch(&waiter);
         }
-        let Some(deadline) = self.deadline else { return self.read() };
         let mut ending = std::pin::pin!(self.cx.shutdown.requested());
         loop {
             // The waiter was registered before this read, so a later change is not missed.
@@ -302,8 +325,10 @@ impl Fetch {
             if self.is_enough(&reads) {
                 return reads;
             }
+            let deadline = self.wait_end(&reads);
             tokio::select! {
                 () = waiter.notified() => {}
+                () = self.downloads.any_ended() => {}
                 () = self.cx.alarm.at(deadline) => return self.read(),
                 () = &mut ending => return reads,
             }

@@ -1,10 +1,16 @@
 //! `ListOffsets` (key 2), versions 1-11: offsets by time.
 //!
-//! Special timestamps: −1 is the end of the readable log (high watermark or last stable offset), −2 and −4
-//! are the log start, −3 is the record with the greatest timestamp (version 7). −5 and −6 refer to tiered
-//! storage, which does not exist here, so the offset is −1 (versions 9 and 11). Any other negative timestamp,
-//! or one that the version does not support, is `UNSUPPORTED_VERSION`. A partition that is requested twice is
-//! `INVALID_REQUEST`.
+//! | timestamp | from version | offset |
+//! | --- | --- | --- |
+//! | −1 | 1 | the end of the readable log: the high watermark or the last stable offset |
+//! | −2 | 1 | the log start |
+//! | −3 | 7 | the record with the greatest timestamp |
+//! | −4 | 8 | the first one on this replica's disk (KIP-405) |
+//! | −5 | 9 | the last one in the store, or −1 (KIP-1005) |
+//! | −6 | 11 | the first one that is not uploaded, or −1 if the topic is not tiered (KIP-1023) |
+//!
+//! Any other negative timestamp, or one that the version does not support, is `UNSUPPORTED_VERSION`. A
+//! partition that is requested twice is `INVALID_REQUEST`.
 //!
 //! A new leader does not know the high watermark until it has committed an entry of its own epoch. It waits
 //! briefly for that commit, which takes one disk write after a topic is created. Then the error is
@@ -13,12 +19,14 @@
 //! With the replica id −2, which is for debugging, every replica responds, and up to the end of its own log.
 //!
 //! Searches by timestamp may read cold segments and decompress a batch, so they run on the blocking pool.
+//! Only they need downloads. A partition whose download fails gets `KAFKA_STORAGE_ERROR`, and one whose
+//! download takes too long gets `REQUEST_TIMED_OUT` (KIP-1075).
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout};
 use tracing::warn;
 use vltava_metadata::security::Operation;
 use vltava_node::partition::{Partition, Waiter};
@@ -35,6 +43,7 @@ use vltava_storage::log::ReadError;
 use vltava_storage::read_view::ReadView;
 
 use super::blocking;
+use super::downloads::Downloads;
 use crate::context::RequestContext;
 
 /// Key and versions. Version 11 has the same body as version 10.
@@ -46,6 +55,8 @@ const DEBUGGING_REPLICA_ID: i32 = -2;
 /// How long a new leader waits for the first commit of its epoch before it returns an error. Clients retry
 /// after about the same time.
 const CONFIRM_MS_MAX: u64 = 500;
+/// The timeout of a request without one. It is Kafka's default for `remote.list.offsets.request.timeout.ms`.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What to look up in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,8 +64,9 @@ enum Wanted {
     Latest,
     Earliest,
     MaxTimestamp,
-    /// An offset in tiered storage.
-    Tiered,
+    EarliestLocal,
+    LatestTiered,
+    EarliestPendingUpload,
     At(Timestamp),
 }
 
@@ -73,6 +85,14 @@ enum Scope {
 type ListedOffset = (Offset, Timestamp, LeaderEpoch);
 
 const NO_OFFSET: ListedOffset = (Offset::NONE, Timestamp::NONE, LeaderEpoch::NONE);
+
+/// Why a search has no result.
+#[derive(Clone, Copy, Debug)]
+enum SearchError {
+    /// It needs the remote segment with this offset.
+    Remote(Offset),
+    Failed(ErrorCode),
+}
 
 /// A lookup whose partition exists.
 struct Question {
@@ -117,9 +137,8 @@ pub async fn handle(cx: &RequestContext, request: ListOffsetsRequest) -> ListOff
         }
     }
     wait_for_confirmation(&questions).await;
-    let searches =
-        questions.into_iter().map(|question| question.and_then(|question| question.prepare(scope)));
-    let answers = run(cx, searches.collect()).await;
+    let deadline = cx.begun + download_wait(cx, request.timeout_ms);
+    let answers = search_all(cx, &questions, scope, deadline).await;
     let mut answers = answers.into_iter();
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|asked| {
@@ -159,10 +178,9 @@ fn wanted(timestamp: i64, version: i16) -> Result<Wanted, ErrorCode> {
         -1 => (Wanted::Latest, 1),
         -2 => (Wanted::Earliest, 1),
         -3 => (Wanted::MaxTimestamp, 7),
-        // Without tiered storage, the local log is the whole log.
-        -4 => (Wanted::Earliest, 8),
-        -5 => (Wanted::Tiered, 9),
-        -6 => (Wanted::Tiered, 11),
+        -4 => (Wanted::EarliestLocal, 8),
+        -5 => (Wanted::LatestTiered, 9),
+        -6 => (Wanted::EarliestPendingUpload, 11),
         0.. => (Wanted::At(Timestamp(timestamp)), 1),
         _ => return Err(ErrorCode::UnsupportedVersion),
     };
@@ -229,15 +247,75 @@ impl Question {
     }
 }
 
+/// How long a request may wait for downloads. Clients give up at their timeout, so the response is sent
+/// earlier: they then keep the offsets that were found, and retry only the other partitions.
+fn download_wait(cx: &RequestContext, timeout_ms: i32) -> Duration {
+    let requested = u64::try_from(timeout_ms).ok().filter(|ms| *ms > 0).map(Duration::from_millis);
+    if cx.is_long {
+        Duration::ZERO
+    } else {
+        cx.wait_max(requested.unwrap_or(DEFAULT_TIMEOUT) * 9 / 10)
+    }
+}
+
+/// Searches all partitions. Repeats the search in each one that needs a download as soon as that ends,
+/// because the cache may be too small for all of them.
+async fn search_all(
+    cx: &RequestContext,
+    questions: &[Result<Question, ErrorCode>],
+    scope: Scope,
+    deadline: Instant,
+) -> Vec<Result<ListedOffset, ErrorCode>> {
+    let mut results = vec![Err(ErrorCode::RequestTimedOut); questions.len()];
+    let (mut ready, mut waiting) = (Vec::new(), Vec::new());
+    for (at, question) in questions.iter().enumerate() {
+        match question {
+            Ok(question) => ready.push((at, question)),
+            Err(code) => results[at] = Err(*code),
+        }
+    }
+    let downloads = Downloads::default();
+    loop {
+        let searches = ready.iter().map(|(_, question)| question.prepare(scope)).collect();
+        let found = run(cx, searches).await;
+        for ((at, question), found) in ready.into_iter().zip(found) {
+            match found {
+                Ok(found) => results[at] = Ok(found),
+                Err(SearchError::Failed(code)) => results[at] = Err(code),
+                Err(SearchError::Remote(offset)) => {
+                    downloads.start(cx, &question.partition, offset);
+                    if downloads.is_running(&question.partition) {
+                        waiting.push((at, question));
+                    } else if downloads.has_failed(&question.partition) {
+                        results[at] = Err(ErrorCode::KafkaStorageError);
+                    }
+                }
+            }
+        }
+        if waiting.is_empty() {
+            return results;
+        }
+        let _charged = cx.charge_entries(questions.len());
+        tokio::select! {
+            () = downloads.any_ended() => {}
+            () = sleep_until(deadline) => return results,
+            () = cx.client.ended() => return results,
+            () = cx.shutdown.requested() => return results,
+        }
+        ready = waiting.extract_if(.., |(_, it)| !downloads.is_running(&it.partition)).collect();
+    }
+}
+
 /// Runs the searches at once if none needs the disk, otherwise all of them on the blocking pool.
 async fn run(
     cx: &RequestContext,
     searches: Vec<Result<Search, ErrorCode>>,
-) -> Vec<Result<ListedOffset, ErrorCode>> {
+) -> Vec<Result<ListedOffset, SearchError>> {
     let needs_disk = searches.iter().flatten().any(Search::needs_disk);
     let inflates = searches.iter().flatten().any(Search::inflates);
     let answer_all = move || {
-        let answer = |search: Result<Search, ErrorCode>| search.and_then(|search| search.answer());
+        let answer =
+            |search: Result<Search, ErrorCode>| search.map_err(SearchError::Failed)?.answer();
         searches.into_iter().map(answer).collect()
     };
     if inflates {
@@ -251,7 +329,7 @@ async fn run(
 
 impl Search {
     fn needs_disk(&self) -> bool {
-        !matches!(self.wanted, Wanted::Latest | Wanted::Tiered)
+        self.wanted != Wanted::Latest
     }
 
     /// Whether the search may have to decompress a batch.
@@ -259,27 +337,38 @@ impl Search {
         matches!(self.wanted, Wanted::MaxTimestamp | Wanted::At(_))
     }
 
-    fn answer(&self) -> Result<ListedOffset, ErrorCode> {
-        match self.wanted {
-            Wanted::Latest if !self.is_limit_known => Err(ErrorCode::OffsetNotAvailable),
-            Wanted::Latest => Ok((self.limit, Timestamp::NONE, self.epoch)),
-            Wanted::Tiered => Ok(NO_OFFSET),
-            Wanted::Earliest => self.earliest().map_err(|error| self.failed(&error)),
-            Wanted::MaxTimestamp => self.visible(self.view.max_timestamp()),
-            Wanted::At(timestamp) => self.visible(self.view.offset_for_timestamp(timestamp)),
-        }
+    fn answer(&self) -> Result<ListedOffset, SearchError> {
+        let view = &self.view;
+        let offset = match self.wanted {
+            Wanted::Latest if !self.is_limit_known => {
+                return Err(SearchError::Failed(ErrorCode::OffsetNotAvailable));
+            }
+            Wanted::Latest => return Ok((self.limit, Timestamp::NONE, self.epoch)),
+            Wanted::MaxTimestamp => return self.visible(view.max_timestamp()),
+            Wanted::At(timestamp) => return self.visible(view.offset_for_timestamp(timestamp)),
+            Wanted::Earliest => Some(view.log_start_offset),
+            Wanted::EarliestLocal => Some(view.local_start()),
+            Wanted::LatestTiered => view.remote.end().map(Offset::previous),
+            Wanted::EarliestPendingUpload => {
+                self.partition.config().remote_storage_enable.then(|| view.upload_start())
+            }
+        };
+        let Some(offset) = offset else { return Ok(NO_OFFSET) };
+        let epoch = self.epoch_of(offset).map_err(|error| self.failed(&error))?;
+        Ok((offset, Timestamp::NONE, epoch))
     }
 
-    /// The log start, with the epoch of the batch there; for an empty log, the leader's epoch.
-    fn earliest(&self) -> Result<ListedOffset, ReadError> {
-        let start = self.view.log_start_offset;
-        let first = self.view.read(start, self.view.high_watermark, 0, true)?;
-        let epoch = match first.first() {
+    /// The epoch of the batch at an offset, without a download; at the end of the log, the leader's epoch.
+    fn epoch_of(&self, offset: Offset) -> Result<LeaderEpoch, ReadError> {
+        if offset < self.view.local_start() {
+            return Ok(self.view.epoch_of(offset).unwrap_or(LeaderEpoch::NONE));
+        }
+        let first = self.view.read(offset, self.view.high_watermark, 0, true)?;
+        Ok(match first.first() {
             Some(slice) => BatchHeader::parse(&slice.bytes()?)
                 .map_or(LeaderEpoch::NONE, |header| header.leader_epoch),
             None => self.epoch,
-        };
-        Ok((start, Timestamp::NONE, epoch))
+        })
     }
 
     /// Hides offsets that a consumer may not read yet. An unconfirmed leader cannot determine whether there
@@ -287,20 +376,23 @@ impl Search {
     fn visible(
         &self,
         found: Result<Option<ListedOffset>, ReadError>,
-    ) -> Result<ListedOffset, ErrorCode> {
+    ) -> Result<ListedOffset, SearchError> {
         match found {
             Ok(Some(found)) if found.0 < self.limit => Ok(found),
-            Ok(_) if !self.is_limit_known => Err(ErrorCode::OffsetNotAvailable),
+            Ok(_) if !self.is_limit_known => {
+                Err(SearchError::Failed(ErrorCode::OffsetNotAvailable))
+            }
             Ok(_) => Ok(NO_OFFSET),
+            Err(ReadError::Remote { offset }) => Err(SearchError::Remote(offset)),
             Err(error) => Err(self.failed(&error)),
         }
     }
 
     /// Clients retry forever, so only a repair lets them continue after damage.
-    fn failed(&self, error: &ReadError) -> ErrorCode {
+    fn failed(&self, error: &ReadError) -> SearchError {
         warn!(partition = %self.partition.tp(), %error, "cannot list offsets");
         self.partition.on_read_error(error);
-        ErrorCode::KafkaStorageError
+        SearchError::Failed(ErrorCode::KafkaStorageError)
     }
 }
 
@@ -317,11 +409,11 @@ mod tests {
             (-3, 6, unsupported),
             (-3, 7, Ok(Wanted::MaxTimestamp)),
             (-4, 7, unsupported),
-            (-4, 8, Ok(Wanted::Earliest)),
+            (-4, 8, Ok(Wanted::EarliestLocal)),
             (-5, 8, unsupported),
-            (-5, 9, Ok(Wanted::Tiered)),
+            (-5, 9, Ok(Wanted::LatestTiered)),
             (-6, 10, unsupported),
-            (-6, 11, Ok(Wanted::Tiered)),
+            (-6, 11, Ok(Wanted::EarliestPendingUpload)),
             (-7, 11, unsupported),
             (i64::MIN, 11, unsupported),
             (0, 1, Ok(Wanted::At(Timestamp(0)))),

@@ -10,6 +10,9 @@
 //! The coordinator may be on another node. During a failover the request waits, so that clients do not
 //! notice.
 //!
+//! Acknowledgements and other partitions never wait for the download of a remote segment. Its partition has
+//! no candidates until then, and records that were acquired there go back as unsent.
+//!
 //! Unlike in Kafka, `max_records` is exact in both acquire modes (KIP-1206), so that a slow consumer does not
 //! hold the rest of a batch.
 
@@ -26,7 +29,7 @@ use vltava_node::access::Endpoint;
 use vltava_node::partition::Waiter;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{PartitionIndex, TopicId};
+use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicId};
 use vltava_protocol::messages::share::AnyShareFetch;
 use vltava_protocol::messages::share_fetch_response::{
     AcquiredRecords, LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareFetchableTopicResponse,
@@ -98,7 +101,7 @@ async fn serve(
         _ => Intent::Acquire(request.max_records.max(1) as u64),
     };
     if epoch != EPOCH_FINAL {
-        update_partitions(&mut session, request);
+        update_partitions(&mut session, request, cx.clock().now());
         session.count_partitions()?;
     }
     let mut targets = member.targets(&session, acknowledgements);
@@ -110,9 +113,20 @@ async fn serve(
     if has_records(&targets) {
         session.empty_responses = 0;
         read_records(cx, &mut targets).await;
+        let needs_download = targets.iter().any(|target| target.remote.is_some());
         // The coordinator makes unsent records available again, and does not count their delivery.
         if targets.iter().any(|target| !target.acknowledgements.is_empty()) {
             member.send(&mut session, &mut targets, Intent::AcknowledgeOnly).await?;
+        }
+        if needs_download && !has_records(&targets) {
+            // Without a pause, the member would acquire and return these records in a tight loop.
+            let pause = max_wait.min(BUSY_WAIT_MAX);
+            let _ = tokio::time::timeout(pause, member.downloads.any_ended()).await;
+        }
+    }
+    for target in targets.iter_mut().filter(|target| target.acquired.is_empty()) {
+        if target.partition.as_ref().is_ok_and(|it| member.downloads.has_failed(it)) {
+            target.partition = Err(ErrorCode::KafkaStorageError);
         }
     }
     if epoch != EPOCH_FINAL {
@@ -124,7 +138,7 @@ async fn serve(
 }
 
 /// Applies the partitions that a request adds to the session and removes from it.
-fn update_partitions(session: &mut ShareSession, request: &ShareFetchRequest) {
+fn update_partitions(session: &mut ShareSession, request: &ShareFetchRequest, now: Timestamp) {
     for topic in &request.forgotten_topics_data {
         for index in &topic.partitions {
             session.partitions.remove((TopicId(topic.topic_id), PartitionIndex(*index)));
@@ -139,6 +153,7 @@ fn update_partitions(session: &mut ShareSession, request: &ShareFetchRequest) {
                     id,
                     end: None,
                     wants_candidates: false,
+                    added_at: now,
                 });
             }
         }
@@ -205,6 +220,7 @@ impl Fetch<'_> {
                 () = cx.client.ended() => return Ok(response.lock_ms),
                 () = cx.shutdown.requested() => return Ok(response.lock_ms),
                 () = waiter.notified() => {}
+                () = member.downloads.any_ended() => {}
                 () = tokio::time::sleep_until(deadline.min(Instant::now() + POLL_INTERVAL)) => {}
             }
             if Instant::now() >= deadline {
@@ -267,7 +283,7 @@ fn has_records(targets: &[Target]) -> bool {
 }
 
 /// Reads the batches with the acquired records. Marks records as unsent if they do not fit in the response,
-/// cannot be read, are no longer in the log, or the client has disconnected.
+/// need a download, cannot be read, are no longer in the log, or the client has disconnected.
 async fn read_records(cx: &RequestContext, targets: &mut [Target]) {
     let unsent = |first, last| Acknowledgement::uniform(first, last, AcknowledgeType::Unsent);
     let mut bytes_left = cx.throttle.limit_records(RECORD_BYTES_MAX);
@@ -282,6 +298,7 @@ async fn read_records(cx: &RequestContext, targets: &mut [Target]) {
                 target.acknowledgements =
                     batches.unsent.iter().map(|it| unsent(it.0, it.1)).collect();
                 (target.acquired, target.gaps) = (batches.sent, batches.gaps);
+                target.remote = batches.remote;
                 target.records = batches.records.freeze();
                 continue;
             }

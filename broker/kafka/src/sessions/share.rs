@@ -100,6 +100,9 @@ pub struct SessionPartition {
     pub end: Option<Offset>,
     /// Whether that response has asked for the records from there on.
     pub wants_candidates: bool,
+    /// A reset by duration counts back from here. Counted from now, the record that it selects could move to
+    /// the next remote segment during each download.
+    pub added_at: Timestamp,
 }
 
 impl ShareSession {
@@ -248,7 +251,12 @@ mod tests {
         };
         let add_partition = |session: &mut ShareSession| {
             let (id, end) = ((TopicId::ZERO, PartitionIndex(0)), None);
-            session.partitions.push(SessionPartition { id, end, wants_candidates: false });
+            session.partitions.push(SessionPartition {
+                id,
+                end,
+                wants_candidates: false,
+                added_at: Timestamp(0),
+            });
             session.count_partitions()
         };
         let (mut first, mut second) = (begin("a", "1").unwrap(), begin("a", "2").unwrap());

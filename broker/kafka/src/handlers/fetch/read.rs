@@ -10,6 +10,7 @@ use vltava_storage::read_view::{AbortedTransaction, ReadView};
 use vltava_storage::slice::LogSlice;
 
 use crate::connection::Part;
+use crate::handlers::downloads::Downloads;
 use crate::sessions::fetch::PartitionFetch;
 
 /// Runs of batches of at least this size are sent from the file to the socket. Shorter ones are written
@@ -50,7 +51,7 @@ pub(super) enum EmptyBatches {
 /// The byte budget of a response, spent in the order of its partitions (`ReplicaManager.readFromLog`). The
 /// first partition that has records returns at least one batch, whatever the limits. Later ones return only
 /// what fits.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Budget {
     left: usize,
     at_least_one: bool,
@@ -80,6 +81,17 @@ impl Budget {
     }
 }
 
+/// Where the records at the fetch offset are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Tier {
+    Local,
+    /// In a remote segment for which the request does not wait.
+    Remote,
+    Downloading,
+    /// In a remote segment whose download has failed.
+    Failed,
+}
+
 /// The result for one partition.
 #[derive(Debug)]
 pub(super) struct PartitionRead {
@@ -95,6 +107,7 @@ pub(super) struct PartitionRead {
     pub(super) is_behind: bool,
     /// The slices only skip offsets, so they do not end the wait for records.
     pub(super) is_only_skipped: bool,
+    pub(super) tier: Tier,
     /// The aborted transactions among the records, for a consumer that skips them.
     pub(super) aborted: Option<Vec<AbortedTransaction>>,
     /// The total size of the slices.
@@ -114,16 +127,17 @@ impl PartitionRead {
             preferred_read_replica: None,
             is_behind: false,
             is_only_skipped: false,
+            tier: Tier::Local,
             aborted: None,
             bytes: 0,
             slices: Vec::new(),
         }
     }
 
-    /// Whether the response must be sent at once: because of an error, a diverging epoch, or a preferred
-    /// replica.
+    /// Whether the response must be sent at once: because of an error other than a failed download, a
+    /// diverging epoch, or a preferred replica.
     pub(super) fn is_urgent(&self) -> bool {
-        self.code != ErrorCode::None
+        self.code != ErrorCode::None && self.tier != Tier::Failed
             || self.diverging.is_some()
             || self.preferred_read_replica.is_some()
     }
@@ -169,6 +183,8 @@ pub(super) struct Reader<'a> {
     /// The client's rack.
     pub(super) rack: Option<&'a str>,
     pub(super) empty_batches: EmptyBatches,
+    /// `None` while the client exceeds its quota.
+    pub(super) downloads: Option<&'a Downloads>,
 }
 
 impl Reader<'_> {
@@ -186,6 +202,25 @@ impl Reader<'_> {
 
     fn preferred_read_replica(&self, partition: &Partition) -> Option<NodeId> {
         self.access.preferred_read_replica(partition, self.rack?)
+    }
+
+    /// Starts the download that `read` needs, and returns the result for the time being.
+    fn download(
+        &self,
+        partition: &Partition,
+        offset: Offset,
+        read: PartitionRead,
+    ) -> PartitionRead {
+        let Some(downloads) = self.downloads else { return read };
+        downloads.start(self.access, partition, offset);
+        if downloads.has_failed(partition) {
+            PartitionRead {
+                tier: Tier::Failed,
+                ..PartitionRead::failed(ErrorCode::KafkaStorageError)
+            }
+        } else {
+            PartitionRead { tier: Tier::Downloading, ..read }
+        }
     }
 }
 
@@ -212,6 +247,7 @@ pub(super) fn read(
         preferred_read_replica: reader.preferred_read_replica(partition),
         is_behind,
         is_only_skipped: false,
+        tier: if fetch.fetch_offset < view.local_start() { Tier::Remote } else { Tier::Local },
         aborted: (isolation == Isolation::ReadCommitted).then(Vec::new),
         bytes: 0,
         slices: Vec::new(),
@@ -258,6 +294,7 @@ pub(super) fn read(
         }
         // The replica was removed from this node during the read, along with its files.
         Err(_) if partition.is_retired() => PartitionRead::failed(ErrorCode::NotLeaderOrFollower),
+        Err(ReadError::Remote { offset }) => reader.download(partition, offset, read),
         Err(ReadError::OffsetOutOfRange { .. }) => {
             PartitionRead::failed(ErrorCode::OffsetOutOfRange)
         }

@@ -15,6 +15,7 @@ use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, split_batches};
 use vltava_protocol::record::memory::BatchMemory;
 use vltava_protocol::record::varint::read_varint;
 use vltava_protocol::record::{BatchHeader, Codec, Records};
+use vltava_storage::log::ReadError;
 
 use super::read::{READ_BYTES, for_each_record, has_all_offsets, has_records};
 
@@ -39,6 +40,8 @@ pub(super) struct Batches {
     /// Where the log has no records, from the first such acquired offset on. They include offsets that were
     /// not acquired, so that the compacted backlog of a key does not take a request for each record.
     pub(super) gaps: Vec<Offsets>,
+    /// The offset whose remote segment must be downloaded, if the read has ended for that reason.
+    pub(super) remote: Option<Offset>,
     /// The acquired offsets that the read has not reached.
     pending: VecDeque<Acquired>,
 }
@@ -61,7 +64,12 @@ impl Batches {
             // The next acquired record may be far away.
             let bytes = if first == last { 1 } else { READ_BYTES };
             let mut position = first;
-            for slice in read_verified(partition, view, first, bytes)? {
+            let slices = read_verified(partition, view, first, bytes);
+            if let Err(ReadError::Remote { offset }) = slices {
+                batches.remote = Some(offset);
+                break;
+            }
+            for slice in slices? {
                 for batch in split_batches(&slice) {
                     let (header, batch) = batch?;
                     if batches.pending.is_empty() || batches.records.len() >= bytes_max {

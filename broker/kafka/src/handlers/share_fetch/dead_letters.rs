@@ -108,9 +108,8 @@ fn is_permanent(code: ErrorCode) -> bool {
 impl Copier {
     async fn copy_all(self: &Arc<Self>, mut to_copy: Vec<SetAside>) -> Result<(), CopyError> {
         while !to_copy.is_empty() {
-            let view = self.from.view();
             for aside in &to_copy {
-                self.copy(&view, *aside).await?;
+                self.copy(*aside).await?;
             }
             let partition = (self.from.topic_id(), self.from.tp().partition);
             let request = ShareRequest::Copied { partition, records: to_copy };
@@ -120,7 +119,7 @@ impl Copier {
         Ok(())
     }
 
-    async fn copy(self: &Arc<Self>, view: &ReadView, aside: SetAside) -> Result<(), CopyError> {
+    async fn copy(self: &Arc<Self>, aside: SetAside) -> Result<(), CopyError> {
         if self.from.tp().topic.as_str() == self.to {
             // A group that reads its own dead letter topic would copy the record forever.
             return Ok(());
@@ -131,15 +130,8 @@ impl Copier {
         let count = topic.image()?.partitions.len() as i32;
         // The records of a partition stay together, in order.
         let index = PartitionIndex(self.from.tp().partition.0 % count.max(1));
-        let mut with_content = None;
-        if permit.has_content {
-            let (copier, view) = (Arc::clone(self), view.clone());
-            let memory = permit.owner.admit_reader().await;
-            with_content = blocking(move || copier.read(&view, &aside, &memory)).await.map_err(|error| {
-                tracing::warn!(%error, offset = %aside.offset, "cannot read record for the dead letter topic");
-                ErrorCode::KafkaStorageError
-            })?;
-        }
+        let with_content =
+            if permit.has_content { self.read(&permit.owner, aside).await? } else { None };
         let append = async |batch: &Bytes| {
             let appended = topic.append(index, batch, Instant::now() + APPEND_TIMEOUT).await;
             appended.map(drop).map_err(|it| it.code)
@@ -158,18 +150,38 @@ impl Copier {
     }
 
     /// A dead letter with the content of the record. `None` if that is not in the log any more.
-    fn read(
+    async fn read(
+        self: &Arc<Self>,
+        owner: &Access,
+        aside: SetAside,
+    ) -> Result<Option<Bytes>, ErrorCode> {
+        let (view, offset) = (self.from.view(), aside.offset);
+        if offset < view.log_start_offset {
+            return Ok(None);
+        }
+        let failed = |error: ReplayError| {
+            tracing::warn!(%error, %offset, "cannot read record for the dead letter topic");
+            ErrorCode::KafkaStorageError
+        };
+        let topic = owner.topic(Operation::Read, self.from.topic_id())?;
+        let from = Arc::clone(&self.from);
+        let read = move |view: &ReadView| read_verified(&from, view, offset, 1);
+        let slices = topic.read_tiers(&self.from, &view, read).await;
+        let slices = slices.map_err(|error| failed(error.into()))?;
+        let (copier, memory) = (Arc::clone(self), owner.admit_reader().await);
+        blocking(move || copier.find(&slices, &aside, &memory)).await.map_err(failed)
+    }
+
+    /// Finds the record in these batches, and returns its dead letter.
+    fn find(
         &self,
-        view: &ReadView,
+        slices: &[Bytes],
         aside: &SetAside,
         memory: &BatchMemory,
     ) -> Result<Option<Bytes>, ReplayError> {
-        if aside.offset < view.log_start_offset {
-            return Ok(None);
-        }
         let mut inflated = Vec::new();
-        for slice in read_verified(&self.from, view, aside.offset, 1)? {
-            for batch in split_batches(&slice) {
+        for slice in slices {
+            for batch in split_batches(slice) {
                 let (header, batch) = batch?;
                 let payload = memory
                     .payload(&header, &batch, &mut inflated)

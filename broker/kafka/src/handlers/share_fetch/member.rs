@@ -12,6 +12,7 @@ use vltava_coordinator::group::share::request::{
     ShareRequest, ShareResponse,
 };
 use vltava_coordinator::group::share::settings::ShareSettings;
+use vltava_coordinator::replay::ReplayError;
 use vltava_metadata::config::offset_reset::OffsetReset;
 use vltava_metadata::security::Operation;
 use vltava_node::access::{Access, Group};
@@ -22,10 +23,12 @@ use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, Timestamp};
 use vltava_protocol::messages::share::RENEWALS_FROM;
 use vltava_protocol::messages::{GroupId, StrBytes};
+use vltava_storage::log::ReadError;
 
 use super::{dead_letters, read};
 use crate::context::RequestContext;
 use crate::handlers::blocking;
+use crate::handlers::downloads::Downloads;
 use crate::sessions::share::{
     ConnectionKey, SessionKey, SessionPartition, ShareSession, ShareSessions,
 };
@@ -65,6 +68,8 @@ pub(in crate::handlers) struct Target {
     pub(super) acquired: Vec<Acquired>,
     /// The batches that contain the acquired records.
     pub(super) records: Bytes,
+    /// An offset that a read has missed in the cache. Its download starts after the next request.
+    pub(super) remote: Option<Offset>,
 }
 
 /// A member of a share group, for the duration of one authorized request.
@@ -73,6 +78,7 @@ pub(in crate::handlers) struct ShareMember<'a> {
     group: Group<'a>,
     key: SessionKey,
     settings: ShareSettings,
+    pub(super) downloads: Downloads,
 }
 
 impl<'a> ShareMember<'a> {
@@ -85,7 +91,13 @@ impl<'a> ShareMember<'a> {
         let member_id = member_id.filter(|id| !id.is_empty()).ok_or(ErrorCode::InvalidRequest)?;
         let group = cx.group(Operation::Read, group_id)?;
         let key = (group_id.to_string(), member_id.to_string());
-        Ok(Self { cx, group, key, settings: group.share_settings() })
+        Ok(Self {
+            cx,
+            group,
+            key,
+            settings: group.share_settings(),
+            downloads: Downloads::default(),
+        })
     }
 
     pub(in crate::handlers) fn take_session(&self, epoch: i32) -> Result<ShareSession, ErrorCode> {
@@ -166,7 +178,16 @@ impl<'a> ShareMember<'a> {
                     (Some(Ok(_)), Err(code)) => (Vec::new(), Some(*code)),
                 };
             let (gaps, acquired, records) = (Vec::new(), Vec::new(), Bytes::new());
-            Target { id, partition, acknowledgements, gaps, acknowledge_error, acquired, records }
+            Target {
+                id,
+                partition,
+                acknowledgements,
+                gaps,
+                acknowledge_error,
+                acquired,
+                records,
+                remote: None,
+            }
         };
         ids.into_iter().map(target).collect()
     }
@@ -222,10 +243,16 @@ impl<'a> ShareMember<'a> {
         };
         let mut response = self.send_with_retries(request).await?;
         session.generation = Some(response.session_generation);
-        for (target, response) in targets.iter().zip(&mut response.partitions) {
-            if let (Some(topic), Ok(partition)) =
-                (&self.settings.dead_letter_topic, &target.partition)
+        for (target, response) in targets.iter_mut().zip(&mut response.partitions) {
+            let Ok(partition) = &target.partition else { continue };
+            // Each new session searches for an initial offset, but the group usually has a position.
+            let has_searched = session.partition(target.id).is_none_or(|it| it.end.is_none());
+            if let Some(offset) = target.remote.take()
+                && (!has_searched || response.end.is_none())
             {
+                self.downloads.start(self.cx, partition, offset);
+            }
+            if let Some(topic) = &self.settings.dead_letter_topic {
                 let records = std::mem::take(&mut response.to_copy);
                 dead_letters::start_copy(self.cx, &self.key.0, partition, topic, records);
             }
@@ -272,7 +299,11 @@ impl<'a> ShareMember<'a> {
         let may_read =
             records_max > 0 && ranges_max > 0 && known.is_some_and(|it| it.wants_candidates);
         match known.and_then(|it| it.end) {
-            None => request.initial_offset = Some(self.initial_offset(partition).await?),
+            None => match self.initial_offset(partition, known).await {
+                Ok(offset) => request.initial_offset = Some(offset),
+                Err(ReadError::Remote { offset }) => target.remote = Some(offset),
+                Err(_) => return Err(ErrorCode::KafkaStorageError),
+            },
             Some(end) if may_read && end < view.last_stable_offset => {
                 let (source, settings) = (Arc::clone(partition), self.settings.clone());
                 let memory = self.cx.access.admit_reader().await;
@@ -287,11 +318,16 @@ impl<'a> ShareMember<'a> {
                         &memory,
                     )
                 };
-                let candidates = blocking(read).await.inspect_err(|error| {
-                    tracing::warn!(partition = %partition.tp(), %error, "cannot read records for share group");
-                });
-                // An error would fail the whole request: its acknowledgements, and the other partitions.
-                request.candidates = candidates.ok();
+                match blocking(read).await {
+                    Ok(candidates) => request.candidates = Some(candidates),
+                    Err(ReplayError::Read(ReadError::Remote { offset })) => {
+                        target.remote = Some(offset)
+                    }
+                    // An error would fail the whole request: its acknowledgements, and the other partitions.
+                    Err(error) => {
+                        tracing::warn!(partition = %partition.tp(), %error, "cannot read records for share group");
+                    }
+                }
             }
             Some(_) => {}
         }
@@ -299,15 +335,19 @@ impl<'a> ShareMember<'a> {
     }
 
     /// The offset that `share.auto.offset.reset` means in a partition.
-    async fn initial_offset(&self, partition: &Partition) -> Result<Offset, ErrorCode> {
+    async fn initial_offset(
+        &self,
+        partition: &Partition,
+        known: Option<&SessionPartition>,
+    ) -> Result<Offset, ReadError> {
         let view = partition.view();
         match self.settings.reset {
             OffsetReset::Earliest => Ok(view.log_start_offset),
             OffsetReset::Latest => Ok(view.last_stable_offset),
             OffsetReset::ByDuration(ms) => {
-                let from = Timestamp(self.cx.clock().now().0 - ms);
-                let found = blocking(move || view.offset_for_timestamp(from)).await;
-                let found = found.map_err(|_| ErrorCode::KafkaStorageError)?;
+                let now = known.map_or_else(|| self.cx.clock().now(), |it| it.added_at);
+                let from = Timestamp(now.0 - ms);
+                let found = blocking(move || view.offset_for_timestamp(from)).await?;
                 Ok(found.map_or(partition.view().last_stable_offset, |found| found.0))
             }
         }
