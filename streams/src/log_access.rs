@@ -32,6 +32,10 @@ pub mod remote;
 pub mod schemas;
 pub(crate) mod truncation;
 
+/// The error of a [read](PartitionAccess::read) whose records have not arrived from the object store yet.
+/// The read has requested them. No waker is called, so repeat it after a short pause.
+pub const DOWNLOADING: ErrorCode = ErrorCode::OffsetMovedToTieredStorage;
+
 /// The logs of one node.
 pub trait LogAccess: Send + Sync {
     /// The wall clock.
@@ -251,7 +255,7 @@ pub trait PartitionAccess: Send + Sync {
 
     /// Reads whole batches, from the one that contains `from` up to the high watermark: about `bytes_max`,
     /// but at least one if there is any. It may block on the disk, so do not call it on threads that serve
-    /// clients.
+    /// clients. It never waits for the object store: see [`DOWNLOADING`].
     fn read(&self, from: Offset, bytes_max: usize) -> Result<Vec<Bytes>, ErrorCode>;
 
     /// Starts a read at the leader on another node, which responds with [`remote::ReadState::of`].
@@ -264,6 +268,7 @@ pub trait PartitionAccess: Send + Sync {
     fn end_offset_for_epoch(&self, epoch: LeaderEpoch) -> Option<Offset>;
 
     /// When the record at `offset` came, or one shortly before it. For display only.
+    /// For a record in the object store, it is the newest timestamp of its segment.
     fn waits_since(&self, offset: Offset) -> Option<Timestamp>;
 
     /// Appends a batch. With an `epoch`, only if the leader still has this epoch. Batches are in the log in

@@ -17,7 +17,7 @@ use vltava_protocol::ids::Timestamp;
 
 pub use super::truncation::Continuity;
 use super::truncation::epoch_of;
-use super::{PartitionAccess, Position, Role, View};
+use super::{DOWNLOADING, PartitionAccess, Position, Role, View};
 
 /// A read at the leader on another node. Dropping it cancels the read.
 pub trait RemoteRead: Send {
@@ -54,6 +54,15 @@ pub enum ReadError {
     Unreadable,
     /// The read is on behalf of a client that lacks the permission.
     Denied,
+    /// See [`DOWNLOADING`].
+    Downloading,
+}
+
+impl ReadError {
+    /// Classifies the error of [`PartitionAccess::read`].
+    pub(crate) fn of(code: ErrorCode) -> Self {
+        if code == DOWNLOADING { Self::Downloading } else { Self::Unreadable }
+    }
 }
 
 /// What one replica has at a position.
@@ -125,9 +134,7 @@ impl ReadState {
                 let waits_since = if is_at_end { None } else { log.waits_since(from.offset) };
                 Ok(Fetched { waits_since, ..Fetched::empty(view) })
             }
-            Role::Leader => {
-                Fetched::read(log, view, from, bytes_max).map_err(|_| ReadError::Unreadable)
-            }
+            Role::Leader => Fetched::read(log, view, from, bytes_max).map_err(ReadError::of),
         };
         match fetched {
             Ok(fetched) if is_at_end && fetched.continuity == Continuity::Whole => {

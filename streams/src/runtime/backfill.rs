@@ -22,7 +22,7 @@ use crate::topology::Program;
 use crate::topology::sink::SinkNode;
 use crate::topology::timing::Start;
 
-/// How long a start waits for the leaders of its partitions, and for the coordinator.
+/// How long a start waits for the leader of each partition, and for the coordinator.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why a pipeline has not finished.
@@ -234,7 +234,7 @@ pub(super) fn commit_start(
 ) -> Result<(), RunError> {
     let known = partitions.iter().zip(&*committed).filter(|(_, position)| position.is_some());
     let known: BTreeSet<_> = known.map(|(partition, _)| &partition.tp.topic).collect();
-    let (deadline, mut starts) = (Instant::now() + START_TIMEOUT, Vec::new());
+    let (mut deadline, mut starts) = (Instant::now() + START_TIMEOUT, Vec::new());
     let failed = |code| RunError::Start { application: program.name().to_owned(), code };
     for partition in partitions {
         let time = match program.start_of(&partition.tp.topic) {
@@ -246,6 +246,8 @@ pub(super) fn commit_start(
         let offset: Offset =
             retry(deadline, || access.find_offset(&partition.tp, time)).map_err(failed)?;
         starts.push((partition.clone(), Position::at(offset)));
+        // Each lookup by time may need a download.
+        deadline = Instant::now() + START_TIMEOUT;
     }
     // The ends are looked up first, because a new changelog may have to elect its leaders.
     if program.start() == Start::End {

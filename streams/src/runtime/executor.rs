@@ -29,8 +29,11 @@ use vltava_protocol::ids::{LeaderEpoch, Timestamp, TopicPartition};
 
 use crate::bugs::{Bug, planted};
 use crate::crash_notes::TaskNotes;
+use crate::log_access::remote::ReadError;
 use crate::log_access::truncation::{Continuity, epoch_of};
-use crate::log_access::{AppendError, Committed, PartitionAccess, Pending, Position, Role, Watch};
+use crate::log_access::{
+    AppendError, Committed, DOWNLOADING, PartitionAccess, Pending, Position, Role, Watch,
+};
 use crate::runtime::output_topics::OutputTopics;
 use crate::runtime::schemas::SchemaFetcher;
 use crate::runtime::shared::Shared;
@@ -78,8 +81,8 @@ pub(crate) struct TaskExecutor {
     asked: Option<Committed>,
     /// The task has a changelog now.
     is_replaced: bool,
-    /// Its last read has failed.
-    is_unreadable: bool,
+    /// Why its last read has failed.
+    read_error: Option<ReadError>,
     wait_schedule: WaitSchedule,
     /// Set while it rests, because the pipeline has used its share of the processor.
     rests_until: Option<Instant>,
@@ -130,7 +133,7 @@ impl TaskExecutor {
             leader_epoch,
             asked: None,
             is_replaced: false,
-            is_unreadable: false,
+            read_error: None,
             wait_schedule: WaitSchedule::default(),
             rests_until: None,
         }
@@ -349,9 +352,11 @@ impl TaskExecutor {
         let mut batches = Vec::new();
         if position.offset < view.high_watermark {
             let read = self.source.read(position.offset, self.budget.pinned_bytes);
-            self.is_unreadable = read.is_err();
+            self.read_error = read.as_ref().err().copied().map(ReadError::of);
             batches = read.map_err(|code| {
-                tracing::warn!(pipeline, %source, ?code, "cannot read the input partition");
+                if code != DOWNLOADING {
+                    tracing::warn!(pipeline, %source, ?code, "cannot read the input partition");
+                }
                 Pause::Retry
             })?;
         }
@@ -413,12 +418,13 @@ impl TaskExecutor {
         });
         let committable = self.status.committable_offset().0;
         let output = self.unsent.front().or(sent);
-        let is_unreadable =
-            view.role == Role::Offline || self.is_unreadable && position < view.high_watermark;
+        let is_reading = position < view.high_watermark && !self.pipeline.is_paused();
+        let offline = (view.role == Role::Offline).then_some(ReadError::Unreadable);
+        let read_error = offline.or(self.read_error.filter(|_| is_reading));
         let causes = [
             output.map(|batch| Cause::new(WaitReason::Output, &batch.tp, committable)),
             self.task.unknown_topics().next().map(Cause::missing_output),
-            is_unreadable.then(|| Cause::new(WaitReason::Unreadable, source, position.0)),
+            read_error.map(|error| Cause::new(error.into(), source, position.0)),
             self.rests_until.map(|_| Cause::new(WaitReason::CpuLimit, source, 0)),
             Cause::crash(source, &self.notes, self.pipeline.access().as_ref()),
             self.schemas.cause(&self.task).filter(|_| !self.pipeline.is_paused()),

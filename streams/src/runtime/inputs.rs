@@ -12,7 +12,7 @@ use vltava_protocol::record::batch::{BatchHeader, split_batches};
 use crate::bugs::{Bug, planted};
 use crate::log_access::capacity::Permits;
 use crate::log_access::remote::{Continuity, Fetched};
-use crate::log_access::{Position, View, Watch};
+use crate::log_access::{DOWNLOADING, Position, View, Watch};
 use crate::repartition::{is_repartition, is_weighted};
 use crate::runtime::reader::{ReadContext, Reader, Response};
 use crate::runtime::shared::Shared;
@@ -410,7 +410,9 @@ impl Input {
         }
         let (source, position) = (&self.status.tp, task.read_up_to(at));
         let fetched = self.reader.read(position, bytes_max, cx).map_err(|code| {
-            tracing::warn!(pipeline, %source, ?code, "cannot read the input partition");
+            if code != DOWNLOADING {
+                tracing::warn!(pipeline, %source, ?code, "cannot read the input partition");
+            }
             Unreadable::Now
         })?;
         let Some(Fetched { view, batches, continuity, .. }) = fetched else { return Ok(()) };

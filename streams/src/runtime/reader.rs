@@ -36,6 +36,8 @@ pub(crate) struct Reader {
     remote: Option<Remote>,
     /// The local replica was a follower at the last read.
     is_follower: bool,
+    /// Why the last read of the local replica has failed.
+    local_error: Option<ReadError>,
     /// Watches a replica that has come into sync: it may be newer than the task's own watch.
     watch: Option<Watch>,
 }
@@ -60,7 +62,7 @@ pub(crate) struct Response {
 
 impl Reader {
     pub(crate) fn new(access: Arc<dyn PartitionAccess>) -> Self {
-        Self { access, remote: None, is_follower: false, watch: None }
+        Self { access, remote: None, is_follower: false, local_error: None, watch: None }
     }
 
     pub(crate) fn access(&self) -> &Arc<dyn PartitionAccess> {
@@ -68,7 +70,7 @@ impl Reader {
     }
 
     /// Reads about `bytes_max` at a position. `None` if the leader has not responded: then the waker is
-    /// called, or the caller must return when it is [due](Self::due). Errors are those of the local disk.
+    /// called, or the caller must return when it is [due](Self::due). Errors are those of the local log.
     pub(crate) fn read(
         &mut self,
         from: Position,
@@ -76,7 +78,9 @@ impl Reader {
         cx: &ReadContext,
     ) -> Result<Option<Fetched>, ErrorCode> {
         if let Some(view) = self.local_view(cx) {
-            return Fetched::read(self.access.as_ref(), view, from, bytes_max).map(Some);
+            let read = Fetched::read(self.access.as_ref(), view, from, bytes_max);
+            self.local_error = read.as_ref().err().copied().map(ReadError::of);
+            return read.map(Some);
         }
         let is_unchecked = planted(Bug::RemoteEpochUnchecked);
         let from = if is_unchecked { Position::at(from.offset) } else { from };
@@ -142,8 +146,11 @@ impl Reader {
         self.remote.as_ref()?.last
     }
 
-    /// Why it has no response from the leader on another node, if it needs one.
+    /// Why the last local read has failed, or why a response that it needs from the leader is missing.
     pub(crate) fn error(&self) -> Option<ReadError> {
+        if self.remote.is_none() {
+            return self.local_error;
+        }
         let remote = self.remote.as_ref().filter(|remote| !remote.is_waiting)?;
         let error = remote.last.and_then(Result::err);
         error.or(remote.request.as_ref().map(|_| ReadError::Unreachable))

@@ -45,6 +45,8 @@ pub enum WaitReason {
     Unreachable,
     /// Its log cannot be read.
     Unreadable,
+    /// Its next records are in the object store, and their download is queued, slow or failing.
+    Download,
     /// A transaction is open in it. Pipelines read only committed records.
     OpenTransaction,
     /// It is the task's changelog, and commits nothing.
@@ -88,10 +90,11 @@ pub enum WaitReason {
 
 impl WaitReason {
     /// All reasons.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::NoLeader,
         Self::Unreachable,
         Self::Unreadable,
+        Self::Download,
         Self::OpenTransaction,
         Self::Changelog,
         Self::Output,
@@ -119,6 +122,7 @@ impl WaitReason {
             Self::NoLeader => "no_leader",
             Self::Unreachable => "unreachable",
             Self::Unreadable => "unreadable",
+            Self::Download => "download",
             Self::OpenTransaction => "open_transaction",
             Self::Changelog => "changelog",
             Self::Output => "output",
@@ -148,6 +152,7 @@ impl From<ReadError> for WaitReason {
             ReadError::NoLeader => Self::NoLeader,
             ReadError::Unreachable => Self::Unreachable,
             ReadError::Unreadable | ReadError::Denied => Self::Unreadable,
+            ReadError::Downloading => Self::Download,
         }
     }
 }
@@ -167,6 +172,9 @@ impl fmt::Display for Wait {
             WaitReason::NoLeader => write!(f, "{tp} has no leader"),
             WaitReason::Unreachable => write!(f, "the leader of {tp} does not respond"),
             WaitReason::Unreadable => write!(f, "{tp} cannot be read"),
+            WaitReason::Download => {
+                write!(f, "records of {tp} have not arrived from the object store")
+            }
             WaitReason::OpenTransaction => write!(f, "a transaction is open in {tp}"),
             WaitReason::Changelog => write!(f, "the changelog {tp} accepts no records"),
             WaitReason::Output => write!(f, "the output {tp} accepts no records"),

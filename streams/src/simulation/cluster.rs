@@ -28,8 +28,8 @@ use crate::log_access::capacity::TaskCapacity;
 use crate::log_access::quota::TaskQuota;
 use crate::log_access::remote::RemoteRead;
 use crate::log_access::{
-    AppendError, Committed, LogAccess, PartitionAccess, Pending, Position, Role, Ticket, Topic,
-    TopicIdPartition, View, Watch,
+    AppendError, Committed, DOWNLOADING, LogAccess, PartitionAccess, Pending, Position, Role,
+    Ticket, Topic, TopicIdPartition, View, Watch,
 };
 
 /// The wall clock at the start of a history.
@@ -77,6 +77,8 @@ pub(super) struct Machine {
     pub(super) full: u64,
     /// Reads from the disk fail until this time.
     pub(super) unreadable: u64,
+    /// Whether its reads of the topic `in` wait for the object store.
+    pub(super) is_downloading: bool,
     /// Its reads from other nodes get no response until this time.
     pub(super) reads_cut: u64,
     /// Its reads from other nodes get no records until this time.
@@ -410,6 +412,9 @@ impl PartitionAccess for Handle {
         let replica = &partition.replicas[self.node];
         if from < replica.start {
             return Err(ErrorCode::OffsetOutOfRange);
+        }
+        if state.nodes[self.node].is_downloading && partition.tp.topic.as_str() == "in" {
+            return Err(DOWNLOADING);
         }
         let (mut batches, mut bytes) = (Vec::new(), 0);
         let is_decided = |batch: &&Bytes| {

@@ -16,6 +16,10 @@ const PLACES: [(&str, usize); 5] =
 
 /// A cluster without faults that has processed some records.
 fn started(program: Program) -> World {
+    started_at(program, &PLACES)
+}
+
+fn started_at(program: Program, places: &[(&str, usize)]) -> World {
     programs::begin();
     let is_wanted = |world: &World| {
         (world.program, world.processes.len(), world.partitions) == (program, moves::NODES, 1)
@@ -30,7 +34,7 @@ fn started(program: Program) -> World {
         state.has_mid_turn_faults = false;
         for partition in &mut state.partitions {
             let place =
-                PLACES.iter().find(|(start, _)| partition.tp.topic.as_str().starts_with(start));
+                places.iter().find(|(start, _)| partition.tp.topic.as_str().starts_with(start));
             partition.voters = place.iter().map(|(_, node)| *node).collect();
         }
         for at in 0..state.partitions.len() {
@@ -107,6 +111,30 @@ fn task_that_cannot_continue_reports_why() {
         fault(&mut world.cluster.0.lock(), false);
         pass(&mut world, 10);
         world.check_status().unwrap_or_else(|wrong| panic!("{expected}: {wrong}"));
+    }
+}
+
+#[test]
+fn input_that_awaits_a_download_is_reported_and_holds_back_time() {
+    // The task runs on node 2.
+    for (program, node) in [(Program::Nested, 0), (Program::Nested, 2), (Program::Merged, 2)] {
+        let mut places = PLACES;
+        places[0].1 = node;
+        let mut world = started_at(program, &places);
+        world.cluster.0.lock().nodes[node].is_downloading = true;
+        pass(&mut world, 30);
+        let mut waits = tasks(&world, 2).into_iter().filter_map(|task| task.waits);
+        assert!(
+            waits.any(|it| it.reason == WaitReason::Download && it.is_long()),
+            "{program:?} {node}"
+        );
+        world.cluster.0.lock().nodes[node].is_downloading = false;
+        for _ in 0..20 * 90 {
+            world.cluster.0.lock().now += 50;
+            world.cluster.0.lock().exchange();
+            world.turns(100).unwrap();
+        }
+        assert_eq!(world.check_results(), Ok(()), "{program:?} {node}");
     }
 }
 

@@ -7,7 +7,7 @@ use vltava_protocol::record::memory::{BatchMemory, UNRESERVED_BYTES_MAX};
 use vltava_protocol::record::record::{RecordError, Records};
 
 use super::SinkError;
-use crate::log_access::{PartitionAccess, Position};
+use crate::log_access::{DOWNLOADING, PartitionAccess, Position};
 use crate::record::RawRecord;
 use crate::task::processor::InputBatch;
 
@@ -28,17 +28,22 @@ impl Chunk {
 
     /// Reads batches, starting with the one that contains `from`: about `bytes_max`, but at least one if
     /// there is any. Of a batch that needs a reservation of `memory`, it keeps only the next records.
+    /// Returns `None` while they are being downloaded.
     pub(super) fn read(
         log: &dyn PartitionAccess,
         from: Offset,
         bytes_max: usize,
         memory: &BatchMemory,
-    ) -> Result<Self, SinkError> {
+    ) -> Result<Option<Self>, SinkError> {
         let unread = |code| SinkError::Transient(format!("cannot read the log: {code:?}"));
         let leader_epoch = log.view().leader_epoch;
         let (mut batches, mut copied_bytes) = (Vec::new(), 0_usize);
         let mut scratch = Vec::new();
-        for batch in log.read(from, bytes_max).map_err(unread)?.iter().flat_map(split_batches) {
+        let runs = match log.read(from, bytes_max) {
+            Err(DOWNLOADING) => return Ok(None),
+            read => read.map_err(unread)?,
+        };
+        for batch in runs.iter().flat_map(split_batches) {
             let broken = |reason: &str| SinkError::Stop(format!("cannot read a batch: {reason}"));
             let (header, bytes) = batch.map_err(|error| broken(&error.to_string()))?;
             let payload = memory
@@ -58,7 +63,7 @@ impl Chunk {
                 break;
             }
         }
-        Ok(Self { leader_epoch, from, batches })
+        Ok(Some(Self { leader_epoch, from, batches }))
     }
 
     /// The size of its decompressed records.

@@ -59,6 +59,8 @@ pub(super) struct SinkTask {
     key: String,
     connection: Option<(Box<dyn SinkConnection>, Instant)>,
     chunk: Chunk,
+    /// The offset whose records it awaits from the object store.
+    download: Option<Offset>,
     narrowing: Narrowing,
     /// The offsets of the records in the last transaction.
     given: Vec<Offset>,
@@ -91,6 +93,7 @@ impl SinkTask {
             key: format!("{}/{}", pipeline.name(), status.sink),
             connection: None,
             chunk: Chunk::empty(),
+            download: None,
             narrowing: Narrowing::new(Offset::NONE),
             given: Vec::new(),
             rejected: BTreeSet::new(),
@@ -146,10 +149,12 @@ impl SinkTask {
             (self.errors > 0).then(|| Cause::new(WaitReason::Sink, &self.status.task.tp, 0));
         let quota =
             self.quota.is_waiting().then(|| Cause::new(WaitReason::Quota, &self.status.task.tp, 0));
-        let cause = failure.or(transaction).or(quota);
+        let download =
+            self.download.map(|at| Cause::new(WaitReason::Download, &self.status.task.tp, at.0));
+        let cause = download.or(failure).or(transaction).or(quota);
         self.status.task.waits.set(cause.filter(|_| !is_resting), Instant::now());
         if is_resting {
-            (self.connection, self.polled_at) = (None, None);
+            (self.connection, self.polled_at, self.download) = (None, None, None);
             if !is_leader {
                 // An error on this node does not matter any more.
                 self.status.succeed();
@@ -165,6 +170,12 @@ impl SinkTask {
         let pause = self.status.not_before().map(|at| at.saturating_duration_since(Instant::now()));
         if let Some(pause) = pause.filter(|pause| !pause.is_zero()) {
             return Some(pause);
+        }
+        // After an error, the transaction repeats the read and reports it.
+        if let Some(from) = self.download
+            && matches!(self.read_chunk(from), Ok(false))
+        {
+            return Some(RETRY_MIN);
         }
         let since = self.polled_at.map_or(POLL_INTERVAL, |polled_at| polled_at.elapsed());
         if self.narrowing.position >= view.high_watermark && since < POLL_INTERVAL {
@@ -197,7 +208,11 @@ impl SinkTask {
             None => (self.connect()?, begun),
         };
         let known = connection.begin()?;
-        let position = self.follow_log(known)?;
+        let Some(position) = self.follow_log(known)? else {
+            // Closing the connection ends the transaction, so that it holds no locks during the download.
+            self.polled_at = None;
+            return Ok(());
+        };
         self.polled_at = Some(begun);
         task.set_position(position.offset);
         task.set_committable(position);
@@ -227,9 +242,9 @@ impl SinkTask {
     }
 
     /// Reads the records after the sink's position. If the log has lost its end since, continues at the last
-    /// record that both still have. Returns the position to continue at.
-    fn follow_log(&mut self, position: Position) -> Result<Position, SinkError> {
-        let log = self.status.task.access();
+    /// record that both still have. Returns the position to continue at, or `None` if it needs a download.
+    fn follow_log(&mut self, position: Position) -> Result<Option<Position>, SinkError> {
+        let log = self.status.task.access().clone();
         let (view, from) = (log.view(), position.offset);
         let unreachable = SinkError::Stop(format!(
             "the sink has all records before offset {from}, but the log extends from {} to {}: \
@@ -242,19 +257,30 @@ impl SinkTask {
         }
         if from >= view.high_watermark {
             self.chunk = Chunk::empty();
-        } else if !self.chunk.holds(from, view.leader_epoch) {
-            let memory = self.pipeline.access().batch_memory();
-            self.chunk = Chunk::read(log.as_ref(), from, READ_BYTES, &memory)?;
-            self.usage.read_bytes += self.chunk.log_bytes();
+        } else if !self.chunk.holds(from, view.leader_epoch) && !self.read_chunk(from)? {
+            return Ok(None);
         }
         match position.continuity(log.as_ref(), self.chunk.epoch_at(from)) {
-            Continuity::Whole => Ok(position),
+            Continuity::Whole => Ok(Some(position)),
             Continuity::LostFrom(offset) => self.follow_log(Position { offset, ..position }),
             Continuity::Behind => {
                 Err(SinkError::Transient(format!("this replica has not reached offset {from} yet")))
             }
             Continuity::Beyond => Err(unreachable),
         }
+    }
+
+    /// Replaces the chunk. Returns false if its records are being downloaded.
+    fn read_chunk(&mut self, from: Offset) -> Result<bool, SinkError> {
+        self.download = None;
+        let (log, memory) = (self.status.task.access(), self.pipeline.access().batch_memory());
+        let Some(chunk) = Chunk::read(log.as_ref(), from, READ_BYTES, &memory)? else {
+            self.download = Some(from);
+            return Ok(false);
+        };
+        self.usage.read_bytes += chunk.log_bytes();
+        self.chunk = chunk;
+        Ok(true)
     }
 
     fn connect(&self) -> Result<Box<dyn SinkConnection>, SinkError> {
