@@ -60,6 +60,22 @@ impl ReadView {
         self.records_between(self.log_start_offset, self.high_watermark)
     }
 
+    /// The pieces that end after an offset, oldest first: the remote segments, whose first timestamps are
+    /// unknown, and then the local ones that are not completely uploaded.
+    pub fn pieces_of_both_tiers(&self, after: Offset) -> impl Iterator<Item = SegmentPiece> + '_ {
+        let start = self.log_start_offset;
+        let remote = self.remote.iter_from(after.max(start)).map(move |segment| SegmentPiece {
+            base_offset: segment.base_offset.max(start),
+            end_offset: segment.end_offset,
+            bytes: segment.bytes.into(),
+            first_timestamp: Timestamp::NONE,
+            max_timestamp: segment.max_timestamp,
+        });
+        let local = self.segments_from(self.upload_start());
+        let local = local.filter_map(|(segment, from)| self.piece(segment, from));
+        remote.chain(local.filter(move |piece| piece.end_offset > after))
+    }
+
     /// About the size of the batches after the log start.
     pub fn retained_bytes(&self) -> u64 {
         let bytes = self.segments_from(self.log_start_offset).map(|(segment, from)| {

@@ -70,6 +70,7 @@ pub mod schema_decoder;
 pub mod schemas;
 pub mod share;
 pub mod statements;
+pub(crate) mod tiers;
 mod tokens;
 pub mod transaction;
 pub mod validation;

@@ -249,7 +249,13 @@ impl LogAccess for NodeLogs {
             return None;
         }
         let tasks = Some(self.tasks.clone());
-        Some(Arc::new(ClusterPartition::new(self.node.clone(), topic.id, tp.clone(), tasks)))
+        let mut partition = ClusterPartition::new(self.node.clone(), topic.id, tp.clone(), tasks);
+        if let Some(running) = &self.statement
+            && let Some(owner) = access(node).acting_as_owner(&image, &running.statement.owner)
+        {
+            partition.user = owner.caller().principal.clone();
+        }
+        Some(Arc::new(partition))
     }
 
     fn coalesce(&self, appends: &mut dyn FnMut()) {

@@ -8,7 +8,6 @@ use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, Topic
 
 use super::Topic;
 use crate::peer_request;
-use crate::tasks::spawn_blocking;
 
 /// Finds the first committed record at or after a time, in a partition that the receiver leads.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -63,8 +62,8 @@ impl Topic<'_> {
         let view = partition.view();
         let (end, high_watermark) = (view.last_stable_offset, view.high_watermark);
         let Some(time) = time else { return Ok(FoundOffset { offset: end, high_watermark }) };
-        let found = spawn_blocking(move || view.offset_for_timestamp(time)).await;
-        let found = found.ok().and_then(Result::ok).ok_or(ErrorCode::KafkaStorageError)?;
+        let found = self.read_tiers(&partition, &view, move |view| view.offset_for_timestamp(time));
+        let found = found.await.map_err(|_| ErrorCode::KafkaStorageError)?;
         let offset = found.map_or(end, |(offset, ..)| offset.min(end));
         Ok(FoundOffset { offset, high_watermark })
     }

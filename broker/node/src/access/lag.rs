@@ -113,7 +113,13 @@ fn lag_here(
     // A client can commit any number.
     let offset = offset.max(Offset::ZERO);
     let mut lag = in_records(&view, offset, &partition.config(), now);
-    if with_time {
+    let from = offset.max(view.log_start_offset);
+    if with_time && from < view.local_start() {
+        // The index gives a lower bound. In the last segment of the log, only markers may be left to read.
+        let segment = view.remote.find(from).filter(|it| it.end_offset < lag.end_offset);
+        let newest_ms = segment.map(|it| it.max_timestamp.0).filter(|ms| *ms >= 0);
+        lag.ms = newest_ms.map(|ms| now.0.saturating_sub(ms).max(0));
+    } else if with_time {
         // After an error, the time is unknown.
         let report = |error: &ReadError| partition.on_read_error(error);
         lag.next_record = next_record(&view, offset).inspect_err(report).ok().flatten();
@@ -129,7 +135,7 @@ fn lag_here(
 
 fn in_records(view: &ReadView, offset: Offset, config: &TopicConfig, now: Timestamp) -> Lag {
     let end_offset = view.high_watermark;
-    let unread = view.pieces().find(|piece| piece.end_offset > offset);
+    let unread = view.pieces_of_both_tiers(offset).next();
     let deletes = config.retention_ms >= 0 && config.cleanup_policy.delete;
     let next = unread.filter(|piece| deletes && piece.max_timestamp.0 >= 0);
     Lag {

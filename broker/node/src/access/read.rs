@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use vltava_client::{EARLIEST, LATEST, StartOffset};
 use vltava_metadata::ClusterVersion;
 use vltava_protocol::error_code::ErrorCode;
@@ -20,15 +20,15 @@ use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, TopicId};
 pub use vltava_storage::log::{OFFSETS_SKIPPED, before_skipped};
 use vltava_storage::read_view::ReadView;
 use vltava_streams::log_access::remote::{ReadError, ReadState, RemoteRead};
-use vltava_streams::log_access::{Position, View};
+use vltava_streams::log_access::{DOWNLOADING, Position, View};
 
 use super::Topic;
+use super::tiers::{DOWNLOAD_PAUSE, DOWNLOAD_WAIT_MAX};
 use crate::partition::committed::read_verified;
 use crate::partition::{Leadership, Partition, Waiter};
 use crate::peers::hello::Purpose;
 use crate::peers::reads::Read;
 use crate::peers::request::{PeerError, PeerRequest};
-use crate::tasks;
 
 /// How many bytes are read at once; a single batch may be longer.
 pub const LOG_BYTES_MAX: usize = 1 << 20;
@@ -85,6 +85,7 @@ impl ReadRecords {
 
 impl Topic<'_> {
     /// Reads from an offset on. If there is no record or no leader yet, waits for one, at most for `wait`.
+    /// It waits for the download of remote records regardless of that.
     pub async fn read(
         &self,
         index: PartitionIndex,
@@ -135,11 +136,19 @@ impl Topic<'_> {
             StartOffset::Latest => Offset::NONE,
             StartOffset::At(offset) => offset,
         };
+        let download_deadline = Instant::now() + DOWNLOAD_WAIT_MAX;
         let (view, batches) = loop {
             let read =
                 Read { topic, partition, from: Position::at(offset), bytes_max: LOG_BYTES_MAX };
             let reading = self.node.peers.read(leader, read, Some(self.caller.clone()));
-            let (view, batches) = response(reading, deadline).await?;
+            let (view, batches) = match response(reading, deadline.max(Instant::now())).await {
+                Err(DOWNLOADING) if Instant::now() < download_deadline => {
+                    sleep(DOWNLOAD_PAUSE).await;
+                    continue;
+                }
+                Err(DOWNLOADING) => return Err(ErrorCode::KafkaStorageError),
+                result => result?,
+            };
             match *from {
                 StartOffset::Earliest if offset < view.log_start_offset => {
                     offset = view.log_start_offset;
@@ -230,7 +239,7 @@ impl Topic<'_> {
                 return Ok(Some(RecordsRead { is_out_of_range: true, ..read }));
             }
             if from < view.last_stable_offset {
-                let batches = batches(&partition, view, from).await?;
+                let batches = batches(self, &partition, &view, from).await?;
                 return Ok(Some(RecordsRead { batches, ..read }));
             }
             if is_beyond || !is_leader && (is_offline || leader.is_none()) {
@@ -259,19 +268,21 @@ async fn response(
     done.unwrap_or(Err(ReadError::Unreachable)).map_err(|error| match error {
         ReadError::NoLeader | ReadError::Unreachable => ErrorCode::LeaderNotAvailable,
         ReadError::Unreadable => ErrorCode::KafkaStorageError,
+        ReadError::Downloading => DOWNLOADING,
         ReadError::Denied => ErrorCode::TopicAuthorizationFailed,
     })
 }
 
 /// Returns the batches from an offset on, as slices of the log's memory-mapped files.
 async fn batches(
+    topic: &Topic<'_>,
     partition: &Arc<Partition>,
-    view: ReadView,
+    view: &ReadView,
     from: Offset,
 ) -> Result<Vec<Bytes>, ErrorCode> {
-    let read = Arc::clone(partition);
-    let reading = tasks::spawn_blocking(move || read_verified(&read, &view, from, LOG_BYTES_MAX));
-    reading.await.expect("reading does not panic").map_err(|error| {
+    let log = Arc::clone(partition);
+    let read = move |view: &ReadView| read_verified(&log, view, from, LOG_BYTES_MAX);
+    topic.read_tiers(partition, view, read).await.map_err(|error| {
         tracing::warn!(partition = %partition.tp(), %error, "cannot read records");
         ErrorCode::KafkaStorageError
     })

@@ -13,7 +13,6 @@ use super::Topic;
 use super::read::RecordsRead;
 use crate::peers::hello::Purpose;
 use crate::peers::request::PeerRequest;
-use crate::tasks::spawn_blocking;
 
 /// The most bytes of a response, unless its only batch is longer.
 const CHUNK_BYTES_MAX: usize = 256 << 10;
@@ -74,12 +73,11 @@ impl Topic<'_> {
             batches: Vec::new(),
         };
         if !read.is_out_of_range && from < view.high_watermark {
-            let reading = spawn_blocking(move || {
-                let chunk = view.chunk(from..end, CHUNK_BYTES_MAX, PageCache::Fill);
-                chunk.map(Chunk::without_aborted).inspect_err(|it| partition.on_read_error(it))
+            let reading = self.read_tiers(&partition, &view, move |view| {
+                view.chunk(from..end, CHUNK_BYTES_MAX, PageCache::Fill).map(Chunk::without_aborted)
             });
-            read.batches =
-                reading.await.ok().and_then(Result::ok).ok_or(ErrorCode::KafkaStorageError)?;
+            let batches = reading.await.inspect_err(|error| partition.on_read_error(error));
+            read.batches = batches.map_err(|_| ErrorCode::KafkaStorageError)?;
         }
         Ok(read)
     }

@@ -16,9 +16,11 @@ use tokio::time::{sleep, timeout};
 use vltava_metadata::quotas::QuotaKey;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_storage::ids::ReplicaId;
+use vltava_storage::log::ReadError;
 use vltava_storage::scan::PageCache;
 
 use crate::Node;
+use crate::access::tiers::download;
 use crate::indexes::index::{Index, IndexError};
 use crate::indexes::{IndexedReplica, Status, is_indexed};
 use crate::limits::quotas::{Account, PIPELINES_CLIENT_ID};
@@ -188,7 +190,13 @@ impl Job {
                 self.needs_merge.notify_one();
                 sleep(RETRY_MIN).await;
             }
-            if !self.step_within_quota(index.clone()).await? {
+            let step = self.step_within_quota(index.clone()).await;
+            if let Err(IndexError::Log(ReadError::Remote { offset })) = step {
+                let partition = &self.replica.partition;
+                let pending =
+                    download(&self.node, partition, &partition.view(), offset, &self.owner);
+                pending.await.map_err(|error| ReadError::Io(io::Error::other(error)))?;
+            } else if !step? {
                 let _ = timeout(IDLE_INTERVAL, self.replica.waiter.notified()).await;
                 if !self.replica.partition.leadership().is_leader {
                     sleep(FOLLOWER_PAUSE).await;
@@ -220,7 +228,7 @@ impl Job {
         if index.needs_save(&log) {
             self.check_space()?;
             index.save(&log)?;
-            self.check_size(index.disk_bytes(), view.size_bytes())?;
+            self.check_size(index.disk_bytes(), view.size_bytes() + view.remote.bytes())?;
             self.needs_merge.notify_one();
         }
         Ok(has_more)

@@ -30,13 +30,14 @@ impl Partition {
 
     /// Calls `visit` with the records of each batch in `range` that [has data](Batch::has_data), for
     /// statistics. The sample ends at a read error, and lacks the batches that exceed the inflater's budget.
+    /// It is empty if the range begins with remote records.
     pub fn sample(
         &self,
         range: Range<Offset>,
         inflater: &mut Inflater,
         visit: &mut dyn FnMut(&BatchHeader, Records<'_>),
     ) {
-        let (view, partition) = (self.view(), self.tp());
+        let (view, partition) = (self.view().local(), self.tp());
         for batch in self.scan(&view, range) {
             match batch {
                 Ok(batch) if batch.has_data() => match inflater.records(&batch) {
@@ -51,7 +52,7 @@ impl Partition {
 
     /// Takes a [sample](Self::sample) of the newest records.
     pub fn sample_newest(&self, visit: &mut dyn FnMut(&BatchHeader, Records<'_>)) {
-        let view = self.view();
+        let view = self.view().local();
         let end = view.start_of_newest(1).next().min(view.high_watermark);
         if let Some(step) = view.step_back(end, NEWEST_BYTES) {
             self.sample(step.from..end, &mut Inflater::default(), visit);

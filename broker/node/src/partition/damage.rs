@@ -292,7 +292,7 @@ impl Partition {
     /// Verifies some batches. Returns where to continue, or `None` at the end.
     fn scan_step(&self, scan: Scan) -> Result<Option<Scan>, ReadError> {
         let view = self.view();
-        let from = scan.compacted.max(view.log_start_offset);
+        let from = scan.compacted.max(view.local_start());
         if from < view.compacted_end {
             let slices = read_verified(self, &view, from, SCAN_BYTES)?;
             let last = slices.iter().flat_map(split_batches).flatten().last();

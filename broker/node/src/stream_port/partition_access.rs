@@ -7,9 +7,11 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use parking_lot::RwLock;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::oneshot;
+use vltava_metadata::security::Principal;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{
     LeaderEpoch, NodeId, Offset, Sequence, Timestamp, TopicId, TopicPartition,
@@ -20,18 +22,19 @@ use vltava_storage::log::ReadError;
 use vltava_storage::producers::ProducerError;
 use vltava_streams::log_access::remote::{self, RemoteRead};
 use vltava_streams::log_access::{
-    AppendError, PartitionAccess, Pending, Position, Role, Ticket, View, Watch,
+    AppendError, DOWNLOADING, PartitionAccess, Pending, Position, Role, Ticket, View, Watch,
 };
 use vltava_streams::weighted::{RETAINED_BYTES_MAX, is_weighted};
 
 use super::remote::begin_read;
 use crate::Node;
-use crate::access::validation;
+use crate::access::{tiers, validation};
 use crate::partition::admission::{Appended, Writer};
 use crate::partition::committed::read_verified;
 use crate::partition::{AckFuture, Partition, Waiter};
 use crate::peers::appends::{Append, AppendSession, Appending, Refused};
 use crate::peers::reads::Read;
+use crate::tiering::DownloadError;
 
 /// A pipeline's handle of a partition.
 pub(super) struct ClusterPartition {
@@ -48,6 +51,8 @@ pub(super) struct ClusterPartition {
     /// Whether it serves a client of another node instead. A client may read the intact part of a damaged
     /// log, and may wait at any offset up to the log's end, so uncommitted records count as withheld.
     pub(super) is_for_client: bool,
+    /// In whose turn remote records are downloaded.
+    pub(super) user: Principal,
 }
 
 enum Route {
@@ -70,6 +75,7 @@ impl ClusterPartition {
             way: OnceLock::new(),
             tasks,
             is_for_client: false,
+            user: Principal::System("pipelines"),
         }
     }
 
@@ -138,7 +144,19 @@ impl PartitionAccess for ClusterPartition {
 
     fn read(&self, from: Offset, bytes_max: usize) -> Result<Vec<Bytes>, ErrorCode> {
         let local = self.local().ok_or(ErrorCode::NotLeaderOrFollower)?;
-        read_verified(&local, &local.view(), from, bytes_max).map_err(|error| read_code(&error))
+        let view = local.view();
+        let offset = match read_verified(&local, &view, from, bytes_max) {
+            Err(ReadError::Remote { offset }) => offset,
+            read => return read.map_err(|error| read_code(&error)),
+        };
+        let node = self.node.upgrade().ok_or(ErrorCode::NotLeaderOrFollower)?;
+        match tiers::download(&node, &local, &view, offset, self.user.name()).now_or_never() {
+            // For a task, failed attempts are part of one wait, which is reported with its whole duration.
+            Some(Err(error)) if self.is_for_client && error != DownloadError::Busy => {
+                Err(ErrorCode::KafkaStorageError)
+            }
+            _ => Err(DOWNLOADING),
+        }
     }
 
     fn read_remote(&self, from: Position, bytes_max: usize) -> Box<dyn RemoteRead> {
@@ -160,10 +178,15 @@ impl PartitionAccess for ClusterPartition {
     }
 
     fn waits_since(&self, offset: Offset) -> Option<Timestamp> {
-        let batches = self.read(offset, 1).ok()?;
+        let local = self.local()?;
+        let view = local.view();
+        if offset < view.local_start() {
+            return Some(view.remote.find(offset)?.max_timestamp).filter(|time| time.0 >= 0);
+        }
+        let batches = read_verified(&local, &view, offset, 1).ok()?;
         let written = BatchHeader::parse(batches.first()?).ok()?.base_timestamp;
         let now = self.node.upgrade()?.clock.now();
-        let stay = self.local().and_then(|local| local.stay(offset));
+        let stay = local.stay(offset);
         let age = now.0 - written.0;
         Some(Timestamp(now.0 - stay.map_or(age, |stay| stay.waited(age))))
     }

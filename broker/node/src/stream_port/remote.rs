@@ -30,6 +30,7 @@ pub fn open_for(node: &Arc<Node>, read: &Read, by: Option<Caller>) -> Opened {
     let mut partition =
         ClusterPartition::new(Arc::downgrade(node), read.topic, local.tp().clone(), None);
     if let Some(by) = by {
+        partition.user = by.principal.clone();
         let access = Access::new(node.clone(), by);
         access.topic(Operation::Read, read.topic).map_err(|code| match code {
             // The topic is being created or deleted.

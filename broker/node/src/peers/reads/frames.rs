@@ -46,6 +46,8 @@ const NO_LEADER: u8 = 3;
 const UNREACHABLE: u8 = 4;
 const UNREADABLE: u8 = 5;
 const DENIED: u8 = 6;
+/// Only for a tiered topic, which needs cluster version 6.
+const DOWNLOADING: u8 = 7;
 
 /// A read of a partition that the receiving node leads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -120,6 +122,7 @@ pub(super) fn encode_response(id: u64, response: ReadState) -> (BytesMut, Vec<By
         ReadState::Done(Err(ReadError::Unreachable)) => head.put_u8(UNREACHABLE),
         ReadState::Done(Err(ReadError::Unreadable)) => head.put_u8(UNREADABLE),
         ReadState::Done(Err(ReadError::Denied)) => head.put_u8(DENIED),
+        ReadState::Done(Err(ReadError::Downloading)) => head.put_u8(DOWNLOADING),
         ReadState::Waiting(view) => {
             head.put_u8(WAITING);
             put_view(&mut head, &view);
@@ -189,6 +192,7 @@ fn decode_response(mut frame: Bytes) -> Result<Option<(u64, ReadState)>, TryGetE
         UNREACHABLE => ReadState::Done(Err(ReadError::Unreachable)),
         UNREADABLE => ReadState::Done(Err(ReadError::Unreadable)),
         DENIED => ReadState::Done(Err(ReadError::Denied)),
+        DOWNLOADING => ReadState::Done(Err(ReadError::Downloading)),
         WAITING => ReadState::Waiting(get_view(&mut frame)?),
         RECORDS => {
             let view = get_view(&mut frame)?;
