@@ -46,6 +46,9 @@ pub struct FindArgs {
     /// Search only recent records, such as the last 90s, 30m, 2h or 7d.
     #[arg(long, value_name = "TIME", value_parser = time::short_duration_ms)]
     since: Option<i64>,
+    /// Also download and search the records that are only in the object store.
+    #[arg(long)]
+    remote: bool,
     /// Stop after this many records.
     #[arg(long, visible_alias = "max", value_name = "N", default_value_t = 50)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=500))]
@@ -70,6 +73,8 @@ struct Found {
     #[serde(default)]
     lacks_schemas: bool,
     has_damage: bool,
+    #[serde(default)]
+    skips_remote: bool,
 }
 
 /// Why the search of one request ended.
@@ -97,18 +102,20 @@ struct Match {
 /// Searches until enough records were found, or all were searched.
 pub async fn run(args: FindArgs) -> Result<(), CommandError> {
     let since = args.since.map(|ms| ms.to_string());
+    let remote = args.remote.then(|| "true".to_owned());
     let given = [
         ("text", &args.text),
         ("key", &args.key),
         ("header", &args.header),
         ("topic", &args.topic),
         ("since", &since),
+        ("remote", &remote),
     ];
     let given = given.into_iter().filter_map(|(name, value)| {
         value.as_ref().map(|value| format!("&{name}={}", percent_encoded(value)))
     });
     let query = format!("budget={BUDGET_MS}&bytes={VALUE_BYTES}{}", given.collect::<String>());
-    let (mut printed, mut searched) = (0, 0);
+    let (mut printed, mut searched, mut skips_remote) = (0, 0, false);
     let (mut to, mut lacks_schemas, mut has_damage) = (String::new(), false, false);
     let mut seen = std::collections::HashSet::new();
     loop {
@@ -118,6 +125,7 @@ pub async fn run(args: FindArgs) -> Result<(), CommandError> {
         searched += found.scanned_records;
         lacks_schemas |= found.lacks_schemas;
         has_damage |= found.has_damage;
+        skips_remote |= found.skips_remote;
         for json in found.matches {
             let record = Match::deserialize(&json).map_err(CommandError::failed)?;
             // The next request overlaps with what this one has searched.
@@ -151,6 +159,9 @@ pub async fn run(args: FindArgs) -> Result<(), CommandError> {
             }
             _ => break,
         }
+    }
+    if skips_remote {
+        eprintln!("Records in the object store were not searched. Add --remote to search them.");
     }
     if has_damage {
         let reason =

@@ -6,6 +6,7 @@
 //! schema. These are also searched as JSON, because their numbers and symbols are no texts in the log.
 //! Searching a terabyte takes many short requests, and each response says how far back it reached. For a key,
 //! the partitions where producers send it are searched first.
+//! Records that are only in the object store are searched on request, because downloads cost money.
 //!
 //! Limits: [`BUDGET_MS_MAX`] and half a core per search, a few searches at a time; a step of the log and an
 //! uncompressed batch in memory; [`MATCHES_MAX`] records, each truncated.
@@ -21,6 +22,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use vltava_coordinator::patterns::PatternError;
+use vltava_metadata::ClusterVersion;
 use vltava_metadata::image::{SCHEMAS_TOPIC, TopicKind};
 use vltava_metadata::security::Operation;
 use vltava_node::access::Access;
@@ -29,12 +31,14 @@ use vltava_node::partition::committed::{hidden, open_transactions};
 use vltava_node::peers::hello::Purpose;
 use vltava_node::peers::request::PeerRequest;
 use vltava_node::resources::pause;
+use vltava_protocol::format::Since;
 use vltava_protocol::ids::{Offset, ProducerId, Timestamp};
 use vltava_protocol::record::Records;
 use vltava_protocol::record::batch::BatchHeader;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_storage::log::ReadError;
 use vltava_storage::read_view::ReadView;
+use vltava_storage::scan::PageCache;
 
 pub(crate) use self::filter::Filter;
 pub use self::pattern::Pattern;
@@ -49,6 +53,8 @@ pub const BUDGET_MS_MAX: u64 = 10_000;
 pub const MATCHES_MAX: usize = 500;
 /// How much of a partition is read in one step.
 const STEP_BYTES: u64 = 4 << 20;
+/// How much of a step is in memory at a time.
+const CHUNK_BYTES: usize = 1 << 20;
 /// How long a step may continue after the budget is used up. Highly compressed batches would take minutes.
 const OVERRUN_MAX: Duration = Duration::from_secs(2);
 /// How far timestamps in a partition may be out of order.
@@ -73,6 +79,9 @@ pub struct Search {
     pub budget_ms: u64,
     /// The most bytes of a value that are shown.
     pub value_bytes: usize,
+    /// Whether it downloads the records that are only in the object store.
+    #[serde(default, skip_serializing_if = "Since::is_absent")]
+    pub includes_remote: Since<6, bool>,
 }
 
 /// The result of a search, the newest records first.
@@ -93,6 +102,9 @@ pub struct SearchResult {
     pub lacks_schemas: bool,
     /// Whether records were not searched, because they are damaged or cannot be read.
     pub has_damage: bool,
+    /// Present if records were not searched, because they are only in the object store.
+    #[serde(default, skip_serializing_if = "Since::is_absent")]
+    pub skips_remote: Since<6, bool>,
 }
 
 /// Why a search ended.
@@ -195,10 +207,10 @@ fn search(access: &Access, search: &Search, cancellation: &Cancellation) -> Sear
     let (mut likely, mut cursors): (BinaryHeap<_>, BinaryHeap<_>) =
         searcher.cursors(access).into_iter().partition(is_likely);
     if !likely.is_empty() {
-        searcher.search_backwards(&mut likely, limit, started + budget / 2, cancellation);
+        searcher.search_backwards(access, &mut likely, limit, started + budget / 2, cancellation);
         cursors.append(&mut likely);
     }
-    searcher.search_backwards(&mut cursors, limit, started + budget, cancellation);
+    searcher.search_backwards(access, &mut cursors, limit, started + budget, cancellation);
     searcher.finish(limit, started)
 }
 
@@ -232,6 +244,7 @@ impl<'a> Searcher<'a> {
     /// search is cancelled.
     fn search_backwards(
         &mut self,
+        access: &Access,
         cursors: &mut BinaryHeap<SearchCursor>,
         limit: usize,
         deadline: Instant,
@@ -255,7 +268,7 @@ impl<'a> Searcher<'a> {
                 return;
             }
             let started = Instant::now();
-            if self.step(&mut cursor, cancellation) {
+            if self.step(access, &mut cursor, cancellation) {
                 cursors.push(cursor);
             }
             pause(started, deadline);
@@ -263,10 +276,11 @@ impl<'a> Searcher<'a> {
     }
 
     /// The partitions that are led here and may contain matches.
-    fn cursors(&self, access: &Access) -> BinaryHeap<SearchCursor> {
+    fn cursors(&mut self, access: &Access) -> BinaryHeap<SearchCursor> {
+        let search = self.search;
         let wanted = |partition: &Arc<Partition>| {
             let topic = partition.tp().topic.as_str();
-            let is_selected = match &self.search.topics[..] {
+            let is_selected = match &search.topics[..] {
                 [] => topic != SCHEMAS_TOPIC && !TopicKind::of(topic).is_internal(),
                 topics => topics.iter().any(|selected| selected == topic),
             };
@@ -278,27 +292,44 @@ impl<'a> Searcher<'a> {
         partitions.filter(may_read).filter_map(|partition| self.cursor(partition)).collect()
     }
 
-    fn cursor(&self, partition: Arc<Partition>) -> Option<SearchCursor> {
-        let view = partition.view();
-        let newest_ms = view.pieces().map(|piece| piece.max_timestamp.0).max()?;
+    fn cursor(&mut self, partition: Arc<Partition>) -> Option<SearchCursor> {
+        let mut view = partition.view();
+        if self.search.includes_remote.get() != Some(&true) {
+            let first = view
+                .remote
+                .iter_from(view.log_start_offset)
+                .find(|it| it.max_timestamp.0 >= self.from_ms);
+            if first
+                .is_some_and(|it| it.base_offset.max(view.log_start_offset) < view.local_start())
+            {
+                // Remote records exist only from this version on.
+                self.found.skips_remote = Since::new(ClusterVersion::V6, true);
+            }
+            view = view.local();
+        }
+        let newest_ms = view
+            .pieces_of_both_tiers(view.log_start_offset)
+            .map(|piece| piece.max_timestamp.0)
+            .max()?;
         if newest_ms < self.from_ms {
             return None;
         }
         // If a lookup fails, the range stays wider, and the scan reports what it cannot read.
         let first_at = |ms: i64| view.offset_for_timestamp(Timestamp(ms));
-        let mut start = view.log_start_offset;
-        if self.from_ms > 0
-            && let Ok(first) = first_at(self.from_ms)
-        {
-            start = first?.0;
-        }
-        let mut end = view.high_watermark;
+        let start = match (self.from_ms > 0).then(|| first_at(self.from_ms)) {
+            Some(Ok(first)) => first?.0,
+            Some(Err(ReadError::Remote { offset })) => offset.max(view.log_start_offset),
+            _ => view.log_start_offset,
+        };
         let end_ms = self.to_ms.saturating_add(DISORDER_MS);
-        if newest_ms > end_ms
-            && let Ok(Some((offset, ..))) = first_at(end_ms)
-        {
-            end = offset;
-        }
+        let end = match (newest_ms > end_ms).then(|| first_at(end_ms)) {
+            Some(Ok(Some((offset, ..)))) => Some(offset),
+            Some(Err(ReadError::Remote { offset })) => {
+                view.remote.find(offset).map(|it| it.end_offset)
+            }
+            _ => None,
+        };
+        let end = end.unwrap_or(view.high_watermark);
         let newest_ms = newest_ms.min(self.to_ms);
         let open = open_transactions(&partition, &view);
         (start < end).then_some(SearchCursor { partition, view, open, start, end, newest_ms })
@@ -306,29 +337,43 @@ impl<'a> Searcher<'a> {
 
     /// Searches the next step. Returns whether the partition has more to search. An abandoned step does not
     /// move the cursor.
-    fn step(&mut self, cursor: &mut SearchCursor, cancellation: &Cancellation) -> bool {
+    fn step(
+        &mut self,
+        access: &Access,
+        cursor: &mut SearchCursor,
+        cancellation: &Cancellation,
+    ) -> bool {
         let Some(step) = cursor.view.step_back(cursor.end, STEP_BYTES) else { return false };
         let from = step.from.max(cursor.start);
         self.found.has_damage |= cursor.view.is_damaged;
-        for batch in cursor.partition.scan(&cursor.view, from..cursor.end) {
-            let batch = match batch {
-                Ok(batch) => batch,
+        let (partition, mut next) = (&cursor.partition, from);
+        while next < cursor.end {
+            let read = access.read_tiers_blocking(partition, &cursor.view, self.abort_at, |view| {
+                view.chunk(next..cursor.end, CHUNK_BYTES, PageCache::Bypass)
+            });
+            let batches = match read.inspect_err(|error| partition.on_read_error(error)) {
+                Ok(chunk) if chunk.end().is_some() => chunk.batches(),
+                // The time has ended during a download.
+                Err(ReadError::Remote { .. }) => return true,
                 // The segment was deleted during the search.
                 Err(ReadError::Io(error)) if error.kind() == ErrorKind::NotFound => return false,
-                Err(_) => {
+                _ => {
                     self.found.has_damage = true;
                     return false;
                 }
             };
-            if !batch.header.attributes.is_control() {
-                let transaction = hidden(&batch, &cursor.open);
-                self.search_batch(cursor, from, &batch.header, &batch.bytes, transaction);
-            }
-            if cancellation.is_cancelled()
-                || Instant::now() >= self.abort_at
-                || self.filter.is_too_costly()
-            {
-                return true;
+            for batch in batches {
+                next = batch.header.end_offset();
+                if !batch.header.attributes.is_control() {
+                    let transaction = hidden(&batch, &cursor.open);
+                    self.search_batch(cursor, from, &batch.header, &batch.bytes, transaction);
+                }
+                if cancellation.is_cancelled()
+                    || Instant::now() >= self.abort_at
+                    || self.filter.is_too_costly()
+                {
+                    return true;
+                }
             }
         }
         cursor.end = from;
@@ -446,6 +491,9 @@ impl SearchResult {
             all.ended = all.ended.max(part.ended);
             all.lacks_schemas |= part.lacks_schemas;
             all.has_damage |= part.has_damage;
+            if !part.skips_remote.is_absent() {
+                all.skips_remote = part.skips_remote;
+            }
         }
         if all.matches.len() > limit {
             all.ended = all.ended.max(Ended::Limit);

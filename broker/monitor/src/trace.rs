@@ -108,7 +108,9 @@ impl ClusterQuery for RecordQuery {
             .may(Operation::Read, Resource::Topic(self.topic.as_str().into()));
         let pipelines = collector.pipeline_offsets(&self.topic, partition).into_iter();
         let mut decoding = Decoding::new(collector.access());
-        let read = led.map(|partition| decoding.record_at(&partition, offset, VALUE_BYTES_MAX));
+        let read = led.map(|partition| {
+            decoding.record_at(collector.access(), &partition, offset, VALUE_BYTES_MAX, deadline)
+        });
         let is_unreadable = matches!(read, Some(Err(NoRecord::Unreadable)));
         let version = collector.access().metadata().version();
         RecordPart {
@@ -180,7 +182,8 @@ fn not_found() -> TraceError {
 /// The error for a record that the leader has not returned.
 fn why_missing(parts: &[RecordPart]) -> TraceError {
     if parts.iter().any(|part| part.is_unreadable.get() == Some(&true)) {
-        let error = "This record cannot be read, because its log is damaged or unreadable.";
+        let error = "This record cannot be read, because its log is damaged or unreadable. \
+                     If it is in the object store, try again.";
         TraceError::Unavailable(error)
     } else if parts.iter().any(|part| part.is_unreadable.is_absent()) {
         // Before cluster version 6, the leader does not send the reason.
@@ -212,6 +215,7 @@ async fn dead_letters(
         limit: DEAD_LETTERS_MAX,
         budget_ms: DEAD_LETTERS_BUDGET_MS,
         value_bytes: OUTPUT_BYTES_MAX,
+        includes_remote: Since::default(),
     };
     let parts = collector.query_all(search).await.parts;
     let mut found = SearchResult::merge(parts, DEAD_LETTERS_MAX).matches;

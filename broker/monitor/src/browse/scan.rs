@@ -5,6 +5,7 @@
 //!
 //! Limits: [`BUDGET`] and half a core; one chunk of the log and one uncompressed batch in memory.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,6 +21,7 @@ use vltava_node::resources::pause;
 use vltava_protocol::ids::{Offset, PartitionIndex, ProducerId, Timestamp, TopicId};
 use vltava_protocol::record::Records;
 use vltava_protocol::record::batch::BatchHeader;
+use vltava_storage::log::ReadError;
 use vltava_storage::read_view::ReadView;
 use vltava_storage::scan::{Chunk, PageCache};
 
@@ -31,6 +33,8 @@ use crate::search::{Decoding, Filter};
 
 /// How long a node searches for the records of a page.
 const BUDGET: Duration = Duration::from_secs(1);
+/// How long a node waits for remote records before that search, and at most during it.
+const DOWNLOAD_WAIT: Duration = Duration::from_millis(1_500);
 /// After this time, the remaining records of a page are shown without being decoded.
 const DECODING_MAX: Duration = Duration::from_secs(2);
 /// The bytes of the first read of a partition. Each further one has twice as many, up to the maximum.
@@ -129,10 +133,18 @@ pub(super) enum UnreadReason {
     NoLeader,
     /// Its leader did not respond.
     Unanswered,
-    /// Its log is damaged, or the segment was deleted during the read.
+    /// Its log is damaged, the object store fails, or the segment was deleted during the read.
     Unreadable,
     /// The time was over before its position was found.
     OutOfTime,
+    /// Its records have not arrived from the object store yet.
+    Downloading,
+}
+
+impl From<ReadError> for UnreadReason {
+    fn from(error: ReadError) -> Self {
+        if matches!(error, ReadError::Remote { .. }) { Self::Downloading } else { Self::Unreadable }
+    }
 }
 
 impl PeerRequest for Browse {
@@ -187,6 +199,7 @@ struct Scan<'a> {
 
 /// The log of a lane.
 struct Source {
+    access: Access,
     partition: Arc<Partition>,
     view: ReadView,
     /// The producers with an open transaction, and the offsets of its first records.
@@ -196,11 +209,20 @@ struct Source {
     gap: Option<Gap>,
     step_bytes: usize,
     is_unreadable: bool,
+    /// When it stops waiting for downloads, and whether a read has failed for that reason.
+    deadline: Instant,
+    is_downloading: Cell<bool>,
 }
 
 impl Scan<'_> {
     fn run(mut self, access: &Access) -> BrowsePart {
-        let (mut sources, mut lanes) = self.open(access);
+        let (mut sources, mut lanes) = self.open(access, self.started);
+        if self.part.unread.iter().any(|it| it.reason == UnreadReason::Downloading) {
+            // The first attempt has started all downloads. The wait for them is not part of the budget.
+            self.part.unread.clear();
+            (sources, lanes) = self.open(access, self.started + DOWNLOAD_WAIT);
+            self.started = Instant::now();
+        }
         let taken = merge(&mut lanes, self.query.limit, &mut |index, lane| {
             self.read(&mut sources[index], lane)
         });
@@ -209,8 +231,12 @@ impl Scan<'_> {
             lane.restore(marks);
             let records = if source.is_unreadable { None } else { self.show(&source, &lane) };
             if records.is_none() || source.view.is_damaged {
-                let (partition, reason) = (lane.partition, UnreadReason::Unreadable);
-                self.part.unread.push(Unread { partition, reason });
+                let reason = if source.is_downloading.get() {
+                    UnreadReason::Downloading
+                } else {
+                    UnreadReason::Unreadable
+                };
+                self.part.unread.push(Unread { partition: lane.partition, reason });
             }
             let Some(records) = records else { continue };
             let (start, Source { end, gap, .. }) = (source.view.log_start_offset.0, source);
@@ -230,8 +256,8 @@ impl Scan<'_> {
             || self.filter.is_too_costly()
     }
 
-    /// The partitions that are led here, and their lanes.
-    fn open(&mut self, access: &Access) -> (Vec<Source>, Vec<Lane>) {
+    /// The partitions that are led here, and their lanes. It waits for downloads until `deadline`.
+    fn open(&mut self, access: &Access, deadline: Instant) -> (Vec<Source>, Vec<Lane>) {
         let (mut sources, mut lanes) = (Vec::new(), Vec::new());
         let Ok(topic) = access.topic(Operation::Read, self.query.topic) else {
             return (sources, lanes);
@@ -243,10 +269,11 @@ impl Scan<'_> {
             if !leadership.is_leader || !(leadership.confirmed || leadership.is_offline) {
                 continue;
             }
-            let opened = if matches!(position, Position::Time(_)) && self.must_stop() {
+            let is_late = || deadline.elapsed() >= BUDGET || self.cancellation.is_cancelled();
+            let opened = if matches!(position, Position::Time(_)) && is_late() {
                 Err(UnreadReason::OutOfTime)
             } else {
-                Source::open(partition, position, self.query)
+                Source::open(access, partition, position, self.query, deadline)
             };
             match opened {
                 Ok((source, lane)) => {
@@ -267,6 +294,10 @@ impl Scan<'_> {
         }
         let begun = Instant::now();
         if self.step(source, lane).is_none() {
+            if source.is_downloading.get() {
+                self.part.is_out_of_time = true;
+                return false;
+            }
             source.is_unreadable = true;
             // It must not hold up the other lanes.
             *lane = Lane::new(lane.partition, self.query.reading.direction(), 0, 0);
@@ -397,9 +428,11 @@ impl Scan<'_> {
 impl Source {
     /// Finds a position in a log, and the lane that begins or ends there.
     fn open(
+        access: &Access,
         partition: Arc<Partition>,
         position: Position,
         query: &Browse,
+        deadline: Instant,
     ) -> Result<(Self, Lane), UnreadReason> {
         let (view, index) = (partition.view(), partition.tp().partition.0);
         let (start, open) = (view.log_start_offset.0, open_transactions(&partition, &view));
@@ -413,8 +446,9 @@ impl Source {
             }
             Position::End => (end, None),
             Position::Time(ms) => {
-                let found = view.offset_for_timestamp(Timestamp(ms));
-                let found = found.map_err(|_| UnreadReason::Unreadable)?;
+                let found = access.read_tiers_blocking(&partition, &view, deadline, |view| {
+                    view.offset_for_timestamp(Timestamp(ms))
+                })?;
                 (found.map_or(end, |(offset, ..)| offset.0.min(end)).max(start), None)
             }
             Position::Before(at) if query.reading == Reading::Older => {
@@ -432,14 +466,34 @@ impl Source {
             Reading::Newer => (at, end.max(at)),
             Reading::Follow => (end.max(at), at),
         };
-        let step_bytes = STEP_BYTES_MIN;
-        let source = Self { partition, view, open, end, gap, step_bytes, is_unreadable: false };
+        let first = Offset(if until < from { from - 1 } else { from });
+        if from != until && first < view.local_start() {
+            // The merge needs the first record of every lane.
+            access.read_tiers_blocking(&partition, &view, deadline, |view| {
+                view.read(first, first.next(), 1, true)
+            })?;
+        }
+        let source = Self {
+            access: access.clone(),
+            partition,
+            view,
+            open,
+            end,
+            gap,
+            step_bytes: STEP_BYTES_MIN,
+            is_unreadable: false,
+            deadline: deadline + DOWNLOAD_WAIT,
+            is_downloading: Cell::new(false),
+        };
         Ok((source, Lane::new(index, query.reading.direction(), from, until)))
     }
 
     /// The batches from the cut `from` on that begin before `until`: about `bytes`, but at least one.
     fn chunk(&self, from: i64, until: i64, bytes: usize) -> Option<Chunk> {
-        let chunk = self.view.chunk(Offset(from)..Offset(until), bytes, PageCache::Bypass);
+        let read = |it: &ReadView| it.chunk(Offset(from)..Offset(until), bytes, PageCache::Bypass);
+        let chunk =
+            self.access.read_tiers_blocking(&self.partition, &self.view, self.deadline, read);
+        self.is_downloading.set(matches!(chunk, Err(ReadError::Remote { .. })));
         chunk.inspect_err(|error| self.partition.on_read_error(error)).ok()
     }
 

@@ -99,7 +99,8 @@ fn savings(node: &Node, sizes: &HashMap<TopicName, u64>) -> Vec<SpaceSaving> {
         let partitions = node.partitions.all();
         for partition in partitions.iter().filter(|it| it.tp().topic == *topic) {
             let config = partition.config();
-            if !config.cleanup_policy.delete {
+            // A shorter retention would also delete all older records in the object store.
+            if !config.cleanup_policy.delete || !partition.view().remote.is_empty() {
                 continue;
             }
             if config.retention_ms >= 0 {

@@ -1,6 +1,7 @@
 //! Where the logs of many partitions start and end, according to their leaders. A follower may be behind.
 
 use std::collections::HashMap;
+use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 use vltava_metadata::security::Operation;
@@ -37,10 +38,13 @@ peer_request!(48, LogBounds -> Vec<(Place, Bounds)>, QUERY_TIMEOUT);
 
 impl ClusterQuery for LogBounds {
     fn run(&self, collector: &Collector, cancellation: &Cancellation) -> Vec<(Place, Bounds)> {
+        let deadline = Instant::now() + QUERY_TIMEOUT * 2 / 3;
         let places = self.partitions.iter().take(PARTITIONS_MAX);
         let places = places.take_while(|_| !cancellation.is_cancelled());
         places
-            .filter_map(|it| Some((it.clone(), bounds(&collector.access, it, self.time)?)))
+            .filter_map(|it| {
+                Some((it.clone(), bounds(&collector.access, it, self.time, deadline)?))
+            })
             .collect()
     }
 }
@@ -56,7 +60,13 @@ impl Collector {
     }
 }
 
-fn bounds(access: &Access, (topic, index): &Place, time: Option<Timestamp>) -> Option<Bounds> {
+/// A download that is not complete at `deadline` continues, for the next query.
+fn bounds(
+    access: &Access,
+    (topic, index): &Place,
+    time: Option<Timestamp>,
+    deadline: Instant,
+) -> Option<Bounds> {
     let partition =
         access.topic(Operation::Describe, topic.as_str()).ok()?.partition(*index).ok()?;
     let leadership = partition.leadership();
@@ -65,8 +75,10 @@ fn bounds(access: &Access, (topic, index): &Place, time: Option<Timestamp>) -> O
         return None;
     }
     let view = partition.view();
-    let found = time.map(|time| view.offset_for_timestamp(time)).transpose();
-    let found = found.inspect_err(|error| {
+    let found = time.map(|time| {
+        access.read_tiers_blocking(&partition, &view, deadline, |it| it.offset_for_timestamp(time))
+    });
+    let found = found.transpose().inspect_err(|error| {
         tracing::warn!(topic, partition = index.0, %error, "cannot look up an offset by time");
     });
     let at_time = found.ok()?.flatten().map(|(offset, ..)| offset);

@@ -152,7 +152,7 @@ fn name_of(partition: &Partition) -> (TopicId, PartitionIndex) {
 }
 
 fn is_audited(partition: &Partition) -> bool {
-    let view = partition.view();
+    let view = partition.view().local();
     partition.leadership().is_leader
         && partition.topic_id() != TopicId::ZERO
         && TopicKind::of(&partition.tp().topic) == TopicKind::Data
@@ -189,7 +189,7 @@ async fn audit(
 
 /// The schemas in some batches of a partition, including that of the record which was `known` to have none.
 fn read_samples(partition: &Partition, known: Option<Offset>) -> [(Side, Named); 2] {
-    let view = partition.view();
+    let view = partition.view().local();
     let (start, end) = (view.log_start_offset, view.high_watermark);
     let between = RandomState::new().hash_one(start) % (end - start).max(1).unsigned_abs();
     let mut named = [Side::Key, Side::Value].map(|side| (side, Named::new()));

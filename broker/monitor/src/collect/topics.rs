@@ -144,7 +144,7 @@ fn partitions(
     led(node, topic)
         .map(|partition| {
             let view = partition.view();
-            let pieces: Vec<_> = view.pieces().collect();
+            let pieces: Vec<_> = view.pieces_of_both_tiers(view.log_start_offset).collect();
             let time = |ms: i64| Some(ms).filter(|ms| *ms >= 0);
             // The last segment is still open. It is only deleted when all of its records are too old.
             let now_ms = node.clock.now().0;
@@ -152,7 +152,7 @@ fn partitions(
             let is_last_old = pieces.last().is_some_and(|last| is_old(last.max_timestamp.0));
             let listed = pieces.len().saturating_sub(usize::from(!is_last_old));
             let closed = pieces.iter().take(listed).take(DELETIONS_MAX);
-            let mut left = view.size_bytes();
+            let mut left: u64 = pieces.iter().map(|piece| piece.bytes).sum();
             let expiring = closed.filter_map(|it| {
                 left = left.saturating_sub(it.bytes);
                 let is_too_much = u64::try_from(retention_bytes).is_ok_and(|limit| left >= limit);

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::io::ErrorKind;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
@@ -189,16 +189,21 @@ impl Decoding {
         }
     }
 
-    /// The record at an offset, with all of its value up to `value_bytes`.
+    /// The record at an offset, with all of its value up to `value_bytes`. It waits for a download until
+    /// `deadline`.
     pub(crate) fn record_at(
         &mut self,
+        access: &Access,
         partition: &Partition,
         offset: Offset,
         value_bytes: usize,
+        deadline: Instant,
     ) -> Result<RecordView, NoRecord> {
         let view = partition.view();
         // A larger read would also fail if only the header of the next batch were damaged.
-        let chunk = view.chunk(offset..view.high_watermark, 1, PageCache::Bypass);
+        let chunk = access.read_tiers_blocking(partition, &view, deadline, |view| {
+            view.chunk(offset..view.high_watermark, 1, PageCache::Bypass)
+        });
         let chunk = chunk.inspect_err(|error| partition.on_read_error(error))?;
         let batch = chunk.batches().pop().ok_or(NoRecord::Absent)?;
         let header = batch.header;
@@ -227,7 +232,7 @@ impl Decoding {
 pub(crate) enum NoRecord {
     /// The record was deleted or never written.
     Absent,
-    /// Its batch is damaged, or the disk has returned an error.
+    /// Its batch is damaged or not downloaded, or the disk has returned an error.
     Unreadable,
 }
 

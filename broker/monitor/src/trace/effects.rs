@@ -91,7 +91,7 @@ impl ClusterQuery for OutputQuery {
                 access.topic(Operation::Read, topic.as_str()).ok()?.partition(partition).ok()?;
             let offset = local.leadership().is_leader.then(|| offset_of(&local, id))??;
             Some(Followed {
-                record: decoding.record_at(&local, offset, OUTPUT_BYTES_MAX).ok(),
+                record: decoding.record_at(access, &local, offset, OUTPUT_BYTES_MAX, deadline).ok(),
                 effects: Vec::new(),
             })
         };
@@ -99,9 +99,9 @@ impl ClusterQuery for OutputQuery {
     }
 }
 
-/// Searches the end of a partition for a record.
+/// Searches the end of a partition for a record. Remote segments have no producer ids to identify it.
 fn offset_of(partition: &Partition, id: RecordId) -> Option<Offset> {
-    let view = partition.view();
+    let view = partition.view().local();
     let mut end = view.high_watermark;
     for _ in 0..STEPS_MAX {
         let from = view.step_back(end, STEP_BYTES)?.from;

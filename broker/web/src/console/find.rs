@@ -7,6 +7,7 @@ use serde::Deserialize;
 use vltava_metadata::security::Operation;
 use vltava_monitor::search::{BUDGET_MS_MAX, Ended, MATCHES_MAX, Pattern, Search, SearchResult};
 use vltava_monitor::trace::{RecordQuery, TraceError, trace};
+use vltava_protocol::format::Since;
 
 use super::context::{ConsoleState, RequestContext};
 use super::error::ApiError;
@@ -20,7 +21,7 @@ const VALUE_BYTES_DEFAULT: usize = 400;
 /// The most bytes of a value in the results of a search.
 const VALUE_BYTES_MAX: usize = 16 << 10;
 
-/// `search?text=&key=&header=&topic=&since=&from=&to=&limit=&budget=&bytes=`.
+/// `search?text=&key=&header=&topic=&since=&from=&to=&limit=&budget=&bytes=&remote=`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct SearchParams {
@@ -35,6 +36,7 @@ struct SearchParams {
     limit: Option<usize>,
     budget: Option<u64>,
     bytes: Option<usize>,
+    remote: bool,
 }
 
 pub(super) fn routes() -> Router<ConsoleState> {
@@ -63,6 +65,7 @@ async fn search(
         )));
     }
     let limit = query.limit.unwrap_or(MATCHES_DEFAULT).clamp(1, MATCHES_MAX);
+    let version = cx.access().metadata().version();
     let search = Search {
         text,
         key: given(query.key),
@@ -76,6 +79,8 @@ async fn search(
         limit,
         budget_ms: query.budget.unwrap_or(BUDGET_MS_DEFAULT).min(BUDGET_MS_MAX),
         value_bytes: query.bytes.unwrap_or(VALUE_BYTES_DEFAULT).min(VALUE_BYTES_MAX),
+        includes_remote: version
+            .map_or_else(Since::default, |(version, _)| Since::new(version, query.remote)),
     };
     let charge = SearchCharge::start(&account, cx.access().metadata().brokers().len());
     let responses = cx.collector.query_all(search).await;

@@ -48,12 +48,14 @@ function summary(found, { limit = SHOWN }) {
   const searched = `${plural(found.scanned_records, "record")} (${bytes(found.scanned_bytes)})`;
   const took = duration(Math.max(1, found.took_us / 1000));
   const further = h("a", { href: withQuery({ before: found.reached_ms, see: null }) }, "Search further back");
+  const remote = h("a", { href: withQuery({ remote: "true", see: null }) }, "Download and search them");
   const more = limit < SHOWN_MAX && h("a", { href: withQuery({ limit: Math.min(4 * limit, SHOWN_MAX) }) }, "Show more");
   return [
     found.ended === "time" &&
       notice("info", `The search stopped at its time limit, at ${when(found.reached_ms)}. `, further),
     found.leaderless > 0 &&
       notice("warning", `Not searched: ${plural(found.leaderless, "partition")} without a leader that responds.`),
+    found.skips_remote && notice("info", "Records in the object store were not searched. ", remote),
     found.has_damage && notice("warning", "Not all records were searched, because a log is damaged or unreadable."),
     found.lacks_schemas &&
       notice("warning", "Some records were only searched as bytes, because the schema registry did not respond."),
@@ -114,8 +116,8 @@ function results(found, wanted) {
 }
 
 /** What was found, or `{ refused }` with the reason why nothing can be. */
-async function search({ text, key, header: name, topic, since, limit = SHOWN, before }) {
-  const parameters = { text, key, header: name, topic, limit, to: before, since: since && since * 60e3 };
+async function search({ text, key, header: name, topic, since, limit = SHOWN, before, remote }) {
+  const parameters = { text, key, header: name, topic, limit, remote, to: before, since: since && since * 60e3 };
   const id = JSON.stringify(parameters);
   try {
     if (last.id !== id) last = { id, found: await api("search", parameters) };

@@ -300,10 +300,12 @@ async fn logs(
         }
     }
     let found: HashMap<Place, Bounds> = cx.collector.log_bounds(places.to_vec(), time).await;
+    let hint = time.map_or("", |_| " If its records are in the object store, try again.");
     let bounds = places.iter().map(|place| {
         let (topic, index) = place;
-        let error =
-            || ApiError::Unavailable(format!("The partition {topic}-{index} is unavailable."));
+        let error = || {
+            ApiError::Unavailable(format!("The partition {topic}-{index} is unavailable.{hint}"))
+        };
         found.get(place).copied().ok_or_else(error)
     });
     bounds.collect()

@@ -15,6 +15,7 @@ const UNREAD = {
   unanswered: "no response from the leader",
   unreadable: "the log is damaged or unreadable",
   out_of_time: "out of time",
+  downloading: "being downloaded from the object store, so reload the page",
 };
 export const TRANSACTIONS = { aborted: () => badge("Aborted", "warning"), undecided: () => badge("Undecided", "info") };
 
