@@ -47,11 +47,6 @@ impl Topic<'_> {
 }
 
 impl Access {
-    /// Starts or joins the download of the object with an offset, in the caller's turn.
-    pub fn download(&self, partition: &Partition, view: &ReadView, offset: Offset) -> Download {
-        download(&self.node, partition, view, offset, self.caller.principal.name())
-    }
-
     /// Like [`Topic::read_tiers`], but blocks this thread. After `deadline`, it only starts the download.
     pub fn read_tiers_blocking<T>(
         &self,
