@@ -166,7 +166,7 @@ static HANDLERS: &[Handler] = &[
         partition.is_some_and(|partition| partition.transfer_leadership_to(it.to))
     }),
     handler!(|cx, it: LogEnds| cx.node()?.controller.log_ends(&it.of)).up_to(LIST_BYTES_MAX),
-    handler!(|cx, it: RecoverUnclean| cx.node()?.controller.recover_unclean(&it.partitions).await)
+    handler!(|cx, it: RecoverUnclean| cx.node()?.controller.recover_unclean(&it).await)
         .up_to(LIST_BYTES_MAX),
     handler!(|cx, it: ReadRecords| {
         let access = cx.access()?;

@@ -113,6 +113,10 @@ pub enum Bug {
     KeyOvertaken,
     /// A cluster writes and deletes backups although a copy of it uses the same store.
     OwnerNotChecked,
+    /// The log start from before an unclean election deletes remote segments that the new leader needs.
+    BoundWithoutEpoch,
+    /// Remote segments are deleted although a restore point refers to them.
+    DeletionIgnoresPoints,
     /// The commit indexes of a restore point are read while they still move.
     CutWithoutFreeze,
     /// A restore point has the commit index of a leader that another one has replaced.

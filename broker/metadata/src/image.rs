@@ -273,6 +273,8 @@ pub struct MetadataImage {
     pub store_tokens: Arc<Vec<String>>,
     /// The deleted topics whose objects may still be in the store.
     pub purging: Arc<BTreeSet<TopicId>>,
+    /// The tiered partitions that have restarted empty. Their segments up to this epoch are in no index.
+    pub restart_epochs: Arc<BTreeMap<(TopicId, PartitionIndex), LeaderEpoch>>,
     /// The offset after the last record that was applied.
     pub applied: Offset,
     /// Replica ids that were skipped after a loss. It is unknown whether they were assigned.
@@ -285,6 +287,8 @@ pub struct MetadataImage {
     followers: ShardedMap<TopicName, Arc<BTreeSet<TopicName>>>,
     owners: owners::Owners,
     partitions: usize,
+    /// The number of topics that were ever tiered.
+    tiered_topics: usize,
 }
 
 impl Default for MetadataImage {
@@ -313,6 +317,7 @@ impl Default for MetadataImage {
             restore: None,
             store_tokens: Arc::default(),
             purging: Arc::default(),
+            restart_epochs: Arc::default(),
             applied: Offset::ZERO,
             unknown_ids: Arc::default(),
             topics: ShardedMap::default(),
@@ -321,6 +326,7 @@ impl Default for MetadataImage {
             followers: ShardedMap::default(),
             owners: Arc::default(),
             partitions: 0,
+            tiered_topics: 0,
         }
     }
 }
@@ -460,6 +466,9 @@ impl MetadataImage {
             }
             MetadataRecord::Unconfirmed { id } => self.set_unconfirmed(id)?,
             MetadataRecord::WasTiered { id } => self.set_was_tiered(id),
+            MetadataRecord::Restarted { id, partition, epoch } => {
+                self.set_restart_epoch(id, partition, epoch)
+            }
             MetadataRecord::Purged { ids } => self.forget_purged(&ids),
             MetadataRecord::Apart { id, partitions } => self.set_apart(id, &partitions)?,
             MetadataRecord::TopicConfig { id, config } => self.set_topic_config(id, config)?,
@@ -529,6 +538,9 @@ impl MetadataImage {
         let ids = moved.replicas.iter().map(|(replica, _)| *replica);
         moved.adding = ids.filter(|replica| place.node_of(*replica).is_none()).collect();
         self.take_replica_ids(std::slice::from_ref(&moved));
+        if starts_empty {
+            self.note_restart(id, partition, &moved);
+        }
         *place = moved;
         self.topics.insert(topic.name.clone(), Arc::new(topic));
         Ok(())
@@ -628,6 +640,7 @@ impl MetadataImage {
             self.folded.insert(fold(&name).into(), name.clone());
         }
         self.partitions += topic.partitions.len();
+        self.tiered_topics += usize::from(topic.was_tiered);
         self.add_follower(&topic);
         self.ids.insert(topic.id, name.clone());
         self.topics.insert(name, Arc::new(topic));
@@ -637,6 +650,7 @@ impl MetadataImage {
     pub(super) fn remove_topic(&mut self, id: TopicId) -> Result<(), Contradiction> {
         let topic = self.topic_by_id(id).cloned().ok_or(Contradiction::NoTopic(id))?;
         self.partitions -= topic.partitions.len();
+        self.tiered_topics -= usize::from(topic.was_tiered);
         self.folded.remove(fold(&topic.name).as_str());
         self.remove_follower(&topic);
         self.ids.remove(&id);

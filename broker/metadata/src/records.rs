@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use vltava_protocol::ids::TopicId;
+use vltava_protocol::ids::{LeaderEpoch, TopicId};
 use vltava_protocol::scram::ScramMechanism;
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::node::MetadataReplica;
@@ -110,6 +110,8 @@ pub enum MetadataRecord {
     /// In a snapshot: a topic that is no longer tiered. If it does not exist, it is
     /// [purging](super::MetadataImage::purging).
     WasTiered { id: TopicId },
+    /// In a snapshot: one of the [`restart_epochs`](super::MetadataImage::restart_epochs).
+    Restarted { id: TopicId, partition: i32, epoch: LeaderEpoch },
     /// The store has no more objects of these deleted topics.
     Purged { ids: Vec<TopicId> },
     /// All partitions of a topic that ignore its `placement.follows`, because a user has moved them.
@@ -295,6 +297,7 @@ impl MetadataRecord {
             | Self::Restore { state: _ }
             | Self::StoreTokens { tokens: _ }
             | Self::WasTiered { id: _ }
+            | Self::Restarted { id: _, partition: _, epoch: _ }
             | Self::Purged { ids: _ }
             | Self::Unconfirmed { id: _ } => ClusterVersion::V6,
             Self::Started { node: _ } => ClusterVersion::NEXT,

@@ -21,7 +21,8 @@ impl MetadataImage {
     /// The approximate number of records in [`MetadataImage::snapshot`].
     pub fn snapshot_len(&self) -> usize {
         let others = self.brokers.len() + self.resource_configs.len() + self.users.len();
-        let others = others + self.audit.len() + self.quotas.len() + self.purging.len();
+        let others = others + self.audit.len() + self.quotas.len();
+        let others = others + self.purging.len() + self.restart_epochs.len();
         let partitions = self.topics().flat_map(|topic| &topic.partitions);
         let bounds = partitions.filter(|partition| partition.extra_billions > 0).count();
         self.topic_count() + bounds + self.statements.len() + self.workers.len() + others
@@ -57,7 +58,11 @@ impl MetadataImage {
             voters: self.controllers.voters.clone(),
         };
         let purging = self.purging.iter().map(|id| MetadataRecord::WasTiered { id: *id });
-        let topics = self.topics().flat_map(|topic| topic_records(topic)).chain(purging);
+        let restarts = self.restart_epochs.iter().map(|(&(id, index), &epoch)| {
+            MetadataRecord::Restarted { id, partition: index.0, epoch }
+        });
+        let topics =
+            self.topics().flat_map(|topic| topic_records(topic)).chain(purging).chain(restarts);
         let cluster = (!self.cluster_config.is_empty()).then_some((None, &*self.cluster_config));
         let brokers_set = self.broker_configs.iter().map(|(node, config)| (Some(node.0), config));
         let configs = cluster.into_iter().chain(brokers_set);

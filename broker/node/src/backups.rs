@@ -2,10 +2,11 @@
 //!
 //! Commits wait during a freeze, so its end must not wait for other work. The agent has a thread of its own,
 //! which also runs the timer of a freeze. The coordinator, which encodes large manifests, has another one,
-//! and its own connections. Uploads use the threads of the store. No thread starts before the first backup.
+//! and its own connections. Uploads use the threads of the store. No thread starts before it is needed.
 
 use std::fmt;
 use std::future::pending;
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -55,6 +56,7 @@ struct Term {
     handle: Arc<Handle>,
     /// Starts the coordinator although periodic backups are off.
     requested: Notify,
+    /// When backups were first enabled or requested. Findings count the time without a point from then.
     started: OnceLock<Instant>,
 }
 
@@ -88,7 +90,7 @@ impl Backups {
         Ok(self.coordinator().map(|handle| handle.submit(command)))
     }
 
-    /// On the leader of group 0: its epoch, for how long the coordinator has run, and its status.
+    /// On the leader of group 0: its epoch, for how long backups have run, and the status of the coordinator.
     pub fn status(&self) -> Option<(LeaderEpoch, Duration, Status)> {
         let term = self.term.lock().clone()?;
         let running = term.started.get().map_or(Duration::ZERO, Instant::elapsed);
@@ -160,15 +162,28 @@ async fn follow_leadership(node: Arc<Node>) {
     }
 }
 
-/// Runs the coordinator once backups are enabled or requested. It never returns.
+/// Runs the coordinator once backups are enabled or requested, or a topic is tiered. It never returns.
 async fn coordinate(node: &Arc<Node>, term: &Term) {
+    let mut backups = pin!(async {
+        tokio::select! {
+            () = term.requested.notified() => {}
+            () = until_enabled(node) => {}
+        }
+        if node.backups.store.is_ok() {
+            term.started.get_or_init(Instant::now);
+        }
+    });
     tokio::select! {
-        () = term.requested.notified() => {}
-        () = until_enabled(node) => {}
+        () = &mut backups => run_coordinator(node, term).await,
+        () = node.follower.until(|| node.follower.image().uses_tiering()) => {
+            tokio::join!(backups, run_coordinator(node, term));
+        }
     }
+}
+
+async fn run_coordinator(node: &Arc<Node>, term: &Term) {
     // Commands and findings report that `store.url` is missing.
     let Ok(store) = &node.backups.store else { return pending().await };
-    term.started.get_or_init(Instant::now);
     loop {
         let leader = Leader { node: node.clone(), epoch: term.epoch };
         let (store, handle) = (store.clone(), term.handle.clone());

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
 pub use vltava_metadata::config::store::{StoreConfig, StoreUrl, parse_endpoint};
-use vltava_remote::store::{CLUSTER, OBJECT_BYTES_MAX, Store, StoreError};
+use vltava_remote::store::{CLUSTER, OBJECT_BYTES_MAX, Page, Store, StoreError};
 
 use self::bucket::Bucket;
 use self::directory::Directory;
@@ -110,7 +110,7 @@ impl Stores {
         if prefix.has(CLUSTER).await? {
             return Ok(url.clone());
         }
-        let children = prefix.children().await?;
+        let children = prefix.children("").await?;
         if children.len() > CANDIDATES_MAX {
             return Err(failed(format!(
                 "{url} has too many entries; append the id of a cluster to it"
@@ -137,7 +137,7 @@ impl Stores {
     /// Returns the prefixes in `store.url` that may have the backup of a cluster.
     pub async fn neighbors(self: &Arc<Self>) -> Result<Vec<StoreUrl>, StoreError> {
         let Some(url) = &self.config.url else { return Ok(Vec::new()) };
-        let children = Prefix::new(self, url).children().await?;
+        let children = Prefix::new(self, url).children("").await?;
         if children.len() > CANDIDATES_MAX {
             return Err(failed(format!(
                 "{url} has too many entries to search it for other clusters"
@@ -146,7 +146,7 @@ impl Stores {
         children.iter().map(|child| url.join(child).map_err(failed)).collect()
     }
 
-    fn backend(&self, url: &StoreUrl) -> Result<Arc<dyn Backend>, StoreError> {
+    fn backend(&self, url: &StoreUrl) -> Result<Arc<dyn Store>, StoreError> {
         let Some((provider, name)) = url.bucket() else {
             return Ok(Arc::new(Directory::new(url, self.file_operations.clone())));
         };
@@ -166,32 +166,17 @@ impl fmt::Debug for Stores {
     }
 }
 
-/// A bucket or a directory. [`Prefix`] checks its arguments and its results.
-#[async_trait]
-trait Backend: Store {
-    /// Returns the names of the prefixes on the first level.
-    async fn children(&self) -> Result<Vec<String>, StoreError>;
-}
-
-/// The objects under one URL.
+/// The objects under one URL. It checks the arguments and the results of a bucket or a directory.
 #[derive(Clone, Debug)]
 struct Prefix {
     stores: Arc<Stores>,
     url: StoreUrl,
-    backend: Arc<OnceLock<Arc<dyn Backend>>>,
+    backend: Arc<OnceLock<Arc<dyn Store>>>,
 }
 
 impl Prefix {
     fn new(stores: &Arc<Stores>, url: &StoreUrl) -> Self {
         Self { stores: stores.clone(), url: url.clone(), backend: Arc::default() }
-    }
-
-    async fn children(&self) -> Result<Vec<String>, StoreError> {
-        let mut children =
-            self.request("list", "", |it, _| async move { it.children().await }).await?;
-        children.retain(|child| is_name(child));
-        children.sort_unstable();
-        Ok(children)
     }
 
     /// It reads the object, because the response to a HEAD request does not say why it has failed.
@@ -207,7 +192,7 @@ impl Prefix {
         &'a self,
         verb: &'a str,
         name: &'a str,
-        work: impl FnOnce(Arc<dyn Backend>, String) -> F + Send + 'static,
+        work: impl FnOnce(Arc<dyn Store>, String) -> F + Send + 'static,
     ) -> BoxFuture<'a, Result<T, StoreError>>
     where
         T: Send + 'static,
@@ -238,7 +223,7 @@ impl Prefix {
     }
 
     /// A failure is not cached, since a file with credentials may appear later.
-    fn backend(&self) -> Result<Arc<dyn Backend>, StoreError> {
+    fn backend(&self) -> Result<Arc<dyn Store>, StoreError> {
         if let Some(backend) = self.backend.get() {
             return Ok(backend.clone());
         }
@@ -284,6 +269,29 @@ impl Store for Prefix {
             Ok(objects)
         });
         request.await
+    }
+
+    async fn list_page(&self, prefix: &str, token: Option<String>) -> Result<Page, StoreError> {
+        prefix.split_terminator('/').try_for_each(check_name)?;
+        let request =
+            self.request(
+                "list",
+                prefix,
+                |it, prefix| async move { it.list_page(&prefix, token).await },
+            );
+        let mut page = request.await?;
+        page.objects.retain(|name, _| name.starts_with(prefix) && is_name(name));
+        Ok(page)
+    }
+
+    async fn children(&self, prefix: &str) -> Result<Vec<String>, StoreError> {
+        prefix.split_terminator('/').try_for_each(check_name)?;
+        let request =
+            self.request("list", prefix, |it, prefix| async move { it.children(&prefix).await });
+        let mut children = request.await?;
+        children.retain(|child| is_name(child));
+        children.sort_unstable();
+        Ok(children)
     }
 
     async fn delete(&self, name: &str) -> Result<(), StoreError> {

@@ -312,7 +312,7 @@ pub async fn read_state(store: &dyn Store, id: PointId) -> Result<State, ReadErr
     read_manifest(store, id).await?.state()
 }
 
-async fn read_manifest(store: &dyn Store, id: PointId) -> Result<Manifest, ReadError> {
+pub(crate) async fn read_manifest(store: &dyn Store, id: PointId) -> Result<Manifest, ReadError> {
     Manifest::decode(id, store.get(&id.object(), None).await?)
 }
 

@@ -6,11 +6,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use vltava_metadata::MetadataImage;
 use vltava_metadata::config::BrokerConfig;
-use vltava_protocol::ids::{LeaderEpoch, NodeId, Timestamp};
+use vltava_metadata::records::MetadataRecord;
+use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, Timestamp};
 
 use crate::agent::{Request, Response};
 use crate::manifest::ReadError;
 use crate::names::Serial;
+use crate::pack::PartitionKey;
 use crate::store::StoreError;
 
 /// The cluster, as the leader of group 0 sees it in one epoch. Any of these futures may be dropped.
@@ -34,14 +36,24 @@ pub trait Cluster: Send + Sync {
     /// The nodes that are believed to be running, including this one.
     fn nodes(&self) -> Vec<NodeId>;
 
+    /// The newest bound that a leader of the partition has announced. It sends no request.
+    fn bound(&self, key: PartitionKey) -> Option<Bound>;
+
     /// Stops appends to group 0, and waits until its log is committed and applied. Fails after the epoch.
     async fn turn(&self) -> Result<Turn, String>;
 
-    /// Commits a `StoreTokens` record. Fails after the epoch: it must not go through another leader.
-    async fn commit_tokens(&self, tokens: Vec<String>) -> Result<(), String>;
+    /// Commits a record in group 0. Fails after the epoch: it must not go through another leader.
+    async fn commit_record(&self, record: MetadataRecord) -> Result<(), String>;
 
     /// Sends a request to the agent of a node. Fails if no response arrives within a deadline.
     async fn ask(&self, node: NodeId, request: Request) -> Result<Response, String>;
+}
+
+/// A committed log start, with the epoch of a leader that has applied it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Bound {
+    pub log_start: Offset,
+    pub epoch: LeaderEpoch,
 }
 
 /// The controller's turn: the metadata does not change while it is held.
@@ -53,7 +65,7 @@ pub struct Turn {
     pub guard: Box<dyn Send>,
 }
 
-/// The settings of backups, and two constants that the simulator lowers.
+/// The settings of backups and of deletion, and constants that the simulator lowers.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Settings {
     /// Zero if points are taken only on request.
@@ -64,6 +76,10 @@ pub struct Settings {
     pub increment_bytes_min: u64,
     /// How often a long upload writes an incomplete point, from which another coordinator can continue.
     pub interim_interval: Duration,
+    /// The pause between two passes that delete remote segments.
+    pub deletion_interval_ms: i64,
+    /// The time within which a write, even a failed one, appears in the store's listings or never does.
+    pub settle_ms: i64,
 }
 
 impl Settings {
@@ -74,11 +90,14 @@ impl Settings {
             freeze_max_ms: config.backup_freeze_max_ms as u64,
             increment_bytes_min: 256 << 20,
             interim_interval: Duration::from_mins(10),
+            deletion_interval_ms: config.log_retention_check_interval_ms.saturating_mul(12),
+            // A point that appears after its retention has ended need not be protected.
+            settle_ms: config.backup_retention_ms.min(600_000),
         }
     }
 }
 
-/// Why the coordinator has not written a complete point, or has not expired old ones.
+/// Why the coordinator has not written a complete point, or has not deleted expired objects.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BackupError {
     #[error(

@@ -1,4 +1,5 @@
-//! Decides when to take restore points, to begin a generation, and to expire old ones.
+//! Decides when to take restore points, to begin a generation, and to expire old ones. It also deletes the
+//! remote segments of tiered topics, because points refer to them.
 //!
 //! A *lane* adds points to one generation. The bases of a new generation can take hours, so it has a second
 //! lane, and the old generation gets points until the new one can replace it.
@@ -11,12 +12,13 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::future::{join, select};
+use futures_util::future::{join, join3, select};
 use futures_util::lock::Mutex as AsyncMutex;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use vltava_metadata::ClusterVersion;
 
 use self::chain::{Chain, Unwritten, lacks_all_topics};
+use self::needed::RecentCuts;
 use crate::catalog::{Catalog, read_state, separate_damage};
 use crate::cluster::{BackupError, Cluster};
 use crate::expiry;
@@ -27,10 +29,12 @@ use crate::store::Store;
 
 mod attempt;
 mod chain;
+mod deletion;
 mod handle;
+mod needed;
 
 pub use chain::is_saved;
-pub use handle::{Command, Handle, LaneStatus, Outcome, Status, Ticket};
+pub use handle::{Command, DeletionStatus, Handle, LaneStatus, Outcome, Status, Ticket};
 
 /// How often commands, settings and the time are checked.
 const TICK: Duration = Duration::from_millis(200);
@@ -41,7 +45,7 @@ const BACKOFF_MS_MAX: i64 = 600_000;
 const PASS_MS_MAX: i64 = 3_600_000;
 
 /// Coordinates the backups while this node leads group 0 in one epoch. It never returns, and may be dropped
-/// at any time. It does not use the store until backups are enabled or requested.
+/// at any time. It does not use the store until backups are enabled or requested, or a topic is tiered.
 pub async fn run(cluster: &dyn Cluster, store: &dyn Store, handle: &Handle) {
     let coordinator = Coordinator {
         cluster,
@@ -50,10 +54,15 @@ pub async fn run(cluster: &dyn Cluster, store: &dyn Store, handle: &Handle) {
         owner: AsyncMutex::default(),
         token: Mutex::default(),
         cuts: AsyncMutex::default(),
+        recent_cuts: Mutex::default(),
         in_use: Mutex::default(),
     };
     loop {
-        let work = Box::pin(join(coordinator.take_points(), coordinator.expire_regularly()));
+        let work = Box::pin(join3(
+            coordinator.take_points(),
+            coordinator.expire_regularly(),
+            deletion::run(&coordinator),
+        ));
         select(work, pin!(coordinator.until(|| handle.is_waiting(Command::Adopt)))).await;
         *coordinator.status_of(Role::Current) = LaneStatus::default();
         *coordinator.status_of(Role::Next) = LaneStatus::default();
@@ -72,6 +81,7 @@ struct Coordinator<'a> {
     token: Mutex<Token>,
     /// The number of cuts. It is locked during one, so that the freezes of two lanes do not overlap.
     cuts: AsyncMutex<u64>,
+    recent_cuts: Mutex<RecentCuts>,
     /// The generation of the last point, if one was written or attempted since the last expiry pass.
     in_use: Mutex<Option<Serial>>,
 }
@@ -370,6 +380,17 @@ impl Coordinator<'_> {
             Role::Current => &mut status.current,
             Role::Next => &mut status.next,
         })
+    }
+
+    /// Waits for the end of a running cut. Long computations begin with this, or they would delay its `Thaw`.
+    async fn wait_for_cut(&self) {
+        drop(self.cuts.lock().await);
+    }
+
+    fn recent_cuts(&self) -> MutexGuard<'_, RecentCuts> {
+        let mut cuts = self.recent_cuts.lock();
+        cuts.prune(self.cluster.steady_ms(), self.cluster.settings().settle_ms);
+        cuts
     }
 
     fn is_wanted(&self, lane: &Lane) -> bool {

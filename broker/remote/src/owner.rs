@@ -1,7 +1,7 @@
 //! Detects a copy of the cluster that uses the same store. A copied data directory has the same cluster id.
 //!
 //! The coordinator regularly commits a new token in group 0, and then writes it to `owner/`. A token there
-//! that the metadata does not have is *foreign*, and stops backups and expiry. A stopped cluster still
+//! that the metadata does not have is *foreign*, and stops backups and deletions. A stopped cluster still
 //! writes tokens, so the other copy stops too.
 //!
 //! A new token is higher than all in the store, and tokens below the oldest one in the metadata are ignored.
@@ -9,6 +9,7 @@
 //! *adopt* the store, the cluster replaces its tokens with a single one, far above all others.
 
 use bytes::Bytes;
+use vltava_metadata::records::MetadataRecord;
 use vltava_storage::bugs::{Bug, planted};
 
 use crate::cluster::{BackupError, Cluster};
@@ -34,6 +35,8 @@ pub(crate) struct Owner {
     rotated_ms: Option<i64>,
     /// That token is not in the store yet. No other one is committed meanwhile.
     is_unwritten: bool,
+    /// No earlier coordinator has committed a token, so none has written a point.
+    pub(crate) is_first: bool,
     /// Only an adoption clears it.
     pub(crate) foreign: Option<Token>,
 }
@@ -140,6 +143,7 @@ impl Owner {
         // The turn waits until the image has the tokens of all earlier coordinators.
         let turn = cluster.turn().await.map_err(BackupError::Metadata)?;
         self.tokens = turn.image.store_tokens.iter().filter_map(|it| Token::parse(it)).collect();
+        self.is_first = self.tokens.is_empty();
         Ok(())
     }
 
@@ -156,7 +160,8 @@ impl Owner {
         tokens: Vec<Token>,
     ) -> Result<(), BackupError> {
         let texts = tokens.iter().map(Token::to_string).collect();
-        cluster.commit_tokens(texts).await.map_err(BackupError::Metadata)?;
+        let record = MetadataRecord::StoreTokens { tokens: texts };
+        cluster.commit_record(record).await.map_err(BackupError::Metadata)?;
         (self.tokens, self.rotated_ms, self.is_unwritten) =
             (tokens, Some(cluster.steady_ms()), true);
         Ok(())

@@ -38,8 +38,31 @@ pub trait Store: Send + Sync + Debug {
     /// Returns the full names and the sizes of all objects under a prefix, which ends in a slash.
     async fn list(&self, prefix: &str) -> Result<BTreeMap<String, u64>, StoreError>;
 
+    /// Returns a part of [`Self::list`], beginning with the lowest names. `token` is from the previous page.
+    async fn list_page(&self, prefix: &str, _token: Option<String>) -> Result<Page, StoreError> {
+        Ok(Page { objects: self.list(prefix).await?, next: None })
+    }
+
+    /// Returns the next component of each longer prefix under `prefix`, which is empty or ends in a slash.
+    async fn children(&self, prefix: &str) -> Result<Vec<String>, StoreError> {
+        let objects = self.list(prefix).await?;
+        let parts = objects.keys().filter_map(|name| name.strip_prefix(prefix)?.split_once('/'));
+        let mut children: Vec<String> = parts.map(|(child, _)| child.to_owned()).collect();
+        children.dedup();
+        Ok(children)
+    }
+
     /// Deletes an object. A missing object is not an error.
     async fn delete(&self, name: &str) -> Result<(), StoreError>;
+}
+
+/// A part of a listing.
+#[derive(Debug)]
+pub struct Page {
+    /// The full names and the sizes.
+    pub objects: BTreeMap<String, u64>,
+    /// The token of the next page, if there is one.
+    pub next: Option<String>,
 }
 
 /// Why a request to the store has failed. It never contains credentials.

@@ -109,6 +109,7 @@ pub(super) fn check_one(
         MetadataRecord::TopicState { .. }
         | MetadataRecord::Unconfirmed { .. }
         | MetadataRecord::WasTiered { .. }
+        | MetadataRecord::Restarted { .. }
         | MetadataRecord::Counters(_) => Err(InvalidRecord::Snapshot),
         _ => Ok(()),
     }

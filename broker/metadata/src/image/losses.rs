@@ -160,7 +160,7 @@ impl MetadataImage {
         let topics: Vec<_> = self.topics().filter(has_replica).cloned().collect();
         for topic in topics {
             let mut topic = TopicImage::clone(&topic);
-            for partition in &mut topic.partitions {
+            for (index, partition) in (0..).zip(&mut topic.partitions) {
                 let Some(lost) = partition.replica_on(node) else { continue };
                 let new = ReplicaId(self.next_replica_id);
                 self.next_replica_id += 1;
@@ -173,6 +173,7 @@ impl MetadataImage {
                 if partition.replicas.len() == 1 {
                     partition.founders = vec![new];
                     partition.losses = partition.losses.saturating_add(1);
+                    self.note_restart(topic.id, index, partition);
                 }
             }
             self.topics.insert(topic.name.clone(), Arc::new(topic));

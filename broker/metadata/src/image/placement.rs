@@ -60,6 +60,7 @@ impl MetadataImage {
     ) -> Result<(), Contradiction> {
         let before = self.topic_by_id(id).cloned().ok_or(Contradiction::NoTopic(id))?;
         let was_tiered = before.was_tiered || is_tiered(&config);
+        self.tiered_topics += usize::from(was_tiered && !before.was_tiered);
         let topic =
             TopicImage { config, is_unconfirmed: false, was_tiered, ..TopicImage::clone(&before) };
         self.remove_follower(&before);

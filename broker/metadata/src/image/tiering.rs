@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use vltava_protocol::ids::TopicId;
+use vltava_protocol::ids::{LeaderEpoch, PartitionIndex, TopicId};
 
-use super::{MetadataImage, TopicImage};
+use super::{MetadataImage, PartitionImage, TopicImage};
 use crate::config::layers::Overrides;
 use crate::config::topic::TIERED;
 
 impl MetadataImage {
-    /// Whether the store may have remote segments of this cluster. It visits all topics.
+    /// Whether the store may have remote segments of this cluster.
     pub fn uses_tiering(&self) -> bool {
-        !self.purging.is_empty() || self.topics().any(|topic| topic.was_tiered)
+        !self.purging.is_empty() || self.tiered_topics > 0
     }
 
     pub(super) fn set_was_tiered(&mut self, id: TopicId) {
@@ -22,7 +22,23 @@ impl MetadataImage {
         if !topic.was_tiered {
             let topic = TopicImage { was_tiered: true, ..TopicImage::clone(topic) };
             self.topics.insert(topic.name.clone(), Arc::new(topic));
+            self.tiered_topics += 1;
         }
+    }
+
+    /// Remembers that a partition has lost its remote index. `losses` cannot tell that, because a restore
+    /// raises them and yet brings the index back.
+    pub(super) fn note_restart(&mut self, id: TopicId, index: i32, restarted: &PartitionImage) {
+        if self.topic_by_id(id).is_some_and(|topic| topic.was_tiered)
+            && let Some(founder) = restarted.founders.first()
+        {
+            let epoch = restarted.first_state(*founder).log_start.epoch_before;
+            self.set_restart_epoch(id, index, epoch);
+        }
+    }
+
+    pub(super) fn set_restart_epoch(&mut self, id: TopicId, index: i32, epoch: LeaderEpoch) {
+        Arc::make_mut(&mut self.restart_epochs).insert((id, PartitionIndex(index)), epoch);
     }
 
     pub(super) fn forget_purged(&mut self, ids: &[TopicId]) {

@@ -9,7 +9,8 @@ use vltava_metadata::MetadataImage;
 use vltava_metadata::records::MetadataRecord;
 use vltava_protocol::ids::{LeaderEpoch, NodeId, Timestamp};
 use vltava_remote::agent::{POLL_WAIT, Request, Response};
-use vltava_remote::cluster::{Cluster, Settings, Turn};
+use vltava_remote::cluster::{Bound, Cluster, Settings, Turn};
+use vltava_remote::pack::PartitionKey;
 use vltava_remote::store::StoreError;
 
 use crate::Node;
@@ -100,15 +101,19 @@ impl Cluster for Leader {
         nodes
     }
 
+    fn bound(&self, key: PartitionKey) -> Option<Bound> {
+        let leader = self.node.peers.leaders.get(key.topic, key.partition)?;
+        Some(Bound { log_start: leader.log_start_offset, epoch: leader.epoch })
+    }
+
     async fn turn(&self) -> Result<Turn, String> {
         let guard = self.node.controller.turn(self.epoch).await.map_err(|it| it.to_string())?;
         Ok(Turn { image: self.image(), epoch: self.epoch, guard: Box::new(guard) })
     }
 
-    async fn commit_tokens(&self, tokens: Vec<String>) -> Result<(), String> {
+    async fn commit_record(&self, record: MetadataRecord) -> Result<(), String> {
         let _turn = self.turn().await?;
-        let records = [MetadataRecord::StoreTokens { tokens }];
-        self.node.controller.append_all(self.epoch, &records).await.map_err(|it| it.to_string())
+        self.node.controller.append_all(self.epoch, &[record]).await.map_err(|it| it.to_string())
     }
 
     async fn ask(&self, node: NodeId, request: Request) -> Result<Response, String> {

@@ -17,6 +17,7 @@ use vltava_metadata::decide::{ControlError, Decision};
 use vltava_metadata::recovery::{Condition, IntactEnd, PartitionPlan, Plan, Remedy, ReplicaFacts};
 use vltava_metadata::restore::Phase;
 use vltava_metadata::{ClusterVersion, MetadataImage, decide};
+use vltava_protocol::format::Since;
 use vltava_protocol::ids::{METADATA_TOPIC, NodeId, Offset, PartitionIndex, TopicId};
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::node::MetadataReplica;
@@ -167,11 +168,12 @@ impl Controller {
             "unclean leader election requested by an operator; records that only other replicas \
              had are lost"
         );
+        let starts = self.announced_starts(plans);
         self.change_as_planned(plans, |image| decide::replace(image, &abandoned)).await?;
         let deadline = Instant::now() + FOLLOW_MAX;
         while !waiting.is_empty() && Instant::now() < deadline {
             for (node, keys) in &mut waiting {
-                let begun = self.ask_to_recover(*node, keys).await;
+                let begun = self.ask_to_recover(*node, keys, &starts).await;
                 let mut begun = begun.into_iter();
                 keys.retain(|_| begun.next() != Some(true));
             }
@@ -340,11 +342,29 @@ impl Controller {
         described.is_ok_and(|described| described.directory_id == member.directory_id)
     }
 
-    async fn ask_to_recover(&self, node: NodeId, partitions: &[PartitionKey]) -> Vec<bool> {
+    /// The log starts that the last leaders of the tiered partitions have announced.
+    fn announced_starts(&self, plans: &[&PartitionPlan]) -> BTreeMap<PartitionKey, Offset> {
+        let image = self.image();
+        let tiered = plans
+            .iter()
+            .filter(|plan| image.topic_by_id(plan.topic_id).is_some_and(|it| it.was_tiered));
+        let leaders =
+            tiered.filter_map(|plan| self.peers.leaders.get(plan.topic_id, plan.partition));
+        leaders.map(|it| ((it.topic, it.partition), it.log_start_offset)).collect()
+    }
+
+    async fn ask_to_recover(
+        &self,
+        node: NodeId,
+        partitions: &[PartitionKey],
+        starts: &BTreeMap<PartitionKey, Offset>,
+    ) -> Vec<bool> {
+        let starts = partitions.iter().map(|key| starts.get(key).copied().unwrap_or(Offset::ZERO));
+        let log_starts = Since::new(self.image().version, starts.collect());
+        let request = RecoverUnclean { partitions: partitions.to_vec(), log_starts };
         if node == self.peers.own_id() {
-            return self.recover_unclean(partitions).await;
+            return self.recover_unclean(&request).await;
         }
-        let request = RecoverUnclean { partitions: partitions.to_vec() };
         self.peers.ask(node, &request).await.unwrap_or_default()
     }
 
@@ -362,8 +382,10 @@ impl Controller {
     }
 
     /// Recovers these partitions from the replicas on this node. Returns for each whether the recovery has
-    /// started, which requires that the metadata on this node already excludes the other replicas.
-    pub async fn recover_unclean(&self, partitions: &[PartitionKey]) -> Vec<bool> {
+    /// started, which requires that the metadata on this node already excludes the other replicas. If the log
+    /// start must move, it also requires that this replica leads and has proposed that.
+    pub async fn recover_unclean(&self, request: &RecoverUnclean) -> Vec<bool> {
+        let partitions = &request.partitions;
         let is_out = |(topic, index): &PartitionKey| {
             self.partitions.get_by_id(*topic, *index).is_none_or(|it| it.leadership().is_offline)
         };
@@ -382,13 +404,16 @@ impl Controller {
             }
         }
         let image = self.image();
-        let recover = |(topic, index): &PartitionKey| {
+        let recover = |(at, (topic, index)): (usize, &PartitionKey)| {
             let partition = image.topic_by_id(*topic)?.partition(*index)?;
             let local = self.partitions.get_by_id(*topic, *index)?;
             let bound = partition.offset_bound();
-            Some(local.recover_unclean(bound, |id| image.has_left(partition, id)))
+            let has_begun = local.recover_unclean(bound, |id| image.has_left(partition, id));
+            let start = request.log_starts.get().and_then(|starts| starts.get(at).copied());
+            let start = start.filter(|start| *start > local.view().log_start_offset);
+            Some(has_begun && start.is_none_or(|start| local.delete_records(start).is_ok()))
         };
-        partitions.iter().map(|key| recover(key).unwrap_or_default()).collect()
+        partitions.iter().enumerate().map(|it| recover(it).unwrap_or_default()).collect()
     }
 }
 

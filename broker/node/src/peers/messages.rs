@@ -153,6 +153,9 @@ pub struct LogEnds {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RecoverUnclean {
     pub partitions: Vec<PartitionId>,
+    /// The lowest log start for each partition, because the store may have deleted the segments before it.
+    #[serde(default, skip_serializing_if = "Since::is_absent")]
+    pub log_starts: Since<6, Vec<Offset>>,
 }
 
 /// Requests the state of a pipeline on the receiver.

@@ -18,10 +18,10 @@ use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedLis
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectStore, ObjectStoreExt, RetryConfig};
 use vltava_metadata::config::store::Provider;
-use vltava_remote::store::{Store, StoreError};
+use vltava_remote::store::{Page, Store, StoreError};
 
 use super::http::Failure;
-use super::{Backend, LISTED_MAX, failed};
+use super::{LISTED_MAX, failed};
 
 const RETRIES_MAX: usize = 3;
 /// No retry starts later than this after the first attempt.
@@ -112,27 +112,12 @@ impl Bucket {
         prefix: &str,
         delimiter: Option<&'static str>,
     ) -> Result<BTreeMap<String, u64>, StoreError> {
-        self.authenticate().await?;
-        let prefix = format!("{}{prefix}", self.prefix);
-        let mut options = PaginatedListOptions {
-            delimiter: delimiter.map(Into::into),
-            ..PaginatedListOptions::default()
-        };
-        let mut entries = BTreeMap::new();
+        let (mut entries, mut token) = (BTreeMap::new(), None);
         for _ in 0..PAGES_MAX {
-            let page = self.client.list_paginated(Some(prefix.as_str()), options.clone()).await;
-            let PaginatedListResult { result, page_token } =
-                page.map_err(|it| request_failed(&it))?;
-            let listed: Vec<(String, u64)> = if delimiter.is_some() {
-                result.common_prefixes.into_iter().map(|it| (it.to_string(), 0)).collect()
-            } else {
-                result.objects.into_iter().map(|it| (it.location.to_string(), it.size)).collect()
-            };
-            for (path, size) in listed {
-                entries.extend(path.strip_prefix(&self.prefix).map(|name| (name.to_owned(), size)));
-            }
-            options.page_token = page_token.filter(|token| !token.is_empty());
-            if options.page_token.is_none() {
+            let page = self.page(prefix, delimiter, token).await?;
+            entries.extend(page.objects);
+            token = page.next;
+            if token.is_none() {
                 return Ok(entries);
             }
             if entries.len() > LISTED_MAX {
@@ -140,6 +125,34 @@ impl Bucket {
             }
         }
         Err(failed("the listing is too long"))
+    }
+
+    /// Returns one page of [`Self::entries`].
+    async fn page(
+        &self,
+        prefix: &str,
+        delimiter: Option<&'static str>,
+        page_token: Option<String>,
+    ) -> Result<Page, StoreError> {
+        self.authenticate().await?;
+        let prefix = format!("{}{prefix}", self.prefix);
+        let options = PaginatedListOptions {
+            delimiter: delimiter.map(Into::into),
+            page_token,
+            ..PaginatedListOptions::default()
+        };
+        let page = self.client.list_paginated(Some(prefix.as_str()), options).await;
+        let PaginatedListResult { result, page_token } = page.map_err(|it| request_failed(&it))?;
+        let listed: Vec<(String, u64)> = if delimiter.is_some() {
+            result.common_prefixes.into_iter().map(|it| (it.to_string(), 0)).collect()
+        } else {
+            result.objects.into_iter().map(|it| (it.location.to_string(), it.size)).collect()
+        };
+        let mut objects = BTreeMap::new();
+        for (path, size) in listed {
+            objects.extend(path.strip_prefix(&self.prefix).map(|name| (name.to_owned(), size)));
+        }
+        Ok(Page { objects, next: page_token.filter(|token| !token.is_empty()) })
     }
 }
 
@@ -170,12 +183,14 @@ impl Store for Bucket {
         let path = self.prepare(name).await?;
         self.client.delete(&path).await.map_err(|it| object_error(name, &it))
     }
-}
 
-#[async_trait]
-impl Backend for Bucket {
-    async fn children(&self) -> Result<Vec<String>, StoreError> {
-        Ok(self.entries("", Some("/")).await?.into_keys().collect())
+    async fn list_page(&self, prefix: &str, token: Option<String>) -> Result<Page, StoreError> {
+        self.page(prefix, None, token).await
+    }
+
+    async fn children(&self, prefix: &str) -> Result<Vec<String>, StoreError> {
+        let entries = self.entries(prefix, Some("/")).await?;
+        Ok(entries.keys().filter_map(|it| it.strip_prefix(prefix)).map(str::to_owned).collect())
     }
 }
 

@@ -21,9 +21,7 @@ use tokio::sync::Semaphore;
 use uuid::Uuid;
 use vltava_remote::store::{CLUSTER, Store, StoreError};
 
-use super::{
-    Backend, LISTED_MAX, REQUEST_TIMEOUT, StoreUrl, check_size, failed, is_name, transfer_timeout,
-};
+use super::{LISTED_MAX, REQUEST_TIMEOUT, StoreUrl, check_size, failed, is_name, transfer_timeout};
 use crate::tasks;
 
 const PARTIAL: &str = ".partial";
@@ -108,14 +106,11 @@ impl Store for Directory {
     async fn delete(&self, name: &str) -> Result<(), StoreError> {
         self.run(name, REQUEST_TIMEOUT, remove).await
     }
-}
 
-#[async_trait]
-impl Backend for Directory {
-    async fn children(&self) -> Result<Vec<String>, StoreError> {
-        let children = self.run("", REQUEST_TIMEOUT, |base, _| {
+    async fn children(&self, prefix: &str) -> Result<Vec<String>, StoreError> {
+        let children = self.run(prefix, REQUEST_TIMEOUT, |base, prefix| {
             require_directory(base)?;
-            let mut found = entries(base, LISTED_MAX)?;
+            let mut found = entries(&base.join(prefix), LISTED_MAX)?;
             found.retain(|(name, metadata)| metadata.is_dir() && name != "lost+found");
             Ok(found.into_iter().map(|(name, _)| name).collect::<Vec<String>>())
         });

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{Either, join_all, select};
@@ -20,6 +21,7 @@ use vltava_protocol::ids::NodeId;
 use vltava_storage::ids::ReplicaId;
 
 use super::chain::{Chain, Cut, Unwritten, is_saved};
+use super::needed::Needed;
 use super::{Coordinator, Role};
 use crate::agent::{Request, Response, Uploaded};
 use crate::cluster::{BackupError, Turn};
@@ -158,7 +160,6 @@ impl Attempt<'_> {
             }
             thawed.insert(node, response);
         }
-        drop(cuts);
 
         let mut positions = decide(&thawed, &|key, replica| is_assigned(&image, key, replica));
         // No node has prepared a topic whose `backup.enable` was set in the meantime.
@@ -168,12 +169,28 @@ impl Attempt<'_> {
         });
         match positions.get(&PartitionKey::METADATA) {
             Some((_, at)) if at.epoch == epoch && at.end_offset == image.applied => {
-                Ok(Cut { serial, time, image, positions })
+                let needed = self.protect_segments(&image, &positions);
+                Ok(Cut { serial, time, image, positions, needed })
             }
             _ => {
                 Err(BackupError::NoCut(self.explain("the metadata log has no confirmed position")))
             }
         }
+    }
+
+    /// Keeps the remote segments of a cut from being deleted. The caller still has the lock of the cuts.
+    fn protect_segments(
+        &self,
+        image: &MetadataImage,
+        positions: &BTreeMap<PartitionKey, (NodeId, Position)>,
+    ) -> Arc<Needed> {
+        let mut needed = Needed::default();
+        for (key, (_, position)) in positions {
+            if image.topic_by_id(key.topic).is_some_and(|it| it.was_tiered && is_saved(it)) {
+                needed.include(*key, position);
+            }
+        }
+        self.cx.recent_cuts().add(needed)
     }
 
     /// Returns the nodes that have responded in time. The rest of the limit is left for `Thaw` to arrive.

@@ -12,6 +12,7 @@ use vltava_metadata::image::{TopicImage, TopicKind};
 use vltava_metadata::records::MetadataRecord;
 use vltava_protocol::ids::{NodeId, PartitionIndex, Timestamp};
 
+use super::needed::Needed;
 use crate::agent::Uploaded;
 use crate::cluster::Settings;
 use crate::manifest::{Highest, Manifest, State};
@@ -40,6 +41,8 @@ pub(super) struct Cut {
     pub(super) image: Arc<MetadataImage>,
     /// The proven positions, each with its leader.
     pub(super) positions: BTreeMap<PartitionKey, (NodeId, Position)>,
+    /// No remote segment of the cut is deleted while a reference to this exists.
+    pub(super) needed: Arc<Needed>,
 }
 
 impl Cut {
@@ -138,7 +141,8 @@ impl Chain {
         metadata.retain(|record| !matches!(record, MetadataRecord::StoreTokens { .. }));
         let changed = (metadata != self.metadata).then_some(&metadata[..]);
         let manifest = Manifest::encode(id, self.newest, &packs, &state, changed);
-        Unwritten { id, manifest, chain: Self { newest: Some(id), state, metadata } }
+        let chain = Self { newest: Some(id), state, metadata };
+        Unwritten { id, manifest, chain, _needed: cut.needed.clone() }
     }
 
     /// A topic that is no longer saved loses its positions, so it needs new bases if it is saved again.
@@ -175,6 +179,7 @@ pub(super) struct Unwritten {
     pub(super) id: PointId,
     pub(super) manifest: Bytes,
     pub(super) chain: Chain,
+    _needed: Arc<Needed>,
 }
 
 #[cfg(test)]

@@ -49,7 +49,7 @@ pub struct Status {
     pub is_known: bool,
     /// The newest complete point whose objects exist.
     pub newest_complete: Option<PointId>,
-    /// Whether a copy of the cluster has stopped the backups.
+    /// Whether a copy of the cluster has stopped the backups and all deletions.
     pub has_foreign_owner: bool,
     /// When and why this coordinator last gave up a damaged generation.
     pub damage: Option<(Timestamp, String)>,
@@ -58,6 +58,24 @@ pub struct Status {
     pub current: LaneStatus,
     /// The generation whose bases are being uploaded, which may be the first one.
     pub next: LaneStatus,
+    pub deletion: DeletionStatus,
+}
+
+/// The state of the deletion of remote segments.
+#[derive(Clone, Debug, Default)]
+pub struct DeletionStatus {
+    /// Why the last check of the store and its owner has failed. No pass runs meanwhile.
+    pub owner_error: Option<BackupError>,
+    /// The number of passes that have ended. The fields below are unknown before the first one.
+    pub passes: u64,
+    /// The error of the last pass, and the number of consecutive passes that have failed.
+    pub error: Option<BackupError>,
+    pub failures: u32,
+    pub deleted_objects: u64,
+    /// The first prefixes under `data/` that belong to no tiered or purging topic. They are never deleted.
+    pub unknown_prefixes: Vec<String>,
+    /// The size of the segments from before a partition restarted empty. They stay as long as their topic.
+    pub stranded_bytes: BTreeMap<PartitionKey, u64>,
 }
 
 /// The state of one generation.

@@ -19,9 +19,9 @@ use crate::world::TICK;
 /// The longest way of a request or a response for which a node still waits.
 pub(super) const SLOW: Time = 10 * TICK;
 /// The longest delay of a change for which no node waits.
-const LATE: Time = 180 * TICK;
+pub(super) const LATE: Time = 180 * TICK;
 /// The greatest age of a listing.
-const STALE: Time = 20 * TICK;
+pub(super) const STALE: Time = 20 * TICK;
 
 #[derive(Clone)]
 pub(super) struct Bucket {

@@ -15,7 +15,7 @@ use vltava_metadata::MetadataImage;
 use vltava_metadata::records::MetadataRecord;
 use vltava_protocol::ids::{self, LeaderEpoch, Timestamp};
 use vltava_remote::agent::{Agent, Host, Request, Response};
-use vltava_remote::cluster::{Cluster, Settings, Turn};
+use vltava_remote::cluster::{Bound, Cluster, Settings, Turn};
 use vltava_remote::coordinator::{self, Handle};
 use vltava_remote::pack::PartitionKey;
 use vltava_remote::runtime::Runtime;
@@ -24,7 +24,7 @@ use vltava_replication::replica::Replica;
 use vltava_storage::ids::ReplicaId;
 
 use super::bucket::SLOW;
-use super::metadata::key_of;
+use super::metadata::{group_of, key_of};
 use super::site::{Site, State};
 use crate::checker::Violation;
 use crate::coordinators::boot_of;
@@ -253,15 +253,23 @@ impl Cluster for Leader {
         heard.map(|node| ids::NodeId(node as i32)).collect()
     }
 
+    fn bound(&self, key: PartitionKey) -> Option<Bound> {
+        self.site.world(|world| {
+            let (_, leader, epoch) = world.leader(group_of(key.topic))?;
+            let log = world.live(leader)?.replica.log()?;
+            Some(Bound { log_start: log.state().log_start.offset, epoch })
+        })
+    }
+
     async fn turn(&self) -> Result<Turn, String> {
         let guard = Box::new(self.appending.clone().lock_owned().await);
         self.apply_log().await?;
         Ok(Turn { image: self.image(), epoch: self.epoch, guard })
     }
 
-    async fn commit_tokens(&self, tokens: Vec<String>) -> Result<(), String> {
+    async fn commit_record(&self, record: MetadataRecord) -> Result<(), String> {
         let turn = self.turn().await?;
-        self.commit(&turn.image, MetadataRecord::StoreTokens { tokens }).await
+        self.commit(&turn.image, record).await
     }
 
     async fn ask(&self, node: ids::NodeId, request: Request) -> Result<Response, String> {

@@ -8,7 +8,7 @@ use vltava_protocol::ids::Timestamp;
 use vltava_remote::cluster::Settings;
 use vltava_remote::coordinator::Handle;
 
-use super::bucket::Bucket;
+use super::bucket::{Bucket, LATE, SLOW, STALE};
 use super::checker::Step;
 use super::executor::Executor;
 use super::metadata::Metadata;
@@ -44,6 +44,8 @@ impl Config {
             freeze_max_ms: executor.within(TICK..3 * TICK),
             increment_bytes_min: executor.one_of(&[0, u64::MAX]),
             interim_interval: Duration::from_secs(3),
+            deletion_interval_ms: interval as i64 * pace,
+            settle_ms: (LATE + 2 * (STALE + SLOW)) as i64 * pace,
         };
         let pack_bytes = executor.one_of(&[2_000, 8_000, 30_000]);
         Self {

@@ -179,13 +179,15 @@ impl Merger<'_> {
             }
             Record::Restore { .. } => return Err(unusable("it was taken during a restore")),
             // The target keeps its identity, nodes and tokens. Leaders raise the offset bounds themselves,
-            // and `push_events` adds the events. No snapshot has the other kinds.
+            // `push_events` adds the events, and segments from before a restart are not copied. No snapshot
+            // has the other kinds.
             Record::Cluster { .. }
             | Record::Version { .. }
             | Record::Broker { .. }
             | Record::Sources { .. }
             | Record::Controllers { .. }
             | Record::StoreTokens { .. }
+            | Record::Restarted { .. }
             | Record::OffsetsUsed { .. }
             | Record::Audit { .. }
             | Record::BrokerRemoved { .. }
