@@ -25,7 +25,13 @@ pub(super) async fn check(store: &dyn Store) {
     }
     assert_eq!(store.head("a/b").await, Err(StoreError::NotFound("a/b".to_owned())));
     let listed = BTreeMap::from([("a/b/c".to_owned(), 5), ("a/d".to_owned(), 0)]);
-    assert_eq!(store.list_page("a/", None).await.unwrap().objects, listed);
+    let mut page = store.list_page("a/", None).await.unwrap();
+    let mut paged = page.objects;
+    while page.next.is_some() {
+        page = store.list_page("a/", page.next).await.unwrap();
+        paged.extend(page.objects);
+    }
+    assert_eq!(paged, listed);
     assert_eq!(store.list("a/").await, Ok(listed));
     assert_eq!(store.children("a/").await.unwrap(), ["b"]);
     assert_eq!(store.children("b/").await, Ok(Vec::new()));
