@@ -1,5 +1,5 @@
 //! What tests and benchmarks have in common: a broker as a child process, a cluster of such brokers, a raw
-//! Kafka client, record batches that are built byte by byte, and a share consumer.
+//! Kafka client, record batches that are built byte by byte, a share consumer, and an S3 server.
 //!
 //! Invariant: nothing here depends on the broker's internals. A broker is a binary, a ready line, a socket
 //! and a process id. Requests and batches are encoded without the broker's codec, so that they can verify it.
@@ -16,6 +16,7 @@ pub mod process;
 pub mod raw;
 pub mod report;
 pub mod requests;
+pub mod s3;
 pub mod share;
 mod wait;
 

@@ -37,12 +37,18 @@ pub use release::Release;
 pub use suite::{Fixture, Shared, Suite, Test, TestResult};
 pub use vltava_kit::{
     Broker, BrokerOptions, Cluster, Failed, Network, PeerProxy, RawBatch, RawClient, RawRecord,
-    Tested, batch, broker, eventually, network, paths, process, raw, report, requests, until,
+    Tested, batch, broker, eventually, network, paths, process, raw, report, requests, s3, until,
 };
 pub use volume::Volume;
 pub use worker::{Clients, Worker};
 
 impl Fixture for Broker {
+    fn log(&self) -> String {
+        self.stderr_tail()
+    }
+}
+
+impl Fixture for s3::Server {
     fn log(&self) -> String {
         self.stderr_tail()
     }

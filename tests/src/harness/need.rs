@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rustix::process::{Resource, geteuid, getrlimit};
 
-use super::{Network, Tested, Volume, process, toolchain};
+use super::{Network, Tested, Volume, process, s3, toolchain};
 
 /// A tool or a permission.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -52,6 +52,12 @@ impl Need {
     /// Apache Kafka's broker, clients and tools, with our programs that use them.
     pub const JAVA: Self = Self::Maven("java");
 
+    /// What an [`s3::Server`] needs.
+    pub fn s3() -> &'static [Self] {
+        const CURL: Need = Need::Program("curl", "curl");
+        if std::env::var(s3::ADDRESS).is_ok() { &[CURL] } else { &[CURL, Self::Minio] }
+    }
+
     pub(super) fn check(self) -> Result<(), Missing> {
         match self {
             Self::Python => {
@@ -67,7 +73,7 @@ impl Need {
             Self::Maven(_) => programs(&[("javac", "default-jdk-headless"), ("mvn", "maven")]),
             Self::Go | Self::GoWorker => programs(&[("go", "golang")]),
             Self::Node => programs(&[("node", "nodejs"), ("npm", "npm")]),
-            Self::Minio => toolchain::minio().map(drop).ok_or_else(|| {
+            Self::Minio => s3::minio().map(drop).ok_or_else(|| {
                 Missing::Other("needs minio, which `.ci/run` installs with micromamba".to_owned())
             }),
             Self::Program(program, package) => programs(&[(program, package)]),

@@ -28,12 +28,6 @@ pub(super) fn chromium() -> Option<&'static str> {
     names.into_iter().find(|name| process::find(name).is_some())
 }
 
-/// The S3 server that `.ci/run` has installed, or else the one in `PATH`.
-pub fn minio() -> Option<PathBuf> {
-    let installed = paths::tests_crate().join("../target/minio/bin/minio");
-    if installed.is_file() { Some(installed) } else { process::find("minio") }
-}
-
 /// A browser, and a Python interpreter with its driver: `tests/clients/browser/requirements.txt`.
 pub fn browser() -> Tested<(&'static str, PathBuf)> {
     Ok((chromium().ok_or("chromium is not installed")?, python_with("browser")?))

@@ -9,6 +9,7 @@ use std::process::Command;
 use serde_json::Value;
 use tempfile::TempDir;
 use vltava_tests::harness::reader::read_topic;
+use vltava_tests::harness::s3::{CREDENTIALS, SECRET_KEY};
 use vltava_tests::harness::{BrokerOptions, Cluster, Suite, Tested, paths, process};
 
 use crate::suite::cli::COMMAND_DEADLINE;
@@ -17,17 +18,11 @@ use crate::suite::{BINARY, vltava};
 mod faults;
 mod restores;
 mod s3;
-mod server;
 
 /// A restore skips at least this many offsets.
 pub(super) const OFFSETS_SKIPPED: i64 = 1_000_000_000;
 /// A busy machine cannot keep the default.
 const FREEZE_MS_MAX: i64 = 10_000;
-/// The credentials for S3, which all nodes and commands have.
-const ACCESS_KEY: &str = "vltava-tests";
-const SECRET_KEY: &str = "secret-of-the-tests";
-const CREDENTIALS: [(&str, &str); 2] =
-    [("AWS_ACCESS_KEY_ID", ACCESS_KEY), ("AWS_SECRET_ACCESS_KEY", SECRET_KEY)];
 
 pub(super) fn add(suite: &mut Suite) {
     faults::add(suite);

@@ -4,11 +4,11 @@ use vltava_node::store::{StoreConfig, StoreUrl, Stores};
 use vltava_node::telemetry::metrics::StoreMetrics;
 use vltava_tests::harness::cluster::LoadedCluster;
 use vltava_tests::harness::reader::read_topic;
+use vltava_tests::harness::s3::{Fault, Proxy, Server};
 use vltava_tests::harness::{
-    BrokerOptions, Cluster, Shared, Suite, Tested, eventually, good_client,
+    BrokerOptions, Cluster, Need, Shared, Suite, Tested, eventually, good_client,
 };
 
-use super::server::{Fault, Proxy, Server};
 use super::{CREDENTIALS, Cli, FREEZE_MS_MAX, SECRET_KEY, expect_failure, start_with};
 
 #[allow(clippy::unwrap_used, reason = "it is a part of the node's unit tests")]
@@ -20,7 +20,7 @@ const NOWHERE: &str = "http://127.0.0.1:1";
 const UNREACHABLE: &str = "network connection";
 
 pub(super) fn add(suite: &mut Suite) {
-    let (server, needs) = (Shared::new(4, Server::start), Server::needs());
+    let (server, needs) = (Shared::new(4, Server::start), Need::s3());
     suite.add_with(&server, bucket_behaves_like_every_store).needs(needs);
     suite.add_with(&server, outage_delays_no_record_and_is_a_finding).needs(needs).takes(25, 70);
     suite.add_with(&server, idle_cluster_costs_one_put_per_point).needs(needs).takes(4, 30);

@@ -1,41 +1,45 @@
 //! A real S3 server, and a proxy in front of it that records requests and simulates outages.
 
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tempfile::TempDir;
-use vltava_kit::Process;
-use vltava_tests::harness::broker::stable_address;
-use vltava_tests::harness::{
-    Fixture, Need, Tested, eventually, http, paths, process, requests, toolchain,
-};
 
-use super::{ACCESS_KEY, SECRET_KEY};
-use crate::suite::cli::COMMAND_DEADLINE;
+use super::broker::stable_address;
+use super::{Process, Tested, eventually, paths, process, requests};
 
 /// The environment variable with `host:port` of a running server, which the tests use instead of their own.
-const ADDRESS: &str = "VLTAVA_TEST_S3_ADDRESS";
-const CURL: Need = Need::Program("curl", "curl");
+pub const ADDRESS: &str = "VLTAVA_TEST_S3_ADDRESS";
+const ACCESS_KEY: &str = "vltava-tests";
+pub const SECRET_KEY: &str = "secret-of-the-tests";
+/// The environment variables that nodes and commands need.
+pub const CREDENTIALS: [(&str, &str); 2] =
+    [("AWS_ACCESS_KEY_ID", ACCESS_KEY), ("AWS_SECRET_ACCESS_KEY", SECRET_KEY)];
+const CURL_DEADLINE: Duration = Duration::from_mins(1);
 
-pub(super) struct Server {
+/// The S3 server that `.ci/run` has installed, or else the one in `PATH`.
+pub fn minio() -> Option<PathBuf> {
+    let installed = paths::tests_crate().join("../target/minio/bin/minio");
+    if installed.is_file() { Some(installed) } else { process::find("minio") }
+}
+
+pub struct Server {
     address: String,
     own: Option<(Process, TempDir)>,
 }
 
 impl Server {
-    pub(super) fn needs() -> &'static [Need] {
-        if std::env::var(ADDRESS).is_ok() { &[CURL] } else { &[CURL, Need::Minio] }
-    }
-
-    pub(super) fn start() -> Tested<Self> {
+    pub fn start() -> Tested<Self> {
         if let Ok(address) = std::env::var(ADDRESS) {
             return Ok(Self { address, own: None });
         }
         let (dir, address) = (paths::fresh("minio")?, stable_address()?);
-        let mut command = process::isolated(toolchain::minio().ok_or("minio is not installed")?);
+        let mut command = process::isolated(minio().ok_or("minio is not installed")?);
         command
             .args(["server", "--address", &address, "--certs-dir"])
             .args([dir.path().join("certs"), dir.path().join("data")])
@@ -46,44 +50,47 @@ impl Server {
             if minio.exit_status()?.is_some() {
                 return Err(minio.stderr_tail().into());
             }
-            let health = http::request(&address, "GET /minio/health/cluster", &[], "");
-            Ok(health.is_ok_and(|response| response.status == 200))
+            let mut curl = process::isolated("curl");
+            curl.args(["-q", "--fail", &format!("http://{address}/minio/health/cluster")]);
+            Ok(process::run(&mut curl, b"", CURL_DEADLINE)?.status.success())
         })?;
         Ok(Self { address, own: Some((minio, dir)) })
     }
 
-    pub(super) fn endpoint(&self) -> String {
+    pub fn endpoint(&self) -> String {
         format!("http://{}", self.address)
     }
 
     /// Creates a bucket, and returns the URL of a store in it.
-    pub(super) fn create_store(&self) -> Tested<String> {
+    pub fn create_store(&self) -> Tested<String> {
         let (bucket, mut curl) = (requests::unique("bucket"), process::isolated("curl"));
         curl.args(["-q", "-sS", "--fail", "-X", "PUT", "--aws-sigv4", "aws:amz:us-east-1:s3"])
             .args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD", "--user"])
             .args([format!("{ACCESS_KEY}:{SECRET_KEY}"), format!("{}/{bucket}", self.endpoint())]);
-        process::succeed(&mut curl, b"", COMMAND_DEADLINE)?;
+        process::succeed(&mut curl, b"", CURL_DEADLINE)?;
         Ok(format!("s3://{bucket}/production"))
     }
-}
 
-impl Fixture for Server {
-    fn log(&self) -> String {
+    pub fn stderr_tail(&self) -> String {
         self.own.as_ref().map(|(minio, _)| minio.stderr_tail()).unwrap_or_default()
     }
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Fault {
+pub enum Fault {
     /// Every connection is closed without a response.
     Down,
     /// Requests for packs get no response. The others succeed, so a backup hangs after its cut.
     PacksHang,
+    /// PUT requests take effect, but get no response. The others succeed.
+    PutResponsesLost,
+    /// Each response is delayed, and then arrives at this rate.
+    Slow { latency: Duration, bytes_per_second: u32 },
 }
 
 /// It relies on the nodes to open a connection for each request.
-pub(super) struct Proxy {
-    pub(super) endpoint: String,
+pub struct Proxy {
+    pub endpoint: String,
     state: Arc<Mutex<State>>,
 }
 
@@ -96,7 +103,7 @@ struct State {
 
 impl Proxy {
     /// Listens until the process ends.
-    pub(super) fn start(server: &Server) -> Tested<Self> {
+    pub fn start(server: &Server) -> Tested<Self> {
         let (listener, state) = (TcpListener::bind("127.0.0.1:0")?, Arc::<Mutex<State>>::default());
         let endpoint = format!("http://{}", listener.local_addr()?);
         let (address, shared) = (server.address.clone(), state.clone());
@@ -110,16 +117,16 @@ impl Proxy {
     }
 
     /// Also closes the connections that hang.
-    pub(super) fn set(&self, fault: Option<Fault>) {
+    pub fn set(&self, fault: Option<Fault>) {
         *self.state.lock() = State { fault, ..State::default() };
     }
 
-    pub(super) fn has_hanging_request(&self) -> bool {
+    pub fn has_hanging_request(&self) -> bool {
         !self.state.lock().hanging.is_empty()
     }
 
     /// The first lines of the PUT requests that it has forwarded since the last call or change.
-    pub(super) fn take_puts(&self) -> Vec<String> {
+    pub fn take_puts(&self) -> Vec<String> {
         std::mem::take(&mut self.state.lock().puts)
     }
 }
@@ -128,7 +135,8 @@ fn forward(mut client: &TcpStream, address: &str, state: &Mutex<State>) -> io::R
     let (mut request, mut line) = (BufReader::new(client), String::new());
     request.read_line(&mut line)?;
     let mut state = state.lock();
-    match state.fault {
+    let fault = state.fault;
+    match fault {
         Some(Fault::Down) => return Ok(()),
         Some(Fault::PacksHang) if line.contains("/packs/") => {
             state.hanging.push(client.try_clone()?);
@@ -139,12 +147,33 @@ fn forward(mut client: &TcpStream, address: &str, state: &Mutex<State>) -> io::R
     }
     drop(state);
     let server = TcpStream::connect(address)?;
+    server.set_nodelay(true)?;
+    client.set_nodelay(true)?;
     thread::scope(|scope| {
         scope.spawn(|| {
             let _ = io::copy(&mut line.as_bytes().chain(request), &mut &server);
             server.shutdown(Shutdown::Both)
         });
-        let _ = io::copy(&mut &server, &mut client);
+        let _ = match fault {
+            Some(Fault::PutResponsesLost) if line.starts_with("PUT ") => {
+                server.peek(&mut [0]).map(drop)
+            }
+            Some(Fault::Slow { latency, bytes_per_second }) => {
+                thread::sleep(latency);
+                copy_slowly(&server, client, bytes_per_second)
+            }
+            _ => io::copy(&mut &server, &mut client).map(drop),
+        };
         client.shutdown(Shutdown::Both)
     })
+}
+
+fn copy_slowly(mut from: &TcpStream, mut to: &TcpStream, bytes_per_second: u32) -> io::Result<()> {
+    let (mut buffer, mut due) = (vec![0; 256 << 10], Instant::now());
+    while let count @ 1.. = from.read(&mut buffer)? {
+        due += Duration::from_secs(count as u64) / bytes_per_second;
+        thread::sleep(due.saturating_duration_since(Instant::now()));
+        to.write_all(&buffer[..count])?;
+    }
+    Ok(())
 }
