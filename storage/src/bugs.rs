@@ -111,6 +111,8 @@ pub enum Bug {
     LocksForgotten,
     /// A record that was given back is delivered again without regard to its key.
     KeyOvertaken,
+    /// Two uploads with the same end offset and epoch get the same name.
+    ObjectNameReused,
     /// A cluster writes and deletes backups although a copy of it uses the same store.
     OwnerNotChecked,
     /// The log start from before an unclean election deletes remote segments that the new leader needs.

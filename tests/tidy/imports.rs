@@ -46,16 +46,18 @@ const REMOTE_LAYERS: &[&str] = &[
     "store",
     "lineage",
     "pack",
+    "names",
     "cut",
     "agent",
     "load",
-    "names",
     "manifest",
     "catalog",
     "cluster",
     "owner",
     "expiry",
     "coordinator",
+    "upload",
+    "upkeep",
 ];
 
 const STREAMS_LAYERS: &[&str] = &[

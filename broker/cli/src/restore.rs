@@ -11,7 +11,7 @@ use vltava_findings::text::{bytes, plural};
 use vltava_metadata::restore::Phase;
 use vltava_metadata::time;
 use vltava_node::access::backups::StartRestore;
-use vltava_node::restores::Status;
+use vltava_node::restores::{CopyStatus, Status};
 use vltava_remote::catalog::Wanted;
 use vltava_remote::names::{PointId, Serial};
 
@@ -88,8 +88,7 @@ pub async fn run(command: RestoreCommand) -> Result<(), CommandError> {
                 Some(_) if wait => print(&follow(&admin).await?, json),
                 Some(status) => print(&status, json),
                 None if wait => Err(CommandError::failed(NO_RESTORE)),
-                None if json => output::json(&json!({ "restore": null })),
-                None => output::line(NO_RESTORE),
+                None => print_copy(&admin, json).await,
             }
         }
         RestoreCommand::Finish(ListArgs { admin, json }) => {
@@ -214,6 +213,28 @@ fn print(status: &Status, as_json: bool) -> Result<(), CommandError> {
     restore.notes.iter().try_for_each(|note| output::line(&format!("note: {note}")))?;
     problems(status).iter().try_for_each(|it| output::line(&format!("problem: {it}")))?;
     output::line(&activity(status))
+}
+
+/// Shows whether a finished restore still depends on its source.
+async fn print_copy(admin: &str, as_json: bool) -> Result<(), CommandError> {
+    let copy: Option<CopyStatus> = read(admin, &get(admin, "/restore/copy", TIMEOUT).await?)?;
+    if as_json {
+        return output::json(&json!({ "restore": null, "copy": copy }));
+    }
+    let Some(CopyStatus { sources, partitions: (copied, all), errors }) = copy else {
+        return output::line(&format!(
+            "{NO_RESTORE}; the cluster and its future restore points need no other cluster's store"
+        ));
+    };
+    for (node, error) in errors {
+        output::line(&format!("problem: node {node}: {error}"))?;
+    }
+    output::line(&format!(
+        "copying remote segments: {copied} of {} done. Until all are, keep {}, and do not let a source \
+         that still runs expire the restored point",
+        plural(all, "partition"),
+        sources.join(" and ")
+    ))
 }
 
 #[cfg(test)]

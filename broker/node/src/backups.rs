@@ -21,12 +21,12 @@ use vltava_remote::pack::PACK_BYTES;
 use vltava_remote::store::{Store, StoreError};
 
 pub use self::leader::BackupStep;
-use self::leader::{Leader, random};
+use self::leader::Leader;
 use self::replicas::Replicas;
 use crate::Node;
 use crate::partition::Waiter;
 use crate::partitions::Partitions;
-use crate::store::{Stores, Threads};
+use crate::store::{Stores, Threads, random};
 use crate::tasks::{self, Task};
 use crate::telemetry::metrics::Histogram;
 

@@ -43,6 +43,7 @@ mod peers;
 mod producers;
 pub mod progress;
 pub mod successors;
+mod tiering;
 mod transactions;
 mod waiting;
 

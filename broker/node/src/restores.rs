@@ -22,6 +22,7 @@ use vltava_remote::catalog::Wanted;
 use vltava_remote::names::PointId;
 
 use self::backup::Backup;
+pub use self::copy::CopyStatus;
 pub use self::driver::spawn;
 pub use self::local::Restores;
 pub use self::progress::{Report, ReportRestore, Status, report};
@@ -29,6 +30,7 @@ use crate::Node;
 use crate::controller::Controller;
 
 mod backup;
+mod copy;
 mod driver;
 mod error;
 mod local;
@@ -51,11 +53,15 @@ pub async fn start(
     let backup = Backup::choose(&node.stores, url, at, accepts_incomplete).await;
     let backup = backup.map_err(|error| ControlError::Request(error.to_string()))?;
     let point = backup.point.id;
+    let mut notes = backup.notes(topics.as_ref());
+    if accepts_incomplete {
+        notes.extend(backup.note_on_segments(&node.stores).await);
+    }
     let restore = Restore {
         url: backup.url.to_string(),
         point: point.serial.to_string(),
         time: point.time,
-        notes: backup.notes(topics.as_ref()),
+        notes,
         topics,
         phase: Phase::Importing,
     };

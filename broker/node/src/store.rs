@@ -303,6 +303,13 @@ impl Store for Prefix {
     }
 }
 
+/// A random number for the name of an object.
+pub(crate) fn random() -> u64 {
+    // Each half has a few fixed bits, at different positions.
+    let (high, low) = uuid::Uuid::new_v4().as_u64_pair();
+    high ^ low
+}
+
 fn is_name(name: &str) -> bool {
     name.bytes().all(|it| it.is_ascii_alphanumeric() || b"/-_.=+:".contains(&it))
         && name.split('/').all(|it| !it.is_empty() && !it.starts_with('.'))

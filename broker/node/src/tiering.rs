@@ -4,10 +4,23 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use vltava_remote::download::DownloadError;
 use vltava_remote::lineage::{Lineage, Opened};
+use vltava_remote::pack::PartitionKey;
+use vltava_storage::remote_index::RemoteSegment;
 
+pub use self::checks::accept_loss;
+pub(crate) use self::leader::Led;
+use self::leader::Limits;
+pub use self::uploads::Uploads;
+use crate::Node;
 use crate::controller::follower::Follower;
 use crate::store::Stores;
+use crate::tasks::{self, Task};
+
+mod checks;
+mod leader;
+mod uploads;
 
 /// The part of this node in tiered storage.
 #[derive(Debug)]
@@ -17,6 +30,10 @@ pub struct Tiering {
     own: Opened,
     /// The stores of the sources by their URLs. They are kept because they cache credentials.
     sources: Mutex<HashMap<String, Opened>>,
+    pub uploads: Uploads,
+    limits: Limits,
+    /// For each partition that this node leads, a bad object that the daily check has found.
+    pub failed_checks: Mutex<HashMap<PartitionKey, (RemoteSegment, DownloadError)>>,
 }
 
 impl Tiering {
@@ -27,6 +44,9 @@ impl Tiering {
             follower: follower.clone(),
             own: stores.own_url(cluster_id).map(|url| stores.open(&url)),
             sources: Mutex::default(),
+            uploads: Uploads::default(),
+            limits: Limits::default(),
+            failed_checks: Mutex::default(),
         }
     }
 
@@ -44,4 +64,14 @@ impl Tiering {
         }
         Lineage(stores)
     }
+}
+
+/// Starts the work on tiered partitions. It sleeps until there is one, and no restore is in progress.
+pub fn spawn(node: &Arc<Node>) -> Task {
+    let node = Arc::clone(node);
+    Task(tasks::spawn(async move {
+        let follower = &node.follower;
+        follower.until(|| follower.image().uses_tiering() && !follower.is_restoring()).await;
+        tokio::join!(uploads::run(&node), uploads::drop_disabled(&node), checks::run(&node));
+    }))
 }

@@ -15,10 +15,14 @@ use vltava_metadata::time;
 use vltava_protocol::ids::Timestamp;
 use vltava_storage::bugs::{Bug, planted};
 
+use self::references::Unlisted;
+use crate::lineage::Opened;
 use crate::manifest::{Header, Highest, Manifest, ReadError, State};
 use crate::names::{BACKUP, PointId, Serial};
 use crate::pack::{Pack, PartitionKey, PieceKind};
 use crate::store::{Store, StoreError};
+
+mod references;
 
 /// How many small requests run at once.
 pub(crate) const REQUESTS_MAX: usize = 16;
@@ -27,8 +31,10 @@ const DOWNLOADS_MAX: usize = 4;
 /// The size of the first read of a header. A header with more than about 500 packs needs a second one.
 const HEADER_BYTES: u64 = 4096;
 
+/// Opens the store of a source of the cluster by its URL.
+pub type OpenSource = Box<dyn Fn(&str) -> Opened + Send + Sync>;
+
 /// One listing of a cluster's backups, and what has been read of them.
-#[derive(Debug)]
 pub struct Catalog<'a> {
     store: &'a dyn Store,
     /// The names and sizes of all listed objects.
@@ -37,6 +43,9 @@ pub struct Catalog<'a> {
     pub points: Vec<PointId>,
     /// The points whose headers were read, and all their predecessors.
     links: BTreeMap<PointId, Link>,
+    /// It fails unless the caller replaces it. Only the check of remote segments uses it.
+    pub open_source: OpenSource,
+    unlisted: BTreeMap<Serial, Unlisted>,
 }
 
 #[derive(Debug, Default)]
@@ -88,7 +97,10 @@ impl<'a> Catalog<'a> {
         let objects = store.list(BACKUP).await?;
         let mut points: Vec<_> = objects.keys().filter_map(|it| PointId::of_object(it)).collect();
         points.sort_unstable();
-        Ok(Self { store, objects, points, links: BTreeMap::new() })
+        let open_source: OpenSource =
+            Box::new(|_| Err(StoreError::Failed("the source of the cluster is not open".into())));
+        let (links, unlisted) = (BTreeMap::new(), BTreeMap::new());
+        Ok(Self { store, objects, points, links, open_source, unlisted })
     }
 
     /// Returns why a point cannot be restored: an object of its chain is missing or has the wrong size, or
@@ -152,7 +164,8 @@ impl<'a> Catalog<'a> {
         }
     }
 
-    /// Selects and reads the newest matching point whose objects all exist.
+    /// Selects and reads the newest matching point whose objects all exist. One that lacks only remote
+    /// segments counts as incomplete, because a single old segment can be missing in all points.
     pub async fn choose(
         &mut self,
         wanted: Wanted,
@@ -168,6 +181,10 @@ impl<'a> Catalog<'a> {
         while let Some(id) = candidates.pop() {
             if !id.is_complete && !accepts_incomplete {
                 passed_over.push((id, "it is incomplete".to_owned()));
+                continue;
+            }
+            if !accepts_incomplete && let Some(error) = self.missing_segment(id).await? {
+                passed_over.push((id, format!("it is incomplete: {error}")));
                 continue;
             }
             match separate_damage(self.read(id).await)? {
@@ -351,6 +368,7 @@ fn needed_part(mut pack: Pack, without_base: &mut BTreeSet<PartitionKey>) -> Opt
     pack.pieces.reverse();
     pack.pieces.retain(|piece| match piece.kind {
         PieceKind::Base => without_base.remove(&piece.key),
+        PieceKind::References => false,
         _ => without_base.contains(&piece.key),
     });
     pack.pieces.reverse();

@@ -29,3 +29,5 @@ mod owner;
 pub mod pack;
 pub mod runtime;
 pub mod store;
+pub mod upkeep;
+pub mod upload;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
-use crate::store::{Store, StoreError};
+use crate::store::{CLUSTER, Store, StoreError};
 
 /// A store, or why it cannot be used.
 pub type Opened = Result<Arc<dyn Store>, StoreError>;
@@ -49,5 +49,18 @@ impl Lineage {
             }
             Err(failure.unwrap_or_else(|| StoreError::NotFound(name.to_owned())))
         })
+    }
+}
+
+/// Returns the store if it has the object `cluster`. That detects a wrong URL or an unmounted directory.
+pub async fn marked(store: Opened) -> Opened {
+    const UNMARKED: &str = "the store has no object `cluster`: check that all nodes have the same \
+        store.url, and that a directory is shared and mounted";
+    let store = store?;
+    let found = store.head(CLUSTER).await;
+    match found {
+        Ok(_) => Ok(store),
+        Err(StoreError::NotFound(_)) => Err(StoreError::Failed(UNMARKED.to_owned())),
+        Err(error) => Err(error),
     }
 }

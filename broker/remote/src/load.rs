@@ -140,7 +140,7 @@ impl Loader {
                 }
                 match piece.kind {
                     PieceKind::Entries { first } => *end = first.prev(),
-                    PieceKind::Segment { .. } => {}
+                    PieceKind::Segment { .. } | PieceKind::References => {}
                     PieceKind::Base => _ = ends.remove(&piece.key),
                 }
             }

@@ -270,6 +270,7 @@ mod tests {
         samples.text("name", id().object());
         samples.json::<Header>("header");
         samples.json::<Pack>("pack");
+        samples.json::<crate::pack::Reference>("reference");
         samples.json::<State>("state");
         // Another release of zstd may compress differently, so this sample is only read.
         let new = || serde_json::to_string(&encode(ClusterVersion::V6, None)[..]).unwrap();

@@ -16,6 +16,11 @@ use vltava_protocol::ids::Timestamp;
 /// The prefix of all generations.
 pub const BACKUP: &str = "backup/";
 
+/// The prefix of a partition's remote segments.
+pub fn partition(key: PartitionKey) -> String {
+    format!("{DATA}{}/{}/", key.topic, key.partition)
+}
+
 /// A value that a coordinator commits in group 0 before it writes to the store.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Token {

@@ -44,6 +44,9 @@ pub struct Position {
     pub end_offset: Offset,
     /// The log start that the leader had applied. A committed entry may move it further.
     pub log_start: Offset,
+    /// The random number of the newest remote segment. The next point references those after it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_segment: Option<u64>,
 }
 
 /// The description of a pack.
@@ -77,6 +80,17 @@ pub enum PieceKind {
     Segment { base_index: LogIndex, position: u64 },
     /// Whole batches after the snapshot.
     Entries { first: LogIndex },
+    /// A JSON list of [`Reference`]s to the remote segments that are new in the generation, or lost. No base
+    /// replaces it. The log has the same information, but a check of a point must not read all logs.
+    References,
+}
+
+/// A remote segment that a point needs unless it is lost, or ends at or below the point's log start.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Reference {
+    pub(crate) name: String,
+    pub(crate) bytes: u64,
+    pub(crate) is_lost: bool,
 }
 
 impl Piece {

@@ -29,6 +29,7 @@ use vltava_protocol::record::validate::Validated;
 use super::*;
 
 mod backups;
+mod uploads;
 
 /// Longer than any step takes on a busy machine.
 const LIMIT: Duration = Duration::from_mins(1);

@@ -14,7 +14,7 @@ use vltava_node::background::scrubber::Scrubber;
 use vltava_node::background::threads::Housekeeper;
 use vltava_node::statements::StatementTasks;
 use vltava_node::tasks::Task;
-use vltava_node::{Node, backups, restores};
+use vltava_node::{Node, backups, restores, tiering};
 
 /// The background tasks of a node. Dropping this stops them.
 pub(super) type BackgroundTasks = (
@@ -28,7 +28,7 @@ pub(super) type BackgroundTasks = (
     AuditWriter,
     ReadinessCheck,
     Indexer,
-    [Task; 2],
+    [Task; 3],
 );
 
 pub(super) fn start(node: &Arc<Node>, collector: &Collector) -> BackgroundTasks {
@@ -44,7 +44,7 @@ pub(super) fn start(node: &Arc<Node>, collector: &Collector) -> BackgroundTasks 
         AuditWriter::start(node),
         ReadinessCheck::start(node),
         Indexer::start(node),
-        [backups::spawn(node), restores::spawn(node)],
+        [backups::spawn(node), restores::spawn(node), tiering::spawn(node)],
     )
 }
 

@@ -16,7 +16,7 @@ use vltava_node::telemetry::metrics::StoreMetrics;
 use vltava_protocol::ids::TopicId;
 use vltava_remote::catalog::{Catalog, read_state};
 use vltava_remote::manifest::ReadError;
-use vltava_remote::store::Store;
+use vltava_remote::store::{Store, StoreError};
 
 use super::PointJson;
 use crate::progress::Progress;
@@ -52,7 +52,7 @@ struct Row {
 }
 
 pub(super) async fn list(args: &SourceArgs) -> Result<(), CommandError> {
-    let (url, store) = open(args).await?;
+    let (url, store, _) = open(args).await?;
     let mut catalog = Catalog::list(&*store).await.map_err(CommandError::failed)?;
     let rows = check_points(&mut catalog).await.map_err(CommandError::failed)?;
     if args.json {
@@ -62,8 +62,8 @@ pub(super) async fn list(args: &SourceArgs) -> Result<(), CommandError> {
 }
 
 pub(super) async fn verify(args: &SourceArgs) -> Result<(), CommandError> {
-    let (url, store) = open(args).await?;
-    let (mut rows, damaged) = read_all(&*store).await.map_err(CommandError::failed)?;
+    let (url, store, stores) = open(args).await?;
+    let (mut rows, damaged) = read_all(&*store, stores).await.map_err(CommandError::failed)?;
     let is_usable = |row: &Row| row.id.complete && row.damage.is_none();
     let (all, usable) = (rows.len(), rows.iter().filter(|row| is_usable(row)).count());
     let printed = if args.json {
@@ -78,7 +78,8 @@ pub(super) async fn verify(args: &SourceArgs) -> Result<(), CommandError> {
     if !damaged.is_empty() {
         return Err(CommandError::Failed(format!(
             "the backup has {}. If its cluster is running, `vltava backup now --full` takes a point that \
-             depends on no earlier one",
+             depends on no earlier one. That does not replace objects under data/, of which only the first \
+             missing one of each point is shown",
             plural(damaged.len(), "missing or damaged object")
         )));
     }
@@ -94,15 +95,15 @@ pub(crate) fn parse_url(text: &str) -> Result<StoreUrl, CommandError> {
         .map_err(|reason| CommandError::Usage(format!("invalid --from: {reason}")))
 }
 
-/// Returns the URL of one cluster's backup, and its store.
-async fn open(args: &SourceArgs) -> Result<(String, Arc<dyn Store>), CommandError> {
+/// Returns the URL of one cluster's backup, its store, and what opens those of its sources.
+async fn open(args: &SourceArgs) -> Result<(String, Arc<dyn Store>, Arc<Stores>), CommandError> {
     let endpoint = args.endpoint.as_deref().map(parse_endpoint).transpose();
     let endpoint =
         endpoint.map_err(|reason| CommandError::Usage(format!("invalid --endpoint: {reason}")))?;
     let config = StoreConfig { endpoint, ca_file: args.ca_file.clone(), ..StoreConfig::default() };
     let stores = Stores::new(config, StoreMetrics::default());
     let url = stores.resolve(&parse_url(&args.from)?).await.map_err(CommandError::failed)?;
-    Ok((url.to_string(), stores.open(&url)))
+    Ok((url.to_string(), stores.open(&url), stores))
 }
 
 /// Returns one row for each point of the catalog, in its order.
@@ -116,12 +117,18 @@ async fn check_points(catalog: &mut Catalog<'_>) -> Result<Vec<Row>, ReadError> 
     Ok(rows)
 }
 
-/// Reads all objects. Returns the points, and a message for each missing or damaged object.
-async fn read_all(store: &dyn Store) -> Result<(Vec<Row>, Vec<String>), ReadError> {
+/// Reads all manifests and packs. Returns the points, and a message for each missing or damaged object.
+async fn read_all(
+    store: &dyn Store,
+    stores: Arc<Stores>,
+) -> Result<(Vec<Row>, Vec<String>), ReadError> {
     let mut catalog = Catalog::list(store).await?;
+    catalog.open_source = Box::new(move |url: &str| {
+        Ok(stores.open(&url.parse::<StoreUrl>().map_err(|it| StoreError::Failed(it.into()))?))
+    });
     let total = catalog.objects.values().copied().fold(0, u64::saturating_add);
     let bar = Mutex::new(Progress::bytes(total));
-    let damaged = catalog.verify(&|bytes| bar.lock().add(bytes)).await?;
+    let mut damaged = catalog.verify(&|bytes| bar.lock().add(bytes)).await?;
     drop(bar);
     let mut rows = check_points(&mut catalog).await?;
     let mut names = BTreeMap::<TopicId, String>::new();
@@ -140,6 +147,15 @@ async fn read_all(store: &dyn Store) -> Result<(Vec<Row>, Vec<String>), ReadErro
             Some(name) => format!("{name}-{}", key.partition),
             None => key.to_string(),
         }));
+    }
+    for (id, row) in catalog.points.clone().into_iter().zip(&mut rows) {
+        // A source that only old points need may be gone, which must not hide the result of the others.
+        if let Some(error) = catalog.missing_segment(id).await.unwrap_or_else(Some) {
+            row.damage = Some(error.to_string());
+            if !damaged.contains(&error) {
+                damaged.push(error);
+            }
+        }
     }
     Ok((rows, damaged.iter().map(ToString::to_string).collect()))
 }

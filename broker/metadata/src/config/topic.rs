@@ -361,8 +361,10 @@ impl TopicConfig {
         // Only complete segments are compacted.
         let lag_ms =
             if self.cleanup_policy.compact { self.max_compaction_lag_ms } else { i64::MAX };
+        // Local retention deletes whole segments, and a new replica copies them.
+        let bytes_max = if self.uploads_records() { 128 << 20 } else { u64::MAX };
         LogConfig {
-            segment_bytes: u64::from(self.segment_size().unsigned_abs()),
+            segment_bytes: u64::from(self.segment_size().unsigned_abs()).min(bytes_max),
             segment_ms: self.segment_ms.min(lag_ms),
             index_interval_bytes: self.index_interval_bytes.unsigned_abs(),
             durability: self.durability,

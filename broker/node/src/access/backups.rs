@@ -20,7 +20,7 @@ use vltava_remote::names::PointId;
 use super::{Access, Action};
 use crate::controller::Controller;
 use crate::peer_request;
-use crate::restores::{self, Status};
+use crate::restores::{self, CopyStatus, Status};
 use crate::store::StoreUrl;
 
 peer_request!(59, BackupCall -> BackupProgress, Duration::from_secs(3));
@@ -147,6 +147,14 @@ impl Access {
     pub async fn restore_status(&self) -> Result<Option<Status>, ControlError> {
         self.check_super_user().map_err(ControlError::Denied)?;
         Ok(restores::status(&self.node).await)
+    }
+
+    /// Returns `None` if the cluster needs no source. The operator may then delete that, so this fails
+    /// without the newest metadata.
+    pub async fn copy_status(&self) -> Result<Option<CopyStatus>, ControlError> {
+        self.check_super_user().map_err(ControlError::Denied)?;
+        self.node.controller.newest_image().await?;
+        Ok(CopyStatus::collect(&self.node).await)
     }
 
     /// Puts the restored cluster into service.

@@ -16,6 +16,7 @@ use vltava_remote::store::StoreError;
 use crate::Node;
 use crate::peers::hello::Purpose;
 use crate::peers::request::PeerRequest;
+use crate::store::random;
 
 /// How long an agent may take to respond, apart from its wait for an upload.
 const STEP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -126,10 +127,4 @@ impl Cluster for Leader {
         let response = tokio::time::timeout(step.timeout(), self.node.backups.respond(step));
         response.await.map_err(|_| "timed out".to_owned())
     }
-}
-
-pub(super) fn random() -> u64 {
-    // Each half has a few fixed bits, at different positions.
-    let (high, low) = uuid::Uuid::new_v4().as_u64_pair();
-    high ^ low
 }

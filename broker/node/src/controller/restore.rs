@@ -3,6 +3,7 @@
 use vltava_metadata::MetadataImage;
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::decide::restore::{self, Source};
+use vltava_metadata::records::MetadataRecord;
 use vltava_metadata::restore::{Phase, Restore};
 
 use super::Controller;
@@ -33,6 +34,11 @@ impl Controller {
 
     pub(crate) async fn finish_restore(&self) -> Result<(), ControlError> {
         self.change(|image| vec![restore::finish(image)]).await?.remove(0)
+    }
+
+    pub(crate) async fn remove_sources(&self) -> Result<(), ControlError> {
+        let record = MetadataRecord::Sources { urls: Vec::new() };
+        self.change(|_| vec![Ok((Some(record.clone()), ()))]).await?.remove(0)
     }
 
     pub(crate) fn unfilled_partitions(&self, image: &MetadataImage) -> usize {

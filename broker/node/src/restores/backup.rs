@@ -29,6 +29,7 @@ const UNREADABLE: &str =
     "The offsets and ids of an earlier restore may be assigned again, because of these errors";
 const OLDER: &str = "The point is incomplete, and has an earlier state of these partitions";
 const MISSING: &str = "The point is incomplete, and these partitions are restored empty";
+const SEGMENTS: &str = "Some remote records cannot be read. The first error is";
 const EXCLUDED: &str = "These topics were not backed up, and are restored empty";
 
 /// A restore point, and its store.
@@ -53,7 +54,7 @@ impl Backup {
         let url = stores.resolve(&stores.restore_url(url)?).await?;
         let (store, all_stores) = (stores.open(&url), stores.clone());
         let read = async move {
-            let mut catalog = Catalog::list(&*store).await?;
+            let mut catalog = list(&*store, all_stores.clone()).await?;
             let Choice { point, passed_over } = catalog.choose(wanted, accepts_incomplete).await?;
             let Some(point) = point else {
                 let newest = passed_over.first().map(with_reason);
@@ -82,6 +83,17 @@ impl Backup {
             Some(failed) if !is_noted => Err(backup.unreadable.swap_remove(failed).into()),
             _ => Ok(backup),
         }
+    }
+
+    /// The note on remote segments, if the point was chosen without checking them.
+    pub(super) async fn note_on_segments(&self, stores: &Arc<Stores>) -> Option<String> {
+        let (store, owned, id) = (self.store.clone(), stores.clone(), self.point.id);
+        let check = async move {
+            let mut catalog = list(&*store, owned).await?;
+            catalog.missing_segment(id).await
+        };
+        let checked = stores.threads.run(Box::pin(check)).await.map_err(ReadError::from).flatten();
+        note(SEGMENTS, checked.unwrap_or_else(Some).map(|error| error.to_string()))
     }
 
     /// The metadata to import.
@@ -134,6 +146,13 @@ impl Backup {
         ];
         notes.into_iter().flatten().collect()
     }
+}
+
+/// Lists a backup. Its sources must be under `store.restore.urls`, too.
+async fn list(store: &dyn Store, stores: Arc<Stores>) -> Result<Catalog<'_>, ReadError> {
+    let mut catalog = Catalog::list(store).await?;
+    catalog.open_source = Box::new(move |url: &str| stores.open_source(url));
+    Ok(catalog)
 }
 
 /// Includes the numbers of the related clusters in `store.url`. An earlier restore of `source` has continued

@@ -13,7 +13,7 @@ use vltava_storage::log::PartitionLog;
 use super::backup::Backup;
 use super::error::RestoreError;
 use super::progress::Status;
-use super::{POLL_INTERVAL, in_phase};
+use super::{POLL_INTERVAL, copy, in_phase};
 use crate::Node;
 use crate::coordinator::settle::settle_transactions;
 use crate::partitions::restoring::Unloaded;
@@ -23,9 +23,12 @@ use crate::tasks::{self, Task};
 pub fn spawn(node: &Arc<Node>) -> Task {
     let node = Arc::clone(node);
     Task(tasks::spawn(async move {
-        if let Err(error) = run(&node).await {
-            node.restores.note_failure(&error);
-        }
+        let phases = async {
+            if let Err(error) = run(&node).await {
+                node.restores.note_failure(&error);
+            }
+        };
+        tokio::join!(phases, copy::run(node.clone()));
     }))
 }
 

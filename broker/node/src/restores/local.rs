@@ -1,5 +1,6 @@
 //! This node's progress in a restore, and its current failure.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -10,6 +11,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use vltava_protocol::ids::PartitionIndex;
 use vltava_remote::load::Loader;
+use vltava_remote::pack::PartitionKey;
 use vltava_remote::runtime::{Interrupted, Runtime};
 
 use super::error::RestoreError;
@@ -26,6 +28,9 @@ pub struct Restores {
     pub(super) is_loaded: AtomicBool,
     /// The shards whose transactions have ended, among those that this node leads.
     pub(super) settled: Mutex<Vec<PartitionIndex>>,
+    /// The partitions that this node has found to need no source any more.
+    pub(super) copied: Mutex<BTreeSet<PartitionKey>>,
+    pub(super) copy_error: Mutex<Option<String>>,
     /// The error of the current step, and the bytes that were loaded then.
     failure: Mutex<Option<(String, u64)>>,
     /// Work on the logs holds the read lock.

@@ -9,6 +9,7 @@ use vltava_metadata::MetadataImage;
 use vltava_metadata::image::TRANSACTIONS_TOPIC;
 use vltava_metadata::restore::{Phase, Restore};
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex};
+use vltava_remote::pack::PartitionKey;
 
 use crate::partition::Leadership;
 use crate::{Node, peer_request};
@@ -28,7 +29,9 @@ pub struct Report {
     /// The number of restored partitions that it leads. A founder leads only once its log is durable.
     led: usize,
     settled: Vec<PartitionIndex>,
-    error: Option<String>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) copied: BTreeSet<PartitionKey>,
+    pub(super) error: Option<String>,
 }
 
 /// The progress of the cluster.
@@ -106,8 +109,10 @@ pub fn report(node: &Node) -> Report {
         is_restored && is_leader && confirmed && !is_offline
     });
     let (led, settled) = (led.count(), node.restores.settled.lock().clone());
-    let error = node.restores.error().or_else(|| obstacle(node));
-    Report { applied: image.applied, bytes: node.restores.bytes(), led, settled, error }
+    let (copied, copy_error) =
+        (node.restores.copied.lock().clone(), node.restores.copy_error.lock().clone());
+    let error = copy_error.or_else(|| node.restores.error()).or_else(|| obstacle(node));
+    Report { applied: image.applied, bytes: node.restores.bytes(), led, settled, copied, error }
 }
 
 /// A problem of the node that stalls the restore although none of its steps fails.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, WeakShared};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
-use vltava_protocol::ids::{LeaderEpoch, TopicId};
+use vltava_protocol::ids::{LeaderEpoch, Offset, TopicId};
 use vltava_replication::replica::Replica;
 use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::log::Holder;
@@ -45,6 +45,8 @@ pub(super) struct Attempt<H: Host> {
 struct Leader<R> {
     handle: R,
     epoch: LeaderEpoch,
+    /// The `last_segment` of the saved position.
+    referenced: Option<u64>,
     /// `None` if the partition is excluded, or the upload has taken it.
     source: Mutex<Option<Result<Source, AgentError>>>,
     /// The log at the start of the freeze.
@@ -82,7 +84,8 @@ impl<H: Host> Attempt<H> {
             let epoch = self.host.lock(&handle, |replica| position_of(replica))?.epoch;
             let is_saved = !excluded.contains(&key.topic);
             let source = Mutex::new(is_saved.then(|| self.hold(&handle, saved.get(&key))));
-            Some((key, Leader { handle, epoch, source, frozen: OnceLock::new() }))
+            let referenced = saved.get(&key).and_then(|it| it.last_segment);
+            Some((key, Leader { handle, epoch, referenced, source, frozen: OnceLock::new() }))
         });
         self.leaders.get_or_init(|| leaders.collect());
         if self.is_ended.load(Ordering::SeqCst) {
@@ -140,7 +143,10 @@ impl<H: Host> Attempt<H> {
                 if !planted(Bug::CutWithoutFreeze) {
                     replica.freeze();
                 }
-                leader.frozen.set((position, replica.view().read())).ok()
+                let view = replica.view().read();
+                let last = view.remote.end().and_then(|end| view.remote.find(Offset(end.0 - 1)));
+                let position = Position { last_segment: last.map(|it| it.random), ..position };
+                leader.frozen.set((position, view)).ok()
             });
         }
     }
@@ -221,7 +227,7 @@ impl<H: Host> Attempt<H> {
         let frozen = leader.frozen.get().filter(|(frozen, _)| frozen == position);
         let (_, view) = frozen.ok_or(AgentError::Changed)?;
         let source = leader.source.lock().take().ok_or(AgentError::Changed)??;
-        Ok(source.with_entries(view)?)
+        Ok(source.with_references(&view.remote, leader.referenced).with_entries(view)?)
     }
 
     async fn put_all(self: &Arc<Self>, packer: Packer) -> Result<(), AgentError> {
@@ -324,6 +330,7 @@ fn position_of<W>(replica: &Replica<W>) -> Option<Position> {
         epoch: replica.leading()?,
         end_offset: log.high_watermark(),
         log_start: log.state().log_start.offset,
+        last_segment: None,
     })
 }
 

@@ -3,12 +3,18 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use vltava_protocol::ids::Offset;
 use vltava_storage::extent::Extent;
 use vltava_storage::ids::LogIndex;
 use vltava_storage::log::ReadError;
 use vltava_storage::read_view::ReadView;
+use vltava_storage::remote_index::{RemoteIndex, RemoteSegment};
 
-use crate::pack::{Pack, PartitionKey, Piece, PieceKind};
+use crate::names;
+use crate::pack::{Pack, PartitionKey, Piece, PieceKind, Reference};
+
+/// The most references in one piece, which then has about 1 MiB.
+const REFERENCES_MAX: usize = 8192;
 
 /// The logs of one upload.
 pub(super) struct Packer {
@@ -34,7 +40,8 @@ impl Packer {
         mut sources: Vec<(PartitionKey, Source)>,
     ) -> Self {
         // Small logs come first, so that an interrupted upload saves as many as possible.
-        sources.sort_by_cached_key(|(_, source)| source.estimated_bytes());
+        // All references precede them, so that one request reads those of a pack.
+        sources.sort_by_cached_key(|(_, it)| (it.references.is_empty(), it.estimated_bytes()));
         Self { prefix, pack_bytes, count: 0, sources: sources.into() }
     }
 
@@ -54,13 +61,15 @@ impl Packer {
         while data.len() < self.pack_bytes
             && let Some((key, mut source)) = self.sources.pop_front()
         {
-            let start = data.len();
-            let result = source.read(&mut data, self.pack_bytes).map(|kind| {
+            let (start, had_references) = (data.len(), !source.references.is_empty());
+            let result = source.read(key, &mut data, self.pack_bytes).map(|kind| {
                 let (bytes, crc) = ((data.len() - start) as u64, crc32fast::hash(&data[start..]));
                 pieces.push(Piece { key, start: start as u64, bytes, crc, kind });
             });
             if result.is_err() || source.is_empty() {
                 finished.push((key, result));
+            } else if had_references && source.references.is_empty() {
+                self.sources.push_back((key, source));
             } else {
                 self.sources.push_front((key, source));
             }
@@ -75,6 +84,7 @@ impl Packer {
 /// What is left to copy of one log.
 #[derive(Default)]
 pub(super) struct Source {
+    references: Vec<RemoteSegment>,
     base: Option<Bytes>,
     segments: VecDeque<Extent>,
     /// The last index in the base, or in earlier packs.
@@ -99,8 +109,19 @@ impl Source {
         Ok(Self { entries: entries.into(), ..self })
     }
 
+    /// Adds references to the lost segments and to those after `last`, or to all if the index lacks that.
+    pub(super) fn with_references(self, index: &RemoteIndex, last: Option<u64>) -> Self {
+        let known = index.iter_from(Offset::ZERO).find(|it| Some(it.random) == last);
+        let end = known.map_or(Offset::ZERO, |it| it.end_offset);
+        let new = index.iter_from(Offset::ZERO).filter(|it| it.is_lost || it.end_offset > end);
+        Self { references: new.collect(), ..self }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
-        self.base.is_none() && self.segments.is_empty() && self.entries.is_empty()
+        self.references.is_empty()
+            && self.base.is_none()
+            && self.segments.is_empty()
+            && self.entries.is_empty()
     }
 
     fn estimated_bytes(&self) -> u64 {
@@ -110,7 +131,23 @@ impl Source {
     }
 
     /// Appends the next piece to `data`.
-    fn read(&mut self, data: &mut Vec<u8>, pack_bytes: usize) -> Result<PieceKind, ReadError> {
+    fn read(
+        &mut self,
+        key: PartitionKey,
+        data: &mut Vec<u8>,
+        pack_bytes: usize,
+    ) -> Result<PieceKind, ReadError> {
+        if !self.references.is_empty() {
+            let kept = self.references.len().saturating_sub(REFERENCES_MAX);
+            let references = self.references.drain(kept..).map(|segment| Reference {
+                name: names::segment(key, &segment),
+                bytes: segment.bytes.into(),
+                is_lost: segment.is_lost,
+            });
+            let json = serde_json::to_vec(&references.collect::<Vec<_>>());
+            data.extend(json.expect("strings and numbers are JSON"));
+            return Ok(PieceKind::References);
+        }
         if let Some(base) = self.base.take() {
             data.extend_from_slice(&base);
             return Ok(PieceKind::Base);

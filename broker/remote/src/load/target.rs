@@ -80,8 +80,8 @@ impl Loading {
     pub(super) fn lacks(&self, kind: PieceKind, end: LogIndex) -> bool {
         match (kind, &self.install) {
             (PieceKind::Entries { .. }, _) => self.target.log.last_index() < end,
+            (PieceKind::References, _) | (PieceKind::Base, Some(_)) => false,
             (_, None) => !self.has_base(),
-            (PieceKind::Base, Some(_)) => false,
             (PieceKind::Segment { base_index, position }, Some(install)) => {
                 install.missing() <= Some((base_index, position))
             }
@@ -105,6 +105,7 @@ impl Loading {
                 self.continue_base(install, written)?;
             }
             PieceKind::Entries { first } => return self.append(first, data),
+            PieceKind::References => {}
         }
         Ok((data.len(), kind))
     }

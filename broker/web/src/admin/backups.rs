@@ -26,6 +26,7 @@ pub(super) fn routes() -> Router {
     Router::new()
         .route("/backup", post(backup))
         .route("/restore", get(status))
+        .route("/restore/copy", get(copy_status))
         .route("/restore/start", post(start))
         .route("/restore/finish", post(finish))
 }
@@ -63,6 +64,10 @@ async fn backup(Operator(access): Operator, body: Bytes) -> Response {
 
 async fn status(Extension(access): Extension<Access>) -> Response {
     respond(access.restore_status().await)
+}
+
+async fn copy_status(Extension(access): Extension<Access>) -> Response {
+    respond(access.copy_status().await)
 }
 
 async fn start(Operator(access): Operator, body: Bytes) -> Response {

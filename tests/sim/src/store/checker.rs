@@ -196,7 +196,7 @@ impl Checker {
                         });
                         last = Some(SnapshotManifest::decode(&content)?.index);
                     }
-                    PieceKind::Segment { .. } => {}
+                    PieceKind::Segment { .. } | PieceKind::References => {}
                     PieceKind::Entries { first: mut index } => {
                         for batch in split_batches(&content) {
                             if last != Some(index.prev()) || !model.has(index, &batch?.1) {

@@ -12,11 +12,12 @@ use crate::suite::BINARY;
 const POINT: &str = r#"{"Submit":"Point"}"#;
 const START: &str = r#"{"url":"s3://key:hunter2@a","at":"Newest","accepts_incomplete":false}"#;
 /// A request that needs a super user, its body, and a part of the response to a super user.
-const RESTRICTED: [(&str, &str, &str); 4] = [
+const RESTRICTED: [(&str, &str, &str); 5] = [
     ("POST /backup", r#"{"Submit":"Adopt"}"#, "store.url is not set"),
     ("POST /restore/start", START, "credentials come from the environment"),
     ("POST /restore/finish", "{}", "no restore is in progress"),
     ("GET /restore", "", "null"),
+    ("GET /restore/copy", "", "null"),
 ];
 
 pub(super) fn backup_needs_alter_and_restore_needs_a_super_user() -> Tested {

@@ -65,6 +65,7 @@ const ROUTES: &[Route] = &[
     (Admin, "POST /backup", "", r#"{"Submit":?}"#),
     (Admin, "POST /backup", "", r#"{"Poll":{"handle":1,"number":1,?:1}}"#),
     (Admin, "GET /restore", "", ""),
+    (Admin, "GET /restore/copy", "", ""),
     (Admin, "POST /restore/start", "", RESTORE),
     (Admin, "POST /restore/finish", "", "?"),
     (Admin, "POST /sql", "", r#"{"sql":?}"#),

@@ -32,6 +32,9 @@ const ONE_REPLICA: &str = "As in the source, these topics have partitions with o
 const EVENTS_DELETED: &str = "The events of this cluster from before the restore are deleted from";
 const NODE_DEFAULTS: &str = "After `vltava restore finish`, records are deleted according to these settings \
     of the new nodes, which may differ from those of the source";
+const SOURCES: &str = "Remote records are copied only after `vltava restore finish`. A source that still \
+    runs can delete them once the point is older than its backup.retention.ms. Until the copy ends, all \
+    nodes need";
 const NO_STORE: &str = "Until store.url is set, these tiered topics keep all new records on the disks, and \
     depend on the store of the source";
 const LOWER_LIMITS: &str = "Unlike in the source, nodes with little memory have lower defaults for";
@@ -66,6 +69,11 @@ pub(super) fn merge(
         if let Some(record) = merger.translate(record)? {
             merger.push(record)?;
         }
+    }
+    if merger.target.topics().any(|topic| topic.was_tiered) {
+        let urls: Vec<_> = [&restore.url].into_iter().chain(&*source.sources).cloned().collect();
+        merger.notes.insert(SOURCES, urls.iter().cloned().collect());
+        merger.push(MetadataRecord::Sources { urls })?;
     }
     merger.push_events()?;
     merger.push(in_phase(restore, Phase::Loading))?;
@@ -179,8 +187,8 @@ impl Merger<'_> {
             }
             Record::Restore { .. } => return Err(unusable("it was taken during a restore")),
             // The target keeps its identity, nodes and tokens. Leaders raise the offset bounds themselves,
-            // `push_events` adds the events, and segments from before a restart are not copied. No snapshot
-            // has the other kinds.
+            // `merge` adds the events and the sources, and segments from before a restart are not copied. No
+            // snapshot has the other kinds.
             Record::Cluster { .. }
             | Record::Version { .. }
             | Record::Broker { .. }

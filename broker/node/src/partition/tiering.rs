@@ -1,0 +1,48 @@
+//! The changes that tiered storage makes to a partition.
+
+use std::time::Duration;
+
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::ids::Timestamp;
+use vltava_storage::remote_index::RemoteSegment;
+
+use super::{Partition, wait};
+
+/// How often a committed entry is checked until it is applied, which wakes no watcher.
+const APPLY_INTERVAL: Duration = Duration::from_millis(5);
+
+impl Partition {
+    /// Commits the upload of a segment, or its loss, and waits until this replica has applied that.
+    pub(crate) async fn commit_remote(&self, segment: RemoteSegment) -> Result<(), ErrorCode> {
+        let (index, committed) = self.drive(|replica, output| {
+            let proposed = if segment.is_lost {
+                replica.propose_loss(segment, output)
+            } else {
+                replica.propose_uploaded(segment, output)
+            };
+            proposed.map(|info| (info.index, wait(replica, &info, 1))).map_err(|it| it.code())
+        })?;
+        committed.await?;
+        let applied = || self.replica.lock().log().map(|log| log.state().vote.commit);
+        while applied().ok_or(ErrorCode::NotLeaderOrFollower)? < index {
+            tokio::time::sleep(APPLY_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Deletes local segments that are uploaded. Blocks on the disk, and wakes no quiescent group.
+    pub(crate) fn apply_local_retention(&self, now: Timestamp) {
+        let config = self.config();
+        if config.remote_storage_enable {
+            let (ms, bytes) = config.local_retention();
+            let mut replica = self.replica.lock();
+            replica.with_log(|log| log.apply_local_retention(now, ms, bytes));
+        }
+    }
+
+    /// Whether local retention would delete records that are not uploaded.
+    pub(crate) fn is_upload_due(&self, now: Timestamp) -> bool {
+        let (ms, bytes) = self.config().local_retention();
+        self.replica.lock().log().is_some_and(|log| log.is_upload_due(now, ms, bytes))
+    }
+}

@@ -1,0 +1,72 @@
+//! Checks daily that the store still has the objects of the partitions that this node leads.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use vltava_metadata::decide::ControlError;
+use vltava_protocol::ids::Offset;
+use vltava_remote::pack::PartitionKey;
+use vltava_remote::upkeep;
+use vltava_remote::upload::Leader;
+use vltava_storage::remote_index::RemoteSegment;
+
+use super::leader::Led;
+use crate::Node;
+use crate::partition::Partition;
+
+const DAY_MS: i64 = 86_400_000;
+/// The pause between two rounds. Each one repeats the checks that have failed or found a bad object.
+const INTERVAL: Duration = Duration::from_secs(30);
+
+/// It never returns.
+pub(super) async fn run(node: &Arc<Node>) {
+    let (mut passed_ms, found) = (HashMap::<PartitionKey, i64>::new(), &node.tiering.failed_checks);
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let (mut due, now_ms) = (Led::all(node), node.clock.steady().0);
+        passed_ms.retain(|_, at| now_ms - *at < DAY_MS);
+        due.retain(|led| !passed_ms.contains_key(&led.key()) && !led.view().remote.is_empty());
+        let keys: HashSet<_> = due.iter().map(Led::key).collect();
+        found.lock().retain(|key, _| keys.contains(key));
+        for led in due {
+            let (key, partition) = (led.key(), led.partition.tp());
+            let suspect = found.lock().get(&key).map(|(segment, _)| *segment);
+            match upkeep::check(&led, &node.tiering.stores(), suspect).await {
+                Ok(None) => {
+                    passed_ms.insert(key, now_ms);
+                    found.lock().remove(&key);
+                }
+                Ok(Some((segment, error))) => {
+                    tracing::error!(%partition, %error, "a remote segment is missing or damaged");
+                    found.lock().insert(key, (segment, error));
+                }
+                Err(error) => {
+                    tracing::warn!(%partition, %error, "cannot check the remote segments");
+                    node.partitions.log_dir().note_failure("check remote segments", 4 * INTERVAL);
+                }
+            }
+        }
+    }
+}
+
+/// Gives up the records of the remote segment that contains `offset`, and returns it. Fails unless this node
+/// leads the partition, and all stores confirm that they have no intact copy.
+pub async fn accept_loss(
+    node: &Arc<Node>,
+    partition: Arc<Partition>,
+    offset: Offset,
+) -> Result<RemoteSegment, ControlError> {
+    // Old metadata may lack a source that has the object.
+    if node.controller.newest_image().await?.is_restoring() {
+        return Err(ControlError::Restoring);
+    }
+    let led = Led { node: node.clone(), partition };
+    let lost = upkeep::accept_loss(&led, &node.tiering.stores(), offset).await;
+    let lost = lost.map_err(|error| ControlError::Request(error.to_string()))?;
+    tracing::warn!(
+        partition = %led.partition.tp(), from = %lost.base_offset, to = %lost.end_offset,
+        "accepted the loss of a remote segment"
+    );
+    Ok(lost)
+}

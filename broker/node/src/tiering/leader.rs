@@ -1,0 +1,129 @@
+//! Gives uploads a partition, and limits the uploads of all partitions together.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use vltava_protocol::ids::{LeaderEpoch, Timestamp};
+use vltava_remote::lineage::Opened;
+use vltava_remote::pack::PartitionKey;
+use vltava_remote::runtime::Runtime;
+use vltava_remote::upload::{Leader, settled_epoch};
+use vltava_storage::read_view::ReadView;
+use vltava_storage::remote_index::RemoteSegment;
+
+use crate::partition::Partition;
+use crate::resources::{Pool, Use};
+use crate::{Node, store, tasks};
+
+const UPLOADS_MAX: usize = 4;
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The limits of this node's uploads.
+#[derive(Debug)]
+pub(super) struct Limits {
+    /// The pool is fair, so partitions take turns with one object each.
+    turns: Pool,
+    /// The bytes that the quota had not covered yet at a time.
+    debt: Mutex<(f64, Instant)>,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self { turns: Pool::new(UPLOADS_MAX), debt: Mutex::new((0.0, Instant::now())) }
+    }
+}
+
+/// A partition that this node has led recently.
+pub(crate) struct Led {
+    pub(crate) node: Arc<Node>,
+    pub(crate) partition: Arc<Partition>,
+}
+
+impl Led {
+    /// The partitions that this node leads, of the topics that were ever tiered.
+    pub(crate) fn all(node: &Arc<Node>) -> Vec<Self> {
+        let (image, mut partitions) = (node.follower.image(), node.partitions.all());
+        partitions.retain(|partition| {
+            let topic = image.topic_by_id(partition.topic_id());
+            topic.is_some_and(|it| it.was_tiered) && partition.leadership().confirmed
+        });
+        partitions.into_iter().map(|partition| Self { node: node.clone(), partition }).collect()
+    }
+
+    /// Adds to the debt, and returns the seconds until the current quota has covered it.
+    fn add_debt(&self, bytes: u64) -> f64 {
+        let rate = self.node.live_config.get().remote_log_manager_copy_max_bytes_per_second as f64;
+        let mut debt = self.node.tiering.limits.debt.lock();
+        let left = (debt.0 - debt.1.elapsed().as_secs_f64() * rate).max(0.0);
+        *debt = (left + bytes as f64, Instant::now());
+        debt.0 / rate
+    }
+}
+
+#[async_trait]
+impl Runtime for Led {
+    async fn sleep(&self, duration: Duration) {
+        tokio::time::sleep(duration).await;
+    }
+
+    async fn unblock(&self, work: Box<dyn FnOnce() + Send>) {
+        // The uploader reports work that has no result.
+        let _ = tasks::spawn_blocking(work).await;
+    }
+}
+
+#[async_trait]
+impl Leader for Led {
+    fn key(&self) -> PartitionKey {
+        PartitionKey { topic: self.partition.topic_id(), partition: self.partition.tp().partition }
+    }
+
+    fn view(&self) -> ReadView {
+        self.partition.view()
+    }
+
+    fn epoch(&self) -> Option<LeaderEpoch> {
+        self.partition.with_replica(|replica| settled_epoch(replica))
+    }
+
+    fn now(&self) -> Timestamp {
+        self.node.clock.now()
+    }
+
+    fn steady_ms(&self) -> i64 {
+        self.node.clock.steady().0
+    }
+
+    fn random(&self) -> u64 {
+        store::random()
+    }
+
+    fn store(&self) -> Opened {
+        self.node.tiering.own.clone()
+    }
+
+    async fn reserve(&self, bytes: u64) -> Box<dyn Send> {
+        let turn = self.node.tiering.limits.turns.acquire(1).await;
+        // The steps are short, because the quota may be raised meanwhile.
+        while self.add_debt(0) > 0.0 {
+            tokio::time::sleep(Duration::from_secs_f64(self.add_debt(0).min(1.0))).await;
+        }
+        let memory = self.node.resources.pool(Use::Tiering).acquire(bytes as usize).await;
+        Box::new((turn, memory))
+    }
+
+    fn charge(&self, bytes: u64) {
+        self.add_debt(bytes);
+    }
+
+    async fn commit(&self, segment: RemoteSegment) -> Result<(), String> {
+        let applied = tokio::time::timeout(COMMIT_TIMEOUT, self.partition.commit_remote(segment));
+        applied.await.map_err(|_| "timed out".to_owned())?.map_err(|code| code.name().to_owned())
+    }
+
+    fn on_damage(&self, damage: &str) {
+        self.partition.on_damaged_records(damage);
+    }
+}

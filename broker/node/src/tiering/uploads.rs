@@ -1,0 +1,144 @@
+//! Starts the uploads that are due, and applies local retention. Both are checked every second, and not with
+//! the total retention, because a tight disk cannot wait for minutes.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use vltava_remote::lineage::marked;
+use vltava_remote::pack::PartitionKey;
+use vltava_remote::upload::{Cause, Conditions, Leader, Uploader, Wait};
+
+use super::leader::Led;
+use crate::Node;
+use crate::tasks::{self, Task};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The longest time between two failed requests for the object `cluster`.
+const PROBE_GAP_MAX: Duration = Duration::from_mins(2);
+
+/// The uploads of the partitions that this node leads.
+#[derive(Debug, Default)]
+pub struct Uploads {
+    uploaders: Mutex<HashMap<PartitionKey, Arc<Uploader>>>,
+    /// The error of the store in this node's last upload. It also explains why the others are queued.
+    outage: Mutex<Option<Cause>>,
+}
+
+impl Uploads {
+    /// Why the uploads of a partition wait, and since when. `None` if no records are due on this node.
+    pub fn wait(&self, key: PartitionKey) -> Option<Wait> {
+        let wait = self.uploaders.lock().get(&key)?.wait()?;
+        let outage = self.outage.lock().clone().filter(|_| wait.cause == Cause::Busy);
+        Some(Wait { cause: outage.unwrap_or(wait.cause), since_ms: wait.since_ms })
+    }
+}
+
+/// It never returns.
+pub(super) async fn run(node: &Arc<Node>) {
+    let mut running = HashMap::<PartitionKey, Task>::new();
+    let probe = Task(tasks::spawn(find_store(node.clone())));
+    loop {
+        running.retain(|_, task| !task.0.is_finished());
+        let (owned, has_store) = (node.clone(), probe.0.is_finished());
+        let due = tasks::spawn_blocking(move || scan(&owned, has_store)).await;
+        let due = due.unwrap_or_else(|failure| {
+            tracing::error!(%failure, "cannot check the tiered partitions");
+            node.partitions.log_dir().note_failure("check the tiered partitions", INTERVAL);
+            Vec::new()
+        });
+        running.retain(|key, _| node.tiering.uploads.uploaders.lock().contains_key(key));
+        for (led, uploader) in due {
+            running.entry(led.key()).or_insert_with(|| Task(tasks::spawn(upload(led, uploader))));
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+/// Returns once this node has reached the cluster's store.
+async fn find_store(node: Arc<Node>) {
+    while let Err(error) = marked(node.tiering.own.clone()).await {
+        tracing::debug!(%error, "cannot use the store yet");
+        node.partitions.log_dir().note_failure("find this cluster in store.url", PROBE_GAP_MAX);
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+/// Applies local retention, and returns the partitions whose uploads are due. Blocks on the disk.
+fn scan(node: &Arc<Node>, has_store: bool) -> Vec<(Led, Arc<Uploader>)> {
+    let is_tight = node.partitions.log_dir().disk.is_tight();
+    // A node with a wrong `store.url` could not read the records back, so it keeps them while it has space.
+    if has_store || is_tight {
+        let now = node.clock.now();
+        node.partitions.all().iter().for_each(|partition| partition.apply_local_retention(now));
+    }
+    let uploaders = &node.tiering.uploads.uploaders;
+    let (mut kept, mut due) = (HashMap::new(), Vec::new());
+    for led in Led::all(node).into_iter().filter(|led| led.partition.config().uploads_records()) {
+        let uploader = uploaders.lock().get(&led.key()).cloned().unwrap_or_default();
+        kept.insert(led.key(), uploader.clone());
+        if poll(&led, &uploader, is_tight).is_some() {
+            due.push((led, uploader));
+        }
+    }
+    *uploaders.lock() = kept;
+    due
+}
+
+fn poll(led: &Led, uploader: &Uploader, is_disk_tight: bool) -> Option<Conditions> {
+    led.epoch()?;
+    let config = led.partition.config();
+    let conditions = Conditions {
+        segment_bytes: config.segment_size().unsigned_abs().into(),
+        segment_ms: config.segment_ms,
+        is_retention_due: led.partition.is_upload_due(led.now()),
+        is_disk_tight,
+    };
+    let is_due =
+        config.uploads_records() && uploader.poll(&led.view(), conditions, led.steady_ms());
+    is_due.then_some(conditions)
+}
+
+/// Uploads until nothing is due, or an upload fails.
+async fn upload(led: Led, uploader: Arc<Uploader>) {
+    let disk = &led.node.partitions.log_dir().disk;
+    while let Some(conditions) = poll(&led, &uploader, disk.is_tight()) {
+        let error = uploader.upload(&led, conditions).await.err();
+        let outage = error.clone().filter(|cause| matches!(cause, Cause::Store(_)));
+        *led.node.tiering.uploads.outage.lock() = outage;
+        if let Some(error) = error {
+            if led.epoch().is_some() {
+                tracing::warn!(
+                    partition = %led.partition.tp(), %error,
+                    "cannot upload records; they stay on the disk"
+                );
+            }
+            return;
+        }
+    }
+}
+
+/// Deletes the remote records of the topics whose tiering was disabled. It never returns.
+pub(super) async fn drop_disabled(node: &Arc<Node>) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        for Led { partition, .. } in Led::all(node) {
+            let view = partition.view();
+            let start = view.local_start();
+            if !partition.config().drops_remote_records() || start <= view.log_start_offset {
+                continue;
+            }
+            // This node's metadata may be old, and tiering may have been enabled again since.
+            let Ok(image) = node.controller.newest_image().await else { break };
+            let Some(topic) = image.topic_by_id(partition.topic_id()) else { continue };
+            let config = topic.config_in_force(node.partitions.effective(&image, topic));
+            if config.drops_remote_records() && partition.delete_records(start).is_ok() {
+                tracing::info!(
+                    partition = %partition.tp(), offset = %start,
+                    "tiering is disabled, which advances the log start offset"
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! What a leader does with existing remote segments: it checks them, copies them from the source of a
+//! restore, and accepts their loss.
+
+use vltava_protocol::ids::Offset;
+use vltava_storage::remote_index::RemoteSegment;
+
+use crate::download::{self, DownloadError, fetch};
+use crate::lineage::{Lineage, marked};
+use crate::names;
+use crate::store::StoreError;
+use crate::upload::Leader;
+
+/// Why a copy is incomplete, or a loss is not accepted.
+#[derive(Debug, thiserror::Error)]
+pub enum UpkeepError {
+    #[error("this node does not lead the partition")]
+    NotLeader,
+    #[error("no remote segment contains offset {0}")]
+    NotRemote(Offset),
+    #[error("a store has an intact copy of {0}, so its records are not lost")]
+    Intact(String),
+    #[error("cannot commit the loss: {0}")]
+    Commit(String),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Download(#[from] DownloadError),
+}
+
+/// Looks for the oldest object, which a lifecycle rule deletes first, for a random one, and for the `suspect`
+/// of an earlier check. Returns the first one that is missing or has a wrong size.
+pub async fn check(
+    leader: &dyn Leader,
+    stores: &Lineage,
+    suspect: Option<RemoteSegment>,
+) -> Result<Option<(RemoteSegment, DownloadError)>, DownloadError> {
+    let index = leader.view().remote;
+    let from = |skipped| index.iter_from(Offset::ZERO).skip(skipped).find(|it| !it.is_lost);
+    let chosen = [suspect, from(0), from(leader.random() as usize % index.len().max(1))];
+    for segment in chosen.into_iter().flatten() {
+        if let Err(error) = separate_damage(download::check(stores, leader.key(), &segment).await)?
+            && is_needed(leader, segment)
+        {
+            return Ok(Some((segment, error)));
+        }
+    }
+    Ok(None)
+}
+
+/// Copies the segments that the cluster's own store lacks. After a success, no leader of the partition needs
+/// the sources again. A missing or corrupt object fails the call, but only after the others are copied.
+pub async fn copy(leader: &dyn Leader, stores: &Lineage) -> Result<(), UpkeepError> {
+    leader.epoch().ok_or(UpkeepError::NotLeader)?;
+    let key = leader.key();
+    let segments: Vec<_> = leader.view().remote.iter_from(Offset::ZERO).collect();
+    if segments.is_empty() {
+        return Ok(());
+    }
+    let own = marked(leader.store()).await?;
+    let sources = Lineage(stores.0.iter().skip(1).cloned().collect());
+    let listed = own.list(&names::partition(key)).await?;
+    let mut result = Ok(());
+    for segment in segments {
+        let (name, bytes) = (names::segment(key, &segment), u64::from(segment.bytes));
+        if listed.get(&name) == Some(&bytes) || !is_needed(leader, segment) {
+            continue;
+        }
+        let _turn = leader.reserve(bytes).await;
+        leader.epoch().ok_or(UpkeepError::NotLeader)?;
+        // The listing may be stale.
+        if own.head(&name).await == Ok(bytes) {
+            continue;
+        }
+        match separate_damage(fetch(&sources, key, &segment).await)? {
+            Ok(data) => {
+                leader.charge(bytes);
+                own.put(&name, data).await?;
+                download::check(&Lineage(vec![leader.store()]), key, &segment).await?;
+            }
+            Err(error) => result = result.and(Err(UpkeepError::Download(error))),
+        }
+    }
+    result
+}
+
+/// Gives up the records of the segment that contains `offset`, and returns it. Each of the `stores` must
+/// confirm that it has no intact copy. They must come from the newest metadata.
+pub async fn accept_loss(
+    leader: &dyn Leader,
+    stores: &Lineage,
+    offset: Offset,
+) -> Result<RemoteSegment, UpkeepError> {
+    leader.epoch().ok_or(UpkeepError::NotLeader)?;
+    let segment = leader.view().remote.find(offset).ok_or(UpkeepError::NotRemote(offset))?;
+    if segment.is_lost {
+        return Ok(segment);
+    }
+    // The own store comes last, because the copy may bring the object there meanwhile.
+    for store in stores.0.iter().rev() {
+        let only = Lineage(vec![store.clone()]);
+        if separate_damage(fetch(&only, leader.key(), &segment).await)?.is_ok() {
+            return Err(UpkeepError::Intact(names::segment(leader.key(), &segment)));
+        }
+    }
+    let lost = RemoteSegment { is_lost: true, ..segment };
+    leader.commit(lost).await.map_err(UpkeepError::Commit)?;
+    Ok(lost)
+}
+
+/// Moves a missing or corrupt object to the inner result. The outer error says nothing about the object.
+fn separate_damage<T>(
+    result: Result<T, DownloadError>,
+) -> Result<Result<T, DownloadError>, DownloadError> {
+    match result {
+        Ok(_) | Err(DownloadError::Missing(_) | DownloadError::Corrupt(..)) => Ok(result),
+        Err(error) => Err(error),
+    }
+}
+
+fn is_needed(leader: &dyn Leader, segment: RemoteSegment) -> bool {
+    !segment.is_lost && leader.view().remote.find(Offset(segment.end_offset.0 - 1)) == Some(segment)
+}
