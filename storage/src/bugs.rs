@@ -113,6 +113,14 @@ pub enum Bug {
     KeyOvertaken,
     /// Two uploads with the same end offset and epoch get the same name.
     ObjectNameReused,
+    /// The entry of an upload takes effect although it does not continue the remote index.
+    UploadAcceptedAnywhere,
+    /// A local segment is deleted before the applied remote index covers it.
+    LocalDeletionBeforeIndex,
+    /// Local segments are deleted although the file of the remote index is not synced.
+    RemoteIndexNotSynced,
+    /// Retention by size counts the records twice that are both remote and local.
+    RemoteBytesCountedTwice,
     /// A cluster writes and deletes backups although a copy of it uses the same store.
     OwnerNotChecked,
     /// The log start from before an unclean election deletes remote segments that the new leader needs.

@@ -11,6 +11,7 @@ use vltava_protocol::record::control::{
 use crate::error::AppendError;
 use crate::ids::LogIndex;
 use crate::producers::EndedTransaction;
+use crate::remote_index::RemoteSegment;
 
 /// The content of a control batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -58,6 +59,9 @@ impl Control {
             InternalKind::LogStart | InternalKind::DropTombstones => {
                 (body.len() == size_of::<Offset>()).then_some(Self::Internal(kind))
             }
+            InternalKind::Uploaded | InternalKind::RemoteLost => RemoteSegment::decode(&body)
+                .filter(|segment| segment.is_lost == (kind == InternalKind::RemoteLost))
+                .map(|_| Self::Internal(kind)),
             InternalKind::Noop | InternalKind::Next => {
                 body.is_empty().then_some(Self::Internal(kind))
             }

@@ -197,6 +197,18 @@ impl Epochs {
     }
 }
 
+/// Extends a list of epochs and their first offsets with those that are later than its last one.
+pub(crate) fn push_later(
+    list: &mut Vec<(LeaderEpoch, Offset)>,
+    epochs: impl Iterator<Item = (LeaderEpoch, Offset)>,
+) {
+    for (epoch, first_offset) in epochs {
+        if list.last().is_none_or(|(last, _)| *last < epoch) {
+            list.push((epoch, first_offset));
+        }
+    }
+}
+
 /// Like [`Epochs::end_offset_for`], for a list of epochs with their first offsets.
 pub(crate) fn end_offset_in(
     list: &[(LeaderEpoch, Offset)],

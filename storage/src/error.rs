@@ -58,6 +58,15 @@ pub enum AppendError {
     Damaged(ReadError),
 }
 
+impl From<ReadError> for AppendError {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Io(error) => Self::Io(error),
+            damage => Self::Damaged(damage),
+        }
+    }
+}
+
 /// Why batches could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {

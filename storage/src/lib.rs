@@ -28,6 +28,7 @@ pub mod pieces;
 pub mod producers;
 pub mod read_view;
 pub mod recovery;
+pub mod remote_index;
 pub mod retention;
 #[cfg(test)]
 mod samples;

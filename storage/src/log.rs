@@ -39,6 +39,7 @@ use crate::noted_end;
 use crate::paths::replica_dir;
 use crate::producers::{Admission, ProducerError, ProducerState, ProducerTable};
 use crate::read_view::{ReadView, ViewCell};
+use crate::remote_index::RemoteIndex;
 use crate::segment::Segment;
 use crate::segment_file::SegmentFile;
 use crate::segment_header::SEGMENT_HEADER_BYTES;
@@ -46,12 +47,15 @@ use crate::spare_file::SpareFile;
 use crate::state::{LostTail, Membership, ReplicaState, VoteState};
 
 mod append;
+mod apply;
 mod compacted;
 mod failed_segments;
 mod files;
 mod holds;
+mod local_retention;
 mod log_start;
 mod queries;
+mod remote;
 mod replace;
 mod ring;
 mod side_files;
@@ -71,6 +75,7 @@ pub use crate::config::{Durability, LogConfig};
 pub use crate::error::{AppendError, LogError, ReadError};
 
 pub(crate) use append::{Created, create_segment};
+pub(crate) use remote::{open_remote, write_remote};
 pub(crate) use replace::VerifiedSnapshot;
 pub(crate) use side_files::{
     check_covers, newest_snapshot, producers_as_of, producers_in, read_snapshot, replay_producers,
@@ -80,6 +85,7 @@ use append::{FailedWrite, Written};
 use compacted::CompactedPart;
 use failed_segments::FailedSegments;
 use holds::Hold;
+use remote::RemotePart;
 use ring::{Ring, RingEntry};
 pub(crate) use transactions::EndingTransactions;
 use write_back::WriteBack;
@@ -98,6 +104,7 @@ pub struct PartitionLog {
     /// The replicated log. Oldest first, never empty. The last one is being written.
     segments: Arc<Vec<Arc<Segment>>>,
     compacted: CompactedPart,
+    remote: RemotePart,
     /// The open file of the last segment.
     active: Arc<SegmentFile>,
     ids: Ids,
@@ -176,6 +183,7 @@ pub(crate) struct Parts {
     pub(crate) state: ReplicaState,
     pub(crate) segments: Vec<Arc<Segment>>,
     pub(crate) compacted: LoadedSet,
+    pub(crate) remote: RemoteIndex,
     pub(crate) active: Arc<SegmentFile>,
     pub(crate) ids: Ids,
     pub(crate) epochs: Epochs,
@@ -229,6 +237,7 @@ impl PartitionLog {
             config,
             segments: vec![made.segment],
             compacted: LoadedSet::default(),
+            remote: RemoteIndex::default(),
             active: made.file,
             ids: Ids::new(id.next(), state.generation.next()),
             epochs: Epochs::new(start.epoch_before, start.first_index),
@@ -261,6 +270,7 @@ impl PartitionLog {
             compacted_end: compacted.loaded.set.end,
             tombstones_from: compacted.loaded.set.tombstones_from(),
             tombstones_dropped: state.tombstones_dropped,
+            remote: parts.remote.clone(),
             log_start_offset: state.log_start.offset,
             high_watermark: parts.high_watermark,
             last_stable_offset: parts.ending.stable_offset(
@@ -286,6 +296,7 @@ impl PartitionLog {
             state,
             segments,
             compacted,
+            remote: RemotePart::new(parts.remote),
             active,
             ids: parts.ids,
             tail,

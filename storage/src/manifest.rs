@@ -7,6 +7,7 @@ use vltava_protocol::ids::{LeaderEpoch, Offset};
 use crate::compaction::CompactedSet;
 use crate::epochs::Epochs;
 use crate::ids::{LogIndex, ReplicaId};
+use crate::remote_index::RemoteIndex;
 use crate::segment::ManifestSegment;
 use crate::segment_header::SEGMENT_HEADER_BYTES;
 use crate::side_file::{self, Magic};
@@ -41,6 +42,8 @@ pub struct SnapshotManifest {
     pub compacted: Option<CompactedSet>,
     /// See [`ReplicaState::tombstones_dropped`](crate::state::ReplicaState::tombstones_dropped).
     pub tombstones_dropped: Offset,
+    /// The remote index. It is encoded only if the log has had an upload.
+    pub remote: RemoteIndex,
 }
 
 /// Why a manifest cannot be used.
@@ -74,6 +77,7 @@ impl SnapshotManifest {
             producers: Bytes::new(),
             compacted: None,
             tombstones_dropped: Offset::ZERO,
+            remote: RemoteIndex::default(),
         }
     }
 
@@ -133,6 +137,9 @@ impl SnapshotManifest {
         if let Some(compacted) = &self.compacted {
             compacted.encode_body(&mut body);
         }
+        if self.remote.was_used() {
+            body.put_slice(&self.remote.encode());
+        }
         side_file::encode(Magic::Manifest, &body)
     }
 
@@ -182,7 +189,11 @@ impl SnapshotManifest {
             1 => Some(CompactedSet::decode_body(&mut body)?),
             _ => return None,
         };
-        body.is_empty().then_some(Self {
+        let mut remote = RemoteIndex::default();
+        if !body.is_empty() {
+            remote = remote.with_changes(&body)?;
+        }
+        Some(Self {
             index,
             epoch,
             end_offset,
@@ -193,6 +204,7 @@ impl SnapshotManifest {
             producers,
             compacted,
             tombstones_dropped,
+            remote,
         })
     }
 
@@ -207,13 +219,18 @@ impl SnapshotManifest {
             self.segments.iter().all(|segment| segment.end_position > SEGMENT_HEADER_BYTES);
         let start = self.log_start;
         let compacted_end = self.compacted.as_ref().map_or(Offset::ZERO, |compacted| compacted.end);
+        let upload_start = self.remote.first_missing(start.offset);
+        let local_start = self.segments.first().map_or(self.end_offset, |first| first.base_offset);
+        let joins = local_start <= upload_start.max(compacted_end);
+        let remote =
+            self.remote.uploaded_end() <= upload_start && (joins || self.remote.is_empty());
         let bounds = match (self.segments.first(), self.segments.last()) {
             (Some(first), Some(last)) => {
                 first.base_index == start.first_index
                     && first.epoch_before == start.epoch_before
                     && last.base_index <= self.index
                     && last.base_offset <= self.end_offset
-                    && first.base_offset <= start.offset.max(compacted_end)
+                    && joins
             }
             _ => start.first_index == self.index.next() && start.epoch_before == self.epoch,
         };
@@ -224,7 +241,8 @@ impl SnapshotManifest {
             && positions
             && bounds
             && epochs
-            && start.offset.max(compacted_end) <= self.end_offset
+            && remote
+            && upload_start.max(compacted_end) <= self.end_offset
             && start.offset.0 >= 0
     }
 }

@@ -10,6 +10,7 @@
 //! logs/{replica:016x}/{index:016x}.end        the log extended to here when its end became uncertain
 //! logs/{replica:016x}/{list:08x}.list         the compacted segments of the log
 //! logs/{replica:016x}/{segment:016x}.compacted  one of them; it has an index, too
+//! logs/{replica:016x}/{number:08x}.remote     the remote index of the log
 //! abandoned/{topic}-{partition}-{replica}/    the segments of a replica that may be the last copy
 //! ```
 
@@ -55,6 +56,11 @@ pub fn end_file_name(last: LogIndex) -> String {
 /// The name of a list of compacted segments, in its replica's directory.
 pub fn list_file_name(list: Generation) -> String {
     format!("{:08x}.list", list.0)
+}
+
+/// The name of a file with a remote index, in its replica's directory.
+pub fn remote_file_name(number: Generation) -> String {
+    format!("{:08x}.remote", number.0)
 }
 
 /// The path of a segment.

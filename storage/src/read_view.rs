@@ -13,9 +13,11 @@ use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader};
 
 use crate::bugs::{Bug, planted};
+use crate::epochs::push_later;
 use crate::error::{ReadError, damaged};
 use crate::ids::{LogIndex, OFFSETS_SKIPPED, Place};
 use crate::index::BatchStart;
+use crate::remote_index::RemoteIndex;
 use crate::segment::Segment;
 use crate::segment_header::SEGMENT_HEADER_BYTES;
 use crate::segments::{BatchCursor, epochs_of, read_batches};
@@ -69,6 +71,8 @@ pub struct ReadView {
     /// State that was computed from records before this offset cannot be continued, because tombstones may be
     /// gone.
     pub tombstones_dropped: Offset,
+    /// The segments in the object store. They may overlap the local ones.
+    pub remote: RemoteIndex,
     /// The first readable offset.
     pub log_start_offset: Offset,
     /// The offset after the last committed record.
@@ -247,6 +251,41 @@ impl ReadView {
         damaged(segment, position, &"the log cannot be read from this position on")
     }
 
+    /// The first offset that is on this disk. The offsets from the log start to here are only remote.
+    pub fn local_start(&self) -> Offset {
+        match self.segments.first() {
+            Some(first)
+                if !self.remote.is_empty() && self.compacted_end <= self.log_start_offset =>
+            {
+                first.header.base_offset.max(self.log_start_offset)
+            }
+            _ => self.log_start_offset,
+        }
+    }
+
+    /// The first offset from the log start on that is not uploaded.
+    pub fn upload_start(&self) -> Offset {
+        self.remote.uploaded_end().max(self.log_start_offset)
+    }
+
+    /// The leader epochs of both tiers with their first offsets. Reads no batch.
+    pub fn epochs_by_offset(&self) -> Vec<(LeaderEpoch, Offset)> {
+        let mut epochs = self.remote.epochs().to_vec();
+        for segment in self.compacted.iter().chain(self.segments.iter()) {
+            let before = (segment.header.epoch_before, segment.header.base_offset);
+            let sparse = segment.index.read();
+            let starts = sparse.epochs().iter().map(|start| (start.epoch, start.first_offset));
+            push_later(&mut epochs, std::iter::once(before).chain(starts));
+        }
+        epochs
+    }
+
+    /// The leader epoch of an offset in either tier. Reads no batch.
+    pub fn epoch_of(&self, offset: Offset) -> Option<LeaderEpoch> {
+        let found = self.epochs_by_offset().into_iter().rfind(|(_, first)| *first <= offset);
+        found.map(|(epoch, _)| epoch)
+    }
+
     /// Kafka's `OffsetForLeaderEpoch` for a log that is out of service. The real end of a damaged log is
     /// unknown, so no consumer must seem to be past the end, because it would reset its position.
     pub fn end_offset_for_epoch(&self, epoch: LeaderEpoch) -> (LeaderEpoch, Offset) {
@@ -256,7 +295,7 @@ impl ReadView {
             Some(epochs) if !self.is_damaged || epoch < epochs.last() => {
                 let (found, end) =
                     epochs.end_offset_for(epoch, self.log_start_offset, self.log_end_offset);
-                // The epochs of the compacted part are not known here. None of them ends later than this.
+                // No epoch of the compacted part or of the remote segments ends later than this.
                 let replicated_from = self.segments[0].header.base_offset;
                 (found, if end == Offset::NONE { end } else { end.max(replicated_from) })
             }

@@ -48,14 +48,15 @@ use crate::flush::FlushItem;
 use crate::ids::{FileId, Generation, LogIndex, Place, ReplicaId, SegmentId};
 use crate::index::{BatchStart, SegmentIndex};
 use crate::log::{
-    Ids, PartitionLog, Parts, create_segment, log_start_forgotten, producers_as_of, producers_in,
-    read_snapshot,
+    Ids, PartitionLog, Parts, create_segment, log_start_forgotten, open_remote, producers_as_of,
+    producers_in, read_snapshot,
 };
 use crate::noted_end;
 use crate::paths::{
     index_file_name, list_file_name, parse_producers_file_name, parse_segment_file_name,
-    replica_dir, segment_path,
+    remote_file_name, replica_dir, segment_path,
 };
+use crate::remote_index::RemoteIndex;
 use crate::segment::Segment;
 use crate::segment_file::SegmentFile;
 use crate::segment_header::{HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader};
@@ -235,8 +236,10 @@ impl Recovery<'_> {
             self.state.log_start.offset = Offset(0);
         }
         self.open_compacted()?;
+        let remote = open_remote(&*self.disk, &self.dir(), &self.state)?;
         let mut directory = self.read_directory()?;
-        let lists = self.state.compacted.unwrap_or_default();
+        let lists =
+            self.state.compacted.max(self.state.remote.map(|it| it.number)).unwrap_or_default();
         let last_generation = directory.last_generation.max(self.state.generation).max(lists);
         let ids = Ids::new(directory.last_id.next(), last_generation.next());
         let found = std::mem::take(&mut directory.segments);
@@ -257,7 +260,7 @@ impl Recovery<'_> {
         let gone = superseded.into_iter().chain(dropped);
         self.flush_items.extend(gone.map(|id| FlushItem::Delete { id, path: segment_path(id) }));
         self.remove_leftovers(&directory, &log)?;
-        self.finish(log, ids)
+        self.finish(log, ids, remote)
     }
 
     fn dir(&self) -> std::path::PathBuf {
@@ -516,10 +519,11 @@ impl Recovery<'_> {
             kept.extend(segment.path().file_name().map(|name| name.to_string_lossy().into_owned()));
         }
         kept.extend(self.state.compacted.map(list_file_name));
+        kept.extend(self.state.remote.map(|file| remote_file_name(file.number)));
         // Segments of the replicated log are not among them: their deletion is recorded.
         let is_rebuilt = |name: &str| {
             let extension = Path::new(name).extension().and_then(|extension| extension.to_str());
-            matches!(extension, Some("index" | "compacted" | "list"))
+            matches!(extension, Some("index" | "compacted" | "list" | "remote"))
         };
         for name in self.disk.list(&dir)? {
             if is_rebuilt(&name) && !kept.contains(&name) {
@@ -586,7 +590,7 @@ impl Recovery<'_> {
             self.disk.sync_dir(dir)?;
         }
         self.remove_leftovers(directory, &log)?;
-        self.finish(log, ids)
+        self.finish(log, ids, RemoteIndex::default())
     }
 
     /// Assembles the log from its segments.
@@ -594,6 +598,7 @@ impl Recovery<'_> {
         mut self,
         log: Chain,
         ids: Ids,
+        remote: RemoteIndex,
     ) -> Result<(PartitionLog, RecoveryReport), RecoverError> {
         let end = log.end().expect("a log has a segment");
         let Chain { segments, active } = log;
@@ -635,9 +640,9 @@ impl Recovery<'_> {
         let UncommittedEnd { high_watermark, batches, ending } =
             ends_after(&segments, committed, end)?;
         let compacted = self.compacted;
-        let joint = compacted.set.end.max(self.state.log_start.offset);
+        let joint = compacted.set.end.max(remote.first_missing(self.state.log_start.offset));
         if compacted.set.end > high_watermark || segments[0].header.base_offset > joint {
-            let reason = "the compacted part does not join the replicated log";
+            let reason = "the compacted or remote part does not join the replicated log";
             return Err(damaged(segments[0].header.id.segment, 0, reason));
         }
         let durable = Some(Place { segment: active.id.segment, position: end.position });
@@ -658,13 +663,14 @@ impl Recovery<'_> {
         self.report.end_index = last;
         self.report.end_offset = end.offset;
         let report = self.report;
-        let log = PartitionLog::assemble(Parts {
+        let mut log = PartitionLog::assemble(Parts {
             disk: self.disk,
             replica: self.replica,
             config: self.config,
             state: self.state,
             segments,
             compacted,
+            remote,
             active,
             ids,
             epochs,
@@ -675,6 +681,7 @@ impl Recovery<'_> {
             ending,
             flush_items: self.flush_items,
         });
+        log.replay_remote()?;
         Ok((log, report))
     }
 }

@@ -15,6 +15,7 @@ use crate::index::SegmentIndex;
 use crate::manifest::SnapshotManifest;
 use crate::paths;
 use crate::producers::{EndedTransaction, ProducerTable};
+use crate::remote_index::{RemoteIndex, RemoteSegment};
 use crate::segment::ManifestSegment;
 use crate::segment_header::SegmentHeader;
 use crate::side_file::{self, Magic};
@@ -28,6 +29,17 @@ const HEADER: SegmentHeader = SegmentHeader {
     epoch_before: LeaderEpoch(6),
 };
 const EPOCH: LeaderEpoch = LeaderEpoch(7);
+const REMOTE: RemoteSegment = RemoteSegment {
+    base_offset: Offset(1),
+    end_offset: Offset(6),
+    epoch: EPOCH,
+    random: 21,
+    bytes: 22,
+    crc: 23,
+    max_timestamp: Timestamp(24),
+    uploaded_at: Timestamp(25),
+    is_lost: false,
+};
 
 fn internal(kind: InternalKind) -> Bytes {
     let body = match kind {
@@ -36,6 +48,8 @@ fn internal(kind: InternalKind) -> Bytes {
         InternalKind::LogStart | InternalKind::DropTombstones => {
             InternalBatch::log_start_body(Offset(8)).to_vec()
         }
+        InternalKind::Uploaded => REMOTE.entry().1,
+        InternalKind::RemoteLost => RemoteSegment { is_lost: true, ..REMOTE }.entry().1,
         InternalKind::Fence => InternalBatch::fence_body(ProducerId(9), ProducerEpoch(10)).to_vec(),
     };
     InternalBatch::encode(HEADER.base_offset, EPOCH, kind, &body)
@@ -122,6 +136,7 @@ fn manifest() -> SnapshotManifest {
         producers: Bytes::from_static(b"producers"),
         compacted: Some(compacted()),
         tombstones_dropped: Offset(10),
+        remote: RemoteIndex::default(),
     }
 }
 
@@ -130,12 +145,17 @@ fn files_match_their_samples() {
     let mut samples = Samples::new("log-files");
     samples.bytes("segment-header", &HEADER.encode());
     assert_eq!(SegmentHeader::decode(&HEADER.encode()), Ok(HEADER));
+    let mut tiered = manifest();
+    assert!(tiered.remote.apply(REMOTE, HEADER.base_offset, &[(EPOCH, HEADER.base_offset)]));
+    assert_eq!(SnapshotManifest::decode(&tiered.encode()).as_ref(), Ok(&tiered));
+    samples.bytes("tiered-manifest", &tiered.encode());
     for magic in Magic::ALL {
         let file = match magic {
             Magic::Index => index(),
             Magic::Producers => producers(),
             Magic::CompactedList => compacted().encode(),
             Magic::Manifest => manifest().encode(),
+            Magic::RemoteIndex => side_file::encode(magic, &tiered.remote.encode()),
         };
         let mut body = side_file::decode(magic, &file).unwrap().unwrap();
         let again = match magic {
@@ -148,6 +168,10 @@ fn files_match_their_samples() {
             }
             Magic::CompactedList => CompactedSet::decode_body(&mut body).unwrap().encode(),
             Magic::Manifest => SnapshotManifest::decode(&file).unwrap().encode(),
+            Magic::RemoteIndex => side_file::encode(
+                magic,
+                &RemoteIndex::default().with_changes(&body).unwrap().encode(),
+            ),
         };
         assert_eq!(again, file, "{magic:?}");
         samples.bytes(magic.bytes().escape_ascii(), &file);
@@ -160,6 +184,7 @@ fn files_match_their_samples() {
         paths::producers_file_name(HEADER.base_index),
         paths::end_file_name(HEADER.base_index),
         paths::list_file_name(HEADER.generation),
+        paths::remote_file_name(HEADER.generation),
     ] {
         samples.text("name", name);
     }

@@ -23,7 +23,7 @@ use vltava_protocol::format::Newer;
 
 use crate::disk::{Disk, DiskFile};
 
-const HEADER_BYTES: usize = 16;
+pub(crate) const HEADER_BYTES: usize = 16;
 const VERSION: u16 = 1;
 
 /// The kind of a side file: its first four bytes.
@@ -33,11 +33,12 @@ pub(crate) enum Magic {
     Producers,
     CompactedList,
     Manifest,
+    RemoteIndex,
 }
 
 impl Magic {
-    pub(crate) const ALL: [Self; 4] =
-        [Self::Index, Self::Producers, Self::CompactedList, Self::Manifest];
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Index, Self::Producers, Self::CompactedList, Self::Manifest, Self::RemoteIndex];
 
     pub(crate) fn bytes(self) -> [u8; 4] {
         match self {
@@ -45,6 +46,7 @@ impl Magic {
             Self::Producers => *b"VPRD",
             Self::CompactedList => *b"VCPT",
             Self::Manifest => *b"VSNP",
+            Self::RemoteIndex => *b"VRIX",
         }
     }
 }

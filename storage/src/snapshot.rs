@@ -4,7 +4,7 @@
 //! ([`PartitionLog::read_segment`]). Meanwhile it keeps their files. The follower writes them to segments
 //! of a new generation, next to its existing log, verifies every checksum, and syncs everything
 //! ([`SnapshotInstall`]). Only then does [`PartitionLog::install`] make them its log, with a single row that
-//! contains the new generation.
+//! contains the new generation. The manifest has the remote index instead of the segments that it covers.
 //!
 //! **After a crash at any point, one complete log is left.** Until the row is durable, the new files are
 //! leftovers of another generation, which recovery removes. From then on, the old ones are.
@@ -14,7 +14,7 @@ use vltava_protocol::ids::LeaderEpoch;
 
 use crate::error::ReadError;
 use crate::ids::LogIndex;
-use crate::log::{PartitionLog, check_covers, newest_snapshot};
+use crate::log::{PartitionLog, check_covers, newest_snapshot, replay_producers};
 use crate::producers::ProducerTable;
 use crate::segment::ManifestSegment;
 use crate::walk::read_at;
@@ -35,9 +35,16 @@ impl PartitionLog {
     pub fn manifest(&self, index: LogIndex) -> Result<SnapshotManifest, ReadError> {
         let epoch = self.epoch_at(index).expect("what was applied lies in the log");
         let (next, end_offset) = self.end_of(index)?;
+        let view = self.view().read();
+        let (mut log_start, mut compacted) = (self.state().log_start, self.compacted_set());
+        if let Some(first) = view.tiered_snapshot_start(index) {
+            log_start.first_index = first.base_index;
+            log_start.epoch_before = first.epoch_before;
+            compacted = None;
+        }
         let segments: Vec<ManifestSegment> = self
             .all_segments()
-            .filter(|segment| segment.header.base_index <= index)
+            .filter(|segment| (log_start.first_index..=index).contains(&segment.header.base_index))
             .map(|segment| {
                 let end = segment.index.read().end();
                 let header = segment.header;
@@ -51,18 +58,20 @@ impl PartitionLog {
             .collect();
         let mut epochs = self.epochs().clone();
         epochs.truncate(index.next());
+        epochs.advance(log_start.first_index);
         let current = self.state().memberships.iter().rev().find(|(from, _)| *from <= index);
         Ok(SnapshotManifest {
             index,
             epoch,
             end_offset,
-            log_start: self.state().log_start,
+            log_start,
             memberships: current.cloned().into_iter().collect(),
             segments,
             epochs,
-            producers: self.producers_at_or_before(index, epoch)?,
-            compacted: self.compacted_set(),
+            producers: self.producers_at_or_before(index, epoch, log_start.first_index)?,
+            compacted,
             tombstones_dropped: self.state().tombstones_dropped,
+            remote: view.remote,
         })
     }
 
@@ -85,18 +94,23 @@ impl PartitionLog {
         Ok(read_at(&*segment.file()?, position, length as usize)?)
     }
 
-    /// The producer state up to a batch at or before `index` that includes all deleted batches. Empty if none
-    /// are deleted, because the batches have all information then.
+    /// The producer state up to a batch at or before `index` that includes all batches before `first`. Empty
+    /// if there are none, because the batches have all information then.
     fn producers_at_or_before(
         &self,
         index: LogIndex,
         epoch: LeaderEpoch,
+        first: LogIndex,
     ) -> Result<Bytes, ReadError> {
         if index == self.last_index() {
             return Ok(self.producer_table().encode(index, epoch));
         }
-        let known = newest_snapshot(self.disk(), self.dir(), self.epochs(), index)?;
+        let mut known = newest_snapshot(self.disk(), self.dir(), self.epochs(), index)?;
         check_covers(known.as_ref().map(|(as_of, _)| *as_of), self.first_index())?;
+        let floor = first.prev();
+        if first > self.first_index() && known.as_ref().is_none_or(|(as_of, _)| *as_of < floor) {
+            known = Some((floor, replay_producers(known, &self.view().read().segments, floor)?));
+        }
         let encode = |(as_of, table): (LogIndex, ProducerTable)| {
             table.encode(as_of, self.epoch_at(as_of).expect("a snapshot of this log"))
         };

@@ -71,6 +71,15 @@ impl LostTail {
     }
 }
 
+/// The file with the remote index of a log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RemoteFile {
+    /// The number in its name.
+    pub number: Generation,
+    /// The length of its valid part.
+    pub bytes: u64,
+}
+
 /// The row of one replica.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ReplicaState {
@@ -106,4 +115,6 @@ pub struct ReplicaState {
     /// Tombstones before this offset may be gone on any replica. So state that was computed from earlier
     /// records cannot be continued.
     pub tombstones_dropped: Offset,
+    /// The file with the remote index, if that was ever saved.
+    pub remote: Option<RemoteFile>,
 }

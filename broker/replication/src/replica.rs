@@ -70,6 +70,7 @@ pub mod ready;
 mod rest;
 mod snapshot;
 mod target;
+mod tiering;
 mod transactions;
 pub mod unclean_recovery;
 mod unpersisted;

@@ -167,18 +167,24 @@ pub enum InternalKind {
     /// Allows replicas to remove the tombstones before an offset. The body is
     /// [`InternalBatch::log_start_body`].
     DropTombstones = 5,
+    /// Adds a segment to the remote index. The body describes the segment.
+    Uploaded = 6,
+    /// Marks a segment of the remote index as lost. The body describes the segment.
+    RemoteLost = 7,
     /// Has no body and no effect. It stands for the new kind of a later release, in tests of upgrades.
     Next = 255,
 }
 
 impl InternalKind {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 9] = [
         Self::Noop,
         Self::ConfChange,
         Self::ConfChangeV2,
         Self::LogStart,
         Self::Fence,
         Self::DropTombstones,
+        Self::Uploaded,
+        Self::RemoteLost,
         Self::Next,
     ];
     const VERSION: u8 = 0;
@@ -198,6 +204,7 @@ impl InternalKind {
             | Self::LogStart
             | Self::Fence
             | Self::DropTombstones => ClusterVersion::FIRST,
+            Self::Uploaded | Self::RemoteLost => ClusterVersion::V6,
             Self::Next => ClusterVersion::NEXT,
         }
     }

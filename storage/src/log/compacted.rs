@@ -4,9 +4,10 @@ use std::sync::{Arc, Weak};
 
 use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 
-use super::PartitionLog;
+use super::{PartitionLog, best_effort};
 use crate::bugs::{Bug, planted};
 use crate::compaction::{Compacted, CompactedSet, Compaction, LoadedSet};
+use crate::epochs::push_later;
 use crate::flush::FlushItem;
 use crate::ids::{FileId, Generation, LogIndex, SegmentId};
 use crate::paths::{index_file_name, list_file_name};
@@ -149,11 +150,11 @@ impl PartitionLog {
         limit
     }
 
-    /// Starts a run. `None` if there is nothing to compact.
+    /// Starts a run. `None` if there is nothing to compact, or if the log has had an upload.
     pub fn begin_compaction(&self, now: Timestamp, lag_ms: i64) -> Option<Compaction> {
         let limit = self.compaction_limit(now, lag_ms);
         let view = self.view.read();
-        if limit <= view.log_start_offset {
+        if limit <= view.log_start_offset || view.remote.was_used() {
             return None;
         }
         Some(Compaction {
@@ -171,10 +172,10 @@ impl PartitionLog {
     }
 
     /// Makes the result of a run part of the log. Returns whether it did: not if the log has been replaced
-    /// meanwhile.
+    /// meanwhile, or has had an upload.
     pub fn finish_compaction(&mut self, compacted: Compacted, now: Timestamp) -> bool {
         let Compacted { basis, loaded, .. } = compacted;
-        if basis != (self.state.generation, self.state.compacted) {
+        if basis != (self.state.generation, self.state.compacted) || self.remote.index.was_used() {
             for segment in &loaded.segments {
                 self.disk.remove(segment.path()).ok();
                 self.disk.remove(&self.dir.join(index_file_name(segment.header.id.segment))).ok();
@@ -281,14 +282,11 @@ impl PartitionLog {
     /// The leader epochs with their first offsets, from the log start on. Raft's list begins where the
     /// replicated log does, and consumers ask for earlier epochs, too.
     pub(super) fn epochs_by_offset(&self) -> Vec<(LeaderEpoch, Offset)> {
-        let mut epochs = self.compacted.loaded.set.epochs.clone();
+        let mut epochs = self.remote.index.epochs().to_vec();
+        push_later(&mut epochs, self.compacted.loaded.set.epochs.iter().copied());
         let before = (self.epochs.start().1, self.segments[0].header.base_offset);
         let starts = self.epochs.starts().iter().map(|start| (start.epoch, start.first_offset));
-        for (epoch, first_offset) in std::iter::once(before).chain(starts) {
-            if epochs.last().is_none_or(|(last, _)| *last < epoch) {
-                epochs.push((epoch, first_offset));
-            }
-        }
+        push_later(&mut epochs, std::iter::once(before).chain(starts));
         epochs
     }
 
@@ -310,6 +308,24 @@ impl PartitionLog {
         }
     }
 
+    /// Deletes the compacted part of a topic that has become tiered, once local retention keeps none of it.
+    pub(super) fn delete_uploaded_compacted(&mut self) {
+        let released = self.remote.released;
+        let is_released = released > Offset::ZERO && released >= self.compacted.loaded.set.end;
+        let Some(list) = self.state.compacted.filter(|_| is_released) else { return };
+        if let error @ Err(_) = self.save_remote() {
+            return best_effort(error, "save the remote index", &self.dir);
+        }
+        self.state.compacted = None;
+        self.save_state();
+        self.replace_compacted(None, Offset::ZERO);
+        self.delete_list(list);
+        self.view.update(|view| {
+            view.compacted = Arc::default();
+            (view.compacted_end, view.tombstones_from) = (Offset::ZERO, Offset::ZERO);
+        });
+    }
+
     /// The list of the compacted part, if there is one.
     pub(crate) fn compacted_set(&self) -> Option<CompactedSet> {
         self.state.compacted.map(|_| self.compacted.loaded.set.clone())
@@ -326,7 +342,8 @@ impl PartitionLog {
             move |segment: &&Arc<Segment>| segment.index.read().end().offset <= offset
         };
         let log_start = self.state.log_start.offset;
-        let replicated = ends_by(log_start.max(self.compacted.loaded.set.end));
+        let replicated =
+            ends_by(log_start.max(self.compacted.loaded.set.end).max(self.remote.released));
         let replicated = self.segments.iter().take_while(replicated);
         let compacted = self.compacted.segments.iter().take_while(ends_by(log_start));
         replicated.chain(compacted).chain(self.compacted.replaced()).map(|it| it.bytes()).sum()

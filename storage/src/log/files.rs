@@ -3,41 +3,51 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::PartitionLog;
+use super::remote::read_remote;
 use crate::disk::Disk;
 use crate::error::{ReadError, damaged};
 use crate::ids::SegmentId;
-use crate::paths::list_file_name;
+use crate::paths::{list_file_name, remote_file_name};
 use crate::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::side_file::{self, Magic};
+use crate::state::RemoteFile;
 
 /// A file without which a log cannot be opened.
 #[derive(Debug)]
 pub struct RequiredFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    /// For the list of compacted segments, the first of them.
-    segment: SegmentId,
-    is_list: bool,
+    content: Content,
+}
+
+#[derive(Debug)]
+enum Content {
+    Segment(SegmentId),
+    /// The list of compacted segments, by the first of them.
+    List(SegmentId),
+    /// The remote index, and the flag that makes the log write it again.
+    Remote(RemoteFile, Arc<AtomicBool>),
 }
 
 impl PartitionLog {
-    /// The segments, and the list of the compacted ones.
+    /// The segments, the list of the compacted ones, and the remote index.
     pub fn required_files(&self) -> Vec<RequiredFile> {
-        let file = |path, segment, is_list| RequiredFile {
-            disk: self.disk.clone(),
-            path,
-            segment,
-            is_list,
-        };
+        let file = |path, content| RequiredFile { disk: self.disk.clone(), path, content };
         let list = self.state.compacted.map(|list| {
-            file(self.dir.join(list_file_name(list)), SegmentId::compacted(list, 0), true)
+            file(self.dir.join(list_file_name(list)), Content::List(SegmentId::compacted(list, 0)))
+        });
+        let remote = self.state.remote.map(|saved| {
+            let content = Content::Remote(saved, self.remote.is_file_damaged.clone());
+            file(self.dir.join(remote_file_name(saved.number)), content)
         });
         let segments = self.compacted.segments.iter().chain(self.segments.iter());
         segments
-            .map(|it| file(it.path().clone(), it.header.id.segment, false))
+            .map(|it| file(it.path().clone(), Content::Segment(it.header.id.segment)))
             .chain(list)
+            .chain(remote)
             .collect()
     }
 }
@@ -45,13 +55,17 @@ impl PartitionLog {
 impl RequiredFile {
     /// Opens the file by its name, because an open descriptor hides a deletion.
     fn verify(&self) -> Result<(), ReadError> {
-        let damage = |reason: &str| damaged(self.segment, 0, &reason);
-        if self.is_list {
-            let body = side_file::read(&*self.disk, &self.path, Magic::CompactedList)?;
-            return body
+        match self.content {
+            Content::Segment(segment) => self.verify_segment(segment),
+            Content::List(first) => side_file::read(&*self.disk, &self.path, Magic::CompactedList)?
                 .map(drop)
-                .ok_or_else(|| damage("the list of compacted segments is damaged"));
+                .ok_or_else(|| damaged(first, 0, &"the list of compacted segments is damaged")),
+            Content::Remote(saved, _) => read_remote(&*self.disk, &self.path, saved).map(drop),
         }
+    }
+
+    fn verify_segment(&self, segment: SegmentId) -> Result<(), ReadError> {
+        let damage = |reason: &str| damaged(segment, 0, &reason);
         let file = match self.disk.open(&self.path, 0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Err(damage("the segment is missing"));
@@ -59,7 +73,7 @@ impl RequiredFile {
             file => file?,
         };
         // The list replaces the header of a compacted segment.
-        if self.segment.is_compacted() {
+        if segment.is_compacted() {
             return Ok(());
         }
         let mut header = [0; SEGMENT_HEADER_BYTES as usize];
@@ -77,7 +91,13 @@ pub fn verify_files(current: impl Fn() -> Vec<RequiredFile>) -> Result<(), ReadE
         if let Err(error) = file.verify()
             && current().iter().any(|it| it.path == file.path)
         {
-            return Err(error);
+            match file.content {
+                Content::Remote(_, is_damaged) if error.is_damage() => {
+                    tracing::error!(%error, "the remote index will be saved again from memory");
+                    is_damaged.store(true, Ordering::Relaxed);
+                }
+                _ => return Err(error),
+            }
         }
     }
     Ok(())

@@ -18,9 +18,11 @@ impl PartitionLog {
         self.floor_limit = self.floor_limit.max(index);
         if offset > self.state.log_start.offset {
             self.state.log_start.offset = offset;
+            self.remote.index.trim(offset);
             let last_stable_offset = self.stable_offset(self.high_watermark());
             self.view.update(|view| {
                 view.log_start_offset = offset;
+                view.remote = self.remote.index.clone();
                 view.last_stable_offset = last_stable_offset;
             });
             if !log_start_forgotten() {
@@ -30,9 +32,9 @@ impl PartitionLog {
         self.advance_floor();
     }
 
-    /// Deletes whole segments before the log start, up to the last applied one, and those that the
-    /// compacted part replaces. Segments that must be kept for now (see [`PartitionLog::hold_for`],
-    /// or because a producer snapshot could not be written) are deleted by a later call.
+    /// Deletes whole segments before the log start, up to the last applied one, and those that the compacted
+    /// part or remote segments replace. Segments that must be kept for now (see [`PartitionLog::hold_for`],
+    /// or because a side file could not be written) are deleted by a later call.
     pub fn advance_floor(&mut self) {
         self.is_deletion_blocked = false;
         self.limit_holds();
@@ -43,8 +45,15 @@ impl PartitionLog {
             self.roll("roll a segment whose records are all deleted");
         }
         self.delete_compacted();
-        let (offset, released) = (self.state.log_start.offset, self.compacted.released);
-        let (is_compacted, applied) = (released > offset, self.state.vote.commit);
+        self.delete_uploaded_compacted();
+        // The local records must not have a gap after a compacted part.
+        let released = if self.state.compacted.is_some() {
+            self.compacted.released
+        } else {
+            self.remote.released
+        };
+        let offset = self.state.log_start.offset;
+        let (is_replaced, applied) = (released > offset, self.state.vote.commit);
         let gone = self
             .segments
             .iter()
@@ -52,17 +61,17 @@ impl PartitionLog {
             .take_while(|segment| {
                 let end = segment.index.read().end();
                 end.offset <= offset && end.index <= self.floor_limit.next()
-                    || is_compacted && end.offset <= released && end.index <= applied.next()
+                    || is_replaced && end.offset <= released && end.index <= applied.next()
             })
             .count();
         if gone == 0 {
             return;
         }
         // The state of producers outlives their batches. After the deletion, only a snapshot has it, so
-        // without one the segments are kept.
+        // without one the segments are kept. The same applies to the remote index.
         let floor = self.segments[gone].header.base_index.prev();
-        if let Err(error) = self.keep_producers(floor) {
-            tracing::warn!(dir = %self.dir.display(), %error, "cannot write a producer snapshot; keeping the deleted segments");
+        if let Err(error) = self.save_remote().and_then(|()| self.keep_producers(floor)) {
+            tracing::warn!(dir = %self.dir.display(), %error, "cannot write a producer snapshot or the remote index; keeping the deleted segments");
             self.is_deletion_blocked = true;
             // On a full disk, removing these files makes room for it; they would be deleted with their
             // segments anyway.
@@ -94,7 +103,7 @@ impl PartitionLog {
     }
 
     /// Whether the last [`PartitionLog::advance_floor`] kept segments, because it could not write a producer
-    /// snapshot.
+    /// snapshot or the remote index.
     pub fn is_deletion_blocked(&self) -> bool {
         self.is_deletion_blocked
     }

@@ -22,6 +22,7 @@ use crate::ids::{FileId, LogIndex, ReplicaId, SegmentId};
 use crate::paths::replica_dir;
 use crate::producers::ProducerTable;
 use crate::recovery::{RecoverError, RecoveryReport};
+use crate::remote_index::RemoteSegment;
 use crate::state::{LogStart, ReplicaState};
 use crate::wal::{self, WalConfig};
 
@@ -337,6 +338,24 @@ impl Harness {
         self.log.apply_log_start(index, offset);
         self.log_start = self.log_start.max(offset);
         Ok(())
+    }
+
+    /// Flushes, commits and applies everything.
+    pub(crate) fn apply_all(&mut self) {
+        self.flush();
+        self.commit(self.last_index());
+        self.log.apply_all().unwrap();
+    }
+
+    /// Proposes the entry of a remote segment, and applies everything.
+    pub(crate) fn upload(&mut self, segment: RemoteSegment) {
+        let (kind, body) = segment.entry();
+        self.internal(kind, &body).unwrap();
+        self.apply_all();
+    }
+
+    pub(crate) fn accept_loss(&mut self, segment: RemoteSegment) {
+        self.upload(RemoteSegment { is_lost: true, ..segment });
     }
 
     /// Opens the log on what is left of the disk.

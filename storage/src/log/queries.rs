@@ -119,7 +119,7 @@ impl PartitionLog {
     /// -1) for an epoch that this log does not know yet.
     pub fn end_offset_for_epoch(&self, epoch: LeaderEpoch) -> (LeaderEpoch, Offset) {
         let (log_start, end) = (self.state.log_start.offset, self.end_offset());
-        if self.state.compacted.is_some() {
+        if self.state.compacted.is_some() || !self.remote.index.is_empty() {
             return end_offset_in(&self.epochs_by_offset(), epoch, log_start, end);
         }
         self.epochs.end_offset_for(epoch, log_start, end)

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use vltava_protocol::ids::Offset;
 
+use super::remote::RemotePart;
 use super::ring::Ring;
 use super::{EndingTransactions, Ids, PartitionLog};
 use crate::compaction::LoadedSet;
@@ -21,6 +22,7 @@ use crate::segment::Segment;
 use crate::segment_file::SegmentFile;
 use crate::segment_header::SEGMENT_HEADER_BYTES;
 use crate::segments::walk_indexes;
+use crate::state::RemoteFile;
 use crate::walk::Access;
 
 /// A complete snapshot that was verified and synced.
@@ -32,6 +34,7 @@ pub(crate) struct VerifiedSnapshot {
     pub(crate) epochs: Epochs,
     pub(crate) producers: ProducerTable,
     pub(crate) compacted: Option<LoadedSet>,
+    pub(crate) remote: Option<RemoteFile>,
 }
 
 impl PartitionLog {
@@ -97,7 +100,11 @@ impl PartitionLog {
         self.holds.clear();
         self.floor_limit = index;
         self.recent = place;
+        self.remote = RemotePart::new(manifest.remote.clone());
+        self.remote.index.trim(log_start_offset);
+        let old_remote = std::mem::replace(&mut self.state.remote, checked.remote);
         self.save_state();
+        self.delete_remote_file(old_remote);
         self.flush_items.push(checked.created);
         // They include a tail of the old log, and would count as newer than the snapshot that came with this
         // log.
@@ -113,6 +120,7 @@ impl PartitionLog {
             compacted_end: self.compacted.loaded.set.end,
             tombstones_from: self.compacted.loaded.set.tombstones_from(),
             tombstones_dropped: self.state.tombstones_dropped,
+            remote: self.remote.index.clone(),
             log_start_offset,
             high_watermark: manifest.end_offset,
             last_stable_offset: self.stable_offset(manifest.end_offset),

@@ -53,6 +53,7 @@ impl PartitionLog {
     /// page-cache log.
     pub fn close(&mut self) {
         self.drop_spare();
+        self.save_remote_if_due();
         if self.state.unsynced {
             // All of them, so that the row can report how much is durable.
             self.sync_segments(self.first_written);

@@ -1,6 +1,6 @@
 //! Skips offsets after a loss, so that none is assigned twice.
 
-use vltava_protocol::ids::Offset;
+use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::control::InternalKind;
 use vltava_protocol::record::{BatchHeader, Codec};
@@ -33,13 +33,35 @@ impl PartitionLog {
     /// gap, and consumers skip it. It has the last epoch, which therefore ends after it: no consumer finds
     /// its position truncated.
     pub fn skip_offsets(&mut self) -> Result<(), AppendError> {
-        let (index, epoch) = (self.tail.index, self.tail.epoch_before);
+        self.reach_remote_end()?;
+        self.append_empty(next_after_loss(self.tail.offset), self.tail.epoch_before)
+    }
+
+    /// A log that was truncated at damage may end before its remote index does. The store still has those
+    /// records, so this fills their offsets, and releases all local segments, which would hide them.
+    fn reach_remote_end(&mut self) -> Result<(), AppendError> {
+        let end = self.remote.index.uploaded_end();
+        if self.tail.offset < end {
+            let epochs = self.remote.index.epochs().iter().map(|(epoch, _)| *epoch);
+            let epoch = epochs.fold(self.tail.epoch_before, LeaderEpoch::max);
+            while self.tail.offset < end {
+                self.append_empty(end.min(self.tail.offset + OFFSETS_SKIPPED), epoch)?;
+            }
+            self.roll("roll a segment that remote segments replace");
+            self.remote.released = end;
+        }
+        Ok(())
+    }
+
+    /// Appends an empty batch that ends at `end`, which is at most [`OFFSETS_SKIPPED`] later.
+    fn append_empty(&mut self, end: Offset, epoch: LeaderEpoch) -> Result<(), AppendError> {
+        let index = self.tail.index;
         let fields = BatchFields {
             base_offset: self.tail.offset,
             leader_epoch: epoch,
             ..Default::default()
         };
-        let spanned = next_after_loss(self.tail.offset) - self.tail.offset;
+        let spanned = end - self.tail.offset;
         let last_offset_delta = i32::try_from(spanned - 1).expect("OFFSETS_SKIPPED fits");
         let batch = BatchBuilder::new(Codec::None, None).build_spanning(&fields, last_offset_delta);
         self.append(index, epoch, &batch.expect("nothing is compressed"))?;

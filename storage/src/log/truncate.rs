@@ -3,7 +3,7 @@
 use super::PartitionLog;
 use super::append::FailedWrite;
 use super::side_files::producers_as_of;
-use crate::error::{AppendError, ReadError};
+use crate::error::AppendError;
 use crate::flush::{FlushItem, SideFileChange};
 use crate::ids::LogIndex;
 use crate::index::BatchStart;
@@ -28,8 +28,7 @@ impl PartitionLog {
         let first_dropped = self.ring.get(from).map(|entry| entry.place);
         // The producer state is restored from files, which may fail, so it comes first.
         let producers =
-            producers_as_of(&self.disk, &self.dir, &self.segments, &self.epochs, before)
-                .map_err(append_error)?;
+            producers_as_of(&self.disk, &self.dir, &self.segments, &self.epochs, before)?;
         self.start_segment(at, 0)?;
         self.unpublished.clear();
         self.failed_write = self.failed_write.map(FailedWrite::leave);
@@ -50,12 +49,5 @@ impl PartitionLog {
         self.flush_items.push(FlushItem::SideFile(gone));
         self.publish_view();
         Ok(())
-    }
-}
-
-fn append_error(error: ReadError) -> AppendError {
-    match error {
-        ReadError::Io(error) => AppendError::Io(error),
-        damage => AppendError::Damaged(damage),
     }
 }

@@ -15,7 +15,7 @@ use crate::config::LogConfig;
 use crate::disk::Disk;
 use crate::ids::{LogIndex, Place, ReplicaId, SegmentId};
 use crate::index::{BatchStart, SegmentIndex};
-use crate::log::PartitionLog;
+use crate::log::{PartitionLog, open_remote};
 use crate::paths::parse_segment_file_name;
 use crate::segment_header::SEGMENT_HEADER_BYTES;
 use crate::state::ReplicaState;
@@ -69,6 +69,7 @@ impl DamagedLog {
     pub fn intact_part(&self) -> Result<Option<IntactPart>, RecoverError> {
         let mut recovery = self.recovery();
         recovery.open_compacted()?;
+        open_remote(&*self.disk, &recovery.dir(), &self.state)?;
         let start = self.state.log_start;
         let mut end: Option<(SegmentId, BatchStart)> = None;
         let (uncommitted, mut high_watermark) = (self.state.vote.commit.next(), Offset::ZERO);

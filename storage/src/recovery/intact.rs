@@ -10,6 +10,7 @@ use crate::compaction::LoadedSet;
 use crate::config::LogConfig;
 use crate::disk::Disk;
 use crate::ids::{FileId, LogIndex, Place, ReplicaId, SegmentId};
+use crate::log::open_remote;
 use crate::paths::parse_segment_file_name;
 use crate::read_view::ReadView;
 use crate::segment::Segment;
@@ -39,6 +40,7 @@ impl ReadView {
 impl Recovery<'_> {
     fn intact(mut self, damage: Place) -> Result<ReadView, RecoverError> {
         self.open_compacted()?;
+        let remote = open_remote(&*self.disk, &self.dir(), &self.state)?;
         let start = self.state.log_start;
         let (kept, _) = self.effective(self.readable_segments()?);
         let mut segments: Vec<Arc<Segment>> = Vec::new();
@@ -76,6 +78,7 @@ impl Recovery<'_> {
             compacted_end: compacted.set.end,
             tombstones_from: compacted.set.tombstones_from(),
             tombstones_dropped: self.state.tombstones_dropped,
+            remote,
             log_start_offset: start.offset,
             high_watermark: end_offset,
             last_stable_offset: end_offset,

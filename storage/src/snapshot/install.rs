@@ -12,10 +12,13 @@ use crate::disk::{Disk, NoSpace, check_space};
 use crate::error::{AppendError, ReadError};
 use crate::ids::{FileId, Generation, LogIndex, ReplicaId, SegmentId};
 use crate::index::{BatchStart, SegmentIndex};
-use crate::log::{Created, Ids, PartitionLog, VerifiedSnapshot, create_segment, replay_producers};
+use crate::log::{
+    Created, Ids, PartitionLog, VerifiedSnapshot, create_segment, replay_producers, write_remote,
+};
 use crate::manifest::SnapshotManifest;
 use crate::paths::{
-    index_file_name, list_file_name, producers_file_name, replica_dir, segment_path,
+    index_file_name, list_file_name, producers_file_name, remote_file_name, replica_dir,
+    segment_path,
 };
 use crate::producers::ProducerTable;
 use crate::recovery::scan_batches;
@@ -24,6 +27,7 @@ use crate::segment_file::SegmentFile;
 use crate::segment_header::SEGMENT_HEADER_BYTES;
 use crate::segments::epochs_of;
 use crate::side_file;
+use crate::state::RemoteFile;
 
 /// Why a snapshot cannot be installed.
 #[derive(Debug, thiserror::Error)]
@@ -92,7 +96,10 @@ impl SnapshotInstall {
         if index <= committed {
             return Err(InstallError::Stale { index, committed });
         }
-        check_space(&**log.disk(), manifest.bytes())?;
+        check_space(
+            &**log.disk(),
+            manifest.bytes().saturating_add(manifest.remote.encoded_bytes()),
+        )?;
         let ids = log.ids();
         let generation = ids.next_generation();
         let described: Vec<_> = manifest.all_segments().copied().collect();
@@ -166,6 +173,7 @@ impl SnapshotInstall {
             segments.push(self.check(part)?);
         }
         let compacted = self.check_compacted()?;
+        let remote = self.save_remote()?;
         let (index, epoch) = (self.manifest.index, self.manifest.epoch);
         let snapshot = ProducerTable::decode(&self.manifest.producers)?
             .filter(|(as_of, ..)| *as_of <= index)
@@ -184,9 +192,27 @@ impl SnapshotInstall {
         segments.push(made.segment);
         let epochs = epochs_of(&segments, self.manifest.log_start.first_index);
         let (active, created) = (made.file, made.item);
-        self.checked =
-            Some(VerifiedSnapshot { segments, active, created, epochs, producers, compacted });
+        self.checked = Some(VerifiedSnapshot {
+            segments,
+            active,
+            created,
+            epochs,
+            producers,
+            compacted,
+            remote,
+        });
         Ok(())
+    }
+
+    /// Writes and syncs the remote index, if there is one.
+    fn save_remote(&self) -> io::Result<Option<RemoteFile>> {
+        let index = &self.manifest.remote;
+        if !index.was_used() {
+            return Ok(None);
+        }
+        let (file, saved) = write_remote(&*self.disk, &self.dir, self.generation, index)?;
+        file.sync()?;
+        Ok(Some(saved))
     }
 
     /// Durably creates the segment after the snapshot.
@@ -234,6 +260,9 @@ impl SnapshotInstall {
     pub fn abandon(mut self) {
         self.writing = None;
         self.checked = None;
+        if self.manifest.remote.was_used() {
+            self.disk.remove(&self.dir.join(remote_file_name(self.generation))).ok();
+        }
         let ids = self.parts.iter().filter(|(_, written)| *written > 0).map(|(id, _)| *id);
         for segment in ids.chain([self.active]) {
             for name in [crate::paths::segment_file_name(segment), index_file_name(segment)] {

@@ -22,7 +22,8 @@
 //!        unsynced | has_parted << 1 u8,
 //!        durable: 0 | 1, segment u64, position u64, epochs,
 //!        partition: 0 | 1, topic id u128, index i32,
-//!        compacted list u32 (0: none), tombstones_dropped i64
+//!        compacted list u32 (0: none), tombstones_dropped i64,
+//!        only with a saved remote index: number u32, bytes u64
 //!
 //! epochs = first_index u64, before i32, count u32 of { epoch i32, first_index u64, offset i64 }
 //! ```
@@ -39,7 +40,7 @@ use crate::epochs::Epochs;
 use crate::ids::{FileId, Generation, LogIndex, Place, ReplicaId, SegmentId};
 use crate::node::{MetadataReplica, NodeState};
 use crate::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
-use crate::state::{LogStart, LostTail, Membership, ReplicaState, VoteState};
+use crate::state::{LogStart, LostTail, Membership, RemoteFile, ReplicaState, VoteState};
 
 /// A change of the disk's content.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -256,6 +257,10 @@ fn put_state(to: &mut Vec<u8>, state: &ReplicaState) {
     }
     to.put_u32(state.compacted.map_or(0, |list| list.0));
     to.put_i64(state.tombstones_dropped.0);
+    if let Some(remote) = state.remote {
+        to.put_u32(remote.number.0);
+        to.put_u64(remote.bytes);
+    }
 }
 
 fn take_replica(from: &mut Bytes) -> Option<ReplicaId> {
@@ -392,6 +397,12 @@ fn take_state(from: &mut Bytes) -> Option<ReplicaState> {
     // No list has the number 0.
     let compacted = Some(Generation(from.try_get_u32().ok()?)).filter(|list| list.0 > 0);
     let tombstones_dropped = Offset(from.try_get_i64().ok()?);
+    let remote = if from.is_empty() {
+        None
+    } else {
+        let number = Generation(from.try_get_u32().ok()?);
+        Some(RemoteFile { number, bytes: from.try_get_u64().ok()? })
+    };
     Some(ReplicaState {
         partition,
         generation,
@@ -405,6 +416,7 @@ fn take_state(from: &mut Bytes) -> Option<ReplicaState> {
         durable,
         compacted,
         tombstones_dropped,
+        remote,
     })
 }
 
@@ -445,6 +457,7 @@ mod tests {
             durable: Some(Place { segment: SegmentId(4), position: 4096 }),
             compacted: Some(Generation(8)),
             tombstones_dropped: Offset(99),
+            remote: None,
         };
         let header = SegmentHeader {
             id: file,
@@ -453,6 +466,7 @@ mod tests {
             base_offset: Offset(4),
             epoch_before: LeaderEpoch(5),
         };
+        let remote = Some(RemoteFile { number: Generation(9), bytes: 100 });
         vec![
             Record::Write { file, position: 64, bytes: Bytes::from_static(b"batch") },
             Record::Create { header },
@@ -481,6 +495,7 @@ mod tests {
                 peer_epochs: [("j".into(), 9)].into(),
                 peer_epochs_at: [("j".into(), Timestamp(5))].into(),
             }),
+            Record::State { replica, state: ReplicaState { remote, ..ReplicaState::default() } },
         ]
     }
 

@@ -10,6 +10,7 @@ use vltava_protocol::record::batch::{BatchHeader, verify_crc};
 use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::control::{ControlError, InternalBatch, InternalKind};
 use vltava_protocol::record::record::Record;
+use vltava_storage::remote_index::RemoteSegment;
 use vltava_storage::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
 use super::json::{Batch, BatchContent, BatchProducer, Entry};
@@ -215,6 +216,10 @@ fn internal(bytes: &Bytes) -> String {
         InternalKind::Fence => match InternalBatch::parse_fence(&body) {
             Some((producer, epoch)) => format!("Fence producer {producer} epoch {epoch}"),
             None => "invalid Fence".to_owned(),
+        },
+        InternalKind::Uploaded | InternalKind::RemoteLost => match RemoteSegment::decode(&body) {
+            Some(it) => format!("{kind:?} offsets {}..{}", it.base_offset, it.end_offset),
+            None => format!("invalid {kind:?}"),
         },
         other => format!("{other:?}"),
     }

@@ -133,10 +133,10 @@ impl Partition {
         }
     }
 
-    /// The first damage that was found since the node started, unless the log now starts after it.
+    /// The first damage that was found since the node started, unless the local log now starts after it.
     pub fn damaged_records(&self) -> Option<String> {
         let (description, before) = self.integrity.lock().damage.clone()?;
-        (self.view().log_start_offset < before).then_some(description)
+        (self.view().local_start() < before).then_some(description)
     }
 
     /// Whether the known damage may be after the known commit.

@@ -115,7 +115,7 @@ impl<H: Host> Attempt<H> {
         Ok(Source::with_base(index, base, view.snapshot_extents(index)?))
     }
 
-    /// Holds a log, and returns whether it has the entries after `saved`.
+    /// Holds a log, and returns whether it has the entries after `saved`, and a base would not be smaller.
     fn hold_after(&self, handle: &H::Handle, saved: &Position) -> Result<bool, AgentError> {
         let held = self.host.lock(handle, |replica| {
             replica.with_log(|log| {
@@ -126,6 +126,9 @@ impl<H: Host> Attempt<H> {
         });
         let (epoch, view) = held.ok_or(AgentError::Changed)?;
         let Some(epoch) = epoch.filter(|_| saved.index <= view.committed) else { return Ok(false) };
+        if view.is_snapshot_smaller(saved.index)? {
+            return Ok(false);
+        }
         // After a loss, a batch that skips offsets can have the index and the epoch of a saved one.
         Ok(planted(Bug::EntriesContinuedAfterTruncation)
             || (epoch == saved.epoch && view.end_offset_at(saved.index)? == saved.end_offset))

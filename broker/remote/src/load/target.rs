@@ -1,9 +1,8 @@
 //! Writes the pieces of one partition to its log. Each step can be repeated after an error.
 
 use bytes::Bytes;
-use vltava_protocol::ids::{LeaderEpoch, Offset};
+use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use vltava_protocol::record::batch::split_batches;
-use vltava_protocol::record::control::{InternalBatch, InternalKind};
 use vltava_replication::replica::unclean_recovery::become_only_voter;
 use vltava_storage::ids::LogIndex;
 use vltava_storage::log::{
@@ -164,7 +163,9 @@ impl Loading {
         let is_in_point = self.target.position.is_some_and(|it| index.prev() <= it.index);
         require(is_in_point, "the entries end after the point")?;
         self.target.log.append_all(&batches)?;
-        apply(&mut self.target.log)?;
+        self.target.log.apply_all()?;
+        // The entries may exceed what the source had on its disk. This deletes uploaded ones on a tight disk.
+        self.target.log.apply_local_retention(Timestamp::NONE, -1, -1);
         Ok((bytes, PieceKind::Entries { first: index }))
     }
 
@@ -179,14 +180,15 @@ impl Loading {
         }
         require(self.has_base(), "the base is incomplete")?;
         let Target { log, position, highest_offset, highest_epoch, .. } = &mut self.target;
-        apply(log)?;
+        log.apply_all()?;
         if let Some(position) = position {
             // After a crash, batches that skip offsets may already follow.
             let is_reached = log.epoch_at(position.index) == Some(position.epoch)
                 && log.view().read().end_offset_at(position.index)? == position.end_offset;
             require(is_reached, "the log does not end at the point")?;
             // The repair of a damaged log can keep a log start without its entry.
-            move_start(log, position.index, Some(position.log_start))?;
+            require(position.log_start <= log.high_watermark(), "a log start is invalid")?;
+            log.apply_log_start(position.index, position.log_start);
         }
         let used = position.unwrap_or_default().end_offset.max(*highest_offset);
         let epoch = log.epochs().last().max(*highest_epoch);
@@ -200,38 +202,6 @@ impl Loading {
         become_only_voter(log, epoch.0 as u64);
         Ok(())
     }
-}
-
-/// Commits and applies all entries. Only those that move the log start take effect. Memberships are those of
-/// the source. Tombstones must stay, because this log still has the records that they delete.
-fn apply(log: &mut PartitionLog) -> Result<(), TargetError> {
-    let last = log.last_index();
-    log.commit_to(last);
-    for index in (log.state().vote.commit.next().0..=last.0).map(LogIndex) {
-        if log.internal_at(index) == Some(InternalKind::LogStart) {
-            let batch = log.batches(index..index.next(), u64::MAX)?.pop();
-            let parsed = batch.and_then(|(.., batch)| InternalBatch::parse(&batch).ok());
-            move_start(
-                log,
-                index,
-                parsed.and_then(|(_, body)| InternalBatch::parse_log_start(&body)),
-            )?;
-        }
-    }
-    log.set_applied(last);
-    Ok(())
-}
-
-fn move_start(
-    log: &mut PartitionLog,
-    index: LogIndex,
-    offset: Option<Offset>,
-) -> Result<(), TargetError> {
-    let offset = offset.filter(|offset| *offset <= log.high_watermark());
-    let offset = offset.ok_or(TargetError::Inconsistent("a log start is invalid"))?;
-    log.set_applied(index.max(log.state().vote.commit));
-    log.apply_log_start(index, offset);
-    Ok(())
 }
 
 fn require(is_true: bool, otherwise: &'static str) -> Result<(), TargetError> {

@@ -22,6 +22,7 @@ use vltava_storage::flusher::Flusher;
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::log::{Durability, LogConfig, OFFSETS_SKIPPED};
 use vltava_storage::read_view::ReadView;
+use vltava_storage::remote_index::RemoteSegment;
 use vltava_storage::scan::{Batch, PageCache};
 use vltava_storage::snapshot::SnapshotManifest;
 use vltava_storage::state::{LogStart, Membership, ReplicaState, VoteState};
@@ -450,6 +451,38 @@ fn damaged_pack_is_named_and_load_continues_after_its_repair() {
     replace(intact);
     backup.load(&node, &loader).unwrap();
     backup.check(&node);
+}
+
+#[test]
+fn base_replaces_uploaded_entries_and_later_entries_extend_its_index() {
+    let mut backup = Backup::new(0);
+    for (batches, bytes, has_base) in [(1, 10, true), (20, 400, true), (1, 10, false)] {
+        for _ in 0..batches {
+            backup.append(0, 0, bytes);
+        }
+        let view = backup.node.view(0);
+        let segment = RemoteSegment {
+            base_offset: view.upload_start(),
+            end_offset: view.high_watermark,
+            epoch: view.leader_epoch,
+            ..RemoteSegment::default()
+        };
+        backup.node.drive(0, |it, output| it.propose_uploaded(segment, output)).unwrap();
+        let known = backup.packs.len();
+        let uploaded = backup.point();
+        backup.packs.extend(uploaded.saved_packs());
+        let packs = &backup.packs[known..];
+        let mut pieces = packs.iter().flat_map(|pack| &pack.pieces);
+        assert_eq!(pieces.any(|piece| piece.kind == PieceKind::Base), has_base);
+        assert!(packs.iter().map(|pack| pack.bytes).sum::<u64>() < 8000);
+    }
+    let (node, loader) = backup.loader(SimDisk::new(0));
+    backup.load(&node, &loader).unwrap();
+    let (_, logs) = Node::open_target(node.disk.power_cut(0));
+    let view = logs[0].view().read();
+    assert_eq!((view.remote.len(), view.local_start()), (3, Offset(20)));
+    assert_eq!(view.remote, backup.node.view(0).remote);
+    assert_eq!(producers(&logs[0]).len(), 22);
 }
 
 #[test]

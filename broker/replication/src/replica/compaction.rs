@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp};
-use vltava_protocol::record::control::InternalKind;
+use vltava_protocol::record::control::{InternalBatch, InternalKind};
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::log::{CompactionState, Followed};
 
@@ -39,7 +39,8 @@ impl<W> Replica<W> {
         offset: Offset,
         output: &mut Output<W>,
     ) -> Result<AppendInfo, AppendRefused> {
-        self.propose_offset(InternalKind::DropTombstones, offset, output)
+        let body = InternalBatch::log_start_body(offset);
+        self.propose_internal(InternalKind::DropTombstones, &body, output)
     }
 }
 

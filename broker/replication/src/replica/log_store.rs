@@ -171,6 +171,8 @@ fn set_payload(entry: &mut Entry, batch: &Bytes) {
         InternalKind::LogStart
         | InternalKind::Fence
         | InternalKind::DropTombstones
+        | InternalKind::Uploaded
+        | InternalKind::RemoteLost
         | InternalKind::Next => {
             entry.data = batch.clone();
         }

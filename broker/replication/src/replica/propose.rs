@@ -11,6 +11,7 @@ use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::ids::{LogIndex, ReplicaId};
 use vltava_storage::log::{AppendError, PartitionLog};
 use vltava_storage::producers::{Admission, ProducerError};
+use vltava_storage::remote_index::REMOTE_SEGMENTS_MAX;
 
 use super::{Output, Replica, State, epoch, transactions};
 use crate::replica::raft_node::{ProposeRefused, RaftNode};
@@ -48,6 +49,9 @@ pub enum AppendRefused {
     /// The rest of the disk is reserved for operations that free space.
     #[error("the disk is full")]
     DiskFull,
+    /// No further upload fits into the remote index.
+    #[error("the partition has reached the limit of {} remote segments", REMOTE_SEGMENTS_MAX)]
+    RemoteIndexFull,
     /// The replica is fenced or starting again.
     #[error("the replica is not in service")]
     NotServing,
@@ -75,9 +79,11 @@ impl AppendRefused {
             }
             Self::StaleCoordinator => ErrorCode::TransactionCoordinatorFenced,
             Self::OtherOffset => ErrorCode::OffsetOutOfRange,
-            Self::Log(_) | Self::FailedWrite | Self::DiskFull | Self::NotServing => {
-                ErrorCode::KafkaStorageError
-            }
+            Self::Log(_)
+            | Self::FailedWrite
+            | Self::DiskFull
+            | Self::RemoteIndexFull
+            | Self::NotServing => ErrorCode::KafkaStorageError,
         }
     }
 }
@@ -216,21 +222,24 @@ impl<W> Replica<W> {
         offset: Offset,
         output: &mut Output<W>,
     ) -> Result<AppendInfo, AppendRefused> {
-        self.propose_offset(InternalKind::LogStart, offset, output)
+        self.propose_internal(
+            InternalKind::LogStart,
+            &InternalBatch::log_start_body(offset),
+            output,
+        )
     }
 
-    /// Appends an internal batch with an offset.
-    pub(super) fn propose_offset(
+    /// Appends an internal batch.
+    pub(super) fn propose_internal(
         &mut self,
         kind: InternalKind,
-        offset: Offset,
+        body: &[u8],
         output: &mut Output<W>,
     ) -> Result<AppendInfo, AppendRefused> {
         let epoch = self.check_append()?;
         let log = self.log_mut();
         let info = AppendInfo::next(log, epoch);
-        let body = InternalBatch::log_start_body(offset);
-        let written = log.write_ahead_internal(epoch, kind, &body);
+        let written = log.write_ahead_internal(epoch, kind, body);
         self.propose(written, output)?;
         Ok(info)
     }

@@ -21,8 +21,6 @@ use raft::prelude::{
 use raft::{Config, ProgressState, RawNode, ReadOnlyOption, SnapshotStatus, StateRole};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
-use vltava_protocol::ids::Offset;
-use vltava_protocol::record::control::{InternalBatch, InternalKind};
 use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::ids::{LogIndex, ReplicaId};
 use vltava_storage::log::{Durability, PartitionLog};
@@ -132,14 +130,6 @@ pub enum MessageRefused {
         /// What is wrong with it.
         what: &'static str,
     },
-}
-
-/// A committed entry that changes more than the high watermark.
-#[derive(Debug)]
-enum Applied {
-    Membership(LogIndex, Membership),
-    LogStart(LogIndex, Offset),
-    DropTombstones(Offset),
 }
 
 /// The part of a step that must be returned to raft once the step was executed.
@@ -571,16 +561,7 @@ impl RaftNode {
             // The saved membership is never newer than the saved applied index: raft returns the entries
             // after that index again, and a change cannot be applied twice.
             self.log_mut().set_applied(LogIndex(entry.index));
-            match self.applied(&entry) {
-                Some(Applied::Membership(index, membership)) => {
-                    self.log_mut().set_membership(index, membership);
-                }
-                Some(Applied::LogStart(index, offset)) => {
-                    self.log_mut().apply_log_start(index, offset);
-                }
-                Some(Applied::DropTombstones(offset)) => self.log_mut().drop_tombstones(offset),
-                None => {}
-            }
+            self.apply(&entry);
         }
         self.node.advance_apply_to(last.0);
         if self.role() == Role::Leader && !self.node.raft.promotable() {
@@ -625,21 +606,14 @@ impl RaftNode {
         LogIndex(raft.raft_log.committed)
     }
 
-    fn applied(&mut self, entry: &Entry) -> Option<Applied> {
+    fn apply(&mut self, entry: &Entry) {
         let index = LogIndex(entry.index);
         let change = match entry.get_entry_type() {
             EntryType::EntryNormal => {
-                let (kind, body) = internal(&entry.data)?;
-                return match kind {
-                    InternalKind::LogStart => {
-                        let offset = InternalBatch::parse_log_start(&body)?;
-                        Some(Applied::LogStart(index, offset))
-                    }
-                    InternalKind::DropTombstones => {
-                        InternalBatch::parse_log_start(&body).map(Applied::DropTombstones)
-                    }
-                    _ => None,
-                };
+                if let Some((kind, body)) = internal(&entry.data) {
+                    self.log_mut().apply_internal(index, kind, &body);
+                }
+                return;
             }
             EntryType::EntryConfChange => {
                 self.forget_acks_after(index);
@@ -656,7 +630,7 @@ impl RaftNode {
         };
         let state = change.expect("a change that does not fit was rejected when it was proposed");
         self.learn_membership();
-        Some(Applied::Membership(index, membership(&state)))
+        self.log_mut().set_membership(index, membership(&state));
     }
 
     fn outgoing(&self, messages: Vec<Message>) -> Vec<PeerMessage> {

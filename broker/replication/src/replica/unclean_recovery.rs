@@ -32,7 +32,7 @@ fn losses_to_skip(last_term: u64, term: u64) -> u64 {
 
 /// Makes a log that is in no group that of the only voter, with all its entries committed. Skips the offsets
 /// and the terms that the abandoned replicas may have used, at least the offsets before `offset_bound`. After
-/// an error, the row is unchanged.
+/// an error, the term and the membership are unchanged.
 pub fn continue_alone(
     log: &mut PartitionLog,
     current_term: u64,
@@ -53,10 +53,13 @@ pub fn continue_alone(
         (0..losses_to_skip(last_term, current_term)).try_for_each(|_| log.skip_offsets())?;
         log.skip_offsets_to(offset_bound)?;
     }
+    // A log that was truncated at damage has entries that raft has not applied, and never will.
+    log.apply_all()?;
     if is_wrong {
         log.forget_terms();
     }
     become_only_voter(log, current_term);
+    log.advance_floor();
     Ok(())
 }
 

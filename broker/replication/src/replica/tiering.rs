@@ -1,0 +1,44 @@
+//! Proposes the entries that change the remote index.
+
+use vltava_storage::remote_index::{REMOTE_SEGMENTS_MAX, RemoteSegment};
+
+use super::raft_node::ProposeRefused;
+use super::{AppendInfo, AppendRefused, Output, Replica};
+use crate::codec::FRAME_BYTES_MAX;
+
+// The offer of a snapshot contains the index, and needs room for the producers too.
+const _: () = assert!(REMOTE_SEGMENTS_MAX * RemoteSegment::ENCODED_BYTES < FRAME_BYTES_MAX / 3 * 2);
+
+impl<W> Replica<W> {
+    /// Adds a stored object to the remote index, if this replica still leads in the epoch of the upload. The
+    /// entry has no effect if it overlaps an earlier one.
+    pub fn propose_uploaded(
+        &mut self,
+        segment: RemoteSegment,
+        output: &mut Output<W>,
+    ) -> Result<AppendInfo, AppendRefused> {
+        if self.check_append()? != segment.epoch {
+            return Err(ProposeRefused::NotLeader.into());
+        }
+        let view = self.view.read();
+        // Such an entry has no effect now, but could have one when it is replayed after a restart.
+        if segment.base_offset > view.upload_start() || segment.end_offset > view.high_watermark {
+            return Err(AppendRefused::OtherOffset);
+        }
+        if view.remote.len() >= REMOTE_SEGMENTS_MAX {
+            return Err(AppendRefused::RemoteIndexFull);
+        }
+        let (kind, body) = segment.entry();
+        self.propose_internal(kind, &body, output)
+    }
+
+    /// Marks a segment as lost. The entry has no effect unless the index has exactly this segment.
+    pub fn propose_loss(
+        &mut self,
+        segment: RemoteSegment,
+        output: &mut Output<W>,
+    ) -> Result<AppendInfo, AppendRefused> {
+        let (kind, body) = RemoteSegment { is_lost: true, ..segment }.entry();
+        self.propose_internal(kind, &body, output)
+    }
+}

@@ -1,0 +1,325 @@
+//! The remote index: the segments of a partition in the object store, and their leader epochs.
+//!
+//! **Invariant:** the index is a function of the applied log. Its segments have no gap and no overlap, and
+//! the first one contains the log start. Applying entries again changes nothing, even after the log start has
+//! moved, because the end of the last upload is never forgotten.
+//!
+//! ```text
+//! segment = base_offset i64, end_offset i64, epoch i32, random u64, bytes u32, crc u32,
+//!           max_timestamp i64, uploaded_at i64, is_lost u8
+//! changes = count u32 of segment, uploaded_end i64, count u32 of { epoch i32, first_offset i64 }
+//! ```
+//!
+//! A segment is also the body of an entry. A whole index is encoded as the changes of an empty one.
+
+use std::sync::Arc;
+
+use bytes::{Buf, BufMut};
+use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp};
+use vltava_protocol::record::control::InternalKind;
+
+use crate::bugs::{Bug, planted};
+
+/// The most remote segments of a partition, which hold about 16 TiB. The index is a part of a snapshot's
+/// manifest, and that must fit into one message.
+pub const REMOTE_SEGMENTS_MAX: usize = 1 << 20;
+/// Clones of an index share chunks of this many segments, so that a change copies only one chunk.
+const CHUNK_SEGMENTS: usize = 256;
+
+/// The description of one object in the store.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+pub struct RemoteSegment {
+    pub base_offset: Offset,
+    /// The offset after its last batch.
+    pub end_offset: Offset,
+    /// The epoch of the leader that has uploaded it.
+    pub epoch: LeaderEpoch,
+    /// Makes the name of the object unique.
+    pub random: u64,
+    /// The size of the object.
+    pub bytes: u32,
+    /// The CRC-32 of the object.
+    pub crc: u32,
+    /// Negative if no record has a timestamp.
+    pub max_timestamp: Timestamp,
+    pub uploaded_at: Timestamp,
+    /// Whether an operator has accepted the loss of the object.
+    pub is_lost: bool,
+}
+
+impl RemoteSegment {
+    /// The size of an encoded description.
+    pub const ENCODED_BYTES: usize = 53;
+
+    /// Appends the description to a buffer.
+    pub fn encode(&self, to: &mut Vec<u8>) {
+        to.put_i64(self.base_offset.0);
+        to.put_i64(self.end_offset.0);
+        to.put_i32(self.epoch.0);
+        to.put_u64(self.random);
+        to.put_u32(self.bytes);
+        to.put_u32(self.crc);
+        to.put_i64(self.max_timestamp.0);
+        to.put_i64(self.uploaded_at.0);
+        to.put_u8(self.is_lost.into());
+    }
+
+    /// Decodes exactly one description; `None` if it is invalid.
+    pub fn decode(mut from: &[u8]) -> Option<Self> {
+        let segment = Self {
+            base_offset: Offset(from.try_get_i64().ok()?),
+            end_offset: Offset(from.try_get_i64().ok()?),
+            epoch: LeaderEpoch(from.try_get_i32().ok()?),
+            random: from.try_get_u64().ok()?,
+            bytes: from.try_get_u32().ok()?,
+            crc: from.try_get_u32().ok()?,
+            max_timestamp: Timestamp(from.try_get_i64().ok()?),
+            uploaded_at: Timestamp(from.try_get_i64().ok()?),
+            is_lost: from.try_get_u8().ok().filter(|flag| *flag <= 1)? == 1,
+        };
+        let has_offsets = (Offset::ZERO..segment.end_offset).contains(&segment.base_offset);
+        (has_offsets && from.is_empty()).then_some(segment)
+    }
+
+    /// The kind and the body of the entry that adds this segment to the index, or marks it as lost.
+    pub fn entry(&self) -> (InternalKind, Vec<u8>) {
+        let mut body = Vec::with_capacity(Self::ENCODED_BYTES);
+        self.encode(&mut body);
+        (if self.is_lost { InternalKind::RemoteLost } else { InternalKind::Uploaded }, body)
+    }
+}
+
+/// The remote segments that end after the log start. A clone copies nothing.
+#[derive(Clone, Debug, Default)]
+pub struct RemoteIndex(Option<Arc<Content>>);
+
+/// The index of a log that has had an upload.
+#[derive(Clone, Debug, Default)]
+struct Content {
+    /// Oldest first. No chunk is empty.
+    chunks: Vec<Arc<Vec<RemoteSegment>>>,
+    bytes: u64,
+    uploaded_end: Offset,
+    epochs: Vec<(LeaderEpoch, Offset)>,
+}
+
+impl RemoteIndex {
+    /// The offset after the last segment.
+    pub fn end(&self) -> Option<Offset> {
+        (!self.is_empty()).then(|| self.uploaded_end())
+    }
+
+    /// The segment that contains `offset`.
+    pub fn find(&self, offset: Offset) -> Option<RemoteSegment> {
+        self.iter_from(offset).next().filter(|segment| segment.base_offset <= offset)
+    }
+
+    /// The segments that end after `offset`, oldest first.
+    pub fn iter_from(&self, offset: Offset) -> impl DoubleEndedIterator<Item = RemoteSegment> {
+        let chunks = self.chunks();
+        chunks[chunk_of(chunks, offset)..].iter().flat_map(move |chunk| {
+            chunk[chunk.partition_point(|segment| segment.end_offset <= offset)..].iter().copied()
+        })
+    }
+
+    /// The size of all objects.
+    pub fn bytes(&self) -> u64 {
+        self.0.as_ref().map_or(0, |content| content.bytes)
+    }
+
+    /// The number of segments.
+    pub fn len(&self) -> usize {
+        self.chunks().iter().map(|chunk| chunk.len()).sum()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.chunks().is_empty()
+    }
+
+    /// Whether the log has ever had an upload. If not, it has the formats of cluster version 5.
+    pub(crate) fn was_used(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// The end of the last upload, even if the log start has passed it; otherwise 0.
+    pub(crate) fn uploaded_end(&self) -> Offset {
+        self.0.as_ref().map_or(Offset::ZERO, |content| content.uploaded_end)
+    }
+
+    /// The first offset from `offset` on that no segment contains.
+    pub(crate) fn first_missing(&self, offset: Offset) -> Offset {
+        self.find(offset).map_or(offset, |_| self.uploaded_end())
+    }
+
+    /// The leader epochs that have offsets in the segments, each with the first one.
+    pub(crate) fn epochs(&self) -> &[(LeaderEpoch, Offset)] {
+        self.0.as_ref().map(|content| content.epochs.as_slice()).unwrap_or_default()
+    }
+
+    fn chunks(&self) -> &[Arc<Vec<RemoteSegment>>] {
+        self.0.as_ref().map(|content| content.chunks.as_slice()).unwrap_or_default()
+    }
+
+    fn content_mut(&mut self) -> &mut Content {
+        Arc::make_mut(self.0.get_or_insert_default())
+    }
+
+    /// Applies the [entry](RemoteSegment::entry) of a segment, and returns whether it has an effect. `epochs`
+    /// are those of the log, with their first offsets.
+    pub(crate) fn apply(
+        &mut self,
+        segment: RemoteSegment,
+        log_start: Offset,
+        epochs: &[(LeaderEpoch, Offset)],
+    ) -> bool {
+        if segment.is_lost {
+            return self.mark_lost(segment);
+        }
+        // The log start may have moved into the segment, or past it, during the upload.
+        let end = self.uploaded_end();
+        let continues = (end..=end.max(log_start)).contains(&segment.base_offset);
+        if !continues && !planted(Bug::UploadAcceptedAnywhere) {
+            return false;
+        }
+        let content = self.content_mut();
+        content.push(segment);
+        for &(epoch, first_offset) in epochs.iter().filter(|(_, it)| *it < segment.end_offset) {
+            content.push_epoch(epoch, first_offset);
+        }
+        self.trim(log_start);
+        true
+    }
+
+    fn mark_lost(&mut self, lost: RemoteSegment) -> bool {
+        let offset = lost.base_offset;
+        if self.find(offset) != Some(RemoteSegment { is_lost: false, ..lost }) {
+            return false;
+        }
+        let at = chunk_of(self.chunks(), offset);
+        for segment in Arc::make_mut(&mut self.content_mut().chunks[at]) {
+            segment.is_lost |= segment.base_offset == offset;
+        }
+        true
+    }
+
+    /// Removes the segments and the epochs that end at or before the log start.
+    pub(crate) fn trim(&mut self, log_start: Offset) {
+        let Some(content) = self.0.as_mut().map(Arc::make_mut) else { return };
+        let whole = chunk_of(&content.chunks, log_start);
+        content.bytes -= content.chunks.drain(..whole).map(|it| total_bytes(&it)).sum::<u64>();
+        let Some(first) = content.chunks.first_mut() else { return content.epochs.clear() };
+        let count = first.partition_point(|segment| segment.end_offset <= log_start);
+        if count > 0 {
+            content.bytes -= total_bytes(&first[..count]);
+            *first = Arc::new(first[count..].to_vec());
+        }
+        content.epochs = epochs_from(&content.epochs, log_start).to_vec();
+        if let Some((_, first_offset)) = content.epochs.first_mut() {
+            *first_offset = log_start.max(*first_offset);
+        }
+    }
+
+    /// About the size of the encoded index.
+    pub(crate) fn encoded_bytes(&self) -> u64 {
+        (self.len() * RemoteSegment::ENCODED_BYTES + size_of_val(self.epochs())) as u64
+    }
+
+    /// Encodes the whole index.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        self.encode_changes(&self.iter_from(Offset::ZERO).collect::<Vec<_>>())
+    }
+
+    /// Encodes the segments of the last entries that had an effect, and their epochs.
+    pub(crate) fn encode_changes(&self, segments: &[RemoteSegment]) -> Vec<u8> {
+        let count = |length: usize| u32::try_from(length).expect("the index is limited");
+        let mut body = Vec::new();
+        body.put_u32(count(segments.len()));
+        for segment in segments {
+            segment.encode(&mut body);
+        }
+        body.put_i64(self.uploaded_end().0);
+        let from = segments.iter().map(|segment| segment.base_offset).min();
+        let epochs = epochs_from(self.epochs(), from.unwrap_or_default());
+        body.put_u32(count(epochs.len()));
+        for (epoch, first_offset) in epochs {
+            body.put_i32(epoch.0);
+            body.put_i64(first_offset.0);
+        }
+        body
+    }
+
+    /// Applies encoded changes. `None` if they are invalid, or do not continue this index.
+    pub(crate) fn with_changes(mut self, mut body: &[u8]) -> Option<Self> {
+        for _ in 0..body.try_get_u32().ok()? {
+            let (encoded, rest) = body.split_at_checked(RemoteSegment::ENCODED_BYTES)?;
+            body = rest;
+            let segment = RemoteSegment::decode(encoded)?;
+            if segment.base_offset >= self.uploaded_end() {
+                self.skip_to(segment.base_offset);
+                self.content_mut().push(segment);
+            } else if !segment.is_lost || !self.mark_lost(segment) {
+                return None;
+            }
+        }
+        self.skip_to(Offset(body.try_get_i64().ok()?));
+        for _ in 0..body.try_get_u32().ok()? {
+            let (epoch, first_offset) = (body.try_get_i32().ok()?, body.try_get_i64().ok()?);
+            self.content_mut().push_epoch(LeaderEpoch(epoch), Offset(first_offset));
+        }
+        (body.is_empty() && self.was_used()).then_some(self)
+    }
+
+    /// Continues after a gap, which means that the log start had passed all segments.
+    fn skip_to(&mut self, offset: Offset) {
+        if offset > self.uploaded_end() {
+            *self.content_mut() = Content { uploaded_end: offset, ..Content::default() };
+        }
+    }
+}
+
+/// The division into chunks differs between replicas, and does not count.
+impl PartialEq for RemoteIndex {
+    fn eq(&self, other: &Self) -> bool {
+        self.uploaded_end() == other.uploaded_end()
+            && self.epochs() == other.epochs()
+            && self.iter_from(Offset::ZERO).eq(other.iter_from(Offset::ZERO))
+    }
+}
+
+impl Eq for RemoteIndex {}
+
+impl Content {
+    fn push(&mut self, segment: RemoteSegment) {
+        if let Some(last) = self.chunks.last_mut().filter(|last| last.len() < CHUNK_SEGMENTS) {
+            let last = Arc::make_mut(last);
+            last.reserve_exact(1);
+            last.push(segment);
+        } else {
+            self.chunks.push(Arc::new(vec![segment]));
+        }
+        self.bytes += u64::from(segment.bytes);
+        self.uploaded_end = segment.end_offset;
+    }
+
+    /// Adds an epoch, unless it is known. Epochs without offsets are dropped: not all replicas know them.
+    fn push_epoch(&mut self, epoch: LeaderEpoch, first_offset: Offset) {
+        if self.epochs.last().is_none_or(|(last, _)| *last < epoch) {
+            while self.epochs.pop_if(|(_, last)| *last >= first_offset).is_some() {}
+            self.epochs.push((epoch, first_offset));
+        }
+    }
+}
+
+/// The position of the first chunk that ends after `offset`.
+fn chunk_of(chunks: &[Arc<Vec<RemoteSegment>>], offset: Offset) -> usize {
+    chunks.partition_point(|chunk| chunk.last().is_some_and(|last| last.end_offset <= offset))
+}
+
+fn total_bytes(segments: &[RemoteSegment]) -> u64 {
+    segments.iter().map(|segment| u64::from(segment.bytes)).sum()
+}
+
+/// The epoch of `offset`, and the later ones.
+fn epochs_from(epochs: &[(LeaderEpoch, Offset)], offset: Offset) -> &[(LeaderEpoch, Offset)] {
+    &epochs[epochs.partition_point(|(_, first)| *first <= offset).saturating_sub(1)..]
+}
