@@ -25,6 +25,9 @@ pub struct LogConfig {
     pub durability: Durability,
     /// `producer.id.expiration.ms`: how long an idle producer is remembered. Default 1 day.
     pub producer_expiration_ms: i64,
+    /// Whether uploaded segments stay on the disk and in snapshots, because tiering was disabled and the
+    /// topic drops the records that are only remote.
+    pub keeps_uploaded: bool,
 }
 
 impl Default for LogConfig {
@@ -35,6 +38,7 @@ impl Default for LogConfig {
             index_interval_bytes: 4096,
             durability: Durability::Fsync,
             producer_expiration_ms: 24 * 60 * 60 * 1000,
+            keeps_uploaded: false,
         }
     }
 }

@@ -13,9 +13,9 @@ use vltava_protocol::record::batch::verify_crc;
 
 use crate::error::{ReadError, damaged};
 use crate::ids::LogIndex;
+use crate::manifest::SnapshotManifest;
 use crate::read_view::ReadView;
 use crate::segment::Segment;
-use crate::segment_header::SegmentHeader;
 use crate::segments::walk_indexes;
 use crate::walk::Access;
 
@@ -89,31 +89,14 @@ impl ReadView {
         Ok(extents.filter(|extent| !extent.is_empty()).collect())
     }
 
-    /// The segments of the snapshot at `index`, in the order of its installation. The view must be from the
-    /// same moment as the manifest.
-    pub fn snapshot_extents(&self, index: LogIndex) -> Result<Vec<Extent>, ReadError> {
-        if let Some(first) = self.tiered_snapshot_start(index) {
-            return self.extents(first.base_index..index.next());
+    /// The segments of a snapshot, in the order of its installation. The view must be from the same moment as
+    /// the manifest.
+    pub fn snapshot_extents(&self, manifest: &SnapshotManifest) -> Result<Vec<Extent>, ReadError> {
+        let mut extents = self.extents(manifest.log_start.first_index..manifest.index.next())?;
+        if manifest.compacted.is_some() {
+            extents.extend(self.compacted.iter().map(Extent::whole));
         }
-        let mut extents = self.extents(self.first_index..index.next())?;
-        extents.extend(self.compacted.iter().map(Extent::whole));
         Ok(extents)
-    }
-
-    /// The first segment of the snapshot at `index`, if remote segments replace the earlier ones and the
-    /// compacted part.
-    pub(crate) fn tiered_snapshot_start(&self, index: LogIndex) -> Option<SegmentHeader> {
-        let uploaded = self.remote.end().filter(|end| *end >= self.compacted_end)?;
-        let mut headers = self.segments.iter().map(|segment| segment.header);
-        headers.rfind(|header| header.base_offset <= uploaded && header.base_index <= index.next())
-    }
-
-    /// Whether a snapshot is smaller than the committed batches after `index`, because it omits uploaded
-    /// segments.
-    pub fn is_snapshot_smaller(&self, index: LogIndex) -> Result<bool, ReadError> {
-        let Some(first) = self.tiered_snapshot_start(self.committed) else { return Ok(false) };
-        let omitted = self.extents(index.next()..first.base_index)?;
-        Ok(omitted.iter().map(Extent::estimated_bytes).sum::<u64>() > self.remote.encoded_bytes())
     }
 
     /// The offset after the committed batch at `index`, which may be the one before the first. Blocks on the

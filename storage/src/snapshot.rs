@@ -13,10 +13,12 @@ use bytes::Bytes;
 use vltava_protocol::ids::LeaderEpoch;
 
 use crate::error::ReadError;
+use crate::extent::Extent;
 use crate::ids::LogIndex;
 use crate::log::{PartitionLog, check_covers, newest_snapshot, replay_producers};
 use crate::producers::ProducerTable;
 use crate::segment::ManifestSegment;
+use crate::segment_header::SegmentHeader;
 use crate::walk::read_at;
 
 mod install;
@@ -35,9 +37,8 @@ impl PartitionLog {
     pub fn manifest(&self, index: LogIndex) -> Result<SnapshotManifest, ReadError> {
         let epoch = self.epoch_at(index).expect("what was applied lies in the log");
         let (next, end_offset) = self.end_of(index)?;
-        let view = self.view().read();
         let (mut log_start, mut compacted) = (self.state().log_start, self.compacted_set());
-        if let Some(first) = view.tiered_snapshot_start(index) {
+        if let Some(first) = self.tiered_snapshot_start(index) {
             log_start.first_index = first.base_index;
             log_start.epoch_before = first.epoch_before;
             compacted = None;
@@ -71,7 +72,30 @@ impl PartitionLog {
             producers: self.producers_at_or_before(index, epoch, log_start.first_index)?,
             compacted,
             tombstones_dropped: self.state().tombstones_dropped,
-            remote: view.remote,
+            remote: self.view().read().remote,
+        })
+    }
+
+    /// The first segment of the snapshot at `index`, if remote segments replace the earlier ones and the
+    /// compacted part.
+    fn tiered_snapshot_start(&self, index: LogIndex) -> Option<SegmentHeader> {
+        let view = self.view().read();
+        let uploaded = view.remote.end()?;
+        if uploaded < view.compacted_end || self.config().keeps_uploaded {
+            return None;
+        }
+        let mut headers = view.segments.iter().map(|segment| segment.header);
+        headers.rfind(|header| header.base_offset <= uploaded && header.base_index <= index.next())
+    }
+
+    /// Whether a snapshot is smaller than the batches after `index`, because it omits uploaded segments.
+    pub fn is_snapshot_smaller(&self, index: LogIndex) -> bool {
+        let Some(first) = self.tiered_snapshot_start(self.state().vote.commit) else {
+            return false;
+        };
+        let view = self.view().read();
+        view.extents(index.next()..first.base_index).is_ok_and(|omitted| {
+            omitted.iter().map(Extent::estimated_bytes).sum::<u64>() > view.remote.encoded_bytes()
         })
     }
 

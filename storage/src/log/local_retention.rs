@@ -13,7 +13,8 @@ impl PartitionLog {
     pub fn apply_local_retention(&mut self, now: Timestamp, local_ms: i64, local_bytes: i64) {
         self.save_remote_if_due();
         let view = self.view.read();
-        let Some(mut uploaded) = view.remote.end() else { return };
+        let uploaded = view.remote.end().filter(|_| !self.config.keeps_uploaded);
+        let Some(mut uploaded) = uploaded else { return };
         if planted(Bug::LocalDeletionBeforeIndex) {
             uploaded = view.last_stable_offset;
         }

@@ -369,6 +369,7 @@ impl TopicConfig {
             index_interval_bytes: self.index_interval_bytes.unsigned_abs(),
             durability: self.durability,
             producer_expiration_ms,
+            keeps_uploaded: self.drops_remote_records(),
         }
     }
 }

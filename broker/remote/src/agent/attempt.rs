@@ -111,8 +111,8 @@ impl<H: Host> Attempt<H> {
         let (manifest, view) = held.ok_or(AgentError::Changed)?;
         let base = manifest?.encode();
         // A base that no restore would accept must fail now.
-        let index = SnapshotManifest::decode(&base)?.index;
-        Ok(Source::with_base(index, base, view.snapshot_extents(index)?))
+        let manifest = SnapshotManifest::decode(&base)?;
+        Ok(Source::with_base(manifest.index, base, view.snapshot_extents(&manifest)?))
     }
 
     /// Holds a log, and returns whether it has the entries after `saved`, and a base would not be smaller.
@@ -121,14 +121,12 @@ impl<H: Host> Attempt<H> {
             replica.with_log(|log| {
                 log.hold_for(self.holder);
                 log.note_backup(saved.index);
-                (log.epoch_at(saved.index), log.view().read())
+                let epoch = log.epoch_at(saved.index);
+                (epoch.filter(|_| !log.is_snapshot_smaller(saved.index)), log.view().read())
             })
         });
         let (epoch, view) = held.ok_or(AgentError::Changed)?;
         let Some(epoch) = epoch.filter(|_| saved.index <= view.committed) else { return Ok(false) };
-        if view.is_snapshot_smaller(saved.index)? {
-            return Ok(false);
-        }
         // After a loss, a batch that skips offsets can have the index and the epoch of a saved one.
         Ok(planted(Bug::EntriesContinuedAfterTruncation)
             || (epoch == saved.epoch && view.end_offset_at(saved.index)? == saved.end_offset))

@@ -135,6 +135,15 @@ fn local_retention_keeps_the_log_start_the_epochs_and_what_is_not_uploaded() {
 }
 
 #[test]
+fn uploaded_segments_stay_local_after_tiering_is_disabled() {
+    let mut log = ten_records(0);
+    log.upload(segment(0, 6));
+    log.log.config.keeps_uploaded = true;
+    log.log.apply_local_retention(NOW, 0, 0);
+    assert_eq!(view(&replicate(&log).0).local_start(), Offset::ZERO);
+}
+
+#[test]
 fn full_disk_delays_local_deletion() {
     let mut log = ten_records(0);
     log.upload(segment(0, 6));
