@@ -13,7 +13,7 @@ use vltava_protocol::ids::{LeaderEpoch, Timestamp};
 use vltava_replication::replica::Replica;
 use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::read_view::ReadView;
-use vltava_storage::remote_index::RemoteSegment;
+use vltava_storage::remote_index::{REMOTE_SEGMENTS_MAX, RemoteSegment};
 use vltava_storage::remote_segment::{REMOTE_SEGMENT_BYTES, RemoteObject};
 
 use crate::lineage::{Opened, marked};
@@ -168,6 +168,11 @@ impl Uploader {
         let turn = leader.reserve(bytes_max).await;
         let store = marked(leader.store()).await?;
         let epoch = leader.epoch().ok_or_else(|| Cause::Commit("the leader has changed".into()))?;
+        if leader.view().remote.len() >= REMOTE_SEGMENTS_MAX {
+            let reason =
+                format!("a partition can have at most {REMOTE_SEGMENTS_MAX} remote segments");
+            return Err(Cause::Commit(reason));
+        }
         let start = leader.view().upload_start();
         let mut written = self.0.lock().written;
         if written.is_none_or(|it| it.epoch != epoch || it.end_offset <= start) {

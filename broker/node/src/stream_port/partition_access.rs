@@ -344,7 +344,6 @@ fn append_error(
         | AppendRefused::OpenAtLoss
         | AppendRefused::StaleMarker
         | AppendRefused::StaleCoordinator
-        | AppendRefused::RemoteIndexFull
         | AppendRefused::OtherOffset => AppendError::Invalid(format!("{:?}", refused.code())),
         AppendRefused::Propose(_) => not_led_here(partition, epoch),
         AppendRefused::NotServing => AppendError::Elsewhere(partition.leadership().leader),

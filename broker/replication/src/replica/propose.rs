@@ -11,7 +11,6 @@ use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::ids::{LogIndex, ReplicaId};
 use vltava_storage::log::{AppendError, PartitionLog};
 use vltava_storage::producers::{Admission, ProducerError};
-use vltava_storage::remote_index::REMOTE_SEGMENTS_MAX;
 
 use super::{Output, Replica, State, epoch, transactions};
 use crate::replica::raft_node::{ProposeRefused, RaftNode};
@@ -49,9 +48,6 @@ pub enum AppendRefused {
     /// The rest of the disk is reserved for operations that free space.
     #[error("the disk is full")]
     DiskFull,
-    /// No further upload fits into the remote index.
-    #[error("the partition has reached the limit of {} remote segments", REMOTE_SEGMENTS_MAX)]
-    RemoteIndexFull,
     /// The replica is fenced or starting again.
     #[error("the replica is not in service")]
     NotServing,
@@ -79,11 +75,9 @@ impl AppendRefused {
             }
             Self::StaleCoordinator => ErrorCode::TransactionCoordinatorFenced,
             Self::OtherOffset => ErrorCode::OffsetOutOfRange,
-            Self::Log(_)
-            | Self::FailedWrite
-            | Self::DiskFull
-            | Self::RemoteIndexFull
-            | Self::NotServing => ErrorCode::KafkaStorageError,
+            Self::Log(_) | Self::FailedWrite | Self::DiskFull | Self::NotServing => {
+                ErrorCode::KafkaStorageError
+            }
         }
     }
 }

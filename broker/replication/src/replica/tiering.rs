@@ -25,9 +25,6 @@ impl<W> Replica<W> {
         if segment.base_offset > view.upload_start() || segment.end_offset > view.high_watermark {
             return Err(AppendRefused::OtherOffset);
         }
-        if view.remote.len() >= REMOTE_SEGMENTS_MAX {
-            return Err(AppendRefused::RemoteIndexFull);
-        }
         let (kind, body) = segment.entry();
         self.propose_internal(kind, &body, output)
     }
