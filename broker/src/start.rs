@@ -313,7 +313,7 @@ async fn start_node(
         indexes: Indexes::default(),
         workers,
         backups: Backups::new(partitions.clone(), &stores, &cluster.id),
-        tiering: Tiering::new(&stores, &follower, &cluster.id),
+        tiering: Tiering::new(&stores, &follower, &log_dir, &cluster.id),
         stores,
         resources,
         validator: Validator::default(),

@@ -139,6 +139,12 @@ pub enum Bug {
     OpenTransactionRestored,
     /// The restore of an older point assigns offsets that a newer point has.
     OffsetsSkippedFromOlderPoint,
+    /// A remote segment has records of transactions that are still open.
+    UploadAboveStableOffset,
+    /// A read of an offset that is only remote begins with the first local segment.
+    RemoteReadFallsThrough,
+    /// A consumer that needs a missing object is told that its offset is out of range.
+    MissingObjectOutOfRange,
 }
 
 #[cfg(feature = "planted-bugs")]

@@ -132,7 +132,7 @@ impl Compaction {
     /// Compacts as much as `keys_max` keys allow, and at least one batch. Syncs the new files. After an
     /// error, none are left.
     pub fn run(&self, keys_max: usize, pace: &mut dyn Pace) -> Result<Compacted, CompactionError> {
-        let aborted = self.aborted();
+        let aborted = Aborted::of(&self.view);
         let mut read_bytes = 0;
         let dirty = self.read_keys(keys_max, &aborted, &mut read_bytes, pace)?;
         if check_space(&*self.disk, self.view.size_bytes()).is_err() {
@@ -152,18 +152,6 @@ impl Compaction {
                 Err(error)
             }
         }
-    }
-
-    /// The aborted transactions that may have records in the replicated log, by producer.
-    fn aborted(&self) -> Aborted {
-        let mut aborted = Aborted::default();
-        for segment in self.view.segments.iter() {
-            for transaction in segment.index.read().aborted() {
-                let range = (transaction.first_offset, transaction.marker);
-                aborted.0.entry(transaction.producer).or_default().push(range);
-            }
-        }
-        aborted
     }
 
     fn read_keys(
@@ -319,15 +307,28 @@ fn visit_segment(
 
 /// The aborted transactions of each producer: the offsets of the first record and of the marker.
 #[derive(Debug, Default)]
-struct Aborted(BTreeMap<ProducerId, Vec<(Offset, Offset)>>);
+pub(crate) struct Aborted(BTreeMap<ProducerId, Vec<(Offset, Offset)>>);
 
 impl Aborted {
+    /// The aborted transactions that may have records in the replicated log, by producer.
+    pub(crate) fn of(view: &ReadView) -> Self {
+        let mut aborted = Self::default();
+        for segment in view.segments.iter() {
+            for transaction in segment.index.read().aborted() {
+                let range = (transaction.first_offset, transaction.marker);
+                aborted.0.entry(transaction.producer).or_default().push(range);
+            }
+        }
+        aborted
+    }
+
     /// Whether a batch belongs to one of them.
-    fn has(&self, header: &BatchHeader) -> bool {
+    pub(crate) fn has(&self, header: &BatchHeader) -> bool {
         header.attributes.is_transactional()
             && self.0.get(&header.producer_id).is_some_and(|ranges| {
                 let offset = header.base_offset;
-                ranges.iter().any(|(first, marker)| *first <= offset && offset < *marker)
+                let ended = ranges.partition_point(|(_, marker)| *marker <= offset);
+                ranges.get(ended).is_some_and(|(first, _)| *first <= offset)
             })
     }
 }

@@ -224,7 +224,7 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
 }
 
 /// Sends a range from memory.
-fn send_slice<F: DiskFile + ?Sized>(
+pub(crate) fn send_slice<F: DiskFile + ?Sized>(
     file: &F,
     range: Range<u64>,
     socket: BorrowedFd<'_>,
@@ -260,7 +260,7 @@ fn check_write(position: u64, length: u64, capacity: u64) -> io::Result<u64> {
 }
 
 /// A slice must lie within what was written, and within the capacity.
-fn check_slice(range: &Range<u64>, written: u64, capacity: u64) -> io::Result<()> {
+pub(crate) fn check_slice(range: &Range<u64>, written: u64, capacity: u64) -> io::Result<()> {
     if range.start <= range.end && range.end <= written.min(capacity) {
         return Ok(());
     }

@@ -83,6 +83,12 @@ pub enum ReadError {
         /// The log end offset.
         end: Offset,
     },
+    /// The read needs a remote segment that is not downloaded. Repeat it after the download.
+    #[error("offset {offset} is only in the object store")]
+    Remote {
+        /// An offset in that segment. It may be later than the requested one.
+        offset: Offset,
+    },
     /// The log does not have that index.
     #[error("index {index} is outside of the log, [{first}, {last}]")]
     IndexOutOfRange {

@@ -60,6 +60,8 @@ impl SegmentId {
     const COMPACTED: u64 = 1 << 63;
     /// The most compacted segments in one list.
     const IN_LIST_MAX: u64 = 1 << 24;
+    /// The id of all remote segments. They count as compacted.
+    pub(crate) const REMOTE: Self = Self(u64::MAX);
 
     /// The id after this one.
     #[must_use]

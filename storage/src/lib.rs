@@ -11,6 +11,7 @@ pub mod compaction;
 mod config;
 mod control;
 pub mod disk;
+pub mod downloaded;
 pub mod dump;
 pub mod epochs;
 mod error;
@@ -29,6 +30,7 @@ pub mod producers;
 pub mod read_view;
 pub mod recovery;
 pub mod remote_index;
+pub mod remote_segment;
 pub mod retention;
 #[cfg(test)]
 mod samples;

@@ -12,6 +12,7 @@
 //! logs/{replica:016x}/{segment:016x}.compacted  one of them; it has an index, too
 //! logs/{replica:016x}/{number:08x}.remote     the remote index of the log
 //! abandoned/{topic}-{partition}-{replica}/    the segments of a replica that may be the last copy
+//! cache/{number:016x}                         a downloaded remote segment; removed at the next start
 //! ```
 
 use std::path::PathBuf;
@@ -26,6 +27,9 @@ pub const WAL_DIR: &str = "wal";
 
 /// The directory of the abandoned replicas.
 pub const ABANDONED_DIR: &str = "abandoned";
+
+/// The directory of the downloaded remote segments.
+pub const CACHE_DIR: &str = "cache";
 
 /// The directory of one replica.
 pub fn replica_dir(replica: ReplicaId) -> PathBuf {

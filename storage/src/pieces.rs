@@ -51,7 +51,8 @@ impl ReadView {
         if to - from < OFFSETS_SKIPPED {
             return (to - from).max(0);
         }
-        let kept: i64 = self.pieces().map(|piece| piece.records_between(from, to)).sum();
+        let kept: i64 =
+            self.pieces_of_both_tiers(from).map(|it| it.records_between(from, to)).sum();
         kept + (self.log_start_offset.min(to) - from).max(0)
     }
 
@@ -101,35 +102,45 @@ impl ReadView {
 
     /// Where to start reading about `bytes` that end at `before`, within one segment; `None` at the log
     /// start. `before` is the end of the log, or the start of the last step.
+    /// In a remote segment that is not downloaded, the step reaches the start of that segment.
     pub fn step_back(&self, before: Offset, bytes: u64) -> Option<StepBack> {
         if before <= self.log_start_offset {
             return None;
         }
-        let (segment, _) = self.segments_from(Offset(before.0 - 1)).next()?;
-        let beginning = self.beginning_of(segment);
-        let sparse = segment.index.read();
-        let end =
-            if before >= sparse.end().offset { sparse.end() } else { sparse.before_offset(before) };
-        let begin = sparse.before_position(end.position.saturating_sub(bytes));
-        // Internal batches have no offsets, so there may be no record between the two positions.
-        let from = if begin.offset < before { begin.offset.max(beginning) } else { beginning };
-        if from <= self.log_start_offset {
-            return Some(StepBack {
-                from: self.log_start_offset,
-                max_timestamp_before: Timestamp::NONE,
-            });
-        }
-        let max_timestamp_before = if from > beginning {
-            sparse.max_timestamp_before(from)
+        let last = Offset(before.0 - 1);
+        let (segment, beginning) = if self.is_remote(last) {
+            let remote = self.remote.find(last)?;
+            (self.remote.attached().get(&remote).map(|it| it.segment.clone()), remote.base_offset)
         } else {
-            // A segment with only skipped offsets has no timestamp.
-            let older = self.pieces().rev().filter(|piece| piece.base_offset < from);
-            older
-                .map(|piece| piece.max_timestamp)
-                .find(|time| time.0 >= 0)
-                .unwrap_or(Timestamp::NONE)
+            let (segment, _) = self.segments_from(last).next()?;
+            (Some(segment.clone()), self.beginning_of(segment).max(self.local_start()))
         };
-        Some(StepBack { from, max_timestamp_before })
+        let inside = segment.and_then(|segment| {
+            let sparse = segment.index.read();
+            let is_at_end = before >= sparse.end().offset;
+            let end = if is_at_end { sparse.end() } else { sparse.before_offset(before) };
+            let from = sparse.before_position(end.position.saturating_sub(bytes)).offset;
+            let step = StepBack { from, max_timestamp_before: sparse.max_timestamp_before(from) };
+            // Internal batches have no offsets, so there may be no record between the two positions.
+            (beginning < from && from < before).then_some(step)
+        });
+        let start = self.log_start_offset;
+        if inside.map_or(beginning, |step| step.from) <= start {
+            return Some(StepBack { from: start, max_timestamp_before: Timestamp::NONE });
+        }
+        // A segment that has only empty batches so far has no timestamp.
+        inside.filter(|step| step.max_timestamp_before.0 >= 0).or_else(|| {
+            let local = self.pieces().rev().filter(|piece| piece.base_offset < beginning);
+            let before = |offset: Offset| self.remote.find(Offset(offset.0 - 1));
+            let remote = std::iter::successors(before(beginning), |it| before(it.base_offset));
+            let mut times =
+                local.map(|it| it.max_timestamp).chain(remote.map(|it| it.max_timestamp));
+            let max_timestamp_before = times.find(|time| time.0 >= 0).unwrap_or(Timestamp::NONE);
+            Some(StepBack {
+                from: inside.map_or(beginning, |step| step.from),
+                max_timestamp_before,
+            })
+        })
     }
 }
 

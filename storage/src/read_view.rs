@@ -15,7 +15,7 @@ use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader};
 use crate::bugs::{Bug, planted};
 use crate::epochs::push_later;
 use crate::error::{ReadError, damaged};
-use crate::ids::{LogIndex, OFFSETS_SKIPPED, Place};
+use crate::ids::{LogIndex, OFFSETS_SKIPPED, Place, SegmentId};
 use crate::index::BatchStart;
 use crate::remote_index::RemoteIndex;
 use crate::segment::Segment;
@@ -25,6 +25,8 @@ use crate::slice::LogSlice;
 use crate::walk::Access;
 
 pub use crate::index::AbortedTransaction;
+
+mod remote;
 
 /// The most batches that [`ReadView::after_empty_batches`] passes.
 const PASSED_BATCHES_MAX: usize = 1_000;
@@ -95,8 +97,18 @@ pub struct ReadView {
 
 /// A part of a segment to read, and whether the read ends there.
 struct Part {
+    /// The offset at which its first batch begins.
+    base_offset: Offset,
     range: Range<u64>,
     full: bool,
+}
+
+impl Part {
+    /// Whether it repeats no records of `slices`, which end at `from` or later. An object may end inside a
+    /// batch of the next segment, if replicas have compacted the log differently.
+    fn continues(&self, slices: &[LogSlice], from: Offset) -> bool {
+        slices.is_empty() || self.base_offset >= from
+    }
 }
 
 impl ReadView {
@@ -104,7 +116,8 @@ impl ReadView {
     /// high watermark. Returns at most `max_bytes`, but the first batch in any case if `at_least_one` is set.
     ///
     /// Uses the sparse index and the headers between its entries, and parses no records. For an offset
-    /// between the high watermark and the log end, the result is empty.
+    /// between the high watermark and the log end, the result is empty. The read ends before a remote segment
+    /// that is not downloaded. If it begins there, the error is [`ReadError::Remote`].
     pub fn read(
         &self,
         from: Offset,
@@ -125,6 +138,8 @@ impl ReadView {
         if from >= limit {
             return Ok(slices);
         }
+        let local = self.read_remote(from..limit, &mut left, at_least_one, &mut slices)?;
+        let Some(from) = local else { return Ok(slices) };
         for (segment, from) in self.segments_from(from) {
             if segment.header.base_offset >= limit {
                 break;
@@ -137,6 +152,9 @@ impl ReadView {
                 part => part?,
             };
             let Some(part) = part else { continue };
+            if !part.continues(&slices, from) {
+                break;
+            }
             let read = push_runs(segment, &part.range, self.recent, &mut slices)?;
             left = left.saturating_sub(read);
             if part.full || left == 0 {
@@ -175,7 +193,8 @@ impl ReadView {
         if from < self.log_start_offset || from >= limit {
             return Ok(range);
         }
-        for (segment, start) in self.segments_from(from) {
+        // Advances `from`. Returns the end of the segment if that has a batch that is not passed.
+        let mut pass = |segment: &Segment, start: Offset, from: &mut Offset| {
             let begin = segment.index.read().before_offset(start.max(segment.header.base_offset));
             let mut cursor = self.cursor(segment, begin)?;
             let is_needed = |it: &BatchHeader| it.end_offset() > start && !it.is_internal();
@@ -183,12 +202,31 @@ impl ReadView {
                 if is_needed(&header) {
                     // A damaged count must not hide records, so the size decides.
                     let is_passed = header.size() == BATCH_HEADER_BYTES || matches(&header);
-                    if !is_passed || from >= limit || passed == PASSED_BATCHES_MAX {
-                        return Ok(from..limit.min(cursor.end().offset));
+                    if !is_passed || *from >= limit || passed == PASSED_BATCHES_MAX {
+                        return Ok(Some(limit.min(cursor.end().offset)));
                     }
-                    (from, passed) = (header.end_offset(), passed + 1);
+                    (*from, passed) = (header.end_offset(), passed + 1);
                 }
                 cursor.pass(&header);
+            }
+            Ok::<_, ReadError>(None)
+        };
+        while self.is_remote(from) {
+            if from >= limit {
+                return Ok(from..limit);
+            }
+            let object = self.object_at(from)?;
+            object.note_use(false);
+            let end = pass(&object.segment, from, &mut from);
+            if let Some(end) = end.map_err(|error| object.fail(&error))? {
+                // An object may also have skipped offsets after its records.
+                let empty = object.empty_batches.iter().find(|it| **it > from);
+                return Ok(from..empty.map_or(end, |it| end.min(*it)));
+            }
+        }
+        for (segment, start) in self.segments_from(from) {
+            if let Some(end) = pass(segment, start, &mut from)? {
+                return Ok(from..end);
             }
         }
         Ok(from..limit)
@@ -197,9 +235,12 @@ impl ReadView {
     /// The aborted transactions that may have records in the slices of a read from `from` on, by their first
     /// offset.
     pub fn aborted(&self, from: Offset, slices: &[LogSlice]) -> Vec<AbortedTransaction> {
-        let range = from..slices.last().map_or(from, |last| self.end_of(last));
-        // The compacted part has no aborted records. A client that knows of their transaction would skip
-        // the producer's next one, because it would not see the marker.
+        if slices.last().is_some_and(|last| last.segment().segment == SegmentId::REMOTE) {
+            return Vec::new();
+        }
+        let range = self.first_local(from)..slices.last().map_or(from, |last| self.end_of(last));
+        // Remote segments and the compacted part have no aborted records. A client that knows of their
+        // transaction would skip the producer's next one, because it would not see the marker.
         let start = range.start.max(self.compacted_end);
         let mut aborted = Vec::new();
         // A transaction may end much later than the range.
@@ -242,7 +283,7 @@ impl ReadView {
     }
 
     /// The error for reads beyond the intact part of a damaged log.
-    fn damage(&self) -> ReadError {
+    pub(crate) fn damage(&self) -> ReadError {
         let end = self
             .segments
             .last()
@@ -385,17 +426,18 @@ impl ReadView {
             }
             cursor.pass(&header);
         };
-        if first.base_offset >= limit {
+        let base_offset = first.base_offset;
+        if base_offset >= limit {
             return Ok(None);
         }
         let (start, end) = (cursor.at().position, cursor.end());
         let hard = start.saturating_add(budget);
         if start + first.size() as u64 > hard {
             let end = if force { start + first.size() as u64 } else { start };
-            return Ok(Some(Part { range: start..end, full: true }));
+            return Ok(Some(Part { base_offset, range: start..end, full: true }));
         }
         if end.offset <= limit && end.position <= hard {
-            return Ok(Some(Part { range: start..end.position, full: false }));
+            return Ok(Some(Part { base_offset, range: start..end.position, full: false }));
         }
         // Everything before this entry is before the limit and within the budget.
         let stop = {
@@ -414,7 +456,7 @@ impl ReadView {
             }
             cursor.pass(&header);
         }
-        Ok(Some(Part { range: start..cursor.at().position, full: true }))
+        Ok(Some(Part { base_offset, range: start..cursor.at().position, full: true }))
     }
 }
 

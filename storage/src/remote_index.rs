@@ -19,6 +19,7 @@ use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use vltava_protocol::record::control::InternalKind;
 
 use crate::bugs::{Bug, planted};
+use crate::downloaded::Attached;
 
 /// The most remote segments of a partition, which hold about 16 TiB. The index is a part of a snapshot's
 /// manifest, and that must fit into one message.
@@ -101,6 +102,8 @@ struct Content {
     bytes: u64,
     uploaded_end: Offset,
     epochs: Vec<(LeaderEpoch, Offset)>,
+    /// It is no part of the replicated state. It is here so that logs without uploads do not pay for it.
+    attached: Attached,
 }
 
 impl RemoteIndex {
@@ -120,6 +123,11 @@ impl RemoteIndex {
         chunks[chunk_of(chunks, offset)..].iter().flat_map(move |chunk| {
             chunk[chunk.partition_point(|segment| segment.end_offset <= offset)..].iter().copied()
         })
+    }
+
+    /// The segments that can be read without a download. Clones of an index have the same ones.
+    pub fn attached(&self) -> Attached {
+        self.0.as_ref().map(|content| content.attached.clone()).unwrap_or_default()
     }
 
     /// The size of all objects.

@@ -74,6 +74,7 @@ impl ReadView {
         let mut from = Offset(end.0 - count);
         while end - start >= OFFSETS_SKIPPED
             && from > start
+            && !self.is_remote(from)
             && let Some(Ok(batch)) = self.scan(from..end, 1, PageCache::Fill).next()
             && let Some(earlier) = before_skipped(from, &batch.header)
         {
@@ -101,7 +102,11 @@ impl ReadView {
             let is_intact = chunk.push_intact(run);
             if chunk.runs.is_empty() {
                 let reason = format!("a batch in {} has a wrong checksum", slice.path().display());
-                return Err(damaged(slice.segment().segment, slice.position(), &reason));
+                let error = damaged(slice.segment().segment, slice.position(), &reason);
+                if self.is_remote(range.start) {
+                    return Err(self.object_at(range.start)?.fail(&error));
+                }
+                return Err(error);
             }
             if !is_intact {
                 break;

@@ -33,7 +33,8 @@ pub struct Segment {
     path: PathBuf,
     /// The file's capacity, which is also the size of its map.
     capacity: u64,
-    disk: Arc<dyn Disk>,
+    /// A downloaded segment has none, because its file stays open.
+    disk: Option<Arc<dyn Disk>>,
     open: Mutex<Weak<SegmentFile>>,
     pub(crate) index: RwLock<SegmentIndex>,
 }
@@ -47,11 +48,20 @@ impl Segment {
         index: SegmentIndex,
     ) -> Self {
         assert_eq!(file.id, header.id, "a segment lies in its own file");
+        Self { capacity, disk: Some(disk), ..Self::downloaded(file, header, index) }
+    }
+
+    /// A segment that can be read for as long as the caller keeps `file`.
+    pub(crate) fn downloaded(
+        file: &Arc<SegmentFile>,
+        header: SegmentHeader,
+        index: SegmentIndex,
+    ) -> Self {
         Self {
             header,
             path: file.path.clone(),
-            capacity,
-            disk,
+            capacity: index.end().position,
+            disk: None,
             open: Mutex::new(Arc::downgrade(file)),
             index: RwLock::new(index),
         }
@@ -72,7 +82,8 @@ impl Segment {
         if let Some(file) = open.upgrade() {
             return Ok(file);
         }
-        let file = self.disk.open(&self.path, self.capacity)?;
+        let disk = self.disk.as_ref().ok_or(io::ErrorKind::NotFound)?;
+        let file = disk.open(&self.path, self.capacity)?;
         let file = Arc::new(SegmentFile { id: self.header.id, path: self.path.clone(), file });
         *open = Arc::downgrade(&file);
         Ok(file)

@@ -112,6 +112,12 @@ impl<'a> BatchCursor<'a> {
         });
     }
 
+    /// The bytes of the current batch, which has this header. Small batches need no read of their own, but
+    /// keep the walker's window in memory.
+    pub(crate) fn bytes(&mut self, header: &BatchHeader) -> io::Result<Bytes> {
+        self.walker.bytes(self.at.position, header.size())
+    }
+
     /// The bytes of a batch that the cursor has reached.
     pub(crate) fn whole(&mut self, position: u64, size: usize) -> io::Result<Bytes> {
         self.walker.whole(position, size)

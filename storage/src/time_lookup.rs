@@ -2,7 +2,7 @@
 //! `UnifiedLog.fetchOffsetByTimestamp`).
 //!
 //! The index leads to the batch. Only that batch is read, and decompressed in parts if necessary. Call this
-//! on a thread that may block.
+//! on a thread that may block. A search needs a remote segment only if its greatest timestamp matches.
 
 use std::sync::Arc;
 
@@ -31,7 +31,19 @@ impl ReadView {
         &self,
         timestamp: Timestamp,
     ) -> Result<Option<TimedOffset>, ReadError> {
-        for (segment, from) in self.segments_from(self.log_start_offset) {
+        let start = self.log_start_offset;
+        for segment in self.remote_from(start).filter(|it| it.max_timestamp >= timestamp) {
+            let from = segment.base_offset.max(start);
+            let object = self.object_at(from)?;
+            let found = self.find_in(&object.segment, from, timestamp);
+            let found = found.map_err(|error| object.fail(&error))?;
+            // After the next download, the search needs this object again.
+            object.note_use(found.is_some());
+            if found.is_some() {
+                return Ok(found);
+            }
+        }
+        for (segment, from) in self.segments_from(self.local_start()) {
             if segment.header.base_offset >= self.high_watermark {
                 break;
             }
@@ -48,12 +60,21 @@ impl ReadView {
     /// The first readable record below the high watermark with the maximum timestamp
     /// (`ListOffsetsRequest.MAX_TIMESTAMP`).
     pub fn max_timestamp(&self) -> Result<Option<TimedOffset>, ReadError> {
-        let mut greatest = None;
-        for (segment, from) in self.segments_from(self.log_start_offset) {
+        let start = self.log_start_offset;
+        let mut remote = self.remote_from(start).filter(|it| it.max_timestamp.0 >= 0).peekable();
+        let partial = remote.next_if(|it| it.base_offset < start);
+        let mut greatest = remote.map(|it| it.max_timestamp).max();
+        for (segment, from) in self.segments_from(self.local_start()) {
             if segment.header.base_offset >= self.high_watermark {
                 break;
             }
             greatest = greatest.max(self.greatest_in(segment, from)?);
+        }
+        // The greatest timestamp of the first segment may be that of a deleted record.
+        if partial.is_some_and(|it| Some(it.max_timestamp) > greatest) {
+            let object = self.object_at(start)?;
+            let found = self.greatest_in(&object.segment, start);
+            greatest = greatest.max(found.map_err(|error| object.fail(&error))?);
         }
         match greatest {
             Some(timestamp) => self.offset_for_timestamp(timestamp),

@@ -47,6 +47,8 @@ const REMOTE_LAYERS: &[&str] = &[
     "lineage",
     "pack",
     "names",
+    "download",
+    "cache",
     "cut",
     "agent",
     "load",

@@ -210,6 +210,8 @@ impl Use {
             Self::PeerAppends | Self::PipelineRecords => {
                 PoolLimits { per_user: (total / 2).min(256 * MIB), ..whole }
             }
+            // All downloads count as one user, so that readers leave memory to the uploads.
+            Self::Tiering => PoolLimits { per_user: total / 2, ..whole },
             // The largest response must count in full.
             Self::WorkerResponses => PoolLimits { per_user: (total / 4).max(16 * MIB), ..whole },
             _ => whole,

@@ -4,20 +4,25 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use vltava_remote::download::DownloadError;
+use tokio::sync::Notify;
+use vltava_remote::cache::Cache;
+pub use vltava_remote::cache::{Download, DownloadError};
 use vltava_remote::lineage::{Lineage, Opened};
 use vltava_remote::pack::PartitionKey;
 use vltava_storage::remote_index::RemoteSegment;
 
+pub use self::cache::spawn_cache;
 pub use self::checks::accept_loss;
 pub(crate) use self::leader::Led;
 use self::leader::Limits;
 pub use self::uploads::Uploads;
 use crate::Node;
 use crate::controller::follower::Follower;
+use crate::log_dir::LogDir;
 use crate::store::Stores;
 use crate::tasks::{self, Task};
 
+mod cache;
 mod checks;
 mod leader;
 mod uploads;
@@ -25,6 +30,8 @@ mod uploads;
 /// The part of this node in tiered storage.
 #[derive(Debug)]
 pub struct Tiering {
+    pub cache: Cache,
+    first_download: Notify,
     stores: Arc<Stores>,
     follower: Arc<Follower>,
     own: Opened,
@@ -37,9 +44,16 @@ pub struct Tiering {
 }
 
 impl Tiering {
-    /// It does no I/O, and starts no thread.
-    pub fn new(stores: &Arc<Stores>, follower: &Arc<Follower>, cluster_id: &str) -> Self {
+    /// It empties the cache on the disk, and starts no thread.
+    pub fn new(
+        stores: &Arc<Stores>,
+        follower: &Arc<Follower>,
+        log_dir: &LogDir,
+        cluster_id: &str,
+    ) -> Self {
         Self {
+            cache: Cache::new(log_dir.disk.clone()),
+            first_download: Notify::new(),
             stores: stores.clone(),
             follower: follower.clone(),
             own: stores.own_url(cluster_id).map(|url| stores.open(&url)),

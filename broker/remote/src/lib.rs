@@ -16,10 +16,12 @@
 //! only through traits. So the simulator polls the same futures as a node does.
 
 pub mod agent;
+pub mod cache;
 pub mod catalog;
 pub mod cluster;
 pub mod coordinator;
 pub mod cut;
+pub mod download;
 mod expiry;
 pub mod lineage;
 pub mod load;

@@ -3,9 +3,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use futures_util::future::BoxFuture;
-
 use crate::store::{CLUSTER, Store, StoreError};
 
 /// A store, or why it cannot be used.
@@ -16,39 +13,21 @@ pub type Opened = Result<Arc<dyn Store>, StoreError>;
 pub struct Lineage(pub Vec<Opened>);
 
 impl Lineage {
-    /// Reads an object from the first store that has it.
-    pub async fn get(&self, name: &str) -> Result<Bytes, StoreError> {
-        self.first(name, |store| store.get(name, None)).await
-    }
-
     /// Returns the size of an object in the first store that has it.
     pub async fn head(&self, name: &str) -> Result<u64, StoreError> {
-        self.first(name, |store| store.head(name)).await
-    }
-
-    fn first<'a, T: Send + 'a>(
-        &'a self,
-        name: &'a str,
-        request: impl Fn(&'a Arc<dyn Store>) -> BoxFuture<'a, Result<T, StoreError>> + Send + 'a,
-    ) -> BoxFuture<'a, Result<T, StoreError>> {
-        Box::pin(async move {
-            let mut failure = None;
-            for store in &self.0 {
-                let result = match store {
-                    Ok(store) => {
-                        let response = request(store);
-                        response.await
-                    }
-                    Err(error) => Err(error.clone()),
-                };
-                match result {
-                    Ok(found) => return Ok(found),
-                    Err(StoreError::NotFound(_)) => {}
-                    Err(error) => failure = failure.or(Some(error)),
-                }
+        let mut failure = None;
+        for store in &self.0 {
+            let result = match store {
+                Ok(store) => store.head(name).await,
+                Err(error) => Err(error.clone()),
+            };
+            match result {
+                Ok(bytes) => return Ok(bytes),
+                Err(StoreError::NotFound(_)) => {}
+                Err(error) => failure = failure.or(Some(error)),
             }
-            Err(failure.unwrap_or_else(|| StoreError::NotFound(name.to_owned())))
-        })
+        }
+        Err(failure.unwrap_or_else(|| StoreError::NotFound(name.to_owned())))
     }
 }
 

@@ -1,6 +1,7 @@
-//! The names of owner tokens, generations and restore points, and their order.
+//! The names of remote segments, owner tokens, generations and restore points, and their order.
 //!
 //! ```text
+//! data/<topic id>/<partition>/<end offset>-<epoch>-<random>
 //! owner/12-9f3a11c2
 //! backup/7-05c1e2aa-1/points/12-9f3a11c2-40_1795545005250_complete
 //!        generation          serial         time
@@ -11,10 +12,15 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use vltava_protocol::ids::Timestamp;
+use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp};
+use vltava_storage::remote_index::RemoteSegment;
+
+use crate::pack::PartitionKey;
 
 /// The prefix of all generations.
 pub const BACKUP: &str = "backup/";
+/// The prefix of all remote segments.
+pub const DATA: &str = "data/";
 
 /// The prefix of a partition's remote segments.
 pub fn partition(key: PartitionKey) -> String {
@@ -107,9 +113,41 @@ pub fn generation_of(name: &str) -> Option<Serial> {
     Serial::parse(name.strip_prefix(BACKUP)?.split_once('/')?.0)
 }
 
+/// The name of a remote segment's object. A listing has those of a partition in the order of their offsets.
+pub fn segment(key: PartitionKey, segment: &RemoteSegment) -> String {
+    let RemoteSegment { end_offset, epoch, random, .. } = segment;
+    format!("{}{:020}-{epoch}-{random:016x}", partition(key), end_offset.0)
+}
+
+/// The partition, the end offset and the epoch in a name. Accepts only what [`segment`] writes.
+pub fn parse_segment(name: &str) -> Option<(PartitionKey, Offset, LeaderEpoch)> {
+    let (topic, rest) = name.strip_prefix(DATA)?.split_once('/')?;
+    let mut parts = rest.split(['/', '-']);
+    let partition = PartitionIndex(parts.next()?.parse().ok()?);
+    let key = PartitionKey { topic: topic.parse().ok()?, partition };
+    let named = RemoteSegment {
+        end_offset: Offset(parts.next()?.parse().ok()?),
+        epoch: LeaderEpoch(parts.next()?.parse().ok()?),
+        random: u64::from_str_radix(parts.next()?, 16).ok()?,
+        ..RemoteSegment::default()
+    };
+    (segment(key, &named) == name).then_some((key, named.end_offset, named.epoch))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_exact_name_of_a_segment_is_parsed() {
+        let name = "data/A-AAAAAAAAAAAAAAAAAAAA/3/00000000000000000040-7-00000000000000ff";
+        let (key, end, epoch) = parse_segment(name).unwrap();
+        assert_eq!((key.partition.0, end.0, epoch.0), (3, 40, 7));
+        for (from, to) in [("/3", "/03"), ("040", "40"), ("ff", "FF"), ("ff", "ff-1"), ("3/", "3-")]
+        {
+            assert_eq!(parse_segment(&name.replace(from, to)), None, "{to}");
+        }
+    }
 
     #[test]
     fn only_the_exact_name_of_a_manifest_is_a_point() {

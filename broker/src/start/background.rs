@@ -28,7 +28,7 @@ pub(super) type BackgroundTasks = (
     AuditWriter,
     ReadinessCheck,
     Indexer,
-    [Task; 3],
+    [Task; 4],
 );
 
 pub(super) fn start(node: &Arc<Node>, collector: &Collector) -> BackgroundTasks {
@@ -44,7 +44,12 @@ pub(super) fn start(node: &Arc<Node>, collector: &Collector) -> BackgroundTasks 
         AuditWriter::start(node),
         ReadinessCheck::start(node),
         Indexer::start(node),
-        [backups::spawn(node), restores::spawn(node), tiering::spawn(node)],
+        [
+            backups::spawn(node),
+            restores::spawn(node),
+            tiering::spawn(node),
+            tiering::spawn_cache(node),
+        ],
     )
 }
 

@@ -1,0 +1,429 @@
+//! The cache of a node's downloaded remote segments.
+//!
+//! ```text
+//! ReadView::read ── ReadError::Remote ──> Cache::download ──> queue ──> Cache::run: GET, verify, write
+//!       └───────────── succeeds, once the object is attached to the log's views <───────────┘
+//! ```
+//!
+//! A download outlives its request, so a client with a short timeout gets its records on a later attempt.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::future::{poll_fn, ready};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::task::{Poll, Wake, Waker};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, Shared};
+use futures_util::stream::FuturesUnordered;
+use futures_util::task::AtomicWaker;
+use futures_util::{FutureExt, StreamExt};
+use parking_lot::Mutex;
+use vltava_protocol::ids::Offset;
+use vltava_storage::disk::Disk;
+use vltava_storage::downloaded::{Attached, Downloaded};
+use vltava_storage::paths::CACHE_DIR;
+use vltava_storage::read_view::ReadView;
+use vltava_storage::remote_index::RemoteSegment;
+use vltava_storage::remote_segment::REMOTE_SEGMENT_BYTES;
+
+pub use self::policy::Limits;
+use self::policy::{Key, PINNED, Policy, Step};
+pub use crate::download::DownloadError;
+use crate::download::fetch;
+use crate::lineage::Lineage;
+use crate::names;
+use crate::pack::PartitionKey;
+use crate::runtime::{Runtime, unblock};
+
+mod policy;
+
+/// The size of the cache on a tight disk.
+const TIGHT_BYTES: u64 = 4 * REMOTE_SEGMENT_BYTES;
+/// For this long after a failure, readers get its error without another attempt.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// How often a cache that is not empty checks its deadlines and the quota.
+const TICK: Duration = Duration::from_millis(250);
+/// The most missing or corrupt objects that are listed.
+const BAD_OBJECTS_MAX: usize = 1000;
+
+/// Completes when the read can be repeated. Dropping it cancels nothing, but a download does not start if no
+/// reader has waited for it for ten seconds.
+pub type Download = Shared<BoxFuture<'static, Outcome>>;
+type Outcome = Result<(), DownloadError>;
+
+/// What the cache needs from its node.
+#[async_trait]
+pub trait Host: Runtime {
+    /// The monotonic time since any fixed start.
+    fn now(&self) -> Duration;
+
+    fn limits(&self) -> Limits;
+
+    fn stores(&self) -> Lineage;
+
+    /// Waits for memory. Dropping the result releases it.
+    async fn reserve(&self, bytes: usize) -> Box<dyn Send>;
+}
+
+#[derive(Debug)]
+pub struct Cache {
+    disk: Arc<dyn Disk>,
+    state: Mutex<State>,
+    signal: Arc<Signal>,
+}
+
+/// The counters begin at the start of the node.
+#[derive(Clone, Debug, Default)]
+pub struct CacheStats {
+    /// The reads of cached objects.
+    pub hits: u64,
+    /// The objects that were neither cached nor expected when a reader needed them.
+    pub misses: u64,
+    pub downloaded_bytes: u64,
+    pub failures: u64,
+    /// The requests that have found their queue full.
+    pub rejections: u64,
+    pub cached_bytes: u64,
+    /// The requests that wait for their turn, for room, or for the quota.
+    pub queued: usize,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    policy: Policy,
+    slots: BTreeMap<Key, Slot>,
+    bad: BTreeMap<Key, DownloadError>,
+    stats: CacheStats,
+    /// Whether the last download has found the store unavailable.
+    is_failing: bool,
+    is_stopped: bool,
+}
+
+#[derive(Debug)]
+struct Slot {
+    /// The log of the last reader. A replica may be replaced while its objects are cached.
+    log: Attached,
+    content: Content,
+}
+
+#[derive(Debug)]
+enum Content {
+    /// With the time since which no reader has waited.
+    Awaited(Promise, Option<Duration>),
+    Cached(Arc<Downloaded>),
+    /// With the time of the failure.
+    Failed(DownloadError, Duration),
+}
+
+impl Cache {
+    /// Removes the cache files of an earlier run. Blocks on the disk.
+    pub fn new(disk: Arc<dyn Disk>) -> Self {
+        if let Err(error) = disk.remove_dir(CACHE_DIR.as_ref()) {
+            tracing::warn!(%error, "cannot remove the cache files of the last run");
+        }
+        Self { disk, state: Mutex::default(), signal: Arc::default() }
+    }
+
+    /// Requests the object at the offset of a `ReadError::Remote` from this view. It does no I/O.
+    pub fn download(
+        &self,
+        partition: PartitionKey,
+        view: &ReadView,
+        offset: Offset,
+        user: &str,
+    ) -> Download {
+        let done = |outcome: Outcome| ready(outcome).boxed().shared();
+        // In a newer view than that of the read, the segment may be deleted or lost.
+        let Some(segment) = view.remote.find(offset).filter(|it| !it.is_lost) else {
+            return done(Ok(()));
+        };
+        let (key, state) = ((partition, segment), &mut *self.state.lock());
+        if state.is_stopped {
+            return done(Err(stopped()));
+        }
+        let is_needed =
+            state.slots.get(&key).is_none_or(|it| matches!(it.content, Content::Awaited(..)));
+        let queued = state.policy.queued();
+        if is_needed && !state.policy.request(key, user) {
+            state.stats.rejections += 1;
+            return done(Err(DownloadError::Busy));
+        }
+        if state.policy.queued() > queued {
+            self.signal.wake_by_ref();
+        }
+        state.stats.misses += u64::from(!state.slots.contains_key(&key));
+        let slot = state.slots.entry(key).or_insert_with(|| Slot::new(view.remote.attached()));
+        slot.log = view.remote.attached();
+        match &mut slot.content {
+            Content::Awaited(promise, abandoned_at) => {
+                *abandoned_at = None;
+                promise.download.clone()
+            }
+            Content::Cached(object) => {
+                slot.log.insert(segment, object);
+                done(Ok(()))
+            }
+            Content::Failed(error, _) => done(Err(error.clone())),
+        }
+    }
+
+    pub fn stats(&self) -> CacheStats {
+        let state = self.state.lock();
+        let cached = state.slots.iter().filter(|(_, it)| matches!(it.content, Content::Cached(_)));
+        let cached_bytes = cached.map(|(key, _)| u64::from(key.1.bytes)).sum();
+        CacheStats { cached_bytes, queued: state.policy.queued(), ..state.stats }
+    }
+
+    /// The objects that were missing or corrupt at their last download. It forgets those that the current
+    /// view of their partition does not need.
+    pub fn bad_objects(
+        &self,
+        view_of: &dyn Fn(PartitionKey) -> Option<ReadView>,
+    ) -> Vec<(PartitionKey, RemoteSegment, DownloadError)> {
+        let (all, mut needed) = (self.state.lock().bad.clone(), Vec::new());
+        for ((partition, segment), error) in all {
+            let last = Offset(segment.end_offset.0 - 1);
+            if view_of(partition).and_then(|view| view.remote.find(last)) == Some(segment) {
+                needed.push((partition, segment, error));
+            } else {
+                self.state.lock().bad.remove(&(partition, segment));
+            }
+        }
+        needed
+    }
+
+    /// Runs the downloads, and never returns. Dropping the future [stops](Self::stop) the cache.
+    pub async fn run(&self, host: &dyn Host) {
+        struct Running<'a>(&'a Cache);
+        impl Drop for Running<'_> {
+            fn drop(&mut self) {
+                self.0.stop();
+            }
+        }
+        let (_running, mut downloads, mut files) = (Running(self), FuturesUnordered::new(), 0);
+        loop {
+            let mut limits = host.limits();
+            if self.disk.is_tight() {
+                limits.bytes = limits.bytes.min(TIGHT_BYTES);
+            }
+            let (started, evicted) = self.state.lock().step(limits, host.now());
+            if !evicted.is_empty() {
+                host.unblock(Box::new(move || drop(evicted))).await;
+            }
+            for key in started {
+                files += 1;
+                downloads.push(async move { (key, self.load(host, key, files).await) }.boxed());
+            }
+            let is_empty = self.state.lock().slots.is_empty();
+            let mut tick = (!is_empty).then(|| host.sleep(TICK));
+            let event = poll_fn(|cx| {
+                self.signal.waker.register(cx.waker());
+                if let Poll::Ready(Some(loaded)) = downloads.poll_next_unpin(cx) {
+                    return Poll::Ready(Some(loaded));
+                }
+                let is_due = self.signal.is_raised.swap(false, Ordering::AcqRel)
+                    || tick.as_mut().is_some_and(|it| it.poll_unpin(cx).is_ready());
+                if is_due { Poll::Ready(None) } else { Poll::Pending }
+            });
+            if let Some((key, result)) = event.await {
+                self.state.lock().on_loaded(key, result, host.now());
+            }
+        }
+    }
+
+    /// Evicts all objects, and fails all current and future downloads.
+    pub fn stop(&self) {
+        let mut state = self.state.lock();
+        state.is_stopped = true;
+        let _slots = std::mem::take(&mut state.slots);
+        drop(state);
+    }
+
+    async fn load(
+        &self,
+        host: &dyn Host,
+        key: Key,
+        file: u64,
+    ) -> Result<Downloaded, DownloadError> {
+        let (partition, segment) = key;
+        let memory = host.reserve(segment.bytes as usize).await;
+        let data = fetch(&host.stores(), partition, &segment).await?;
+        let data = Bytes::from_owner(Reserved { data, _memory: memory });
+        let (disk, waker) = (self.disk.clone(), Waker::from(self.signal.clone()));
+        let opened =
+            unblock(host, move || Downloaded::open(&segment, data, &disk, file, waker)).await;
+        let opened = opened.map_err(|error| DownloadError::Unavailable(error.to_string()))?;
+        let name = names::segment(partition, &segment);
+        opened.map_err(|error| DownloadError::Corrupt(name, error.to_string()))
+    }
+}
+
+impl State {
+    /// Returns the downloads to start, and the slots to drop on a thread that may block.
+    fn step(&mut self, limits: Limits, now: Duration) -> (Vec<Key>, Vec<Slot>) {
+        let (mut started, mut ended, mut ahead) = (Vec::new(), Vec::new(), Vec::new());
+        for (key, Slot { log, content }) in &mut self.slots {
+            let is_over = match content {
+                Content::Awaited(promise, abandoned_at) => {
+                    if promise.download.strong_count() > Some(1) || self.policy.is_started(key) {
+                        *abandoned_at = None;
+                    }
+                    now >= *abandoned_at.get_or_insert(now) + PINNED
+                }
+                Content::Cached(object) => {
+                    let usage = object.take_usage();
+                    self.stats.hits += usage.reads;
+                    if usage.reads > 0 {
+                        self.policy.on_read(key, usage.is_finished, now);
+                    }
+                    ahead
+                        .extend(usage.ahead.into_iter().map(|it| ((key.0, it), *key, log.clone())));
+                    object.failure().is_some()
+                }
+                Content::Failed(_, at) => now >= *at + RETRY_PAUSE,
+            };
+            if is_over {
+                self.policy.remove(key);
+                ended.push(*key);
+            }
+        }
+        for (key, current, log) in ahead {
+            if let Entry::Vacant(slot) = self.slots.entry(key)
+                && self.policy.request_ahead(key, &current)
+            {
+                slot.insert(Slot::new(log));
+            }
+        }
+        while let Some(step) = self.policy.step(limits, now) {
+            match step {
+                Step::Start(key) => started.push(key),
+                Step::Evict(key) => ended.push(key),
+            }
+        }
+        (started, ended.into_iter().filter_map(|key| self.evict(key, now)).collect())
+    }
+
+    fn evict(&mut self, key: Key, now: Duration) -> Option<Slot> {
+        let slot = self.slots.remove(&key)?;
+        slot.log.remove(&key.1);
+        if let Content::Cached(object) = &slot.content
+            && let Some(error) = object.failure()
+        {
+            tracing::warn!(error, "a remote segment must be downloaded again");
+            let content = Content::Failed(DownloadError::Unavailable(error.to_owned()), now);
+            self.slots.insert(key, Slot { log: slot.log.clone(), content });
+        }
+        Some(slot)
+    }
+
+    fn on_loaded(&mut self, key: Key, result: Result<Downloaded, DownloadError>, now: Duration) {
+        let outcome = result.as_ref().map(|_| ()).map_err(DownloadError::clone);
+        self.report(key, &outcome);
+        let Some(slot) = self.slots.get_mut(&key) else { return };
+        let content = match result.map(Arc::new) {
+            Ok(object) => {
+                self.stats.downloaded_bytes += u64::from(key.1.bytes);
+                self.policy.on_cached(&key, object.is_in_memory(), now);
+                slot.log.insert(key.1, &object);
+                Content::Cached(object)
+            }
+            Err(error) => {
+                self.stats.failures += 1;
+                self.policy.remove(&key);
+                Content::Failed(error, now)
+            }
+        };
+        if let Content::Awaited(promise, _) = std::mem::replace(&mut slot.content, content) {
+            promise.complete(outcome);
+        }
+    }
+
+    /// Updates the list of bad objects, and logs each new problem.
+    fn report(&mut self, key: Key, outcome: &Outcome) {
+        let was_failing = std::mem::take(&mut self.is_failing);
+        match outcome {
+            Ok(()) => _ = self.bad.remove(&key),
+            Err(error @ (DownloadError::Missing(_) | DownloadError::Corrupt(..))) => {
+                if self.bad.insert(key, error.clone()).is_none() {
+                    tracing::error!(%error, "cannot read a remote segment");
+                }
+                if self.bad.len() > BAD_OBJECTS_MAX {
+                    self.bad.pop_last();
+                }
+            }
+            Err(error) => {
+                self.is_failing = true;
+                if !was_failing {
+                    tracing::warn!(%error, "cannot download a remote segment");
+                }
+            }
+        }
+    }
+}
+
+impl Slot {
+    fn new(log: Attached) -> Self {
+        let cell = Arc::new((OnceLock::<Outcome>::new(), AtomicWaker::new()));
+        let polled = cell.clone();
+        let download = poll_fn(move |cx| {
+            polled.1.register(cx.waker());
+            polled.0.get().cloned().map_or(Poll::Pending, Poll::Ready)
+        });
+        let promise = Promise { cell, download: download.boxed().shared() };
+        Self { log, content: Content::Awaited(promise, None) }
+    }
+}
+
+/// Completes a [`Download`], at the latest when it is dropped.
+#[derive(Debug)]
+struct Promise {
+    cell: Arc<(OnceLock<Outcome>, AtomicWaker)>,
+    download: Download,
+}
+
+impl Promise {
+    fn complete(&self, outcome: Outcome) {
+        self.cell.0.get_or_init(|| outcome);
+        self.cell.1.wake();
+    }
+}
+
+impl Drop for Promise {
+    fn drop(&mut self) {
+        self.complete(Err(stopped()));
+    }
+}
+
+fn stopped() -> DownloadError {
+    DownloadError::Unavailable("the downloads of this node have stopped".to_owned())
+}
+
+/// Wakes [`Cache::run`].
+#[derive(Debug, Default)]
+struct Signal {
+    is_raised: AtomicBool,
+    waker: AtomicWaker,
+}
+
+impl Wake for Signal {
+    fn wake(self: Arc<Self>) {
+        self.is_raised.store(true, Ordering::Release);
+        self.waker.wake();
+    }
+}
+
+/// The memory of an object stays reserved until the last slice of it is dropped.
+struct Reserved {
+    data: Bytes,
+    _memory: Box<dyn Send>,
+}
+
+impl AsRef<[u8]> for Reserved {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}

@@ -1,0 +1,271 @@
+//! Decides which object is downloaded next, and which one is evicted for it.
+//!
+//! An object is *pinned* until it was read to its end, or was not read for [`PINNED`]. Other downloads wait
+//! for room, so a Fetch of many partitions cannot evict its own objects. Users take turns. A pinned object is
+//! evicted only for a user who then still has no more than its owner, so no user can keep the whole cache.
+//!
+//! **Invariant:** a download starts only if it fits into the limits, or if it is the only object.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use vltava_storage::remote_index::RemoteSegment;
+
+use crate::pack::PartitionKey;
+
+pub(super) const PINNED: Duration = Duration::from_secs(10);
+/// No object stays longer. That bounds how long deleted records or a damaged file can be in the cache.
+const AGE_MAX: Duration = Duration::from_mins(15);
+const DOWNLOADS_MAX: usize = 8;
+/// Read-ahead leaves this many downloads to readers that wait.
+const DOWNLOADS_RESERVED: usize = 2;
+/// Small objects count as larger ones, so that the cache has at most this many.
+const OBJECTS_MAX: u64 = 2048;
+/// The most waiting downloads of one user, and of read-ahead.
+const QUEUE_MAX: usize = 2048;
+/// With this many waiting downloads, only a user without any may add one.
+const ALL_QUEUES_MAX: usize = 8 * QUEUE_MAX;
+
+pub(super) type Key = (PartitionKey, RemoteSegment);
+
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The size of all objects, including those that are being downloaded.
+    pub bytes: u64,
+    /// The size of the downloads, and of the objects for which the disk had no space.
+    pub memory_bytes: u64,
+    pub bytes_per_second: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Step {
+    Start(Key),
+    Evict(Key),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Policy {
+    objects: BTreeMap<Key, Object>,
+    /// The users in the order of their turns, with the numbers of their requests. No queue is empty.
+    queues: VecDeque<(Arc<str>, BTreeMap<Key, u64>)>,
+    ahead: VecDeque<(Arc<str>, Key)>,
+    requests: u64,
+    /// The downloaded bytes that the quota had not covered at `paid_at`.
+    debt: f64,
+    paid_at: Duration,
+}
+
+#[derive(Debug)]
+struct Object {
+    user: Arc<str>,
+    /// It is `None` during the download.
+    cached_at: Option<Duration>,
+    used_at: Duration,
+    need: Need,
+    is_in_memory: bool,
+}
+
+/// In the order of eviction.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Need {
+    Finished,
+    Idle,
+    /// It was read ahead, and no reader has reached it yet.
+    Ahead,
+    Pinned,
+}
+
+impl Policy {
+    /// Notes that `user` waits for an object. Returns `false` if the queue is full.
+    pub(super) fn request(&mut self, key: Key, user: &str) -> bool {
+        if let Some(object) = self.objects.get_mut(&key) {
+            object.need = Need::Pinned;
+            return true;
+        }
+        let is_full = self.queued() >= ALL_QUEUES_MAX;
+        self.requests += 1;
+        match self.queues.iter_mut().find(|(name, _)| **name == *user) {
+            Some((_, queue)) if queue.contains_key(&key) => {}
+            Some((_, queue)) if is_full || queue.len() >= QUEUE_MAX => return false,
+            Some((_, queue)) => _ = queue.insert(key, self.requests),
+            None => self.queues.push_back((user.into(), [(key, self.requests)].into())),
+        }
+        true
+    }
+
+    /// Like [`Self::request`], for an unknown object that the reader of `current` will need.
+    pub(super) fn request_ahead(&mut self, key: Key, current: &Key) -> bool {
+        let current = self.objects.get(current).filter(|_| self.ahead.len() < QUEUE_MAX);
+        self.ahead.extend(current.map(|it| (it.user.clone(), key)));
+        current.is_some()
+    }
+
+    pub(super) fn on_cached(&mut self, key: &Key, is_in_memory: bool, now: Duration) {
+        if let Some(object) = self.objects.get_mut(key) {
+            (object.cached_at, object.used_at, object.is_in_memory) =
+                (Some(now), now, is_in_memory);
+        }
+    }
+
+    pub(super) fn on_read(&mut self, key: &Key, is_finished: bool, now: Duration) {
+        if let Some(object) = self.objects.get_mut(key) {
+            object.need = if is_finished { Need::Finished } else { Need::Pinned };
+            object.used_at = now;
+        }
+    }
+
+    pub(super) fn is_started(&self, key: &Key) -> bool {
+        self.objects.contains_key(key)
+    }
+
+    /// The number of requests whose downloads have not started.
+    pub(super) fn queued(&self) -> usize {
+        self.queues.iter().map(|(_, queue)| queue.len()).sum()
+    }
+
+    /// Forgets an object, or the requests for it.
+    pub(super) fn remove(&mut self, key: &Key) {
+        self.objects.remove(key);
+        self.ahead.retain(|(_, other)| other != key);
+        self.queues.retain_mut(|(_, queue)| {
+            queue.remove(key);
+            !queue.is_empty()
+        });
+    }
+
+    /// Takes the next step, which the caller must execute. Call this until there is none.
+    pub(super) fn step(&mut self, limits: Limits, now: Duration) -> Option<Step> {
+        let (rate, elapsed) = (limits.bytes_per_second as f64, now.saturating_sub(self.paid_at));
+        (self.debt, self.paid_at) = ((self.debt - rate * elapsed.as_secs_f64()).max(0.0), now);
+        let load = Load::of(&self.objects, limits, now);
+        let surplus = load.victim(|_, object| {
+            object.cached_at.is_some_and(|at| now >= at + AGE_MAX)
+                || (object.is_in_memory && now >= object.used_at + PINNED)
+                || (load.bytes > limits.bytes && object.need(now) < Need::Pinned)
+        });
+        if let Some(key) = surplus {
+            self.remove(&key);
+            return Some(Step::Evict(key));
+        }
+        if self.debt >= rate || load.downloads >= DOWNLOADS_MAX {
+            return None;
+        }
+        let (step, user) = self.choose(&load)?;
+        let turn = self.queues.iter().position(|(name, _)| *name == user);
+        let queue = turn.and_then(|at| self.queues.remove(at));
+        match step {
+            Step::Start(key) => {
+                let need = if queue.is_some() { Need::Pinned } else { Need::Ahead };
+                self.queues.extend(queue);
+                self.remove(&key);
+                self.debt += f64::from(key.1.bytes);
+                let object =
+                    Object { user, cached_at: None, used_at: now, need, is_in_memory: true };
+                self.objects.insert(key, object);
+            }
+            Step::Evict(key) => {
+                self.remove(&key);
+                // No other user may take the room that was made for this one.
+                if let Some(queue) = queue {
+                    self.queues.push_front(queue);
+                }
+            }
+        }
+        Some(step)
+    }
+
+    /// The step for the first user who can take one.
+    fn choose(&self, load: &Load<'_>) -> Option<(Step, Arc<str>)> {
+        if self.queues.is_empty() && load.downloads < DOWNLOADS_MAX - DOWNLOADS_RESERVED {
+            let (user, key) = self.ahead.front()?;
+            let step = load.make_room(*key, |_, it| it.need(load.now) < Need::Ahead);
+            return Some((step?, user.clone()));
+        }
+        // Only a user who has less may overtake another one, or small objects would starve large ones.
+        let mut least_waiting = u64::MAX;
+        for (user, queue) in &self.queues {
+            let pinned = load.pinned_by(user);
+            if pinned >= least_waiting {
+                continue;
+            }
+            let (key, _) = queue.iter().min_by_key(|(_, number)| **number)?;
+            let step = load.make_room(*key, |other, it| {
+                it.need(load.now) < Need::Pinned
+                    || pinned + load.weight(key) + load.weight(other) <= load.pinned_by(&it.user)
+            });
+            if let Some(step) = step {
+                return Some((step, user.clone()));
+            }
+            least_waiting = pinned;
+        }
+        None
+    }
+}
+
+impl Object {
+    fn need(&self, now: Duration) -> Need {
+        let is_idle = self.cached_at.is_some() && now >= self.used_at + PINNED;
+        if self.need == Need::Pinned && is_idle { Need::Idle } else { self.need }
+    }
+}
+
+/// What the objects occupy at one moment.
+struct Load<'a> {
+    objects: &'a BTreeMap<Key, Object>,
+    limits: Limits,
+    now: Duration,
+    bytes: u64,
+    memory_bytes: u64,
+    downloads: usize,
+    pinned: BTreeMap<&'a str, u64>,
+}
+
+impl<'a> Load<'a> {
+    fn of(objects: &'a BTreeMap<Key, Object>, limits: Limits, now: Duration) -> Self {
+        let pinned = BTreeMap::new();
+        let mut load =
+            Self { objects, limits, now, bytes: 0, memory_bytes: 0, downloads: 0, pinned };
+        for (key, object) in objects {
+            let weight = load.weight(key);
+            load.bytes += weight;
+            load.downloads += usize::from(object.cached_at.is_none());
+            if object.is_in_memory {
+                load.memory_bytes += u64::from(key.1.bytes);
+            }
+            if object.need(now) == Need::Pinned {
+                *load.pinned.entry(&*object.user).or_default() += weight;
+            }
+        }
+        load
+    }
+
+    fn weight(&self, key: &Key) -> u64 {
+        u64::from(key.1.bytes).max(self.limits.bytes / OBJECTS_MAX)
+    }
+
+    fn pinned_by(&self, user: &str) -> u64 {
+        self.pinned.get(user).copied().unwrap_or(0)
+    }
+
+    /// Starts a download if it fits, and otherwise evicts an object for it.
+    fn make_room(&self, key: Key, may_evict: impl Fn(&Key, &Object) -> bool) -> Option<Step> {
+        let fits = |used: u64, more: u64, limit: u64| used == 0 || used + more <= limit;
+        let has_memory = fits(self.memory_bytes, key.1.bytes.into(), self.limits.memory_bytes);
+        if has_memory && fits(self.bytes, self.weight(&key), self.limits.bytes) {
+            return Some(Step::Start(key));
+        }
+        self.victim(|other, it| (has_memory || it.is_in_memory) && may_evict(other, it))
+            .map(Step::Evict)
+    }
+
+    /// The cached object that is needed least, among those that may be evicted.
+    fn victim(&self, may_evict: impl Fn(&Key, &Object) -> bool) -> Option<Key> {
+        let cached = self.objects.iter().filter(|(_, it)| it.cached_at.is_some());
+        let candidates = cached.filter(|&(key, it)| may_evict(key, it));
+        candidates.min_by_key(|(_, it)| (it.need(self.now), it.used_at)).map(|(key, _)| *key)
+    }
+}
+
+#[cfg(test)]
+mod tests;

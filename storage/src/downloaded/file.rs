@@ -1,0 +1,129 @@
+//! The read-only file of a downloaded object. It is removed when its last slice is dropped.
+
+use std::fmt::Display;
+use std::io::{self, ErrorKind, IoSlice};
+use std::ops::Range;
+use std::os::fd::BorrowedFd;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+
+use crate::disk::{Disk, DiskFile, check_slice, send_slice};
+use crate::paths::CACHE_DIR;
+
+/// An object is written only if this many would fit, so that concurrent downloads do not fill the disk.
+const FREE_OBJECTS_MIN: u64 = 16;
+
+#[derive(Debug)]
+pub(super) struct CacheFile {
+    content: Content,
+    bytes: u64,
+    /// The first error of a read.
+    pub(super) failure: OnceLock<String>,
+}
+
+#[derive(Debug)]
+enum Content {
+    File(Arc<dyn DiskFile>, Arc<dyn Disk>, PathBuf),
+    Memory(Bytes),
+}
+
+impl CacheFile {
+    pub(super) fn in_memory(data: &Bytes) -> Self {
+        let (content, bytes) = (Content::Memory(data.clone()), data.len() as u64);
+        Self { content, bytes, failure: OnceLock::new() }
+    }
+
+    /// Keeps the data in memory if the disk is nearly full, or the write fails.
+    pub(super) fn write(disk: &Arc<dyn Disk>, path: &Path, data: &Bytes) -> Self {
+        let bytes = data.len() as u64;
+        if disk.is_short() || disk.free_bytes() < FREE_OBJECTS_MIN * bytes {
+            return Self::in_memory(data);
+        }
+        let written = disk.create_dir(Path::new(CACHE_DIR)).and_then(|()| {
+            let file = disk.create(path, bytes)?;
+            let content = Content::File(file.clone(), disk.clone(), path.to_owned());
+            let created = Self { content, bytes, failure: OnceLock::new() };
+            file.write_at(0, &[IoSlice::new(data)])?;
+            // Gigabytes of dirty pages would delay the syncs of producers.
+            file.start_write_back(0..bytes);
+            Ok(created)
+        });
+        written.unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot write a cache file, so its object stays in memory");
+            Self::in_memory(data)
+        })
+    }
+
+    pub(super) fn is_in_memory(&self) -> bool {
+        matches!(self.content, Content::Memory(_))
+    }
+
+    /// Notes an error. The result has another kind, so that it means neither damage nor a deleted segment.
+    pub(super) fn fail(&self, error: &dyn Display) -> io::Error {
+        let describe = || format!("cannot read the cache file of a remote segment: {error}");
+        io::Error::other(self.failure.get_or_init(describe).clone())
+    }
+}
+
+impl DiskFile for CacheFile {
+    fn write_at(&self, _: u64, _: &[IoSlice<'_>]) -> io::Result<()> {
+        Err(ErrorKind::Unsupported.into())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Err(ErrorKind::Unsupported.into())
+    }
+
+    fn start_write_back(&self, _: Range<u64>) {}
+
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.bytes)
+    }
+
+    fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        match &self.content {
+            Content::File(file, ..) => file.read_at(position, buffer).map_err(|it| self.fail(&it)),
+            Content::Memory(data) => {
+                io::Read::read(&mut data.get(position as usize..).unwrap_or_default(), buffer)
+            }
+        }
+    }
+
+    fn slice(&self, range: Range<u64>) -> io::Result<Bytes> {
+        check_slice(&range, self.bytes, self.bytes)?;
+        match &self.content {
+            Content::File(file, ..) => file.slice(range).map_err(|it| self.fail(&it)),
+            Content::Memory(data) => Ok(data.slice(range.start as usize..range.end as usize)),
+        }
+    }
+
+    /// The errors are unchanged, because they may be those of the socket.
+    fn send(&self, range: Range<u64>, socket: BorrowedFd<'_>) -> io::Result<usize> {
+        match &self.content {
+            Content::File(file, ..) => file.send(range, socket),
+            Content::Memory(_) => send_slice(self, range, socket),
+        }
+    }
+
+    fn is_cached(&self, range: Range<u64>) -> bool {
+        let Content::File(file, ..) = &self.content else { return true };
+        file.is_cached(range)
+    }
+
+    fn populate(&self, range: Range<u64>) -> io::Result<()> {
+        let Content::File(file, ..) = &self.content else { return Ok(()) };
+        file.populate(range).map_err(|it| self.fail(&it))
+    }
+}
+
+impl Drop for CacheFile {
+    fn drop(&mut self) {
+        if let Content::File(_, disk, path) = &self.content
+            && let Err(error) = disk.remove(path)
+        {
+            tracing::warn!(%error, path = %path.display(), "cannot remove a cache file");
+        }
+    }
+}
