@@ -99,6 +99,7 @@ struct State {
     fault: Option<Fault>,
     hanging: Vec<TcpStream>,
     puts: Vec<String>,
+    downloads: usize,
 }
 
 impl Proxy {
@@ -129,6 +130,11 @@ impl Proxy {
     pub fn take_puts(&self) -> Vec<String> {
         std::mem::take(&mut self.state.lock().puts)
     }
+
+    /// The number of GET requests for remote segments that it has forwarded since the last change.
+    pub fn downloads(&self) -> usize {
+        self.state.lock().downloads
+    }
 }
 
 fn forward(mut client: &TcpStream, address: &str, state: &Mutex<State>) -> io::Result<()> {
@@ -143,6 +149,7 @@ fn forward(mut client: &TcpStream, address: &str, state: &Mutex<State>) -> io::R
             return Ok(());
         }
         _ if line.starts_with("PUT ") => state.puts.push(line.clone()),
+        _ if line.starts_with("GET ") && line.contains("/data/") => state.downloads += 1,
         _ => {}
     }
     drop(state);

@@ -24,6 +24,7 @@ mod security;
 mod share_groups;
 mod sql;
 mod statements;
+mod tiering;
 mod tools;
 mod transactions;
 mod validation;
@@ -75,6 +76,7 @@ pub(crate) fn main() -> ExitCode {
     share_groups::add(&mut suite);
     sql::add(&mut suite);
     statements::add(&mut suite);
+    tiering::add(&mut suite);
     tools::add(&mut suite);
     transactions::add(&mut suite);
     validation::add(&mut suite);

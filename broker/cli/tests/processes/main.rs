@@ -185,6 +185,30 @@ fn new_broker_restores_records_and_offsets_from_a_directory() {
     });
 }
 
+#[test]
+fn consumer_reads_records_that_are_only_in_a_directory() {
+    const EARLIEST_LOCAL: i64 = -4;
+    with_logs(|| {
+        let store = paths::fresh("store")?;
+        let broker =
+            Broker::start(options().set("store.url", &store.path().display().to_string()))?;
+        let (mut client, config) =
+            (RawClient::connect(broker.bootstrap())?, config(broker.bootstrap()));
+        let settings = [("remote.storage.enable", "true"), ("local.retention.ms", "1")];
+        let topic = requests::create_topic(&mut client, "topic", 1, &settings)?;
+        let mut writer = Writer::new(&config, &topic)?;
+        writer.write(0, &["remote"])?;
+        eventually("the record is deleted from the disk", || {
+            let version = requests::LIST_OFFSETS_VERSION;
+            Ok(requests::list_offsets(&mut client, version, &topic, EARLIEST_LOCAL)?.offset == 1)
+        })?;
+        // The next small object is due only after an hour.
+        writer.write(0, &["local"])?;
+        assert_eq!(read(&config, &topic, 2)?, ["remote", "local"]);
+        Ok(())
+    });
+}
+
 /// Runs a test. If it fails, the message ends with the logs of its brokers.
 fn with_logs(test: impl FnOnce() -> Tested) {
     if let Err(failed) = report::capture(test) {

@@ -21,6 +21,8 @@ mod s3;
 
 /// A restore skips at least this many offsets.
 pub(super) const OFFSETS_SKIPPED: i64 = 1_000_000_000;
+/// A part of the error for a store that is down.
+pub(super) const UNREACHABLE: &str = "network connection";
 /// A busy machine cannot keep the default.
 const FREEZE_MS_MAX: i64 = 10_000;
 
@@ -31,14 +33,14 @@ pub(super) fn add(suite: &mut Suite) {
 }
 
 /// Runs commands for one cluster and one store.
-pub(super) struct Cli {
+pub(crate) struct Cli {
     pub(super) bootstrap: String,
     /// Replaces the word `URL` in a command.
     pub(super) url: String,
 }
 
 impl Cli {
-    fn command(&self, line: &str) -> Command {
+    pub(super) fn command(&self, line: &str) -> Command {
         let mut command = vltava();
         command.args(line.split(' ').map(|it| if it == "URL" { self.url.as_str() } else { it }));
         command.env("VLTAVA_BOOTSTRAP", &self.bootstrap).envs(CREDENTIALS);
@@ -53,7 +55,7 @@ impl Cli {
     }
 
     /// Runs a command that must fail, and print `cause`.
-    fn fail(&self, line: &str, cause: &str) -> Tested {
+    pub(super) fn fail(&self, line: &str, cause: &str) -> Tested {
         expect_failure(&mut self.command(line), cause)
     }
 
@@ -67,7 +69,7 @@ impl Cli {
     }
 
     /// Whether `doctor` has a finding that contains `text`.
-    fn has_finding(&self, text: &str) -> Tested<bool> {
+    pub(super) fn has_finding(&self, text: &str) -> Tested<bool> {
         let output = execute(&mut self.command("doctor --json"))?;
         let overview: Value = serde_json::from_str(&output.stdout).map_err(|_| &output.stderr)?;
         Ok(overview["findings"].to_string().contains(text))
@@ -116,7 +118,7 @@ fn start(nodes: usize, url: &str) -> Tested<(Cluster, Cli)> {
     start_with(nodes, url, |options| options)
 }
 
-fn start_with(
+pub(super) fn start_with(
     nodes: usize,
     url: &str,
     set: impl Fn(BrokerOptions) -> BrokerOptions,
@@ -141,7 +143,7 @@ pub(super) fn directory() -> Tested<(TempDir, String)> {
 }
 
 /// The contents of the files in a store whose paths have this component, such as `packs`.
-fn objects(dir: &Path, component: &str) -> Tested<BTreeMap<PathBuf, Vec<u8>>> {
+pub(super) fn objects(dir: &Path, component: &str) -> Tested<BTreeMap<PathBuf, Vec<u8>>> {
     let (mut found, mut pending) = (BTreeMap::new(), vec![dir.to_owned()]);
     while let Some(path) = pending.pop() {
         if path.is_dir() {
@@ -156,6 +158,6 @@ fn objects(dir: &Path, component: &str) -> Tested<BTreeMap<PathBuf, Vec<u8>>> {
     Ok(found)
 }
 
-fn file_name(path: &Path) -> Tested<String> {
+pub(super) fn file_name(path: &Path) -> Tested<String> {
     Ok(path.file_name().ok_or("the path has no file name")?.to_string_lossy().into_owned())
 }

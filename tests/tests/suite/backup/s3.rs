@@ -9,7 +9,7 @@ use vltava_tests::harness::{
     BrokerOptions, Cluster, Need, Shared, Suite, Tested, eventually, good_client,
 };
 
-use super::{CREDENTIALS, Cli, FREEZE_MS_MAX, SECRET_KEY, expect_failure, start_with};
+use super::{CREDENTIALS, Cli, FREEZE_MS_MAX, SECRET_KEY, UNREACHABLE, expect_failure, start_with};
 
 #[allow(clippy::unwrap_used, reason = "it is a part of the node's unit tests")]
 #[path = "../../../../broker/node/src/store/tests/conformance.rs"]
@@ -17,7 +17,6 @@ mod conformance;
 
 /// No server listens here.
 const NOWHERE: &str = "http://127.0.0.1:1";
-const UNREACHABLE: &str = "network connection";
 
 pub(super) fn add(suite: &mut Suite) {
     let (server, needs) = (Shared::new(4, Server::start), Need::s3());

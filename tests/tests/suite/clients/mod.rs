@@ -16,7 +16,7 @@ mod fixtures;
 mod group;
 
 pub(super) mod library;
-mod member;
+pub(super) mod member;
 mod migration;
 pub(super) mod rust_client;
 mod schemas;

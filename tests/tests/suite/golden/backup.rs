@@ -21,10 +21,14 @@ use super::{
 };
 use crate::suite::BINARY;
 use crate::suite::backup::{Cli, OFFSETS_SKIPPED, directory, point_id, with_store};
+use crate::suite::tiering::topic::{EARLIEST_LOCAL, Topic};
 
 const RELEASE: &str = "1.0";
 /// The first cluster version with backups.
 const FIRST_VERSION: u16 = 6;
+/// A tiered topic, which gets this many records before each point. The last three of them are local.
+const TIERED: &str = "tiered";
+const TIERED_RECORDS: i64 = 30;
 
 pub(super) fn add(suite: &mut Suite) {
     for (case, archive, nodes) in
@@ -66,11 +70,26 @@ fn back_up((name, nodes): Archive) -> Tested<(TempDir, Clients)> {
     let (site, cli) = start(dir.path(), nodes, &url, clients.time_ms)?;
     listing::expect(&site, &read_listing("written.txt")?)?;
     site.run_until_success("cluster finalize")?;
+    let tiered = Topic::create(&cli, TIERED, 1)?;
+    extend_tiers(tiered, TIERED_RECORDS)?;
     cli.back_up()?;
     second_half(&site, &clients)?;
     listing::expect(&site, &read_listing("continued.txt")?)?;
+    extend_tiers(tiered, 2 * TIERED_RECORDS)?;
     cli.back_up()?;
     Ok((store, clients))
+}
+
+fn extend_tiers(topic: Topic<'_>, end: i64) -> Tested {
+    topic.write(0, end - TIERED_RECORDS..end - 3)?;
+    topic.offload()?;
+    topic.write(0, end - 3..end)
+}
+
+fn check_tiers(cli: &Cli, end: i64) -> Tested {
+    let topic = Topic { cli, name: TIERED };
+    assert!(topic.offset(EARLIEST_LOCAL)? > 0, "the first records are only remote");
+    topic.expect_records(0..end)
 }
 
 /// Restores the newer point on one node. Then restores the older one on `nodes`, and does the second half of
@@ -83,12 +102,14 @@ fn check_store(store: &Path, clients: &Clients, nodes: usize) -> Tested {
         (restored_listing("written.txt")?, restored_listing("continued.txt")?);
 
     let dir = paths::fresh("restored")?;
-    let (site, _) = restore(dir.path(), 1, &url, &verified["points"][1])?;
+    let (site, cli) = restore(dir.path(), 1, &url, &verified["points"][1])?;
     listing::expect(&site, &continued)?;
+    check_tiers(&cli, 2 * TIERED_RECORDS)?;
     drop(site);
 
     let dir = paths::fresh("restored")?;
     let (site, cli) = restore(dir.path(), nodes, &url, &verified["points"][0])?;
+    check_tiers(&cli, TIERED_RECORDS)?;
     // The open transaction is aborted, and new records follow the skipped offsets.
     let (marker, next) = (end_offset(&site, "ledger")? - 1, end_offset(&site, "trimmed")?);
     assert!(marker.min(next) > OFFSETS_SKIPPED, "{marker} and {next}");

@@ -1,0 +1,144 @@
+//! What works without downloads, and what readers get if the store or an object fails.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicI32;
+
+use vltava_protocol::ErrorCode;
+use vltava_tests::harness::reader::{Reader, reader_config};
+use vltava_tests::harness::requests::{self, LIST_OFFSETS_VERSION};
+use vltava_tests::harness::s3::{Fault, Proxy, Server};
+use vltava_tests::harness::{Cluster, Need, Shared, Suite, Tested, batch, eventually, http};
+
+use super::topic::{BOUNDARY, EARLIEST, EARLIEST_LOCAL, END, START_MS, Topic, check_records};
+use super::{Site, configure, get};
+use crate::suite::backup::{Cli, UNREACHABLE, start_with};
+
+const UNREADABLE: &str = "RemoteObjectUnreadable";
+
+pub(super) fn add(suite: &mut Suite) {
+    let (server, needs) = (Shared::new(2, Server::start), Need::s3());
+    suite.add_with(&server, records_wait_on_the_disk_during_an_outage).needs(needs).takes(20, 15);
+    suite.add_with(&server, statistics_and_scrubbing_download_nothing).needs(needs).takes(7, 25);
+    suite.add(missing_object_stops_readers_until_it_returns).takes(12, 15);
+    suite.add(corrupt_object_stops_readers_until_its_loss_is_accepted).takes(8, 15);
+}
+
+fn records_wait_on_the_disk_during_an_outage(server: &Server) -> Tested {
+    let (mut cluster, cli, proxy) = start_behind(server, "log.retention.check.interval.ms")?;
+    let topic = Topic::filled(&cli, "orders")?;
+    proxy.set(Some(Fault::Down));
+    topic.start_uploads()?;
+    topic.write(0, END..200)?;
+    eventually("an upload fails", || Ok(cluster.node(1).stderr()?.contains("cannot upload")))?;
+    cluster.node(1).restart()?;
+
+    let reader = follow(topic);
+    topic.expect_storage_error(0)?;
+    for text in ["DownloadsFailing", "UploadsStalled", UNREACHABLE] {
+        eventually(&format!("a finding with {text:?}"), || cli.has_finding(text))?;
+    }
+    topic.write(0, 200..210)?;
+    assert_eq!((topic.offset(EARLIEST)?, topic.offset(EARLIEST_LOCAL)?), (0, BOUNDARY));
+    let local = requests::fetch(&mut topic.leader()?, topic.name, BOUNDARY)?;
+    assert_eq!(batch::split(&local.records.unwrap_or_default())?[0].base_offset, BOUNDARY);
+
+    proxy.set(None);
+    eventually("the uploads continue", || Ok(topic.offset(EARLIEST_LOCAL)? == 210))?;
+    expect_progress(&reader, 0..210)?;
+    eventually("the finding ends", || Ok(!cli.has_finding(UNREACHABLE)?))
+}
+
+fn statistics_and_scrubbing_download_nothing(server: &Server) -> Tested {
+    let (mut cluster, cli, proxy) = start_behind(server, "log.scrub.interval.ms")?;
+    let topic = Topic::filled(&cli, "orders")?;
+    cli.run("group reset-offsets billing --topic orders --to-offset 20 --execute")?;
+    cli.run("group describe billing")?;
+    cli.run("group explain billing")?;
+    assert!(cli.run("topic explain orders")?.contains("in the object store"));
+    for page in ["overview?all=true", "flow", "topics", "topics/orders", "groups/billing"] {
+        get(cluster.node(1).admin(), &format!("/console/api/{page}"))?;
+    }
+    let metrics = cluster.metrics(1)?;
+    let remote = metrics.lines().find_map(|it| it.strip_prefix("vltava_tiering_remote_bytes "));
+    assert!(remote.ok_or("the metric is missing")?.parse::<f64>()? > 15_000.0, "{remote:?}");
+    // The scrubber reaches a newer topic only after it has scanned the tiered one.
+    cli.run("topic create newer")?;
+    cli.run("produce newer --value intact")?;
+    cluster.node(1).damage(b"intact", b"broken")?;
+    eventually("the scrubber finds the damage", || {
+        Ok(cluster.node(1).stderr()?.contains("found damaged records on disk partition=newer-0"))
+    })?;
+    assert_eq!(proxy.downloads(), 0);
+    topic.expect_records(0..END)?;
+    assert_ne!(proxy.downloads(), 0);
+    Ok(())
+}
+
+fn missing_object_stops_readers_until_it_returns() -> Tested {
+    let site = Site::start(1, &[])?;
+    let topic = Topic::filled(&site.cli, "orders")?;
+    let (offsets, path) = site.second_object(topic)?;
+    let aside = site.store.path().join("aside");
+    std::fs::rename(&path, &aside)?;
+    let reader = expect_stop(&site, topic, offsets.start)?;
+    std::fs::rename(&aside, &path)?;
+    expect_progress(&reader, 0..END)?;
+    eventually("the finding ends", || Ok(!site.cli.has_finding(UNREADABLE)?))
+}
+
+fn corrupt_object_stops_readers_until_its_loss_is_accepted() -> Tested {
+    let mut site = Site::start(1, &[])?;
+    let topic = Topic::filled(&site.cli, "orders")?;
+    let (lost, path) = site.second_object(topic)?;
+    let mut content = std::fs::read(&path)?;
+    content[1000] ^= 1;
+    std::fs::write(&path, content)?;
+    let reader = expect_stop(&site, topic, lost.start)?;
+    let plan = site.cli.run("store accept-loss orders 0")?;
+    assert!(plan.contains(&format!("offsets {} to {}", lost.start, lost.end - 1)), "{plan}");
+    topic.expect_storage_error(lost.start)?;
+    topic.accept_loss()?;
+    let remaining = (0..lost.start).chain(lost.end..END);
+    expect_progress(&reader, remaining.clone())?;
+    eventually("the finding ends", || Ok(!site.cli.has_finding(UNREADABLE)?))?;
+    site.cluster.node(1).restart()?;
+    topic.expect_records(remaining)
+}
+
+/// Checks that no reader skips the bad object that begins at `offset`. Returns a consumer that waits there.
+fn expect_stop(site: &Site, topic: Topic<'_>, offset: i64) -> Tested<Reader> {
+    let reader = follow(topic);
+    topic.expect_storage_error(offset)?;
+    let (mut leader, name) = (topic.leader()?, topic.name);
+    let listed =
+        requests::list_offsets(&mut leader, LIST_OFFSETS_VERSION, name, START_MS + offset)?;
+    assert_eq!(listed.error_code, ErrorCode::KafkaStorageError.code());
+    let line = format!("GET /topics/{name}/partitions/0/records?offset={offset}");
+    assert_eq!(http::request(site.broker().http()?, &line, &[], "")?.status, 503);
+    let path = format!("/console/api/topics/{name}/records?partition=0&offset={offset}");
+    assert!(get(site.broker().admin(), &path)?["unread"][0].is_object());
+    eventually("the object is a finding", || site.cli.has_finding(UNREADABLE))?;
+    assert!(!site.broker().stderr()?.contains("found damaged records"), "the replica is intact");
+    expect_progress(&reader, 0..offset).map(|()| reader)
+}
+
+/// Starts a node that reaches a new bucket through a proxy, with 100 ms for the setting `interval`.
+fn start_behind(server: &Server, interval: &str) -> Tested<(Cluster, Cli, Proxy)> {
+    let (url, proxy) = (server.create_store()?, Proxy::start(server)?);
+    let settings = [("store.endpoint", proxy.endpoint.as_str()), (interval, "100")];
+    let (cluster, cli) = start_with(1, &url, |options| configure(options, &settings))?;
+    Ok((cluster, cli, proxy))
+}
+
+/// Starts a consumer that fails if its position is reset.
+fn follow(topic: Topic<'_>) -> Reader {
+    let config = reader_config(&topic.cli.bootstrap, "reader");
+    Reader::start(&config, topic.name, Arc::new(AtomicI32::new(1)))
+}
+
+fn expect_progress(reader: &Reader, offsets: impl Iterator<Item = i64> + Clone) -> Tested {
+    let count = offsets.clone().count();
+    eventually("the consumer has its records", || Ok(reader.records()?.concat().len() >= count))?;
+    check_records(&reader.records()?[0], offsets);
+    Ok(())
+}
