@@ -34,9 +34,13 @@ fn records_wait_on_the_disk_during_an_outage(server: &Server) -> Tested {
 
     let reader = follow(topic);
     topic.expect_storage_error(0)?;
-    for text in ["DownloadsFailing", "UploadsStalled", UNREACHABLE] {
-        eventually(&format!("a finding with {text:?}"), || cli.has_finding(text))?;
-    }
+    eventually("the outage has its findings", || {
+        let overview = get(cluster.node(1).admin(), "/console/api/overview?all=true")?;
+        let findings = overview["findings"].to_string();
+        Ok(["DownloadsFailing", "UploadsStalled", UNREACHABLE]
+            .into_iter()
+            .all(|it| findings.contains(it)))
+    })?;
     topic.write(0, 200..210)?;
     assert_eq!((topic.offset(EARLIEST)?, topic.offset(EARLIEST_LOCAL)?), (0, BOUNDARY));
     let local = requests::fetch(&mut topic.leader()?, topic.name, BOUNDARY)?;
