@@ -31,6 +31,10 @@ pub const PRODUCE_VERSION: i16 = 11;
 pub const FETCH_VERSION: i16 = 12;
 /// The newest `ListOffsets` version that all tested clients may send.
 pub const LIST_OFFSETS_VERSION: i16 = 10;
+/// The timestamp with which ListOffsets returns the end.
+pub const LATEST: i64 = -1;
+/// The timestamp with which ListOffsets returns the first offset on the leader's disk.
+pub const EARLIEST_LOCAL: i64 = -4;
 /// The timeout in requests, in milliseconds.
 pub const TIMEOUT_MS: i32 = 30_000;
 
@@ -305,6 +309,16 @@ pub fn list_offsets(
     let response = client.call(version, &list_offsets_request(topic, 0..1, timestamp))?;
     let topic = response.topics.into_iter().next().ok_or("no topic in the response")?;
     Ok(topic.partitions.into_iter().next().ok_or("no partition in the response")?)
+}
+
+/// The offset for a timestamp or one of the special values, from whichever node leads.
+pub fn offset(bootstrap: &str, topic: &str, partition: i32, timestamp: i64) -> Tested<i64> {
+    let request = list_offsets_request(topic, partition..partition + 1, timestamp);
+    super::until(&format!("{topic} [{partition}] returns its offset for {timestamp}"), || {
+        let response = leader(bootstrap, topic, partition)?.call(LIST_OFFSETS_VERSION, &request)?;
+        let found = &response.topics[0].partitions[0];
+        Ok((found.error_code == 0).then_some(found.offset))
+    })
 }
 
 /// Deletes the records of partition 0 before an offset.

@@ -1,8 +1,9 @@
 //! A real S3 server, and a proxy in front of it that records requests and simulates outages.
 
+use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -71,6 +72,11 @@ impl Server {
         Ok(format!("s3://{bucket}/production"))
     }
 
+    /// The directory with its files, unless it is an external server.
+    pub fn directory(&self) -> Option<&Path> {
+        self.own.as_ref().map(|(_, dir)| dir.path())
+    }
+
     pub fn stderr_tail(&self) -> String {
         self.own.as_ref().map(|(minio, _)| minio.stderr_tail()).unwrap_or_default()
     }
@@ -100,6 +106,7 @@ struct State {
     hanging: Vec<TcpStream>,
     puts: Vec<String>,
     downloads: usize,
+    segment_requests: BTreeMap<String, usize>,
 }
 
 impl Proxy {
@@ -119,7 +126,14 @@ impl Proxy {
 
     /// Also closes the connections that hang.
     pub fn set(&self, fault: Option<Fault>) {
-        *self.state.lock() = State { fault, ..State::default() };
+        let mut state = self.state.lock();
+        let segment_requests = std::mem::take(&mut state.segment_requests);
+        *state = State { fault, segment_requests, ..State::default() };
+    }
+
+    /// The number of requests for remote segments that it has ever forwarded, by method.
+    pub fn segment_requests(&self) -> BTreeMap<String, usize> {
+        self.state.lock().segment_requests.clone()
     }
 
     pub fn has_hanging_request(&self) -> bool {
@@ -151,6 +165,13 @@ fn forward(mut client: &TcpStream, address: &str, state: &Mutex<State>) -> io::R
         _ if line.starts_with("PUT ") => state.puts.push(line.clone()),
         _ if line.starts_with("GET ") && line.contains("/data/") => state.downloads += 1,
         _ => {}
+    }
+    // A listing has its prefix in the query.
+    if let Some((method, target)) = line.split_once(' ')
+        && target.contains("/data/")
+        && !target.contains('?')
+    {
+        *state.segment_requests.entry(method.to_owned()).or_default() += 1;
     }
     drop(state);
     let server = TcpStream::connect(address)?;

@@ -6,6 +6,7 @@
 //! chaos --minutes 0 --seed 42    the steps of one round again, but with other timing
 //! chaos --minutes 0 --upgrade    one round that upgrades, rolls back, upgrades and finalizes
 //! chaos --restores               destroys the cluster several times in a round, and restores a random point
+//! chaos --tiering                keeps old records only in an S3 server, which has outages
 //! chaos --binary ./vltava        a release binary as the nodes
 //! chaos --disasters              more faults than replication tolerates, and an operator who follows advice
 //! ```
@@ -44,6 +45,9 @@ struct Arguments {
     /// Destroy the cluster several times and restore a random point on other nodes, instead of adding nodes.
     #[arg(long, conflicts_with_all = ["upgrade", "disasters"])]
     restores: bool,
+    /// Tier all topics that are not compacted, in an S3 server that has outages. It needs `minio` and `curl`.
+    #[arg(long, conflicts_with = "disasters")]
+    tiering: bool,
     /// Run this `vltava` instead of the tests' own build. It has no pipelines in Rust, and no next version.
     #[arg(long, value_name = "PATH", conflicts_with = "upgrade")]
     binary: Option<String>,
@@ -88,12 +92,16 @@ fn run(arguments: &Arguments) -> Tested {
     } else {
         Schedule::new
     };
+    let plan = |seed| {
+        let schedule = plan(seed, arguments.steps);
+        if arguments.tiering { schedule.tiered() } else { schedule }
+    };
     let plan_disasters = |seed| disasters::schedule::Schedule::new(seed, arguments.steps);
     if arguments.dry_run {
         if arguments.disasters {
             plan_disasters(first).disasters.iter().for_each(|faults| println!("{faults:?}"));
         } else {
-            plan(first, arguments.steps).steps.iter().for_each(|step| println!("{step:?}"));
+            plan(first).steps.iter().for_each(|step| println!("{step:?}"));
         }
         return Ok(());
     }
@@ -101,7 +109,7 @@ fn run(arguments: &Arguments) -> Tested {
         if arguments.disasters {
             report::capture(|| disasters::run(own, &plan_disasters(seed)))?;
         } else {
-            let schedule = plan(seed, arguments.steps);
+            let schedule = plan(seed);
             let selects = |name: &str| arguments.only.as_deref().is_none_or(|only| only == name);
             report::capture(|| chaos::run(binaries, &schedule, &selects))?;
         }

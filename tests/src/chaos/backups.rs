@@ -41,19 +41,28 @@ pub(super) struct Point {
 
 impl Round<'_> {
     /// Without the store, nodes must start and workloads must continue. Backups must resume afterwards.
+    /// With tiering, only producers must continue: a reader that is behind needs the store.
     pub(super) fn fail_store(&mut self, fault: Option<Fault>) -> Tested {
         let site = self.site;
         let Some(store) = &site.store else {
             println!("        skipped: this binary has no backups");
             return Ok(());
         };
+        if site.is_tiered() {
+            self.watchdog.stop()?;
+            store.lose_responses();
+            self.await_writes()?;
+        }
         store.fail_during(|| {
             if let Ok(output) = run(site, "backup now") {
                 return Err(format!("a backup succeeds without the store: {output}").into());
             }
             fault.map_or(Ok(()), |fault| self.inject(fault))?;
-            self.await_progress()
+            if site.is_tiered() { self.await_writes() } else { self.await_progress() }
         })?;
+        if site.is_tiered() {
+            self.watchdog = watchdog::start(Arc::clone(site), Arc::clone(&self.workloads));
+        }
         take_point(site).map(drop)
     }
 

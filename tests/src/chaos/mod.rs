@@ -6,6 +6,7 @@
 //! | `nodes` | the processes of the cluster, and their faults |
 //! | `operator` | the commands of the operator |
 //! | `store`, `backups` | the store of the backups; its outages, and restores into new clusters |
+//! | `tiering` | the settings of tiered topics, and the check that their records leave the disks |
 //! | `site` | addresses, users and topics: what a workload needs to start |
 //! | `workloads` | the clients, each with its checker; a new feature adds a file there |
 //! | `watchdog` | the check that `vltava doctor` names whatever makes no progress for 30 seconds |
@@ -24,6 +25,7 @@ mod operator;
 pub mod schedule;
 mod site;
 mod store;
+mod tiering;
 mod watchdog;
 mod webhook;
 mod workloads;
@@ -36,7 +38,7 @@ use self::nodes::Nodes;
 use self::operator::Operator;
 use self::schedule::{Command, Fault, Schedule, Step};
 use self::site::Site;
-use self::workloads::Workloads;
+use self::workloads::{Counter, Workloads};
 use crate::harness::{Failed, Tested, Worker, eventually, now_ms};
 
 /// The programs that a round starts.
@@ -54,9 +56,9 @@ pub struct Binaries<'a> {
 ///
 /// Errors: a check has failed. The error names the directory with the logs of the nodes.
 pub fn run(binaries: Binaries<'_>, schedule: &Schedule, selects: &dyn Fn(&str) -> bool) -> Tested {
-    let Schedule { seed, layout, steps } = schedule;
+    let Schedule { seed, layout, steps, is_tiered } = schedule;
     println!("seed {seed}: {layout:?}, {} steps", steps.len());
-    let site = Arc::new(Site::new(binaries, schedule.node_id_max())?);
+    let site = Arc::new(Site::new(binaries, schedule.node_id_max(), *is_tiered)?);
     let mut nodes = Nodes::start(binaries.pipelines.unwrap_or(binaries.vltava), &site, *layout)?;
     run_on(&site, &mut nodes, steps, selects).map_err(|failed| {
         let saved = nodes.save_logs(*seed).map(|path| path.display().to_string());
@@ -75,6 +77,11 @@ fn run_on(
     let workloads = Arc::new(Workloads::start(site, selects)?);
     let watchdog = watchdog::start(Arc::clone(site), Arc::clone(&workloads));
     let mut round = Round { site, nodes, workloads, watchdog, running_since_ms: 0 };
+    if site.is_tiered() {
+        // So that the first step, and every point that may be restored, has remote records.
+        round.await_progress()?;
+        tiering::enable(site)?.await_advanced(site)?;
+    }
     round.await_running()?;
     for step in steps {
         println!("{:4} s  {step:?}", begun.elapsed().as_secs());
@@ -96,7 +103,9 @@ fn run_on(
     nodes.check_running()?;
     nodes.await_pools_drained()?;
     nodes.destroy()?;
-    site.store.as_ref().map_or(Ok(()), |store| backups::verify(site, &store.url()).map(drop))
+    let Some(store) = &site.store else { return Ok(()) };
+    store.check_downloads()?;
+    backups::verify(site, &store.url()).map(drop)
 }
 
 struct Round<'a> {
@@ -139,7 +148,7 @@ impl Round<'_> {
 
     fn inject(&mut self, fault: Fault) -> Tested {
         let Self { nodes, workloads, watchdog, .. } = self;
-        nodes.inject(fault, || await_progress(workloads, watchdog))
+        nodes.inject(fault, || await_progress(workloads, watchdog, |_| true))
     }
 
     /// Runs a command, and meanwhile a fault.
@@ -154,7 +163,11 @@ impl Round<'_> {
     }
 
     fn await_progress(&self) -> Tested {
-        await_progress(&self.workloads, &self.watchdog)
+        await_progress(&self.workloads, &self.watchdog, |_| true)
+    }
+
+    fn await_writes(&self) -> Tested {
+        await_progress(&self.workloads, &self.watchdog, |it| it.what.contains("writes"))
     }
 
     /// Waits until the workloads run on a new cluster.
@@ -168,14 +181,21 @@ impl Round<'_> {
         let continued = self.await_progress();
         self.nodes.check_running().and(continued)?;
         println!("        every workload continues; the audits begin");
+        let local_starts = tiering::enable(self.site)?;
         self.nodes.await_coordinators()?;
-        self.workloads.audit(self.site)
+        self.workloads.audit(self.site)?;
+        local_starts.await_advanced(self.site)
     }
 }
 
-/// Waits until every counter of every workload has grown.
-fn await_progress(workloads: &Workloads, watchdog: &Worker) -> Tested {
+/// Waits until every selected counter of every workload has grown.
+fn await_progress(
+    workloads: &Workloads,
+    watchdog: &Worker,
+    selects: fn(&Counter) -> bool,
+) -> Tested {
     let mut waiting = workloads.progress()?;
+    waiting.retain(|counter, _| selects(counter));
     let continued = eventually("every workload continues", || {
         watchdog.check()?;
         let now = workloads.progress()?;

@@ -20,6 +20,8 @@ const OUTAGE: Duration = watchdog::STALL.saturating_add(Duration::from_secs(15))
 
 /// The `memory.bytes` of every second node: the smallest value.
 const SMALL_MEMORY_BYTES: usize = 256 << 20;
+/// Its `store.cache.bytes`, which is less than the audits read.
+const SMALL_CACHE_BYTES: usize = 256 << 10;
 
 /// Mostly shorter times than the defaults, so that a lost member or a compaction takes less than a stall.
 const SETTINGS: [(&str, &str); 11] = [
@@ -31,6 +33,7 @@ const SETTINGS: [(&str, &str); 11] = [
     ("group.consumer.session.timeout.ms", "10000"),
     ("group.initial.rebalance.delay.ms", "500"),
     ("log.cleaner.backoff.ms", "500"),
+    // The store gets a deletion pass in every twelfth interval.
     ("log.retention.check.interval.ms", "1000"),
     ("log.scrub.interval.ms", "5000"),
     ("transaction.abort.timed.out.transaction.cleanup.interval.ms", "2000"),
@@ -378,6 +381,9 @@ fn options(site: &Site, options: BrokerOptions, node: usize) -> BrokerOptions {
     }
     if node.is_multiple_of(2) {
         options = options.set("memory.bytes", &SMALL_MEMORY_BYTES.to_string());
+        if site.is_tiered() {
+            options = options.set("store.cache.bytes", &SMALL_CACHE_BYTES.to_string());
+        }
     }
     let options = options.set("num.partitions", &PARTITIONS.to_string());
     let options = options.set("connections.max.reauth.ms", &LOGIN_LIFETIME.as_millis().to_string());

@@ -117,7 +117,7 @@ pub enum Step {
     RefusedRollBack {
         node: usize,
     },
-    /// The store of the backups is gone for a while.
+    /// The store is gone for a while.
     StoreOutage {
         fault: Option<Fault>,
     },
@@ -143,6 +143,8 @@ pub struct Schedule {
     pub seed: u64,
     pub layout: Layout,
     pub steps: Vec<Step>,
+    /// Whether topics are tiered. The store is then an S3 server.
+    pub is_tiered: bool,
 }
 
 impl Schedule {
@@ -160,7 +162,7 @@ impl Schedule {
                 planner.shrink();
             }
         }
-        Self { seed, layout, steps: planner.steps }
+        Self { seed, layout, steps: planner.steps, is_tiered: false }
     }
 
     /// Upgrades three nodes, kills them, rolls them back, upgrades them again, and finalizes. Draws `count`
@@ -178,7 +180,7 @@ impl Schedule {
             let until = |stage| count * stage / fixed.len();
             (until(stage)..until(stage + 1)).for_each(|_| planner.draw());
         }
-        Self { seed, layout: planner.layout, steps: planner.steps }
+        Self { seed, layout: planner.layout, steps: planner.steps, is_tiered: false }
     }
 
     /// Begins with a restore of three nodes, and draws `count` other steps with more restores in between.
@@ -195,7 +197,23 @@ impl Schedule {
                 planner.steps.push(step);
             }
         }
-        Self { seed, layout, steps: planner.steps }
+        Self { seed, layout, steps: planner.steps, is_tiered: false }
+    }
+
+    /// Adds tiering, and lets every second fault happen during an outage of the store.
+    #[must_use]
+    pub fn tiered(mut self) -> Self {
+        // The two exceptions check the progress of readers, which may need the store.
+        let faults = self.steps.iter_mut().filter_map(|step| match *step {
+            Step::Fault(fault) if !matches!(fault, Fault::KillLeader | Fault::Outage { .. }) => {
+                Some((step, fault))
+            }
+            _ => None,
+        });
+        for (step, fault) in faults.step_by(2) {
+            *step = Step::StoreOutage { fault: Some(fault) };
+        }
+        Self { is_tiered: true, ..self }
     }
 
     /// The highest node id in the round.

@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicU32, Ordering};
 use std::time::Duration;
 
+use kafka_protocol::messages::DescribeConfigsRequest;
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use parking_lot::Mutex;
 use rdkafka::ClientConfig;
 use tempfile::TempDir;
@@ -29,6 +31,10 @@ pub(super) const COMMAND_DEADLINE: Duration = Duration::from_mins(2);
 /// `connections.max.reauth.ms`: clients re-authenticate under load, and during the faults.
 pub(super) const LOGIN_LIFETIME: Duration = Duration::from_secs(30);
 pub(super) const PASSWORD: &str = "pencil";
+/// A restore skips a multiple of this.
+pub(super) const OFFSETS_SKIPPED: i64 = 1_000_000_000;
+/// `ConfigResource.Type.TOPIC`.
+pub(super) const TOPIC_RESOURCE: i8 = 2;
 
 pub(super) struct Site {
     /// Has the command line of `vltava`.
@@ -92,7 +98,7 @@ impl Topic {
 }
 
 impl Site {
-    pub(super) fn new(binaries: Binaries<'_>, nodes: usize) -> Tested<Self> {
+    pub(super) fn new(binaries: Binaries<'_>, nodes: usize, is_tiered: bool) -> Tested<Self> {
         let keys = paths::fresh("keys")?;
         let admin_settings = Setup::prepare(keys.path())?.client_settings();
         let addresses = (0..nodes).map(|_| Addresses::choose()).collect::<Tested<_>>()?;
@@ -108,9 +114,15 @@ impl Site {
             admin_settings,
             addresses,
             webhook: Webhook::start()?,
-            store: backup.status.success().then(Store::new).transpose()?,
+            store: (is_tiered || backup.status.success())
+                .then(|| Store::new(is_tiered))
+                .transpose()?,
             topics: Mutex::default(),
         })
+    }
+
+    pub(super) fn is_tiered(&self) -> bool {
+        self.store.as_ref().is_some_and(Store::is_bucket)
     }
 
     /// Secures a broker with the keys of the cluster.
@@ -159,6 +171,7 @@ impl Site {
         command.args(arguments.split(' '));
         command.env("VLTAVA_COMMAND_CONFIG", &self.admin_settings);
         command.env("VLTAVA_BOOTSTRAP", self.tls()).env("VLTAVA_PASSWORD", PASSWORD);
+        command.envs(self.store.iter().flat_map(Store::variables));
         command
     }
 
@@ -195,6 +208,23 @@ impl Site {
     /// Lets the operator change a topic that exists.
     pub(super) fn add_topic(&self, topic: &Topic) {
         self.topics.lock().push(topic.clone());
+    }
+
+    /// The effective value of a topic's setting.
+    pub(super) fn setting(&self, topic: &str, key: &str) -> Tested<String> {
+        let resource = DescribeConfigsResource::default()
+            .with_resource_type(TOPIC_RESOURCE)
+            .with_resource_name(topic.to_owned().into())
+            .with_configuration_keys(Some(vec![key.to_owned().into()]));
+        let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
+        let response = RawClient::connect(&self.plain())?.call(4, &request)?;
+        let value = response.results[0].configs.first().and_then(|config| config.value.as_deref());
+        Ok(value.ok_or_else(|| format!("{topic} has no {key}"))?.to_owned())
+    }
+
+    /// The result of ListOffsets.
+    pub(super) fn offset(&self, topic: &str, partition: i32, timestamp: i64) -> Tested<i64> {
+        requests::offset(&self.plain(), topic, partition, timestamp)
     }
 
     /// Checks that a restore has the topics of an instant, and forgets their later changes.

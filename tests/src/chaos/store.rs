@@ -1,4 +1,4 @@
-//! The store of the backups: a directory for each cluster of a round.
+//! The store of a round, with a prefix for each of its clusters: a directory, or with tiering an S3 bucket.
 
 use std::fs;
 use std::path::Path;
@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tempfile::TempDir;
 
+use crate::harness::s3::{CREDENTIALS, Fault, Proxy, Server};
 use crate::harness::{BrokerOptions, Tested, paths};
 
 const SETTINGS: [(&str, &str); 3] = [
@@ -17,49 +18,115 @@ const SETTINGS: [(&str, &str); 3] = [
 ];
 
 pub(super) struct Store {
-    root: TempDir,
+    place: Place,
+    /// The URL under which all clusters are.
+    root: String,
     /// The number of the current cluster, from 1.
     cluster: AtomicUsize,
 }
 
+enum Place {
+    Directory(TempDir),
+    /// Only the nodes use the proxy.
+    Bucket(Server, Proxy),
+}
+
 impl Store {
-    pub(super) fn new() -> Tested<Self> {
-        let store = Self { root: paths::fresh("store")?, cluster: AtomicUsize::new(0) };
+    pub(super) fn new(is_bucket: bool) -> Tested<Self> {
+        let (root, place) = if is_bucket {
+            let server = Server::start()?;
+            let proxy = Proxy::start(&server)?;
+            (server.create_store()?, Place::Bucket(server, proxy))
+        } else {
+            let dir = paths::fresh("store")?;
+            (dir.path().display().to_string(), Place::Directory(dir))
+        };
+        let store = Self { place, root, cluster: AtomicUsize::new(0) };
         store.add_cluster()?;
         Ok(store)
     }
 
-    /// Creates the directory of the next cluster.
+    pub(super) fn is_bucket(&self) -> bool {
+        matches!(self.place, Place::Bucket(..))
+    }
+
+    /// Prepares the prefix of the next cluster.
     pub(super) fn add_cluster(&self) -> Tested {
         self.cluster.fetch_add(1, Ordering::Relaxed);
-        Ok(fs::create_dir(self.url())?)
+        if !self.is_bucket() {
+            fs::create_dir(self.url())?;
+        }
+        Ok(())
     }
 
     /// The `store.url` of the current cluster.
     pub(super) fn url(&self) -> String {
-        format!("{}/{}", self.root.path().display(), self.cluster.load(Ordering::Relaxed))
+        format!("{}/{}", self.root, self.cluster.load(Ordering::Relaxed))
     }
 
-    /// Makes a node of the current cluster write its backups here.
+    /// The environment with which a command can read the store.
+    pub(super) fn variables(&self) -> Vec<(&'static str, String)> {
+        let Place::Bucket(server, _) = &self.place else { return Vec::new() };
+        let credentials = CREDENTIALS.map(|(name, value)| (name, value.to_owned()));
+        credentials.into_iter().chain([("AWS_ENDPOINT", server.endpoint())]).collect()
+    }
+
+    /// Makes a node of the current cluster use this store.
     pub(super) fn configure(&self, options: BrokerOptions) -> BrokerOptions {
-        let root = self.root.path().display().to_string();
-        let options = options.set("store.url", &self.url()).set("store.restore.urls", &root);
+        let mut options =
+            options.set("store.url", &self.url()).set("store.restore.urls", &self.root);
+        if let Place::Bucket(_, proxy) = &self.place {
+            options = options.set("store.endpoint", &proxy.endpoint);
+            options =
+                CREDENTIALS.iter().fold(options, |it, (name, value)| it.environment(name, value));
+        }
         SETTINGS.iter().fold(options, |options, (key, value)| options.set(key, value))
     }
 
-    /// Removes the directory for a while, like a lost mount.
-    pub(super) fn fail_during(&self, meanwhile: impl FnOnce() -> Tested) -> Tested {
-        let hidden = self.root.path().join("hidden");
-        fs::rename(self.url(), &hidden)?;
-        meanwhile()?;
-        Ok(fs::rename(hidden, self.url())?)
+    /// Makes a bucket accept writes without a response, until the next outage. That leaves unused objects.
+    pub(super) fn lose_responses(&self) {
+        if let Place::Bucket(_, proxy) = &self.place {
+            proxy.set(Some(Fault::PutResponsesLost));
+        }
     }
 
-    /// Moves all backups to a path that outlasts the run.
+    /// Makes the store unreachable for a while. A directory disappears, like a lost mount.
+    pub(super) fn fail_during(&self, meanwhile: impl FnOnce() -> Tested) -> Tested {
+        match &self.place {
+            Place::Directory(root) => {
+                let hidden = root.path().join("hidden");
+                fs::rename(self.url(), &hidden)?;
+                meanwhile()?;
+                Ok(fs::rename(hidden, self.url())?)
+            }
+            Place::Bucket(_, proxy) => {
+                proxy.set(Some(Fault::Down));
+                meanwhile().map(|()| proxy.set(None))
+            }
+        }
+    }
+
+    /// Checks that the nodes of a round with tiering have downloaded remote segments.
+    pub(super) fn check_downloads(&self) -> Tested {
+        let Place::Bucket(_, proxy) = &self.place else { return Ok(()) };
+        let requests = proxy.segment_requests();
+        println!("        requests for remote segments: {requests:?}");
+        if requests.contains_key("GET") {
+            Ok(())
+        } else {
+            Err("no record was read from the store".into())
+        }
+    }
+
+    /// Moves all files to a path that outlasts the run.
     pub(super) fn save(&self, path: &Path) -> Tested {
         if path.exists() {
             fs::remove_dir_all(path)?;
         }
-        Ok(fs::rename(self.root.path(), path)?)
+        let files = match &self.place {
+            Place::Directory(root) => Some(root.path()),
+            Place::Bucket(server, _) => server.directory(),
+        };
+        Ok(files.map_or(Ok(()), |files| fs::rename(files, path))?)
     }
 }

@@ -21,6 +21,8 @@ use crate::harness::{Failed, Tested, Worker, process};
 /// The longest time without progress that needs no explanation.
 pub(super) const STALL: Duration = Duration::from_secs(30);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+/// Parts of the names of the rules about the store. Their findings excuse no stall.
+const STORE_RULES: [&str; 7] = ["Backup", "Object", "Remote", "Restore", "Store", "Tier", "Upload"];
 
 /// The output of `vltava doctor --json`.
 #[derive(Debug, Deserialize)]
@@ -53,8 +55,7 @@ enum About {
 impl Finding {
     fn names(&self, counter: &Counter) -> bool {
         match &self.about {
-            // A problem with backups must stall nothing.
-            _ if ["Backup", "Restore", "Store"].iter().any(|it| self.rule.contains(*it)) => false,
+            _ if STORE_RULES.iter().any(|it| self.rule.contains(*it)) => false,
             About::Node(_) | About::Cluster => self.level == "critical",
             About::Subject(_) | About::User(_) => false,
             // After rejected records, or with inputs on other nodes, a pipeline should continue.

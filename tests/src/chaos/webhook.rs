@@ -15,7 +15,7 @@ use crate::harness::http::{self, Message};
 use crate::harness::{BrokerOptions, Tested};
 
 /// Parts of commands that delete, skip or discard something.
-const HARMFUL: [&str; 13] = [
+const HARMFUL: [&str; 14] = [
     " --execute",
     " --force",
     " rm ",
@@ -27,6 +27,7 @@ const HARMFUL: [&str; 13] = [
     " pipeline reset",
     " pipeline skip",
     " schema delete",
+    " store accept-loss",
     " topic delete",
     " txn abort",
 ];

@@ -24,6 +24,10 @@ use super::{Clients, Failed, RawClient, RawRecord, Tested, batch, eventually, no
 const FLUSH_DEADLINE: Duration = Duration::from_mins(1);
 /// Kafka's error code: ask another node.
 const NOT_LEADER_OR_FOLLOWER: i16 = 6;
+/// Kafka's error code for a failed download, among other things.
+const KAFKA_STORAGE_ERROR: i16 = 56;
+/// How long a reader waits for a remote segment. A node repeats the error of a download for a few seconds.
+const DOWNLOAD_DEADLINE: Duration = Duration::from_secs(30);
 /// A producer sends this many records to one partition, and then pauses: at most 400 records a second, in 50
 /// batches. More would test nothing else, but take the processor from the tests that run beside it.
 const BURST: u64 = 8;
@@ -482,6 +486,7 @@ fn read_to_end(
     records: &mut Vec<(i64, RawRecord)>,
 ) -> Tested<bool> {
     let mut next = records.last().map_or(0, |(offset, _)| offset + 1);
+    let mut read_at = Instant::now();
     loop {
         let mut request = requests::fetch_request(topic, next);
         request.topics[0].partitions[0].partition = partition;
@@ -489,11 +494,29 @@ fn read_to_end(
         if answer.error_code == NOT_LEADER_OR_FOLLOWER {
             return Ok(false);
         }
+        let batches = batch::split(&answer.records.unwrap_or_default())?;
+        let is_early = answer.error_code == 0 && batches.is_empty() && next < answer.high_watermark;
+        if (is_early || answer.error_code == KAFKA_STORAGE_ERROR)
+            && read_at.elapsed() < DOWNLOAD_DEADLINE
+        {
+            let partitions = partition..partition + 1;
+            let request =
+                requests::list_offsets_request(topic, partitions, requests::EARLIEST_LOCAL);
+            let response = client.call(requests::LIST_OFFSETS_VERSION, &request)?;
+            let local = &response.topics[0].partitions[0];
+            if local.error_code == NOT_LEADER_OR_FOLLOWER {
+                return Ok(false);
+            }
+            // This does not spin: a Fetch of remote records waits for their download.
+            if next < local.offset {
+                continue;
+            }
+        }
+        read_at = Instant::now();
         if answer.error_code != 0 {
             let code = answer.error_code;
             return Err(Failed::from(format!("{topic} [{partition}] {next}: error {code}")));
         }
-        let batches = batch::split(&answer.records.unwrap_or_default())?;
         for batch in &batches {
             if batch.base_offset != next {
                 let got = batch.base_offset;

@@ -6,24 +6,21 @@ use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::Duration;
 
-use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::IncrementalAlterConfigsRequest;
 use kafka_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
-use kafka_protocol::messages::{DescribeConfigsRequest, IncrementalAlterConfigsRequest};
 use kafka_protocol::protocol::StrBytes;
 use parking_lot::Mutex;
 use vltava_metadata::audit::Event;
 
 use super::{Counters, PAUSE, Restore, Started, Workload};
-use crate::chaos::site::{Change, Site, User};
+use crate::chaos::site::{Change, Site, TOPIC_RESOURCE, User};
 use crate::harness::timeline::Span;
-use crate::harness::{Clients, RawClient, Tested, audit, until};
+use crate::harness::{Clients, Tested, audit, until};
 
 /// The number of a change is its value of this key.
 const KEY: &str = "file.delete.delay.ms";
-/// `ConfigResource.Type.TOPIC`.
-const TOPIC: i8 = 2;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 struct Audited {
@@ -80,23 +77,12 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
     Ok(Box::new(Audited { name: name.to_owned(), ledger, writer }))
 }
 
-fn read_setting(site: &Site, topic: &str) -> Tested<u64> {
-    let resource = DescribeConfigsResource::default()
-        .with_resource_type(TOPIC)
-        .with_resource_name(topic.to_owned().into())
-        .with_configuration_keys(Some(vec![StrBytes::from_static_str(KEY)]));
-    let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
-    let response = RawClient::connect(&site.plain())?.call(4, &request)?;
-    let value = response.results[0].configs.first().and_then(|config| config.value.as_deref());
-    Ok(value.ok_or("the setting has no value")?.parse()?)
-}
-
 fn change(user: &User, node: &str, number: u64) -> Tested<i16> {
     let config = AlterableConfig::default()
         .with_name(StrBytes::from_static_str(KEY))
         .with_value(Some(number.to_string().into()));
     let resource = AlterConfigsResource::default()
-        .with_resource_type(TOPIC)
+        .with_resource_type(TOPIC_RESOURCE)
         .with_resource_name(user.name.clone().into())
         .with_configs(vec![config]);
     let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
@@ -132,7 +118,7 @@ impl Workload for Audited {
     }
 
     fn rewind(&mut self, site: &Site, restore: &Restore) -> Tested {
-        let setting = read_setting(site, &self.name)?;
+        let setting = site.setting(&self.name, KEY)?.parse()?;
         self.ledger.lock().rewind(restore.instant_ms, setting)?;
         self.audit(site)
     }

@@ -17,6 +17,7 @@ mod sql;
 mod tables;
 mod throttled;
 mod transactional;
+mod trimmed;
 mod written;
 
 use std::collections::BTreeMap;
@@ -104,6 +105,7 @@ const KINDS: &[Kind] = &[
     Kind::new(&["called"], called::start),
     Kind::new(&["schemas"], schemas::start),
     Kind::new(&["recreated"], recreated::start),
+    Kind::new(&[trimmed::NAME], trimmed::start),
     Kind::new(&["audited"], audited::start),
     Kind::new(&["mirror-in"], mirror::start_inbound),
     Kind::new(&["mirror-out"], mirror::start_outbound),
@@ -136,6 +138,7 @@ impl Workloads {
             .iter()
             .filter(|kind| site.has_rust_pipelines || kind.prefixes != pipeline::PREFIXES)
             .filter(|kind| site.has_postgres || kind.name != lookups::NAME)
+            .filter(|kind| site.is_tiered() || kind.name != trimmed::NAME)
             .filter(|kind| selects(kind.name));
         if kinds.clone().next().is_none() {
             return Err("there is no such workload".into());

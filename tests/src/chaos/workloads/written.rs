@@ -3,15 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::chaos::site::{Site, Topic};
+use crate::chaos::site::{OFFSETS_SKIPPED, Site, Topic};
 use crate::harness::reader::Records;
 use crate::harness::timeline::{Span, Timeline};
-use crate::harness::{Tested, requests, until};
-
-/// A restore skips a multiple of this.
-const OFFSETS_SKIPPED: i64 = 1_000_000_000;
-/// The timestamp with which ListOffsets returns the end.
-const LATEST: i64 = -1;
+use crate::harness::{Tested, requests};
 
 /// A count for each partition.
 pub(super) type Counts = BTreeMap<i32, u64>;
@@ -58,7 +53,8 @@ impl Written {
     /// Checks where the restored partitions end, and continues from there. The last records cannot show
     /// that, because compaction removes tombstones.
     pub(super) fn rewind(&mut self, site: &Site, topic: &Topic, instant_ms: i64) -> Tested {
-        let ends = (0..topic.partitions()).map(|index| end_offset(site, &topic.name, index));
+        let ends =
+            (0..topic.partitions()).map(|index| site.offset(&topic.name, index, requests::LATEST));
         self.rewind_to(&ends.collect::<Tested<Vec<_>>>()?, instant_ms)
     }
 
@@ -77,16 +73,6 @@ impl Written {
         }
         Ok(())
     }
-}
-
-fn end_offset(site: &Site, topic: &str, partition: i32) -> Tested<i64> {
-    let request = requests::list_offsets_request(topic, partition..partition + 1, LATEST);
-    until("a leader returns its end offset", || {
-        let mut leader = requests::leader(&site.plain(), topic, partition)?;
-        let response = leader.call(requests::LIST_OFFSETS_VERSION, &request)?;
-        let found = &response.topics[0].partitions[0];
-        Ok((found.error_code == 0).then_some(found.offset))
-    })
 }
 
 #[cfg(test)]

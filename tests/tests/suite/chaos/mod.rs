@@ -2,7 +2,7 @@
 
 use vltava_tests::chaos::schedule::{Command, Fault, Layout, Schedule, Step};
 use vltava_tests::chaos::{self, Binaries};
-use vltava_tests::harness::{Suite, Tested};
+use vltava_tests::harness::{Need, Suite, Tested};
 
 use crate::suite::{BINARY, PIPELINES_BINARY};
 
@@ -16,7 +16,10 @@ pub(super) fn add(suite: &mut Suite) {
     // workloads together saturate two slow cores.
     suite.add(clients_and_sql_survive_faults_and_an_operator).exclusive();
     suite.add(rust_pipelines_and_tables_survive_faults_and_an_operator).exclusive();
-    suite.add(clients_continue_after_a_restore_on_fewer_nodes).exclusive();
+    suite
+        .add(tiered_topics_survive_an_outage_and_a_restore_on_fewer_nodes)
+        .needs(Need::s3())
+        .exclusive();
     suite.add(disasters::advice_after_disasters_loses_only_what_a_plan_names).takes(40, 50);
 }
 
@@ -28,12 +31,15 @@ fn rust_pipelines_and_tables_survive_faults_and_an_operator() -> Tested {
     short_round(Some(PIPELINES_BINARY), &|name| HEAVY.contains(&name))
 }
 
-fn clients_continue_after_a_restore_on_fewer_nodes() -> Tested {
+fn tiered_topics_survive_an_outage_and_a_restore_on_fewer_nodes() -> Tested {
     let binaries = Binaries { vltava: BINARY, pipelines: None };
-    let steps = vec![Step::Restore { nodes: 2, choice: 0, fault: None }];
+    let steps =
+        vec![Step::StoreOutage { fault: None }, Step::Restore { nodes: 2, choice: 0, fault: None }];
     // These workloads need the least time to continue in all partitions.
-    let selects = |name: &str| ["transactional", "sql", "called", "audited"].contains(&name);
-    chaos::run(binaries, &Schedule { seed: 0, layout: Layout::Fixed(3), steps }, &selects)
+    let selects =
+        |name: &str| ["transactional", "sql", "called", "audited", "trimmed"].contains(&name);
+    let schedule = Schedule { seed: 0, layout: Layout::Fixed(3), steps, is_tiered: true };
+    chaos::run(binaries, &schedule, &selects)
 }
 
 fn short_round(pipelines: Option<&str>, selects: &dyn Fn(&str) -> bool) -> Tested {
@@ -47,5 +53,6 @@ fn short_round(pipelines: Option<&str>, selects: &dyn Fn(&str) -> bool) -> Teste
             Some(Fault::Terminate { node: 1, ms: 2590 }),
         ),
     ];
-    chaos::run(binaries, &Schedule { seed: 0, layout: Layout::FromThree, steps }, selects)
+    let schedule = Schedule { seed: 0, layout: Layout::FromThree, steps, is_tiered: false };
+    chaos::run(binaries, &schedule, selects)
 }
