@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-use crate::compare::cluster::backup;
+use crate::compare::cluster::{backup, tiering};
 
 mod client;
 mod compare;
@@ -54,6 +54,8 @@ enum Command {
     Sql(sql::Options),
     /// Measure how soon a new cluster of three nodes delivers a consumer group's first record.
     Start(start::Options),
+    /// Measure tiered storage: the latency of producers, a cold reader, and a new replica. Needs `minio`.
+    Tiering(tiering::Options),
     /// Measure what calls to a worker cost: throughput, CPU time and latency. Needs Go.
     Workers(workers::Options),
 }
@@ -69,6 +71,7 @@ fn main() -> ExitCode {
         Command::Schemas(options) => schemas::run(&options).map_err(|error| error.to_string()),
         Command::Sql(options) => sql::run(&options).map_err(|error| error.to_string()),
         Command::Start(options) => start::run(&options).map_err(|error| error.to_string()),
+        Command::Tiering(options) => tiering::run(&options).map_err(|error| error.to_string()),
         Command::Workers(options) => workers::run(&options).map_err(|error| error.to_string()),
     };
     match result {

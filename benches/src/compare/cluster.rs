@@ -24,7 +24,9 @@ use crate::error::{BenchError, foreign};
 use crate::vltava::scratch;
 
 pub(crate) mod backup;
+mod setup;
 mod small_batches;
+pub(crate) mod tiering;
 
 /// The names of the two parts, for `--only`.
 pub(super) const BASICS: &str = "throughput, latency, failover and idle time";

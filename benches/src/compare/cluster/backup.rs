@@ -1,36 +1,25 @@
 //! The cost of backups on three nodes: the latency of producers, the duration of freezes, and the time to
 //! back up and to restore. Each part has its own cluster and store, and prints its figures at once.
 
-use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use clap::Args;
-use serde_json::Value;
-use tempfile::TempDir;
-use vltava_benches::fixtures::{self, Values};
-use vltava_kit::requests::unique;
-use vltava_kit::{Cluster, process};
-use vltava_protocol::record::compression::Codec;
+use vltava_kit::Cluster;
 
 use super::NODES;
-use super::small_batches::{BATCH_BYTES, PARTITIONS, RECORD_BYTES, TOPIC, produce, requests};
-use crate::client::{Client, until_served};
+use super::setup::{INTERVAL_MS, NodeOptions, Setup, WARM_UP, batch, connect, create};
+use super::small_batches::{BATCH_BYTES, PARTITIONS, TOPIC, produce, requests};
 use crate::compare::loads::open_loop::milliseconds;
 use crate::compare::wire::Wire;
-use crate::error::{BenchError, foreign};
-use crate::vltava::{find_or_build, scratch};
+use crate::error::BenchError;
 
-const INTERVAL_MS: u32 = 10_000;
-const WARM_UP: Duration = Duration::from_secs(5);
 /// The number of points whose freezes are measured.
 const POINTS: usize = 20;
 const FREEZE_METRIC: &str = "vltava_backup_freeze_duration_seconds";
 /// The partitions of one topic, so that no request takes long.
 const TOPIC_PARTITIONS_MAX: u32 = 1000;
 const LARGE_BATCH_BYTES: usize = 512 << 10;
-const COMMAND_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// How to measure.
 #[derive(Debug, Args)]
@@ -44,16 +33,8 @@ pub(crate) struct Options {
     /// The size of the restored topic; 0 skips the restore. The disk needs four times as much.
     #[arg(long, default_value_t = 1)]
     gibibytes: u64,
-    /// An S3 bucket to use instead of a temporary directory. The backups stay in it.
-    #[arg(long, value_name = "URL")]
-    store: Option<String>,
-    /// A setting of all nodes. Can be repeated.
-    #[arg(long, value_name = "KEY=VALUE")]
-    set: Vec<String>,
-    /// The broker to measure; by default `vltava` next to this program, which is built if it does not
-    /// exist.
-    #[arg(long)]
-    broker: Option<PathBuf>,
+    #[command(flatten)]
+    nodes: NodeOptions,
 }
 
 pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
@@ -62,23 +43,27 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
         println!("|{}", " --- |".repeat(6));
         // In this order, a drift of the machine's speed cancels out.
         for interval_ms in [0, INTERVAL_MS, INTERVAL_MS, 0] {
-            latency(&Setup::new(options)?, interval_ms, Duration::from_secs(options.seconds))?;
+            latency(
+                &Setup::new(&options.nodes)?,
+                interval_ms,
+                Duration::from_secs(options.seconds),
+            )?;
         }
     }
     if options.partitions > 0 {
-        freezes(&Setup::new(options)?, options.partitions)?;
+        freezes(&Setup::new(&options.nodes)?, options.partitions)?;
     }
     if options.gibibytes > 0 {
-        restore(&Setup::new(options)?, options.gibibytes)?;
+        restore(&Setup::new(&options.nodes)?, options.gibibytes)?;
     }
     Ok(())
 }
 
 fn latency(setup: &Setup, interval_ms: u32, length: Duration) -> Result<(), BenchError> {
-    let (cluster, batch) = (setup.start()?, batch(BATCH_BYTES));
+    let (cluster, batch) = (setup.start()?, batch(BATCH_BYTES).bytes);
     let requests = requests(&create(&cluster, TOPIC, PARTITIONS)?, &batch);
     let interval = format!("backup.interval.ms={interval_ms}");
-    setup.command(&cluster, &["config", "alter", "cluster", "--set", &interval])?;
+    setup.configure(&cluster, &["cluster"], &[&interval])?;
     let wires = cluster.brokers().iter().map(|broker| Wire::connect(broker.address()));
     let mut wires = wires.collect::<Result<Vec<_>, _>>()?;
     produce(&mut wires, &requests, WARM_UP)?;
@@ -97,8 +82,7 @@ fn freezes(setup: &Setup, partitions: u32) -> Result<(), BenchError> {
         create(&cluster, &format!("idle-{first}"), count as i32)?;
     }
     // The default would cut off the durations.
-    setup
-        .command(&cluster, &["config", "alter", "cluster", "--set", "backup.freeze.max.ms=1000"])?;
+    setup.configure(&cluster, &["cluster"], &["backup.freeze.max.ms=1000"])?;
     thread::sleep(WARM_UP);
     let mut longest_ms = Vec::new();
     for _ in 0..POINTS {
@@ -125,7 +109,7 @@ fn frozen_seconds(cluster: &Cluster) -> Result<Vec<f64>, BenchError> {
 }
 
 fn restore(setup: &Setup, gibibytes: u64) -> Result<(), BenchError> {
-    let (source, batch) = (setup.start()?, batch(LARGE_BATCH_BYTES));
+    let (source, batch) = (setup.start()?, batch(LARGE_BATCH_BYTES).bytes);
     let leaders = create(&source, TOPIC, PARTITIONS)?;
     let mut clients = connect(&source)?;
     let (bytes, mut backup) = (gibibytes << 30, Duration::ZERO);
@@ -154,73 +138,4 @@ fn restore(setup: &Setup, gibibytes: u64) -> Result<(), BenchError> {
     }
     println!("restore of {gibibytes} GiB, with all three replicas: {took:.1} s");
     Ok(())
-}
-
-fn batch(bytes: usize) -> Bytes {
-    fixtures::batch_of(Values::Noise(RECORD_BYTES), 0, bytes, Codec::None).bytes
-}
-
-fn connect(cluster: &Cluster) -> Result<Vec<Client>, BenchError> {
-    cluster.brokers().iter().map(|broker| Client::connect(broker.address())).collect()
-}
-
-/// Creates a topic with a batch in each partition. Returns the index of the node that leads each one.
-fn create(cluster: &Cluster, topic: &str, partitions: i32) -> Result<Vec<usize>, BenchError> {
-    let (mut clients, batch) = (connect(cluster)?, batch(BATCH_BYTES));
-    let leaders = clients[0].create_led_topic(topic, partitions, NODES as i16)?;
-    let leaders: Vec<_> = leaders.into_iter().map(|leader| leader as usize - 1).collect();
-    for (partition, node) in (0..).zip(&leaders) {
-        until_served(|| clients[*node].produce_to((topic, partition), &batch))?;
-    }
-    Ok(leaders)
-}
-
-/// An empty store, and what nodes and commands need to use it.
-struct Setup {
-    binary: PathBuf,
-    url: String,
-    settings: Vec<String>,
-    /// The endpoint and the credentials of a bucket.
-    variables: Vec<(String, String)>,
-    _dir: TempDir,
-}
-
-impl Setup {
-    fn new(options: &Options) -> Result<Self, BenchError> {
-        let (binary, dir) = (options.broker.clone().map_or_else(find_or_build, Ok)?, scratch()?);
-        let url = match &options.store {
-            Some(bucket) => format!("{bucket}/{}", unique("bench")),
-            None => dir.path().display().to_string(),
-        };
-        let variables = std::env::vars().filter(|(name, _)| name.starts_with("AWS_")).collect();
-        Ok(Self { binary, url, settings: options.set.clone(), variables, _dir: dir })
-    }
-
-    fn start(&self) -> Result<Cluster, BenchError> {
-        let peers = Cluster::peer_addresses(NODES)?;
-        Ok(Cluster::form(&self.binary, NODES, peers, |mut options, _| {
-            options = options.set("store.url", &self.url).set("store.restore.urls", &self.url);
-            for setting in &self.settings {
-                options = options.argument("--set").argument(setting);
-            }
-            for (name, value) in &self.variables {
-                options = options.environment(name, value);
-            }
-            Ok(options.argument("--until-stdin-ends"))
-        })?)
-    }
-
-    /// Runs a command that must succeed, and returns its standard output.
-    fn command(&self, cluster: &Cluster, arguments: &[&str]) -> Result<String, BenchError> {
-        let mut command = process::isolated(&self.binary);
-        command.envs(self.variables.clone()).env("VLTAVA_BOOTSTRAP", cluster.bootstrap());
-        Ok(process::succeed(command.args(arguments), b"", COMMAND_TIMEOUT)?.stdout)
-    }
-
-    fn complete_points(&self, cluster: &Cluster) -> Result<usize, BenchError> {
-        let list = self.command(cluster, &["backup", "list", "--json", "--from", &self.url])?;
-        let list: Value = serde_json::from_str(&list).map_err(foreign("backup list"))?;
-        let points = list["points"].as_array().ok_or(BenchError::Malformed("backup list"))?;
-        Ok(points.iter().filter(|point| point["complete"] == true).count())
-    }
 }
