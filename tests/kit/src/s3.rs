@@ -105,7 +105,6 @@ struct State {
     fault: Option<Fault>,
     hanging: Vec<TcpStream>,
     puts: Vec<String>,
-    downloads: usize,
     segment_requests: BTreeMap<String, usize>,
 }
 
@@ -144,11 +143,6 @@ impl Proxy {
     pub fn take_puts(&self) -> Vec<String> {
         std::mem::take(&mut self.state.lock().puts)
     }
-
-    /// The number of GET requests for remote segments that it has forwarded since the last change.
-    pub fn downloads(&self) -> usize {
-        self.state.lock().downloads
-    }
 }
 
 fn forward(mut client: &TcpStream, address: &str, state: &Mutex<State>) -> io::Result<()> {
@@ -163,7 +157,6 @@ fn forward(mut client: &TcpStream, address: &str, state: &Mutex<State>) -> io::R
             return Ok(());
         }
         _ if line.starts_with("PUT ") => state.puts.push(line.clone()),
-        _ if line.starts_with("GET ") && line.contains("/data/") => state.downloads += 1,
         _ => {}
     }
     // A listing has its prefix in the query.

@@ -72,9 +72,9 @@ fn statistics_and_scrubbing_download_nothing(server: &Server) -> Tested {
     eventually("the scrubber finds the damage", || {
         Ok(cluster.node(1).stderr()?.contains("found damaged records on disk partition=newer-0"))
     })?;
-    assert_eq!(proxy.downloads(), 0);
+    assert!(!proxy.segment_requests().contains_key("GET"));
     topic.expect_records(0..END)?;
-    assert_ne!(proxy.downloads(), 0);
+    assert!(proxy.segment_requests().contains_key("GET"));
     Ok(())
 }
 
