@@ -32,6 +32,7 @@ use vltava_node::access::look_up::LookUp;
 use vltava_node::access::pipeline_control::PipelineRequest;
 use vltava_node::access::read::ReadRecords;
 use vltava_node::access::read_held::ReadHeld;
+use vltava_node::access::remote_loss::LossCall;
 use vltava_node::access::share::ShareRecords;
 use vltava_node::access::transaction::{AbortTransaction, VerifyTransaction};
 use vltava_node::audit::topic::AppendAudit;
@@ -279,6 +280,7 @@ static HANDLERS: &[Handler] = &[
     })
     .up_to(BACKUP_BYTES_MAX),
     handler!(|cx, it: BackupCall| cx.access()?.call_backup_here(it)?),
+    handler!(|cx, it: LossCall| cx.access()?.call_loss_here(it).await?),
 ];
 
 /// Reports whether a pipeline runs on this node.

@@ -17,6 +17,7 @@ use crate::pipeline::ListArgs;
 use crate::progress::Progress;
 use crate::{CommandError, output};
 
+mod loss;
 pub(crate) mod points;
 
 /// Longer than a broker waits for the other nodes, and for a change of the metadata.
@@ -56,11 +57,17 @@ Example:
 /// `vltava store`.
 #[derive(Debug, Subcommand)]
 pub enum StoreCommand {
-    /// Continue the backups in a new store, or in one that a copy of this cluster has used. Stop that copy
-    /// first: its restore points will expire. The next point uploads all data again.
+    /// Continue in a new store, or in one that a copy of this cluster has used. Stop that copy first: its
+    /// restore points and remote records may be deleted. With tiered topics, first copy `data/` to a new
+    /// store. The next restore point is a full backup.
     #[command(after_help = "Example:
   vltava store adopt")]
     Adopt(ListArgs),
+    /// List the missing and corrupt objects of a tiered partition, and let readers skip them (--accept-loss).
+    #[command(after_help = "Examples:
+  vltava store accept-loss orders 0
+  vltava store accept-loss orders 0 --accept-loss PLAN")]
+    AcceptLoss(loss::LossArgs),
 }
 
 /// The JSON of a restore point.
@@ -100,7 +107,14 @@ pub async fn run(command: BackupCommand) -> Result<(), CommandError> {
     }
 }
 
-pub async fn run_store(StoreCommand::Adopt(args): StoreCommand) -> Result<(), CommandError> {
+pub async fn run_store(command: StoreCommand) -> Result<(), CommandError> {
+    match command {
+        StoreCommand::Adopt(args) => adopt(&args).await,
+        StoreCommand::AcceptLoss(args) => loss::run(&args).await,
+    }
+}
+
+async fn adopt(args: &ListArgs) -> Result<(), CommandError> {
     execute(&args.admin, Command::Adopt).await?;
     if args.json {
         return output::json(&json!({ "adopted": true }));

@@ -119,7 +119,7 @@ enum Command {
     /// Restore a backup into a new cluster.
     #[command(subcommand)]
     Restore(restore::RestoreCommand),
-    /// Make this cluster the owner of its store for backups.
+    /// Adopt the object store, or accept the loss of objects.
     #[command(subcommand)]
     Store(backup::StoreCommand),
     /// Query topics and create pipelines with SQL.
@@ -461,6 +461,7 @@ mod tests {
             "vltava restore start --from /a --at 2026-11-24 --topics t,u --accept-incomplete",
             "vltava restore status --wait",
             "vltava store adopt",
+            "vltava store accept-loss orders 0 --offset 7 --accept-loss",
             "vltava completion zsh",
             "vltava sql",
             "vltava sql a.sql b.sql --yes --json --admin 127.0.0.1:1",

@@ -44,6 +44,7 @@ mod rule;
 mod schemas;
 mod space;
 mod statements;
+mod tiering;
 mod tokens;
 mod transactions;
 mod uneven;
@@ -179,6 +180,7 @@ impl Commands {
             "doctor",
             "backup",
             "restore",
+            "store",
             "group explain",
             "topic explain",
         ];
@@ -232,6 +234,7 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
     found.extend(not_finalized(nodes, commands, false));
     found.extend(nodes::cluster(nodes, down, commands));
     found.extend(backups::all(nodes, commands));
+    found.extend(tiering::all(nodes, commands));
     backups::remove_effects_of_restore(&mut found, nodes, down);
     effects::demote(&mut found);
     found.sort_unstable_by(|a, b| {

@@ -13,6 +13,7 @@ use vltava_protocol::format::Since;
 use self::backups::BackupStats;
 pub use self::diagnosis::{Diagnosis, FailingKey, GrowingBacklog, Stall, StallCause, Undecided};
 pub use self::statement::{JoinStats, StatementStats};
+use self::tiering::TieringStats;
 use crate::alerting::AlertingStats;
 use crate::audit::AuditStats;
 use crate::health::HealthProblem;
@@ -24,6 +25,7 @@ use crate::workers::{PipelineWorker, WorkerCalls};
 pub mod backups;
 mod diagnosis;
 mod statement;
+pub mod tiering;
 
 /// The statistics of one node.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -87,6 +89,9 @@ pub struct NodeStats {
     pub upgrade: Option<PendingUpgrade>,
     #[serde(default, skip_serializing_if = "Since::is_absent")]
     pub backup: Since<6, BackupStats>,
+    /// Absent unless the cluster uses tiering.
+    #[serde(default, skip_serializing_if = "Since::is_absent")]
+    pub tiering: Since<6, TieringStats>,
     /// It is never sent: the node that collects the statistics adds it.
     #[serde(skip)]
     pub observed: Observed,

@@ -70,6 +70,7 @@ pub mod series;
 pub mod settings;
 mod space;
 mod statements;
+pub mod tiering;
 mod time_lags;
 pub mod topics;
 mod trackers;
@@ -146,6 +147,7 @@ impl Collector {
         node.metrics.gather(&sampler, metrics::write);
         node.metrics.gather(node, limits::write_metrics);
         node.metrics.gather(node, backups::write_metrics);
+        node.metrics.gather(node, tiering::write_metrics);
         let data_dir = &node.config.flags.data_dir;
         let shared = Shared {
             node: node.clone(),

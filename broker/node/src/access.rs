@@ -64,6 +64,7 @@ mod pipelines;
 mod quotas;
 pub mod read;
 pub mod read_held;
+pub mod remote_loss;
 pub mod restoring;
 pub mod schema_calls;
 pub mod schema_decoder;

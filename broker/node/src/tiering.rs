@@ -9,12 +9,15 @@ use vltava_remote::cache::Cache;
 pub use vltava_remote::cache::{Download, DownloadError};
 use vltava_remote::lineage::{Lineage, Opened};
 use vltava_remote::pack::PartitionKey;
+pub use vltava_remote::upload::Cause;
 use vltava_storage::remote_index::RemoteSegment;
 
 pub use self::cache::spawn_cache;
 pub use self::checks::accept_loss;
 pub(crate) use self::leader::Led;
 use self::leader::Limits;
+pub use self::losses::bad_objects;
+pub(crate) use self::losses::unreadable;
 pub use self::uploads::Uploads;
 use crate::Node;
 use crate::controller::follower::Follower;
@@ -25,6 +28,7 @@ use crate::tasks::{self, Task};
 mod cache;
 mod checks;
 mod leader;
+mod losses;
 mod uploads;
 
 /// The part of this node in tiered storage.

@@ -92,14 +92,22 @@ pub struct CacheStats {
     pub queued: usize,
 }
 
+/// Consecutive downloads that have found the store unavailable.
+#[derive(Clone, Debug)]
+pub struct Outage {
+    /// The times of the first and the last failure, by [`Host::now`].
+    pub first: Duration,
+    pub last: Duration,
+    pub error: DownloadError,
+}
+
 #[derive(Debug, Default)]
 struct State {
     policy: Policy,
     slots: BTreeMap<Key, Slot>,
     bad: BTreeMap<Key, DownloadError>,
     stats: CacheStats,
-    /// Whether the last download has found the store unavailable.
-    is_failing: bool,
+    outage: Option<Outage>,
     is_stopped: bool,
 }
 
@@ -176,6 +184,11 @@ impl Cache {
         let cached = state.slots.iter().filter(|(_, it)| matches!(it.content, Content::Cached(_)));
         let cached_bytes = cached.map(|(key, _)| u64::from(key.1.bytes)).sum();
         CacheStats { cached_bytes, queued: state.policy.queued(), ..state.stats }
+    }
+
+    /// Returns `None` unless the last download has found the store unavailable.
+    pub fn outage(&self) -> Option<Outage> {
+        self.state.lock().outage.clone()
     }
 
     /// The objects that were missing or corrupt at their last download. It forgets those that the current
@@ -322,7 +335,7 @@ impl State {
 
     fn on_loaded(&mut self, key: Key, result: Result<Downloaded, DownloadError>, now: Duration) {
         let outcome = result.as_ref().map(|_| ()).map_err(DownloadError::clone);
-        self.report(key, &outcome);
+        self.report(key, &outcome, now);
         let Some(slot) = self.slots.get_mut(&key) else { return };
         let content = match result.map(Arc::new) {
             Ok(object) => {
@@ -343,8 +356,8 @@ impl State {
     }
 
     /// Updates the list of bad objects, and logs each new problem.
-    fn report(&mut self, key: Key, outcome: &Outcome) {
-        let was_failing = std::mem::take(&mut self.is_failing);
+    fn report(&mut self, key: Key, outcome: &Outcome, now: Duration) {
+        let first = self.outage.take().map(|outage| outage.first);
         match outcome {
             Ok(()) => _ = self.bad.remove(&key),
             Err(error @ (DownloadError::Missing(_) | DownloadError::Corrupt(..))) => {
@@ -356,8 +369,9 @@ impl State {
                 }
             }
             Err(error) => {
-                self.is_failing = true;
-                if !was_failing {
+                self.outage =
+                    Some(Outage { first: first.unwrap_or(now), last: now, error: error.clone() });
+                if first.is_none() {
                     tracing::warn!(%error, "cannot download a remote segment");
                 }
             }

@@ -108,12 +108,12 @@ pub enum BackupError {
     Restoring,
     #[error(
         "the store has no object `cluster`: check store.url, and that a directory is mounted; \
-         to use a new store, run `vltava store adopt`"
+         to use a new store, copy any `data/` from the old one, then run `vltava store adopt`"
     )]
     Unmarked,
     #[error(
-        "another copy of this cluster has written to the store: stop that copy or change its \
-         store.url, then run `vltava store adopt`"
+        "another copy of this cluster has written to the store: stop that copy or move it to a full \
+         copy of the store, then run `vltava store adopt`"
     )]
     Foreign,
     #[error(transparent)]

@@ -1,6 +1,6 @@
 //! The admin listener, for operators: `/metrics` in Prometheus' text format, `/health`, `/pipelines`
 //! (`admin/pipelines.rs`), `/workers` (`admin/workers.rs`), and the console with `/groups/<name>` and `/sql`.
-//! The commands of backups use `/backup` and `/restore` (`admin/backups.rs`).
+//! The commands for the object store use `/backup`, `/restore` and `/store` (`admin/backups.rs`).
 //!
 //! `/health` responds with 200 `ok` while the node serves clients, and otherwise with 503. Either way, it
 //! lists what is wrong, one problem per line.

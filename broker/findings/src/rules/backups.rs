@@ -23,10 +23,10 @@ const DAMAGE_SHOWN_MS: i64 = 24 * 3_600_000;
 pub(super) fn all(nodes: &[NodeStats], commands: &Commands) -> Vec<Finding> {
     let mut found = Vec::from_iter(restore(nodes, commands));
     found.extend(damaged(nodes));
-    if let Some(coordinator) = coordinator(nodes).filter(|_| interval_ms(nodes) > 0) {
+    if let Some(coordinator) = coordinator(nodes) {
         if coordinator.has_foreign_owner {
             found.push(foreign_owner(commands));
-        } else {
+        } else if interval_ms(nodes) > 0 {
             found.extend(overdue(nodes, coordinator, commands));
             found.extend(coordinator.expiry_error.as_deref().map(not_expiring));
         }
@@ -38,7 +38,13 @@ pub(super) fn all(nodes: &[NodeStats], commands: &Commands) -> Vec<Finding> {
 pub(crate) fn is_backup_undecided(nodes: &[NodeStats], rule: Rule) -> bool {
     let interval_ms = interval_ms(nodes);
     let newest = coordinator(nodes).map(|it| it.newest).unwrap_or_default();
+    let deletion = coordinator(nodes).and_then(|it| it.deletion.as_ref());
     match rule {
+        // The first pass of a coordinator deletes nothing.
+        Rule::RemoteDeletionFailing => {
+            deletion.is_some_and(|it| it.passes < 2 || it.error.is_some())
+        }
+        Rule::StoreOwnerConflict if interval_ms == 0 => deletion.is_some_and(|it| it.passes == 0),
         _ if interval_ms == 0 => false,
         Rule::BackupOverdue | Rule::BackupsNotExpiring => {
             newest.age_ms.is_none_or(|age_ms| age_ms > age_ms_max(interval_ms, true))
@@ -113,10 +119,12 @@ fn missing_setting(nodes: &[NodeStats]) -> Option<String> {
 }
 
 fn foreign_owner(commands: &Commands) -> Finding {
-    let cause = "A cluster with the same id has written to the store, so backups have stopped. It \
-                 probably runs on copies of the data directories. A loss of metadata has the same effect.";
-    let advice = "Stop the copy, or change its store.url. Then run `vltava store adopt` on the cluster \
-                  that keeps the store. To see which cluster this is:";
+    let cause = "A cluster with the same id has written to the store, so backups and deletions have \
+                 stopped. It probably runs on copies of the data directories. A loss of metadata has the same \
+                 effect.";
+    let advice = "Stop the copy, or move it to a full copy of the store, including `data/`. Then run \
+                  `vltava store adopt` on the cluster that keeps the store, which may delete objects that only \
+                  the other one needs. To see which cluster this is:";
     let step = Step::new(advice, commands.plain("cluster status"));
     finding(
         Rule::StoreOwnerConflict,
@@ -171,7 +179,7 @@ fn restore(nodes: &[NodeStats], commands: &Commands) -> Option<Finding> {
 }
 
 /// Returns a finding about the cluster, with the most urgent level of its rule.
-fn finding(rule: Rule, title: &str, cause: String, step: Step) -> Finding {
+pub(super) fn finding(rule: Rule, title: &str, cause: String, step: Step) -> Finding {
     let (level, title) = (rule.levels()[0], title.to_owned());
     Finding { level, rule, title, cause, steps: vec![step], about: About::Cluster }
 }

@@ -49,6 +49,7 @@ const HARMLESS: &[&str] = &[
     "vltava restore status",
     "vltava schema list",
     "vltava schema show ",
+    "vltava store accept-loss ",
     "vltava topic alter --config placement.follows=",
     "vltava topic alter --config retention.bytes=-1 ",
     "vltava topic describe ",

@@ -72,6 +72,9 @@ rules! {
     DataDamaged [Critical, Warning]:
         "A log on the disk of a node is damaged. The finding is a warning if the partition stays \
          in service.",
+    RemoteObjectUnreadable [Critical]:
+        "An object of a tiered topic is missing or corrupt. The finding ends when the object is put back, its \
+         records expire, or its loss is accepted. A restarted node must find the object again.",
     ReplicasAbandoned [Warning]:
         "A node keeps replicas that the cluster no longer uses, usually after a recovery. They may have \
          the only copy of some records. The finding ends when an operator deletes their directories.",
@@ -115,8 +118,21 @@ rules! {
         "A restore is running, or waits for `vltava restore finish`, so the cluster accepts no records. The \
          finding is critical while the restore fails on a node.",
     StoreOwnerConflict [Critical]:
-        "A copy of the cluster has written to the same store, so backups have stopped. This finding \
-         replaces `BackupOverdue`.",
+        "A copy of the cluster has written to the same store, so backups and deletions have stopped. This \
+         finding replaces `BackupOverdue` and `RemoteDeletionFailing`.",
+    UploadsStalled [Warning, Info]:
+        "Uploads of a tiered topic have failed for two minutes, so its records fill the disks. After 10 \
+         seconds, or if they have waited two minutes for a transaction or their turn, the finding is a remark.",
+    DownloadsFailing [Warning, Info]:
+        "The downloads of remote records have failed on a node for two minutes. Before that, the finding is \
+         a remark.",
+    RemoteDeletionFailing [Warning, Info]:
+        "Expired records of tiered topics cannot be deleted from the store. The finding is a remark until \
+         retries have failed too.",
+    RemoteRecordsStranded [Info]:
+        "The store has objects from before a partition restarted empty. Only a restore can read them.",
+    StorePrefixesUnknown [Info]:
+        "The store has objects under `data/` that belong to no tiered topic. They are never deleted.",
     BackupDamaged [Warning]:
         "Objects of the newest backup were missing or unreadable, so a full backup was started. The finding \
          stays for a day, or until the node that has found the damage stops.",

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::stats::NodeStats;
+use crate::stats::tiering::DeletionStats;
 use crate::text::duration;
 
 /// What one node knows about backups.
@@ -38,6 +39,8 @@ pub struct CoordinatorStats {
     pub expiry_error: Option<String>,
     /// The stored bytes of the running upload, and an estimate of its total.
     pub upload: Option<(u64, u64)>,
+    /// `None` unless the cluster uses tiering.
+    pub deletion: Option<DeletionStats>,
 }
 
 /// The newest complete restore point.

@@ -55,5 +55,6 @@ fn coordinator(node: &Node) -> Option<CoordinatorStats> {
         failures: status.current.failures.max(status.next.failures),
         expiry_error: status.expiry_error.map(|error| error.to_string()),
         upload: status.current.upload.or(status.next.upload),
+        deletion: super::tiering::deletion(node),
     })
 }

@@ -7,11 +7,16 @@ use vltava_findings::stats::{DiskStats, SpaceSaving};
 use vltava_metadata::config::topic::TopicConfig;
 use vltava_metadata::image::TopicKind;
 use vltava_node::Node;
+use vltava_node::partition::Partition;
 use vltava_protocol::ids::TopicName;
 use vltava_storage::read_view::ReadView;
 
+use super::tiering;
+
 /// Younger logs count as this old, because a load of a minute does not fill a disk.
 const AGE_MS_MIN: i64 = 3_600_000;
+/// The same after local retention has deleted segments, which keeps a log young under a lasting load.
+const TIERED_AGE_MS_MIN: i64 = 10_000;
 /// Later than this means never.
 const FULL_MS_MAX: f64 = 1e11;
 /// Steps of the binary search.
@@ -35,18 +40,41 @@ const RETENTIONS_MS: [i64; 11] = [
     HOUR_MS / 6,
 ];
 
+/// How the logs of a disk will use its space.
+#[derive(Default)]
+pub(super) struct Forecast {
+    growth: Vec<Growth>,
+    /// Local retention deletes these before the disk is full, whatever its limits are.
+    uploaded_bytes: u64,
+}
+
+impl Forecast {
+    pub(super) fn add(&mut self, node: &Node, partition: &Partition, view: &ReadView, now_ms: i64) {
+        let config = partition.config();
+        if config.uploads_records() {
+            self.uploaded_bytes += view.size_bytes().saturating_sub(tiering::backlog_bytes(view));
+            if !tiering::is_behind(node, partition, view) {
+                return;
+            }
+        }
+        self.growth.extend(Growth::of(view, &config, now_ms));
+    }
+}
+
 /// A log that still grows.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(super) struct Growth {
+struct Growth {
     bytes_per_ms: f64,
     /// How much it grows before retention deletes segments.
     bytes_left: f64,
 }
 
 impl Growth {
-    pub(super) fn of(view: &ReadView, config: &TopicConfig, now_ms: i64) -> Option<Self> {
+    fn of(view: &ReadView, config: &TopicConfig, now_ms: i64) -> Option<Self> {
         let first = view.pieces().next()?.first_timestamp.0;
-        let age_ms = now_ms.saturating_sub(first).max(AGE_MS_MIN);
+        let is_trimmed = view.local_start() > view.log_start_offset;
+        let age_ms_min = if is_trimmed { TIERED_AGE_MS_MIN } else { AGE_MS_MIN };
+        let age_ms = now_ms.saturating_sub(first).max(age_ms_min);
         let bytes = view.size_bytes() as f64;
         let bytes_per_ms = bytes / age_ms as f64;
         let is_limit = |limit: i64| config.cleanup_policy.delete && limit >= 0;
@@ -67,7 +95,11 @@ pub(super) fn space(node: &Node) -> Option<(u64, u64)> {
     Some((disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize))
 }
 
-pub(super) fn stats(node: &Node, growth: &[Growth], sizes: &HashMap<TopicName, u64>) -> DiskStats {
+pub(super) fn stats(
+    node: &Node,
+    forecast: &Forecast,
+    sizes: &HashMap<TopicName, u64>,
+) -> DiskStats {
     let path = node.config.flags.data_dir.display().to_string();
     let Some((free_bytes, total_bytes)) = space(node) else {
         return DiskStats { path, ..DiskStats::default() };
@@ -77,7 +109,7 @@ pub(super) fn stats(node: &Node, growth: &[Growth], sizes: &HashMap<TopicName, u
         free_bytes,
         total_bytes,
         topic_bytes: sizes.values().sum(),
-        full_in_ms: full_in_ms(free_bytes, growth),
+        full_in_ms: full_in_ms(free_bytes + forecast.uploaded_bytes, &forecast.growth),
         savings: savings(node, sizes),
     }
 }

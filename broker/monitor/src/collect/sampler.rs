@@ -19,7 +19,7 @@ use vltava_protocol::format::Since;
 use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId, TopicName};
 
 use super::cleanup::most_frequent_key;
-use super::disk::{self, Growth};
+use super::disk::{self, Forecast};
 use super::formats::Formats;
 use super::health::{health_problems, other_leader};
 use super::progress::GroupProgress;
@@ -140,7 +140,7 @@ impl Sampler {
             bytes_in_per_s: per_s(|it| it.bytes_in),
             bytes_out_per_s: per_s(|it| it.bytes_out),
             connections: node.metrics.connections.open.get(),
-            disk: disk::stats(node, &survey.growth, &survey.sizes),
+            disk: disk::stats(node, &survey.forecast, &survey.sizes),
             blocked_compactions: super::space::blocked_compactions(&partitions),
             blocked_replicas: super::space::blocked_replicas(&partitions),
             leaderless,
@@ -148,6 +148,7 @@ impl Sampler {
             // Links and backups change faster than samples are taken, so each query adds them.
             unreachable: Vec::new(),
             backup: Since::default(),
+            tiering: super::tiering::stats(node),
             leads: survey.leads,
             replicas: survey.replicas,
             moving: survey.moving,
@@ -209,7 +210,7 @@ struct Survey<'a> {
     sizes: HashMap<TopicName, u64>,
     /// Records by partition.
     records: HashMap<TopicName, Vec<(PartitionIndex, i64)>>,
-    growth: Vec<Growth>,
+    forecast: Forecast,
     behind: Vec<(i32, u64)>,
     leads: u64,
     replicas: u64,
@@ -226,7 +227,7 @@ impl<'a> Survey<'a> {
             topics: HashMap::new(),
             sizes: HashMap::new(),
             records: HashMap::new(),
-            growth: Vec::new(),
+            forecast: Forecast::default(),
             behind: Vec::new(),
             leads: 0,
             replicas: 0,
@@ -240,7 +241,7 @@ impl<'a> Survey<'a> {
         self.replicas += 1;
         self.leads += u64::from(is_leader);
         partition.note_end();
-        self.growth.extend(Growth::of(&view, &partition.config(), self.now_ms));
+        self.forecast.add(self.node, partition, &view, self.now_ms);
         *self.sizes.entry(topic.clone()).or_default() += view.size_bytes();
         // Most replicas of the metadata have no vote, and are never in sync.
         if is_leader && self.has_others && partition.topic_id() != TopicId::ZERO {

@@ -12,12 +12,14 @@ use vltava_metadata::config::TopicConfig;
 use vltava_metadata::image::TopicImage;
 use vltava_node::Node;
 use vltava_node::partition::Partition;
+use vltava_protocol::format::Since;
 use vltava_protocol::ids::PartitionIndex;
 use vltava_storage::log::OFFSETS_SKIPPED;
 
 use super::cleanup::CleanupState;
 use super::progress::{GroupProgress, PartitionProgress, groups, measure};
 use super::samples::Window;
+use super::tiering::RemoteTier;
 use super::{cleanup, mirror};
 
 /// Partitions of a topic whose retention and compaction a node inspects.
@@ -83,6 +85,9 @@ pub struct PartitionRow {
     pub expiring: Vec<(i64, i64, i64, u64)>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cleanup: Option<CleanupState>,
+    /// Absent unless the topic was ever tiered. `bytes` above has only the local tier.
+    #[serde(default, skip_serializing_if = "Since::is_absent")]
+    pub remote: Since<6, RemoteTier>,
 }
 
 /// A group that reads the topic, as reported by its coordinator.
@@ -177,6 +182,14 @@ fn partitions(
                 newest_ms: pieces.iter().map(|it| it.max_timestamp.0).max().and_then(time),
                 expiring: expiring.collect(),
                 cleanup: None,
+                remote: if topic.was_tiered {
+                    Since::new(
+                        node.follower.image().version,
+                        RemoteTier::of(node, &partition, &view),
+                    )
+                } else {
+                    Since::default()
+                },
             }
         })
         .collect()

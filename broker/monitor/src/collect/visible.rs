@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | the name of a group, pipeline, topic or transactional id | Describe on it or on the cluster |
 //! | the retention of a topic | DescribeConfigs on it; in findings, Describe on the cluster suffices |
-//! | nodes, disks, clients, backups and the schema registry | Describe on the cluster |
+//! | nodes, disks, clients, backups, the object store and the schema registry | Describe on the cluster |
 //! | a throttled client | Describe on the cluster, unless the caller is the client's user |
 //! | text that may quote a record | Read on its topic, and permission to use the secrets of its pipeline |
 //! | a statement, and the reason why it has stopped | see [`Metadata::visible_statement`] |
@@ -116,6 +116,7 @@ fn restrict_to_own_resources(stats: &mut NodeStats, metadata: &Metadata<'_>) {
         provider_outage,
         upgrade,
         backup,
+        tiering,
         observed,
     } = stats;
 
@@ -163,6 +164,7 @@ fn restrict_to_own_resources(stats: &mut NodeStats, metadata: &Metadata<'_>) {
     *provider_outage = None;
     *upgrade = None;
     *backup = Since::default();
+    *tiering = Since::default();
     *observed = Observed::default();
 }
 

@@ -172,7 +172,7 @@ impl Access {
     }
 
     /// Neither an ACL nor a dry run of the authorizer allows what needs a super user.
-    fn check_super_user(&self) -> Result<(), ErrorCode> {
+    pub(super) fn check_super_user(&self) -> Result<(), ErrorCode> {
         if self.is_unlimited() {
             // This notes the rule for the audit log.
             return self.check(Operation::Alter, Resource::Cluster);

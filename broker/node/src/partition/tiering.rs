@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::Timestamp;
+use vltava_remote::pack::PartitionKey;
 use vltava_storage::remote_index::RemoteSegment;
 
 use super::{Partition, wait};
@@ -12,6 +13,11 @@ use super::{Partition, wait};
 const APPLY_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Partition {
+    /// What identifies this partition in the object store.
+    pub fn remote_key(&self) -> PartitionKey {
+        PartitionKey { topic: self.topic_id(), partition: self.tp().partition }
+    }
+
     /// Commits the upload of a segment, or its loss, and waits until this replica has applied that.
     pub(crate) async fn commit_remote(&self, segment: RemoteSegment) -> Result<(), ErrorCode> {
         let (index, committed) = self.drive(|replica, output| {

@@ -24,6 +24,7 @@ pub(super) async fn run(node: &Arc<Node>) {
     let (mut passed_ms, found) = (HashMap::<PartitionKey, i64>::new(), &node.tiering.failed_checks);
     loop {
         tokio::time::sleep(INTERVAL).await;
+        super::losses::retry_downloads(node).await;
         let (mut due, now_ms) = (Led::all(node), node.clock.steady().0);
         passed_ms.retain(|_, at| now_ms - *at < DAY_MS);
         due.retain(|led| !passed_ms.contains_key(&led.key()) && !led.view().remote.is_empty());

@@ -77,7 +77,7 @@ impl Runtime for Led {
 #[async_trait]
 impl Leader for Led {
     fn key(&self) -> PartitionKey {
-        PartitionKey { topic: self.partition.topic_id(), partition: self.partition.tp().partition }
+        self.partition.remote_key()
     }
 
     fn view(&self) -> ReadView {

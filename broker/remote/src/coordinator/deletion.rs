@@ -310,6 +310,8 @@ impl Deleter<'_> {
         let result = self.cx.check_owner().await;
         self.checked_ms = result.is_ok().then(|| self.cx.cluster.steady_ms());
         self.owned_since_ms = self.owned_since_ms.or(self.checked_ms);
+        let failures = self.status().owner_failures.saturating_add(1);
+        self.status().owner_failures = if result.is_ok() { 0 } else { failures };
         let before = std::mem::replace(&mut self.status().owner_error, result.clone().err());
         if let (None, Err(error)) = (before, &result) {
             tracing::warn!(%error, "cannot use the store for tiered topics");

@@ -66,6 +66,8 @@ pub struct Status {
 pub struct DeletionStatus {
     /// Why the last check of the store and its owner has failed. No pass runs meanwhile.
     pub owner_error: Option<BackupError>,
+    /// The number of consecutive checks that have failed.
+    pub owner_failures: u32,
     /// The number of passes that have ended. The fields below are unknown before the first one.
     pub passes: u64,
     /// The error of the last pass, and the number of consecutive passes that have failed.

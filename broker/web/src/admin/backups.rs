@@ -29,6 +29,7 @@ pub(super) fn routes() -> Router {
         .route("/restore/copy", get(copy_status))
         .route("/restore/start", post(start))
         .route("/restore/finish", post(finish))
+        .route("/store/loss", post(loss))
 }
 
 /// The access of a sender who is authenticated or local. A listener without logins may be open only for its
@@ -77,6 +78,11 @@ async fn start(Operator(access): Operator, body: Bytes) -> Response {
 
 async fn finish(Operator(access): Operator) -> Response {
     respond(access.finish_restore().await)
+}
+
+async fn loss(Operator(access): Operator, body: Bytes) -> Response {
+    let Ok(call) = serde_json::from_slice(&body) else { return invalid_body() };
+    respond(Box::pin(access.call_loss(call)).await)
 }
 
 fn respond(result: Result<impl Serialize, ControlError>) -> Response {

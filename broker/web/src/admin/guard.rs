@@ -11,7 +11,7 @@
 //! | changes | alter the configuration of that group; delete it for `reset`, `forget`, `finish` and `skip` |
 //! | `/workers`, `/workers/{name}` | a login; a user sees those that it may call, or all with the cluster |
 //! | changes of workers | alter the cluster |
-//! | `/backup`, `/restore` | a login; `access::backups` checks the permission of each command |
+//! | `/backup`, `/restore`, `/store` | a login; `access` checks the permission of each command |
 
 use std::sync::Arc;
 
@@ -103,7 +103,9 @@ pub(super) async fn authorize(
     }
     // These pages show only what the user may see, or check the permissions themselves.
     let is_filtered = route == "/pipelines"
-        || ["/workers", "/backup", "/restore"].into_iter().any(|it| route.starts_with(it));
+        || ["/workers", "/backup", "/restore", "/store"]
+            .into_iter()
+            .any(|it| route.starts_with(it));
     let is_open = is_filtered && operation == Operation::Describe && !is_anonymous;
     if is_open || access.metadata().check(operation, resource).is_ok() {
         run(access, &usage, operation, request, next).await

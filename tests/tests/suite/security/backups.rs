@@ -11,11 +11,15 @@ use crate::suite::BINARY;
 
 const POINT: &str = r#"{"Submit":"Point"}"#;
 const START: &str = r#"{"url":"s3://key:hunter2@a","at":"Newest","accepts_incomplete":false}"#;
+const PLAN: &str = r#"{"topic":"a","partition":0,"step":{"Plan":null}}"#;
+const LOSS: &str = r#"{"topic":"a","partition":0,"step":{"Accept":[0,9]}}"#;
 /// A request that needs a super user, its body, and a part of the response to a super user.
-const RESTRICTED: [(&str, &str, &str); 5] = [
+const RESTRICTED: [(&str, &str, &str); 7] = [
     ("POST /backup", r#"{"Submit":"Adopt"}"#, "store.url is not set"),
     ("POST /restore/start", START, "credentials come from the environment"),
     ("POST /restore/finish", "{}", "no restore is in progress"),
+    ("POST /store/loss", PLAN, "no such tiered partition"),
+    ("POST /store/loss", LOSS, "no such tiered partition"),
     ("GET /restore", "", "null"),
     ("GET /restore/copy", "", "null"),
 ];
@@ -44,9 +48,11 @@ pub(super) fn backup_needs_alter_and_restore_needs_a_super_user() -> Tested {
     }
 
     let events = await_events(&broker, &format!("--kind change --user {user}"), |events| {
-        ["backup.create", "store.adopt", "restore.start", "restore.finish"].into_iter().all(
-            |action| events.iter().any(|it| it.action == action && it.result == Outcome::Denied),
-        )
+        ["backup.create", "store.adopt", "store.accept-loss", "restore.start", "restore.finish"]
+            .into_iter()
+            .all(|action| {
+                events.iter().any(|it| it.action == action && it.result == Outcome::Denied)
+            })
     })?;
     assert!(!format!("{events:?}").contains("hunter2"), "{events:?}");
     Ok(())

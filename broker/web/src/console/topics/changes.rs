@@ -185,6 +185,9 @@ async fn losses(cx: &RequestContext, topic: &TopicImage) -> Vec<String> {
         plural(report.totals.records, "record"),
         bytes(report.totals.bytes)
     )];
+    if let size @ 1.. = report.remote_bytes() {
+        warnings.push(format!("Its {} in the object store will be deleted too.", bytes(size)));
+    }
     if !is_complete || !report.unanswered.is_empty() {
         warnings.push(
             "Some nodes did not respond, so the topic may have more records, readers and writers."

@@ -4,6 +4,7 @@
 use vltava_findings::text::{bytes, count, duration, excerpt, plural};
 use vltava_metadata::config::TopicConfig;
 use vltava_monitor::collect::cleanup::CleanupState;
+use vltava_monitor::collect::tiering::RemoteTier;
 use vltava_monitor::collect::topics::{Deletion, PartitionRow};
 
 /// One sentence for each thing that an operator should know before changing the policy, or waiting for it.
@@ -20,8 +21,46 @@ pub(super) fn explain(
     if config.cleanup_policy.compact {
         compaction(config, partitions, now_ms, &mut sentences);
     }
-    other_policies(config, partitions, &mut sentences);
+    // A topic that was ever tiered cannot change its policy.
+    if partitions.iter().all(|it| it.remote.is_absent()) {
+        other_policies(config, partitions, &mut sentences);
+    } else {
+        tiers(config, partitions, &mut sentences);
+    }
     sentences
+}
+
+fn tiers(config: &TopicConfig, partitions: &[PartitionRow], sentences: &mut Vec<String>) {
+    let known = || partitions.iter().filter_map(|it| Some((it.partition, it.remote.get()?)));
+    let sum = |of: fn(&RemoteTier) -> u64| known().map(|(_, it)| of(it)).sum::<u64>();
+    sentences.push(format!(
+        "{} are in the object store. {} are on the leaders' disks, of which {} are not uploaded.",
+        bytes(sum(|it| it.bytes)),
+        bytes(partitions.iter().map(|it| it.bytes).sum()),
+        bytes(sum(|it| it.waiting_bytes))
+    ));
+    sentences.push(if config.uploads_records() {
+        let (ms, size) = config.local_retention();
+        let age = (ms >= 0).then(|| format!("after {}, or ", duration(ms)));
+        let size =
+            u64::try_from(size).map(|it| format!("beyond {} of each partition, or ", bytes(it)));
+        format!(
+            "Uploaded records are deleted from a disk {}{}when it is nearly full.",
+            age.unwrap_or_default(),
+            size.unwrap_or_default()
+        )
+    } else {
+        "Uploads are disabled.".to_owned()
+    });
+    if let Some((ms, partition)) = known().filter_map(|(at, it)| Some((it.stalled_ms?, at))).max() {
+        sentences.push(format!(
+            "The uploads of partition {partition} have been stalled for {}. To see why: vltava doctor --all",
+            duration(ms)
+        ));
+    }
+    if let lost @ 1.. = sum(|it| it.lost_bytes) {
+        sentences.push(format!("Readers skip {} whose loss was accepted.", bytes(lost)));
+    }
 }
 
 fn retention(
@@ -183,12 +222,37 @@ fn other_policies(config: &TopicConfig, partitions: &[PartitionRow], sentences: 
 
 #[cfg(test)]
 mod tests {
+    use vltava_metadata::ClusterVersion;
     use vltava_metadata::config::value::CleanupPolicy;
+    use vltava_protocol::format::Since;
 
     use super::*;
 
     fn part(records: i64, cleanup: CleanupState) -> PartitionRow {
         PartitionRow { records, cleanup: Some(cleanup), ..PartitionRow::default() }
+    }
+
+    #[test]
+    fn tiered_topic_explains_both_tiers_and_no_other_policy() {
+        let config = TopicConfig {
+            remote_storage_enable: true,
+            local_retention_ms: 60_000,
+            local_retention_bytes: -1,
+            cleanup_policy: CleanupPolicy { compact: false, delete: true },
+            ..TopicConfig::of_metadata()
+        };
+        let tier =
+            RemoteTier { bytes: 400, waiting_bytes: 5, lost_bytes: 1, ..RemoteTier::default() };
+        let remote = Since::new(ClusterVersion::V6, tier);
+        let row = PartitionRow { bytes: 30, remote, ..PartitionRow::default() };
+        assert_eq!(
+            explain(&config, &[row.clone(), row], &[], 0)[1..],
+            [
+                "800 B are in the object store. 60 B are on the leaders' disks, of which 10 B are not uploaded.",
+                "Uploaded records are deleted from a disk after 1 min, or when it is nearly full.",
+                "Readers skip 2 B whose loss was accepted.",
+            ]
+        );
     }
 
     #[test]

@@ -26,6 +26,9 @@ pub(super) struct TopicPage {
     row: TopicRow,
     id: String,
     now_ms: i64,
+    /// Whether the topic is or was tiered, and its size in the object store if all leaders have responded.
+    was_tiered: bool,
+    remote_bytes: Option<u64>,
     partitions: Page<Partition>,
     /// The next deletions by retention.
     deletions: Vec<Deletion>,
@@ -86,6 +89,10 @@ impl Report {
         report.totals.bytes = report.logs.iter().map(|log| log.bytes).sum();
         report
     }
+
+    pub(super) fn remote_bytes(&self) -> u64 {
+        self.logs.iter().filter_map(|log| log.remote.get()).map(|tier| tier.bytes).sum()
+    }
 }
 
 pub(super) async fn topic(
@@ -140,6 +147,8 @@ pub(super) async fn topic(
         row,
         id: image.id.to_string(),
         now_ms,
+        was_tiered: image.was_tiered,
+        remote_bytes: (report.logs.len() == image.partitions.len()).then(|| report.remote_bytes()),
         partitions: partitions(replicas, report.logs, &params),
         deletions,
         cleanup,

@@ -53,7 +53,8 @@ async function overviewTab(topic, query) {
     stats([
       { label: "Records in", value: rate(row.records_per_s) },
       { label: "Records", value: count(row.records) },
-      { label: "Size", value: bytes(row.bytes), note: "Of one replica" },
+      { label: topic.was_tiered ? "Local size" : "Size", value: bytes(row.bytes), note: "Of one replica" },
+      topic.was_tiered && { label: "Remote size", value: bytes(topic.remote_bytes), note: "In the object store" },
       { label: "Retention", value: retention(row) },
     ]),
     await charts("topic", row.name, query),
@@ -109,7 +110,7 @@ function replicaBadge({ node, is_in_sync: isInSync, moving }) {
   return [badge(state ? `${node} ${state}` : String(node), tone), " "];
 }
 
-function partitionsTab({ row: topic, partitions }) {
+function partitionsTab({ row: topic, partitions, was_tiered: wasTiered }) {
   const figure = (key, format) => (row) => format(row.log?.[key]);
   const share = ({ log }) => {
     if (!log || topic.records == null) return percent(null);
@@ -121,6 +122,10 @@ function partitionsTab({ row: topic, partitions }) {
   const leader = (row) => (row.leader == null ? badge("None", "critical") : link("node", row.leader));
   const newest = ({ log }) => (log && log.newest_ms == null ? soft("–") : ago(log?.newest_ms));
   const fixed = { numeric: true, wide: true, sort: false };
+  const tierColumns = [
+    { key: "remote", label: "Remote size", ...fixed, cell: ({ log }) => bytes(log?.remote?.bytes) },
+    { key: "local", label: "First local offset", ...fixed, cell: ({ log }) => count(log?.remote?.local_start_offset) },
+  ];
   const partitionColumns = [
     { key: "partition", label: "Partition", cell: browse },
     { key: "leader", label: "Leader", cell: leader },
@@ -136,6 +141,7 @@ function partitionsTab({ row: topic, partitions }) {
     { key: "records", label: "Records", numeric: true, cell: figure("records", count) },
     { key: "share", label: "% of records", ...fixed, cell: share },
     { key: "bytes", label: "Size", numeric: true, wide: true, cell: figure("bytes", bytes) },
+    ...(wasTiered ? tierColumns : []),
     { key: "newest", label: "Newest record", ...fixed, cell: newest },
   ];
   return table({ id: "partitions", columns: partitionColumns, ...partitions, sort: "partition" });

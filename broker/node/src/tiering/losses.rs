@@ -1,0 +1,77 @@
+//! Finds the remote segments that are missing or corrupt.
+
+use std::collections::BTreeSet;
+
+use vltava_protocol::ids::Offset;
+use vltava_remote::download::DownloadError;
+use vltava_remote::lineage::marked;
+use vltava_remote::names;
+use vltava_remote::pack::PartitionKey;
+use vltava_storage::read_view::ReadView;
+use vltava_storage::remote_index::RemoteSegment;
+
+use crate::Node;
+use crate::partition::Partition;
+
+/// The user in whose queue these downloads wait.
+const USER: &str = "checks";
+
+/// The bad objects that the readers and the daily checks of this node have found, and that are still needed.
+pub fn bad_objects(node: &Node) -> Vec<(PartitionKey, RemoteSegment, DownloadError)> {
+    let mut found = node.tiering.cache.bad_objects(&|key| view_of(node, key));
+    let checked = node.tiering.failed_checks.lock().clone();
+    for (key, (segment, error)) in checked {
+        if view_of(node, key).and_then(|view| view.remote.find(segment.base_offset))
+            == Some(segment)
+        {
+            found.push((key, segment, error));
+        }
+    }
+    found.sort_unstable_by_key(|(key, segment, _)| (*key, *segment));
+    found
+}
+
+/// Repeats the downloads of bad objects until one fails. So their finding ends after a repair, even if no
+/// reader returns to this node.
+pub(super) async fn retry_downloads(node: &Node) {
+    let bad = node.tiering.cache.bad_objects(&|key| view_of(node, key));
+    for (key, segment, _) in bad {
+        let Some(view) = view_of(node, key) else { continue };
+        if node.tiering.download(key, &view, segment.base_offset, USER).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Returns the segments that no store lists with their size, and the corrupt ones. Only a download detects
+/// those, so it is tried for the known bad objects, and for the one that contains `suspect`.
+pub(crate) async fn unreadable(
+    node: &Node,
+    partition: &Partition,
+    suspect: Option<Offset>,
+) -> Result<BTreeSet<RemoteSegment>, DownloadError> {
+    let (key, view) = (partition.remote_key(), partition.view());
+    let mut found: BTreeSet<_> =
+        view.remote.iter_from(Offset::ZERO).filter(|it| !it.is_lost).collect();
+    for store in node.tiering.stores().0 {
+        let listed = marked(store).await?.list(&names::partition(key)).await?;
+        found.retain(|it| listed.get(&names::segment(key, it)) != Some(&u64::from(it.bytes)));
+    }
+    let mut suspects: Vec<_> =
+        bad_objects(node).iter().filter(|it| it.0 == key).map(|it| it.1).collect();
+    suspects.extend(suspect.and_then(|offset| view.remote.find(offset)));
+    suspects.retain(|segment| !found.contains(segment));
+    for segment in suspects {
+        match node.tiering.download(key, &view, segment.base_offset, USER).await {
+            Err(DownloadError::Missing(_) | DownloadError::Corrupt(..)) => {
+                _ = found.insert(segment)
+            }
+            other => other?,
+        }
+    }
+    Ok(found)
+}
+
+fn view_of(node: &Node, key: PartitionKey) -> Option<ReadView> {
+    Some(node.partitions.get_by_id(key.topic, key.partition)?.view())
+}
