@@ -120,11 +120,11 @@ fn missing_setting(nodes: &[NodeStats]) -> Option<String> {
 
 fn foreign_owner(commands: &Commands) -> Finding {
     let cause = "A cluster with the same id has written to the store, so backups and deletions have \
-                 stopped. It probably runs on copies of the data directories. A loss of metadata has the same \
-                 effect.";
+                 stopped. It probably runs on copies of the data directories. A loss of metadata has the \
+                 same effect.";
     let advice = "Stop the copy, or move it to a full copy of the store, including `data/`. Then run \
-                  `vltava store adopt` on the cluster that keeps the store, which may delete objects that only \
-                  the other one needs. To see which cluster this is:";
+                  `vltava store adopt` on the cluster that keeps the store, which may delete objects that \
+                  only the other one needs. To see which cluster this is:";
     let step = Step::new(advice, commands.plain("cluster status"));
     finding(
         Rule::StoreOwnerConflict,

@@ -104,8 +104,8 @@ fn unknown(deletion: &DeletionStats, commands: &Commands) -> Option<Finding> {
     (!deletion.unknown_prefixes.is_empty()).then(|| {
         let cause = format!("The objects under {} are never deleted.", list(&deletion.unknown_prefixes));
         let advice = "Keep them: after a loss of metadata, they may be the only copy of a topic's records. If a \
-                      topic has such an id, set its retention and remote.storage.enable=true again. To see the \
-                      topics:";
+                      topic has such an id, set its retention and remote.storage.enable=true again. \
+                      To see the topics:";
         let step = Step::new(advice, commands.plain("topic list"));
         finding(Rule::StorePrefixesUnknown, "The store has objects of no tiered topic", cause, step)
     })
