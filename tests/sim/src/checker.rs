@@ -14,6 +14,7 @@ use vltava_storage::ids::{LogIndex, ReplicaId};
 use vltava_storage::log::{Durability, OFFSETS_SKIPPED};
 
 pub mod tables;
+pub(crate) mod tiers;
 
 /// A violated invariant. It ends the history.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use crate::simulate::run;
 use crate::{expiry, groups, recovery, store, transactions};
 
 /// All planted bugs, with their names.
-pub const BUGS: [(&str, Bug); 55] = [
+pub const BUGS: [(&str, Bug); 65] = [
     ("creation-missing-from-wal", Bug::CreationMissingFromWal),
     ("stale-round-resurrected", Bug::StaleRoundResurrected),
     ("cut-recovered-from-older-segment", Bug::CutRecoveredFromOlderSegment),
@@ -66,6 +66,16 @@ pub const BUGS: [(&str, Bug); 55] = [
     ("entries-continued-after-truncation", Bug::EntriesContinuedAfterTruncation),
     ("open-transaction-restored", Bug::OpenTransactionRestored),
     ("offsets-skipped-from-older-point", Bug::OffsetsSkippedFromOlderPoint),
+    ("upload-above-stable-offset", Bug::UploadAboveStableOffset),
+    ("object-name-reused", Bug::ObjectNameReused),
+    ("upload-accepted-anywhere", Bug::UploadAcceptedAnywhere),
+    ("local-deletion-before-index", Bug::LocalDeletionBeforeIndex),
+    ("remote-index-not-synced", Bug::RemoteIndexNotSynced),
+    ("remote-bytes-counted-twice", Bug::RemoteBytesCountedTwice),
+    ("remote-read-falls-through", Bug::RemoteReadFallsThrough),
+    ("missing-object-out-of-range", Bug::MissingObjectOutOfRange),
+    ("bound-without-epoch", Bug::BoundWithoutEpoch),
+    ("deletion-ignores-points", Bug::DeletionIgnoresPoints),
 ];
 
 /// How a bug was found.
@@ -112,6 +122,16 @@ pub fn hunt(bug: Bug, first: u64, seeds_max: u64) -> Option<Caught> {
             | Bug::EntriesContinuedAfterTruncation
             | Bug::OpenTransactionRestored
             | Bug::OffsetsSkippedFromOlderPoint => store::run(seed).violation,
+            Bug::UploadAboveStableOffset
+            | Bug::ObjectNameReused
+            | Bug::UploadAcceptedAnywhere
+            | Bug::LocalDeletionBeforeIndex
+            | Bug::RemoteIndexNotSynced
+            | Bug::RemoteBytesCountedTwice
+            | Bug::RemoteReadFallsThrough
+            | Bug::MissingObjectOutOfRange
+            | Bug::BoundWithoutEpoch
+            | Bug::DeletionIgnoresPoints => store::tiered::run(seed).violation,
             _ => run(&Plan::of_seed(seed), false).violation,
         };
         Some(Caught { seeds: at + 1, violation: violation?.0 })

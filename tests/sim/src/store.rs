@@ -11,6 +11,8 @@
 //!
 //! **Modeled:** the controller, and the order of the steps of a restore. The metadata is never lost, and a
 //! restore compares it but does not import it. A node restarts between loading its logs and using them.
+//!
+//! The histories of [`tiered`] have a tiered topic instead of these workloads.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -18,7 +20,7 @@ use std::sync::Arc;
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 
-use self::bucket::Bucket;
+use self::bucket::{Bucket, DELAYS};
 use self::executor::Executor;
 use self::faults::{LENGTH, source_world};
 use self::site::{Config, Site};
@@ -39,11 +41,23 @@ mod node;
 mod restore;
 mod selection;
 mod site;
+pub mod tiered;
+mod tiers;
 
 /// Runs the history of a seed.
 pub fn run(seed: u64) -> Outcome {
-    let (site, mut scenario) = (site_of(seed), Vec::new());
-    let result = catch_unwind(AssertUnwindSafe(|| live(&site, &mut scenario)));
+    outcome_of(&site_of(seed), live)
+}
+
+fn outcome_of(
+    site: &Arc<Site>,
+    live: impl FnOnce(&Arc<Site>, &mut Vec<(Time, Action)>) -> Result<(), Violation>,
+) -> Outcome {
+    site.bucket.with(|it| {
+        (it.checker.interval, it.checker.retention) = (site.config.interval, site.config.retention);
+    });
+    let mut scenario = Vec::new();
+    let result = catch_unwind(AssertUnwindSafe(|| live(site, &mut scenario)));
     let violation =
         result.map_or_else(|_| Some(Violation("a task has panicked".to_owned())), Result::err);
     let mut coverage = site.executor.coverage.lock().clone();
@@ -54,10 +68,8 @@ pub fn run(seed: u64) -> Outcome {
 /// Transactions and groups take much more CPU time than plain records, so only some seeds have them.
 fn site_of(seed: u64) -> Arc<Site> {
     let executor = Executor::new(seed);
-    let (bucket, config) = (Bucket::new(executor.clone()), Config::random(&executor));
-    bucket.with(|it| {
-        (it.checker.interval, it.checker.retention) = (config.interval, config.retention);
-    });
+    let bucket = Bucket::new(executor.clone(), DELAYS);
+    let config = Config::random(&executor, &[1, 10, 50], DELAYS);
     let rng = ChaCha8Rng::seed_from_u64(executor.random());
     if seed.is_multiple_of(4) {
         let (world, metadata) = source_world(&executor, Transactions::GROUPS);

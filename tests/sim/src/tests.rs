@@ -49,6 +49,11 @@ fn backups_keep_their_invariants_and_repeat_their_history() {
     check_coordinators("store", store::run);
 }
 
+#[test]
+fn tiered_topics_keep_their_invariants_and_repeat_their_history() {
+    check_coordinators("tiering", store::tiered::run);
+}
+
 fn check_coordinators(subject: &str, run: fn(u64) -> Outcome) {
     let (first, second) = (run(FIRST_SEED), run(FIRST_SEED));
     assert_eq!(first.violation, None, "simulate --of {subject} --seeds 1 --seed {FIRST_SEED}");

@@ -70,6 +70,8 @@ enum Subject {
     Recovery,
     /// Backups to a faulty object store, and restores from it.
     Store,
+    /// A tiered topic in such a store, with and without backups.
+    Tiering,
 }
 
 fn main() -> ExitCode {
@@ -91,6 +93,7 @@ fn main() -> ExitCode {
         Subject::Expiry => coordinate(&arguments, first, expiry::run),
         Subject::Recovery => coordinate(&arguments, first, recovery::run),
         Subject::Store => coordinate(&arguments, first, store::run),
+        Subject::Tiering => coordinate(&arguments, first, store::tiered::run),
     }
 }
 

@@ -1,7 +1,9 @@
-//! Simulates backups and restores with fixed seeds. `simulate --of store` runs more of them.
+//! Simulates backups, restores and tiering with fixed seeds. `simulate --of store` and `--of tiering` run
+//! more of them.
 
 use std::ops::Range;
 
+use vltava_sim::coordinators::Outcome;
 use vltava_sim::coverage::Coverage;
 use vltava_sim::store;
 use vltava_tests::harness::Suite;
@@ -49,16 +51,57 @@ const MUST_HAPPEN: &[&str] = &[
     "groups continued",
 ];
 
+/// The same for the histories with a tiered topic.
+const MUST_HAPPEN_IF_TIERED: &[&str] = &[
+    "segment uploaded",
+    "segment proposed twice",
+    "upload failed",
+    "local segment deleted",
+    "remote read",
+    "read across the tiers",
+    "download failed",
+    "missing object reported",
+    "corrupt object reported",
+    "loss accepted",
+    "loss not accepted",
+    "expired object deleted",
+    "unused object deleted",
+    "object of a deleted topic deleted",
+    "all objects deleted",
+    "transaction committed",
+    "transaction aborted",
+    "retention by size",
+    "log start proposed",
+    "log start moved back",
+    "snapshot sent",
+    "fault: power cut",
+    "fault: disk full",
+    "topic recreated",
+    "wrong wall clock",
+    "batch repaired before its upload",
+    "both copies stopped",
+    "objects copied after a restore",
+];
+
 pub(super) fn add(suite: &mut Suite) {
     suite.add(backups_and_restores_violate_no_invariant).takes(25, 100);
+    suite.add(tiered_topics_violate_no_invariant).takes(10, 100);
 }
 
 fn backups_and_restores_violate_no_invariant() {
+    check_seeds("store", store::run, MUST_HAPPEN);
+}
+
+fn tiered_topics_violate_no_invariant() {
+    check_seeds("tiering", store::tiered::run, MUST_HAPPEN_IF_TIERED);
+}
+
+fn check_seeds(subject: &str, run: fn(u64) -> Outcome, must_happen: &[&str]) {
     let mut coverage = Coverage::default();
     for seed in SEEDS.chain(REGRESSION_SEEDS.iter().copied()) {
-        let outcome = store::run(seed);
-        assert_eq!(outcome.violation, None, "simulate --of store --seeds 1 --seed {seed}");
+        let outcome = run(seed);
+        assert_eq!(outcome.violation, None, "simulate --of {subject} --seeds 1 --seed {seed}");
         coverage.add(&outcome.coverage);
     }
-    assert_eq!(coverage.missing(MUST_HAPPEN), Vec::<&str>::new());
+    assert_eq!(coverage.missing(must_happen), Vec::<&str>::new());
 }

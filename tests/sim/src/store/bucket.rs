@@ -18,14 +18,22 @@ use crate::world::TICK;
 
 /// The longest way of a request or a response for which a node still waits.
 pub(super) const SLOW: Time = 10 * TICK;
-/// The longest delay of a change for which no node waits.
-pub(super) const LATE: Time = 180 * TICK;
-/// The greatest age of a listing.
-pub(super) const STALE: Time = 20 * TICK;
+pub(super) const DELAYS: Delays = Delays { slow: SLOW, late: 180 * TICK, stale: 20 * TICK };
+
+#[derive(Clone, Copy)]
+pub(super) struct Delays {
+    /// The longest way of a request or a response. It is at most [`SLOW`].
+    pub(super) slow: Time,
+    /// The longest delay of a change for which no node waits.
+    pub(super) late: Time,
+    /// The greatest age of a listing.
+    pub(super) stale: Time,
+}
 
 #[derive(Clone)]
 pub(super) struct Bucket {
     pub(super) executor: Arc<Executor>,
+    delays: Delays,
     state: Arc<Mutex<State>>,
 }
 
@@ -71,8 +79,8 @@ fn replace(
 }
 
 impl Bucket {
-    pub(super) fn new(executor: Arc<Executor>) -> Self {
-        Self { executor, state: Arc::default() }
+    pub(super) fn new(executor: Arc<Executor>, delays: Delays) -> Self {
+        Self { executor, delays, state: Arc::default() }
     }
 
     pub(super) fn with<R>(&self, call: impl FnOnce(&mut State) -> R) -> R {
@@ -89,7 +97,8 @@ impl Bucket {
     }
 
     fn delay(&self) -> Time {
-        self.executor.within(if self.has_fault("store: slow") { TICK..SLOW } else { 10..80 })
+        let is_slow = self.has_fault("store: slow");
+        self.executor.within(if is_slow { TICK..self.delays.slow } else { 10..80 })
     }
 
     fn connect(&self) -> Result<(), StoreError> {
@@ -113,11 +122,11 @@ impl Bucket {
             return self.respond(Err(StoreError::Failed("an internal error".to_owned()))).await;
         }
         if self.has_fault("store: change took effect late") {
-            self.change_after(self.executor.within(TICK..LATE), name, data);
+            self.change_after(self.executor.within(TICK..self.delays.late), name, data);
             return self.respond(Err(StoreError::Failed("a timeout".to_owned()))).await;
         }
         if self.has_fault("store: change repeated") {
-            self.change_after(self.executor.within(TICK..LATE), name, data.clone());
+            self.change_after(self.executor.within(TICK..self.delays.late), name, data.clone());
         }
         let delay = self.delay();
         self.change_after(delay, name, data);
@@ -131,6 +140,7 @@ impl Bucket {
         self.executor.spawn(Box::pin(async move {
             bucket.executor.pass(delay).await;
             bucket.with(|it| it.set(bucket.executor.now(), &name, data));
+            bucket.executor.check(bucket.with(|it| it.checker.check_references()));
         }));
     }
 }
@@ -165,7 +175,7 @@ impl Store for Bucket {
         let mut time = self.executor.now();
         if self.with(|it| it.fault_permille > 0) && self.executor.one_in(3) {
             self.executor.hit("store: stale listing");
-            time = time.saturating_sub(self.executor.within(0..STALE));
+            time = time.saturating_sub(self.executor.within(0..self.delays.stale));
         }
         let mut objects = self.with(|it| it.objects_at(time));
         objects.retain(|name, _| name.starts_with(prefix));

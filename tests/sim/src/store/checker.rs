@@ -23,11 +23,14 @@ use vltava_remote::pack::{Pack, PartitionKey, PieceKind, Position};
 use vltava_storage::log::Durability;
 use vltava_storage::snapshot::SnapshotManifest;
 
+use self::segments::{Segments, segments_of};
 use super::metadata::{BACKUP_ENABLE, group_of, key_of};
 use crate::checker::{Model, Violation, violated};
 use crate::coordinators::Continuation;
 use crate::coverage::Coverage;
 use crate::network::Time;
+
+mod segments;
 
 /// The fewest complete points that expiry must leave.
 const POINTS_MIN: usize = 3;
@@ -55,6 +58,8 @@ pub(super) struct KnownPoint {
     pub(super) packs: Vec<Pack>,
     /// The names of all manifests and packs in its chain.
     pub(super) needs: Vec<String>,
+    /// The names of the remote segments that it refers to.
+    pub(super) segments: Vec<String>,
 }
 
 #[derive(Default)]
@@ -69,8 +74,9 @@ pub(super) struct Checker {
     /// The objects that a fault has removed.
     pub(super) removed: BTreeSet<String>,
     pub(super) corrupted: BTreeSet<String>,
-    /// The number of requests to write or delete a manifest.
-    pub(super) manifest_requests: usize,
+    /// The number of requests to write or delete a manifest, or to delete a remote segment.
+    pub(super) owner_requests: usize,
+    pub(super) segments: Segments,
     pub(super) coverage: Coverage,
     /// All objects that were ever sent.
     sent: BTreeMap<String, Bytes>,
@@ -111,7 +117,7 @@ impl Checker {
             violated!("{name} is written with two contents");
         }
         let Some(id) = PointId::of_object(name) else { return Ok(()) };
-        self.manifest_requests += 1;
+        self.owner_requests += 1;
         if !self.points.contains_key(name) {
             let point =
                 self.check_point(id, data).map_err(|it| Violation(format!("{name}: {it}")))?;
@@ -161,7 +167,8 @@ impl Checker {
         if self.points.values().any(|it| it.id > id) {
             self.coverage.hit("point written after a newer one");
         }
-        Ok(KnownPoint { id, step, logs, metadata, packs, needs })
+        let segments = segments_of(&logs);
+        Ok(KnownPoint { id, step, logs, metadata, packs, needs, segments })
     }
 
     /// Checks that the new pieces of a partition lead from its `saved` position to `position`.
@@ -218,8 +225,9 @@ impl Checker {
 
     /// Invariants 3 and 4.
     pub(super) fn check_delete(&mut self, name: &str, now: Time) -> Result<(), Violation> {
+        self.check_segment_deletion(name)?;
         let deleted = self.points.get(name).map(|it| it.id);
-        self.manifest_requests += usize::from(deleted.is_some());
+        self.owner_requests += usize::from(deleted.is_some());
         let needing = self.listed().find(|point| {
             Some(point.id) != deleted
                 && !self.late.contains(&point.id)
@@ -266,8 +274,9 @@ fn logs_at(
         }
         let Some(position) = state.positions.get(&key) else { violated!("it lacks group {group}") };
         let (index, end) = (model.last_index(), model.end_offset());
-        // An entry that deletes all records is gone before the model sees it.
-        let is_unseen = position.index > index && position.log_start == end;
+        // An entry that deletes all local records is gone before the model sees it.
+        let is_uploaded = || model.uploads().any(|segment| segment.end_offset == end);
+        let is_unseen = position.index > index && (position.log_start == end || is_uploaded());
         let is_last = position.index == index && position.log_start <= model.log_start();
         if position.end_offset != end || !(is_last || is_unseen) {
             violated!(

@@ -1,6 +1,8 @@
 //! After the random faults, backups must recover by themselves. Then one incident may follow whose exact
 //! outcome can only be checked without other faults.
 
+use std::sync::Arc;
+
 use vltava_remote::coordinator::Command;
 use vltava_remote::names::{PointId, generation_of};
 
@@ -11,17 +13,11 @@ use crate::checker::{Violation, violated};
 use crate::network::{NodeId, Time};
 use crate::world::TICK;
 
-pub(super) async fn run(site: &Site) -> Result<(), Violation> {
-    site.bucket.with(|it| (it.fault_permille, it.down_until) = (0, 0));
-    site.with(|state| {
-        state.workload.world().heal();
-        state.clock_errors_ms.fill(0);
-        (state.is_idle, state.metadata.saves_scratch) = (true, true);
-    });
-    recover(site).await?;
+pub(super) async fn run(site: &Arc<Site>) -> Result<(), Violation> {
+    end_faults(site).await?;
     match site.executor.below(8) {
         0 | 1 => elect_unclean(site).await,
-        2 => run_copy(site).await,
+        2 => run_copy(site).await.map(drop),
         3 => {
             remove_object(site).await?;
             expire_all(site).await
@@ -31,10 +27,24 @@ pub(super) async fn run(site: &Site) -> Result<(), Violation> {
     }
 }
 
-/// Waits until all groups are healthy, and then for a scheduled point.
+/// Ends the faults and the workload, and waits for the recovery.
+pub(super) async fn end_faults(site: &Site) -> Result<(), Violation> {
+    site.bucket.with(|it| (it.fault_permille, it.down_until) = (0, 0));
+    site.with(|state| {
+        state.workload.world().heal();
+        state.clock_errors_ms.fill(0);
+        (state.is_idle, state.metadata.saves_scratch) = (true, true);
+    });
+    recover(site).await
+}
+
+/// Waits until all groups are healthy, and then for a scheduled point if backups are enabled.
 async fn recover(site: &Site) -> Result<(), Violation> {
     let unwell = || site.world(|world| (0..world.models.len()).find_map(|it| world.unwell(it)));
     site.executor.until(|| unwell().map_or(Ok(()), Err)).await?;
+    if !site.config.has_backups() {
+        return Ok(());
+    }
     let since = site.executor.now();
     let status = || format!("no complete point arrives: {:?}", site.with(|it| it.handle.status()));
     site.executor.until(|| good_points(site, since).pop().ok_or_else(status)).await.map(drop)
@@ -72,7 +82,7 @@ async fn execute(site: &Site, command: Command) -> Result<Option<PointId>, Viola
 }
 
 /// Begins a generation, and waits until all objects of older ones are gone.
-async fn expire_all(site: &Site) -> Result<(), Violation> {
+pub(super) async fn expire_all(site: &Site) -> Result<(), Violation> {
     let Some(first) = execute(site, Command::Full).await? else { violated!("Full has no point") };
     let is_old = |name: &str| generation_of(name).is_some_and(|it| it < first.generation);
     let old =
@@ -104,7 +114,7 @@ async fn remove_object(site: &Site) -> Result<(), Violation> {
 }
 
 /// The topic `scratch` continues from a replica that lacks saved entries.
-async fn elect_unclean(site: &Site) -> Result<(), Violation> {
+pub(super) async fn elect_unclean(site: &Site) -> Result<(), Violation> {
     let executor = &site.executor;
     let (group, producer) = site.world(|it| (it.models.len() - 1, it.producers.len() - 1));
     let mut others = site.world(|it| it.cluster.groups[group].assignment.clone());
@@ -142,15 +152,16 @@ async fn elect_unclean(site: &Site) -> Result<(), Violation> {
     recover(site).await
 }
 
-/// A second cluster starts from copies of all disks. Both must stop their backups until an adoption.
-async fn run_copy(site: &Site) -> Result<(), Violation> {
+/// A second cluster starts from copies of all disks. Both must stop their backups and deletions until an
+/// adoption. Returns the one that continues.
+pub(super) async fn run_copy(site: &Arc<Site>) -> Result<Arc<Site>, Violation> {
     let executor = &site.executor;
     let (world, metadata) =
         site.with(|it| (Box::new(it.workload.world().fork()), it.metadata.clone()));
     let copy = Site::new(site.bucket.clone(), site.config, world, metadata);
     site.bucket.with(|it| it.checker.is_cloned = true);
     executor.spawn(Box::pin(serve(copy.clone())));
-    for one in [site, &*copy] {
+    for one in [site, &copy] {
         let is_stopped = || one.with(|it| it.handle.status().has_foreign_owner);
         executor
             .until(|| if is_stopped() { Ok(()) } else { Err("a copy is not noticed".to_owned()) })
@@ -158,14 +169,19 @@ async fn run_copy(site: &Site) -> Result<(), Violation> {
     }
     // What has already passed its check of the owner may still end.
     executor.pass(SLOW).await;
-    let requests = site.bucket.with(|it| it.checker.manifest_requests);
+    let requests = site.bucket.with(|it| it.checker.owner_requests);
+    if site.config.tiering.is_some() {
+        // The original still needs the objects of these records.
+        copy.world(|world| world.delete_records(world.models.len() - 1, 900));
+    }
     executor.pass(2 * site.config.interval).await;
-    if site.bucket.with(|it| it.checker.manifest_requests) != requests {
-        violated!("points are written or deleted although the cluster has a copy");
+    if site.bucket.with(|it| it.checker.owner_requests) != requests {
+        violated!("points are written or objects are deleted although the cluster has a copy");
     }
     executor.hit("both copies stopped");
-    let (kept, stopped) = executor.one_of(&[(site, &*copy), (&*copy, site)]);
+    let (kept, stopped) = executor.one_of(&[(site, &copy), (&copy, site)]);
     stopped.with(|it| it.is_stopped = true);
     execute(kept, Command::Adopt).await?;
-    recover(kept).await
+    recover(kept).await?;
+    Ok(kept.clone())
 }

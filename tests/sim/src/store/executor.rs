@@ -2,7 +2,7 @@
 //! history, because all tasks need them.
 
 use std::collections::BTreeMap;
-use std::future::poll_fn;
+use std::future::{poll_fn, ready};
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
@@ -124,9 +124,17 @@ impl Executor {
         &self,
         mut probe: impl FnMut() -> Result<T, String>,
     ) -> Result<T, Violation> {
+        self.retry(|| ready(probe())).await
+    }
+
+    /// Like [`Self::until`], for an attempt that takes time.
+    pub(super) async fn retry<T, F: Future<Output = Result<T, String>>>(
+        &self,
+        mut attempt: impl FnMut() -> F,
+    ) -> Result<T, Violation> {
         let deadline = self.now() + PROGRESS_TIMEOUT;
         loop {
-            match probe() {
+            match attempt().await {
                 Ok(found) => return Ok(found),
                 Err(problem) if self.now() > deadline => {
                     violated!("long after the last fault, {problem}");

@@ -1,5 +1,7 @@
 //! The partitions of a history, and what producers, the operator and faults do to them.
 
+use std::ops::Range;
+
 use vltava_remote::coordinator::Command;
 use vltava_storage::log::Durability;
 
@@ -16,7 +18,7 @@ use crate::world::{Setup, TICK, World};
 /// How long faults occur.
 pub(super) const LENGTH: Time = 200 * TICK;
 /// The node of the partition that has one replica.
-const LONE_NODE: NodeId = NODES - 1;
+pub(super) const LONE_NODE: NodeId = NODES - 1;
 
 /// A world without groups.
 pub(super) fn empty_world(executor: &Executor, nodes: usize) -> World {
@@ -49,17 +51,17 @@ pub(super) fn source_world(executor: &Executor, workload_groups: usize) -> (Worl
     world.add_producer(lone, Acks::Leader);
     let group = world.add_group(&some_nodes(executor), Durability::Fsync);
     create_scratch(executor, &mut world);
-    let metadata = Metadata::new(&world, group);
+    let metadata = Metadata::new(&world, group, false);
     (world, metadata)
 }
 
 /// Its group and its producer are the last ones of the world.
-fn create_scratch(executor: &Executor, world: &mut World) {
+pub(super) fn create_scratch(executor: &Executor, world: &mut World) {
     let group = world.add_group(&some_nodes(executor), Durability::Fsync);
     world.add_producer(group, Acks::Leader);
 }
 
-fn some_nodes(executor: &Executor) -> Vec<NodeId> {
+pub(super) fn some_nodes(executor: &Executor) -> Vec<NodeId> {
     let first = executor.below(NODES);
     (first..first + REPLICAS).map(|node| node % NODES).collect()
 }
@@ -79,7 +81,7 @@ pub(super) async fn inject(site: &Site, scenario: &mut Vec<(Time, Action)>) {
             let mut actions = Vec::new();
             actions.extend(work(executor, world, table, is_compacted));
             if executor.one_in(ticks_per_fault) {
-                actions.extend(fault(executor, world, table));
+                actions.extend(fault(executor, world, 0..table + 1));
             }
             for action in actions {
                 scenario.extend(action.is_fault().then(|| (world.now(), action.clone())));
@@ -105,8 +107,8 @@ fn work(executor: &Executor, world: &World, table: GroupId, is_compacted: bool) 
     })
 }
 
-/// Only the groups up to `table` move.
-fn fault(executor: &Executor, world: &World, table: GroupId) -> Vec<Action> {
+/// Only the groups in `moving` get other replicas.
+pub(super) fn fault(executor: &Executor, world: &World, moving: Range<GroupId>) -> Vec<Action> {
     let (group, pick) = (executor.below(world.cluster.groups.len()), executor.below(NODES));
     let node = world.leader(group).map_or(pick, |(node, ..)| node);
     let (seed, down) = (executor.random(), executor.within(1..20) * TICK);
@@ -139,14 +141,15 @@ fn fault(executor: &Executor, world: &World, table: GroupId) -> Vec<Action> {
         }
         11 => Action::SlowDisk { node, delay: executor.within(500..8 * TICK), lasts },
         12 | 13 => {
-            Action::Retarget { group: executor.below(table + 1), nodes: some_nodes(executor) }
+            let group = moving.start + executor.below(moving.len());
+            Action::Retarget { group, nodes: some_nodes(executor) }
         }
         _ => Action::Transfer { group, pick },
     };
     vec![action]
 }
 
-fn disturb_backups(site: &Site, state: &mut State) {
+pub(super) fn disturb_backups(site: &Site, state: &mut State) {
     let executor = &*site.executor;
     match executor.below(8) {
         0 => site.bucket.with(|it| it.down_until = executor.now() + executor.within(1..40) * TICK),
@@ -168,6 +171,7 @@ fn disturb_backups(site: &Site, state: &mut State) {
                 Action::Transfer { group: state.metadata.group, pick: executor.below(NODES) };
             state.workload.world().plan(executor.now(), transfer);
         }
+        _ if !site.config.has_backups() => {}
         _ => _ = state.handle.submit(executor.one_of(&[Command::Point, Command::Full])),
     }
 }

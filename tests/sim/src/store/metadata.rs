@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use vltava_metadata::config::topic::TIERED;
 use vltava_metadata::records::MetadataRecord;
 use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicId};
@@ -32,19 +33,20 @@ pub(super) fn group_of(topic: TopicId) -> GroupId {
     topic.0.as_u128() as GroupId - 1
 }
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct Metadata {
     /// The group that stands for group 0. Each later one is a life of the topic `scratch`.
     pub(super) group: GroupId,
     /// Whether the operator wants backups of `scratch`.
     pub(super) saves_scratch: bool,
+    is_scratch_tiered: bool,
     first: Arc<MetadataImage>,
     /// All entries that were proposed, each with its resulting image.
     proposed: Vec<(AppendInfo, Arc<MetadataImage>)>,
 }
 
 impl Metadata {
-    pub(super) fn new(world: &World, group: GroupId) -> Self {
+    pub(super) fn new(world: &World, group: GroupId, is_scratch_tiered: bool) -> Self {
         let Group { assignment, target, .. } = &world.cluster.groups[group];
         let members = assignment.iter().map(|(replica, node)| MetadataReplica {
             replica: *replica,
@@ -59,14 +61,18 @@ impl Metadata {
             MetadataRecord::Version { version: ClusterVersion::V6 },
             MetadataRecord::Controllers { members: members.collect(), voters: target.clone() },
         ];
-        let empty =
-            Self { group, saves_scratch: true, first: Arc::default(), proposed: Vec::new() };
+        let empty = Self { group, saves_scratch: true, is_scratch_tiered, ..Self::default() };
         let (mut image, mut founding) = (MetadataImage::default(), founding.into_iter());
         while let Some(record) = founding.next().or_else(|| empty.next_change(world, &image)) {
             image.apply(image.applied, record).expect("a change fits its image");
         }
         image.applied = Offset::ZERO;
         Self { first: Arc::new(image), ..empty }
+    }
+
+    /// The metadata of a restored cluster, which has no controller.
+    pub(super) fn fixed(image: Arc<MetadataImage>) -> Self {
+        Self { first: image, ..Self::default() }
     }
 
     /// The image of the committed entries before `end`.
@@ -92,6 +98,9 @@ impl Metadata {
             let (id, mut config) = (key_of(group).topic, BTreeMap::new());
             if group == scratch && !self.saves_scratch {
                 config.insert(BACKUP_ENABLE.to_owned(), "false".to_owned());
+            }
+            if group == scratch && self.is_scratch_tiered {
+                config.insert(TIERED.to_owned(), "true".to_owned());
             }
             let Group { assignment, target, dead, .. } = &world.cluster.groups[group];
             let living = assignment.iter().filter(|(replica, _)| !dead.contains(*replica));

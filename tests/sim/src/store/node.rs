@@ -24,8 +24,9 @@ use vltava_replication::replica::Replica;
 use vltava_storage::ids::ReplicaId;
 
 use super::bucket::SLOW;
-use super::metadata::{group_of, key_of};
+use super::metadata::key_of;
 use super::site::{Site, State};
+use super::tiers;
 use crate::checker::Violation;
 use crate::coordinators::boot_of;
 use crate::coordinators::faults::NODES;
@@ -42,6 +43,9 @@ type Agents = Arc<Mutex<BTreeMap<(NodeId, u64), Arc<Agent<Process>>>>>;
 
 /// Runs the workload and the coordinators of a site, until it is stopped.
 pub(super) async fn serve(site: Arc<Site>) {
+    if site.config.tiering.is_some() {
+        site.executor.spawn(Box::pin(tiers::serve(site.clone())));
+    }
     let (agents, mut newest) = (Agents::default(), LeaderEpoch::NONE);
     while !site.with(|it| it.is_stopped) {
         site.executor.pass(SLICE).await;
@@ -66,10 +70,10 @@ pub(super) async fn serve(site: Arc<Site>) {
 
 /// One start of a node's broker.
 #[derive(Clone)]
-struct Process {
-    site: Arc<Site>,
-    node: NodeId,
-    boot: u64,
+pub(super) struct Process {
+    pub(super) site: Arc<Site>,
+    pub(super) node: NodeId,
+    pub(super) boot: u64,
 }
 
 impl Process {
@@ -131,9 +135,10 @@ impl Host for Process {
     }
 
     fn on_damage(&self, id: &ReplicaId, damage: &str) {
-        self.site
-            .executor
-            .check(Err(Violation(format!("the intact replica {id} is reported: {damage}"))));
+        if self.site.with(|it| it.damaged.insert(*id, true)).is_none() {
+            let violation = Violation(format!("the intact replica {id} is reported: {damage}"));
+            self.site.executor.check(Err(violation));
+        }
     }
 
     fn store(&self) -> Result<Arc<dyn Store>, StoreError> {
@@ -254,11 +259,7 @@ impl Cluster for Leader {
     }
 
     fn bound(&self, key: PartitionKey) -> Option<Bound> {
-        self.site.world(|world| {
-            let (_, leader, epoch) = world.leader(group_of(key.topic))?;
-            let log = world.live(leader)?.replica.log()?;
-            Some(Bound { log_start: log.state().log_start.offset, epoch })
-        })
+        self.site.with(|it| it.tiers.bounds.get(&key).copied())
     }
 
     async fn turn(&self) -> Result<Turn, String> {

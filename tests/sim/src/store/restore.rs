@@ -27,6 +27,26 @@ const EPOCHS_AHEAD: u64 = 1_000;
 pub(super) async fn run(bucket: &Bucket, selected: &Selected) -> Result<(), Violation> {
     let (executor, known) = (&bucket.executor, &selected.known);
     let nodes: usize = executor.one_of(&[1, 2, 3, 5]);
+    let Some(world) = load_cluster(bucket, selected, nodes).await? else { return Ok(()) };
+    let is_older = bucket.with(|state| state.checker.listed().any(|it| it.id > known.id));
+    executor.hit(if is_older { "older point restored" } else { "newest point restored" });
+    let continuation = if known.id.is_complete {
+        known.step.continuation.clone()
+    } else {
+        executor.hit("incomplete point restored");
+        world.continuation()
+    };
+    executor.hit(continuation(world)?);
+    Ok(())
+}
+
+/// Returns a world with the point's logs that has not started yet, or `None` if a pack is damaged.
+pub(super) async fn load_cluster(
+    bucket: &Bucket,
+    selected: &Selected,
+    nodes: usize,
+) -> Result<Option<World>, Violation> {
+    let (executor, known) = (&bucket.executor, &selected.known);
     let mut world = empty_world(executor, nodes);
     world.continue_from(known.step.at);
     let mut founded = vec![Vec::<GroupId>::new(); nodes];
@@ -48,23 +68,14 @@ pub(super) async fn run(bucket: &Bucket, selected: &Selected) -> Result<(), Viol
         }
         if !load(bucket, selected, &mut world, node, groups, None).await? {
             executor.hit("damaged pack rejected");
-            return Ok(());
+            return Ok(None);
         }
         let replicas: Vec<_> = (node..node + REPLICAS.min(nodes)).map(|it| it % nodes).collect();
         for group in groups {
             world.cluster.retarget(*group, &replicas);
         }
     }
-    let is_older = bucket.with(|state| state.checker.listed().any(|it| it.id > known.id));
-    executor.hit(if is_older { "older point restored" } else { "newest point restored" });
-    let continuation = if known.id.is_complete {
-        known.step.continuation.clone()
-    } else {
-        executor.hit("incomplete point restored");
-        world.continuation()
-    };
-    executor.hit(continuation(world)?);
-    Ok(())
+    Ok(Some(world))
 }
 
 /// Starts a node, loads and checks its logs, and ends with a crash. That comes early if the disk executes
@@ -151,11 +162,12 @@ fn check_log(
     if view.log_start_offset != start {
         violated!("the log starts at {} instead of {start}", view.log_start_offset);
     }
-    let mut batches = Vec::new();
-    for slice in view.read(start, end, usize::MAX, true)? {
+    // Remote records are read once the cluster runs.
+    let (local_start, mut batches) = (view.local_start(), Vec::new());
+    for slice in view.read(local_start, end, usize::MAX, true)? {
         batches.extend_from_slice(&slice.bytes()?);
     }
-    model.on_whole_log(start, &batches.into())?;
+    model.on_whole_log(local_start, &batches.into())?;
     if view.compacted_end > start {
         bucket.executor.hit("compacted log restored");
     }

@@ -31,7 +31,8 @@ pub(super) async fn select(bucket: &Bucket) -> Result<Option<Selected>, Violatio
         return Ok(None);
     }
     let aim = executor.one_of(&points);
-    if executor.one_in(3) {
+    // The store of a tiered history has its own damage.
+    if points.iter().all(|point| point.segments.is_empty()) && executor.one_in(3) {
         damage(bucket, &aim);
         verify(bucket).await?;
     }
@@ -62,7 +63,10 @@ pub(super) async fn select(bucket: &Bucket) -> Result<Option<Selected>, Violatio
             return Ok(Some(Selected { point, highest, known }));
         }
         executor.hit("point passed over");
-        let is_usable = is_allowed && bucket.with(|it| it.checker.is_intact(&known));
+        let has_segments =
+            accepts_incomplete || bucket.with(|it| it.checker.has_segments_of(&known));
+        let is_usable =
+            is_allowed && has_segments && bucket.with(|it| it.checker.is_intact(&known));
         if is_usable || choice.passed_over.iter().all(|(named, _)| *named != id) {
             violated!("{} is passed over without a reason: {:?}", id.object(), choice.passed_over);
         }

@@ -1,17 +1,21 @@
 //! A cluster that takes backups: its world, its workload and its metadata, which all its tasks share.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use vltava_metadata::MetadataImage;
 use vltava_protocol::ids::Timestamp;
 use vltava_remote::cluster::Settings;
 use vltava_remote::coordinator::Handle;
+use vltava_storage::ids::ReplicaId;
 
-use super::bucket::{Bucket, LATE, SLOW, STALE};
+use super::bucket::{Bucket, Delays};
 use super::checker::Step;
 use super::executor::Executor;
 use super::metadata::Metadata;
+use super::tiers::{Tiering, Tiers};
 use crate::coordinators::Workload;
 use crate::coordinators::faults::NODES;
 use crate::network::{NodeId, Time};
@@ -31,21 +35,23 @@ pub(super) struct Config {
     pub(super) pack_bytes: usize,
     /// Whether a cut link blocks only Raft. Then a coordinator reaches deposed leaders.
     pub(super) has_separate_links: bool,
+    /// It is set if the topic `scratch` is tiered.
+    pub(super) tiering: Option<Tiering>,
 }
 
 impl Config {
-    pub(super) fn random(executor: &Executor) -> Self {
+    pub(super) fn random(executor: &Executor, paces: &[i64], delays: Delays) -> Self {
         let (interval, retention) =
             (executor.within(10..16) * TICK, executor.within(25..50) * TICK);
-        let pace = executor.one_of(&[1_i64, 10, 50]);
+        let pace = executor.one_of(paces);
         let settings = Settings {
             interval_ms: interval as i64 * pace,
             retention_ms: retention as i64 * pace,
             freeze_max_ms: executor.within(TICK..3 * TICK),
             increment_bytes_min: executor.one_of(&[0, u64::MAX]),
             interim_interval: Duration::from_secs(3),
-            deletion_interval_ms: interval as i64 * pace,
-            settle_ms: (LATE + 2 * (STALE + SLOW)) as i64 * pace,
+            deletion_interval_ms: interval as i64 * pace / 2,
+            settle_ms: (delays.late + 2 * (delays.stale + delays.slow)) as i64 * pace,
         };
         let pack_bytes = executor.one_of(&[2_000, 8_000, 30_000]);
         Self {
@@ -55,7 +61,12 @@ impl Config {
             settings,
             pack_bytes,
             has_separate_links: executor.one_in(2),
+            tiering: None,
         }
+    }
+
+    pub(super) fn has_backups(&self) -> bool {
+        self.settings.interval_ms > 0
     }
 }
 
@@ -76,6 +87,16 @@ pub(super) struct State {
     /// Whether the workload is paused.
     pub(super) is_idle: bool,
     pub(super) is_stopped: bool,
+    /// The replicas in whose logs a bit was flipped, and whether each has reported that.
+    pub(super) damaged: BTreeMap<ReplicaId, bool>,
+    pub(super) tiers: Tiers,
+}
+
+impl State {
+    pub(super) fn committed_image(&mut self) -> Arc<MetadataImage> {
+        let world = &*self.workload.world();
+        self.metadata.image(world, world.models[self.metadata.group].end_offset())
+    }
 }
 
 impl Site {
@@ -92,6 +113,8 @@ impl Site {
             handle: Arc::new(Handle::new(0)),
             is_idle: false,
             is_stopped: false,
+            damaged: BTreeMap::new(),
+            tiers: Tiers::default(),
         });
         Arc::new(Self { executor: bucket.executor.clone(), bucket, config, state })
     }
@@ -110,6 +133,10 @@ impl Site {
         self.with(|state| call(state.workload.world()))
     }
 
+    pub(super) fn tiering(&self) -> Tiering {
+        self.config.tiering.expect("only tiered histories ask")
+    }
+
     pub(super) fn steady_ms(&self) -> i64 {
         self.executor.now() as i64 * self.config.pace
     }
@@ -121,10 +148,9 @@ impl Site {
     /// Tells the checker what is committed now, at a cut of the coordinator on `node`.
     pub(super) fn record_step(&self, node: NodeId) {
         let time = self.wall_clock(node);
-        let step = self.with(|State { workload, metadata, .. }| {
-            let continuation = workload.continuation();
-            let world = workload.world();
-            let image = metadata.image(world, world.models[metadata.group].end_offset());
+        let step = self.with(|state| {
+            let (continuation, image) = (state.workload.continuation(), state.committed_image());
+            let world = state.workload.world();
             let groups = world.cluster.groups.iter().zip(&world.models);
             let groups =
                 groups.map(|(group, model)| (group.durability, Arc::new(model.saved()))).collect();

@@ -1,0 +1,52 @@
+//! Tiered logs: their objects have other batches than were committed, and no aborted records.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use bytes::Bytes;
+use vltava_protocol::ids::Offset;
+use vltava_protocol::record::batch::BatchHeader;
+use vltava_protocol::record::control::{InternalBatch, InternalKind};
+use vltava_protocol::record::{EndTxnMarker, TransactionResult};
+use vltava_storage::remote_index::RemoteSegment;
+
+use super::Model;
+use super::tables::{Record, records_of};
+
+impl Model {
+    /// The segments of all committed uploads.
+    pub(crate) fn uploads(&self) -> impl Iterator<Item = RemoteSegment> {
+        let internal = self.entries.iter().filter(|entry| entry.is_internal);
+        internal.filter_map(|entry| match InternalBatch::parse(&entry.bytes) {
+            Ok((InternalKind::Uploaded, body)) => RemoteSegment::decode(&body),
+            _ => None,
+        })
+    }
+
+    /// The records in `offsets`, without those of open and aborted transactions.
+    pub(crate) fn visible_records(&self, offsets: Range<Offset>) -> Vec<Record> {
+        let (mut committing, mut records) = (BTreeSet::new(), Vec::new());
+        let entries = self.entries.iter().rev().take_while(|it| it.end_offset > offsets.start);
+        for entry in entries.filter(|it| !it.is_internal && !it.bytes.is_empty()) {
+            let header = BatchHeader::parse(&entry.bytes).expect("the model has checked it");
+            let (attributes, producer) = (header.attributes, header.producer_id);
+            if attributes.is_control() && is_abort(&entry.bytes) {
+                committing.remove(&producer);
+            } else if attributes.is_control() {
+                committing.insert(producer);
+            } else if entry.base_offset < offsets.end
+                && (!attributes.is_transactional() || committing.contains(&producer))
+            {
+                records.extend(records_of(&entry.bytes));
+            }
+        }
+        records.retain(|record| offsets.contains(&record.offset));
+        records.sort_unstable_by_key(|record| record.offset);
+        records
+    }
+}
+
+/// Whether a control batch aborts its transaction.
+pub(crate) fn is_abort(batch: &Bytes) -> bool {
+    EndTxnMarker::parse(batch).is_ok_and(|marker| marker.result == TransactionResult::Abort)
+}
