@@ -11,6 +11,7 @@ use vltava_coordinator::group::ids::TopicIdPartition;
 use vltava_node::access::Access;
 use vltava_node::partition::Partition;
 use vltava_node::tiering::{Download, DownloadError};
+use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::Offset;
 
 /// The downloads of one request, at most one for each partition.
@@ -20,7 +21,7 @@ pub(super) struct Downloads(Mutex<HashMap<TopicIdPartition, State>>);
 enum State {
     Running(Download),
     /// The request does not try again, or its client might never see the error.
-    Failed,
+    Failed(ErrorCode),
 }
 
 impl Downloads {
@@ -37,7 +38,7 @@ impl Downloads {
             Poll::Pending | Poll::Ready(Ok(())) => State::Running(download),
             // The next read tries again.
             Poll::Ready(Err(DownloadError::Busy)) => return,
-            Poll::Ready(Err(_)) => State::Failed,
+            Poll::Ready(Err(error)) => State::Failed(error.code()),
         };
         states.insert(id(partition), state);
     }
@@ -46,8 +47,11 @@ impl Downloads {
         matches!(self.0.lock().get(&id(partition)), Some(State::Running(_)))
     }
 
-    pub(super) fn has_failed(&self, partition: &Partition) -> bool {
-        matches!(self.0.lock().get(&id(partition)), Some(State::Failed))
+    pub(super) fn error(&self, partition: &Partition) -> Option<ErrorCode> {
+        match self.0.lock().get(&id(partition))? {
+            State::Failed(code) => Some(*code),
+            State::Running(_) => None,
+        }
     }
 
     /// Waits until a running download ends, so forever if there is none. Cancel-safe.
@@ -58,10 +62,10 @@ impl Downloads {
                 let State::Running(download) = state else { return true };
                 let Poll::Ready(result) = Pin::new(download).poll(cx) else { return true };
                 ended = Poll::Ready(());
-                if matches!(result, Ok(()) | Err(DownloadError::Busy)) {
-                    return false;
+                match result {
+                    Ok(()) | Err(DownloadError::Busy) => return false,
+                    Err(error) => *state = State::Failed(error.code()),
                 }
-                *state = State::Failed;
                 true
             });
             ended

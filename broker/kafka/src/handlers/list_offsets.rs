@@ -286,8 +286,8 @@ async fn search_all(
                     downloads.start(cx, &question.partition, offset);
                     if downloads.is_running(&question.partition) {
                         waiting.push((at, question));
-                    } else if downloads.has_failed(&question.partition) {
-                        results[at] = Err(ErrorCode::KafkaStorageError);
+                    } else if let Some(code) = downloads.error(&question.partition) {
+                        results[at] = Err(code);
                     }
                 }
             }

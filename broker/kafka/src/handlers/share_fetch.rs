@@ -125,8 +125,9 @@ async fn serve(
         }
     }
     for target in targets.iter_mut().filter(|target| target.acquired.is_empty()) {
-        if target.partition.as_ref().is_ok_and(|it| member.downloads.has_failed(it)) {
-            target.partition = Err(ErrorCode::KafkaStorageError);
+        if let Some(code) = target.partition.as_ref().ok().and_then(|it| member.downloads.error(it))
+        {
+            target.partition = Err(code);
         }
     }
     if epoch != EPOCH_FINAL {

@@ -213,11 +213,8 @@ impl Reader<'_> {
     ) -> PartitionRead {
         let Some(downloads) = self.downloads else { return read };
         downloads.start(self.access, partition, offset);
-        if downloads.has_failed(partition) {
-            PartitionRead {
-                tier: Tier::Failed,
-                ..PartitionRead::failed(ErrorCode::KafkaStorageError)
-            }
+        if let Some(code) = downloads.error(partition) {
+            PartitionRead { tier: Tier::Failed, ..PartitionRead::failed(code) }
         } else {
             PartitionRead { tier: Tier::Downloading, ..read }
         }
