@@ -1,15 +1,20 @@
-//! Uploads the stable records of a partition as remote segments, one after the other.
+//! Uploads the stable records of a partition as remote segments.
 //!
 //! ```text
 //! HEAD cluster ──> build in memory ──> PUT ──> HEAD ──> commit `Uploaded` in the same epoch
 //! ```
 //!
+//! A partition with a backlog writes several objects at once, and then commits them in order.
+//!
 //! **Invariant:** a leader proposes only objects that it has written itself, each under a new name. So a
-//! failure at any step leaves at most an unused object, and nothing here must survive a restart.
+//! failure at any step leaves only unused objects, and nothing here must survive a restart.
 
 use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use futures_util::lock::Mutex as AsyncMutex;
 use parking_lot::Mutex;
-use vltava_protocol::ids::{LeaderEpoch, Timestamp};
+use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use vltava_replication::replica::Replica;
 use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::read_view::ReadView;
@@ -20,8 +25,10 @@ use crate::lineage::{Opened, marked};
 use crate::names;
 use crate::pack::PartitionKey;
 use crate::runtime::{Runtime, unblock};
-use crate::store::{Store, StoreError};
+use crate::store::StoreError;
 
+/// The most objects that a partition or a node writes at once.
+pub const UPLOADS_MAX: usize = 4;
 /// The time between two small objects of a partition, unless `segment.ms` is lower.
 const SMALL_INTERVAL_MS: i64 = 3_600_000;
 /// The same on a tight disk.
@@ -109,7 +116,7 @@ impl Conditions {
     }
 }
 
-/// The uploads of one partition on its leader. Only one of them may run at a time.
+/// The uploads of one partition on its leader. Calls of [`Self::upload`] must not overlap.
 #[derive(Debug, Default)]
 pub struct Uploader(Mutex<State>);
 
@@ -119,8 +126,8 @@ struct State {
     /// The steady times of the last small object, and of the next attempt after a failure.
     small_ms: Option<i64>,
     retry_ms: Option<i64>,
-    /// An object that is written but not committed. Otherwise each retry would leave another copy.
-    written: Option<RemoteSegment>,
+    /// Objects that are written but not committed. Otherwise each retry would leave more copies.
+    written: Vec<RemoteSegment>,
 }
 
 impl Uploader {
@@ -148,7 +155,7 @@ impl Uploader {
         is_due && state.retry_ms.is_none_or(|at| steady_ms >= at)
     }
 
-    /// Uploads and commits one object. Cancel-safe.
+    /// Uploads and commits the next objects. Cancel-safe.
     pub async fn upload(&self, leader: &dyn Leader, conditions: Conditions) -> Result<(), Cause> {
         let is_small = leader.view().waiting_bytes() < conditions.object_bytes();
         let result = self.try_upload(leader, conditions.object_bytes()).await;
@@ -165,49 +172,89 @@ impl Uploader {
     }
 
     async fn try_upload(&self, leader: &dyn Leader, bytes_max: u64) -> Result<(), Cause> {
-        let turn = leader.reserve(bytes_max).await;
-        let store = marked(leader.store()).await?;
-        let epoch = leader.epoch().ok_or_else(|| Cause::Commit("the leader has changed".into()))?;
-        if leader.view().remote.len() >= REMOTE_SEGMENTS_MAX {
+        let room = REMOTE_SEGMENTS_MAX.saturating_sub(leader.view().remote.len());
+        if room == 0 {
             let reason =
                 format!("a partition can have at most {REMOTE_SEGMENTS_MAX} remote segments");
             return Err(Cause::Commit(reason));
         }
-        let start = leader.view().upload_start();
-        let mut written = self.0.lock().written;
-        if written.is_none_or(|it| it.epoch != epoch || it.end_offset <= start) {
-            written = write(leader, &*store, epoch, bytes_max).await?;
-            self.0.lock().written = written;
-        }
-        let Some(segment) = written else { return Ok(()) };
-        let name = names::segment(leader.key(), &segment);
-        match store.head(&name).await {
-            Ok(bytes) if bytes == u64::from(segment.bytes) => {}
-            Ok(_) | Err(StoreError::NotFound(_)) => {
-                self.0.lock().written = None;
-                let error = format!("the store has accepted {name}, but has lost or truncated it");
-                return Err(StoreError::Failed(error).into());
+        let full_objects = (leader.view().waiting_bytes() / bytes_max) as usize;
+        let count = full_objects.clamp(1, UPLOADS_MAX).min(room);
+        let next = AsyncMutex::new(Offset::ZERO);
+        let writes: Vec<_> = (0..count).map(|_| self.write(leader, &next, bytes_max)).collect();
+        let results = join_all(writes).await;
+        let mut segments: Vec<RemoteSegment> =
+            results.iter().flatten().flatten().copied().collect();
+        segments.sort_unstable_by_key(|segment| segment.base_offset);
+        for segment in segments {
+            // The objects after a failed one wait for the next attempt.
+            if segment.base_offset > leader.view().upload_start() {
+                break;
             }
-            Err(error) => return Err(error.into()),
+            leader.commit(segment).await.map_err(Cause::Commit)?;
+            self.0.lock().wait = None;
         }
-        drop(turn);
-        leader.commit(segment).await.map_err(Cause::Commit)
+        results.into_iter().try_for_each(|result| result.map(drop))
+    }
+
+    /// Stores the object that begins at `next` or later, and moves `next` to its end. Returns `None` if no
+    /// records are left.
+    async fn write(
+        &self,
+        leader: &dyn Leader,
+        next: &AsyncMutex<Offset>,
+        bytes_max: u64,
+    ) -> Result<Option<RemoteSegment>, Cause> {
+        let _turn = leader.reserve(bytes_max).await;
+        let store = marked(leader.store()).await?;
+        let mut next = next.lock().await;
+        let epoch = leader.epoch().ok_or_else(|| Cause::Commit("the leader has changed".into()))?;
+        let first = leader.view().upload_start();
+        let start = first.max(*next);
+        self.0.lock().written.retain(|it| it.epoch == epoch && it.base_offset >= first);
+        let written = self.0.lock().written.iter().copied().find(|it| it.base_offset == start);
+        let (segment, data) = if let Some(segment) = written {
+            (segment, None)
+        } else if let Some((segment, data)) = build(leader, epoch, start, bytes_max).await? {
+            (segment, Some(data))
+        } else {
+            return Ok(None);
+        };
+        *next = segment.end_offset;
+        drop(next);
+
+        let name = names::segment(leader.key(), &segment);
+        if let Some(data) = data {
+            leader.charge(segment.bytes.into());
+            store.put(&name, data).await?;
+            self.0.lock().written.push(segment);
+        }
+        match store.head(&name).await {
+            Ok(bytes) if bytes == u64::from(segment.bytes) => Ok(Some(segment)),
+            Ok(_) | Err(StoreError::NotFound(_)) => {
+                self.0.lock().written.retain(|it| *it != segment);
+                let error = format!("the store has accepted {name}, but has lost or truncated it");
+                Err(StoreError::Failed(error).into())
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 }
 
-/// Builds and stores the next object. Returns `None` if retention has deleted its records meanwhile.
-async fn write(
+/// Builds the object that begins at `start`. Returns `None` if it has no records, or they were just deleted.
+async fn build(
     leader: &dyn Leader,
-    store: &dyn Store,
     epoch: LeaderEpoch,
+    start: Offset,
     bytes_max: u64,
-) -> Result<Option<RemoteSegment>, Cause> {
-    let view = leader.view();
-    let start = view.upload_start();
+) -> Result<Option<(RemoteSegment, Bytes)>, Cause> {
+    let mut view = leader.view();
+    // The index lacks the objects that are still being written, so this view hides their records.
+    view.log_start_offset = view.log_start_offset.max(start);
     let built = unblock(leader, move || view.build_remote(bytes_max)).await;
     let object = match built.map_err(|error| Cause::Read(error.to_string()))? {
         Ok(Some(object)) => object,
-        Err(error) if leader.view().upload_start() == start => {
+        Err(error) if leader.view().upload_start() <= start => {
             if error.is_damage() {
                 leader.on_damage(&error.to_string());
             }
@@ -227,7 +274,5 @@ async fn write(
         uploaded_at: leader.now(),
         is_lost: false,
     };
-    leader.charge(segment.bytes.into());
-    store.put(&names::segment(leader.key(), &segment), data).await?;
-    Ok(Some(segment))
+    Ok(Some((segment, data)))
 }
