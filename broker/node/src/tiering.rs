@@ -84,12 +84,17 @@ impl Tiering {
     }
 }
 
-/// Starts the work on tiered partitions. It sleeps until there is one, and no restore is in progress.
+/// Starts the work on tiered partitions.
 pub fn spawn(node: &Arc<Node>) -> Task {
     let node = Arc::clone(node);
     Task(tasks::spawn(async move {
-        let follower = &node.follower;
-        follower.until(|| follower.image().uses_tiering() && !follower.is_restoring()).await;
-        tokio::join!(uploads::run(&node), uploads::drop_disabled(&node), checks::run(&node));
+        until_active(&node).await;
+        tokio::join!(uploads::run(&node), checks::run(&node));
     }))
+}
+
+/// Waits until the cluster uses tiering, and no restore is in progress.
+async fn until_active(node: &Node) {
+    let follower = &node.follower;
+    follower.until(|| follower.image().uses_tiering() && !follower.is_restoring()).await;
 }

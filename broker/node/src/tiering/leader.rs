@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use vltava_protocol::ids::{LeaderEpoch, Timestamp};
+use vltava_protocol::ids::{LeaderEpoch, PartitionIndex, Timestamp};
 use vltava_remote::lineage::Opened;
 use vltava_remote::pack::PartitionKey;
 use vltava_remote::runtime::Runtime;
-use vltava_remote::upload::{Leader, settled_epoch};
+use vltava_remote::upload::{Leader, UPLOADS_MAX, settled_epoch};
 use vltava_storage::read_view::ReadView;
 use vltava_storage::remote_index::RemoteSegment;
 
@@ -17,13 +17,14 @@ use crate::partition::Partition;
 use crate::resources::{Pool, Use};
 use crate::{Node, store, tasks};
 
-const UPLOADS_MAX: usize = 4;
+/// A partition counts as idle if fewer bytes wait for their upload.
+const IDLE_BYTES: u64 = 1 << 20;
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The limits of this node's uploads.
 #[derive(Debug)]
 pub(super) struct Limits {
-    /// The pool is fair, so partitions take turns with one object each.
+    /// The pool is fair, so partitions take turns.
     turns: Pool,
     /// The bytes that the quota had not covered yet at a time.
     debt: Mutex<(f64, Instant)>,
@@ -44,11 +45,8 @@ pub(crate) struct Led {
 impl Led {
     /// The partitions that this node leads, of the topics that were ever tiered.
     pub(crate) fn all(node: &Arc<Node>) -> Vec<Self> {
-        let (image, mut partitions) = (node.follower.image(), node.partitions.all());
-        partitions.retain(|partition| {
-            let topic = image.topic_by_id(partition.topic_id());
-            topic.is_some_and(|it| it.was_tiered) && partition.leadership().confirmed
-        });
+        let mut partitions = tiered_replicas(node);
+        partitions.retain(|partition| partition.leadership().confirmed);
         partitions.into_iter().map(|partition| Self { node: node.clone(), partition }).collect()
     }
 
@@ -105,7 +103,10 @@ impl Leader for Led {
     }
 
     async fn reserve(&self, bytes: u64) -> Box<dyn Send> {
-        let turn = self.node.tiering.limits.turns.acquire(1).await;
+        // On a tight disk, thousands of idle partitions are due at once. They wait as one user, so that they
+        // do not delay the partitions that fill the disk.
+        let user = (self.view().waiting_bytes() < IDLE_BYTES).then_some("idle");
+        let turn = self.node.tiering.limits.turns.of(user).acquire(1).await;
         // The steps are short, because the quota may be raised meanwhile.
         while self.add_debt(0) > 0.0 {
             tokio::time::sleep(Duration::from_secs_f64(self.add_debt(0).min(1.0))).await;
@@ -126,4 +127,14 @@ impl Leader for Led {
     fn on_damage(&self, damage: &str) {
         self.partition.on_damaged_records(damage);
     }
+}
+
+/// This node's replicas of the topics that were ever tiered.
+pub(super) fn tiered_replicas(node: &Node) -> Vec<Arc<Partition>> {
+    let (image, mut replicas) = (node.follower.image(), Vec::new());
+    for topic in image.topics().filter(|topic| topic.was_tiered) {
+        let indexes = (0..topic.partitions.len() as i32).map(PartitionIndex);
+        replicas.extend(indexes.filter_map(|index| node.partitions.get_by_id(topic.id, index)));
+    }
+    replicas
 }

@@ -1,20 +1,24 @@
-//! Starts the uploads that are due, and applies local retention. Both are checked every second, and not with
-//! the total retention, because a tight disk cannot wait for minutes.
+//! Starts the uploads that are due, and applies local retention. Both are checked within seconds, and not
+//! with the total retention, because a tight disk cannot wait for minutes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use vltava_protocol::ids::Offset;
 use vltava_remote::lineage::marked;
 use vltava_remote::pack::PartitionKey;
 use vltava_remote::upload::{Cause, Conditions, Leader, Uploader, Wait};
 
-use super::leader::Led;
+use super::leader::{Led, tiered_replicas};
+use super::until_active;
 use crate::Node;
 use crate::tasks::{self, Task};
 
+/// The pause between two scans is at least this. It grows with the replicas, which limits the CPU time.
 const INTERVAL: Duration = Duration::from_secs(1);
+const INTERVAL_PER_REPLICA: Duration = Duration::from_millis(1);
 /// The longest time between two failed requests for the object `cluster`.
 const PROBE_GAP_MAX: Duration = Duration::from_mins(2);
 
@@ -35,24 +39,37 @@ impl Uploads {
     }
 }
 
+/// The result of one check of the tiered replicas.
+#[derive(Default)]
+struct Scan {
+    replicas: u32,
+    due: Vec<(Led, Arc<Uploader>)>,
+    /// The partitions whose tiering is disabled and that still have remote records, with their local starts.
+    disabled: Vec<(Led, Offset)>,
+}
+
 /// It never returns.
 pub(super) async fn run(node: &Arc<Node>) {
-    let mut running = HashMap::<PartitionKey, Task>::new();
+    let (mut running, mut dropping) = (HashMap::<PartitionKey, Task>::new(), None::<Task>);
     let probe = Task(tasks::spawn(find_store(node.clone())));
     loop {
-        running.retain(|_, task| !task.0.is_finished());
+        until_active(node).await;
         let (owned, has_store) = (node.clone(), probe.0.is_finished());
-        let due = tasks::spawn_blocking(move || scan(&owned, has_store)).await;
-        let due = due.unwrap_or_else(|failure| {
+        let scanned = tasks::spawn_blocking(move || scan(&owned, has_store)).await;
+        let Scan { replicas, due, disabled } = scanned.unwrap_or_else(|failure| {
             tracing::error!(%failure, "cannot check the tiered partitions");
             node.partitions.log_dir().note_failure("check the tiered partitions", INTERVAL);
-            Vec::new()
+            Scan::default()
         });
-        running.retain(|key, _| node.tiering.uploads.uploaders.lock().contains_key(key));
+        let uploaders = &node.tiering.uploads.uploaders;
+        running.retain(|key, task| !task.0.is_finished() && uploaders.lock().contains_key(key));
         for (led, uploader) in due {
             running.entry(led.key()).or_insert_with(|| Task(tasks::spawn(upload(led, uploader))));
         }
-        tokio::time::sleep(INTERVAL).await;
+        if !disabled.is_empty() && dropping.as_ref().is_none_or(|task| task.0.is_finished()) {
+            dropping = Some(Task(tasks::spawn(drop_remote_records(node.clone(), disabled))));
+        }
+        tokio::time::sleep(INTERVAL.max(INTERVAL_PER_REPLICA * replicas)).await;
     }
 }
 
@@ -65,25 +82,34 @@ async fn find_store(node: Arc<Node>) {
     }
 }
 
-/// Applies local retention, and returns the partitions whose uploads are due. Blocks on the disk.
-fn scan(node: &Arc<Node>, has_store: bool) -> Vec<(Led, Arc<Uploader>)> {
-    let is_tight = node.partitions.log_dir().disk.is_tight();
-    // A node with a wrong `store.url` could not read the records back, so it keeps them while it has space.
-    if has_store || is_tight {
-        let now = node.clock.now();
-        node.partitions.all().iter().for_each(|partition| partition.apply_local_retention(now));
-    }
+/// Applies local retention, and finds the work of the leaders. Blocks on the disk.
+fn scan(node: &Arc<Node>, has_store: bool) -> Scan {
+    let (is_tight, now) = (node.partitions.log_dir().disk.is_tight(), node.clock.now());
     let uploaders = &node.tiering.uploads.uploaders;
-    let (mut kept, mut due) = (HashMap::new(), Vec::new());
-    for led in Led::all(node).into_iter().filter(|led| led.partition.config().uploads_records()) {
-        let uploader = uploaders.lock().get(&led.key()).cloned().unwrap_or_default();
-        kept.insert(led.key(), uploader.clone());
-        if poll(&led, &uploader, is_tight).is_some() {
-            due.push((led, uploader));
+    let (mut kept, mut found) = (HashMap::new(), Scan::default());
+    for partition in tiered_replicas(node) {
+        found.replicas += 1;
+        // A node with a wrong `store.url` could not read the records back, so it keeps them while it can.
+        if has_store || is_tight {
+            partition.apply_local_retention(now);
+        }
+        if !partition.leadership().confirmed {
+            continue;
+        }
+        let (config, view) = (partition.config(), partition.view());
+        let led = Led { node: node.clone(), partition };
+        if config.uploads_records() {
+            let uploader = uploaders.lock().get(&led.key()).cloned().unwrap_or_default();
+            kept.insert(led.key(), uploader.clone());
+            if poll(&led, &uploader, is_tight).is_some() {
+                found.due.push((led, uploader));
+            }
+        } else if config.drops_remote_records() && view.local_start() > view.log_start_offset {
+            found.disabled.push((led, view.local_start()));
         }
     }
     *uploaders.lock() = kept;
-    due
+    found
 }
 
 fn poll(led: &Led, uploader: &Uploader, is_disk_tight: bool) -> Option<Conditions> {
@@ -119,26 +145,19 @@ async fn upload(led: Led, uploader: Arc<Uploader>) {
     }
 }
 
-/// Deletes the remote records of the topics whose tiering was disabled. It never returns.
-pub(super) async fn drop_disabled(node: &Arc<Node>) {
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        for Led { partition, .. } in Led::all(node) {
-            let view = partition.view();
-            let start = view.local_start();
-            if !partition.config().drops_remote_records() || start <= view.log_start_offset {
-                continue;
-            }
-            // This node's metadata may be old, and tiering may have been enabled again since.
-            let Ok(image) = node.controller.newest_image().await else { break };
-            let Some(topic) = image.topic_by_id(partition.topic_id()) else { continue };
-            let config = topic.config_in_force(node.partitions.effective(&image, topic));
-            if config.drops_remote_records() && partition.delete_records(start).is_ok() {
-                tracing::info!(
-                    partition = %partition.tp(), offset = %start,
-                    "tiering is disabled, which advances the log start offset"
-                );
-            }
+/// Moves the log starts of partitions whose tiering was disabled. The next scan finds those that fail.
+async fn drop_remote_records(node: Arc<Node>, disabled: Vec<(Led, Offset)>) {
+    // This node's metadata may be old, and tiering may have been enabled again since.
+    let Ok(image) = node.controller.newest_image().await else { return };
+    for (Led { partition, .. }, start) in disabled {
+        tokio::task::yield_now().await;
+        let Some(topic) = image.topic_by_id(partition.topic_id()) else { continue };
+        let config = topic.config_in_force(node.partitions.effective(&image, topic));
+        if config.drops_remote_records() && partition.delete_records(start).is_ok() {
+            tracing::info!(
+                partition = %partition.tp(), offset = %start,
+                "tiering is disabled, which advances the log start offset"
+            );
         }
     }
 }
