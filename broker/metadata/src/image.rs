@@ -467,7 +467,7 @@ impl MetadataImage {
             MetadataRecord::Unconfirmed { id } => self.set_unconfirmed(id)?,
             MetadataRecord::WasTiered { id } => self.set_was_tiered(id),
             MetadataRecord::Restarted { id, partition, epoch } => {
-                self.set_restart_epoch(id, partition, epoch)
+                self.set_restart_epoch(id, partition, epoch);
             }
             MetadataRecord::Purged { ids } => self.forget_purged(&ids),
             MetadataRecord::Apart { id, partitions } => self.set_apart(id, &partitions)?,

@@ -29,7 +29,9 @@ impl MetadataImage {
     /// Remembers that a partition has lost its remote index. `losses` cannot tell that, because a restore
     /// raises them and yet brings the index back.
     pub(super) fn note_restart(&mut self, id: TopicId, index: i32, restarted: &PartitionImage) {
-        if self.topic_by_id(id).is_some_and(|topic| topic.was_tiered)
+        // During a restore, the store has no segments yet, and a new founder may load the index again.
+        if !self.is_restoring()
+            && self.topic_by_id(id).is_some_and(|topic| topic.was_tiered)
             && let Some(founder) = restarted.founders.first()
         {
             let epoch = restarted.first_state(*founder).log_start.epoch_before;
