@@ -90,6 +90,8 @@ impl Owner {
         // If the commit fails but takes effect, the next check must read the metadata again.
         (self.rotated_ms, self.is_unwritten) = (None, false);
         self.load(cluster).await?;
+        // The other owner may still be writing a point.
+        self.is_first = false;
         mark(cluster, store).await?;
         self.list(store).await?;
         let sequence = self.next_sequence().div_ceil(SEQUENCES_PER_ADOPTION);

@@ -99,7 +99,7 @@ struct Deleter<'a> {
 #[derive(Default)]
 struct Expired {
     bounds: BTreeMap<PartitionKey, Bound>,
-    topics: Arc<BTreeSet<TopicId>>,
+    topics: BTreeSet<TopicId>,
 }
 
 /// The inputs and the results of one pass.
@@ -158,8 +158,10 @@ impl Deleter<'_> {
             let record = MetadataRecord::Purged { ids: Vec::new() };
             cx.cluster.commit_record(record).await.map_err(BackupError::Metadata)?;
         }
-        let expired =
-            std::mem::replace(&mut self.next, Expired { bounds, topics: image.purging.clone() });
+        let topics = BTreeSet::clone(&image.purging);
+        let mut expired = std::mem::replace(&mut self.next, Expired { bounds, topics });
+        // A restore can bring back the id of a topic that the previous pass has purged.
+        expired.topics.retain(|topic| image.purging.contains(topic));
         let is_first = cx.owner.lock().await.is_first;
         if !is_first && !cx.has_elapsed(self.owned_since_ms, cx.cluster.settings().settle_ms) {
             return Ok(Pass { image, ..Pass::default() });
@@ -230,6 +232,12 @@ impl Deleter<'_> {
         prefix: &str,
     ) -> Result<(), BackupError> {
         let restart = pass.image.restart_epochs.get(&(key.topic, key.partition)).copied();
+        let may_expire =
+            self.bound(&pass.expired, key).is_some_and(|it| it.log_start > Offset::ZERO);
+        // A topic that keeps all its records would otherwise cost a listing per partition in each pass.
+        if !may_expire && restart.is_none() && !pass.image.purging.contains(&key.topic) {
+            return Ok(());
+        }
         let mut token = None;
         for _ in 0..PAGES_MAX {
             self.check_owner(BUSY_CHECK_MS).await?;
