@@ -14,7 +14,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchError, split_batches, verify_crc};
-use vltava_protocol::record::plain::{empty, span};
+use vltava_protocol::record::plain::{lost, span};
 
 use self::file::CacheFile;
 use crate::disk::Disk;
@@ -75,12 +75,11 @@ impl Downloaded {
         Ok(Self::new(verified, file, path, cache))
     }
 
-    /// One empty batch for as many lost offsets as it can span. It has no leader epoch, since the offsets may
-    /// belong to several.
-    pub(crate) fn lost(offsets: Range<Offset>) -> Self {
+    /// One empty batch for as many lost offsets as it can span.
+    pub(crate) fn lost(offsets: Range<Offset>, epoch: LeaderEpoch) -> Self {
         let Range { start, end } = offsets;
         let mut data = object_header(start).encode().to_vec();
-        data.extend_from_slice(&empty(start, LeaderEpoch::NONE, end));
+        data.extend_from_slice(&lost(start, epoch, end));
         let last = start + i64::from(span(start, end));
         let verified = Verified::new(data.into(), start..last.next()).expect("it was just built");
         let file = CacheFile::in_memory(&verified.data);

@@ -172,15 +172,17 @@ impl ReadView {
 
     /// The end of the skipped offsets at the start of `range`, if it seems to begin among some. After
     /// compaction they are the end of a batch with records, so a reader must not omit that part.
+    /// The empty batches of remote segments count as well, however short they are.
     pub fn end_of_skipped(&self, range: Range<Offset>) -> Result<Option<Offset>, ReadError> {
         let from = range.start;
         let is_far = |end: Offset| end.0.saturating_sub(from.0) >= OFFSETS_SKIPPED / 2;
-        if !is_far(range.end) {
+        let is_remote = self.is_remote(from);
+        if !is_far(range.end) && !is_remote {
             return Ok(None);
         }
         let rest =
             self.after_batches(range, |it| it.base_offset < from && is_far(it.end_offset()))?;
-        Ok(is_far(rest.start).then_some(rest.start))
+        Ok((is_far(rest.start) || is_remote && rest.start > from).then_some(rest.start))
     }
 
     /// Like [`Self::after_empty_batches`], but also passes the batches that match.

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use vltava_protocol::ids::Offset;
 use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, split_batches, verify_crc};
 use vltava_protocol::record::compression::{CompressionError, decompress};
+use vltava_protocol::record::plain::is_lost;
 use vltava_protocol::record::{Codec, Records};
 
 use crate::error::{ReadError, damaged};
@@ -85,6 +86,7 @@ impl ReadView {
 
     /// Reads the first batches of a scan: at most `bytes_max`, but at least one if there is any. The chunk
     /// ends before a damaged batch. If that is the first one, the error is [`ReadError::Damaged`].
+    /// Only the first batch can replace [lost](is_lost) records, so readers need not check the others.
     pub fn chunk(
         &self,
         range: Range<Offset>,
@@ -188,7 +190,9 @@ impl Chunk {
     fn push_intact(&mut self, mut run: Bytes) -> bool {
         let mut intact_bytes = 0;
         for (header, batch) in split_batches(&run).map_while(Result::ok) {
-            if self.end.is_some_and(|end| end != header.base_offset) || !verify_crc(&batch) {
+            if self.end.is_some_and(|end| end != header.base_offset || is_lost(&header))
+                || !verify_crc(&batch)
+            {
                 break;
             }
             intact_bytes += batch.len();

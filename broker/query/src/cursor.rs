@@ -1,7 +1,7 @@
 //! Reads the committed or the held records of a topic, wherever its partitions are led.
 //!
 //! **Invariant:** no record is skipped. If a partition stays unavailable, or loses records that were not read
-//! yet, the statement fails.
+//! yet, the statement fails. Remote records whose loss an operator has accepted cause a warning.
 
 use std::time::{Duration, Instant};
 
@@ -16,6 +16,8 @@ use vltava_node::access::read::{OFFSETS_SKIPPED, RecordsRead, before_skipped};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicId};
 use vltava_protocol::record::batch::{BatchHeader, split_batches};
+use vltava_protocol::record::plain::lost_offsets;
+use vltava_sql::answer::Line;
 
 use super::session::{Session, Stop};
 
@@ -202,6 +204,12 @@ impl Cursor {
         let batches = self.ranges[partition as usize].consume(read, bytes_max);
         if let Ok(Some(batches)) = &batches {
             session.charge_read(batches.bytes.len())?;
+            if let Some(lost) = lost_offsets(&read.batches) {
+                let (name, first, last) = (&self.name, lost.start, lost.end.previous());
+                session.send(&Line::Warning(format!(
+                    "offsets {first} to {last} of {name}-{partition} were lost in the object store"
+                )))?;
+            }
         }
         batches.map_err(|problem| {
             Stop::failed(

@@ -4,6 +4,8 @@
 //! sends them with Produce under the transactional id [`MIRROR`]. Such a batch is only appended if the log
 //! ends where it begins.
 
+use std::ops::Range;
+
 use bytes::{Bytes, BytesMut};
 
 use super::batch::{Attributes, BatchHeader, verify_crc};
@@ -20,6 +22,8 @@ pub const MIRROR: &str = "__vltava_mirror";
 
 /// The greatest number of offsets that a batch can span.
 const SPAN_MAX: i64 = i32::MAX as i64;
+/// Marks a [`lost`] batch. Clients ignore the sequence of a batch without a producer.
+const LOST: Sequence = Sequence(-2);
 
 /// The end of a batch at `base` that spans as many offsets up to `end` as it can, as its last offset delta.
 pub fn span(base: Offset, end: Offset) -> i32 {
@@ -47,9 +51,30 @@ pub fn plain(header: &BatchHeader, batch: &[u8], end: Offset) -> Bytes {
 
 /// A batch without records, for offsets that have none. It spans as many of them up to `end` as it can.
 pub fn empty(base_offset: Offset, leader_epoch: LeaderEpoch, end: Offset) -> Bytes {
-    let fields = BatchFields { base_offset, leader_epoch, ..BatchFields::default() };
+    spanning(&BatchFields { base_offset, leader_epoch, ..BatchFields::default() }, end)
+}
+
+/// Like [`empty`], for offsets whose records were lost in the object store. It is never stored.
+pub fn lost(base_offset: Offset, leader_epoch: LeaderEpoch, end: Offset) -> Bytes {
+    let fields =
+        BatchFields { base_offset, leader_epoch, base_sequence: LOST, ..BatchFields::default() };
+    spanning(&fields, end)
+}
+
+/// Whether a batch replaces [`lost`] records.
+pub fn is_lost(header: &BatchHeader) -> bool {
+    header.record_count == 0 && header.base_sequence == LOST
+}
+
+/// The offsets of the first batch of a read, if it replaces [`lost`] records.
+pub fn lost_offsets(batches: &[Bytes]) -> Option<Range<Offset>> {
+    let header = BatchHeader::parse(batches.first()?).ok().filter(is_lost)?;
+    Some(header.base_offset..header.end_offset())
+}
+
+fn spanning(fields: &BatchFields, end: Offset) -> Bytes {
     let built =
-        BatchBuilder::new(Codec::None, None).build_spanning(&fields, span(base_offset, end));
+        BatchBuilder::new(Codec::None, None).build_spanning(fields, span(fields.base_offset, end));
     built.expect("nothing is compressed")
 }
 

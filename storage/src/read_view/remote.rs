@@ -7,7 +7,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use vltava_protocol::ids::Offset;
+use vltava_protocol::ids::{LeaderEpoch, Offset};
 
 use super::{ReadView, push_runs};
 use crate::bugs::{Bug, planted};
@@ -42,7 +42,14 @@ impl ReadView {
     /// The object that has such an offset.
     pub(crate) fn object_at(&self, offset: Offset) -> Result<Arc<Downloaded>, ReadError> {
         match self.remote.find(offset) {
-            Some(it) if it.is_lost => Ok(Arc::new(Downloaded::lost(offset..self.read_end(&it)))),
+            Some(segment) if segment.is_lost => {
+                // A reader that passed the end of its last epoch would conclude that the log was truncated.
+                let (epochs, end) = (self.remote.epochs(), self.read_end(&segment));
+                let (begun, later) = epochs.split_at(epochs.partition_point(|it| it.1 <= offset));
+                let epoch = begun.last().map_or(LeaderEpoch::NONE, |it| it.0);
+                let end = later.first().map_or(end, |it| end.min(it.1));
+                Ok(Arc::new(Downloaded::lost(offset..end, epoch)))
+            }
             Some(segment) => {
                 self.remote.attached().get(&segment).ok_or(ReadError::Remote { offset })
             }

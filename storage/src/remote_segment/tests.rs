@@ -3,6 +3,7 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use vltava_protocol::ids::{LeaderEpoch, ProducerEpoch, ProducerId};
+use vltava_protocol::record::plain::is_lost;
 use vltava_protocol::record::{EndTxnMarker, MarkedTransaction, TransactionResult};
 use vltava_samples::Samples;
 
@@ -164,4 +165,24 @@ fn damaged_cache_file_is_not_damage_of_the_replica() {
         assert!(disk.tree().is_empty());
         assert!(matches!(read(&view, 0), Err(ReadError::Remote { .. })));
     }
+}
+
+#[test]
+fn lost_segment_keeps_its_epochs_and_leads_to_the_next_object() {
+    let mut log = Harness::new(1, small());
+    append(&mut log, &[client_batch(2, 10, 100)]);
+    log.epoch = LeaderEpoch(2);
+    append(&mut log, &[client_batch(3, 10, 200), client_batch(1, 1100, 300)]);
+    let objects = tier(&mut log, 1000);
+    log.accept_loss(objects[0].0);
+    let view = log.log.view().read();
+    assert_eq!(read(&view, 1).unwrap(), [(1, 2, 0)], "each loss begins a chunk");
+    let skipped = || view.end_of_skipped(Offset(1)..Offset(6));
+    assert!(matches!(skipped(), Err(ReadError::Remote { offset: Offset(5) })));
+    let _object = attach(&view, &SimDisk::new(1), &objects[1]);
+    assert_eq!(skipped().unwrap(), Some(Offset(5)));
+    let headers =
+        view.scan(Offset(0)..Offset(6), usize::MAX, PageCache::Fill).map(|it| it.unwrap().header);
+    let found: Vec<_> = headers.map(|it| (it.leader_epoch.0, is_lost(&it))).collect();
+    assert_eq!(found, [(1, true), (2, true), (2, false)]);
 }

@@ -52,8 +52,6 @@ impl Position {
         if next.is_none() && !is_later {
             return if is_beyond { Continuity::Behind } else { Continuity::Whole };
         }
-        // The empty batch that replaces a lost remote segment has no epoch.
-        let next = next.filter(|next| *next != LeaderEpoch::NONE);
         match log.end_offset_for_epoch(self.leader_epoch) {
             Some(end) if end < self.offset => Continuity::LostFrom(end),
             // A leader of a later epoch has everything that was committed before.
@@ -147,8 +145,6 @@ mod tests {
             check(&[(3, 0), (5, 80)], 90, role, (80, 3), Some(5), Whole);
             check(&[(3, 0), (5, 50)], 90, role, (80, 3), Some(5), LostFrom(Offset(50)));
             check(&[(3, 0), (5, 50)], 90, role, (80, -1), Some(5), Whole);
-            // The loss of the next remote segment was accepted.
-            check(&[(3, 0)], 90, role, (80, 3), Some(-1), Whole);
             // A recovery has left a gap, which is an empty batch, and the position is in it.
             check(&[(3, 0), (5, 1000)], 1090, role, (80, 3), Some(3), Whole);
             check(&[(2, 0), (5, 1000)], 1090, role, (80, 3), Some(2), Whole);

@@ -26,6 +26,7 @@ use std::task::{Poll, Waker};
 use std::time::Instant;
 
 use vltava_protocol::ids::{LeaderEpoch, Timestamp, TopicPartition};
+use vltava_protocol::record::plain::lost_offsets;
 
 use crate::bugs::{Bug, planted};
 use crate::crash_notes::TaskNotes;
@@ -388,6 +389,9 @@ impl TaskExecutor {
         let begun = Instant::now();
         if !self.pipeline.begin_work(&self.status, begun) {
             return Ok(true);
+        }
+        if let Some(lost) = lost_offsets(&batches) {
+            self.status.on_deleted_unread(self.pipeline.name(), lost.start, lost.end);
         }
         self.since = woken.unwrap_or(begun);
         self.task.noted(&mut self.notes, |task| {

@@ -8,6 +8,7 @@ use std::time::Instant;
 use bytes::{Buf, Bytes};
 use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp, TopicName, TopicPartition};
 use vltava_protocol::record::batch::{BatchHeader, split_batches};
+use vltava_protocol::record::plain::lost_offsets;
 
 use crate::bugs::{Bug, planted};
 use crate::log_access::capacity::Permits;
@@ -475,6 +476,9 @@ impl Input {
                     log_start_offset,
                     dropped.min(Offset(high_watermark.0 - 1)),
                 );
+                if let Some(lost) = lost_offsets(&batches) {
+                    self.status.on_deleted_unread(pipeline, lost.start, lost.end);
+                }
                 self.ahead.extend(batches);
                 self.peek_timestamp();
                 Ok(())

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use vltava_protocol::ids::{LeaderEpoch, Offset, TopicPartition};
 use vltava_protocol::record::batch::{BatchHeader, split_batches};
 use vltava_protocol::record::memory::{BatchMemory, UNRESERVED_BYTES_MAX};
+use vltava_protocol::record::plain::is_lost;
 use vltava_protocol::record::record::{RecordError, Records};
 
 use super::SinkError;
@@ -64,6 +65,12 @@ impl Chunk {
             }
         }
         Ok(Some(Self { leader_epoch, from, batches }))
+    }
+
+    /// The end of the records at its start that were lost in the object store, if there are any.
+    pub(super) fn end_of_lost(&self) -> Option<Offset> {
+        let (first, _) = self.batches.first()?;
+        is_lost(first).then(|| first.end_offset())
     }
 
     /// The size of its decompressed records.

@@ -278,6 +278,9 @@ impl SinkTask {
             self.download = Some(from);
             return Ok(false);
         };
+        if let Some(end) = chunk.end_of_lost() {
+            self.status.task.on_deleted_unread(self.pipeline.name(), from, end);
+        }
         self.usage.read_bytes += chunk.log_bytes();
         self.chunk = chunk;
         Ok(true)
