@@ -212,6 +212,29 @@ impl Quotas {
         std::iter::once(first).chain(total).collect()
     }
 
+    /// The most that all clients of a user get together, if that has a limit: the quota of the user, plus
+    /// those that are set for single client ids.
+    pub fn of_user(&self, key: QuotaKey, user: &str) -> Option<Quota> {
+        let mut of_client_ids = 0.0;
+        for name in [Name::of(Some(user)), Name::Default] {
+            let entity = QuotaEntity { user: Some(name), ..QuotaEntity::default() };
+            let entries =
+                self.0.range(entity.clone()..).take_while(|(it, _)| it.user == entity.user);
+            let values = entries.filter(|(it, _)| matches!(it.client_id, Some(Name::Exact(_))));
+            of_client_ids += values.filter_map(|(_, it)| it.get(&key)).map(|it| it.0).sum::<f64>();
+            let each =
+                self.quota(key, QuotaEntity { client_id: Some(Name::Default), ..entity.clone() });
+            if let Some(total) = self.quota(key, entity) {
+                let rate = total.rate.0.max(each.map_or(0.0, |it| it.rate.0));
+                return Some(Quota { rate: Rate(rate + of_client_ids), ..total });
+            }
+            if each.is_some() {
+                break;
+            }
+        }
+        None
+    }
+
     /// The `connection_creation_rate` of an address.
     pub fn of_address(&self, address: IpAddr) -> Option<Quota> {
         let names = [Name::Exact(address.to_canonical().to_string()), Name::Default];

@@ -31,6 +31,9 @@ mod leader;
 mod losses;
 mod uploads;
 
+/// The user of the downloads that the node needs for itself. No quota of a user applies to them.
+pub(crate) const NO_USER: &str = "";
+
 /// The part of this node in tiered storage.
 #[derive(Debug)]
 pub struct Tiering {

@@ -65,6 +65,11 @@ pub trait Host: Runtime {
 
     fn stores(&self) -> Lineage;
 
+    /// Charges downloaded bytes, possibly none, to a user's quota. Returns whether it admits more.
+    fn charge(&self, _user: &str, _bytes: u32) -> bool {
+        true
+    }
+
     /// Waits for memory. Dropping the result releases it.
     async fn reserve(&self, bytes: usize) -> Box<dyn Send>;
 }
@@ -223,7 +228,7 @@ impl Cache {
             if self.disk.is_tight() {
                 limits.bytes = limits.bytes.min(TIGHT_BYTES);
             }
-            let (started, evicted) = self.state.lock().step(limits, host.now());
+            let (started, evicted) = self.state.lock().step(host, limits);
             if !evicted.is_empty() {
                 host.unblock(Box::new(move || drop(evicted))).await;
             }
@@ -277,7 +282,8 @@ impl Cache {
 
 impl State {
     /// Returns the downloads to start, and the slots to drop on a thread that may block.
-    fn step(&mut self, limits: Limits, now: Duration) -> (Vec<Key>, Vec<Slot>) {
+    fn step(&mut self, host: &dyn Host, limits: Limits) -> (Vec<Key>, Vec<Slot>) {
+        let now = host.now();
         let (mut started, mut ended, mut ahead) = (Vec::new(), Vec::new(), Vec::new());
         for (key, Slot { log, content }) in &mut self.slots {
             let is_over = match content {
@@ -311,7 +317,9 @@ impl State {
                 slot.insert(Slot::new(log));
             }
         }
-        while let Some(step) = self.policy.step(limits, now) {
+        while let Some(step) =
+            self.policy.step(limits, now, &|user, bytes| host.charge(user, bytes))
+        {
             match step {
                 Step::Start(key) => started.push(key),
                 Step::Evict(key) => ended.push(key),

@@ -10,7 +10,6 @@ use vltava_metadata::ClusterVersion;
 use vltava_metadata::decide::limits::Limited;
 use vltava_metadata::limits::{Exceeded, FULL_MEMORY_BYTES, Limit, Usage, UserLimits};
 use vltava_metadata::security::Caller;
-use vltava_protocol::ids::Offset;
 use vltava_protocol::record::BatchHeader;
 use vltava_protocol::record::memory::BatchMemory;
 
@@ -19,7 +18,6 @@ use super::statements::EXTERNAL;
 use crate::Node;
 use crate::partition::Partition;
 use crate::resources::{Pool, Resources, Use};
-use crate::tiering::Download;
 
 impl Access {
     /// The limits of this node.
@@ -64,17 +62,6 @@ impl Access {
     /// many, so drop the result after one read.
     pub async fn admit_reader(&self) -> BatchMemory {
         self.node.resources.admit_reader(self.caller.principal.name()).await
-    }
-
-    /// Starts or joins the download of the remote segment with an offset, in the caller's turn.
-    pub fn download(&self, partition: &Partition, offset: Offset) -> Download {
-        super::tiers::download(
-            &self.node,
-            partition,
-            &partition.view(),
-            offset,
-            self.caller.principal.name(),
-        )
     }
 
     /// Runs CPU-bound work on the blocking pool when it is the caller's turn, and propagates its panics.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use futures_util::FutureExt;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout_at};
-use vltava_metadata::security::Caller;
+use vltava_metadata::security::{Caller, Principal};
 use vltava_protocol::ids::Offset;
 use vltava_remote::pack::PartitionKey;
 use vltava_storage::log::ReadError;
@@ -19,7 +19,7 @@ use super::{Access, Topic};
 use crate::Node;
 use crate::partition::Partition;
 use crate::tasks::spawn_blocking;
-use crate::tiering::{Download, DownloadError};
+use crate::tiering::{Download, DownloadError, NO_USER};
 
 /// How long one read waits for downloads, including their time in the queue.
 pub(super) const DOWNLOAD_WAIT_MAX: Duration = Duration::from_mins(1);
@@ -47,6 +47,11 @@ impl Topic<'_> {
 }
 
 impl Access {
+    /// Starts or joins the download of the remote segment with an offset, in the caller's turn.
+    pub fn download(&self, partition: &Partition, offset: Offset) -> Download {
+        download(&self.node, partition, &partition.view(), offset, &self.caller.principal)
+    }
+
     /// Like [`Topic::read_tiers`], but blocks this thread. After `deadline`, it only starts the download.
     pub fn read_tiers_blocking<T>(
         &self,
@@ -71,9 +76,10 @@ pub(crate) fn download(
     partition: &Partition,
     view: &ReadView,
     offset: Offset,
-    user: &str,
+    principal: &Principal,
 ) -> Download {
     let key = PartitionKey { topic: partition.topic_id(), partition: partition.tp().partition };
+    let user = if matches!(principal, Principal::System(_)) { NO_USER } else { principal.name() };
     node.tiering.download(key, view, offset, user)
 }
 
@@ -93,7 +99,7 @@ async fn prepare_retry(
         let has_moved = newer.local_start() > view.local_start().max(newer.log_start_offset);
         return if is_gone && has_moved { Ok(newer) } else { Err(error) };
     };
-    let pending = download(node, partition, &view, offset, caller.principal.name());
+    let pending = download(node, partition, &view, offset, &caller.principal);
     let is_late = Instant::now() >= deadline;
     let result = if is_late {
         pending.now_or_never()

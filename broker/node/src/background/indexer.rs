@@ -14,6 +14,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use vltava_metadata::quotas::QuotaKey;
+use vltava_metadata::security::Principal;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::log::ReadError;
@@ -193,8 +194,11 @@ impl Job {
             let step = self.step_within_quota(index.clone()).await;
             if let Err(IndexError::Log(ReadError::Remote { offset })) = step {
                 let partition = &self.replica.partition;
-                let pending =
-                    download(&self.node, partition, &partition.view(), offset, &self.owner);
+                let owner = match self.account {
+                    Some(_) => Principal::User(self.owner.as_str().into()),
+                    None => Principal::System("indexes"),
+                };
+                let pending = download(&self.node, partition, &partition.view(), offset, &owner);
                 pending.await.map_err(|error| ReadError::Io(io::Error::other(error)))?;
             } else if !step? {
                 let _ = timeout(IDLE_INTERVAL, self.replica.waiter.notified()).await;

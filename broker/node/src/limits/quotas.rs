@@ -42,6 +42,8 @@ pub(crate) const PIPELINES_CLIENT_ID: &str = "pipelines";
 const IDLE_BUCKETS_MAX: usize = 1_000;
 /// The client id of that bucket.
 const OTHER_CLIENT_IDS: &str = "[other]";
+/// The client id of the bucket for a user's downloads of remote segments.
+const DOWNLOADS_CLIENT_ID: &str = "[downloads]";
 /// Unused buckets are dropped after this time, or when the table has doubled.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// A new connection waits at most this long for the quota of its address, and is closed otherwise (KIP-612).
@@ -201,6 +203,28 @@ impl ClientQuotas {
         let delay = bucket.debt(now);
         self.note(QuotaKey::ConnectionCreationRate, bucket, delay, || ThrottledName::Node);
         delay
+    }
+
+    /// Charges the download of a remote segment to a user. Returns whether another one may start.
+    ///
+    /// A read of one byte can cause it, so it is not enough to charge responses. Downloads have a bucket of
+    /// their own, so that no byte counts twice, and the user's other consumers do not wait.
+    pub(crate) fn charge_download(&self, user: &str, bytes: u32) -> bool {
+        const KEY: QuotaKey = QuotaKey::ConsumerByteRate;
+        let (mut table, now) = (self.table.lock(), self.now());
+        let Some(quota) = table.quotas.of_user(KEY, user) else { return true };
+        let exact = |name: &str| Some(Name::of(Some(name)));
+        let shared_by =
+            QuotaEntity { user: exact(user), client_id: exact(DOWNLOADS_CLIENT_ID), ip: None };
+        let bucket = table.bucket((KEY, shared_by), quota, None, self.shape(KEY), now);
+        if bytes > 0 {
+            bucket.charge(f64::from(bytes), now);
+            self.note(KEY, &bucket, bucket.debt(now), || ThrottledName::Client {
+                user: user.into(),
+                client_id: DOWNLOADS_CLIENT_ID.into(),
+            });
+        }
+        bucket.debt(now).is_zero()
     }
 
     /// The buckets that have throttled a client within the last minute, each with its key and the entity for

@@ -150,10 +150,10 @@ impl PartitionAccess for ClusterPartition {
             read => return read.map_err(|error| read_code(&error)),
         };
         let node = self.node.upgrade().ok_or(ErrorCode::NotLeaderOrFollower)?;
-        match tiers::download(&node, &local, &view, offset, self.user.name()).now_or_never() {
+        match tiers::download(&node, &local, &view, offset, &self.user).now_or_never() {
             // For a task, failed attempts are part of one wait, which is reported with its whole duration.
             Some(Err(error)) if self.is_for_client && error != DownloadError::Busy => {
-                Err(ErrorCode::KafkaStorageError)
+                Err(error.code())
             }
             _ => Err(DOWNLOADING),
         }

@@ -11,7 +11,7 @@ use vltava_remote::pack::PartitionKey;
 use vltava_remote::runtime::Runtime;
 use vltava_storage::read_view::ReadView;
 
-use super::Tiering;
+use super::{NO_USER, Tiering};
 use crate::Node;
 use crate::resources::Use;
 use crate::tasks::{self, Task};
@@ -75,6 +75,10 @@ impl Host for CacheHost {
 
     fn stores(&self) -> Lineage {
         self.0.tiering.stores()
+    }
+
+    fn charge(&self, user: &str, bytes: u32) -> bool {
+        user == NO_USER || self.0.quotas.charge_download(user, bytes)
     }
 
     async fn reserve(&self, bytes: usize) -> Box<dyn Send> {

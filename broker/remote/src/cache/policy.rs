@@ -6,7 +6,7 @@
 //!
 //! **Invariant:** a download starts only if it fits into the limits, or if it is the only object.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +28,8 @@ const QUEUE_MAX: usize = 2048;
 const ALL_QUEUES_MAX: usize = 8 * QUEUE_MAX;
 
 pub(super) type Key = (PartitionKey, RemoteSegment);
+/// See [`Host::charge`](super::Host::charge).
+pub(super) type Charge<'a> = &'a dyn Fn(&str, u32) -> bool;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
@@ -69,7 +71,7 @@ struct Object {
 /// In the order of eviction.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Need {
-    Finished,
+    /// It was read to its end, or not for a while.
     Idle,
     /// It was read ahead, and no reader has reached it yet.
     Ahead,
@@ -110,7 +112,7 @@ impl Policy {
 
     pub(super) fn on_read(&mut self, key: &Key, is_finished: bool, now: Duration) {
         if let Some(object) = self.objects.get_mut(key) {
-            object.need = if is_finished { Need::Finished } else { Need::Pinned };
+            object.need = if is_finished { Need::Idle } else { Need::Pinned };
             object.used_at = now;
         }
     }
@@ -135,7 +137,12 @@ impl Policy {
     }
 
     /// Takes the next step, which the caller must execute. Call this until there is none.
-    pub(super) fn step(&mut self, limits: Limits, now: Duration) -> Option<Step> {
+    pub(super) fn step(
+        &mut self,
+        limits: Limits,
+        now: Duration,
+        charge: Charge<'_>,
+    ) -> Option<Step> {
         let (rate, elapsed) = (limits.bytes_per_second as f64, now.saturating_sub(self.paid_at));
         (self.debt, self.paid_at) = ((self.debt - rate * elapsed.as_secs_f64()).max(0.0), now);
         let load = Load::of(&self.objects, limits, now);
@@ -151,7 +158,7 @@ impl Policy {
         if self.debt >= rate || load.downloads >= DOWNLOADS_MAX {
             return None;
         }
-        let (step, user) = self.choose(&load)?;
+        let (step, user) = self.choose(&load, charge)?;
         let turn = self.queues.iter().position(|(name, _)| *name == user);
         let queue = turn.and_then(|at| self.queues.remove(at));
         match step {
@@ -159,6 +166,7 @@ impl Policy {
                 let need = if queue.is_some() { Need::Pinned } else { Need::Ahead };
                 self.queues.extend(queue);
                 self.remove(&key);
+                charge(&user, key.1.bytes);
                 self.debt += f64::from(key.1.bytes);
                 let object =
                     Object { user, cached_at: None, used_at: now, need, is_in_memory: true };
@@ -176,15 +184,19 @@ impl Policy {
     }
 
     /// The step for the first user who can take one.
-    fn choose(&self, load: &Load<'_>) -> Option<(Step, Arc<str>)> {
-        if self.queues.is_empty() && load.downloads < DOWNLOADS_MAX - DOWNLOADS_RESERVED {
-            let (user, key) = self.ahead.front()?;
+    fn choose(&self, load: &Load<'_>, charge: Charge<'_>) -> Option<(Step, Arc<str>)> {
+        let users = self.queues.iter().map(|it| &*it.0).chain(self.ahead.iter().map(|it| &*it.0));
+        let mut admitted: BTreeSet<&str> = users.collect();
+        admitted.retain(|user| charge(user, 0));
+        let mut queues = self.queues.iter().filter(|it| admitted.contains(&*it.0)).peekable();
+        if queues.peek().is_none() && load.downloads < DOWNLOADS_MAX - DOWNLOADS_RESERVED {
+            let (user, key) = self.ahead.iter().find(|it| admitted.contains(&*it.0))?;
             let step = load.make_room(*key, |_, it| it.need(load.now) < Need::Ahead);
             return Some((step?, user.clone()));
         }
         // Only a user who has less may overtake another one, or small objects would starve large ones.
         let mut least_waiting = u64::MAX;
-        for (user, queue) in &self.queues {
+        for (user, queue) in queues {
             let pinned = load.pinned_by(user);
             if pinned >= least_waiting {
                 continue;

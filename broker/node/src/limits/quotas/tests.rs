@@ -269,3 +269,14 @@ async fn tasks_of_one_owner_take_turns_within_each_quota() {
         assert!((77..=81).contains(&seconds), "{key:?}: two turns for each took {seconds} s");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn downloads_get_the_rate_of_all_clients_of_their_user() {
+    let (node, key) = (node(&[]), QuotaKey::ConsumerByteRate);
+    set(&node, key, &[("*", "", 100.0), ("ada", "backfill", 400.0), ("eve", "*", 100.0)]);
+    let admitted = |bytes| ["ada", "bob", "eve"].map(|user| node.charge_download(user, bytes));
+    assert_eq!(admitted(900), [false, false, true]);
+    assert!(!Account::new(node.clone(), "bob", "a").is_in_debt(key));
+    advance(SECOND).await;
+    assert_eq!(admitted(0), [true, false, true]);
+}

@@ -32,7 +32,9 @@ impl World {
     fn tick(&mut self) {
         self.now += TICK;
         assert!(self.now < AGE_MAX / 4, "the readers make no progress");
-        while let Some(step) = self.policy.step(self.limits, self.now) {
+        while let Some(step) =
+            self.policy.step(self.limits, self.now, &|user, _| user != "throttled")
+        {
             match step {
                 Step::Start(key) => {
                     self.running.push(key);
@@ -123,4 +125,15 @@ fn users_take_turns_within_the_quota_and_unread_objects_make_room() {
     }
     let order: Vec<_> = world.started.iter().take(6).map(|it| it.1.random).collect();
     assert_eq!(order, [0, 10, 1, 11, 2, 12]);
+}
+
+#[test]
+fn throttled_user_delays_neither_other_users_nor_their_read_ahead() {
+    let mut world = World::new(1, LIMITS);
+    world.policy.request(key(0, 100), "throttled");
+    world.policy.request(key(1, 100), "ada");
+    world.tick();
+    world.policy.request_ahead(key(2, 100), &key(1, 100));
+    world.tick();
+    assert_eq!(world.started, [key(1, 100), key(2, 100)]);
 }
