@@ -57,6 +57,8 @@ pub struct Usage {
     pub ahead: Vec<RemoteSegment>,
     /// The size of all reads since the download.
     read_bytes: u64,
+    /// Whether any of them has finished it.
+    was_finished: bool,
 }
 
 impl Downloaded {
@@ -104,7 +106,11 @@ impl Downloaded {
 
     pub fn take_usage(&self) -> Usage {
         let mut usage = self.usage.lock();
-        let next = Usage { read_bytes: usage.read_bytes, ..Usage::default() };
+        let next = Usage {
+            read_bytes: usage.read_bytes,
+            was_finished: usage.was_finished,
+            ..Usage::default()
+        };
         std::mem::replace(&mut *usage, next)
     }
 
@@ -116,7 +122,8 @@ impl Downloaded {
     pub(crate) fn note_use(&self, is_finished: bool) {
         let mut usage = self.usage.lock();
         (usage.reads, usage.is_finished) = (usage.reads + 1, is_finished);
-        if is_finished {
+        // Each step of the cache visits all objects, so repeated reads must not keep it busy.
+        if is_finished && !std::mem::replace(&mut usage.was_finished, true) {
             self.cache.wake_by_ref();
         }
     }
@@ -124,13 +131,16 @@ impl Downloaded {
     /// Notes a read of these positions, and requests the segments `ahead` if the reader seems sequential.
     pub(crate) fn note_read(&self, read: &Range<u64>, ahead: impl Iterator<Item = RemoteSegment>) {
         let size = SEGMENT_HEADER_BYTES + self.segment.bytes();
-        self.note_use(read.end == size);
+        let (is_finished, threshold) = (read.end == size, size / SEQUENTIAL_PARTS);
+        self.note_use(is_finished);
         let mut usage = self.usage.lock();
-        let before = usage.read_bytes;
+        let was_sequential = usage.read_bytes > threshold;
         usage.read_bytes += read.end - read.start;
-        if read.end == size || (before..usage.read_bytes).contains(&(size / SEQUENTIAL_PARTS)) {
+        if usage.read_bytes > threshold && (is_finished || !was_sequential) {
             usage.ahead = ahead.collect();
-            self.cache.wake_by_ref();
+            if !was_sequential {
+                self.cache.wake_by_ref();
+            }
         }
     }
 

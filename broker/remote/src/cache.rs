@@ -10,13 +10,14 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::future::{poll_fn, ready};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::task::{Poll, Wake, Waker};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_channel::oneshot;
 use futures_util::future::{BoxFuture, Shared};
 use futures_util::stream::FuturesUnordered;
 use futures_util::task::AtomicWaker;
@@ -90,8 +91,6 @@ pub struct CacheStats {
     pub misses: u64,
     pub downloaded_bytes: u64,
     pub failures: u64,
-    /// The requests that have found their queue full.
-    pub rejections: u64,
     pub cached_bytes: u64,
     /// The requests that wait for their turn, for room, or for the quota.
     pub queued: usize,
@@ -125,8 +124,12 @@ struct Slot {
 
 #[derive(Debug)]
 enum Content {
-    /// With the time since which no reader has waited.
-    Awaited(Promise, Option<Duration>),
+    Awaited {
+        sender: oneshot::Sender<Outcome>,
+        download: Download,
+        /// The time since which no reader has waited.
+        abandoned_at: Option<Duration>,
+    },
     Cached(Arc<Downloaded>),
     /// With the time of the failure.
     Failed(DownloadError, Duration),
@@ -159,10 +162,9 @@ impl Cache {
             return done(Err(stopped()));
         }
         let is_needed =
-            state.slots.get(&key).is_none_or(|it| matches!(it.content, Content::Awaited(..)));
+            state.slots.get(&key).is_none_or(|it| matches!(it.content, Content::Awaited { .. }));
         let queued = state.policy.queued();
         if is_needed && !state.policy.request(key, user) {
-            state.stats.rejections += 1;
             return done(Err(DownloadError::Busy));
         }
         if state.policy.queued() > queued {
@@ -172,9 +174,9 @@ impl Cache {
         let slot = state.slots.entry(key).or_insert_with(|| Slot::new(view.remote.attached()));
         slot.log = view.remote.attached();
         match &mut slot.content {
-            Content::Awaited(promise, abandoned_at) => {
+            Content::Awaited { download, abandoned_at, .. } => {
                 *abandoned_at = None;
-                promise.download.clone()
+                download.clone()
             }
             Content::Cached(object) => {
                 slot.log.insert(segment, object);
@@ -287,8 +289,8 @@ impl State {
         let (mut started, mut ended, mut ahead) = (Vec::new(), Vec::new(), Vec::new());
         for (key, Slot { log, content }) in &mut self.slots {
             let is_over = match content {
-                Content::Awaited(promise, abandoned_at) => {
-                    if promise.download.strong_count() > Some(1) || self.policy.is_started(key) {
+                Content::Awaited { download, abandoned_at, .. } => {
+                    if download.strong_count() > Some(1) || self.policy.is_started(key) {
                         *abandoned_at = None;
                     }
                     now >= *abandoned_at.get_or_insert(now) + PINNED
@@ -358,8 +360,8 @@ impl State {
                 Content::Failed(error, now)
             }
         };
-        if let Content::Awaited(promise, _) = std::mem::replace(&mut slot.content, content) {
-            promise.complete(outcome);
+        if let Content::Awaited { sender, .. } = std::mem::replace(&mut slot.content, content) {
+            let _ = sender.send(outcome);
         }
     }
 
@@ -389,34 +391,9 @@ impl State {
 
 impl Slot {
     fn new(log: Attached) -> Self {
-        let cell = Arc::new((OnceLock::<Outcome>::new(), AtomicWaker::new()));
-        let polled = cell.clone();
-        let download = poll_fn(move |cx| {
-            polled.1.register(cx.waker());
-            polled.0.get().cloned().map_or(Poll::Pending, Poll::Ready)
-        });
-        let promise = Promise { cell, download: download.boxed().shared() };
-        Self { log, content: Content::Awaited(promise, None) }
-    }
-}
-
-/// Completes a [`Download`], at the latest when it is dropped.
-#[derive(Debug)]
-struct Promise {
-    cell: Arc<(OnceLock<Outcome>, AtomicWaker)>,
-    download: Download,
-}
-
-impl Promise {
-    fn complete(&self, outcome: Outcome) {
-        self.cell.0.get_or_init(|| outcome);
-        self.cell.1.wake();
-    }
-}
-
-impl Drop for Promise {
-    fn drop(&mut self) {
-        self.complete(Err(stopped()));
+        let (sender, receiver) = oneshot::channel::<Outcome>();
+        let download = receiver.map(|it| it.unwrap_or_else(|_| Err(stopped()))).boxed().shared();
+        Self { log, content: Content::Awaited { sender, download, abandoned_at: None } }
     }
 }
 

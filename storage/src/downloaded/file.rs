@@ -14,6 +14,8 @@ use crate::paths::CACHE_DIR;
 
 /// An object is written only if this many would fit, so that concurrent downloads do not fill the disk.
 const FREE_OBJECTS_MIN: u64 = 16;
+/// How much of an object in memory is copied for one write to a socket.
+const SEND_BYTES_MAX: u64 = 256 << 10;
 
 #[derive(Debug)]
 pub(super) struct CacheFile {
@@ -95,7 +97,10 @@ impl DiskFile for CacheFile {
         check_slice(&range, self.bytes, self.bytes)?;
         match &self.content {
             Content::File(file, ..) => file.slice(range).map_err(|it| self.fail(&it)),
-            Content::Memory(data) => Ok(data.slice(range.start as usize..range.end as usize)),
+            // A copy, because a task that keeps these records may wait for a download that needs the memory.
+            Content::Memory(data) => {
+                Ok(Bytes::copy_from_slice(&data[range.start as usize..range.end as usize]))
+            }
         }
     }
 
@@ -103,7 +108,9 @@ impl DiskFile for CacheFile {
     fn send(&self, range: Range<u64>, socket: BorrowedFd<'_>) -> io::Result<usize> {
         match &self.content {
             Content::File(file, ..) => file.send(range, socket),
-            Content::Memory(_) => send_slice(self, range, socket),
+            Content::Memory(_) => {
+                send_slice(self, range.start..range.end.min(range.start + SEND_BYTES_MAX), socket)
+            }
         }
     }
 
