@@ -10,11 +10,9 @@ use vltava_remote::pack::PartitionKey;
 use vltava_storage::read_view::ReadView;
 use vltava_storage::remote_index::RemoteSegment;
 
+use super::NO_USER;
 use crate::Node;
 use crate::partition::Partition;
-
-/// The user in whose queue these downloads wait.
-const USER: &str = "checks";
 
 /// The bad objects that the readers and the daily checks of this node have found, and that are still needed.
 pub fn bad_objects(node: &Node) -> Vec<(PartitionKey, RemoteSegment, DownloadError)> {
@@ -37,7 +35,7 @@ pub(super) async fn retry_downloads(node: &Node) {
     let bad = node.tiering.cache.bad_objects(&|key| view_of(node, key));
     for (key, segment, _) in bad {
         let Some(view) = view_of(node, key) else { continue };
-        if node.tiering.download(key, &view, segment.base_offset, USER).await.is_err() {
+        if node.tiering.download(key, &view, segment.base_offset, NO_USER).await.is_err() {
             return;
         }
     }
@@ -62,7 +60,7 @@ pub(crate) async fn unreadable(
     suspects.extend(suspect.and_then(|offset| view.remote.find(offset)));
     suspects.retain(|segment| !found.contains(segment));
     for segment in suspects {
-        match node.tiering.download(key, &view, segment.base_offset, USER).await {
+        match node.tiering.download(key, &view, segment.base_offset, NO_USER).await {
             Err(DownloadError::Missing(_) | DownloadError::Corrupt(..)) => {
                 _ = found.insert(segment)
             }

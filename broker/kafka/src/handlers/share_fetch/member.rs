@@ -321,7 +321,7 @@ impl<'a> ShareMember<'a> {
                 match blocking(read).await {
                     Ok(candidates) => request.candidates = Some(candidates),
                     Err(ReplayError::Read(ReadError::Remote { offset })) => {
-                        target.remote = Some(offset)
+                        target.remote = Some(offset);
                     }
                     // An error would fail the whole request: its acknowledgements, and the other partitions.
                     Err(error) => {
