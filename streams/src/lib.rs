@@ -173,6 +173,8 @@ pub use topology::stream::{BoxedStream, End, Stream};
 pub use topology::timing::Start;
 pub use topology::{Program, Topology};
 pub use typed::{Parsed, Typed, typed};
+#[doc(hidden)]
+pub use unix::set_niceness;
 pub use vltava_protocol::ids::Timestamp;
 pub use vltava_schemas::SchemaType;
 pub use windows::zone::{ZoneError, time_zone};

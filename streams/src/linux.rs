@@ -7,7 +7,7 @@ use rustix::io::{ReadWriteFlags, preadv2};
 use rustix::process::setpriority_process;
 
 /// Sets the niceness of this thread, which Linux keeps per thread.
-pub(super) fn set_niceness(niceness: i32) -> io::Result<()> {
+pub fn set_niceness(niceness: i32) -> io::Result<()> {
     Ok(setpriority_process(None, niceness)?)
 }
 

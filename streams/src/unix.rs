@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 
 /// Does nothing: here, niceness applies to the whole process, including the threads that serve clients.
-pub(super) fn set_niceness(_: i32) -> io::Result<()> {
+pub fn set_niceness(_: i32) -> io::Result<()> {
     Ok(())
 }
 

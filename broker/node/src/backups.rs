@@ -65,7 +65,12 @@ impl Backups {
     pub fn new(partitions: Arc<Partitions>, stores: &Arc<Stores>, cluster_id: &str) -> Self {
         let store = stores.own_url(cluster_id).map(|url| stores.open(&url));
         let freezes = Histogram::default();
-        let replicas = Replicas { partitions, store: store.clone(), freezes: freezes.clone() };
+        let replicas = Replicas {
+            partitions,
+            stores: stores.clone(),
+            store: store.clone(),
+            freezes: freezes.clone(),
+        };
         Self {
             freezes,
             store,

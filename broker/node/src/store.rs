@@ -68,7 +68,7 @@ impl Stores {
     ) -> Arc<Self> {
         let file_operations = Arc::new(Semaphore::new(FILE_OPERATIONS_MAX));
         Arc::new(Self {
-            threads: Threads::new("store", THREADS),
+            threads: Threads::background("store", THREADS),
             config,
             variables,
             metrics,

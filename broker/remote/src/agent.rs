@@ -40,7 +40,7 @@ const EXPIRY: Duration = Duration::from_mins(2);
 const ATTEMPTS_MAX: usize = 32;
 
 /// The node of an [`Agent`].
-pub trait Host: Runtime + 'static {
+pub trait Host: Runtime + Sized + 'static {
     /// A local replica.
     type Handle: Send + Sync + 'static;
     /// The parameter of its [`Replica`].
@@ -70,6 +70,11 @@ pub trait Host: Runtime + 'static {
 
     /// The store of this cluster.
     fn store(&self) -> Result<Arc<dyn Store>, StoreError>;
+
+    /// Threads of a lower priority, for work that takes no replica's lock.
+    fn background(&self) -> &dyn Runtime {
+        self
+    }
 
     /// Runs a task until it ends or the node stops.
     fn spawn(&self, task: BoxFuture<'static, ()>);

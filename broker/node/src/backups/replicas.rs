@@ -13,12 +13,14 @@ use vltava_replication::replica::Replica;
 
 use crate::partition::{Partition, Sender};
 use crate::partitions::Partitions;
+use crate::store::Stores;
 use crate::tasks;
 use crate::telemetry::metrics::Histogram;
 
 /// The agent runs only on its own runtime, which therefore owns all tasks and timers that start here.
 pub(super) struct Replicas {
     pub(super) partitions: Arc<Partitions>,
+    pub(super) stores: Arc<Stores>,
     pub(super) store: Result<Arc<dyn Store>, StoreError>,
     pub(super) freezes: Histogram,
 }
@@ -67,6 +69,10 @@ impl Host for Replicas {
 
     fn store(&self) -> Result<Arc<dyn Store>, StoreError> {
         self.store.clone()
+    }
+
+    fn background(&self) -> &dyn Runtime {
+        &self.stores.threads
     }
 
     fn spawn(&self, task: BoxFuture<'static, ()>) {

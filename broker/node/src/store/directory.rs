@@ -28,6 +28,8 @@ const PARTIAL: &str = ".partial";
 /// An older partial file was left by a crash.
 const PARTIAL_SECONDS_MAX: i64 = 24 * 60 * 60;
 const LIST_TIMEOUT: Duration = Duration::from_mins(5);
+/// An object is synced in parts of this size. On a shared disk, the logs' syncs would wait for all of it.
+const PART_BYTES: usize = 1 << 20;
 
 #[derive(Debug)]
 pub(super) struct Directory {
@@ -136,7 +138,12 @@ fn write(base: &Path, name: &str, data: &[u8]) -> io::Result<()> {
                 if_present(fs::remove_file(partials.join(other)))?;
             }
         }
-        file.write_all(data)?;
+        let (parts, rest) = data.as_chunks::<PART_BYTES>();
+        for part in parts {
+            file.write_all(part)?;
+            file.sync_data()?;
+        }
+        file.write_all(rest)?;
         file.sync_all()?;
         let parents = parents(base, name);
         parents.iter().try_for_each(|it| create_directory(it))?;

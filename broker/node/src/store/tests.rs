@@ -72,6 +72,15 @@ async fn only_abandoned_partial_files_are_removed() {
 }
 
 #[tokio::test]
+async fn object_that_is_written_in_parts_is_complete() {
+    let root = tempfile::tempdir().unwrap();
+    let store = stores().open(&url_of(root.path()));
+    let data = Bytes::from(b"seven b".repeat(400_000));
+    store.put("large", data.clone()).await.unwrap();
+    assert_eq!(store.get("large", None).await.unwrap(), data);
+}
+
+#[tokio::test]
 async fn hung_mount_times_out_and_does_not_prevent_a_stop() {
     let (threads, permits) = (Threads::new("store", THREADS), Arc::new(Semaphore::new(1)));
     let directory = Directory::new(&url_of(Path::new("/")), permits.clone());

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -13,12 +14,15 @@ use crate::tasks::{self, Task};
 
 /// How long a stop waits for a thread that is blocked, for example by a mount.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+/// On a busy core, such a thread gets a tenth of the time of a normal one. So it still makes progress.
+const BACKGROUND_NICENESS: i32 = 10;
 
 /// Threads that start when they are first used. Dropping this does not wait for them.
 #[derive(Debug)]
 pub struct Threads {
     name: &'static str,
     count: usize,
+    on_start: fn(),
     state: Mutex<State>,
 }
 
@@ -30,7 +34,12 @@ struct State {
 
 impl Threads {
     pub(crate) fn new(name: &'static str, count: usize) -> Self {
-        Self { name, count, state: Mutex::default() }
+        Self { name, count, on_start: || (), state: Mutex::default() }
+    }
+
+    /// Threads with a lower priority than those of the clients.
+    pub(super) fn background(name: &'static str, count: usize) -> Self {
+        Self { name, count, on_start: lower_priority, state: Mutex::default() }
     }
 
     /// Returns the runtime, for [`tasks::spawn_on`].
@@ -45,6 +54,7 @@ impl Threads {
         let built = Builder::new_multi_thread()
             .worker_threads(self.count)
             .thread_name(self.name)
+            .on_thread_start(self.on_start)
             .enable_all()
             .build();
         let runtime = built.map_err(|error| failed(format!("cannot start threads: {error}")))?;
@@ -71,10 +81,31 @@ impl Threads {
     }
 }
 
+#[async_trait]
+impl vltava_remote::runtime::Runtime for Threads {
+    async fn sleep(&self, duration: Duration) {
+        tokio::time::sleep(duration).await;
+    }
+
+    async fn unblock(&self, work: Box<dyn FnOnce() + Send>) {
+        // The caller reports work that has no result.
+        let Ok(runtime) = self.handle() else { return };
+        let blocking = async move { drop(tasks::spawn_blocking(work).await) };
+        drop(tasks::spawn_on(&runtime, blocking).await);
+    }
+}
+
 impl Drop for Threads {
     fn drop(&mut self) {
         if let Some(runtime) = self.state.get_mut().runtime.take() {
             runtime.shutdown_background();
         }
+    }
+}
+
+fn lower_priority() {
+    // This fails if the whole process has a still lower priority.
+    if let Err(error) = vltava_streams::set_niceness(BACKGROUND_NICENESS) {
+        tracing::debug!(%error, "cannot set the priority of a thread");
     }
 }

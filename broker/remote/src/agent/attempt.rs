@@ -269,14 +269,14 @@ impl<H: Host> Attempt<H> {
             return Err(AgentError::Unknown);
         }
         let host = self.host.clone();
-        let work = move || {
-            let filled = packer.fill();
+        let (filled, packer) = unblock(host.background(), move || (packer.fill(), packer)).await?;
+        let release = move || {
             for leader in filled.finished.iter().filter_map(|(key, _)| self.leader(*key)) {
                 self.release(leader);
             }
             Some((filled, packer))
         };
-        Ok(unblock(&*host, work).await?)
+        Ok(unblock(&*host, release).await?)
     }
 
     fn fail(&self, key: PartitionKey, error: &AgentError) {
