@@ -56,7 +56,7 @@ impl Control {
         let control = match kind {
             InternalKind::Fence => InternalBatch::parse_fence(&body)
                 .map(|(producer, epoch)| Self::Fence(producer, epoch)),
-            InternalKind::LogStart | InternalKind::DropTombstones => {
+            InternalKind::LogStart | InternalKind::DropTombstones | InternalKind::RemoteClosed => {
                 (body.len() == size_of::<Offset>()).then_some(Self::Internal(kind))
             }
             InternalKind::Uploaded | InternalKind::RemoteLost => RemoteSegment::decode(&body)

@@ -7,7 +7,8 @@
 //! ```text
 //! segment = base_offset i64, end_offset i64, epoch i32, random u64, bytes u32, crc u32,
 //!           max_timestamp i64, uploaded_at i64, is_lost u8
-//! changes = count u32 of segment, uploaded_end i64, count u32 of { epoch i32, first_offset i64 }
+//! changes = count u32 of segment, uploaded_end i64, count u32 of { epoch i32, first_offset i64 },
+//!           is_closed u8
 //! ```
 //!
 //! A segment is also the body of an entry. A whole index is encoded as the changes of an empty one.
@@ -102,6 +103,7 @@ struct Content {
     bytes: u64,
     uploaded_end: Offset,
     epochs: Vec<(LeaderEpoch, Offset)>,
+    is_closed: bool,
     /// It is no part of the replicated state. It is here so that logs without uploads do not pay for it.
     attached: Attached,
 }
@@ -142,6 +144,11 @@ impl RemoteIndex {
 
     pub fn is_empty(&self) -> bool {
         self.chunks().is_empty()
+    }
+
+    /// Whether a leader has moved the log start since the last upload, because tiering was disabled.
+    pub fn is_closed(&self) -> bool {
+        self.0.as_ref().is_some_and(|content| content.is_closed)
     }
 
     /// Whether the log has ever had an upload. If not, it has the formats of cluster version 5.
@@ -196,6 +203,15 @@ impl RemoteIndex {
         }
         self.trim(log_start);
         true
+    }
+
+    /// Closes the index if its last upload ends at `end`, and returns whether that has an effect.
+    pub(crate) fn close(&mut self, end: Offset) -> bool {
+        let closes = self.was_used() && !self.is_closed() && self.uploaded_end() == end;
+        if closes {
+            self.content_mut().is_closed = true;
+        }
+        closes
     }
 
     fn mark_lost(&mut self, lost: RemoteSegment) -> bool {
@@ -253,6 +269,7 @@ impl RemoteIndex {
             body.put_i32(epoch.0);
             body.put_i64(first_offset.0);
         }
+        body.put_u8(self.is_closed().into());
         body
     }
 
@@ -274,7 +291,10 @@ impl RemoteIndex {
             let (epoch, first_offset) = (body.try_get_i32().ok()?, body.try_get_i64().ok()?);
             self.content_mut().push_epoch(LeaderEpoch(epoch), Offset(first_offset));
         }
-        (body.is_empty() && self.was_used()).then_some(self)
+        if body == [1] {
+            self.close(self.uploaded_end());
+        }
+        (matches!(body, [0 | 1]) && self.was_used()).then_some(self)
     }
 
     /// Continues after a gap, which means that the log start had passed all segments.
@@ -289,6 +309,7 @@ impl RemoteIndex {
 impl PartialEq for RemoteIndex {
     fn eq(&self, other: &Self) -> bool {
         self.uploaded_end() == other.uploaded_end()
+            && self.is_closed() == other.is_closed()
             && self.epochs() == other.epochs()
             && self.iter_from(Offset::ZERO).eq(other.iter_from(Offset::ZERO))
     }
@@ -307,6 +328,7 @@ impl Content {
         }
         self.bytes += u64::from(segment.bytes);
         self.uploaded_end = segment.end_offset;
+        self.is_closed = false;
     }
 
     /// Adds an epoch, unless it is known. Epochs without offsets are dropped: not all replicas know them.

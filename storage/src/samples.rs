@@ -45,7 +45,7 @@ fn internal(kind: InternalKind) -> Bytes {
     let body = match kind {
         InternalKind::Noop | InternalKind::Next => Vec::new(),
         InternalKind::ConfChange | InternalKind::ConfChangeV2 => b"raft".to_vec(),
-        InternalKind::LogStart | InternalKind::DropTombstones => {
+        InternalKind::LogStart | InternalKind::DropTombstones | InternalKind::RemoteClosed => {
             InternalBatch::log_start_body(Offset(8)).to_vec()
         }
         InternalKind::Uploaded => REMOTE.entry().1,

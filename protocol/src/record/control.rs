@@ -171,12 +171,15 @@ pub enum InternalKind {
     Uploaded = 6,
     /// Marks a segment of the remote index as lost. The body describes the segment.
     RemoteLost = 7,
+    /// Records that a leader has moved the log start because tiering was disabled. The body is the end of the
+    /// remote index, as in [`InternalBatch::log_start_body`].
+    RemoteClosed = 8,
     /// Has no body and no effect. It stands for the new kind of a later release, in tests of upgrades.
     Next = 255,
 }
 
 impl InternalKind {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::Noop,
         Self::ConfChange,
         Self::ConfChangeV2,
@@ -185,6 +188,7 @@ impl InternalKind {
         Self::DropTombstones,
         Self::Uploaded,
         Self::RemoteLost,
+        Self::RemoteClosed,
         Self::Next,
     ];
     const VERSION: u8 = 0;
@@ -204,7 +208,7 @@ impl InternalKind {
             | Self::LogStart
             | Self::Fence
             | Self::DropTombstones => ClusterVersion::FIRST,
-            Self::Uploaded | Self::RemoteLost => ClusterVersion::V6,
+            Self::Uploaded | Self::RemoteLost | Self::RemoteClosed => ClusterVersion::V6,
             Self::Next => ClusterVersion::NEXT,
         }
     }

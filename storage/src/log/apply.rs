@@ -15,8 +15,8 @@ impl PartitionLog {
         match (kind, InternalBatch::parse_log_start(body)) {
             (InternalKind::LogStart, Some(offset)) => self.apply_log_start(index, offset),
             (InternalKind::DropTombstones, Some(offset)) => self.drop_tombstones(offset),
-            (InternalKind::Uploaded | InternalKind::RemoteLost, _) => {
-                self.apply_remote(body);
+            (InternalKind::Uploaded | InternalKind::RemoteLost | InternalKind::RemoteClosed, _) => {
+                self.apply_remote(kind, body);
                 self.save_remote_if_due();
             }
             _ => {}
@@ -26,11 +26,13 @@ impl PartitionLog {
     /// Commits and applies all entries of a log that is in no group. Only the log start and the remote index
     /// change. Tombstones must stay, because this log may still have the records that they delete.
     pub fn apply_all(&mut self) -> Result<(), ReadError> {
-        use InternalKind::{LogStart, RemoteLost, Uploaded};
+        use InternalKind::{LogStart, RemoteClosed, RemoteLost, Uploaded};
         let last = self.last_index();
         self.commit_to(last);
         for index in (self.state.vote.commit.next().0..=last.0).map(LogIndex) {
-            let Some(kind @ (LogStart | Uploaded | RemoteLost)) = self.internal_at(index) else {
+            let Some(kind @ (LogStart | Uploaded | RemoteLost | RemoteClosed)) =
+                self.internal_at(index)
+            else {
                 continue;
             };
             let body = self.internal_body(index)?;

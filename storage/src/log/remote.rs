@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use vltava_protocol::format::Newer;
 use vltava_protocol::ids::Offset;
-use vltava_protocol::record::control::InternalKind;
+use vltava_protocol::record::control::{InternalBatch, InternalKind};
 
 use super::{PartitionLog, best_effort};
 use crate::bugs::{Bug, planted};
@@ -42,7 +42,9 @@ pub(super) struct RemotePart {
     pub(super) index: RemoteIndex,
     /// Local retention no longer keeps the records before this offset. They are all uploaded.
     pub(super) released: Offset,
-    /// The changes that the file lacks.
+    /// Whether the file lacks any change.
+    is_changed: bool,
+    /// The segments of those changes.
     unsaved: Vec<RemoteSegment>,
     /// Set by a verification, which does not hold the log's lock.
     pub(super) is_file_damaged: Arc<AtomicBool>,
@@ -56,14 +58,22 @@ impl RemotePart {
 }
 
 impl PartitionLog {
-    /// Applies the committed entry of an upload or a loss.
-    pub(super) fn apply_remote(&mut self, body: &[u8]) {
+    /// Applies a committed entry that changes the index.
+    pub(super) fn apply_remote(&mut self, kind: InternalKind, body: &[u8]) {
         let (log_start, epochs) = (self.state.log_start.offset, self.epochs_by_offset());
-        if let Some(segment) = RemoteSegment::decode(body)
+        let has_effect = if kind == InternalKind::RemoteClosed {
+            InternalBatch::parse_log_start(body).is_some_and(|end| self.remote.index.close(end))
+        } else if let Some(segment) = RemoteSegment::decode(body)
             && segment.end_offset <= self.high_watermark()
             && self.remote.index.apply(segment, log_start, &epochs)
         {
             self.remote.unsaved.push(segment);
+            true
+        } else {
+            false
+        };
+        if has_effect {
+            self.remote.is_changed = true;
             self.view.update(|view| view.remote = self.remote.index.clone());
         }
     }
@@ -76,14 +86,16 @@ impl PartitionLog {
             // The entry of an upload follows its records.
             let has_unsaved = sparse.end().offset > self.remote.index.uploaded_end();
             let needed = sparse.internal_between(0, u64::MAX).iter().filter(|entry| {
-                entry.kind == InternalKind::RemoteLost
+                matches!(entry.kind, InternalKind::RemoteLost | InternalKind::RemoteClosed)
                     || (entry.kind == InternalKind::Uploaded && has_unsaved)
             });
-            entries.extend(needed.map(|entry| entry.index).filter(|it| *it <= self.committed));
+            entries.extend(
+                needed.filter(|it| it.index <= self.committed).map(|it| (it.index, it.kind)),
+            );
         }
-        for index in entries {
+        for (index, kind) in entries {
             let body = self.internal_body(index)?;
-            self.apply_remote(&body);
+            self.apply_remote(kind, &body);
         }
         Ok(())
     }
@@ -99,7 +111,7 @@ impl PartitionLog {
     /// Saves the index, so that it is durable before any later flush item takes effect.
     pub(super) fn save_remote(&mut self) -> io::Result<()> {
         let is_damaged = self.remote.is_file_damaged.load(Ordering::Relaxed);
-        if self.remote.unsaved.is_empty() && !is_damaged {
+        if !self.remote.is_changed && !is_damaged {
             return Ok(());
         }
         let index = &self.remote.index;
@@ -116,6 +128,7 @@ impl PartitionLog {
             self.flush_items.push(FlushItem::Sync { file, dir: self.dir.clone() });
         }
         self.remote.unsaved.clear();
+        self.remote.is_changed = false;
         self.remote.is_file_damaged.fetch_and(!is_damaged, Ordering::Relaxed);
         let old = self.state.remote.replace(saved);
         self.save_state();

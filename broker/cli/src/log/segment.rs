@@ -207,7 +207,7 @@ fn internal(bytes: &Bytes) -> String {
         Err(error) => return format!("internal: {error}"),
     };
     match kind {
-        InternalKind::LogStart | InternalKind::DropTombstones => {
+        InternalKind::LogStart | InternalKind::DropTombstones | InternalKind::RemoteClosed => {
             match InternalBatch::parse_log_start(&body) {
                 Some(offset) => format!("{kind:?} {offset}"),
                 None => format!("invalid {kind:?}"),

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::Timestamp;
+use vltava_protocol::ids::{Offset, Timestamp};
 use vltava_remote::pack::PartitionKey;
+use vltava_remote::upload::settled_epoch;
 use vltava_storage::remote_index::RemoteSegment;
 
 use super::{Partition, wait};
@@ -34,6 +35,14 @@ impl Partition {
             tokio::time::sleep(APPLY_INTERVAL).await;
         }
         Ok(())
+    }
+
+    /// Deletes the records that this leader has only in the store, and returns the proposed log start.
+    pub(crate) fn close_remote(&self) -> Option<Offset> {
+        self.drive(|replica, output| {
+            settled_epoch(replica)?;
+            replica.propose_closing(output).ok()?
+        })
     }
 
     /// Deletes local segments that are uploaded. Blocks on the disk, and wakes no quiescent group.

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use vltava_protocol::ids::Offset;
 use vltava_remote::lineage::marked;
 use vltava_remote::pack::PartitionKey;
 use vltava_remote::upload::{Cause, Conditions, Leader, Uploader, Wait};
@@ -44,8 +43,8 @@ impl Uploads {
 struct Scan {
     replicas: u32,
     due: Vec<(Led, Arc<Uploader>)>,
-    /// The partitions whose tiering is disabled and that still have remote records, with their local starts.
-    disabled: Vec<(Led, Offset)>,
+    /// The partitions whose tiering is disabled, and whose remote index is not closed yet.
+    disabled: Vec<Led>,
 }
 
 /// It never returns.
@@ -104,8 +103,11 @@ fn scan(node: &Arc<Node>, has_store: bool) -> Scan {
             if poll(&led, &uploader, is_tight).is_some() {
                 found.due.push((led, uploader));
             }
-        } else if config.drops_remote_records() && view.local_start() > view.log_start_offset {
-            found.disabled.push((led, view.local_start()));
+        } else if config.drops_remote_records()
+            && !view.remote.is_empty()
+            && !view.remote.is_closed()
+        {
+            found.disabled.push(led);
         }
     }
     *uploaders.lock() = kept;
@@ -146,17 +148,19 @@ async fn upload(led: Led, uploader: Arc<Uploader>) {
 }
 
 /// Moves the log starts of partitions whose tiering was disabled. The next scan finds those that fail.
-async fn drop_remote_records(node: Arc<Node>, disabled: Vec<(Led, Offset)>) {
+async fn drop_remote_records(node: Arc<Node>, disabled: Vec<Led>) {
     // This node's metadata may be old, and tiering may have been enabled again since.
     let Ok(image) = node.controller.newest_image().await else { return };
-    for (Led { partition, .. }, start) in disabled {
+    for Led { partition, .. } in disabled {
         tokio::task::yield_now().await;
         let Some(topic) = image.topic_by_id(partition.topic_id()) else { continue };
         let config = topic.config_in_force(node.partitions.effective(&image, topic));
-        if config.drops_remote_records() && partition.delete_records(start).is_ok() {
+        if config.drops_remote_records()
+            && let Some(start) = partition.close_remote()
+        {
             tracing::info!(
                 partition = %partition.tp(), offset = %start,
-                "tiering is disabled, which advances the log start offset"
+                "tiering is disabled, so the log starts at the first local offset"
             );
         }
     }

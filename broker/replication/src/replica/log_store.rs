@@ -173,6 +173,7 @@ fn set_payload(entry: &mut Entry, batch: &Bytes) {
         | InternalKind::DropTombstones
         | InternalKind::Uploaded
         | InternalKind::RemoteLost
+        | InternalKind::RemoteClosed
         | InternalKind::Next => {
             entry.data = batch.clone();
         }

@@ -1,5 +1,7 @@
 //! Proposes the entries that change the remote index.
 
+use vltava_protocol::ids::Offset;
+use vltava_protocol::record::control::{InternalBatch, InternalKind};
 use vltava_storage::remote_index::{REMOTE_SEGMENTS_MAX, RemoteSegment};
 
 use super::raft_node::ProposeRefused;
@@ -27,6 +29,23 @@ impl<W> Replica<W> {
         }
         let (kind, body) = segment.entry();
         self.propose_internal(kind, &body, output)
+    }
+
+    /// Moves the log start to this replica's local start after tiering was disabled, and returns that offset.
+    /// It also closes the index, so that a later leader with fewer local records does not do the same.
+    /// Returns `None` if the index is closed or empty. The entries of earlier leaders must be applied.
+    pub fn propose_closing(
+        &mut self,
+        output: &mut Output<W>,
+    ) -> Result<Option<Offset>, AppendRefused> {
+        let view = self.view.read();
+        let Some(end) = view.remote.end().filter(|_| !view.remote.is_closed()) else {
+            return Ok(None);
+        };
+        self.propose_log_start(view.local_start(), output)?;
+        let body = InternalBatch::log_start_body(end);
+        self.propose_internal(InternalKind::RemoteClosed, &body, output)?;
+        Ok(Some(view.local_start()))
     }
 
     /// Marks a segment as lost. The entry has no effect unless the index has exactly this segment.

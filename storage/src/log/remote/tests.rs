@@ -144,6 +144,28 @@ fn uploaded_segments_stay_local_after_tiering_is_disabled() {
 }
 
 #[test]
+fn index_stays_closed_in_restarts_and_snapshots_until_the_next_upload() {
+    let mut log = ten_records(0);
+    let assert_closed = |log: &mut Harness, expected: bool| {
+        log.log.save_applied();
+        log.flush();
+        log.reopen(log.disk.power_cut(1));
+        assert_eq!(view(&replicate(log).0).remote.is_closed(), expected);
+        log.log.save_remote().unwrap();
+        let saved = open_remote(&*log.log.disk, &log.log.dir, &log.log.state).unwrap();
+        assert_eq!(saved.is_closed(), expected);
+    };
+    log.upload(segment(0, 6));
+    assert_closed(&mut log, false);
+    log.internal(InternalKind::RemoteClosed, &InternalBatch::log_start_body(Offset(6))).unwrap();
+    log.apply_all();
+    assert_closed(&mut log, true);
+    log.upload(segment(6, 8));
+    log.log.save_remote().unwrap();
+    assert_closed(&mut log, false);
+}
+
+#[test]
 fn full_disk_delays_local_deletion() {
     let mut log = ten_records(0);
     log.upload(segment(0, 6));
