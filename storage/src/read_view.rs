@@ -221,7 +221,7 @@ impl ReadView {
             object.note_use(false);
             let end = pass(&object.segment, from, &mut from);
             if let Some(end) = end.map_err(|error| object.fail(&error))? {
-                // An object may also have skipped offsets after its records.
+                // An object may also have empty batches after its records.
                 let empty = object.empty_batches.iter().find(|it| **it > from);
                 return Ok(from..empty.map_or(end, |it| end.min(*it)));
             }

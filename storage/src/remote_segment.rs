@@ -73,7 +73,7 @@ impl ReadView {
         let mut builder =
             Builder { data: Vec::with_capacity(capacity), open: None, marker: None, end: start };
         let (aborted, mut read_bytes) = (Aborted::of(self), SEGMENT_HEADER_BYTES);
-        let mut first = None;
+        let (mut first, mut has_records) = (None, false);
         'log: for (segment, from) in self.segments_from(start) {
             let begin = segment.index.read().before_offset(from);
             let mut cursor = BatchCursor::begin(segment, begin, Access::Pread)?;
@@ -88,6 +88,11 @@ impl ReadView {
                     if relative > 0 && (read_bytes > bytes_max || relative > i64::from(i32::MAX)) {
                         break 'log;
                     }
+                    // As in a local segment, skipped offsets must not expire with the records before them.
+                    if has_records && i64::from(header.last_offset_delta) == OFFSETS_SKIPPED - 1 {
+                        break 'log;
+                    }
+                    has_records |= header.record_count > 0;
                     let batch = cursor.bytes(&header)?;
                     if batch.len() != header.size() || !verify_crc(&batch) {
                         let (id, position) = (segment.header.id.segment, cursor.at().position);

@@ -129,7 +129,8 @@ fn reads_and_searches_name_the_object_that_they_need() {
     append(&mut log, &[client_batch(1, 1100, 300)]);
     let objects = tier(&mut log, 1000);
     let ends: Vec<_> = objects.iter().map(|it| it.0.end_offset.0).collect();
-    assert_eq!(ends, [3 * OFFSETS_SKIPPED + 2, next, next + 1]);
+    assert_eq!(ends, [2, 3 * OFFSETS_SKIPPED + 2, next, next + 1]);
+    assert_eq!(log.log.retention_start(Timestamp(200), 10, -1), Some(Offset(2)));
     let view = log.log.view().read();
     assert!(matches!(view.max_timestamp(), Err(ReadError::Remote { offset }) if offset.0 == next));
     assert_eq!(view.offset_for_timestamp(Timestamp(301)).unwrap(), None);
@@ -145,9 +146,9 @@ fn reads_and_searches_name_the_object_that_they_need() {
     }
     assert!(cached.iter().all(|object| object.is_in_memory()));
     assert_eq!(skipped().unwrap(), Some(Offset(next)));
-    assert_eq!(cached[0].take_usage().ahead, [objects[1].0, objects[2].0]);
+    assert_eq!(cached[0].take_usage().ahead, [objects[1].0, objects[2].0, objects[3].0]);
 
-    log.accept_loss(objects[2].0);
+    log.accept_loss(objects[3].0);
     assert_eq!(read(&log.log.view().read(), next).unwrap(), [(next, next + 1, 0)]);
 }
 
