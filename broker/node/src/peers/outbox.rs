@@ -172,7 +172,9 @@ impl Outbox {
             waiting.drop_chunk(&message);
         }
         let bytes = message_bytes(&message);
-        if waiting.bytes > 0 && waiting.bytes + bytes > waiting.bytes_max {
+        // The offer of a snapshot may exceed the limit: a busy link never has room for a large remote index.
+        let needed = if matches!(message.body, PeerBody::Snapshot { .. }) { 0 } else { bytes };
+        if waiting.bytes > 0 && waiting.bytes + needed > waiting.bytes_max {
             return false;
         }
         waiting.bytes += bytes;

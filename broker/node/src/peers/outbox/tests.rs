@@ -29,6 +29,18 @@ async fn outbox_rejects_messages_when_closed_or_full() {
 }
 
 #[tokio::test]
+async fn busy_outbox_accepts_one_snapshot_offer_that_exceeds_its_limit() {
+    let outbox = Arc::<Outbox>::default();
+    outbox.open(Weak::new(), 1000);
+    assert!(outbox.push(chunk(2, 1), Urgency::Urgent));
+    for expected in [true, false] {
+        let manifest = Bytes::from(vec![0; 2000]);
+        let body = PeerBody::Snapshot { index: LogIndex(1), last_term: 1, manifest };
+        assert_eq!(outbox.push(PeerMessage { body, ..chunk(3, 0) }, Urgency::Urgent), expected);
+    }
+}
+
+#[tokio::test]
 async fn frame_size_is_bounded() {
     let outbox = Arc::<Outbox>::default();
     outbox.open(Weak::new(), WAITING_BYTES_MAX);
