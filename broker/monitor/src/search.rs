@@ -355,7 +355,8 @@ impl<'a> Searcher<'a> {
                 Ok(chunk) if chunk.end().is_some() => chunk.batches(),
                 // The time has ended during a download.
                 Err(ReadError::Remote { .. }) => return true,
-                // The segment was deleted during the search.
+                // The records were deleted during the search. After a local deletion, the read is repeated.
+                Err(ReadError::OffsetOutOfRange { .. }) => return false,
                 Err(ReadError::Io(error)) if error.kind() == ErrorKind::NotFound => return false,
                 _ => {
                     self.found.has_damage = true;
