@@ -40,7 +40,8 @@ impl KeepError {
 }
 
 /// Durably links the segments of a replica into the directory `name` in [`ABANDONED_DIR`], and returns that
-/// directory. Returns `None`, and creates nothing, if no segment has a batch. Blocks on the disk.
+/// directory. Returns `None`, and creates nothing, if there is neither a batch nor a remote index. Blocks on
+/// the disk.
 pub fn keep(disk: &dyn Disk, replica: ReplicaId, name: &str) -> Result<Option<PathBuf>, KeepError> {
     let (from, to) = (replica_dir(replica), Path::new(ABANDONED_DIR).join(name));
     let (names, files): (Vec<_>, Vec<_>) = segments(disk, &from)?.into_iter().unzip();
@@ -69,12 +70,12 @@ pub fn size_bytes(disk: &dyn Disk, dir: &Path) -> io::Result<u64> {
     segments(disk, dir)?.iter().map(|(_, file)| file.len()).sum()
 }
 
-/// The segments in a directory that have more than a header, with their names.
+/// The segments in a directory that have more than a header, and the remote index, with their names.
 fn segments(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<NamedFile>> {
     let mut segments = Vec::new();
     for name in disk.list(dir)? {
         let path = dir.join(&name);
-        if path.extension().is_none_or(|it| it != "log" && it != "compacted") {
+        if path.extension().is_none_or(|it| it != "log" && it != "compacted" && it != "remote") {
             continue;
         }
         let file = match disk.open(&path, 0) {

@@ -314,6 +314,7 @@ impl PartitionLog {
         let is_released = released > Offset::ZERO && released >= self.compacted.loaded.set.end;
         let Some(list) = self.state.compacted.filter(|_| is_released) else { return };
         if let error @ Err(_) = self.save_remote() {
+            self.is_deletion_blocked = true;
             return best_effort(error, "save the remote index", &self.dir);
         }
         self.state.compacted = None;
