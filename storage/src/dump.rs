@@ -9,6 +9,7 @@ use crate::epochs::EpochStart;
 use crate::ids::{FileId, Generation, LogIndex, ReplicaId, SegmentId};
 use crate::index::SegmentIndex;
 use crate::producers::ProducerTable;
+use crate::remote_index::RemoteIndex;
 use crate::segment_header::SegmentHeader;
 use crate::side_file::{self, Magic};
 
@@ -17,6 +18,8 @@ use crate::side_file::{self, Magic};
 pub enum SideFile {
     /// The index of a segment.
     Index(IndexFile),
+    /// A remote index, and the number of invalid bytes after it. Only the row tells whether they are damage.
+    Remote(RemoteIndex, usize),
     /// The producers of a log, up to a certain batch.
     Producers {
         /// The last batch that is included.
@@ -50,7 +53,7 @@ pub struct IndexFile {
     pub internal: Vec<(LogIndex, u32, InternalKind)>,
 }
 
-/// Reads a side file of either kind; `None` if it is damaged or not a side file.
+/// Reads a side file of these kinds; `None` if it is damaged or not a side file.
 pub fn side_file(file: &Bytes) -> Result<Option<SideFile>, Newer> {
     if let Some((index, epoch, table)) = ProducerTable::decode(file)? {
         let producer = |producer| {
@@ -59,6 +62,9 @@ pub fn side_file(file: &Bytes) -> Result<Option<SideFile>, Newer> {
         };
         let producers = table.producers().filter_map(producer).collect();
         return Ok(Some(SideFile::Producers { index, epoch, producers }));
+    }
+    if let (index, end @ 1..) = RemoteIndex::decode_file(file)? {
+        return Ok(Some(SideFile::Remote(index, file.len() - end)));
     }
     let Some(body) = side_file::decode(Magic::Index, file)? else { return Ok(None) };
     let Some(header) = indexed_segment(body.clone()) else { return Ok(None) };
@@ -97,6 +103,7 @@ mod tests {
     use vltava_protocol::record::compression::Codec;
 
     use super::*;
+    use crate::remote_index::RemoteSegment;
 
     fn batch() -> BatchHeader {
         let mut builder = BatchBuilder::new(Codec::None, None);
@@ -137,6 +144,16 @@ mod tests {
         assert_eq!((read.file, read.base), (header.id, (LogIndex(4), Offset(5))));
         assert_eq!((read.end, read.max_timestamp), ((LogIndex(5), Offset(6)), Timestamp(9)));
         assert_eq!((read.epochs.len(), read.internal.len()), (1, 0));
+    }
+
+    #[test]
+    fn remote_index_is_read_up_to_a_torn_append() {
+        let mut index = RemoteIndex::default();
+        let segment = RemoteSegment { end_offset: Offset(3), ..RemoteSegment::default() };
+        assert!(index.apply(segment, Offset::ZERO, &[]));
+        let file = side_file::encode(Magic::RemoteIndex, &index.encode());
+        let torn = Bytes::from([&file[..], &file[..20]].concat());
+        assert_eq!(side_file(&torn), Ok(Some(SideFile::Remote(index, 20))));
     }
 
     #[test]

@@ -15,12 +15,14 @@
 
 use std::sync::Arc;
 
-use bytes::{Buf, BufMut};
+use bytes::{Buf, BufMut, Bytes};
+use vltava_protocol::format::Newer;
 use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use vltava_protocol::record::control::InternalKind;
 
 use crate::bugs::{Bug, planted};
 use crate::downloaded::Attached;
+use crate::side_file::{self, Magic};
 
 /// The most remote segments of a partition, which hold about 16 TiB. The index is a part of a snapshot's
 /// manifest, and that must fit into one message.
@@ -271,6 +273,16 @@ impl RemoteIndex {
         }
         body.put_u8(self.is_closed().into());
         body
+    }
+
+    /// Decodes the intact changes at the start of a file. Also returns their size.
+    pub(crate) fn decode_file(file: &Bytes) -> Result<(Self, usize), Newer> {
+        let (mut index, mut end) = (Self::default(), 0_usize);
+        while let Some(body) = side_file::decode(Magic::RemoteIndex, &file.slice(end..))? {
+            index = index.with_changes(&body).ok_or_else(|| Newer::new("a remote index"))?;
+            end += side_file::HEADER_BYTES + body.len();
+        }
+        Ok((index, end))
     }
 
     /// Applies encoded changes. `None` if they are invalid, or do not continue this index.

@@ -2,7 +2,8 @@
 //! truncates damaged logs.
 //!
 //! The broker may be running or not. Files are recognized by their first bytes, not by their names: segments
-//! (`logs/*/*.log`), indexes (`*.index`), producer snapshots (`*.producers`) and write-ahead files (`wal/*`).
+//! (`logs/*/*.log`), indexes (`*.index`, `*.remote`), producer snapshots (`*.producers`) and write-ahead
+//! files (`wal/*`).
 //!
 //! A torn tail is reported but is no error, because an append in progress looks the same. Damage and
 //! data of a newer version set the exit status to 1.

@@ -115,8 +115,13 @@ pub fn generation_of(name: &str) -> Option<Serial> {
 
 /// The name of a remote segment's object. A listing has those of a partition in the order of their offsets.
 pub fn segment(key: PartitionKey, segment: &RemoteSegment) -> String {
+    partition(key) + &segment_in_partition(segment)
+}
+
+/// The last part of that name.
+pub fn segment_in_partition(segment: &RemoteSegment) -> String {
     let RemoteSegment { end_offset, epoch, random, .. } = segment;
-    format!("{}{:020}-{epoch}-{random:016x}", partition(key), end_offset.0)
+    format!("{:020}-{epoch}-{random:016x}", end_offset.0)
 }
 
 /// The partition, the end offset and the epoch in a name. Accepts only what [`segment`] writes.

@@ -206,14 +206,9 @@ pub(super) fn read_remote(
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(damage(0)),
         file => side_file::content(&*file?)?,
     };
-    let (mut index, mut position) = (RemoteIndex::default(), 0_usize);
-    while (position as u64) < saved.bytes {
-        let body = side_file::decode(Magic::RemoteIndex, &content.slice(position..));
-        let body = body.map_err(newer)?.ok_or_else(|| damage(position))?;
-        index = index.with_changes(&body).ok_or_else(|| newer(Newer::new("a remote index")))?;
-        position += side_file::HEADER_BYTES + body.len();
-    }
-    Ok(index)
+    let valid = content.slice(..content.len().min(saved.bytes as usize));
+    let (index, end) = RemoteIndex::decode_file(&valid).map_err(newer)?;
+    if (end as u64) < saved.bytes { Err(damage(end)) } else { Ok(index) }
 }
 
 #[cfg(test)]

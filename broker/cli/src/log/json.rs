@@ -50,13 +50,23 @@ pub(super) enum Entry<'a> {
         index: Option<u64>,
         offset: i64,
     },
-    /// An incomplete batch at the end of a segment.
+    /// An incomplete batch at the end of a segment, or invalid bytes at the end of a remote index.
     Tail {
         position: usize,
         bytes: usize,
         nonzero: usize,
     },
     Index(SparseIndex),
+    /// A segment in a remote index.
+    Remote {
+        object: String,
+        base_offset: i64,
+        end_offset: i64,
+        bytes: u32,
+        crc: u32,
+        max_timestamp: i64,
+        lost: bool,
+    },
     /// A snapshot of the producers of a partition.
     Producers {
         index: u64,

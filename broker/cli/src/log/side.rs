@@ -2,7 +2,11 @@
 
 use bytes::Bytes;
 
+use vltava_findings::text::plural;
+use vltava_protocol::ids::Offset;
+use vltava_remote::names;
 use vltava_storage::dump::{IndexFile, SideFile, side_file};
+use vltava_storage::remote_index::RemoteSegment;
 
 use super::json::{Entry, EpochStart, InternalBatch, Producer, SparseIndex};
 use super::{Line, Printer};
@@ -14,6 +18,16 @@ pub(super) fn dump(printer: &mut Printer<'_>, content: &Bytes) -> Result<bool, C
         Ok(None) => return Ok(false),
         Err(newer) => printer.newer(0, &newer)?,
         Ok(Some(SideFile::Index(index))) => printer.print(&index_line(&index))?,
+        Ok(Some(SideFile::Remote(index, bytes))) => {
+            index.iter_from(Offset::ZERO).try_for_each(|it| printer.print(&remote_line(&it)))?;
+            if bytes > 0 {
+                let position = content.len() - bytes;
+                let nonzero = content[position..].iter().filter(|byte| **byte != 0).count();
+                let size = plural(bytes, "byte");
+                let text = format!("  {position:>10}  an incomplete append or damage: {size}");
+                printer.print(&Line { text, json: Entry::Tail { position, bytes, nonzero } })?;
+            }
+        }
         Ok(Some(SideFile::Producers { index, epoch, producers })) => {
             let listed = producers.iter().map(|(id, epoch, sequence)| Producer {
                 id: id.0,
@@ -32,6 +46,17 @@ pub(super) fn dump(printer: &mut Printer<'_>, content: &Bytes) -> Result<bool, C
         }
     }
     Ok(true)
+}
+
+fn remote_line(segment: &RemoteSegment) -> Line<'static> {
+    let RemoteSegment { bytes, crc, is_lost: lost, .. } = *segment;
+    let (base_offset, end_offset) = (segment.base_offset.0, segment.end_offset.0);
+    let (object, max_timestamp) = (names::segment_in_partition(segment), segment.max_timestamp.0);
+    let note = if lost { ", lost" } else { "" };
+    let text =
+        format!("  object {object}: offset {base_offset}..{end_offset}, {bytes} bytes{note}");
+    let json = Entry::Remote { object, base_offset, end_offset, bytes, crc, max_timestamp, lost };
+    Line { text, json }
 }
 
 fn index_line(index: &IndexFile) -> Line<'static> {
