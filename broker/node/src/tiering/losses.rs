@@ -62,7 +62,7 @@ pub(crate) async fn unreadable(
     for segment in suspects {
         match node.tiering.download(key, &view, segment.base_offset, NO_USER).await {
             Err(DownloadError::Missing(_) | DownloadError::Corrupt(..)) => {
-                _ = found.insert(segment)
+                found.insert(segment);
             }
             other => other?,
         }
