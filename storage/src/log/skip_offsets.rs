@@ -1,5 +1,7 @@
 //! Skips offsets after a loss, so that none is assigned twice.
 
+use std::io;
+
 use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::control::InternalKind;
@@ -38,19 +40,45 @@ impl PartitionLog {
     }
 
     /// A log that was truncated at damage may end before its remote index does. The store still has those
-    /// records, so this fills their offsets, and releases all local segments, which would hide them.
+    /// records, so this fills their offsets with empty batches, and deletes all segments up to there. It
+    /// fails rather than leave such a batch readable. After an error or a crash, the next call completes it.
     fn reach_remote_end(&mut self) -> Result<(), AppendError> {
-        let end = self.remote.index.uploaded_end();
+        let Some(end) = self.remote.index.end().filter(|end| self.has_lost_upload(*end)) else {
+            return Ok(());
+        };
         if self.tail.offset < end {
+            // The entry of an earlier upload must not be in a segment that reaches `end`.
+            self.start_segment(self.tail, 0)?;
             let epochs = self.remote.index.epochs().iter().map(|(epoch, _)| *epoch);
             let epoch = epochs.fold(self.tail.epoch_before, LeaderEpoch::max);
             while self.tail.offset < end {
                 self.append_empty(end.min(self.tail.offset + OFFSETS_SKIPPED), epoch)?;
             }
-            self.roll("roll a segment that remote segments replace");
-            self.remote.released = end;
+        }
+        self.roll("roll a segment that remote segments replace");
+        self.remote.released = end;
+        // Only applied entries can be deleted. No other replica can replace them, since offsets are skipped.
+        self.apply_all()?;
+        self.advance_floor();
+        if self.has_lost_upload(end) {
+            return Err(io::Error::other(
+                "cannot delete the segments that would hide remote records",
+            )
+            .into());
         }
         Ok(())
+    }
+
+    /// Whether the log has a whole segment before the `end` of its last upload, but not the entry of that
+    /// upload, which follows its records.
+    fn has_lost_upload(&self, end: Offset) -> bool {
+        let has_entry = self.segments.iter().any(|segment| {
+            let sparse = segment.index.read();
+            let entries = sparse.internal_between(0, u64::MAX);
+            sparse.end().offset >= end && entries.iter().any(|it| it.kind == InternalKind::Uploaded)
+        });
+        let first = &self.segments[0];
+        !has_entry && first.header.base_offset < end && first.index.read().end().offset <= end
     }
 
     /// Appends an empty batch that ends at `end`, which is at most [`OFFSETS_SKIPPED`] later.

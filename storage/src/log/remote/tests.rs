@@ -219,13 +219,29 @@ fn log_that_is_cut_before_the_end_of_its_index_keeps_the_uploaded_records() {
     let intact = damaged.intact_part().unwrap().unwrap();
     assert_eq!(intact.end_offset, Offset(4));
     damaged.begin_cut().unwrap();
-    let mut log = damaged.cut(intact).unwrap();
-    log.skip_offsets().unwrap();
-    log.apply_all().unwrap();
-    log.advance_floor();
-    assert_eq!(log.view().read().local_start(), Offset(8));
+    log.log = damaged.cut(intact).unwrap();
+    log.durable.clear();
+    log.flush();
+    log.row = log.log.state.clone();
+    log.log.skip_offsets().unwrap();
+    assert_eq!(view(&log).local_start(), Offset(8));
     let end = (LeaderEpoch(9), Offset(8 + OFFSETS_SKIPPED));
-    assert_eq!(log.end_offset_for_epoch(LeaderEpoch(9)), end);
+    assert_eq!(log.log.end_offset_for_epoch(LeaderEpoch(9)), end);
+
+    // This crash keeps the empty batches, but not their deletion.
+    log.reopen(log.disk.crash());
+    assert_eq!((view(&log).local_start(), log.log.end_offset()), (Offset(2), end.1));
+    log.log.skip_offsets().unwrap();
+    let read = view(&log).read(Offset(4), end.1, 1, true);
+    assert!(matches!(read, Err(ReadError::Remote { offset: Offset(4) })));
+}
+
+#[test]
+fn intact_log_keeps_its_uploaded_segments_when_it_skips_offsets() {
+    let mut log = ten_records(0);
+    log.upload(segment(0, 10));
+    log.log.skip_offsets().unwrap();
+    assert_eq!(view(&log).local_start(), Offset::ZERO);
 }
 
 #[test]
