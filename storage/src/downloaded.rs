@@ -53,6 +53,8 @@ pub struct Usage {
     pub reads: u64,
     /// Whether the last of these reads has reached the end, or was a successful search.
     pub is_finished: bool,
+    /// Whether the last of them has failed, because it needs a later object together with this one.
+    pub is_blocked: bool,
     /// The segments that a sequential reader will need next.
     pub ahead: Vec<RemoteSegment>,
     /// The size of all reads since the download.
@@ -121,22 +123,34 @@ impl Downloaded {
     /// Notes a use. The cache keeps the object unless the reader `is_finished` with it.
     pub(crate) fn note_use(&self, is_finished: bool) {
         let mut usage = self.usage.lock();
-        (usage.reads, usage.is_finished) = (usage.reads + 1, is_finished);
+        (usage.reads, usage.is_finished, usage.is_blocked) = (usage.reads + 1, is_finished, false);
         // Each step of the cache visits all objects, so repeated reads must not keep it busy.
         if is_finished && !std::mem::replace(&mut usage.was_finished, true) {
             self.cache.wake_by_ref();
         }
     }
 
-    /// Notes a read of these positions, and requests the segments `ahead` if the reader seems sequential.
-    pub(crate) fn note_read(&self, read: &Range<u64>, ahead: impl Iterator<Item = RemoteSegment>) {
+    /// Notes a use that [is blocked](Usage::is_blocked).
+    pub(crate) fn note_blocked(&self) {
+        let mut usage = self.usage.lock();
+        (usage.reads, usage.is_finished, usage.is_blocked) = (usage.reads + 1, false, true);
+    }
+
+    /// Notes a read of these positions by a reader that needs the offsets from `kept_from` on again. Requests
+    /// the segments `ahead` if the reader seems sequential.
+    pub(crate) fn note_read(
+        &self,
+        read: &Range<u64>,
+        kept_from: Offset,
+        ahead: impl Iterator<Item = RemoteSegment>,
+    ) {
         let size = SEGMENT_HEADER_BYTES + self.segment.bytes();
-        let (is_finished, threshold) = (read.end == size, size / SEQUENTIAL_PARTS);
-        self.note_use(is_finished);
+        let (is_at_end, threshold) = (read.end == size, size / SEQUENTIAL_PARTS);
+        self.note_use(is_at_end && self.end_offset() <= kept_from);
         let mut usage = self.usage.lock();
         let was_sequential = usage.read_bytes > threshold;
         usage.read_bytes += read.end - read.start;
-        if usage.read_bytes > threshold && (is_finished || !was_sequential) {
+        if usage.read_bytes > threshold && (is_at_end || !was_sequential) {
             usage.ahead = ahead.collect();
             if !was_sequential {
                 self.cache.wake_by_ref();

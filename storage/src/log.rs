@@ -283,6 +283,7 @@ impl PartitionLog {
             first_index: state.log_start.first_index,
             committed,
             recent: place,
+            kept_from: Offset(i64::MAX),
             is_damaged: false,
         };
         Self {

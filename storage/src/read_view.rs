@@ -91,6 +91,8 @@ pub struct ReadView {
     pub committed: LogIndex,
     /// Everything from here on was recently written by this process.
     pub(crate) recent: Place,
+    /// See [`Self::keeping_from`].
+    pub(crate) kept_from: Offset,
     /// The log continues after its end offset, but cannot be read there.
     pub is_damaged: bool,
 }
@@ -213,11 +215,12 @@ impl ReadView {
             }
             Ok::<_, ReadError>(None)
         };
+        let mut objects = Vec::new();
         while self.is_remote(from) {
             if from >= limit {
                 return Ok(from..limit);
             }
-            let object = self.object_at(from)?;
+            let object = self.next_object(from, &mut objects)?;
             object.note_use(false);
             let end = pass(&object.segment, from, &mut from);
             if let Some(end) = end.map_err(|error| object.fail(&error))? {

@@ -31,10 +31,10 @@ impl ReadView {
         &self,
         timestamp: Timestamp,
     ) -> Result<Option<TimedOffset>, ReadError> {
-        let start = self.log_start_offset;
+        let (start, mut objects) = (self.log_start_offset, Vec::new());
         for segment in self.remote_from(start).filter(|it| it.max_timestamp >= timestamp) {
             let from = segment.base_offset.max(start);
-            let object = self.object_at(from)?;
+            let object = self.next_object(from, &mut objects)?;
             let found = self.find_in(&object.segment, from, timestamp);
             let found = found.map_err(|error| object.fail(&error))?;
             // After the next download, the search needs this object again.

@@ -291,6 +291,7 @@ impl State {
             let is_over = match content {
                 Content::Awaited { download, abandoned_at, .. } => {
                     if download.strong_count() > Some(1) || self.policy.is_started(key) {
+                        self.policy.on_awaited(key, now);
                         *abandoned_at = None;
                     }
                     now >= *abandoned_at.get_or_insert(now) + PINNED
@@ -300,6 +301,9 @@ impl State {
                     self.stats.hits += usage.reads;
                     if usage.reads > 0 {
                         self.policy.on_read(key, usage.is_finished, now);
+                    }
+                    if usage.is_blocked {
+                        self.policy.on_blocked(key);
                     }
                     ahead
                         .extend(usage.ahead.into_iter().map(|it| ((key.0, it), *key, log.clone())));

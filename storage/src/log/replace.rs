@@ -129,6 +129,7 @@ impl PartitionLog {
             first_index: self.state.log_start.first_index,
             committed: index,
             recent: place,
+            kept_from: Offset(i64::MAX),
             is_damaged: false,
         };
         self.view.update(|current| {

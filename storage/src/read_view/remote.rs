@@ -26,6 +26,13 @@ impl ReadView {
         Self { log_start_offset: self.local_start(), ..self.clone() }
     }
 
+    /// The same view for a reader that will read the records from `offset` on again. The cache keeps their
+    /// objects, even after a read to the end.
+    #[must_use]
+    pub fn keeping_from(&self, offset: Offset) -> Self {
+        Self { kept_from: offset, ..self.clone() }
+    }
+
     /// Whether an offset of the log can only be read from an object.
     pub(crate) fn is_remote(&self, offset: Offset) -> bool {
         offset < self.local_start() && !planted(Bug::RemoteReadFallsThrough)
@@ -55,6 +62,22 @@ impl ReadView {
             }
             None => Err(io::Error::other(format!("no remote segment has offset {offset}")).into()),
         }
+    }
+
+    /// Like [`Self::object_at`], for a call that needs its `earlier` objects again after a download. Adds the
+    /// result to them.
+    pub(crate) fn next_object(
+        &self,
+        offset: Offset,
+        earlier: &mut Vec<Arc<Downloaded>>,
+    ) -> Result<Arc<Downloaded>, ReadError> {
+        let object = self.object_at(offset).inspect_err(|_| {
+            for object in &*earlier {
+                object.note_blocked();
+            }
+        })?;
+        earlier.push(object.clone());
+        Ok(object)
     }
 
     /// Where a read leaves a segment. The loss of an object does not hide its records that are still local.
@@ -96,7 +119,11 @@ impl ReadView {
             let Some(part) = part.filter(|it| it.continues(slices, from)) else { return Ok(None) };
             let read = push_runs(&object.segment, &part.range, self.recent, slices)?;
             (from, *left) = (object.end_offset(), left.saturating_sub(read));
-            object.note_read(&part.range, self.remote_from(from).take(READ_AHEAD_OBJECTS));
+            object.note_read(
+                &part.range,
+                self.kept_from,
+                self.remote_from(from).take(READ_AHEAD_OBJECTS),
+            );
             if part.full || *left == 0 || from >= limit {
                 return Ok(None);
             }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use vltava_protocol::ids::LeaderEpoch;
+use vltava_protocol::ids::{LeaderEpoch, Offset};
 
 use super::{Found, RecoverError, Recovery, RecoveryReport};
 use crate::compaction::LoadedSet;
@@ -87,6 +87,7 @@ impl Recovery<'_> {
             first_index: start.first_index,
             committed: end.map_or(LogIndex(0), |end| end.index.prev()),
             recent: Place { segment: SegmentId(u64::MAX), position: 0 },
+            kept_from: Offset(i64::MAX),
             is_damaged: true,
         })
     }

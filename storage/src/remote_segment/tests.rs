@@ -187,3 +187,17 @@ fn lost_segment_keeps_its_epochs_and_leads_to_the_next_object() {
     let found: Vec<_> = headers.map(|it| (it.leader_epoch.0, is_lost(&it))).collect();
     assert_eq!(found, [(1, true), (2, true), (2, false)]);
 }
+
+#[test]
+fn object_is_not_finished_while_its_reader_needs_it_again() {
+    let mut log = Harness::new(1, small());
+    append(&mut log, &[transactional(0), abort(0)]);
+    let (objects, view) = (tier(&mut log, 1), log.log.view().read());
+    let object = attach(&view, &SimDisk::new(1), &objects[0]);
+    assert!(view.after_empty_batches(Offset(0)..Offset(3)).is_err());
+    assert!(object.take_usage().is_blocked);
+    for (kept_from, is_finished) in [(1, false), (2, true)] {
+        assert_eq!(read(&view.keeping_from(Offset(kept_from)), 0).unwrap(), [(0, 2, 0)]);
+        assert_eq!(object.take_usage().is_finished, is_finished);
+    }
+}

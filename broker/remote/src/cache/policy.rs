@@ -4,7 +4,11 @@
 //! for room, so a Fetch of many partitions cannot evict its own objects. Users take turns. A pinned object is
 //! evicted only for a user who then still has no more than its owner, so no user can keep the whole cache.
 //!
-//! **Invariant:** a download starts only if it fits into the limits, or if it is the only object.
+//! A pinned object is *blocked* if its reader also needs a later one. Blocked objects could fill the cache,
+//! so the lowest request of such a reader may evict the higher ones. With a fixed order, one reader always
+//! gets all its objects.
+//!
+//! **Invariant:** a download starts only if it fits into the limits, or if its reader is the only one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -22,6 +26,8 @@ const DOWNLOADS_MAX: usize = 8;
 const DOWNLOADS_RESERVED: usize = 2;
 /// Small objects count as larger ones, so that the cache has at most this many.
 const OBJECTS_MAX: u64 = 2048;
+/// Between its first and its last object, a blocked reader needs only objects of empty batches.
+const EMPTY_BYTES_MAX: u64 = 1 << 20;
 /// The most waiting downloads of one user, and of read-ahead.
 const QUEUE_MAX: usize = 2048;
 /// With this many waiting downloads, only a user without any may add one.
@@ -65,6 +71,7 @@ struct Object {
     cached_at: Option<Duration>,
     used_at: Duration,
     need: Need,
+    is_blocked: bool,
     is_in_memory: bool,
 }
 
@@ -86,10 +93,11 @@ impl Policy {
             return true;
         }
         let is_full = self.queued() >= ALL_QUEUES_MAX;
+        let queue_max = if self.unblocks(&key) { ALL_QUEUES_MAX } else { QUEUE_MAX };
         self.requests += 1;
         match self.queues.iter_mut().find(|(name, _)| **name == *user) {
             Some((_, queue)) if queue.contains_key(&key) => {}
-            Some((_, queue)) if is_full || queue.len() >= QUEUE_MAX => return false,
+            Some((_, queue)) if is_full || queue.len() >= queue_max => return false,
             Some((_, queue)) => _ = queue.insert(key, self.requests),
             None => self.queues.push_back((user.into(), [(key, self.requests)].into())),
         }
@@ -113,8 +121,31 @@ impl Policy {
     pub(super) fn on_read(&mut self, key: &Key, is_finished: bool, now: Duration) {
         if let Some(object) = self.objects.get_mut(key) {
             object.need = if is_finished { Need::Idle } else { Need::Pinned };
+            (object.used_at, object.is_blocked) = (now, false);
+        }
+    }
+
+    /// Notes that the last read of an object also needs a later one.
+    pub(super) fn on_blocked(&mut self, key: &Key) {
+        if let Some(object) = self.objects.get_mut(key) {
+            object.is_blocked = true;
+        }
+    }
+
+    /// Keeps the objects pinned that are blocked by this download, however long it takes.
+    pub(super) fn on_awaited(&mut self, key: &Key, now: Duration) {
+        for (other, object) in self.objects.range_mut(..*key).rev() {
+            if other.0 != key.0 || !object.is_blocked || object.need(now) < Need::Pinned {
+                break;
+            }
             object.used_at = now;
         }
+    }
+
+    /// Whether the previous object of the same partition is blocked.
+    fn unblocks(&self, key: &Key) -> bool {
+        let previous = self.objects.range(..*key).next_back();
+        previous.is_some_and(|(other, object)| other.0 == key.0 && object.is_blocked)
     }
 
     pub(super) fn is_started(&self, key: &Key) -> bool {
@@ -168,8 +199,14 @@ impl Policy {
                 self.remove(&key);
                 charge(&user, key.1.bytes);
                 self.debt += f64::from(key.1.bytes);
-                let object =
-                    Object { user, cached_at: None, used_at: now, need, is_in_memory: true };
+                let object = Object {
+                    user,
+                    cached_at: None,
+                    used_at: now,
+                    need,
+                    is_blocked: false,
+                    is_in_memory: true,
+                };
                 self.objects.insert(key, object);
             }
             Step::Evict(key) => {
@@ -201,7 +238,9 @@ impl Policy {
             if pinned >= least_waiting {
                 continue;
             }
-            let (key, _) = queue.iter().min_by_key(|(_, number)| **number)?;
+            let (key, _) = queue
+                .iter()
+                .min_by_key(|&(key, number)| if self.unblocks(key) { 0 } else { *number })?;
             let step = load.make_room(*key, |other, it| {
                 it.need(load.now) < Need::Pinned
                     || pinned + load.weight(key) + load.weight(other) <= load.pinned_by(&it.user)
@@ -211,7 +250,10 @@ impl Policy {
             }
             least_waiting = pinned;
         }
-        None
+        let queues = self.queues.iter().filter(|it| admitted.contains(&*it.0));
+        let requests = queues.flat_map(|(user, queue)| queue.keys().map(move |key| (*key, user)));
+        let (key, user) = requests.filter(|(key, _)| self.unblocks(key)).min()?;
+        Some((load.unblock(key)?, user.clone()))
     }
 }
 
@@ -269,6 +311,21 @@ impl<'a> Load<'a> {
         }
         self.victim(|other, it| (has_memory || it.is_in_memory) && may_evict(other, it))
             .map(Step::Evict)
+    }
+
+    /// Like [`Self::make_room`], for the lowest request of a blocked reader.
+    fn unblock(&self, key: Key) -> Option<Step> {
+        let between: u64 = self.objects.keys().skip(1).map(|it| u64::from(it.1.bytes)).sum();
+        let is_alone = between <= EMPTY_BYTES_MAX
+            && (self.objects.len() as u64) < OBJECTS_MAX
+            && self
+                .objects
+                .iter()
+                .all(|(other, it)| it.is_blocked && other.0 == key.0 && *other < key);
+        let step = self.make_room(key, |other, it| {
+            it.need(self.now) < Need::Pinned || (it.is_blocked && *other > key)
+        });
+        step.or(is_alone.then_some(Step::Start(key)))
     }
 
     /// The cached object that is needed least, among those that may be evicted.

@@ -54,7 +54,8 @@ impl Batches {
         bytes_max: usize,
         memory: &BatchMemory,
     ) -> Result<Self, ReplayError> {
-        let view = &partition.view();
+        let end = acquired.last().map_or(Offset::ZERO, |it| it.last.next());
+        let view = &partition.view().keeping_from(end);
         let mut batches = Self { pending: acquired.into(), ..Self::default() };
         batches.skip_before(view.log_start_offset);
         while let Some(&Acquired { first, last, .. }) = batches.pending.front()

@@ -39,7 +39,8 @@ pub(super) fn candidates(
     let from = from.max(view.log_start_offset);
     let (mut records, mut count) = (Vec::new(), 0);
     let mut until = from;
-    for slice in read_verified(partition, view, from, READ_BYTES)? {
+    // These records are read again once they are acquired.
+    for slice in read_verified(partition, &view.keeping_from(from), from, READ_BYTES)? {
         for batch in split_batches(&slice) {
             let (header, batch) = batch?;
             // The markers after the last record are passed, or they would count as lag, and later as a loss.

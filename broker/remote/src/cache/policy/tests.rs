@@ -137,3 +137,45 @@ fn throttled_user_delays_neither_other_users_nor_their_read_ahead() {
     world.tick();
     assert_eq!(world.started, [key(1, 100), key(2, 100)]);
 }
+
+#[test]
+fn readers_that_need_three_objects_at_once_all_finish() {
+    for seed in 0..10 {
+        let (mut world, mut readers) =
+            (World::new(seed, LIMITS), (0..20_u64).rev().collect::<Vec<_>>());
+        while !readers.is_empty() {
+            readers.retain(|reader| {
+                let keys = [0, 1, 2].map(|at| key(3 * reader + at, 150));
+                let cached = keys.iter().take_while(|it| world.cached.contains_key(*it)).count();
+                let missing = keys.get(cached);
+                for key in &keys[..cached] {
+                    world.policy.on_read(key, missing.is_none(), world.now);
+                    if missing.is_some() {
+                        world.policy.on_blocked(key);
+                    }
+                }
+                let user = if *reader < 7 { "ada" } else { "bob" };
+                missing.is_some_and(|key| world.policy.request(*key, user))
+            });
+            world.tick();
+        }
+    }
+}
+
+#[test]
+fn blocked_object_stays_during_a_slow_download_even_in_a_cache_without_room() {
+    let (mut policy, limits) = (Policy::default(), Limits { bytes: 0, ..LIMITS });
+    let step = |policy: &mut Policy, now| policy.step(limits, now, &|_, _| true);
+    let (first, second) = (key(1, 100), key(2, 100));
+    policy.request(first, "ada");
+    assert!(matches!(step(&mut policy, TICK), Some(Step::Start(_))));
+    policy.on_cached(&first, false, TICK);
+    policy.request(second, "ada");
+    assert!(step(&mut policy, TICK).is_none());
+    policy.on_blocked(&first);
+    assert!(matches!(step(&mut policy, TICK), Some(Step::Start(_))));
+    for now in (1..30).map(Duration::from_secs) {
+        policy.on_awaited(&second, now);
+        assert!(step(&mut policy, now).is_none());
+    }
+}
