@@ -42,7 +42,7 @@ pub struct Downloaded {
     pub(crate) empty_batches: Vec<Offset>,
     file: Arc<CacheFile>,
     /// The segment does not keep its file open.
-    _open: Arc<SegmentFile>,
+    open: Arc<SegmentFile>,
     usage: Mutex<Usage>,
     cache: Waker,
 }
@@ -94,11 +94,21 @@ impl Downloaded {
         let (Verified { header, index, empty_batches, .. }, file) = (verified, Arc::new(file));
         let open = Arc::new(SegmentFile { id: header.id, path, file: file.clone() });
         let segment = Arc::new(Segment::downloaded(&open, header, index));
-        Self { segment, empty_batches, file, _open: open, usage: Mutex::default(), cache }
+        Self { segment, empty_batches, file, open, usage: Mutex::default(), cache }
     }
 
     pub fn is_in_memory(&self) -> bool {
         self.file.is_in_memory()
+    }
+
+    /// Whether a read or a slice would keep the object if its owner dropped it.
+    pub fn is_held(self: &Arc<Self>) -> bool {
+        Arc::strong_count(self) > 1 || Arc::strong_count(&self.open) > 1
+    }
+
+    /// Frees the file or the memory. The remaining slices can no longer be read. Blocks.
+    pub fn close(&self) {
+        self.file.close();
     }
 
     /// Why a read has failed. The object must then be downloaded again.

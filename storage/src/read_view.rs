@@ -15,7 +15,7 @@ use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader};
 use crate::bugs::{Bug, planted};
 use crate::epochs::push_later;
 use crate::error::{ReadError, damaged};
-use crate::ids::{LogIndex, OFFSETS_SKIPPED, Place, SegmentId};
+use crate::ids::{LogIndex, OFFSETS_SKIPPED, Place};
 use crate::index::BatchStart;
 use crate::remote_index::RemoteIndex;
 use crate::segment::Segment;
@@ -240,7 +240,7 @@ impl ReadView {
     /// The aborted transactions that may have records in the slices of a read from `from` on, by their first
     /// offset.
     pub fn aborted(&self, from: Offset, slices: &[LogSlice]) -> Vec<AbortedTransaction> {
-        if slices.last().is_some_and(|last| last.segment().segment == SegmentId::REMOTE) {
+        if slices.last().is_some_and(LogSlice::is_remote) {
             return Vec::new();
         }
         let range = self.first_local(from)..slices.last().map_or(from, |last| self.end_of(last));

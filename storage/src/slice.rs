@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::ids::FileId;
+use crate::ids::{FileId, SegmentId};
 use crate::segment_file::SegmentFile;
 
 /// Whole batches of one segment, none of them internal.
 ///
 /// The slice holds the file, so it stays valid and unchanged, whatever happens to the log: a position is
-/// written once.
+/// written once. Only a [remote](Self::is_remote) one can expire.
 #[derive(Clone, Debug)]
 pub struct LogSlice {
     file: Arc<SegmentFile>,
@@ -39,6 +39,12 @@ impl LogSlice {
     /// [`LogSlice::prefault`] first, because this could block on the disk.
     pub fn send(&self, skipped: usize, socket: BorrowedFd<'_>) -> io::Result<usize> {
         self.file.file.send(self.range.start + skipped as u64..self.range.end, socket)
+    }
+
+    /// Whether it is part of a downloaded object. The cache counts that object while the slice exists, and
+    /// may [close](crate::downloaded::Downloaded::close) it. Neither applies to its [bytes](Self::bytes).
+    pub fn is_remote(&self) -> bool {
+        self.file.id.segment == SegmentId::REMOTE
     }
 
     pub(crate) fn segment(&self) -> FileId {

@@ -46,6 +46,9 @@ mod policy;
 const TIGHT_BYTES: u64 = 4 * REMOTE_SEGMENT_BYTES;
 /// For this long after a failure, readers get its error without another attempt.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// How long unsent responses may hold an evicted object. Then it is closed, which ends their connections.
+/// This is the request timeout of Kafka's Java clients.
+const HELD_MAX: Duration = Duration::from_secs(30);
 /// How often a cache that is not empty checks its deadlines and the quota.
 const TICK: Duration = Duration::from_millis(250);
 /// The most missing or corrupt objects that are listed.
@@ -109,6 +112,8 @@ pub struct Outage {
 struct State {
     policy: Policy,
     slots: BTreeMap<Key, Slot>,
+    /// The evicted objects that are not closed yet, with the times of their evictions.
+    evicted: Vec<(Key, Arc<Downloaded>, Duration)>,
     bad: BTreeMap<Key, DownloadError>,
     stats: CacheStats,
     outage: Option<Outage>,
@@ -189,7 +194,8 @@ impl Cache {
     pub fn stats(&self) -> CacheStats {
         let state = self.state.lock();
         let cached = state.slots.iter().filter(|(_, it)| matches!(it.content, Content::Cached(_)));
-        let cached_bytes = cached.map(|(key, _)| u64::from(key.1.bytes)).sum();
+        let keys = cached.map(|(key, _)| key).chain(state.evicted.iter().map(|it| &it.0));
+        let cached_bytes = keys.map(|key| u64::from(key.1.bytes)).sum();
         CacheStats { cached_bytes, queued: state.policy.queued(), ..state.stats }
     }
 
@@ -232,13 +238,18 @@ impl Cache {
             }
             let (started, evicted) = self.state.lock().step(host, limits);
             if !evicted.is_empty() {
-                host.unblock(Box::new(move || drop(evicted))).await;
+                let close = move || {
+                    for object in evicted {
+                        object.close();
+                    }
+                };
+                host.unblock(Box::new(close)).await;
             }
             for key in started {
                 files += 1;
                 downloads.push(async move { (key, self.load(host, key, files).await) }.boxed());
             }
-            let is_empty = self.state.lock().slots.is_empty();
+            let is_empty = self.state.lock().is_empty();
             let mut tick = (!is_empty).then(|| host.sleep(TICK));
             let event = poll_fn(|cx| {
                 self.signal.waker.register(cx.waker());
@@ -259,7 +270,7 @@ impl Cache {
     pub fn stop(&self) {
         let mut state = self.state.lock();
         state.is_stopped = true;
-        let _slots = std::mem::take(&mut state.slots);
+        let _objects = (std::mem::take(&mut state.slots), std::mem::take(&mut state.evicted));
         drop(state);
     }
 
@@ -283,8 +294,12 @@ impl Cache {
 }
 
 impl State {
-    /// Returns the downloads to start, and the slots to drop on a thread that may block.
-    fn step(&mut self, host: &dyn Host, limits: Limits) -> (Vec<Key>, Vec<Slot>) {
+    fn is_empty(&self) -> bool {
+        self.slots.is_empty() && self.evicted.is_empty()
+    }
+
+    /// Returns the downloads to start, and the objects to close on a thread that may block.
+    fn step(&mut self, host: &dyn Host, limits: Limits) -> (Vec<Key>, Vec<Arc<Downloaded>>) {
         let now = host.now();
         let (mut started, mut ended, mut ahead) = (Vec::new(), Vec::new(), Vec::new());
         for (key, Slot { log, content }) in &mut self.slots {
@@ -323,28 +338,50 @@ impl State {
                 slot.insert(Slot::new(log));
             }
         }
+        for key in ended {
+            self.evict(key, now);
+        }
+        let mut released = self.release(now);
         while let Some(step) =
             self.policy.step(limits, now, &|user, bytes| host.charge(user, bytes))
         {
             match step {
                 Step::Start(key) => started.push(key),
-                Step::Evict(key) => ended.push(key),
+                Step::Evict(key) => {
+                    self.evict(key, now);
+                    released.extend(self.release(now));
+                }
             }
         }
-        (started, ended.into_iter().filter_map(|key| self.evict(key, now)).collect())
+        (started, released)
     }
 
-    fn evict(&mut self, key: Key, now: Duration) -> Option<Slot> {
-        let slot = self.slots.remove(&key)?;
-        slot.log.remove(&key.1);
-        if let Content::Cached(object) = &slot.content
-            && let Some(error) = object.failure()
-        {
+    fn evict(&mut self, key: Key, now: Duration) {
+        let Some(Slot { log, content: Content::Cached(object) }) = self.slots.remove(&key) else {
+            return;
+        };
+        log.remove(&key.1);
+        if let Some(error) = object.failure() {
             tracing::warn!(error, "a remote segment must be downloaded again");
             let content = Content::Failed(DownloadError::Unavailable(error.to_owned()), now);
-            self.slots.insert(key, Slot { log: slot.log.clone(), content });
+            self.slots.insert(key, Slot { log, content });
         }
-        Some(slot)
+        self.evicted.push((key, object, now));
+    }
+
+    /// Returns the evicted objects that are to be closed. The others keep their room.
+    fn release(&mut self, now: Duration) -> Vec<Arc<Downloaded>> {
+        let due = self
+            .evicted
+            .extract_if(.., |(_, object, at)| !object.is_held() || now >= *at + HELD_MAX);
+        let released: Vec<_> = due.map(|(_, object, _)| object).collect();
+        if released.iter().any(Downloaded::is_held) {
+            tracing::warn!(
+                "clients have not read their remote records in time, and must connect again"
+            );
+        }
+        self.policy.set_held(self.evicted.iter().map(|it| (it.0, it.1.is_in_memory())).collect());
+        released
     }
 
     fn on_loaded(&mut self, key: Key, result: Result<Downloaded, DownloadError>, now: Duration) {

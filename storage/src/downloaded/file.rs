@@ -1,4 +1,4 @@
-//! The read-only file of a downloaded object. It is removed when its last slice is dropped.
+//! The read-only file of a downloaded object. It is removed when it is closed, or its last slice is dropped.
 
 use std::fmt::Display;
 use std::io::{self, ErrorKind, IoSlice};
@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::disk::{Disk, DiskFile, check_slice, send_slice};
 use crate::paths::CACHE_DIR;
@@ -19,7 +20,8 @@ const SEND_BYTES_MAX: u64 = 256 << 10;
 
 #[derive(Debug)]
 pub(super) struct CacheFile {
-    content: Content,
+    /// It is `None` once the file is closed.
+    content: Mutex<Option<Arc<Content>>>,
     bytes: u64,
     /// The first error of a read.
     pub(super) failure: OnceLock<String>,
@@ -32,9 +34,12 @@ enum Content {
 }
 
 impl CacheFile {
+    fn new(content: Content, bytes: u64) -> Self {
+        Self { content: Mutex::new(Some(Arc::new(content))), bytes, failure: OnceLock::new() }
+    }
+
     pub(super) fn in_memory(data: &Bytes) -> Self {
-        let (content, bytes) = (Content::Memory(data.clone()), data.len() as u64);
-        Self { content, bytes, failure: OnceLock::new() }
+        Self::new(Content::Memory(data.clone()), data.len() as u64)
     }
 
     /// Keeps the data in memory if the disk is nearly full, or the write fails.
@@ -46,7 +51,7 @@ impl CacheFile {
         let written = disk.create_dir(Path::new(CACHE_DIR)).and_then(|()| {
             let file = disk.create(path, bytes)?;
             let content = Content::File(file.clone(), disk.clone(), path.to_owned());
-            let created = Self { content, bytes, failure: OnceLock::new() };
+            let created = Self::new(content, bytes);
             file.write_at(0, &[IoSlice::new(data)])?;
             // Gigabytes of dirty pages would delay the syncs of producers.
             file.start_write_back(0..bytes);
@@ -59,7 +64,18 @@ impl CacheFile {
     }
 
     pub(super) fn is_in_memory(&self) -> bool {
-        matches!(self.content, Content::Memory(_))
+        matches!(self.content.lock().as_deref(), Some(Content::Memory(_)))
+    }
+
+    pub(super) fn close(&self) {
+        let content = self.content.lock().take();
+        drop(content);
+    }
+
+    fn content(&self) -> io::Result<Arc<Content>> {
+        let closed =
+            || io::Error::other("remote records were evicted before the client had read them");
+        self.content.lock().clone().ok_or_else(closed)
     }
 
     /// Notes an error. The result has another kind, so that it means neither damage nor a deleted segment.
@@ -85,7 +101,7 @@ impl DiskFile for CacheFile {
     }
 
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        match &self.content {
+        match &*self.content()? {
             Content::File(file, ..) => file.read_at(position, buffer).map_err(|it| self.fail(&it)),
             Content::Memory(data) => {
                 io::Read::read(&mut data.get(position as usize..).unwrap_or_default(), buffer)
@@ -95,7 +111,7 @@ impl DiskFile for CacheFile {
 
     fn slice(&self, range: Range<u64>) -> io::Result<Bytes> {
         check_slice(&range, self.bytes, self.bytes)?;
-        match &self.content {
+        match &*self.content()? {
             Content::File(file, ..) => file.slice(range).map_err(|it| self.fail(&it)),
             // A copy, because a task that keeps these records may wait for a download that needs the memory.
             Content::Memory(data) => {
@@ -106,7 +122,7 @@ impl DiskFile for CacheFile {
 
     /// The errors are unchanged, because they may be those of the socket.
     fn send(&self, range: Range<u64>, socket: BorrowedFd<'_>) -> io::Result<usize> {
-        match &self.content {
+        match &*self.content()? {
             Content::File(file, ..) => file.send(range, socket),
             Content::Memory(_) => {
                 send_slice(self, range.start..range.end.min(range.start + SEND_BYTES_MAX), socket)
@@ -115,19 +131,21 @@ impl DiskFile for CacheFile {
     }
 
     fn is_cached(&self, range: Range<u64>) -> bool {
-        let Content::File(file, ..) = &self.content else { return true };
+        let Ok(content) = self.content() else { return false };
+        let Content::File(file, ..) = &*content else { return true };
         file.is_cached(range)
     }
 
     fn populate(&self, range: Range<u64>) -> io::Result<()> {
-        let Content::File(file, ..) = &self.content else { return Ok(()) };
+        let content = self.content()?;
+        let Content::File(file, ..) = &*content else { return Ok(()) };
         file.populate(range).map_err(|it| self.fail(&it))
     }
 }
 
-impl Drop for CacheFile {
+impl Drop for Content {
     fn drop(&mut self) {
-        if let Content::File(_, disk, path) = &self.content
+        if let Self::File(_, disk, path) = &*self
             && let Err(error) = disk.remove(path)
         {
             tracing::warn!(%error, path = %path.display(), "cannot remove a cache file");

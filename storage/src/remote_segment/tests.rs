@@ -201,3 +201,17 @@ fn object_is_not_finished_while_its_reader_needs_it_again() {
         assert_eq!(object.take_usage().is_finished, is_finished);
     }
 }
+
+#[test]
+fn slice_holds_its_object_until_that_is_closed() {
+    let (mut log, disk) = (Harness::new(1, small()), SimDisk::new(1));
+    append(&mut log, &[client_batch(2, 10, 100)]);
+    let (objects, view) = (tier(&mut log, 1000), log.log.view().read());
+    let object = attach(&view, &disk, &objects[0]);
+    assert!(!object.is_held());
+    let slice = view.read(Offset(0), Offset(2), 1, true).unwrap().remove(0);
+    assert!(slice.is_remote() && object.is_held() && !disk.tree().is_empty());
+    object.close();
+    assert!(disk.tree().is_empty());
+    assert!(!ReadError::from(slice.bytes().unwrap_err()).is_damage());
+}

@@ -39,7 +39,7 @@ pub(super) type Charge<'a> = &'a dyn Fn(&str, u32) -> bool;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The size of all objects, including those that are being downloaded.
+    /// The size of all objects, including those that are being downloaded, or that responses hold.
     pub bytes: u64,
     /// The size of the downloads, and of the objects for which the disk had no space.
     pub memory_bytes: u64,
@@ -55,6 +55,8 @@ pub(super) enum Step {
 #[derive(Debug, Default)]
 pub(super) struct Policy {
     objects: BTreeMap<Key, Object>,
+    /// The evicted objects that responses still hold, with whether they are in memory.
+    held: Vec<(Key, bool)>,
     /// The users in the order of their turns, with the numbers of their requests. No queue is empty.
     queues: VecDeque<(Arc<str>, BTreeMap<Key, u64>)>,
     ahead: VecDeque<(Arc<str>, Key)>,
@@ -148,6 +150,11 @@ impl Policy {
         previous.is_some_and(|(other, object)| other.0 == key.0 && object.is_blocked)
     }
 
+    /// Sets the evicted objects that still take room.
+    pub(super) fn set_held(&mut self, held: Vec<(Key, bool)>) {
+        self.held = held;
+    }
+
     pub(super) fn is_started(&self, key: &Key) -> bool {
         self.objects.contains_key(key)
     }
@@ -176,7 +183,7 @@ impl Policy {
     ) -> Option<Step> {
         let (rate, elapsed) = (limits.bytes_per_second as f64, now.saturating_sub(self.paid_at));
         (self.debt, self.paid_at) = ((self.debt - rate * elapsed.as_secs_f64()).max(0.0), now);
-        let load = Load::of(&self.objects, limits, now);
+        let load = Load::of(self, limits, now);
         let surplus = load.victim(|_, object| {
             object.cached_at.is_some_and(|at| now >= at + AGE_MAX)
                 || (object.is_in_memory && now >= object.used_at + PINNED)
@@ -267,6 +274,7 @@ impl Object {
 /// What the objects occupy at one moment.
 struct Load<'a> {
     objects: &'a BTreeMap<Key, Object>,
+    has_held: bool,
     limits: Limits,
     now: Duration,
     bytes: u64,
@@ -276,10 +284,19 @@ struct Load<'a> {
 }
 
 impl<'a> Load<'a> {
-    fn of(objects: &'a BTreeMap<Key, Object>, limits: Limits, now: Duration) -> Self {
-        let pinned = BTreeMap::new();
-        let mut load =
-            Self { objects, limits, now, bytes: 0, memory_bytes: 0, downloads: 0, pinned };
+    fn of(policy: &'a Policy, limits: Limits, now: Duration) -> Self {
+        let (objects, pinned, has_held) =
+            (&policy.objects, BTreeMap::new(), !policy.held.is_empty());
+        let mut load = Self {
+            objects,
+            has_held,
+            limits,
+            now,
+            bytes: 0,
+            memory_bytes: 0,
+            downloads: 0,
+            pinned,
+        };
         for (key, object) in objects {
             let weight = load.weight(key);
             load.bytes += weight;
@@ -289,6 +306,12 @@ impl<'a> Load<'a> {
             }
             if object.need(now) == Need::Pinned {
                 *load.pinned.entry(&*object.user).or_default() += weight;
+            }
+        }
+        for (key, is_in_memory) in &policy.held {
+            load.bytes += load.weight(key);
+            if *is_in_memory {
+                load.memory_bytes += u64::from(key.1.bytes);
             }
         }
         load
@@ -316,7 +339,8 @@ impl<'a> Load<'a> {
     /// Like [`Self::make_room`], for the lowest request of a blocked reader.
     fn unblock(&self, key: Key) -> Option<Step> {
         let between: u64 = self.objects.keys().skip(1).map(|it| u64::from(it.1.bytes)).sum();
-        let is_alone = between <= EMPTY_BYTES_MAX
+        let is_alone = !self.has_held
+            && between <= EMPTY_BYTES_MAX
             && (self.objects.len() as u64) < OBJECTS_MAX
             && self
                 .objects

@@ -162,9 +162,13 @@ impl PartitionRead {
 
     /// Takes the runs of batches. If that fails, this becomes a failed read.
     pub(super) fn take_runs(&mut self) -> Vec<Part> {
-        let part = |slice: LogSlice| match slice.len() {
-            FILE_BYTES_MIN.. => Ok(Part::File(slice)),
-            _ => slice.bytes().map(Part::Mapped),
+        let part = |slice: LogSlice| {
+            // Mapped bytes would keep a whole cache file for as long as the client does not read them.
+            if slice.len() >= FILE_BYTES_MIN || slice.is_remote() {
+                Ok(Part::File(slice))
+            } else {
+                slice.bytes().map(Part::Mapped)
+            }
         };
         let runs: Result<Vec<Part>, _> =
             std::mem::take(&mut self.slices).into_iter().map(part).collect();

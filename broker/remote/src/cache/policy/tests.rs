@@ -179,3 +179,17 @@ fn blocked_object_stays_during_a_slow_download_even_in_a_cache_without_room() {
         assert!(step(&mut policy, now).is_none());
     }
 }
+
+#[test]
+fn evicted_object_takes_room_while_a_response_holds_it() {
+    for (bytes, is_in_memory) in [(1150, false), (850, true)] {
+        let mut world = World::new(1, LIMITS);
+        world.policy.set_held(vec![(key(0, bytes), is_in_memory)]);
+        world.policy.request(key(1, 100), "ada");
+        world.tick();
+        assert_eq!(world.started.len(), 0);
+        world.policy.set_held(Vec::new());
+        world.tick();
+        assert_eq!(world.started, [key(1, 100)]);
+    }
+}
