@@ -46,6 +46,8 @@ mod policy;
 const TIGHT_BYTES: u64 = 4 * REMOTE_SEGMENT_BYTES;
 /// For this long after a failure, readers get its error without another attempt.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// Each attempt transfers a corrupt object whole, so its pause doubles up to this.
+const CORRUPT_PAUSE_MAX: Duration = Duration::from_mins(15);
 /// How long unsent responses may hold an evicted object. Then it is closed, which ends their connections.
 /// This is the request timeout of Kafka's Java clients.
 const HELD_MAX: Duration = Duration::from_secs(30);
@@ -114,7 +116,8 @@ struct State {
     slots: BTreeMap<Key, Slot>,
     /// The evicted objects that are not closed yet, with the times of their evictions.
     evicted: Vec<(Key, Arc<Downloaded>, Duration)>,
-    bad: BTreeMap<Key, DownloadError>,
+    /// The missing and corrupt objects, with their last pauses.
+    bad: BTreeMap<Key, (DownloadError, Duration)>,
     stats: CacheStats,
     outage: Option<Outage>,
     is_stopped: bool,
@@ -136,7 +139,7 @@ enum Content {
         abandoned_at: Option<Duration>,
     },
     Cached(Arc<Downloaded>),
-    /// With the time of the failure.
+    /// With the earliest time of the next attempt.
     Failed(DownloadError, Duration),
 }
 
@@ -191,6 +194,13 @@ impl Cache {
         }
     }
 
+    /// Ends the pauses after the failed downloads of a partition.
+    pub fn end_pauses(&self, partition: PartitionKey) {
+        let slots = &mut self.state.lock().slots;
+        slots
+            .retain(|key, slot| key.0 != partition || !matches!(slot.content, Content::Failed(..)));
+    }
+
     pub fn stats(&self) -> CacheStats {
         let state = self.state.lock();
         let cached = state.slots.iter().filter(|(_, it)| matches!(it.content, Content::Cached(_)));
@@ -211,7 +221,7 @@ impl Cache {
         view_of: &dyn Fn(PartitionKey) -> Option<ReadView>,
     ) -> Vec<(PartitionKey, RemoteSegment, DownloadError)> {
         let (all, mut needed) = (self.state.lock().bad.clone(), Vec::new());
-        for ((partition, segment), error) in all {
+        for ((partition, segment), (error, _)) in all {
             let last = Offset(segment.end_offset.0 - 1);
             if view_of(partition).and_then(|view| view.remote.find(last)) == Some(segment) {
                 needed.push((partition, segment, error));
@@ -324,7 +334,7 @@ impl State {
                         .extend(usage.ahead.into_iter().map(|it| ((key.0, it), *key, log.clone())));
                     object.failure().is_some()
                 }
-                Content::Failed(_, at) => now >= *at + RETRY_PAUSE,
+                Content::Failed(_, at) => now >= *at,
             };
             if is_over {
                 self.policy.remove(key);
@@ -363,7 +373,8 @@ impl State {
         log.remove(&key.1);
         if let Some(error) = object.failure() {
             tracing::warn!(error, "a remote segment must be downloaded again");
-            let content = Content::Failed(DownloadError::Unavailable(error.to_owned()), now);
+            let content =
+                Content::Failed(DownloadError::Unavailable(error.to_owned()), now + RETRY_PAUSE);
             self.slots.insert(key, Slot { log, content });
         }
         self.evicted.push((key, object, now));
@@ -386,7 +397,11 @@ impl State {
 
     fn on_loaded(&mut self, key: Key, result: Result<Downloaded, DownloadError>, now: Duration) {
         let outcome = result.as_ref().map(|_| ()).map_err(DownloadError::clone);
-        self.report(key, &outcome, now);
+        let pause = match (&outcome, self.bad.get(&key)) {
+            (Err(DownloadError::Corrupt(..)), Some((_, last))) => CORRUPT_PAUSE_MAX.min(*last * 2),
+            _ => RETRY_PAUSE,
+        };
+        self.report(key, &outcome, now, pause);
         let Some(slot) = self.slots.get_mut(&key) else { return };
         let content = match result.map(Arc::new) {
             Ok(object) => {
@@ -398,7 +413,7 @@ impl State {
             Err(error) => {
                 self.stats.failures += 1;
                 self.policy.remove(&key);
-                Content::Failed(error, now)
+                Content::Failed(error, now + pause)
             }
         };
         if let Content::Awaited { sender, .. } = std::mem::replace(&mut slot.content, content) {
@@ -407,12 +422,12 @@ impl State {
     }
 
     /// Updates the list of bad objects, and logs each new problem.
-    fn report(&mut self, key: Key, outcome: &Outcome, now: Duration) {
+    fn report(&mut self, key: Key, outcome: &Outcome, now: Duration, pause: Duration) {
         let first = self.outage.take().map(|outage| outage.first);
         match outcome {
             Ok(()) => _ = self.bad.remove(&key),
             Err(error @ (DownloadError::Missing(_) | DownloadError::Corrupt(..))) => {
-                if self.bad.insert(key, error.clone()).is_none() {
+                if self.bad.insert(key, (error.clone(), pause)).is_none() {
                     tracing::error!(%error, "cannot read a remote segment");
                 }
                 if self.bad.len() > BAD_OBJECTS_MAX {
@@ -465,5 +480,28 @@ struct Reserved {
 impl AsRef<[u8]> for Reserved {
     fn as_ref(&self) -> &[u8] {
         &self.data
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pause_grows_only_for_a_corrupt_object() {
+        let (mut state, key) =
+            (State::default(), (PartitionKey::METADATA, RemoteSegment::default()));
+        let mut pause_after = |error: DownloadError| {
+            state.slots.insert(key, Slot::new(Attached::default()));
+            state.on_loaded(key, Err(error), Duration::ZERO);
+            let Content::Failed(_, end) = state.slots[&key].content else {
+                panic!("it has not failed")
+            };
+            end.as_secs()
+        };
+        for expected in [5, 10, 20, 40, 80, 160, 320, 640, 900, 900] {
+            assert_eq!(pause_after(DownloadError::Corrupt(String::new(), String::new())), expected);
+        }
+        assert_eq!(pause_after(DownloadError::Missing(String::new())), 5);
     }
 }

@@ -30,7 +30,7 @@ pub fn bad_objects(node: &Node) -> Vec<(PartitionKey, RemoteSegment, DownloadErr
 }
 
 /// Repeats the downloads of bad objects until one fails. So their finding ends after a repair, even if no
-/// reader returns to this node.
+/// reader returns to this node. During the pause after a failure, the cache sends no request.
 pub(super) async fn retry_downloads(node: &Node) {
     let bad = node.tiering.cache.bad_objects(&|key| view_of(node, key));
     for (key, segment, _) in bad {
@@ -59,6 +59,8 @@ pub(crate) async fn unreadable(
         bad_objects(node).iter().filter(|it| it.0 == key).map(|it| it.1).collect();
     suspects.extend(suspect.and_then(|offset| view.remote.find(offset)));
     suspects.retain(|segment| !found.contains(segment));
+    // An operator may have put an object back, and a plan must not list it.
+    node.tiering.cache.end_pauses(key);
     for segment in suspects {
         match node.tiering.download(key, &view, segment.base_offset, NO_USER).await {
             Err(DownloadError::Missing(_) | DownloadError::Corrupt(..)) => {
