@@ -10,16 +10,20 @@ use vltava_protocol::record::BatchHeader;
 use vltava_storage::log::{OFFSETS_SKIPPED, before_skipped};
 
 /// The first of the last `count` offsets of a range, which is before its start if it has fewer. Skipped
-/// offsets count only if the partition cannot be read, for example without the permission.
+/// offsets count only if the partition cannot be read, for example without the permission, or if they are
+/// before `read_from`.
 pub(crate) async fn start_of_newest(
     client: &mut Client,
     topic: &ClusterTopic,
     partition: PartitionIndex,
     range: Range<Offset>,
     count: i64,
+    read_from: Offset,
 ) -> Result<Offset, ClientError> {
     let mut from = Offset(range.end.0.saturating_sub(count));
-    while from >= range.start && range.end.0.saturating_sub(range.start.0) >= OFFSETS_SKIPPED {
+    while from >= range.start.max(read_from)
+        && range.end.0.saturating_sub(range.start.0) >= OFFSETS_SKIPPED
+    {
         let positions = BTreeMap::from([(partition, from)]);
         let fetched = client.fetch_batches(topic, &positions, Duration::ZERO).await?;
         let first = fetched.first().and_then(|it| BatchHeader::parse(&it.batches).ok());

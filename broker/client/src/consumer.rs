@@ -35,6 +35,8 @@ const THROTTLED_PAUSE_MIN: Duration = Duration::from_millis(50);
 pub const EARLIEST: i64 = -2;
 /// The `ListOffsets` timestamp that stands for the end of the log.
 pub const LATEST: i64 = -1;
+/// The `ListOffsets` timestamp that stands for the first record on the leader's disk. It needs version 8.
+const EARLIEST_LOCAL: i64 = -4;
 /// Only records of committed transactions are returned.
 const READ_COMMITTED: i8 = 1;
 /// Versions that name topics. Version 13 uses ids instead.
@@ -129,6 +131,18 @@ impl Client {
         found
     }
 
+    /// Returns an offset from which on a fetch needs no download from tiered storage.
+    pub async fn local_start(
+        &mut self,
+        topic: &ClusterTopic,
+        partition: PartitionIndex,
+    ) -> Result<Offset, ClientError> {
+        match self.list_offsets(topic, &[partition], EARLIEST_LOCAL).await {
+            Err(ClientError::Unsupported { .. }) => Ok(Offset::ZERO),
+            found => Ok(found?.remove(&partition).unwrap_or(Offset::ZERO)),
+        }
+    }
+
     /// Returns where the partitions of these topics end. Those without a leader are omitted, and those whose
     /// leader has just moved.
     pub async fn ends(
@@ -165,7 +179,9 @@ impl Client {
         let mut offsets = BTreeMap::new();
         for (leader, partitions) in by_leader(topic, partitions.iter().copied())? {
             let asked = vec![asked_offsets(topic, &partitions, timestamp)];
-            let response = self.ask_node(leader, LIST_OFFSETS, |_| offsets_request(asked)).await?;
+            let versions =
+                if timestamp == EARLIEST_LOCAL { Versions::of(8, 8) } else { LIST_OFFSETS };
+            let response = self.ask_node(leader, versions, |_| offsets_request(asked)).await?;
             for answer in response.topics.iter().flat_map(|topic| &topic.partitions) {
                 let partition = PartitionIndex(answer.partition_index);
                 let what = || format!("offsets of {}-{partition}", topic.name);

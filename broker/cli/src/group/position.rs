@@ -107,12 +107,17 @@ pub(super) async fn positions(
     };
     let mut positions: Vec<Position> = owners.into_iter().map(position).collect();
     for position in positions.iter_mut().filter(|position| position.known_lag.is_none()) {
-        if let (Some(lag), Some(end)) = (position.lag(), position.end) {
+        if let (Some(lag @ OFFSETS_SKIPPED..), Some(end)) = (position.lag(), position.end) {
             // Offsets are skipped in whole billions, so counting past the remainder reaches them.
             let (topic, start) = (&topics[&position.topic], Offset(end.0 - lag));
             let count = lag % OFFSETS_SKIPPED + 1;
-            let from =
-                start_of_newest(client, topic, position.partition, start..end, count).await?;
+            let local = client.local_start(topic, position.partition).await?;
+            let from = start_of_newest(client, topic, position.partition, start..end, count, local)
+                .await?;
+            if (start..local).contains(&from) {
+                let name = format!("{}-{}", position.topic, position.partition);
+                output::warn(&format!("the lag of {name} may include skipped offsets"));
+            }
             position.known_lag = Some(from - start + count);
         }
     }

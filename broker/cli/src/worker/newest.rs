@@ -44,7 +44,8 @@ async fn within(
     let mut is_all = true;
     for (partition, position) in &mut positions {
         let from =
-            start_of_newest(client, &topic, *partition, *position..end(partition), span).await?;
+            start_of_newest(client, &topic, *partition, *position..end(partition), span, *position)
+                .await?;
         is_all &= from <= *position;
         *position = from.max(*position);
     }

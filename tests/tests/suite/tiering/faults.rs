@@ -72,6 +72,11 @@ fn statistics_and_scrubbing_download_nothing(server: &Server) -> Tested {
     eventually("the scrubber finds the damage", || {
         Ok(cluster.node(1).stderr()?.contains("found damaged records on disk partition=newer-0"))
     })?;
+    // Without an admin listener, the command uses Kafka's protocol.
+    cluster.node(1).next_options(|options| options.admin("off"));
+    cluster.node(1).restart()?;
+    let explained = cli.run("group explain billing")?;
+    assert!(explained.contains("105 records behind\n"), "{explained}");
     assert!(!proxy.segment_requests().contains_key("GET"));
     topic.expect_records(0..END)?;
     assert!(proxy.segment_requests().contains_key("GET"));

@@ -1,7 +1,7 @@
 //! A report on a group from what Kafka's protocol offers.
 //!
 //! The lag in time is the age of the next record that the group reads. That takes a small Fetch for each
-//! partition that is behind.
+//! partition that is behind. It stays unknown if that would download remote records.
 
 use std::collections::HashMap;
 
@@ -13,8 +13,8 @@ use vltava_findings::group_report::{
 use vltava_node::clock::Clock;
 use vltava_protocol::ids::Timestamp;
 
-use crate::CommandError;
 use crate::group::position::{Position, positions, topics_of};
+use crate::{CommandError, output};
 
 /// Partitions whose lag in time is looked up.
 const TIME_LAGS_MAX: usize = 1_000;
@@ -65,6 +65,13 @@ async fn age_ms(
     let (Some(topic), Some(committed)) = (topics.get(&position.topic), &position.committed) else {
         return Ok(None);
     };
+    if committed.offset < client.local_start(topic, position.partition).await? {
+        output::warn(&format!(
+            "the lag in time omits {}-{}: its next record is deleted, or only in the object store",
+            position.topic, position.partition
+        ));
+        return Ok(None);
+    }
     let time = client.timestamp_at(topic, position.partition, committed.offset).await?;
     Ok(time.map(|time| now.0.saturating_sub(time.0).max(0)))
 }
