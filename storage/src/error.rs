@@ -98,7 +98,7 @@ pub enum ReadError {
         last: LogIndex,
     },
     /// Data on the disk is damaged.
-    #[error("segment {segment} is damaged at position {position}: {reason}")]
+    #[error("{} is damaged at position {position}: {reason}", .segment.describe())]
     Damaged {
         segment: SegmentId,
         /// The position in the file.

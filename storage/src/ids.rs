@@ -62,6 +62,18 @@ impl SegmentId {
     const IN_LIST_MAX: u64 = 1 << 24;
     /// The id of all remote segments. They count as compacted.
     pub(crate) const REMOTE: Self = Self(u64::MAX);
+    /// Stands for the remote index in errors. Neither a segment nor a list of compacted segments has this id,
+    /// or the 2^32 before it.
+    pub(crate) const REMOTE_INDEX: Self = Self(u64::MAX - (1 << u32::BITS));
+
+    /// The name of the file in an error.
+    pub(crate) fn describe(self) -> String {
+        if self == Self::REMOTE_INDEX {
+            "the remote index".to_owned()
+        } else {
+            format!("segment {self}")
+        }
+    }
 
     /// The id after this one.
     #[must_use]

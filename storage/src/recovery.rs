@@ -113,7 +113,7 @@ pub enum RecoverError {
     #[error("disk: {0}")]
     Io(io::Error),
     /// Durable data is missing. The replica must be fenced and replaced.
-    #[error("segment {segment} is damaged at position {position}: {reason}")]
+    #[error("{} is damaged at position {position}: {reason}", .segment.describe())]
     Damaged {
         segment: SegmentId,
         /// The position in the file.

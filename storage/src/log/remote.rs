@@ -164,7 +164,7 @@ impl PartitionLog {
 
 /// An id that neither a segment nor a list of compacted segments has.
 fn file_id(number: Generation) -> SegmentId {
-    SegmentId(u64::MAX - (1 << u32::BITS) - u64::from(number.0))
+    SegmentId(SegmentId::REMOTE_INDEX.0 - u64::from(number.0))
 }
 
 /// Writes a whole index to a new file.
@@ -198,8 +198,11 @@ pub(super) fn read_remote(
     saved: RemoteFile,
 ) -> Result<RemoteIndex, ReadError> {
     let damage = |position: usize| {
-        let reason = format!("the remote index {} is damaged or missing", path.display());
-        damaged(file_id(saved.number), position as u64, &reason)
+        let reason = format!(
+            "{} is invalid or missing; the objects in the store are not affected",
+            path.display()
+        );
+        damaged(SegmentId::REMOTE_INDEX, position as u64, &reason)
     };
     let newer = |newer: Newer| ReadError::Io(newer.at(path.display()).into());
     let content = match disk.open(path, 0) {

@@ -21,6 +21,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add_with(&server, statistics_and_scrubbing_download_nothing).needs(needs).takes(7, 25);
     suite.add(missing_object_stops_readers_until_it_returns).takes(12, 15);
     suite.add(corrupt_object_stops_readers_until_its_loss_is_accepted).takes(8, 15);
+    suite.add(advice_for_a_lost_remote_index_keeps_the_objects).takes(12, 15);
 }
 
 fn records_wait_on_the_disk_during_an_outage(server: &Server) -> Tested {
@@ -112,6 +113,32 @@ fn corrupt_object_stops_readers_until_its_loss_is_accepted() -> Tested {
     eventually("the finding ends", || Ok(!site.cli.has_finding(UNREADABLE)?))?;
     site.cluster.node(1).restart()?;
     topic.expect_records(remaining)
+}
+
+fn advice_for_a_lost_remote_index_keeps_the_objects() -> Tested {
+    let mut site = Site::start(1, &[("log.retention.check.interval.ms", "100")])?;
+    let id = Topic::filled(&site.cli, "orders")?.id()?;
+    let uploaded = site.objects(id)?;
+    site.cluster.node(1).terminate()?;
+    for log in std::fs::read_dir(site.broker().data_dir().join("logs"))? {
+        for file in std::fs::read_dir(log?.path())? {
+            let path = file?.path();
+            if path.extension().is_some_and(|it| it == "remote") {
+                std::fs::remove_file(path)?;
+            }
+        }
+    }
+    let repair = format!("log repair --data-dir {}", site.broker().data_dir().display());
+    site.cli.fail(&repair, "run `vltava cluster recover`")?;
+    site.cluster.node(1).restart()?;
+    eventually("the damage is a finding", || site.cli.has_finding("the remote index is damaged"))?;
+    site.cli.run("cluster recover --accept-loss")?;
+    eventually("a deletion pass reports the objects", || {
+        let overview = get(site.broker().admin(), "/console/api/overview?all=true")?;
+        Ok(overview["findings"].to_string().contains("RemoteRecordsStranded"))
+    })?;
+    assert_eq!(site.objects(id)?, uploaded);
+    Ok(())
 }
 
 /// Checks that no reader skips the bad object that begins at `offset`. Returns a consumer that waits there.
