@@ -239,7 +239,7 @@ impl Policy {
             return Some((step?, user.clone()));
         }
         // Only a user who has less may overtake another one, or small objects would starve large ones.
-        let mut least_waiting = u64::MAX;
+        let (mut least_waiting, spared) = (u64::MAX, load.of_lowest_blocked_reader());
         for (user, queue) in queues {
             let pinned = load.pinned_by(user);
             if pinned >= least_waiting {
@@ -250,7 +250,9 @@ impl Policy {
                 .min_by_key(|&(key, number)| if self.unblocks(key) { 0 } else { *number })?;
             let step = load.make_room(*key, |other, it| {
                 it.need(load.now) < Need::Pinned
-                    || pinned + load.weight(key) + load.weight(other) <= load.pinned_by(&it.user)
+                    || (!spared.contains(other)
+                        && pinned + load.weight(key) + load.weight(other)
+                            <= load.pinned_by(&it.user))
             });
             if let Some(step) = step {
                 return Some((step, user.clone()));
@@ -336,16 +338,23 @@ impl<'a> Load<'a> {
             .map(Step::Evict)
     }
 
+    /// The objects that no other user may evict, or two blocked readers could evict each other's forever.
+    fn of_lowest_blocked_reader(&self) -> BTreeSet<Key> {
+        let is_blocked = |it: &Object| it.is_blocked && it.need(self.now) == Need::Pinned;
+        let mut objects = self.objects.iter().skip_while(|&(_, it)| !is_blocked(it));
+        let Some((first, _)) = objects.next() else { return BTreeSet::new() };
+        let mut bytes = 0;
+        let between = objects.take(OBJECTS_MAX as usize / 2).take_while(|&(key, it)| {
+            bytes += u64::from(key.1.bytes);
+            key.0 == first.0 && is_blocked(it) && bytes <= EMPTY_BYTES_MAX
+        });
+        between.map(|(key, _)| *key).chain([*first]).collect()
+    }
+
     /// Like [`Self::make_room`], for the lowest request of a blocked reader.
     fn unblock(&self, key: Key) -> Option<Step> {
-        let between: u64 = self.objects.keys().skip(1).map(|it| u64::from(it.1.bytes)).sum();
-        let is_alone = !self.has_held
-            && between <= EMPTY_BYTES_MAX
-            && (self.objects.len() as u64) < OBJECTS_MAX
-            && self
-                .objects
-                .iter()
-                .all(|(other, it)| it.is_blocked && other.0 == key.0 && *other < key);
+        let own = self.of_lowest_blocked_reader();
+        let is_alone = !self.has_held && own.len() == self.objects.len() && own.last() < Some(&key);
         let step = self.make_room(key, |other, it| {
             it.need(self.now) < Need::Pinned || (it.is_blocked && *other > key)
         });

@@ -141,8 +141,10 @@ fn throttled_user_delays_neither_other_users_nor_their_read_ahead() {
 #[test]
 fn readers_that_need_three_objects_at_once_all_finish() {
     for seed in 0..10 {
-        let (mut world, mut readers) =
-            (World::new(seed, LIMITS), (0..20_u64).rev().collect::<Vec<_>>());
+        let (mut world, mut readers) = (
+            World::new(seed, Limits { bytes: 600, ..LIMITS }),
+            (0..20_u64).rev().collect::<Vec<_>>(),
+        );
         while !readers.is_empty() {
             readers.retain(|reader| {
                 let keys = [0, 1, 2].map(|at| key(3 * reader + at, 150));
