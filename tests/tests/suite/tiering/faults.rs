@@ -132,7 +132,9 @@ fn advice_for_a_lost_remote_index_keeps_the_objects() -> Tested {
     site.cli.fail(&repair, "run `vltava cluster recover`")?;
     site.cluster.node(1).restart()?;
     eventually("the damage is a finding", || site.cli.has_finding("the remote index is damaged"))?;
-    site.cli.run("cluster recover --accept-loss")?;
+    let plan = site.cli.json("cluster recover")?;
+    let plan = plan["plan_id"].as_str().ok_or("no plan")?;
+    site.cli.run(&format!("cluster recover --accept-loss {plan}"))?;
     eventually("a deletion pass reports the objects", || {
         let overview = get(site.broker().admin(), "/console/api/overview?all=true")?;
         Ok(overview["findings"].to_string().contains("RemoteRecordsStranded"))
