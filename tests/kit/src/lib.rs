@@ -28,7 +28,7 @@ pub use libtest_mimic::Failed;
 pub use network::Network;
 pub use peer_proxy::PeerProxy;
 pub use raw::RawClient;
-pub use wait::{eventually, until};
+pub use wait::{eventually, until, within};
 
 /// The result of a test step. `?` converts every displayable error into a failure.
 pub type Tested<T = ()> = Result<T, Failed>;

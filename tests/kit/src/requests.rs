@@ -35,6 +35,8 @@ pub const LIST_OFFSETS_VERSION: i16 = 10;
 pub const LATEST: i64 = -1;
 /// The timestamp with which ListOffsets returns the first offset on the leader's disk.
 pub const EARLIEST_LOCAL: i64 = -4;
+/// The timestamp with which ListOffsets returns the last uploaded offset.
+pub const LATEST_TIERED: i64 = -5;
 /// The timeout in requests, in milliseconds.
 pub const TIMEOUT_MS: i32 = 30_000;
 

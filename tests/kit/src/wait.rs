@@ -12,14 +12,23 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 /// Polls `check` until it returns a value. The interval grows, so that long waits cost little.
 ///
 /// Errors: `check` fails, or returns no value within two minutes. The error names `what`.
-pub fn until<T>(what: &str, mut check: impl FnMut() -> Tested<Option<T>>) -> Tested<T> {
+pub fn until<T>(what: &str, check: impl FnMut() -> Tested<Option<T>>) -> Tested<T> {
+    within(DEADLINE, what, check)
+}
+
+/// Like [`until`], for a condition that may have to wait for a longer timeout of the product.
+pub fn within<T>(
+    deadline: Duration,
+    what: &str,
+    mut check: impl FnMut() -> Tested<Option<T>>,
+) -> Tested<T> {
     let begun = Instant::now();
     loop {
         if let Some(value) = check()? {
             return Ok(value);
         }
-        if begun.elapsed() >= DEADLINE {
-            return Err(Failed::from(format!("timed out after {DEADLINE:?}: {what}")));
+        if begun.elapsed() >= deadline {
+            return Err(Failed::from(format!("timed out after {deadline:?}: {what}")));
         }
         std::thread::sleep((begun.elapsed() / 8).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX));
     }

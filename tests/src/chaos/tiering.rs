@@ -1,6 +1,8 @@
 //! Tiers all topics that can be tiered, including those that pipelines and mirrors create. Records stay on
 //! the disks for a few seconds, so audits, rebuilds and clients that are behind read from the store.
 
+use std::time::Duration;
+
 use kafka_protocol::messages::IncrementalAlterConfigsRequest;
 use kafka_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
@@ -10,15 +12,18 @@ use vltava_metadata::image::TopicKind;
 
 use super::operator::{all_topics, retry};
 use super::site::{OFFSETS_SKIPPED, Site, TOPIC_RESOURCE};
-use crate::harness::requests::{EARLIEST_LOCAL, LATEST};
-use crate::harness::{RawClient, Tested, eventually};
+use crate::harness::requests::{EARLIEST_LOCAL, LATEST, LATEST_TIERED};
+use crate::harness::{RawClient, Tested, eventually, within};
 
 const SETTINGS: [(&str, &str); 3] = [
     ("local.retention.ms", "2000"),
     ("remote.storage.enable", "true"),
-    // This is also the time between two small uploads of a partition.
-    ("segment.ms", "5000"),
+    // This is also the time between two small uploads of a partition. Each audit reads all objects, and each
+    // restore copies them, so a shorter time would saturate the processors late in a round.
+    ("segment.ms", "10000"),
 ];
+/// A backup whose coordinator has failed keeps the local segments for up to four minutes.
+const DELETION_DEADLINE: Duration = Duration::from_mins(5);
 
 /// The topic, the index and the first local offset of each tiered partition that has local records.
 pub(super) struct LocalStarts(Vec<(String, i32, i64)>);
@@ -43,8 +48,11 @@ impl LocalStarts {
     /// Waits until each partition has uploaded more records, and its leader has deleted them locally.
     pub(super) fn await_advanced(self, site: &Site) -> Tested {
         self.0.into_iter().try_for_each(|(topic, partition, start)| {
-            eventually(&format!("offset {start} of {topic} [{partition}] is only remote"), || {
-                Ok(site.offset(&topic, partition, EARLIEST_LOCAL)? > start)
+            let offset = |timestamp| site.offset(&topic, partition, timestamp);
+            let what = format!("offset {start} of {topic} [{partition}]");
+            eventually(&format!("{what} is uploaded"), || Ok(offset(LATEST_TIERED)? >= start))?;
+            within(DELETION_DEADLINE, &format!("{what} is only remote"), || {
+                Ok((offset(EARLIEST_LOCAL)? > start).then_some(()))
             })
         })
     }

@@ -38,6 +38,7 @@ pub use suite::{Fixture, Shared, Suite, Test, TestResult};
 pub use vltava_kit::{
     Broker, BrokerOptions, Cluster, Failed, Network, PeerProxy, RawBatch, RawClient, RawRecord,
     Tested, batch, broker, eventually, network, paths, process, raw, report, requests, s3, until,
+    within,
 };
 pub use volume::Volume;
 pub use worker::{Clients, Worker};

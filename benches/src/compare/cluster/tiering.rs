@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use vltava_benches::fixtures::Batch;
-use vltava_kit::requests::{EARLIEST_LOCAL, LATEST};
+use vltava_kit::requests::{EARLIEST_LOCAL, LATEST, LATEST_TIERED};
 use vltava_kit::s3::{Fault, Proxy, Server};
 use vltava_kit::{Broker, Cluster, Tested, eventually, requests};
 
@@ -27,8 +27,6 @@ const OBJECT_MIB: u32 = 16;
 const LOCAL_MIB: u32 = 250;
 const SLOW_STORE: Fault =
     Fault::Slow { latency: Duration::from_millis(50), bytes_per_second: 60_000_000 };
-/// The timestamp with which ListOffsets returns the last uploaded offset.
-const LATEST_TIERED: i64 = -5;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 const READ_TIMEOUT: Duration = Duration::from_mins(10);
 
