@@ -108,7 +108,9 @@ fn meaning(code: ErrorCode) -> Option<&'static str> {
         Code::ConcurrentTransactions => "the previous transaction has not ended yet",
         Code::InvalidTxnState => "the state of the transaction does not allow this",
         Code::TransactionalIdNotFound => "the transactional id does not exist",
-        Code::KafkaStorageError => "the broker's disk is full or has failed, or the log is damaged",
+        Code::KafkaStorageError => {
+            "the broker's disk is full or has failed, the log is damaged, or a download has failed"
+        }
         Code::ReassignmentInProgress => "the partition is being moved",
         Code::NonEmptyGroup => "the group has members",
         Code::GroupIdNotFound => "the group does not exist",
