@@ -7,7 +7,7 @@
 //! | −3 | 7 | the record with the greatest timestamp |
 //! | −4 | 8 | the first one on this replica's disk (KIP-405) |
 //! | −5 | 9 | the last one in the store, or −1 (KIP-1005) |
-//! | −6 | 11 | the first one that is not uploaded, or −1 if the topic is not tiered (KIP-1023) |
+//! | −6 | 11 | the first readable one of a tiered topic that is not uploaded, or −1 (KIP-1023) |
 //!
 //! Any other negative timestamp, or one that the version does not support, is `UNSUPPORTED_VERSION`. A
 //! partition that is requested twice is `INVALID_REQUEST`.
@@ -350,7 +350,11 @@ impl Search {
             Wanted::EarliestLocal => Some(view.local_start()),
             Wanted::LatestTiered => view.remote.end().map(Offset::previous),
             Wanted::EarliestPendingUpload => {
-                self.partition.config().remote_storage_enable.then(|| view.upload_start())
+                let is_tiered = self.partition.config().remote_storage_enable;
+                if is_tiered && view.upload_start() >= self.limit {
+                    return self.visible(Ok(None));
+                }
+                is_tiered.then(|| view.upload_start())
             }
         };
         let Some(offset) = offset else { return Ok(NO_OFFSET) };

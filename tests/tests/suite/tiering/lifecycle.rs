@@ -71,6 +71,7 @@ fn offsets_and_epochs_cover_both_tiers() -> Tested {
         epochs.push(topic.offset_and_epoch(LATEST)?.1);
         if offsets.end == BOUNDARY {
             topic.offload()?;
+            assert_eq!(topic.offset(EARLIEST_PENDING_UPLOAD)?, -1);
         }
         site.cluster.node(1).restart()?;
     }
