@@ -91,11 +91,13 @@ fn failing_downloads(nodes: &[NodeStats]) -> Option<Finding> {
 }
 
 fn failing_deletion(deletion: &DeletionStats) -> Option<Finding> {
-    let cause =
-        format!("Expired records stay in the store: {}.", printable(deletion.error.as_ref()?));
-    let advice = "Check the permissions to list and delete objects, and any object lock. For details, see the log \
-                  of the metadata leader:";
-    let title = "Remote records cannot be deleted";
+    let cause = format!(
+        "A check of the store or a deletion has failed: {}. Records that expire stay in the store.",
+        printable(deletion.error.as_ref()?)
+    );
+    let advice = "Check store.url, the credentials, the permissions to write, list and delete objects, and any \
+                  object lock. For details, see the log of the metadata leader:";
+    let title = "The object store is unavailable, or cannot be cleaned up";
     let found = finding(Rule::RemoteDeletionFailing, title, cause, log_step(advice));
     Some(remark_unless(deletion.is_lasting, found))
 }
