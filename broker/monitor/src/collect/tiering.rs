@@ -91,7 +91,9 @@ pub(super) fn stats(node: &Node) -> Since<6, TieringStats> {
         if partition.leadership().is_leader {
             let stall = stall(node, partition);
             stats.remote_bytes += view.remote.bytes();
-            stats.waiting_bytes += backlog_bytes(&view);
+            if partition.config().uploads_records() {
+                stats.waiting_bytes += backlog_bytes(&view);
+            }
             stats.stalled_partitions += u64::from(stall.is_some());
             stats.stall = stats.stall.take().max(stall);
         }

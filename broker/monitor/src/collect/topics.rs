@@ -151,11 +151,13 @@ fn partitions(
             let view = partition.view();
             let pieces: Vec<_> = view.pieces_of_both_tiers(view.log_start_offset).collect();
             let time = |ms: i64| Some(ms).filter(|ms| *ms >= 0);
-            // The last segment is still open. It is only deleted when all of its records are too old.
+            // The last local segment is still open. It is only deleted when all of its records are too old.
             let now_ms = node.clock.now().0;
             let is_old = |newest_ms: i64| newest_ms.saturating_add(retention_ms) <= now_ms;
-            let is_last_old = pieces.last().is_some_and(|last| is_old(last.max_timestamp.0));
-            let listed = pieces.len().saturating_sub(usize::from(!is_last_old));
+            let is_last_listed = pieces.last().is_some_and(|last| {
+                last.end_offset <= view.upload_start() || is_old(last.max_timestamp.0)
+            });
+            let listed = pieces.len().saturating_sub(usize::from(!is_last_listed));
             let closed = pieces.iter().take(listed).take(DELETIONS_MAX);
             let mut left: u64 = pieces.iter().map(|piece| piece.bytes).sum();
             let expiring = closed.filter_map(|it| {
