@@ -103,6 +103,9 @@ impl Access {
             is_local: segment.end_offset > view.local_start(),
         };
         Ok(match call.step {
+            LossStep::Plan(Some(offset)) if view.remote.find(offset).is_none() => {
+                Err(format!("no object has the offset {offset}"))
+            }
             LossStep::Plan(suspect) => match tiering::unreadable(node, &partition, suspect).await {
                 Ok(found) => Ok(found.into_iter().take(LOST_OBJECTS_MAX).map(describe).collect()),
                 Err(error) => Err(error.to_string()),

@@ -104,6 +104,10 @@ fn corrupt_object_stops_readers_until_its_loss_is_accepted() -> Tested {
     content[1000] ^= 1;
     std::fs::write(&path, content)?;
     let reader = expect_stop(&site, topic, lost.start)?;
+    eventually("the topic reports the object", || {
+        Ok(site.cli.run("topic explain orders")?.contains("missing or corrupt"))
+    })?;
+    site.cli.fail("store accept-loss orders 0 --offset 999999", "no object has the offset")?;
     let plan = site.cli.run("store accept-loss orders 0")?;
     assert!(plan.contains(&format!("offsets {} to {}", lost.start, lost.end - 1)), "{plan}");
     topic.expect_storage_error(lost.start)?;

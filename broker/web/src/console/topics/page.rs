@@ -120,6 +120,11 @@ pub(super) async fn topic(
         let unknown = plural(row.partitions - inspected, "partition");
         cleanup.insert(0, format!("Not included: {unknown}."));
     }
+    let mut unreadable =
+        cluster.nodes.iter().filter_map(|it| it.tiering.get()?.unreadable.as_ref());
+    if unreadable.any(|(position, _)| position.topic == name) {
+        cleanup.push("An object is missing or corrupt. To see which: vltava doctor".to_owned());
+    }
     let mut groups = cluster.groups();
     groups.retain_mut(|group| {
         let reader = report.readers.iter().find(|reader| reader.group == group.stats.name);
