@@ -122,6 +122,7 @@ function partitionsTab({ row: topic, partitions, was_tiered: wasTiered }) {
   const leader = (row) => (row.leader == null ? badge("None", "critical") : link("node", row.leader));
   const newest = ({ log }) => (log && log.newest_ms == null ? soft("–") : ago(log?.newest_ms));
   const fixed = { numeric: true, wide: true, sort: false };
+  const sizeLabel = wasTiered ? "Local size" : "Size";
   const tierColumns = [
     { key: "remote", label: "Remote size", ...fixed, cell: ({ log }) => bytes(log?.remote?.bytes) },
     { key: "local", label: "First local offset", ...fixed, cell: ({ log }) => count(log?.remote?.local_start_offset) },
@@ -140,7 +141,7 @@ function partitionsTab({ row: topic, partitions, was_tiered: wasTiered }) {
     { key: "end", label: "Next offset", ...fixed, cell: figure("high_watermark", count) },
     { key: "records", label: "Records", numeric: true, cell: figure("records", count) },
     { key: "share", label: "% of records", ...fixed, cell: share },
-    { key: "bytes", label: "Size", numeric: true, wide: true, cell: figure("bytes", bytes) },
+    { key: "bytes", label: sizeLabel, numeric: true, wide: true, cell: figure("bytes", bytes) },
     ...(wasTiered ? tierColumns : []),
     { key: "newest", label: "Newest record", ...fixed, cell: newest },
   ];
