@@ -13,7 +13,7 @@ const NAMED_MAX = 8;
 const UNREAD = {
   no_leader: "no leader",
   unanswered: "no response from the leader",
-  unreadable: "the log is damaged or unreadable",
+  unreadable: "the log or the object store is damaged or unreadable",
   out_of_time: "out of time",
   downloading: "being downloaded from the object store, so reload the page",
 };
