@@ -37,6 +37,13 @@ fn only_a_single_replica_gets_the_advice_to_truncate_it() {
 }
 
 #[test]
+fn advice_for_damaged_records_tries_the_store_before_it_skips_them() {
+    let problems = vec![HealthProblem { kind: ProblemKind::DamagedRecords, line: "t-0".into() }];
+    let found = format!("{:?}", of_node(NodeStats { problems, ..NodeStats::default() }));
+    assert!(found.find("local.retention.ms").unwrap() < found.find("move its readers").unwrap());
+}
+
+#[test]
 fn failing_work_is_a_warning_with_its_own_title() {
     for (line, title) in [
         ("this node cannot compact partition t-0", "W Background work on node 2 keeps failing"),

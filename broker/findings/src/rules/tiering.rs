@@ -69,7 +69,8 @@ fn unreadable(nodes: &[NodeStats], commands: &Commands) -> Option<Finding> {
         printable(error)
     );
     let advice = "Find out what changes the store, such as a lifecycle rule. Put the object back from an earlier \
-                  version or a replica of the bucket. This command only lists the affected offsets:";
+                  version or a replica of the bucket. Until then, raise local.retention.*, because the disks \
+                  may have the last copy of newer records. This command only lists the affected offsets:";
     let command = commands.about(&format!("store accept-loss --offset {offset}"), topic);
     let step = Step::new(advice, format!("{command} {partition}"));
     let title = "Records in the object store are missing or corrupt";
