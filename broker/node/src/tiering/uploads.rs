@@ -3,7 +3,8 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use vltava_remote::lineage::marked;
@@ -18,8 +19,8 @@ use crate::tasks::{self, Task};
 /// The pause between two scans is at least this. It grows with the replicas, which limits the CPU time.
 const INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL_PER_REPLICA: Duration = Duration::from_millis(1);
-/// The longest time between two failed requests for the object `cluster`.
-const PROBE_GAP_MAX: Duration = Duration::from_mins(2);
+/// The longest pause after a successful request for the object `cluster`.
+const PROBE_PAUSE_MAX: Duration = Duration::from_mins(1);
 
 /// The uploads of the partitions that this node leads.
 #[derive(Debug, Default)]
@@ -27,6 +28,8 @@ pub struct Uploads {
     uploaders: Mutex<HashMap<PartitionKey, Arc<Uploader>>>,
     /// The error of the store in this node's last upload. It also explains why the others are queued.
     outage: Mutex<Option<Cause>>,
+    /// Whether the last probe has found the cluster in the store.
+    has_store: AtomicBool,
 }
 
 impl Uploads {
@@ -50,11 +53,11 @@ struct Scan {
 /// It never returns.
 pub(super) async fn run(node: &Arc<Node>) {
     let (mut running, mut dropping) = (HashMap::<PartitionKey, Task>::new(), None::<Task>);
-    let probe = Task(tasks::spawn(find_store(node.clone())));
+    let _probe = Task(tasks::spawn(probe_store(node.clone())));
     loop {
         until_active(node).await;
-        let (owned, has_store) = (node.clone(), probe.0.is_finished());
-        let scanned = tasks::spawn_blocking(move || scan(&owned, has_store)).await;
+        let owned = node.clone();
+        let scanned = tasks::spawn_blocking(move || scan(&owned)).await;
         let Scan { replicas, due, disabled } = scanned.unwrap_or_else(|failure| {
             tracing::error!(%failure, "cannot check the tiered partitions");
             node.partitions.log_dir().note_failure("check the tiered partitions", INTERVAL);
@@ -72,24 +75,39 @@ pub(super) async fn run(node: &Arc<Node>) {
     }
 }
 
-/// Returns once this node has reached the cluster's store.
-async fn find_store(node: Arc<Node>) {
-    while let Err(error) = marked(node.tiering.own.clone()).await {
-        tracing::debug!(%error, "cannot use the store yet");
-        node.partitions.log_dir().note_failure("find this cluster in store.url", PROBE_GAP_MAX);
+/// Checks that this node can reach the cluster's store, even if it leads nothing. It never returns.
+async fn probe_store(node: Arc<Node>) {
+    let pause = Duration::from_millis(node.config.log_retention_check_interval_ms.unsigned_abs());
+    loop {
+        until_active(&node).await;
+        let begun = Instant::now();
+        let found = marked(node.tiering.own.clone()).await;
+        let had_store = node.tiering.uploads.has_store.swap(found.is_ok(), Ordering::Relaxed);
+        let Err(error) = found else {
+            tokio::time::sleep(pause.clamp(INTERVAL, PROBE_PAUSE_MAX)).await;
+            continue;
+        };
+        if had_store {
+            tracing::warn!(%error, "cannot use the store; local retention is paused");
+        } else {
+            tracing::debug!(%error, "cannot use the store yet");
+        }
+        // A failure can take until the request's deadline. A fixed long interval would join separate outages.
+        let interval = INTERVAL + 2 * begun.elapsed();
+        node.partitions.log_dir().note_failure("find this cluster in store.url", interval);
         tokio::time::sleep(INTERVAL).await;
     }
 }
 
 /// Applies local retention, and finds the work of the leaders. Blocks on the disk.
-fn scan(node: &Arc<Node>, has_store: bool) -> Scan {
+fn scan(node: &Arc<Node>) -> Scan {
     let (is_tight, now) = (node.partitions.log_dir().disk.is_tight(), node.clock.now());
     let uploaders = &node.tiering.uploads.uploaders;
     let (mut kept, mut found) = (HashMap::new(), Scan::default());
     for partition in tiered_replicas(node) {
         found.replicas += 1;
-        // A node with a wrong `store.url` could not read the records back, so it keeps them while it can.
-        if has_store || is_tight {
+        // Without the store, the disks may have the last copy of the records, so they stay while they can.
+        if node.tiering.uploads.has_store.load(Ordering::Relaxed) || is_tight {
             partition.apply_local_retention(now);
         }
         if !partition.leadership().confirmed {

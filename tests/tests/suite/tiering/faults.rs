@@ -19,6 +19,7 @@ pub(super) fn add(suite: &mut Suite) {
     let (server, needs) = (Shared::new(2, Server::start), Need::s3());
     suite.add_with(&server, records_wait_on_the_disk_during_an_outage).needs(needs).takes(20, 15);
     suite.add_with(&server, statistics_and_scrubbing_download_nothing).needs(needs).takes(7, 25);
+    suite.add(local_retention_pauses_while_the_store_is_lost).takes(8, 15);
     suite.add(missing_object_stops_readers_until_it_returns).takes(12, 15);
     suite.add(corrupt_object_stops_readers_until_its_loss_is_accepted).takes(8, 15);
     suite.add(advice_for_a_lost_remote_index_keeps_the_objects).takes(12, 15);
@@ -82,6 +83,30 @@ fn statistics_and_scrubbing_download_nothing(server: &Server) -> Tested {
     topic.expect_records(0..END)?;
     assert!(proxy.segment_requests().contains_key("GET"));
     Ok(())
+}
+
+fn local_retention_pauses_while_the_store_is_lost() -> Tested {
+    const LATEST_TIERED: i64 = -5;
+    let site = Site::start(1, &[("log.retention.check.interval.ms", "100")])?;
+    let topic = Topic::create(&site.cli, "orders", 1)?;
+    topic.write(0, 0..BOUNDARY)?;
+    topic.alter("remote.storage.enable=true")?;
+    eventually("records are uploaded", || Ok(topic.offset(LATEST_TIERED)? > BOUNDARY / 2))?;
+    // Local retention in another topic shows that the node has found the store.
+    Topic::filled(&site.cli, "other")?;
+    let aside = site.store.path().with_extension("aside");
+    std::fs::rename(site.store.path(), &aside)?;
+    let has_logged = |text: &str| -> Tested<bool> { Ok(site.broker().stderr()?.contains(text)) };
+    eventually("the node misses the store", || has_logged("local retention is paused"))?;
+    topic.start_uploads()?;
+    // The scan that starts an upload of a newer topic has also applied the local retention of this one.
+    let newer = Topic::create(&site.cli, "newer", 1)?;
+    newer.write(0, 0..3)?;
+    newer.start_uploads()?;
+    eventually("an upload fails", || has_logged("stay on the disk partition=newer-0"))?;
+    assert_eq!(topic.offset(EARLIEST_LOCAL)?, 0);
+    std::fs::rename(&aside, site.store.path())?;
+    eventually("local retention continues", || Ok(topic.offset(EARLIEST_LOCAL)? == BOUNDARY))
 }
 
 fn missing_object_stops_readers_until_it_returns() -> Tested {
