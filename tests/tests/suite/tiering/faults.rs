@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicI32;
 
 use vltava_protocol::ErrorCode;
 use vltava_tests::harness::reader::{Reader, reader_config};
-use vltava_tests::harness::requests::{self, LIST_OFFSETS_VERSION};
+use vltava_tests::harness::requests::{self, LATEST_TIERED, LIST_OFFSETS_VERSION};
 use vltava_tests::harness::s3::{Fault, Proxy, Server};
 use vltava_tests::harness::{Cluster, Need, Shared, Suite, Tested, batch, eventually, http};
 
@@ -86,7 +86,6 @@ fn statistics_and_scrubbing_download_nothing(server: &Server) -> Tested {
 }
 
 fn local_retention_pauses_while_the_store_is_lost() -> Tested {
-    const LATEST_TIERED: i64 = -5;
     let site = Site::start(1, &[("log.retention.check.interval.ms", "100")])?;
     let topic = Topic::create(&site.cli, "orders", 1)?;
     topic.write(0, 0..BOUNDARY)?;

@@ -2,9 +2,10 @@
 
 use serde_json::Value;
 use vltava_kit::share::{ACCEPT, Consumer};
+use vltava_protocol::record::batch::split_batches;
 use vltava_tests::harness::reader::read_topic;
 use vltava_tests::harness::sql::Sql;
-use vltava_tests::harness::{Shared, Suite, Tested, eventually, process, until};
+use vltava_tests::harness::{Shared, Suite, Tested, eventually, process, requests, until};
 
 use super::topic::{BOUNDARY, END, OBJECT_BYTES, Topic, check_records, value};
 use super::{Site, get};
@@ -21,6 +22,7 @@ pub(super) fn add(suite: &mut Suite, site: &Shared<Site>) {
             .needs(library.needs)
             .takes(7, 25);
     }
+    suite.add_with(site, fetch_passes_an_aborted_transaction_in_one_response).takes(4, 15);
     suite.add_with(site, share_group_gets_each_record_once).takes(5, 15);
     suite.add_with(site, http_reads_both_tiers).takes(4, 15);
     suite.add_with(site, console_pages_through_both_tiers).takes(8, 15);
@@ -46,6 +48,16 @@ fn client_reads_both_tiers(site: &Site, library: Library) -> Tested {
     let reads = members.inspect(|all| all[0].reads.clone());
     assert_eq!(reads.iter().map(|it| it.offset).collect::<Vec<_>>(), expected);
     assert!(reads.iter().all(|it| it.content.contains(&value(it.offset))), "{reads:?}");
+    Ok(())
+}
+
+fn fetch_passes_an_aborted_transaction_in_one_response(site: &Site) -> Tested {
+    let (topic, _) = Topic::with_transactions(&site.cli, "aborted")?;
+    let records = until("the downloads end", || {
+        let fetched = requests::fetch(&mut topic.leader()?, topic.name, 70)?;
+        Ok(fetched.records.filter(|records| !records.is_empty()))
+    })?;
+    assert!(split_batches(&records).flatten().any(|(header, _)| header.record_count > 0));
     Ok(())
 }
 

@@ -268,7 +268,14 @@ pub(super) fn read(
     }
     let (most, at_least_one) = budget.grant(fetch.max_bytes);
     let (from, limit) = (fetch.fetch_offset, isolation.limit(&view));
+    let is_in_empty_object = read.tier == Tier::Remote
+        && view.remote.find(from).is_some_and(|segment| segment.max_timestamp.0 < 0);
     let slices = match reader.empty_batches {
+        // A large aborted transaction leaves many such objects. librdkafka reports an error after ten
+        // responses with only empty batches, so this waits for the download of the next records.
+        EmptyBatches::Passes if is_in_empty_object => view
+            .after_empty_batches(from..limit)
+            .and_then(|_| view.read(from, limit, most, at_least_one)),
         EmptyBatches::Passes => view.read(from, limit, most, at_least_one),
         EmptyBatches::Repeats => view.end_of_skipped(from..limit).and_then(|next| {
             read.is_only_skipped = next.is_some_and(|next| next >= limit);
