@@ -282,7 +282,7 @@ impl Model {
 
     /// The epoch and the end offset of the committed entry at `index`, if a replica has shown it.
     pub fn end_of(&self, index: LogIndex) -> Option<(LeaderEpoch, Offset)> {
-        let entry = self.entries.get((index.0 - FIRST) as usize)?;
+        let entry = self.entries.get(index.0.checked_sub(FIRST)? as usize)?;
         (!entry.bytes.is_empty()).then_some((entry.epoch, entry.end_offset))
     }
 

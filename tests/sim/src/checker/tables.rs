@@ -19,7 +19,7 @@ pub struct Record {
     pub key: Bytes,
     /// `None` deletes the key.
     pub value: Option<Bytes>,
-    timestamp: i64,
+    pub timestamp: i64,
 }
 
 impl Record {

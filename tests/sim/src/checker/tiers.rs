@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
-use vltava_protocol::ids::Offset;
+use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_protocol::record::batch::BatchHeader;
 use vltava_protocol::record::control::{InternalBatch, InternalKind};
 use vltava_protocol::record::{EndTxnMarker, TransactionResult};
@@ -21,6 +21,12 @@ impl Model {
             Ok((InternalKind::Uploaded, body)) => RemoteSegment::decode(&body),
             _ => None,
         })
+    }
+
+    /// The leader epoch of a committed offset.
+    pub(crate) fn epoch_of(&self, offset: Offset) -> Option<LeaderEpoch> {
+        let at = self.entries.partition_point(|entry| entry.end_offset <= offset);
+        self.entries.get(at).map(|entry| entry.epoch)
     }
 
     /// The records in `offsets`, without those of open and aborted transactions.

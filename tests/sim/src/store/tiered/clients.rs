@@ -107,6 +107,12 @@ fn check_records(
             if !(header.base_offset..header.end_offset()).contains(&next) || !verify_crc(&batch) {
                 violated!("it gets no intact batch for offset {next}, but {header:?}");
             }
+            for offset in [next, header.end_offset().previous()] {
+                let epochs = [Some(header.leader_epoch), view.epoch_of(offset)];
+                if epochs != [model.epoch_of(offset); 2] {
+                    violated!("the batch or the log has a wrong epoch for {offset}: {epochs:?}");
+                }
+            }
             next = header.end_offset();
             while let Some(transaction) = aborted.next_if(|it| it.first_offset < next) {
                 aborting.insert(transaction.producer);
@@ -130,7 +136,18 @@ fn check_records(
             "it gets the records {found:?} in {from}..{next}, but {expected:?} are committed"
         );
     }
+    found.last().map_or(Ok(()), |record| check_search(view, record))?;
     Ok(next)
+}
+
+/// Checks that a search for the time of a record finds it or an earlier one, unless it needs a download.
+fn check_search(view: &ReadView, record: &Record) -> Result<(), Violation> {
+    let (offsets, time) = (view.log_start_offset..=record.offset, Timestamp(record.timestamp));
+    match view.offset_for_timestamp(time) {
+        Ok(Some((offset, found, _))) if offsets.contains(&offset) && found >= time => Ok(()),
+        Err(ReadError::Remote { offset }) if offsets.contains(&offset) => Ok(()),
+        other => violated!("a search for the time of offset {} finds {other:?}", record.offset),
+    }
 }
 
 /// Begins or continues a transaction. Each one has a new producer epoch, which also serves as its start time.

@@ -8,6 +8,7 @@ use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_remote::store::CLUSTER;
 use vltava_remote::upload::Leader;
 use vltava_remote::{names, upkeep};
+use vltava_storage::read_view::ReadView;
 use vltava_storage::recovery::repair::{LogFiles, Offered};
 
 use super::{DELAYS, clients, scratch};
@@ -24,7 +25,7 @@ use crate::store::restore::load_cluster;
 use crate::store::selection::{Selected, select};
 use crate::store::site::Site;
 use crate::store::tiers::{self, Local, buckets, lineage};
-use crate::world::TICK;
+use crate::world::{TICK, World};
 
 pub(super) async fn run(original: &Arc<Site>) -> Result<(), Violation> {
     let (mut site, group) = (original.clone(), original.world(|world| scratch(world)));
@@ -52,6 +53,13 @@ async fn leader_of(site: &Arc<Site>, group: GroupId) -> Result<Local, Violation>
 fn healthy_leader(site: &Arc<Site>, group: GroupId) -> Result<Local, String> {
     site.world(|world| world.unwell(group)).map_or(Ok(()), Err)?;
     Local::leader(site, group).ok_or_else(|| format!("group {group} has no leader"))
+}
+
+/// The replicas of a group, without removed ones that their nodes have not dropped yet.
+fn members(site: &Arc<Site>, world: &World, group: GroupId) -> Vec<Local> {
+    let mut replicas = Local::all(site, world, group);
+    replicas.retain(|it| world.cluster.groups[group].target.contains(&it.id));
+    replicas
 }
 
 /// Like [`leader_of`], but also ends all transactions, and waits for the uploads that are due.
@@ -99,12 +107,23 @@ async fn check_replicas(site: &Arc<Site>, group: GroupId) -> Result<(), Violatio
     Ok(())
 }
 
+/// The leader's view, if all replicas have the same remote index.
+fn common_view(site: &Arc<Site>, group: GroupId) -> Result<ReadView, String> {
+    let view = healthy_leader(site, group)?.view();
+    for replica in site.world(|world| members(site, world, group)) {
+        let index = replica.view().remote;
+        if index != view.remote {
+            return Err(format!("replica {} has {index:?}, not {:?}", replica.id, view.remote));
+        }
+    }
+    Ok(view)
+}
+
 /// Reads the whole log from each replica, side by side.
 async fn read_replicas(site: &Arc<Site>, group: GroupId) -> Result<(), Violation> {
-    let start = leader_of(site, group).await?.view().log_start_offset;
+    let start = site.executor.until(|| common_view(site, group)).await?.log_start_offset;
     let (mut consumers, end) = site.world(|world| {
-        let replicas = Local::all(site, world, group).into_iter();
-        let members = replicas.filter(|it| world.cluster.groups[group].target.contains(&it.id));
+        let members = members(site, world, group).into_iter();
         (members.map(|it| (it, start)).collect::<Vec<_>>(), world.models[group].end_offset())
     });
     let finished = site.executor.until(|| {
@@ -167,7 +186,7 @@ async fn repair_leader(site: &Arc<Site>, group: GroupId) -> Result<(), Violation
         let world = state.workload.world();
         let last_byte = slice.position() + slice.len() as u64 - 1;
         assert!(world.machines[leader.process.node].disk.corrupt(slice.path(), last_byte));
-        Local::all(site, world, group)
+        members(site, world, group)
     });
     site.bucket.with(|it| it.down_until = 0);
     let report = || site.with(|it| it.damaged[&leader.id]).then_some(());
@@ -177,10 +196,9 @@ async fn repair_leader(site: &Arc<Site>, group: GroupId) -> Result<(), Violation
         (LogFiles::of(&follower.view()), LogFiles::of(&leader.view()).search());
     while !search.is_complete() {
         let Some(mut gap) = search.step()? else { continue };
-        while let Some(copy) = copies.batch(gap.wanted())? {
-            if !matches!(gap.offer(copy)?, Offered::Incomplete) {
-                break;
-            }
+        let offered = copies.batch(gap.wanted())?.map(|copy| gap.offer(copy)).transpose()?;
+        if offered != Some(Offered::Restored(1)) {
+            violated!("the repair from replica {} ends with {offered:?}", follower.id);
         }
         site.executor.hit("batch repaired before its upload");
     }
