@@ -64,6 +64,7 @@ use vltava_node::restores::{self, ReportRestore};
 use vltava_node::stream_port::offsets;
 use vltava_node::stream_port::partition_access::append_for;
 use vltava_node::stream_port::remote::open_for;
+use vltava_node::tiering::{IsDiskLow, is_disk_low};
 use vltava_node::{Node, statements, tasks};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::format::from_json;
@@ -281,6 +282,7 @@ static HANDLERS: &[Handler] = &[
     .up_to(BACKUP_BYTES_MAX),
     handler!(|cx, it: BackupCall| cx.access()?.call_backup_here(it)?),
     handler!(|cx, it: LossCall| cx.access()?.call_loss_here(it).await?),
+    handler!(|cx, _: IsDiskLow| is_disk_low(cx.node()?).await),
 ];
 
 /// Reports whether a pipeline runs on this node.

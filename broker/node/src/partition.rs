@@ -100,6 +100,8 @@ pub struct Partition {
     /// Ticks since there was a leader.
     leaderless_ticks: AtomicU32,
     is_retired: AtomicBool,
+    /// Records are rejected, because they could fill the disk of a replica before they are uploaded.
+    awaits_uploads: AtomicBool,
     /// Set while this node leads and there are other replicas.
     in_sync: Mutex<Option<Box<InSync>>>,
     /// When this node was last elected.
@@ -149,6 +151,7 @@ impl Partition {
             rests: AtomicU32::new(0),
             leaderless_ticks: AtomicU32::new(0),
             is_retired: AtomicBool::new(false),
+            awaits_uploads: AtomicBool::new(false),
             in_sync: Mutex::default(),
             leads_since: Mutex::new(Instant::now()),
             succession: Mutex::default(),

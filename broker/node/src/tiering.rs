@@ -12,6 +12,7 @@ use vltava_remote::pack::PartitionKey;
 pub use vltava_remote::upload::Cause;
 use vltava_storage::remote_index::RemoteSegment;
 
+pub use self::backpressure::{IsDiskLow, is_disk_low};
 pub use self::cache::spawn_cache;
 pub use self::checks::accept_loss;
 pub(crate) use self::leader::Led;
@@ -25,6 +26,7 @@ use crate::log_dir::LogDir;
 use crate::store::Stores;
 use crate::tasks::{self, Task};
 
+mod backpressure;
 mod cache;
 mod checks;
 mod leader;
@@ -92,7 +94,7 @@ pub fn spawn(node: &Arc<Node>) -> Task {
     let node = Arc::clone(node);
     Task(tasks::spawn(async move {
         until_active(&node).await;
-        tokio::join!(uploads::run(&node), checks::run(&node));
+        tokio::join!(uploads::run(&node), checks::run(&node), backpressure::run(&node));
     }))
 }
 

@@ -51,8 +51,8 @@ fn stalled(nodes: &[NodeStats], commands: &Commands) -> Option<Finding> {
     );
     let partitions: u64 = by_node(nodes).map(|(_, it)| it.stalled_partitions).sum();
     let title = format!("The uploads of {} are stalled", plural(partitions, "partition"));
-    let advice =
-        "Fix the cause, or enlarge the disks. Uploads resume by themselves. To see both tiers:";
+    let advice = "Fix the cause, or enlarge the disks. These partitions reject records while the disk of one of \
+                  their replicas is nearly full. Uploads resume by themselves. To see both tiers:";
     let step = Step::new(advice, commands.about("topic explain", &stall.topic));
     let found = finding(Rule::UploadsStalled, &title, cause, step);
     Some(remark_unless(stall.is_failing && is_lasting, found))

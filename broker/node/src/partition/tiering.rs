@@ -1,5 +1,6 @@
 //! The changes that tiered storage makes to a partition.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use vltava_protocol::error_code::ErrorCode;
@@ -17,6 +18,11 @@ impl Partition {
     /// What identifies this partition in the object store.
     pub fn remote_key(&self) -> PartitionKey {
         PartitionKey { topic: self.topic_id(), partition: self.tp().partition }
+    }
+
+    /// Starts or stops rejecting records as if the disk were full.
+    pub(crate) fn set_awaits_uploads(&self, awaits: bool) {
+        self.awaits_uploads.store(awaits, Ordering::Relaxed);
     }
 
     /// Commits the upload of a segment, or its loss, and waits until this replica has applied that.

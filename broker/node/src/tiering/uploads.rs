@@ -39,6 +39,12 @@ impl Uploads {
         let outage = self.outage.lock().clone().filter(|_| wait.cause == Cause::Busy);
         Some(Wait { cause: outage.unwrap_or(wait.cause), since_ms: wait.since_ms })
     }
+
+    /// Whether the last probe, or the last upload of a partition, has failed in the store.
+    pub(super) fn is_store_failing(&self, key: PartitionKey) -> bool {
+        !self.has_store.load(Ordering::Relaxed)
+            || self.wait(key).is_some_and(|wait| matches!(wait.cause, Cause::Store(_)))
+    }
 }
 
 /// The result of one check of the tiered replicas.

@@ -1,5 +1,6 @@
 //! What works without downloads, and what readers get if the store or an object fails.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::AtomicI32;
 
@@ -7,11 +8,14 @@ use vltava_protocol::ErrorCode;
 use vltava_tests::harness::reader::{Reader, reader_config};
 use vltava_tests::harness::requests::{self, LATEST_TIERED, LIST_OFFSETS_VERSION};
 use vltava_tests::harness::s3::{Fault, Proxy, Server};
-use vltava_tests::harness::{Cluster, Need, Shared, Suite, Tested, batch, eventually, http};
+use vltava_tests::harness::volume::Volume;
+use vltava_tests::harness::{
+    Cluster, Need, RawBatch, Shared, Suite, Tested, batch, eventually, http,
+};
 
 use super::topic::{BOUNDARY, EARLIEST, EARLIEST_LOCAL, END, START_MS, Topic, check_records};
 use super::{Site, configure, get};
-use crate::suite::backup::{Cli, UNREACHABLE, start_with};
+use crate::suite::backup::{Cli, UNREACHABLE, directory, start_with};
 
 const UNREADABLE: &str = "RemoteObjectUnreadable";
 
@@ -20,6 +24,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add_with(&server, records_wait_on_the_disk_during_an_outage).needs(needs).takes(20, 15);
     suite.add_with(&server, statistics_and_scrubbing_download_nothing).needs(needs).takes(7, 25);
     suite.add(local_retention_pauses_while_the_store_is_lost).takes(8, 15);
+    suite.add(outage_stops_writes_before_a_follower_is_full).needs(&[Need::Mounts]).takes(15, 30);
     suite.add(missing_object_stops_readers_until_it_returns).takes(12, 15);
     suite.add(corrupt_object_stops_readers_until_its_loss_is_accepted).takes(8, 15);
     suite.add(advice_for_a_lost_remote_index_keeps_the_objects).takes(12, 15);
@@ -106,6 +111,37 @@ fn local_retention_pauses_while_the_store_is_lost() -> Tested {
     assert_eq!(topic.offset(EARLIEST_LOCAL)?, 0);
     std::fs::rename(&aside, site.store.path())?;
     eventually("local retention continues", || Ok(topic.offset(EARLIEST_LOCAL)? == BOUNDARY))
+}
+
+fn outage_stops_writes_before_a_follower_is_full() -> Tested {
+    let (volume, (store, url)) = (Volume::tmpfs(128 << 20)?, directory()?);
+    let (data, is_first) = (volume.path().join("data"), Cell::new(true));
+    let (cluster, cli) = start_with(3, &url, |options| {
+        let options = configure(options, &[("log.retention.check.interval.ms", "500")]);
+        if is_first.replace(false) { options.data_dir(&data) } else { options }
+    })?;
+    let topic = Topic::create(&cli, "orders", 3)?;
+    topic.start_uploads()?;
+    let partition = cluster.await_that(|cluster| {
+        let partitions = cluster.partitions(topic.name)?;
+        Ok(partitions.iter().find(|it| it.leader_id.0 > 1).map(|it| it.partition_index))
+    })?;
+    let gets = |code: ErrorCode| -> Tested<bool> {
+        let batch = RawBatch::of(1, START_MS).encode();
+        let request = requests::produce_request(topic.name, partition, -1, batch);
+        let mut leader = requests::leader(&cli.bootstrap, topic.name, partition)?;
+        let response = leader.call(requests::PRODUCE_VERSION, &request)?;
+        Ok(response.responses[0].partition_responses[0].error_code == code.code())
+    };
+    let aside = store.path().with_extension("aside");
+    std::fs::rename(store.path(), &aside)?;
+    eventually("an outage alone stops no writes", || gets(ErrorCode::None))?;
+    let space = rustix::fs::statvfs(&data)?;
+    let filler = vec![1_u8; (space.f_bavail * space.f_frsize - (10 << 20)) as usize];
+    std::fs::write(volume.path().join("filler"), filler)?;
+    eventually("the leader rejects records", || gets(ErrorCode::KafkaStorageError))?;
+    std::fs::rename(&aside, store.path())?;
+    eventually("the writes continue", || gets(ErrorCode::None))
 }
 
 fn missing_object_stops_readers_until_it_returns() -> Tested {
