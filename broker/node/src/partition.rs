@@ -452,6 +452,7 @@ impl Partition {
             has_failed_write: replica.log().is_some_and(PartitionLog::has_failed_write),
             is_refusing: replica.fenced().is_some()
                 || replica.log().is_some_and(PartitionLog::has_failed_write)
+                || self.awaits_uploads.load(Ordering::Relaxed)
                 || self.append_quota.is_exhausted() && !self.is_internal(),
         }
     }
