@@ -104,7 +104,7 @@ async fn restore_needs_the_remote_segments_until_it_has_copied_them() {
     restore().await.unwrap();
     let image = || target.node().follower.image();
     until(|| image().restore.as_ref().is_some_and(|it| it.phase == Phase::Ready)).await;
-    assert_eq!(*image().sources, [url]);
+    assert_eq!(*image().sources, [url.replace("file://", "")]);
     access.finish_restore().await.unwrap();
     until(|| image().sources.is_empty()).await;
     let name = original.strip_prefix(dir.path().join(&source.node().cluster_id)).unwrap();
