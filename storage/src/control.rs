@@ -11,7 +11,7 @@ use vltava_protocol::record::control::{
 use crate::error::AppendError;
 use crate::ids::LogIndex;
 use crate::producers::EndedTransaction;
-use crate::remote_index::RemoteSegment;
+use crate::remote_entry::RemoteSegment;
 
 /// The content of a control batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -22,7 +22,7 @@ use crate::error::ReadError;
 use crate::ids::{FileId, Generation, LogIndex, ReplicaId, SegmentId};
 use crate::index::SegmentIndex;
 use crate::paths::CACHE_DIR;
-use crate::remote_index::RemoteSegment;
+use crate::remote_entry::RemoteSegment;
 use crate::segment::Segment;
 use crate::segment_file::SegmentFile;
 use crate::segment_header::{HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader};

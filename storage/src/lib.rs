@@ -29,6 +29,7 @@ pub mod pieces;
 pub mod producers;
 pub mod read_view;
 pub mod recovery;
+mod remote_entry;
 pub mod remote_index;
 pub mod remote_segment;
 pub mod retention;
