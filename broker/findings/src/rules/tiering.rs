@@ -59,14 +59,20 @@ fn stalled(nodes: &[NodeStats], commands: &Commands) -> Option<Finding> {
 }
 
 fn unreadable(nodes: &[NodeStats], commands: &Commands) -> Option<Finding> {
-    let reports = by_node(nodes).filter_map(|(id, it)| Some((id, it.unreadable.as_ref()?)));
+    let reports = by_node(nodes).filter_map(|(id, it)| Some((id, it.unreadable.first()?)));
     let (node, (position, error)) = reports.min_by_key(|(id, _)| *id)?;
     let RecordPosition { topic, partition, offset } = position;
+    let objects = by_node(nodes).flat_map(|(_, it)| &it.unreadable);
+    let mut topics: Vec<String> = objects.map(|(it, _)| it.topic.clone()).collect();
+    topics.sort_unstable();
+    topics.dedup();
     let cause = format!(
         "Node {node} cannot download partition {partition} of {} at offset {offset}: {}. Readers that need the \
-         object get an error, and keep their positions. Other objects may be affected too.",
+         object get an error, and keep their positions. Other objects may be affected too. So far, such objects \
+         were found in {}.",
         name(topic),
-        printable(error)
+        printable(error),
+        list(&topics)
     );
     let advice = "Find out what changes the store, such as a lifecycle rule. Put the object back from an earlier \
                   version or a replica of the bucket. Until then, raise local.retention.*, because the disks \
@@ -189,9 +195,11 @@ mod tests {
     #[test]
     fn unreadable_object_gets_the_command_that_only_prints_a_plan() {
         let position = RecordPosition { topic: "orders".to_owned(), partition: 3, offset: 70 };
-        let unreadable = Some((position, String::new()));
+        let other = RecordPosition { topic: "refunds".to_owned(), ..RecordPosition::default() };
+        let unreadable = vec![(position, String::new()), (other, String::new())];
         let found = of_node(node(TieringStats { unreadable, ..TieringStats::default() }));
         assert_eq!(found[0].steps[0].command, "vltava store accept-loss --offset 70 orders 3");
+        assert!(found[0].cause.contains("refunds"));
     }
 
     #[test]

@@ -16,8 +16,8 @@ pub struct TieringStats {
     /// The number of those partitions whose uploads are stalled, and the worst stall.
     pub stalled_partitions: u64,
     pub stall: Option<UploadStall>,
-    /// The first offset of an object that is missing or corrupt, and the error.
-    pub unreadable: Option<(RecordPosition, String)>,
+    /// The first offset and the error of a missing or corrupt object, at most one per topic.
+    pub unreadable: Vec<(RecordPosition, String)>,
     /// The milliseconds for which all downloads have failed, and the last error.
     pub download_outage: Option<(i64, String)>,
 }

@@ -24,6 +24,7 @@ const OUTAGE_SHOWN: Duration = Duration::from_mins(5);
 /// This many failed checks of the store's owner take at least two minutes.
 const LASTING_OWNER_FAILURES: u32 = 40;
 const STRANDED_MAX: usize = 100;
+const UNREADABLE_MAX: usize = 100;
 
 /// The remote tier of a partition, as reported by its leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -98,12 +99,15 @@ pub(super) fn stats(node: &Node) -> Since<6, TieringStats> {
             stats.stall = stats.stall.take().max(stall);
         }
     }
-    stats.unreadable = bad_objects(node).into_iter().find_map(|(key, segment, error)| {
+    let mut bad = bad_objects(node);
+    bad.dedup_by_key(|(key, ..)| key.topic);
+    let unreadable = bad.into_iter().filter_map(|(key, segment, error)| {
         let topic = image.topic_by_id(key.topic)?.name.to_string();
         let position =
             RecordPosition { topic, partition: key.partition.0, offset: segment.base_offset.0 };
         Some((position, error.to_string()))
     });
+    stats.unreadable = unreadable.take(UNREADABLE_MAX).collect();
     let outage =
         node.tiering.cache.outage().filter(|it| node.clock.uptime() < it.last + OUTAGE_SHOWN);
     stats.download_outage = outage

@@ -15,6 +15,7 @@ use crate::Node;
 use crate::partition::Partition;
 
 /// The bad objects that the readers and the daily checks of this node have found, and that are still needed.
+/// They are sorted by topic, partition and offset.
 pub fn bad_objects(node: &Node) -> Vec<(PartitionKey, RemoteSegment, DownloadError)> {
     let mut found = node.tiering.cache.bad_objects(&|key| view_of(node, key));
     let checked = node.tiering.failed_checks.lock().clone();

@@ -121,9 +121,10 @@ pub(super) async fn topic(
         cleanup.insert(0, format!("Not included: {unknown}."));
     }
     let mut unreadable =
-        cluster.nodes.iter().filter_map(|it| it.tiering.get()?.unreadable.as_ref());
+        cluster.nodes.iter().filter_map(|it| it.tiering.get()).flat_map(|it| &it.unreadable);
     if unreadable.any(|(position, _)| position.topic == name) {
-        cleanup.push("An object is missing or corrupt. To see which: vltava doctor".to_owned());
+        cleanup
+            .push("An object is missing or corrupt. To see what to do: vltava doctor".to_owned());
     }
     let mut groups = cluster.groups();
     groups.retain_mut(|group| {
