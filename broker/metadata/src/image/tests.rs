@@ -151,6 +151,21 @@ fn partition_restarts_after_a_skip_that_only_lost_metadata_knew() {
 }
 
 #[test]
+fn restart_protects_the_objects_of_epochs_that_repairs_have_skipped() {
+    let mut image = MetadataImage::default();
+    apply(&mut image, topic("a", 1, &[1000])).unwrap();
+    image.set_was_tiered(id(1));
+    let mut first_epoch = VIRTUAL_EPOCH;
+    for _ in 0..2 {
+        image.replace_replicas(NodeId(1));
+        let protected = image.restart_epochs[&(id(1), PartitionIndex(0))];
+        // The metadata does not know that each repair or lost tail skips 1,000 epochs.
+        assert!(protected.0 > first_epoch.0 + 99 * 1000);
+        first_epoch = protected;
+    }
+}
+
+#[test]
 fn a_log_that_contradicts_itself_is_refused() {
     let mut image = MetadataImage::default();
     apply(&mut image, topic("a", 1, &[1000])).unwrap();
