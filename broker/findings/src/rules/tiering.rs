@@ -67,9 +67,9 @@ fn unreadable(nodes: &[NodeStats], commands: &Commands) -> Option<Finding> {
     topics.sort_unstable();
     topics.dedup();
     let cause = format!(
-        "Node {node} cannot download partition {partition} of {} at offset {offset}: {}. Readers that need the \
-         object get an error, and keep their positions. Other objects may be affected too. So far, such objects \
-         were found in {}.",
+        "Node {node} cannot download partition {partition} of {} at offset {offset}: {}. Readers that need \
+         the object get an error, and keep their positions. Other objects may be affected too. So far, such \
+         objects were found in {}.",
         name(topic),
         printable(error),
         list(&topics)
