@@ -214,8 +214,13 @@ fn log_that_is_cut_before_the_end_of_its_index_keeps_the_uploaded_records() {
     log.flush();
     assert!(log.disk.corrupt(log.log.segments[2].path(), 500));
     let (disk, replica) = (log.log.disk.clone(), log.log.replica);
-    let mut damaged =
-        DamagedLog { disk, replica, config: log.config, state: log.row, durable: log.durable };
+    let mut damaged = DamagedLog {
+        disk,
+        replica,
+        config: log.config,
+        state: log.row.clone(),
+        durable: log.durable.clone(),
+    };
     let intact = damaged.intact_part().unwrap().unwrap();
     assert_eq!(intact.end_offset, Offset(4));
     damaged.begin_cut().unwrap();
