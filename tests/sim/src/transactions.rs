@@ -253,7 +253,17 @@ impl Transactions {
             let epoch = sent.epoch.expect("only a leader asks for work");
             self.markers.add(id, epoch, work);
         }
-        for (token, response) in sent.replies {
+        let is_deposed = sent.epoch.is_some_and(|epoch| !self.world.models[STATE].is_newest(epoch));
+        for (token, mut response) in sent.replies {
+            // A deposed coordinator does not know the partitions that its successor has added. It rejects the
+            // batch, which is safe. A real producer gets an error, and this one tries again.
+            if let TransactionResponse::Verified { are_members, .. } = &response
+                && is_deposed
+                && are_members.contains(&false)
+            {
+                self.coverage.hit("deposed coordinator rejected a batch");
+                response = TransactionResponse::Failed(ErrorCode::NotCoordinator);
+            }
             self.answer(token, response)?;
         }
         Ok(())
