@@ -7,6 +7,7 @@ use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 
@@ -170,6 +171,9 @@ pub enum FlushItem {
         /// The number of the ticket, ascending per replica.
         ticket: u64,
     },
+    /// Like a ticket, for logs without a replica. The flag is set when all earlier items are durable. If the
+    /// round fails, the item is dropped instead.
+    Barrier(Arc<AtomicBool>),
 }
 
 impl FlushItem {
@@ -187,12 +191,12 @@ impl FlushItem {
             Self::SyncSegment(segment) | Self::Left(segment) => Some(segment.header.id.replica),
             Self::SideFile(change) => Some(change.replica()),
             Self::Sync { dir, .. } => parse_replica_dir_name(dir.file_name()?.to_str()?),
-            Self::Node(_) => None,
+            Self::Node(_) | Self::Barrier(_) => None,
         }
     }
 
     /// Whether tickets must wait until this item is durable.
     pub fn is_awaited(&self) -> bool {
-        !matches!(self, Self::WriteBack { .. } | Self::Left(_))
+        !matches!(self, Self::WriteBack { .. } | Self::Left(_) | Self::Barrier(_))
     }
 }

@@ -193,7 +193,7 @@ impl Flusher {
                 Ok(round)
             }
             Err(failure) => {
-                // These were passed on.
+                // The others were passed on, or are barriers.
                 items.retain(FlushItem::is_awaited);
                 self.queue.put_back(items);
                 Err(self.report(failure))

@@ -7,15 +7,19 @@
 //! The logs are in no group meanwhile. **The progress is in the logs themselves**, and the flusher makes the
 //! steps of each log durable in their order. So after a crash, a new loader continues with the recovered
 //! logs, and repeats at most an incomplete base. A log with a membership is complete.
+//!
+//! **Invariant:** as in a group, an entry is applied only when it is durable. The flusher relies on that when
+//! it removes producer snapshots, and a log cannot be recovered without the one for its deleted batches.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join, try_join_all};
 use parking_lot::Mutex;
+use vltava_storage::flush::FlushItem;
 use vltava_storage::flusher::FlushQueue;
 use vltava_storage::ids::LogIndex;
 use vltava_storage::log::PartitionLog;
@@ -50,7 +54,7 @@ pub enum LoadError {
     Damaged(String),
     #[error("cannot restore {0}: {1}")]
     Target(PartitionKey, TargetError),
-    #[error("the disk has failed")]
+    #[error("the disk has failed, or is full")]
     DiskFailed,
     #[error(transparent)]
     Interrupted(#[from] Interrupted),
@@ -67,6 +71,7 @@ pub struct Loader {
 /// A step that blocks on the disk.
 enum Step {
     Write(PieceKind, Bytes),
+    Apply,
     Finish,
 }
 
@@ -154,12 +159,16 @@ impl Loader {
         missing
     }
 
-    /// Executes steps as fast as the flusher follows.
+    /// Applies the entries of earlier calls, and then executes steps as fast as the flusher follows.
     async fn execute(
         self: &Arc<Self>,
         runtime: &dyn Runtime,
         mut steps: Steps,
     ) -> Result<(), LoadError> {
+        self.flush(runtime).await?;
+        for (key, _) in self.logs.lock().iter().filter(|(_, it)| it.has_unapplied()) {
+            steps.push_front((*key, Step::Apply));
+        }
         while !steps.is_empty() {
             if self.queue.is_poisoned() {
                 return Err(LoadError::DiskFailed);
@@ -174,6 +183,17 @@ impl Loader {
         Ok(())
     }
 
+    /// Waits until all executed steps are durable.
+    async fn flush(&self, runtime: &dyn Runtime) -> Result<(), LoadError> {
+        let mut is_durable = Arc::new(AtomicBool::new(false));
+        self.queue.push([FlushItem::Barrier(is_durable.clone())]);
+        // The flusher has the other reference until the barrier's round ends.
+        while Arc::get_mut(&mut is_durable).is_none() {
+            runtime.sleep(QUEUE_INTERVAL).await;
+        }
+        is_durable.load(Ordering::Acquire).then_some(()).ok_or(LoadError::DiskFailed)
+    }
+
     /// Executes the first step, or a part of it, and returns the rest.
     fn execute_first(&self, mut steps: Steps) -> Result<Steps, LoadError> {
         let Some((key, step)) = steps.pop_front() else { return Ok(steps) };
@@ -186,6 +206,7 @@ impl Loader {
                     steps.push_front((key, Step::Write(rest, data.slice(written..))));
                 }
             }),
+            Step::Apply => loading.apply(),
             Step::Finish => loading.finish(),
         };
         self.queue.push(loading.target.log.take_flush_items());

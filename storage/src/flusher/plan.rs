@@ -95,8 +95,9 @@ impl<'a> Plan<'a> {
             }
             FlushItem::SideFile(side_file) => self.side_files.push(side_file),
             FlushItem::Synced { id, position } => self.synced.push((*id, *position)),
-            // The flusher has handled these before.
+            // The flusher handles these before or after the round.
             FlushItem::Node(_)
+            | FlushItem::Barrier(_)
             | FlushItem::Spare(_)
             | FlushItem::WriteBack { .. }
             | FlushItem::Left(_) => {}

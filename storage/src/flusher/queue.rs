@@ -1,6 +1,7 @@
 //! The queue between the logs and the flusher.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::Ordering;
 
 use parking_lot::{Condvar, Mutex};
 
@@ -156,10 +157,15 @@ impl FlushQueue {
         }
     }
 
-    /// Subtracts the bytes of completed items.
+    /// Subtracts the bytes of completed items, and sets the flags of their barriers.
     pub(super) fn complete(&self, items: &[FlushItem]) {
         let bytes: u64 = items.iter().map(bytes_of).sum();
         self.inner.lock().bytes -= bytes;
+        for item in items {
+            if let FlushItem::Barrier(is_durable) = item {
+                is_durable.store(true, Ordering::Release);
+            }
+        }
     }
 }
 

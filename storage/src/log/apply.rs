@@ -25,6 +25,8 @@ impl PartitionLog {
 
     /// Commits and applies all entries of a log that is in no group. Only the log start and the remote index
     /// change. Tombstones must stay, because this log may still have the records that they delete.
+    ///
+    /// The entries must be durable. Otherwise the flusher may remove a needed producer snapshot.
     pub fn apply_all(&mut self) -> Result<(), ReadError> {
         use InternalKind::{LogStart, RemoteClosed, RemoteLost, Uploaded};
         let last = self.last_index();

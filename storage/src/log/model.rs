@@ -226,6 +226,7 @@ impl Harness {
                 | FlushItem::Left(_)
                 | FlushItem::Synced { .. }
                 | FlushItem::Node(_)
+                | FlushItem::Barrier(_)
                 | FlushItem::Ticket { .. } => {}
             }
         }

@@ -163,13 +163,27 @@ impl Loading {
         let is_in_point = self.target.position.is_some_and(|it| index.prev() <= it.index);
         require(is_in_point, "the entries end after the point")?;
         self.target.log.append_all(&batches)?;
-        self.target.log.apply_all()?;
-        // The entries may exceed what the source had on its disk. This deletes uploaded ones on a tight disk.
-        self.target.log.apply_local_retention(Timestamp::NONE, -1, -1);
+        self.target.log.commit_to(self.target.log.last_index());
         Ok((bytes, PieceKind::Entries { first: index }))
     }
 
+    pub(super) fn has_unapplied(&self) -> bool {
+        let log = &self.target.log;
+        !is_loaded(log) && log.state().vote.commit < log.last_index()
+    }
+
+    /// Applies the entries, which must be durable. This can free space, so it also runs on a full disk.
+    pub(super) fn apply(&mut self) -> Result<(), TargetError> {
+        let log = &mut self.target.log;
+        log.seal_failed_write()?;
+        log.apply_all()?;
+        // The entries may exceed what the source had on its disk. This deletes uploaded ones on a tight disk.
+        log.apply_local_retention(Timestamp::NONE, -1, -1);
+        Ok(())
+    }
+
     /// Checks the end of the log, skips the numbers that the source may have used, and marks it as loaded.
+    /// All entries must be applied.
     pub(super) fn finish(&mut self) -> Result<(), TargetError> {
         if is_loaded(&self.target.log) {
             return Ok(());
@@ -180,7 +194,6 @@ impl Loading {
         }
         require(self.has_base(), "the base is incomplete")?;
         let Target { log, position, highest_offset, highest_epoch, .. } = &mut self.target;
-        log.apply_all()?;
         if let Some(position) = position {
             // After a crash, batches that skip offsets may already follow.
             let is_reached = log.epoch_at(position.index) == Some(position.epoch)

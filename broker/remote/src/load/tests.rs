@@ -172,7 +172,9 @@ impl Node {
 
 #[async_trait]
 impl Runtime for Node {
-    async fn sleep(&self, _: Duration) {}
+    async fn sleep(&self, _: Duration) {
+        self.flush();
+    }
 
     async fn unblock(&self, work: Box<dyn FnOnce() + Send>) {
         work();

@@ -112,10 +112,11 @@ async fn load(
             }
         }
     };
+    let pause_max = executor.one_of(&[800, 10_000]);
     let flushing = async {
         while disk.op_count() <= last_op {
             flusher.round()?;
-            executor.pass(executor.within(50..800)).await;
+            executor.pass(executor.within(50..pause_max)).await;
         }
         Ok::<(), Violation>(())
     };
