@@ -76,7 +76,8 @@ impl Client {
     }
 
     /// Creates a topic in a cluster that keeps its records regardless of their age. Returns the leaders of
-    /// its partitions, in order.
+    /// its partitions, in order, once they are the preferred replicas. In a new cluster, another replica can
+    /// win the first election, and would transfer the leadership in the middle of a measurement.
     pub(crate) fn create_led_topic(
         &mut self,
         name: &str,
@@ -90,10 +91,13 @@ impl Client {
             let mut topic = response.topics.pop().ok_or(BenchError::Malformed("Metadata"))?;
             check("Metadata", Some(topic.error_code))?;
             topic.partitions.sort_unstable_by_key(|it| it.partition_index);
-            let partitions = topic.partitions.iter();
-            partitions
-                .map(|it| check("Metadata", Some(it.error_code)).map(|()| it.leader_id.0))
-                .collect()
+            for partition in &topic.partitions {
+                check("Metadata", Some(partition.error_code))?;
+                if partition.replica_nodes.first() != Some(&partition.leader_id) {
+                    return Err(BenchError::Kit("a preferred replica does not lead".to_owned()));
+                }
+            }
+            Ok(topic.partitions.iter().map(|it| it.leader_id.0).collect())
         })
     }
 
