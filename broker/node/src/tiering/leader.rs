@@ -15,7 +15,7 @@ use vltava_storage::remote_index::RemoteSegment;
 
 use crate::partition::Partition;
 use crate::resources::{Pool, Use};
-use crate::{Node, store, tasks};
+use crate::{Node, store};
 
 /// A partition counts as idle if fewer bytes wait for their upload.
 const IDLE_BYTES: u64 = 1 << 20;
@@ -67,8 +67,8 @@ impl Runtime for Led {
     }
 
     async fn unblock(&self, work: Box<dyn FnOnce() + Send>) {
-        // The uploader reports work that has no result.
-        let _ = tasks::spawn_blocking(work).await;
+        // Building an object takes no replica's lock, so it can have a lower priority than the clients.
+        self.node.stores.threads.unblock(work).await;
     }
 }
 
