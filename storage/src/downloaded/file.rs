@@ -17,8 +17,6 @@ use crate::paths::CACHE_DIR;
 const FREE_OBJECTS_MIN: u64 = 16;
 /// How much of an object in memory is copied for one write to a socket.
 const SEND_BYTES_MAX: u64 = 256 << 10;
-/// How much of an object is in the disk's queue at once. The syncs of producers wait behind it.
-const WRITE_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug)]
 pub(super) struct CacheFile {
@@ -54,13 +52,9 @@ impl CacheFile {
             let file = disk.create(path, bytes)?;
             let content = Content::File(file.clone(), disk.clone(), path.to_owned());
             let created = Self::new(content, bytes);
-            for (number, part) in data.chunks(WRITE_BYTES_MAX).enumerate() {
-                let start = (number * WRITE_BYTES_MAX) as u64;
-                let range = start..start + part.len() as u64;
-                file.write_at(start, &[IoSlice::new(part)])?;
-                file.start_write_back(range.clone());
-                file.finish_write_back(range)?;
-            }
+            file.write_at(0, &[IoSlice::new(data)])?;
+            // Gigabytes of dirty pages would delay the syncs of producers.
+            file.start_write_back(0..bytes);
             Ok(created)
         });
         written.unwrap_or_else(|error| {
