@@ -254,29 +254,25 @@ impl Transactions {
             self.markers.add(id, epoch, work);
         }
         let is_deposed = sent.epoch.is_some_and(|epoch| !self.world.models[STATE].is_newest(epoch));
-        for (token, mut response) in sent.replies {
-            // A deposed coordinator does not know the partitions that its successor has added. It rejects the
-            // batch, which is safe. A real producer gets an error, and this one tries again.
-            if let TransactionResponse::Verified { are_members, .. } = &response
-                && is_deposed
-                && are_members.contains(&false)
-            {
-                self.coverage.hit("deposed coordinator rejected a batch");
-                response = TransactionResponse::Failed(ErrorCode::NotCoordinator);
-            }
-            self.answer(token, response)?;
+        for (token, response) in sent.replies {
+            self.answer(token, response, is_deposed)?;
         }
         Ok(())
     }
 
-    fn answer(&mut self, token: Token, response: TransactionResponse) -> Result<(), Violation> {
+    fn answer(
+        &mut self,
+        token: Token,
+        response: TransactionResponse,
+        is_deposed: bool,
+    ) -> Result<(), Violation> {
         let Some(producer) = self.waiting.remove(&token) else { return Ok(()) };
         if self.rng.random_ratio(LOST_PERMILLE, 1000) {
             self.coverage.hit("answer lost");
             return Ok(());
         }
         let Self { producers, history, coverage, rng, .. } = self;
-        producers[producer].hear(response, rng, history, coverage)?;
+        producers[producer].hear(response, is_deposed, rng, history, coverage)?;
         if let Some(batch) = producers[producer].held_up.take() {
             self.late_batches.push(batch, self.world.now(), rng);
         }
@@ -304,7 +300,8 @@ impl Transactions {
         self.producers[producer].wait(token, now);
         self.waiting.insert(token, producer);
         let Some(id) = coordinator else {
-            return self.answer(token, TransactionResponse::Failed(ErrorCode::NotCoordinator));
+            let response = TransactionResponse::Failed(ErrorCode::NotCoordinator);
+            return self.answer(token, response, false);
         };
         // A partition's leader does not use the response to a verification that it has abandoned.
         let may_be_late = !matches!(request, TransactionRequest::Verify { .. });
