@@ -191,8 +191,6 @@ pub struct EndedTransaction {
     /// The start of the transaction. `None` if an operator ends whatever is open.
     pub started: Option<Timestamp>,
     pub result: TransactionResult,
-    /// Ends only offsets up to this [`PendingOffset::order`](super::records::PendingOffset::order).
-    pub last_order: Option<i64>,
 }
 
 /// One offset of an [`OffsetCommitRequest`].

@@ -102,7 +102,7 @@ impl GroupShard {
     pub(crate) fn end_transaction(
         &mut self,
         token: Token,
-        EndedTransaction { producer, started, result, last_order }: EndedTransaction,
+        EndedTransaction { producer, started, result }: EndedTransaction,
         out: &mut Vec<Effect>,
     ) {
         if let Some(started) = started {
@@ -110,10 +110,7 @@ impl GroupShard {
         }
         let pending = self.store.pending.range(&PendingKey::first());
         let started = started.filter(|_| !planted(Bug::DecisionWithoutName));
-        let is_meant = |it: &PendingOffset| {
-            last_order.is_none_or(|last| it.order <= last)
-                && started.is_none_or(|started| it.started <= started)
-        };
+        let is_meant = |it: &PendingOffset| started.is_none_or(|started| it.started <= started);
         let of_producer = pending.filter(|(key, it)| key.producer == producer && is_meant(it));
         let ended: Vec<_> = of_producer.map(|(key, value)| (key.clone(), value.clone())).collect();
         let mut records = Vec::with_capacity(2 * ended.len());
@@ -137,12 +134,12 @@ impl GroupShard {
         self.store.reply_after_last(token, GroupResponse::TransactionEnded, out);
     }
 
-    /// The producers with pending offsets, and the highest order of these.
-    pub fn open_transactions(&self) -> BTreeMap<ProducerId, i64> {
+    /// The producers with pending offsets, and the start of the newest transaction that has any.
+    pub fn open_transactions(&self) -> BTreeMap<ProducerId, Timestamp> {
         let mut open = BTreeMap::new();
         for (key, pending) in self.store.pending.range(&PendingKey::first()) {
-            let last = open.entry(key.producer).or_insert(pending.order);
-            *last = pending.order.max(*last);
+            let last = open.entry(key.producer).or_insert(pending.started);
+            *last = pending.started.max(*last);
         }
         open
     }

@@ -20,7 +20,7 @@ use vltava_coordinator::transaction::records::{TransactionMetadata, TransactionS
 use vltava_metadata::image::TRANSACTIONS_TOPIC;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{
-    NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId, TopicPartition,
+    NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Timestamp, TopicId, TopicPartition,
 };
 use vltava_protocol::record::TransactionResult;
 use vltava_replication::replica::TransactionEnd;
@@ -67,7 +67,7 @@ enum Content {
         coordinator_epoch: i32,
     },
     /// Offsets of groups.
-    Offsets { last_order: i64 },
+    Offsets { started: Timestamp },
 }
 
 /// The background task that finds and aborts hanging transactions in the partitions that this node leads.
@@ -142,8 +142,8 @@ impl HangingTransactions {
             let producers = context.read(GroupShard::open_transactions).unwrap_or_default();
             let (topic, partition) =
                 (context.partition().topic_id(), context.partition().tp().partition);
-            for (producer, last_order) in producers {
-                let content = Content::Offsets { last_order };
+            for (producer, started) in producers {
+                let content = Content::Offsets { started };
                 open.insert(OpenTransaction { topic, partition, producer, content }, 0);
             }
         }
@@ -195,9 +195,7 @@ impl HangingTransactions {
                     Err(code) => Err(code),
                 }
             }
-            Content::Offsets { last_order } => {
-                self.abort_offsets(partition, producer, last_order).await
-            }
+            Content::Offsets { started } => self.abort_offsets(partition, producer, started).await,
         };
         match aborted {
             Ok(()) => tracing::warn!(
@@ -215,14 +213,10 @@ impl HangingTransactions {
         &self,
         partition: PartitionIndex,
         producer: ProducerId,
-        last_order: i64,
+        started: Timestamp,
     ) -> Result<(), ErrorCode> {
-        let ended = EndedTransaction {
-            producer,
-            started: None,
-            result: TransactionResult::Abort,
-            last_order: Some(last_order),
-        };
+        let ended =
+            EndedTransaction { producer, started: Some(started), result: TransactionResult::Abort };
         let context = self.markers.groups.context_at(partition)?;
         let request = (GroupId::default(), GroupRequest::EndTransaction(ended));
         match context.submit(request)?.wait().await? {

@@ -200,7 +200,7 @@ impl MarkerWriter {
         let (mut in_log, mut of_groups) = (None, None);
         if TopicKind::of(&partition.tp().topic) == TopicKind::Offsets {
             let TransactionEnd { producer, started, result, .. } = *end;
-            let ended = EndedTransaction { producer, started, result, last_order: None };
+            let ended = EndedTransaction { producer, started, result };
             let context = self.groups.context_at(index)?;
             let request = (GroupId::default(), GroupRequest::EndTransaction(ended));
             of_groups = Some(context.submit(request)?);

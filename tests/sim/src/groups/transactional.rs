@@ -56,12 +56,7 @@ impl TransactionalProducer {
 
     fn marker(&self, transaction: i64, result: TransactionResult) -> GroupRequest {
         let (producer, started) = (ProducerId(self.partition.into()), Some(Timestamp(transaction)));
-        GroupRequest::EndTransaction(EndedTransaction {
-            producer,
-            started,
-            result,
-            last_order: None,
-        })
+        GroupRequest::EndTransaction(EndedTransaction { producer, started, result })
     }
 
     /// Checks that a consumer finds the offset of the last committed transaction, or is asked to wait for an

@@ -229,8 +229,8 @@ fn offset(partition: i32, bytes: usize) -> OffsetCommitRequest {
 }
 
 fn end_transaction(result: TransactionResult) -> GroupRequest {
-    let (producer, started, last_order) = (ProducerId(1), None, None);
-    GroupRequest::EndTransaction(EndedTransaction { producer, started, result, last_order })
+    let (producer, started) = (ProducerId(1), None);
+    GroupRequest::EndTransaction(EndedTransaction { producer, started, result })
 }
 
 fn random_request(rng: &mut ChaCha8Rng, replica: &Replica, group: &str) -> GroupRequest {

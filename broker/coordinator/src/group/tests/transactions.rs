@@ -83,7 +83,7 @@ impl Scene {
 
     fn end(&mut self, producer: i64, started: i64, result: TransactionResult) {
         let (producer, started) = (ProducerId(producer), Some(Timestamp(started)));
-        let ended = EndedTransaction { producer, started, result, last_order: None };
+        let ended = EndedTransaction { producer, started, result };
         let response = self.ask("", GroupRequest::EndTransaction(ended));
         assert_eq!(response, GroupResponse::TransactionEnded);
     }
@@ -125,6 +125,19 @@ fn commit_with_log_start(offset: i64, log_start_offset: Offset) -> OffsetCommitR
         restarts_members: false,
         topics: vec![ByTopic { partitions: vec![(PartitionIndex(0), offset)], ..topic() }],
     }
+}
+
+#[test]
+fn abort_of_a_transaction_that_seemed_to_hang_keeps_the_offsets_of_the_next() {
+    let mut scene = Scene::new();
+    assert_eq!(scene.add(7, 1, 20), None);
+    let seen = scene.shard.open_transactions();
+    scene.end(7, 1, COMMIT);
+    assert_eq!(scene.add(7, 2, 30), None);
+    assert_ne!(scene.shard.open_transactions(), seen);
+    scene.end(7, seen[&ProducerId(7)].0, ABORT);
+    scene.end(7, 2, COMMIT);
+    assert_eq!(scene.offsets(), (30, Ok(30)));
 }
 
 #[test]
@@ -224,7 +237,7 @@ fn stale_epoch_and_missing_group_are_an_illegal_generation_for_old_producers() {
 #[test]
 fn a_decision_that_finds_nothing_is_confirmed_only_after_a_commit() {
     let (producer, started) = (ProducerId(7), Some(Timestamp(10)));
-    let ended = EndedTransaction { producer, started, result: COMMIT, last_order: None };
+    let ended = EndedTransaction { producer, started, result: COMMIT };
     let (request, mut out) = (("".into(), GroupRequest::EndTransaction(ended)), Vec::new());
     Scene::new().shard.handle(Token(1), request, Timestamp(0), &mut out);
     assert!(matches!(out[..], [Effect::Append { .. }]), "a deposed coordinator cannot commit");
