@@ -42,7 +42,10 @@ where
         event: &Event<'_>,
     ) -> fmt::Result {
         let (level, callsite) = (*event.metadata().level(), event.metadata().callsite());
-        let suppressed = if level > Level::WARN {
+        // The client of the store logs each retry at this level.
+        let is_retry =
+            level == Level::INFO && event.metadata().target().starts_with("object_store");
+        let suppressed = if level > Level::WARN && !is_retry {
             Some(0)
         } else {
             self.repeats.count(callsite, Instant::now())

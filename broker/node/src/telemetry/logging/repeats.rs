@@ -83,6 +83,7 @@ pub(super) mod tests {
             for at in 0..100 {
                 tracing::warn!(at, "again");
                 tracing::info!("logged each time");
+                tracing::info!(target: "object_store::client::retry", "backing off");
             }
             tracing::warn!("another place");
         });
@@ -90,6 +91,7 @@ pub(super) mod tests {
         let count = |what: &str| text.lines().filter(|line| line.contains(what)).count();
         let counts = (count("again"), count("logged each time"), count("another place"));
         assert_eq!(counts, (10, 100, 1), "{text}");
+        assert_eq!(count("backing off"), 10, "{text}");
     }
 
     #[test]
