@@ -324,12 +324,15 @@ impl Nodes {
     }
 
     /// Saves the logs of this cluster and the previous one, and the backups.
-    pub(super) fn save_logs(&self, seed: u64) -> Tested<PathBuf> {
+    pub(super) fn save_logs(self, seed: u64) -> Tested<PathBuf> {
         let directory = save_logs(&self.cluster, seed)?;
         for (log, node) in self.source_logs.iter().zip(1..) {
             std::fs::write(directory.join(format!("source-node-{node}.log")), log)?;
         }
-        if let Some(store) = &self.site.store {
+        // Running nodes would log the move of the store's files as an outage.
+        let site = Arc::clone(&self.site);
+        drop(self);
+        if let Some(store) = &site.store {
             store.save(&directory.join("store"))?;
         }
         Ok(directory)

@@ -16,7 +16,7 @@ use serde::Deserialize;
 
 use super::site::{COMMAND_DEADLINE, Site};
 use super::workloads::{Counter, Progress, Workloads};
-use crate::harness::{Failed, Tested, Worker, process};
+use crate::harness::{Failed, Tested, Worker, now_ms, process};
 
 /// The longest time without progress that needs no explanation.
 pub(super) const STALL: Duration = Duration::from_secs(30);
@@ -73,7 +73,11 @@ pub(super) fn start(site: Arc<Site>, workloads: Arc<Workloads>) -> Worker {
         let (begun, mut watch) = (Instant::now(), Watch::default());
         while !stop.load(Ordering::Relaxed) {
             let sampled = watch.sample(workloads.progress()?, begun.elapsed(), || doctor(&site));
-            sampled.inspect_err(|_| print!("{}", workloads.recent_events()))?;
+            sampled.inspect_err(|_| {
+                // The round may notice the failure only minutes later, after its audits.
+                println!("        the watchdog fails at {} ms since 1970", now_ms());
+                print!("{}", workloads.recent_events());
+            })?;
             std::thread::sleep(SAMPLE_INTERVAL);
         }
         let (counter, longest) = watch.longest;
