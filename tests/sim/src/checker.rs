@@ -188,6 +188,21 @@ impl Model {
         self.admit(replica, index, epoch, batch)
     }
 
+    /// Handles the entries from `first` to `last`, which a replica has deleted before it showed them. The
+    /// last one has `epoch`. After an announced loss, they may replace the lost ones.
+    pub fn on_unseen(
+        &mut self,
+        first: LogIndex,
+        last: LogIndex,
+        epoch: LeaderEpoch,
+    ) -> Result<(), Violation> {
+        let is_replaced = self.end_of(last).is_some_and(|(known, _)| known < epoch);
+        match self.announced.filter(|end| is_replaced && *end < last) {
+            Some(end) => self.forget_from((first.max(end.next()).0 - FIRST) as usize),
+            None => Ok(()),
+        }
+    }
+
     /// Adds empty entries up to `at`, which were committed and deleted before a replica showed them.
     fn skip_to(&mut self, at: usize, epoch: LeaderEpoch, next: &Bytes) {
         let end_offset = BatchHeader::parse(next).map_or(Offset::ZERO, |header| header.base_offset);

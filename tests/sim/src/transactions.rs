@@ -253,26 +253,20 @@ impl Transactions {
             let epoch = sent.epoch.expect("only a leader asks for work");
             self.markers.add(id, epoch, work);
         }
-        let is_deposed = sent.epoch.is_some_and(|epoch| !self.world.models[STATE].is_newest(epoch));
         for (token, response) in sent.replies {
-            self.answer(token, response, is_deposed)?;
+            self.answer(token, response)?;
         }
         Ok(())
     }
 
-    fn answer(
-        &mut self,
-        token: Token,
-        response: TransactionResponse,
-        is_deposed: bool,
-    ) -> Result<(), Violation> {
+    fn answer(&mut self, token: Token, response: TransactionResponse) -> Result<(), Violation> {
         let Some(producer) = self.waiting.remove(&token) else { return Ok(()) };
         if self.rng.random_ratio(LOST_PERMILLE, 1000) {
             self.coverage.hit("answer lost");
             return Ok(());
         }
         let Self { producers, history, coverage, rng, .. } = self;
-        producers[producer].hear(response, is_deposed, rng, history, coverage)?;
+        producers[producer].hear(response, rng, history, coverage)?;
         if let Some(batch) = producers[producer].held_up.take() {
             self.late_batches.push(batch, self.world.now(), rng);
         }
@@ -282,7 +276,10 @@ impl Transactions {
     /// Lets a producer do its next step.
     fn act(&mut self, producer: usize) -> Result<(), Violation> {
         let now = now(&self.world);
-        let newest = self.world.leader(STATE).map(|(_, id, _)| id);
+        // A deposed coordinator responds from its stale state, so producers do not return to one.
+        let model = &self.world.models[STATE];
+        let leader = self.world.leader(STATE).filter(|(.., epoch)| model.is_newest(*epoch));
+        let newest = leader.map(|(_, id, _)| id);
         let coordinator = newest.filter(|id| self.coordinators.leading().contains(id));
         let Self { world, producers, rng, history, coverage, waiting, .. } = self;
         let this = &mut producers[producer];
@@ -300,8 +297,7 @@ impl Transactions {
         self.producers[producer].wait(token, now);
         self.waiting.insert(token, producer);
         let Some(id) = coordinator else {
-            let response = TransactionResponse::Failed(ErrorCode::NotCoordinator);
-            return self.answer(token, response, false);
+            return self.answer(token, TransactionResponse::Failed(ErrorCode::NotCoordinator));
         };
         // A partition's leader does not use the response to a verification that it has abandoned.
         let may_be_late = !matches!(request, TransactionRequest::Verify { .. });

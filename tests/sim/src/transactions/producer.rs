@@ -334,12 +334,10 @@ impl Producer {
         }
     }
 
-    /// Handles the response of a coordinator. One that `is_deposed` lacks the changes of its successor, and
-    /// may therefore reject a valid request.
+    /// Handles the response of a coordinator.
     pub(super) fn hear(
         &mut self,
         response: TransactionResponse,
-        is_deposed: bool,
         rng: &mut ChaCha8Rng,
         history: &mut History,
         coverage: &mut Coverage,
@@ -369,11 +367,6 @@ impl Producer {
             (Step::Write(Some(writing)), TransactionResponse::Done) => {
                 self.added.push(writing.group);
             }
-            (_, TransactionResponse::Verified { are_members, .. })
-                if is_deposed && are_members == [false] =>
-            {
-                self.start_again();
-            }
             (
                 Step::Write(Some(writing)),
                 TransactionResponse::Verified { started, are_members },
@@ -392,7 +385,7 @@ impl Producer {
             }
             (_, TransactionResponse::Failed(code)) if is_transient(code) => {}
             (_, TransactionResponse::Failed(code)) => {
-                if !is_deposed && !self.deserves(code, history) {
+                if !self.deserves(code, history) {
                     violated!("a producer gets {code:?} without a cause: {self:?}");
                 }
                 coverage.hit("transactional producer fenced");

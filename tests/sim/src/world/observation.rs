@@ -78,6 +78,10 @@ impl Live {
         }
         let committed = log.committed();
         let from = self.verified.next().max(log.first_index());
+        if from > self.verified.next() {
+            let epoch = log.state().log_start.epoch_before;
+            model.on_unseen(self.verified.next(), from.prev(), epoch)?;
+        }
         if from <= committed {
             let batches = match log.batches(from..committed.next(), u64::MAX) {
                 Ok(batches) => batches,
