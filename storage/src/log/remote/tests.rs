@@ -234,6 +234,12 @@ fn log_that_is_cut_before_the_end_of_its_index_keeps_the_uploaded_records() {
     assert_eq!(log.log.end_offset_for_epoch(LeaderEpoch(9)), end);
 
     // This crash keeps the empty batches, but not their deletion.
+    let start = log.row.log_start;
+    log.log.flush_items.retain(|item| match item {
+        FlushItem::State { state, .. } => state.log_start == start,
+        item => !matches!(item, FlushItem::Delete { .. }),
+    });
+    log.flush();
     log.reopen(log.disk.crash());
     assert_eq!((view(&log).local_start(), log.log.end_offset()), (Offset(2), end.1));
     log.log.skip_offsets().unwrap();
