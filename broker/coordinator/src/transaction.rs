@@ -189,6 +189,11 @@ impl TransactionShard {
         {
             decision = Decision::Reply(TransactionResponse::Failed(ErrorCode::PolicyViolation));
         }
+        if let (Some(current), Decision::Reply(response)) = (current, &decision)
+            && needs_commit(&request, response)
+        {
+            decision = Decision::Change(current.clone(), response.clone());
+        }
         match decision {
             Decision::Reply(response) => self.reply(token, &id, response, out),
             Decision::Change(metadata, response) => {
@@ -475,6 +480,16 @@ impl CoordinatorShard for TransactionShard {
             requests.retain(|(waiting, ..)| *waiting != token);
             !requests.is_empty()
         });
+    }
+}
+
+/// Whether a response needs a commit, although the request changes nothing. In the old protocol, a deposed
+/// coordinator would mistake a request of a later transaction for a retry. Only a commit rules that out.
+fn needs_commit(request: &TransactionRequest, response: &TransactionResponse) -> bool {
+    match (request, response) {
+        (TransactionRequest::AddPartitions { .. }, TransactionResponse::Done) => true,
+        (TransactionRequest::End(end), TransactionResponse::Producer(_)) => !end.starts_epoch,
+        _ => false,
     }
 }
 

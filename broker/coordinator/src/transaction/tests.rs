@@ -293,6 +293,23 @@ fn a_failover_loses_no_decision() {
 }
 
 #[test]
+fn deposed_coordinator_confirms_no_retry_of_the_old_protocol() {
+    let of = producer(7, 0);
+    for request in [add(of, 1), end(of, COMMIT, false), end(of, ABORT, false)] {
+        let mut scene = Scene::new();
+        scene.ask(init(None, 7));
+        scene.ask(add(of, 1));
+        let first = scene.ask(request.clone());
+        scene.write_markers();
+        let token = scene.send(request.clone());
+        scene.fail_over();
+        assert_eq!(scene.replies.remove(&token), Some(failed(ErrorCode::NotCoordinator)));
+        assert_eq!(scene.ask(request), first);
+        assert!(scene.work.is_empty());
+    }
+}
+
+#[test]
 fn a_transaction_ends_after_its_timeout() {
     let mut scene = Scene::new();
     scene.ask(init(None, 7));
