@@ -8,7 +8,7 @@ use vltava_sim::{expiry, groups, transactions};
 use vltava_tests::harness::Suite;
 
 /// The seeds of every test run.
-const SEEDS: Range<u64> = 0..10;
+const SEEDS: Range<u64> = 0..12;
 /// Seeds with which `simulate` has found a bug.
 const REGRESSION_SEEDS: &[u64] = &[];
 
