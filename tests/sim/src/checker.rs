@@ -195,9 +195,13 @@ impl Model {
         first: LogIndex,
         last: LogIndex,
         epoch: LeaderEpoch,
+        high_watermark: Offset,
     ) -> Result<(), Violation> {
-        let is_replaced = self.end_of(last).is_some_and(|(known, _)| known < epoch);
-        match self.announced.filter(|end| is_replaced && *end < last) {
+        // If they reach beyond the model, a later epoch proves nothing, but missing offsets do.
+        let shared = last.min(LogIndex(FIRST + self.entries.len() as u64 - 1));
+        let is_replaced = self.end_of(last).is_some_and(|(known, _)| known < epoch)
+            || self.end_of(shared).is_some_and(|(_, known)| high_watermark < known);
+        match self.announced.filter(|end| is_replaced && first.max(end.next()) <= shared) {
             Some(end) => self.forget_from((first.max(end.next()).0 - FIRST) as usize),
             None => Ok(()),
         }

@@ -11,8 +11,13 @@ use vltava_tests::harness::Suite;
 /// The seeds of every test run.
 const SEEDS: Range<u64> = 0..50;
 /// Seeds with which `simulate` has found a bug.
-const REGRESSION_SEEDS: &[u64] =
-    &[67_909_179_736_296, 270_482_887_475_444, 270_482_887_476_014, 280_437_281_063_527];
+const REGRESSION_SEEDS: &[u64] = &[
+    47_289_375_136_625,
+    67_909_179_736_296,
+    270_482_887_475_444,
+    270_482_887_476_014,
+    280_437_281_063_527,
+];
 
 /// What must have happened at least once across all seeds.
 const MUST_HAPPEN: &[&str] = &[

@@ -80,7 +80,7 @@ impl Live {
         let from = self.verified.next().max(log.first_index());
         if from > self.verified.next() {
             let epoch = log.state().log_start.epoch_before;
-            model.on_unseen(self.verified.next(), from.prev(), epoch)?;
+            model.on_unseen(self.verified.next(), from.prev(), epoch, log.high_watermark())?;
         }
         if from <= committed {
             let batches = match log.batches(from..committed.next(), u64::MAX) {
