@@ -80,7 +80,7 @@ pub enum PieceKind {
     Segment { base_index: LogIndex, position: u64 },
     /// Whole batches after the snapshot.
     Entries { first: LogIndex },
-    /// A JSON list of [`Reference`]s to the remote segments that are new in the generation, or lost. No base
+    /// A JSON list of references to the remote segments that are new in the generation, or lost. No base
     /// replaces it. The log has the same information, but a check of a point must not read all logs.
     References,
 }
