@@ -143,7 +143,7 @@ pub enum Bug {
     UploadAboveStableOffset,
     /// A read of an offset that is only remote begins with the first local segment.
     RemoteReadFallsThrough,
-    /// A consumer that needs a missing object is told that its offset is out of range.
+    /// A consumer that needs a missing object gets an error that its offset is out of range.
     MissingObjectOutOfRange,
 }
 
