@@ -1,5 +1,6 @@
 //! One step of a copy: fetch, check, save the checkpoints, append.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -8,7 +9,7 @@ use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId, Timestamp};
 use vltava_protocol::record::batch::{BatchError, BatchHeader, split_batches, verify_crc};
 use vltava_protocol::record::legacy::upgraded;
-use vltava_protocol::record::plain::{MIRROR, cut, empty, plain};
+use vltava_protocol::record::plain::{MIRROR, cut, empty, is_lost, plain};
 use vltava_protocol::record::record::Record;
 
 use super::checkpoint::{Checkpoints, Observation};
@@ -182,6 +183,15 @@ async fn write(
     Fetched { partition, at, batches, is_deleted, .. }: Fetched,
 ) -> Result<bool, CommandError> {
     let end = batches.end;
+    // This precedes the append, which may take effect even if it fails.
+    for lost in &batches.lost {
+        let (name, from) = (&copy.name, clusters.source_name());
+        let (first, last) = (lost.start, lost.end.previous());
+        warn(&format!(
+            "offsets {first} to {last} of {name}-{partition} were lost in the object store of {from}, and \
+             are not copied"
+        ));
+    }
     let is_appended = if let Some(tables) = &clusters.tables {
         tables.append(target, copy, partition, &batches).await?
     } else if end > at {
@@ -261,11 +271,19 @@ pub(super) struct CommittedBatches {
     pub(super) dense_from: Offset,
     /// The leader epoch of the last batch.
     epoch: LeaderEpoch,
+    /// The offsets whose loss in the object store was accepted.
+    lost: Vec<Range<Offset>>,
 }
 
 impl CommittedBatches {
     pub(super) fn none_until(end: Offset) -> Self {
-        Self { batches: Vec::new(), end, dense_from: end, epoch: LeaderEpoch::NONE }
+        Self {
+            batches: Vec::new(),
+            end,
+            dense_from: end,
+            epoch: LeaderEpoch::NONE,
+            lost: Vec::new(),
+        }
     }
 }
 
@@ -300,6 +318,8 @@ pub(super) fn committed(fetched: &FetchedBatches) -> Result<CommittedBatches, St
         (committed.end, committed.epoch) = (header.end_offset(), header.leader_epoch);
         if header.attributes.is_control() {
             aborted.retain(|transaction| !is_of(transaction));
+        } else if is_lost(&header) {
+            committed.lost.push(header.base_offset..header.end_offset());
         } else if !is_aborted && header.record_count > 0 {
             committed.batches.push((header, batch));
         }

@@ -1,6 +1,6 @@
 //! Every kind of reader gets the committed records of both tiers, each once and in order.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use vltava_kit::share::{ACCEPT, Consumer};
 use vltava_protocol::record::batch::split_batches;
 use vltava_tests::harness::reader::read_topic;
@@ -29,6 +29,7 @@ pub(super) fn add(suite: &mut Suite, site: &Shared<Site>) {
     suite.add_with(site, search_includes_remote_records_on_request).takes(4, 15);
     suite.add_with(site, query_and_backfill_read_both_tiers).takes(8, 15);
     suite.add_with(site, mirror_copies_both_tiers).takes(6, 25);
+    suite.add_with(site, http_and_mirror_report_an_accepted_loss).takes(6, 25);
     suite.add(partitions_take_turns_in_a_small_cache).takes(15, 15);
 }
 
@@ -135,6 +136,25 @@ fn mirror_copies_both_tiers(site: &Site) -> Tested {
     target.cli.run(&format!("mirror --from {from} --topics mirrored --until-in-sync"))?;
     assert!(target.cli.run("topic describe mirrored")?.contains("remote.storage.enable=true"));
     Topic { cli: &target.cli, ..topic }.expect_records(expected)
+}
+
+fn http_and_mirror_report_an_accepted_loss(site: &Site) -> Tested {
+    let topic = Topic::filled(&site.cli, "lossy")?;
+    let (lost, path) = site.second_object(topic)?;
+    std::fs::remove_file(path)?;
+    topic.accept_loss()?;
+    let (first, last) = (lost.start, lost.end - 1);
+    let read = |offset: i64| {
+        get(site.broker().http()?, &format!("/topics/lossy/partitions/0/records?offset={offset}"))
+    };
+    assert_eq!(read(0)?["next_offset"], first);
+    assert_eq!(read(first)?["lost_offsets"], json!({ "first": first, "last": last }));
+    let (target, from) = (Site::start(1, &[])?, &site.cli.bootstrap);
+    let line = format!("mirror --from {from} --topics lossy --until-in-sync");
+    let mirror = process::succeed(&mut target.cli.command(&line), b"", COMMAND_DEADLINE)?;
+    let warning = format!("offsets {first} to {last} of lossy-0 were lost");
+    assert!(mirror.stderr.contains(&warning), "{mirror:?}");
+    Ok(())
 }
 
 fn partitions_take_turns_in_a_small_cache() -> Tested {

@@ -14,6 +14,7 @@ use vltava_node::access::schemas::SchemaKey;
 use vltava_protocol::ids::Offset;
 use vltava_protocol::record::batch::{BatchHeader, split_batches};
 use vltava_protocol::record::memory::BatchMemory;
+use vltava_protocol::record::plain::lost_offsets;
 use vltava_protocol::record::record::{Headers, PayloadError};
 use vltava_protocol::record::{Codec, Record, Records};
 
@@ -136,8 +137,11 @@ impl Page {
     pub(super) fn finish(self) -> Vec<u8> {
         let Self { found, text: Text(mut text), next, .. } = self;
         let RecordsRead { log_start_offset: start, high_watermark: end, .. } = found;
+        let lost = lost_offsets(&found.batches).map_or_else(String::new, |lost| {
+            format!(r#","lost_offsets":{{"first":{},"last":{}}}"#, lost.start, lost.end.previous())
+        });
         let rest = format!(
-            r#"],"next_offset":{next},"log_start_offset":{start},"high_watermark":{end}}}"#
+            r#"],"next_offset":{next},"log_start_offset":{start},"high_watermark":{end}{lost}}}"#
         );
         text.extend_from_slice(rest.as_bytes());
         text
