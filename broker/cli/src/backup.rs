@@ -6,6 +6,7 @@ use clap::Subcommand;
 use serde::Serialize;
 use serde_json::json;
 use vltava_client::waiting::Wait;
+use vltava_findings::rules::Rule;
 use vltava_metadata::time;
 use vltava_node::access::backups::{BackupCall, BackupProgress};
 use vltava_protocol::ids::Timestamp;
@@ -13,6 +14,7 @@ use vltava_remote::coordinator::Command;
 use vltava_remote::names::PointId;
 
 use crate::admin::{post_json, read_unless_down};
+use crate::doctor::fetch_overview;
 use crate::pipeline::ListArgs;
 use crate::progress::Progress;
 use crate::{CommandError, output};
@@ -93,6 +95,7 @@ pub async fn run(command: BackupCommand) -> Result<(), CommandError> {
                 execute(&list.admin, if full { Command::Full } else { Command::Point }).await?;
             let id =
                 point.ok_or_else(|| CommandError::failed("the response has no restore point"))?;
+            warn_of_unreadable_objects(&list.admin).await;
             if list.json {
                 return output::json(&PointJson::of(id));
             }
@@ -104,6 +107,22 @@ pub async fn run(command: BackupCommand) -> Result<(), CommandError> {
         }
         BackupCommand::List(args) => points::list(&args).await,
         BackupCommand::Verify(args) => points::verify(&args).await,
+    }
+}
+
+/// A point references remote segments without checking them, but a node may have found a bad one. That is
+/// not an error, because its topic may be excluded from backups.
+async fn warn_of_unreadable_objects(admin: &str) {
+    match fetch_overview(admin, true).await {
+        Ok(overview) => {
+            if overview.findings.iter().any(|it| it.rule == Rule::RemoteObjectUnreadable) {
+                output::warn(
+                    "remote records are missing or corrupt in the store, so a restore of this point may \
+                     fail or lack them; see `vltava doctor --all`",
+                );
+            }
+        }
+        Err(error) => output::warn(&format!("cannot check for missing remote records: {error}")),
     }
 }
 

@@ -36,7 +36,7 @@ pub struct DoctorArgs {
 }
 
 pub async fn run(args: DoctorArgs) -> Result<(), CommandError> {
-    let overview = fetch_overview(&args).await?;
+    let overview = fetch_overview(&args.admin, args.all).await?;
     if args.json {
         output::json(&overview)?;
     } else {
@@ -53,10 +53,9 @@ pub async fn run(args: DoctorArgs) -> Result<(), CommandError> {
     }
 }
 
-async fn fetch_overview(args: &DoctorArgs) -> Result<Overview, CommandError> {
-    let answer =
-        get(&args.admin, &format!("/console/api/overview?all={}", args.all), TIMEOUT).await?;
-    read(&args.admin, &answer)
+pub(crate) async fn fetch_overview(admin: &str, all: bool) -> Result<Overview, CommandError> {
+    let answer = get(admin, &format!("/console/api/overview?all={all}"), TIMEOUT).await?;
+    read(admin, &answer)
 }
 
 fn print(overview: &Overview, lists_all: bool) -> Result<(), CommandError> {

@@ -10,12 +10,13 @@ use vltava_tests::harness::requests::{self, LATEST_TIERED, LIST_OFFSETS_VERSION}
 use vltava_tests::harness::s3::{Fault, Proxy, Server};
 use vltava_tests::harness::volume::Volume;
 use vltava_tests::harness::{
-    Cluster, Need, RawBatch, Shared, Suite, Tested, batch, eventually, http,
+    Cluster, Need, RawBatch, Shared, Suite, Tested, batch, eventually, http, process,
 };
 
 use super::topic::{BOUNDARY, EARLIEST, EARLIEST_LOCAL, END, START_MS, Topic, check_records};
 use super::{Site, configure, get};
 use crate::suite::backup::{Cli, UNREACHABLE, directory, start_with};
+use crate::suite::cli::COMMAND_DEADLINE;
 
 const UNREADABLE: &str = "RemoteObjectUnreadable";
 
@@ -151,6 +152,8 @@ fn missing_object_stops_readers_until_it_returns() -> Tested {
     let aside = site.store.path().join("aside");
     std::fs::rename(&path, &aside)?;
     let reader = expect_stop(&site, topic, offsets.start)?;
+    let backup = process::succeed(&mut site.cli.command("backup now"), b"", COMMAND_DEADLINE)?;
+    assert!(backup.stderr.contains("missing or corrupt"), "{backup:?}");
     std::fs::rename(&aside, &path)?;
     expect_progress(&reader, 0..END)?;
     eventually("the finding ends", || Ok(!site.cli.has_finding(UNREADABLE)?))
