@@ -10,7 +10,7 @@ use crate::record::varint::put_unsigned;
 
 pub(super) type Read<T> = Result<T, Malformed>;
 
-const SHORT: Malformed = Malformed::of("the body ends too early");
+pub(super) const SHORT: Malformed = Malformed::of("the body ends too early");
 
 pub(super) fn byte(body: &mut impl ByteBuf) -> Read<u8> {
     body.try_get_u8().map_err(|_| SHORT)

@@ -2,7 +2,7 @@
 //!
 //! The exception is [`FetchResponse`], which is our own so that records are not copied. Decoding does not
 //! copy either: the strings and records of a request are slices of its frame and keep it alive. Copy
-//! whatever outlives the request.
+//! whatever outlives the request. Only the messages of [`streams`], which are also ours, own their strings.
 //!
 //! A hostile array count makes `kafka-protocol` reserve memory for that many elements before it notices
 //! that they are missing. The program must therefore use an allocator that reserves without committing
@@ -16,6 +16,8 @@ mod flexible;
 mod metered;
 pub mod produce;
 pub mod share;
+pub mod streams;
+mod structures;
 mod throttle;
 
 use std::borrow::Cow;
@@ -27,8 +29,9 @@ use self::metered::{Metered, VALUES_MAX};
 use crate::frame::FRAME_LENGTH_BYTES;
 use crate::ids;
 
+// These two shadow the types of `kafka-protocol`, which lack the newest APIs and would copy the records.
+pub use crate::api::ApiKey;
 pub use fetch::FetchResponse;
-// Shadows the `FetchResponse` of `kafka-protocol`, which would copy the records.
 pub use kafka_protocol::messages::*;
 pub use kafka_protocol::protocol::{
     Decodable, Encodable, HeaderVersion, Message, Request, StrBytes, VersionRange,

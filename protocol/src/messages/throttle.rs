@@ -6,6 +6,7 @@
 use bytes::BytesMut;
 
 use super::{ApiKey, ResponseFrame, ResponsePart};
+use crate::api::KnownApi;
 use crate::frame::FRAME_LENGTH_BYTES;
 
 /// The offset of the field in the body of a response, if it has a fixed one.
@@ -38,7 +39,8 @@ impl<P: ResponsePart> ResponseFrame<P> {
     #[must_use]
     pub fn throttled(mut self, api: ApiKey, version: i16, throttle_time_ms: i32) -> Self {
         let Some(offset) = offset(api, version) else { return self };
-        let has_tags = api.response_header_version(version) >= 1;
+        let known = KnownApi::find(api as i16).expect("the table defines the keys");
+        let has_tags = known.response_header_version(version) >= 1;
         let start = FRAME_LENGTH_BYTES + size_of::<i32>() + usize::from(has_tags) + offset;
         let end = start + size_of::<i32>();
         // The head of a shared response is a part of its own.
