@@ -63,6 +63,8 @@ macro_rules! served_requests {
             ShareFetch: share::AnyShareFetch,
             ShareGroupDescribe: ShareGroupDescribeRequest,
             ShareGroupHeartbeat: ShareGroupHeartbeatRequest,
+            StreamsGroupDescribe: streams::StreamsGroupDescribeRequest,
+            StreamsGroupHeartbeat: streams::StreamsGroupHeartbeatRequest,
             SyncGroup: SyncGroupRequest,
             TxnOffsetCommit: by_topic_id::AnyTxnOffsetCommit,
             UnregisterBroker: UnregisterBrokerRequest,

@@ -20,6 +20,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use decoders::{DECODERS, Decoder, enter, set_length};
 use rand::{Rng, RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
+use vltava_protocol::messages::streams;
 use vltava_tests::harness::{self, RawBatch, Suite, raw, requests};
 
 /// The number of damaged requests per decoder.
@@ -128,7 +129,25 @@ fn made_by_hand() -> Vec<Vec<u8>> {
         let create = requests::create_topic_request("topic", 3, &[("retention.ms", "1")]);
         frames.push(raw::encode(version, 7, &create));
     }
+    frames.push(raw::encode(1, 7, &streams_join()));
     frames.into_iter().map(|frame| frame.expect("requests made by hand encode")).collect()
+}
+
+/// A request whose lists are nested too deeply to be found at random.
+fn streams_join() -> streams::StreamsGroupHeartbeatRequest {
+    let topic_configs = vec![streams::KeyValue::default()];
+    let subtopology = streams::Subtopology {
+        source_topics: vec!["topic".into()],
+        state_changelog_topics: vec![streams::TopicInfo { topic_configs, ..Default::default() }],
+        copartition_groups: vec![streams::CopartitionGroup::default()],
+        ..Default::default()
+    };
+    streams::StreamsGroupHeartbeatRequest {
+        topology: Some(streams::Topology { epoch: 0, subtopologies: vec![subtopology] }),
+        active_tasks: Some(vec![streams::TaskIds::default()]),
+        task_offsets: Some(vec![streams::TaskOffset::default()]),
+        ..Default::default()
+    }
 }
 
 /// A short body of bytes that often have a meaning: small counts, lengths, text, nulls.

@@ -71,6 +71,7 @@ pub(super) fn parse(fields: &[Field], body: &mut &[u8], names: &Names<'_>) -> Ve
         Length::Compact => unsigned(body).checked_sub(1),
         Length::Short => usize::try_from(body.get_i16()).ok(),
         Length::Int => usize::try_from(body.get_i32()).ok(),
+        Length::Presence => usize::try_from(body.get_i8()).ok(),
         Length::Terminated => unreachable!("Kafka has no such strings"),
     };
     let value = |field: &Field| match field {
@@ -175,6 +176,12 @@ impl Value {
                 let texts = texts.chain([("null", None)]);
                 texts.map(|(label, text)| once(label, Self::Text(*length, text).encode())).collect()
             }
+            Self::List { length: length @ Length::Presence, sample, .. } => {
+                let present =
+                    |it: Variant| Variant { bytes: prefixed(*length, Some(1), &it.bytes), ..it };
+                let null = once("null", prefixed(*length, None, &[]));
+                variants(sample).into_iter().map(present).chain([null]).collect()
+            }
             Self::List { length, sample, .. } => {
                 let list = |count, entries: &[u8]| prefixed(*length, Some(count), entries);
                 let repeated = |label: &str, repeats, entries: Vec<u8>| Variant {
@@ -242,6 +249,7 @@ fn prefixed(length: Length, count: Option<usize>, content: &[u8]) -> Vec<u8> {
         Length::Compact => put_unsigned(&mut bytes, (count + 1) as u32),
         Length::Short => bytes.put_i16(count as i16),
         Length::Int => bytes.put_i32(count as i32),
+        Length::Presence => bytes.put_i8(count as i8),
         Length::Terminated => {
             // An earlier zero byte would hide the rest of the text. Null lacks the terminator.
             let content = content.iter().copied().filter(|byte| *byte != 0);

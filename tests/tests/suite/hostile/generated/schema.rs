@@ -49,6 +49,8 @@ pub(super) enum Length {
     Compact,
     Short,
     Int,
+    /// The byte before a nullable structure, -1 or 1. Such a structure is treated as a list of one entry.
+    Presence,
     /// A zero byte follows the content, as in the strings of PostgreSQL.
     Terminated,
 }
@@ -144,6 +146,10 @@ impl Buf for Probe {
 
     fn try_get_u8(&mut self) -> Result<u8, TryGetError> {
         Ok(self.answer(Read::Maybe(Length::Compact, 1)))
+    }
+
+    fn try_get_i8(&mut self) -> Result<i8, TryGetError> {
+        Ok(if self.answer(Read::Maybe(Length::Presence, 1)) == 0 { -1 } else { 1 })
     }
 
     fn try_get_i16(&mut self) -> Result<i16, TryGetError> {
