@@ -130,8 +130,8 @@ fn is_open<T>(result: Option<&Result<T, ClientError>>) -> bool {
 /// The field of the responses to the requests that this client sends. They have no trait for it.
 fn throttle_time_ms(response: &dyn Any) -> i32 {
     macro_rules! of {
-        ($($request:ident)*) => {$(
-            let known = response.downcast_ref::<<messages::$request as Request>::Response>();
+        ($($($request:ident)::+)*) => {$(
+            let known = response.downcast_ref::<<messages::$($request)::+ as Request>::Response>();
             if let Some(response) = known {
                 return response.throttle_time_ms;
             }
@@ -150,7 +150,7 @@ fn throttle_time_ms(response: &dyn Any) -> i32 {
         LeaveGroupRequest ListGroupsRequest ListPartitionReassignmentsRequest
         ListTransactionsRequest OffsetCommitRequest OffsetDeleteRequest OffsetFetchRequest
         OffsetForLeaderEpochRequest ShareGroupDescribeRequest SyncGroupRequest
-        UnregisterBrokerRequest UpdateFeaturesRequest
+        UnregisterBrokerRequest UpdateFeaturesRequest streams::StreamsGroupDescribeRequest
     );
     0
 }
