@@ -14,6 +14,7 @@ use vltava_node::tasks;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::messages::{RequestBody, StrBytes, decode_request};
 
+use self::delegation_tokens::{create_token, describe_tokens, expire_token, renew_token};
 use self::limits::{ListsPartitions, check_partitions};
 use crate::connection::{Boxed, CloseCause, Reply, Stage};
 use crate::context::{Answer, FallibleAnswer, RequestContext};
@@ -24,6 +25,7 @@ pub mod add_partitions_to_txn;
 pub mod alter_client_quotas;
 pub mod alter_configs;
 pub mod alter_partition_reassignments;
+pub mod alter_replica_log_dirs;
 pub mod alter_share_group_offsets;
 pub mod alter_user_scram_credentials;
 pub mod api_versions;
@@ -34,6 +36,7 @@ pub mod control;
 pub mod create_acls;
 pub mod create_partitions;
 pub mod create_topics;
+mod delegation_tokens;
 pub mod delete_acls;
 pub mod delete_groups;
 pub mod delete_records;
@@ -230,6 +233,7 @@ pub static HANDLERS: &[Handler] = &[
     exclusive!(describe_cluster).up_to(NAMES_BYTES_MAX),
     exclusive!(describe_topic_partitions).up_to(LIST_BYTES_MAX),
     exclusive!(describe_log_dirs, decode_partitions).up_to(LIST_BYTES_MAX),
+    exclusive!(alter_replica_log_dirs, decode_partitions).up_to(NAMES_BYTES_MAX),
     exclusive!(describe_producers, decode_partitions).up_to(LIST_BYTES_MAX),
     exclusive!(describe_quorum, decode_partitions).up_to(LIST_BYTES_MAX),
     exclusive!(elect_leaders, decode_partitions).up_to(LIST_BYTES_MAX),
@@ -244,6 +248,10 @@ pub static HANDLERS: &[Handler] = &[
     exclusive!(delete_acls).up_to(LIST_BYTES_MAX),
     exclusive!(describe_user_scram_credentials),
     exclusive!(alter_user_scram_credentials),
+    exclusive!(create_token),
+    exclusive!(renew_token),
+    exclusive!(expire_token),
+    exclusive!(describe_tokens),
 ];
 
 /// The handler of an API key, if it supports this version.

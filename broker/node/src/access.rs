@@ -636,6 +636,11 @@ impl<'a> Cluster<'a> {
         self.node.partitions.get(topic, index).filter(|it| it.topic_id() != TopicId::ZERO)
     }
 
+    /// Whether a partition exists, on any node.
+    pub fn has_partition(&self, topic: &str, index: PartitionIndex) -> bool {
+        self.node.follower.image().topic(topic).is_some_and(|it| it.partition(index).is_some())
+    }
+
     /// The replicas of group 0.
     pub fn controllers(&self) -> Arc<Controllers> {
         self.node.follower.image().controllers.clone()

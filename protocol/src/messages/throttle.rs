@@ -9,8 +9,9 @@ use super::{ApiKey, ResponseFrame, ResponsePart};
 use crate::api::KnownApi;
 use crate::frame::FRAME_LENGTH_BYTES;
 
-/// The offset of the field in the body of a response, if it has a fixed one.
-fn offset(api: ApiKey, version: i16) -> Option<usize> {
+/// The offset of the field in the body of a response, if it has a fixed one. `body_bytes` excludes the
+/// tagged fields.
+fn offset(api: ApiKey, version: i16, body_bytes: usize) -> Option<usize> {
     let first_version = match api {
         ApiKey::Produce
         | ApiKey::ApiVersions
@@ -20,6 +21,11 @@ fn offset(api: ApiKey, version: i16) -> Option<usize> {
         | ApiKey::DescribeQuorum => return None,
         // Behind the error code.
         ApiKey::OffsetDelete => return Some(size_of::<i16>()),
+        // The last field.
+        ApiKey::CreateDelegationToken
+        | ApiKey::RenewDelegationToken
+        | ApiKey::ExpireDelegationToken
+        | ApiKey::DescribeDelegationToken => return Some(body_bytes - size_of::<i32>()),
         ApiKey::Metadata | ApiKey::OffsetCommit | ApiKey::OffsetFetch => 3,
         ApiKey::ListOffsets | ApiKey::JoinGroup => 2,
         ApiKey::FindCoordinator
@@ -38,10 +44,12 @@ impl<P: ResponsePart> ResponseFrame<P> {
     /// the bytes up to there.
     #[must_use]
     pub fn throttled(mut self, api: ApiKey, version: i16, throttle_time_ms: i32) -> Self {
-        let Some(offset) = offset(api, version) else { return self };
         let known = KnownApi::find(api as i16).expect("the table defines the keys");
-        let has_tags = known.response_header_version(version) >= 1;
-        let start = FRAME_LENGTH_BYTES + size_of::<i32>() + usize::from(has_tags) + offset;
+        let tags_bytes = usize::from(known.response_header_version(version) >= 1);
+        let body_start = FRAME_LENGTH_BYTES + size_of::<i32>() + tags_bytes;
+        let body_bytes = self.bytes().saturating_sub(body_start + tags_bytes);
+        let Some(offset) = offset(api, version, body_bytes) else { return self };
+        let start = body_start + offset;
         let end = start + size_of::<i32>();
         // The head of a shared response is a part of its own.
         let mut head = BytesMut::with_capacity(end);

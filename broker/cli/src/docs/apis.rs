@@ -31,11 +31,13 @@ last column includes versions that Kafka still marks as unstable.
 
 ## Served
 
+The APIs of delegation tokens only [return an error](../develop/clients.md#not-supported).
+
 {served}
 ## Not served
 
 Many of these are used only between Kafka's own brokers and controllers. The others belong to
-[features that are missing](../../README.md#what-works-and-what-is-missing). Delegation tokens and streams
+[features that are missing](../../README.md#what-works-and-what-is-missing). Streams
 groups are [not supported](../develop/clients.md#not-supported), and neither is Kerberos.
 
 {missing}"

@@ -12,7 +12,7 @@
 //! From version 5, the directory of a drained node is reported as cordoned (KIP-1066).
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use vltava_metadata::security::Operation;
 use vltava_node::access::Cluster;
@@ -36,10 +36,19 @@ pub const API: Api = Api::new(ApiKey::DescribeLogDirs, 1..=5);
 
 pub async fn handle(cx: &RequestContext, request: DescribeLogDirsRequest) -> Reply {
     let response = describe(cx, &request).await;
-    let is_drained = cx.live_config().drained_nodes().contains(&cx.node_id());
     cx.reply_with(&response, || {
-        encode_log_dirs(cx.correlation_id, cx.api_version, &response, is_drained)
+        encode_log_dirs(cx.correlation_id, cx.api_version, &response, is_cordoned(cx))
     })
+}
+
+/// The path by which clients know the data directory.
+pub(super) fn log_dir(cx: &RequestContext) -> PathBuf {
+    let dir = &cx.config().flags.data_dir;
+    std::path::absolute(dir).unwrap_or_else(|_| dir.clone())
+}
+
+pub(super) fn is_cordoned(cx: &RequestContext) -> bool {
+    cx.live_config().drained_nodes().contains(&cx.node_id())
 }
 
 async fn describe(
@@ -53,8 +62,7 @@ async fn describe(
             return DescribeLogDirsResponse::default().with_error_code(code.code());
         }
     };
-    let dir = std::path::absolute(&cx.config().flags.data_dir)
-        .unwrap_or_else(|_| cx.config().flags.data_dir.clone());
+    let dir = log_dir(cx);
     let result = DescribeLogDirsResult::default()
         .with_log_dir(StrBytes::from_string(dir.display().to_string()));
     if cluster.is_disk_failed() {

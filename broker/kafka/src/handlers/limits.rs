@@ -11,8 +11,8 @@ use std::hash::Hash;
 use vltava_protocol::ids::TOPIC_NAME_BYTES_MAX;
 use vltava_protocol::messages::by_topic_id::AnyOffsetFetch;
 use vltava_protocol::messages::{
-    AddPartitionsToTxnRequest, AlterPartitionReassignmentsRequest, DeleteRecordsRequest,
-    DescribeLogDirsRequest, DescribeProducersRequest, DescribeQuorumRequest,
+    AddPartitionsToTxnRequest, AlterPartitionReassignmentsRequest, AlterReplicaLogDirsRequest,
+    DeleteRecordsRequest, DescribeLogDirsRequest, DescribeProducersRequest, DescribeQuorumRequest,
     DescribeShareGroupOffsetsRequest, ElectLeadersRequest, FetchRequest, ListOffsetsRequest,
     OffsetForLeaderEpochRequest, ProduceRequest, TopicName, WriteTxnMarkersRequest,
 };
@@ -65,6 +65,7 @@ macro_rules! lists_partitions {
 lists_partitions! {
     AddPartitionsToTxnRequest: |it| it.v3_and_below_topics.iter(), name, partitions;
     AlterPartitionReassignmentsRequest: |it| it.topics.iter(), name, partitions;
+    AlterReplicaLogDirsRequest: |it| it.dirs.iter().flat_map(|dir| &dir.topics), name, partitions;
     DeleteRecordsRequest: |it| it.topics.iter(), name, partitions;
     DescribeLogDirsRequest: |it| it.topics.iter().flatten(), topic, partitions;
     DescribeProducersRequest: |it| it.topics.iter(), name, partition_indexes;

@@ -8,6 +8,7 @@ use vltava_tests::harness::{
     Broker, BrokerOptions, RawClient, Shared, Suite, Tested, eventually, raw, requests,
 };
 
+use super::log_dirs;
 use crate::suite::BINARY;
 
 pub(super) fn add(suite: &mut Suite, broker: &Shared<Broker>) {
@@ -80,11 +81,17 @@ fn transactional_commit_names_topics_by_id(broker: &Broker) -> Tested {
 }
 
 pub(super) fn drained_node_is_cordoned() -> Tested {
-    for (drained, is_cordoned) in [("2", 0), ("1", 1)] {
+    for (drained, is_cordoned, altered) in [
+        ("2", 0, ErrorCode::UnknownTopicOrPartition),
+        ("1", 1, ErrorCode::InvalidReplicaAssignment),
+    ] {
         let broker = Broker::start(BrokerOptions::new(BINARY).set("cluster.drain.nodes", drained))?;
         let response = call(&broker, ApiKey::DescribeLogDirs, 5, b"\0\0")?;
         // Only the tagged fields of the directory and of the response follow.
         assert!(response.ends_with(&[is_cordoned, 0, 0]), "{response:?}");
+        let mut client = RawClient::connect(broker.bootstrap())?;
+        let own = log_dirs::own_path(&mut client)?.ok_or("no directory")?;
+        assert_eq!(log_dirs::alter(&mut client, 2, &[&own], "missing", 0)?, [altered.code()]);
     }
     Ok(())
 }

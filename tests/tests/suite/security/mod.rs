@@ -49,6 +49,7 @@ pub(super) const PASSWORD: &str = "pencil";
 fn add_access_control(suite: &mut Suite, broker: &Shared<Broker>) {
     suite.add_with(broker, permissions::every_api_needs_its_permissions).takes(2, 50);
     suite.add_with(broker, permissions::forbidden_resource_looks_like_a_missing_one).takes(2, 50);
+    suite.add_with(broker, permissions::delegation_tokens_are_disabled);
     suite.add_with(broker, login::login_must_come_first_in_every_order_of_requests).takes(2, 50);
     suite.add_with(broker, login::deleted_user_is_disconnected).takes(2, 50);
     suite.add_with(broker, login::librdkafka_writes_only_after_login_and_grant).takes(2, 50);

@@ -7,7 +7,11 @@ use std::time::{Duration, Instant};
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
-use kafka_protocol::messages::{CreateAclsRequest, DeleteAclsRequest, DescribeConfigsRequest};
+use kafka_protocol::messages::{
+    CreateAclsRequest, CreateDelegationTokenRequest, DeleteAclsRequest, DescribeConfigsRequest,
+    DescribeDelegationTokenRequest, ExpireDelegationTokenRequest, RenewDelegationTokenRequest,
+};
+use vltava_protocol::ErrorCode;
 use vltava_tests::harness::{Broker, RawClient, Tested, requests};
 
 use super::{connect_as, new_user, text};
@@ -52,8 +56,8 @@ pub(crate) const IDEMPOTENT_WRITE: i8 = 12;
 const CLUSTER_ACTION: i8 = 9;
 /// Topic, group, transactional id and cluster authorization failed.
 const REFUSALS: [i16; 4] = [29, 30, 53, 31];
-/// `SaslHandshake`, `ApiVersions`, `SaslAuthenticate` and `DescribeCluster`.
-const FOR_EVERYBODY: [i16; 4] = [17, 18, 36, 60];
+/// `SaslHandshake`, `ApiVersions`, `SaslAuthenticate`, the APIs of delegation tokens, and `DescribeCluster`.
+const FOR_EVERYBODY: [i16; 8] = [17, 18, 36, 38, 39, 40, 41, 60];
 
 /// How long a new group may take to find its coordinator.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -209,6 +213,25 @@ pub(crate) fn every_api_needs_its_permissions(broker: &Broker) -> Tested {
             }
             rules.deny(*resource, *operation)?;
             call("one denied", Some(*refusal))?;
+        }
+    }
+    Ok(())
+}
+
+/// The error depends on the login and not on permissions: the anonymous client is a super user.
+pub(crate) fn delegation_tokens_are_disabled(broker: &Broker) -> Tested {
+    for (mut client, expected) in [
+        (RawClient::connect(broker.bootstrap())?, ErrorCode::DelegationTokenRequestNotAllowed),
+        (connect_as(broker, &new_user(broker)?)?, ErrorCode::DelegationTokenAuthDisabled),
+    ] {
+        for version in 1..=3_i16 {
+            let codes = [
+                client.call(version, &CreateDelegationTokenRequest::default())?.error_code,
+                client.call(version.min(2), &RenewDelegationTokenRequest::default())?.error_code,
+                client.call(version.min(2), &ExpireDelegationTokenRequest::default())?.error_code,
+                client.call(version, &DescribeDelegationTokenRequest::default())?.error_code,
+            ];
+            assert_eq!(codes, [expected.code(); 4], "version {version}");
         }
     }
     Ok(())

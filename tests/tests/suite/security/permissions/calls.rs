@@ -47,6 +47,7 @@ use super::{
     DESCRIBE_CONFIGS, GROUP, IDEMPOTENT_WRITE, LITERAL, READ, Right, Row, TOPIC, TRANSACTIONAL_ID,
     WRITE, modern, transactions,
 };
+use crate::suite::admin::log_dirs;
 
 const READ_TOPIC: Right = (TOPIC, READ, 29);
 const WRITE_TOPIC: Right = (TOPIC, WRITE, 29);
@@ -94,6 +95,7 @@ pub(super) const ROWS: &[Row] = &[
     Row { key: 31, needs: &[ALTER_CLUSTER], call: delete_acls },
     Row { key: 32, needs: &[(TOPIC, DESCRIBE_CONFIGS, 29)], call: describe_configs },
     Row { key: 33, needs: &[(TOPIC, ALTER_CONFIGS, 29)], call: alter_configs },
+    Row { key: 34, needs: &[ALTER_CLUSTER], call: alter_replica_log_dirs },
     Row { key: 35, needs: &[DESCRIBE_CLUSTER], call: describe_log_dirs },
     Row { key: 37, needs: &[(TOPIC, ALTER, 29)], call: create_partitions },
     Row { key: 42, needs: &[DELETE_GROUP], call: delete_groups },
@@ -338,6 +340,12 @@ fn incremental_alter_configs(client: &mut RawClient, name: &str) -> Tested<Vec<i
         .with_resources(vec![resource])
         .with_validate_only(true);
     Ok(client.call(1, &request)?.responses.iter().map(|result| result.error_code).collect())
+}
+
+/// Names the node's own directory if the client may learn it.
+fn alter_replica_log_dirs(client: &mut RawClient, name: &str) -> Tested<Vec<i16>> {
+    let path = log_dirs::own_path(client)?.unwrap_or_default();
+    log_dirs::alter(client, 2, &[&path], name, 0)
 }
 
 fn describe_log_dirs(client: &mut RawClient, _: &str) -> Tested<Vec<i16>> {
