@@ -14,14 +14,15 @@ use vltava_protocol::ids::{METADATA_TOPIC, PartitionIndex, TopicName};
 use vltava_protocol::messages::streams::{self as wire, Subtopology, TopicInfo};
 
 use super::task::Task;
-use crate::group::accounts::ITEM_BYTES;
 use crate::group::ids::Text;
-use crate::group::response::Rejection;
+use crate::group::rejection::Rejection;
 
 /// A topology is one record. With the longest group id as its key, it still fits into a batch of 1 MiB.
 const TOPOLOGY_BYTES_MAX: usize = 960 << 10;
 /// An upper bound of the bytes that an element of a list has in that record, apart from its strings.
 const ELEMENT_BYTES_MAX: usize = 12;
+/// The estimated memory of such an element, apart from its strings.
+const ELEMENT_WEIGHT: usize = 144;
 /// Each comparison of tasks reads the id of their subtopology. Kafka Streams uses small numbers.
 const ID_BYTES_MAX: usize = 255;
 
@@ -41,7 +42,7 @@ impl Topology {
         for length in topology.subtopologies.iter().flat_map(element_lengths) {
             bytes += ELEMENT_BYTES_MAX + length;
             // The index of readers and the layout have their own copies of the names.
-            weight += 3 * (ITEM_BYTES + length);
+            weight += ELEMENT_WEIGHT + 3 * length;
         }
         if bytes > TOPOLOGY_BYTES_MAX {
             return Err(invalid(format!(
