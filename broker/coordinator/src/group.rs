@@ -21,10 +21,11 @@
 //!
 //! | modules | contain |
 //! | --- | --- |
-//! | `ids`, `kind`, `client`, `counters`, `history`, `timers` | small types that everything else uses |
+//! | `ids`, `kind`, `client`, `counters`, `history`, `timers`, `rejection` | small, common types |
 //! | `assignment`, `assignor`, `share`, `config`, `missed` | logic and settings that need no shard |
 //! | `records`, `request`, `response` | what goes into and out of a shard |
-//! | `accounts`, `store`, `context`, `classic`, `modern` | the groups, and their access to the shard |
+//! | `accounts`, `store`, `context` | a group's access to the shard |
+//! | `classic`, `roster`, `modern` | the groups |
 //! | `offsets`, `transactions`, `expiry`, `describe`, `refusal`, `summary` | operations on any group |
 //! | `limits` | what a request may add, and for whom it counts |
 
@@ -47,8 +48,10 @@ pub mod modern;
 mod offsets;
 pub mod records;
 mod refusal;
+mod rejection;
 pub mod request;
 pub mod response;
+pub mod roster;
 pub mod share;
 mod store;
 pub mod summary;

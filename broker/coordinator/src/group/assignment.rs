@@ -59,28 +59,35 @@ impl MemberState {
     }
 }
 
-/// The current assignment of a member.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MemberAssignment {
+/// The current assignment of a member. `T` is what the group assigns.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemberAssignment<T = TopicIdPartition> {
     /// The epoch that the member must send in its next heartbeat.
     pub epoch: i32,
     /// The previous epoch. The member sends it again if the response with the current one was lost.
     pub previous_epoch: i32,
     pub state: MemberState,
-    pub assigned: Assigned,
+    pub assigned: BTreeMap<T, i32>,
     /// Partitions that the member must revoke, and still owns.
-    pub revoking: Assigned,
+    pub revoking: BTreeMap<T, i32>,
 }
 
 /// A member's target assignment, and its epoch.
-pub(crate) struct Target<'a> {
+pub(crate) struct Target<'a, T = TopicIdPartition> {
     pub(crate) epoch: i32,
-    pub(crate) partitions: &'a Assignment,
+    pub(crate) partitions: &'a BTreeSet<T>,
 }
 
-impl MemberAssignment {
+impl<T> Default for MemberAssignment<T> {
+    fn default() -> Self {
+        let (assigned, revoking) = (BTreeMap::new(), BTreeMap::new());
+        Self { epoch: 0, previous_epoch: 0, state: MemberState::Stable, assigned, revoking }
+    }
+}
+
+impl<T: Clone + Ord> MemberAssignment<T> {
     /// The partitions that nobody else may have.
-    pub fn owned(&self) -> impl Iterator<Item = &TopicIdPartition> {
+    pub fn owned(&self) -> impl Iterator<Item = &T> {
         self.assigned.keys().chain(self.revoking.keys())
     }
 
@@ -93,9 +100,9 @@ impl MemberAssignment {
     /// its heartbeat; `None` if that omits them. `is_free` returns whether no other member owns a partition.
     pub(crate) fn step(
         &self,
-        target: &Target<'_>,
-        owned: Option<&Assignment>,
-        is_free: impl Fn(&TopicIdPartition) -> bool,
+        target: &Target<'_, T>,
+        owned: Option<&BTreeSet<T>>,
+        is_free: impl Fn(&T) -> bool,
     ) -> Self {
         match self.state {
             MemberState::Stable if self.epoch == target.epoch => self.clone(),
@@ -117,13 +124,13 @@ impl MemberAssignment {
     fn towards(
         &self,
         epoch: i32,
-        target: &Target<'_>,
-        owned: Option<&Assignment>,
-        is_free: impl Fn(&TopicIdPartition) -> bool,
+        target: &Target<'_, T>,
+        owned: Option<&BTreeSet<T>>,
+        is_free: impl Fn(&T) -> bool,
     ) -> Self {
-        let is_kept = |partition: &TopicIdPartition| target.partitions.contains(partition);
-        let (mut assigned, revoking): (Assigned, Assigned) =
-            self.assigned.iter().partition(|(partition, _)| is_kept(partition));
+        let is_kept = |partition: &T| target.partitions.contains(partition);
+        let (mut assigned, revoking): (BTreeMap<T, i32>, BTreeMap<T, i32>) =
+            self.assigned.clone().into_iter().partition(|(partition, _)| is_kept(partition));
         if !revoking.is_empty() && still_owns(owned, &revoking) {
             let state = MemberState::UnrevokedPartitions;
             return self.next(epoch, state, assigned, revoking);
@@ -134,22 +141,28 @@ impl MemberAssignment {
                 continue;
             }
             if is_free(partition) {
-                assigned.insert(*partition, target.epoch);
+                assigned.insert(partition.clone(), target.epoch);
             } else {
                 state = MemberState::UnreleasedPartitions;
             }
         }
-        self.next(target.epoch, state, assigned, Assigned::new())
+        self.next(target.epoch, state, assigned, BTreeMap::new())
     }
 
-    fn next(&self, epoch: i32, state: MemberState, assigned: Assigned, revoking: Assigned) -> Self {
+    fn next(
+        &self,
+        epoch: i32,
+        state: MemberState,
+        assigned: BTreeMap<T, i32>,
+        revoking: BTreeMap<T, i32>,
+    ) -> Self {
         let previous_epoch = if epoch == self.epoch { self.previous_epoch } else { self.epoch };
         Self { epoch, previous_epoch, state, assigned, revoking }
     }
 }
 
 /// Whether a member may still read one of these partitions.
-fn still_owns(owned: Option<&Assignment>, partitions: &Assigned) -> bool {
+fn still_owns<T: Ord>(owned: Option<&BTreeSet<T>>, partitions: &BTreeMap<T, i32>) -> bool {
     owned.is_none_or(|owned| partitions.keys().any(|partition| owned.contains(partition)))
 }
 

@@ -44,7 +44,7 @@ impl GroupShard {
     /// ConsumerGroupDescribe and ShareGroupDescribe.
     pub(crate) fn describe_modern(&self, group_id: &GroupId, kind: Kind) -> GroupResponse {
         let message = match self.committed_group(group_id).as_deref() {
-            Some(Group::Modern(group)) if group.kind == kind => {
+            Some(Group::Modern(group)) if group.roster.kind == kind => {
                 return GroupResponse::DescribeModern(self.describe_members(group));
             }
             Some(_) => format!("Group {group_id} is not a {} group.", kind.name()),
@@ -55,27 +55,27 @@ impl GroupShard {
 
     fn describe_members(&self, group: &ModernGroup) -> DescribedModern {
         let member = |(member_id, subscription): (&MemberId, &Arc<Subscription>)| {
-            let current = group.current(member_id);
+            let current = group.roster.current(member_id);
             ModernMember {
                 member_id: member_id.clone(),
                 epoch: current.epoch,
                 subscription: Arc::clone(subscription),
                 assignment: current.assigned.keys().copied().collect(),
-                target: group.target(member_id),
+                target: group.roster.target(member_id),
             }
         };
         DescribedModern {
-            state: group.state().name(),
-            epoch: group.epoch,
-            target_epoch: group.target_epoch,
+            state: group.roster.state().name(),
+            epoch: group.roster.epoch,
+            target_epoch: group.roster.target_epoch,
             assignor: self.assignor_of(group),
-            members: group.members().iter().map(member).collect(),
+            members: group.roster.members().iter().map(member).collect(),
         }
     }
 
     /// Kafka's name of the assignor that a group uses.
     pub fn assignor_of(&self, group: &ModernGroup) -> &'static str {
-        match group.kind {
+        match group.roster.kind {
             Kind::Consumer => group.assignor(self.config.assignors[0]).name(),
             Kind::Share => "simple",
         }

@@ -89,7 +89,7 @@ impl GroupShard {
                 member.map(|member| member_weight(&member.client, &member.protocols))
             }
             Some(Group::Modern(group)) => {
-                group.subscription_of(member_id, instance_id).map(subscription_weight)
+                group.roster.member_or_replaced(member_id, instance_id).map(subscription_weight)
             }
             None => None,
         };
@@ -110,7 +110,9 @@ impl GroupShard {
             return Ok(0);
         }
         let had = match self.groups.get(id) {
-            Some(Group::Modern(group)) => group.subscription_of(member_id, instance_id.as_ref()),
+            Some(Group::Modern(group)) => {
+                group.roster.member_or_replaced(member_id, instance_id.as_ref())
+            }
             _ => None,
         };
         let wanted = subscription_weight(&heartbeat.apply_to(had));
@@ -215,7 +217,7 @@ impl Group {
                 let protocol_type = group.protocol_type.as_deref().map_or(0, str::len);
                 group.members_weight() + group.history.weight() + protocol_type
             }
-            Self::Modern(group) => group.session.history.weight(),
+            Self::Modern(group) => group.roster.session.history.weight(),
         };
         GROUP_BYTES + self.id().len() + own
     }

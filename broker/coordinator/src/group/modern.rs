@@ -2,9 +2,8 @@
 //! Consumer groups (KIP-848) and share groups (KIP-932) are such groups.
 //!
 //! Everything that must survive is in [records](super::records::modern), and a group is the sum of them.
-//! `ModernGroup::set` is the only way to change it, for a record that is written and for one that is
-//! loaded. So a new coordinator continues exactly where the old one stopped, and if the log refuses a
-//! batch, the group is loaded again.
+//! So a new coordinator continues exactly where the old one stopped, and if the log refuses a batch, the
+//! group is loaded again. The members and their assignments are in a [`Roster`].
 //!
 //! | file | contains |
 //! | --- | --- |
@@ -12,15 +11,12 @@
 //! | `classic_members` | members that use the classic protocol in a consumer group |
 //! | `conversion` | a group changes its protocol while it is running |
 //! | `pattern` | topics by regular expression |
-//! | `sessions` | session timeouts, and the removal of members |
 //! | `share` | the requests that only share groups have |
 
 mod classic_members;
 mod conversion;
 mod heartbeat;
-mod offsets;
 mod pattern;
-mod sessions;
 mod share;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,95 +27,33 @@ use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicId, TopicName};
 
 use super::assignment::{Assignment, MemberAssignment, MemberState};
 use super::assignor::{Assignor, Candidate, PartitionCounts};
-use super::history::{History, Participant};
+use super::client::Client;
+use super::context::GroupContext;
+use super::history::Cause;
 use super::ids::{GroupId, InstanceId, MemberId, Text, TopicIdPartition};
 use super::kind::Kind;
 use super::records::GroupRecord;
 use super::records::modern::{ModernKey, ModernValue, Part, ResolvedPattern, Subscription};
+use super::roster::{Roster, RosterMember};
 use super::share::ShareState;
 use super::share::assignor as share_assignor;
-
-/// The state of a group (`ConsumerGroupState`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum ModernState {
-    Empty,
-    /// The target assignment is older than the group's epoch.
-    Assigning,
-    /// Members have not reached the target assignment yet.
-    Reconciling,
-    Stable,
-}
-
-impl ModernState {
-    /// Kafka's name.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Empty => "Empty",
-            Self::Assigning => "Assigning",
-            Self::Reconciling => "Reconciling",
-            Self::Stable => "Stable",
-        }
-    }
-}
 
 /// A consumer group (KIP-848) or share group (KIP-932): its members, their assignments and its epochs.
 #[derive(Clone, Debug)]
 pub struct ModernGroup {
-    pub id: GroupId,
-    pub kind: Kind,
-    /// Increases whenever the members or their topics change.
-    pub epoch: i32,
-    /// The epoch of the target assignment.
-    pub target_epoch: i32,
-    members: BTreeMap<MemberId, Arc<Subscription>>,
-    targets: BTreeMap<MemberId, Arc<Assignment>>,
-    current: BTreeMap<MemberId, Arc<MemberAssignment>>,
+    pub roster: Roster<Subscription>,
     patterns: BTreeMap<Text, Arc<ResolvedPattern>>,
-    statics: BTreeMap<InstanceId, MemberId>,
-    /// The owner of each partition of a consumer group.
-    owners: BTreeMap<TopicIdPartition, MemberId>,
     /// The delivery state, if and only if this is a share group.
     share: Option<Box<ShareState>>,
-    pub(crate) session: Session,
-}
-
-/// The state that is not in the log. A new coordinator starts without it.
-#[derive(Clone, Debug)]
-pub(crate) struct Session {
-    /// When each member's session expires.
-    pub(crate) deadlines: BTreeMap<MemberId, Timestamp>,
-    /// The metadata that the target assignment and the patterns were checked against.
-    pub(crate) checked: Arc<MetadataImage>,
-    /// When the last target assignment was computed.
-    pub(crate) assigned_at: Timestamp,
-    pub(crate) history: History,
-    /// When the group was loaded, or last changed its epoch.
-    pub(crate) since: Timestamp,
 }
 
 impl ModernGroup {
     /// A group without members.
     pub fn new(id: GroupId, kind: Kind, now: Timestamp) -> Self {
-        let session = Session {
-            deadlines: BTreeMap::new(),
-            checked: Arc::default(),
-            assigned_at: Timestamp(0),
-            history: History::default(),
-            since: now,
-        };
         Self {
-            id,
-            kind,
-            epoch: 0,
-            target_epoch: 0,
-            members: BTreeMap::new(),
-            targets: BTreeMap::new(),
-            current: BTreeMap::new(),
+            roster: Roster::new(id, kind, now),
             patterns: BTreeMap::new(),
-            statics: BTreeMap::new(),
-            owners: BTreeMap::new(),
             share: (kind == Kind::Share).then(Box::default),
-            session,
         }
     }
 
@@ -141,27 +75,21 @@ impl ModernGroup {
     /// Applies a record. `None` removes what it described.
     pub(crate) fn set(&mut self, part: &Part, value: Option<&ModernValue>) {
         match (part, value) {
-            (Part::Epoch, Some(ModernValue::Epoch(epoch))) => self.epoch = *epoch,
-            (Part::TargetEpoch, Some(ModernValue::Epoch(epoch))) => self.target_epoch = *epoch,
+            (Part::Epoch, Some(ModernValue::Epoch(epoch))) => self.roster.epoch = *epoch,
+            (Part::TargetEpoch, Some(ModernValue::Epoch(epoch))) => {
+                self.roster.target_epoch = *epoch;
+            }
             (Part::Pattern(pattern), Some(ModernValue::Pattern(resolved))) => {
                 self.patterns.insert(pattern.clone(), Arc::clone(resolved));
             }
             (Part::Member(member_id), Some(ModernValue::Member(member))) => {
-                if let Some(instance_id) = &member.instance_id {
-                    self.statics.insert(instance_id.clone(), member_id.clone());
-                }
-                self.members.insert(member_id.clone(), Arc::clone(member));
+                self.roster.set_member(member_id, member);
             }
             (Part::Target(member_id), Some(ModernValue::Target(target))) => {
-                self.targets.insert(member_id.clone(), Arc::clone(target));
+                self.roster.set_target(member_id, target);
             }
             (Part::Current(member_id), Some(ModernValue::Current(current))) => {
-                self.release(member_id);
-                if self.kind == Kind::Consumer {
-                    let owned = current.owned().map(|partition| (*partition, member_id.clone()));
-                    self.owners.extend(owned);
-                }
-                self.current.insert(member_id.clone(), Arc::clone(current));
+                self.roster.set_current(member_id, current);
             }
             (Part::ShareSettings, Some(ModernValue::ShareSettings(settings))) => {
                 self.share.iter_mut().for_each(|share| share.settings = Arc::clone(settings));
@@ -175,99 +103,41 @@ impl ModernGroup {
 
     fn unset(&mut self, part: &Part) {
         match part {
-            Part::Epoch => self.epoch = 0,
-            Part::TargetEpoch => self.target_epoch = 0,
             Part::Pattern(pattern) => _ = self.patterns.remove(pattern),
-            Part::Member(member_id) => {
-                let member = self.members.remove(member_id);
-                if let Some(instance_id) = member.and_then(|member| member.instance_id.clone())
-                    && self.statics.get(&instance_id) == Some(member_id)
-                {
-                    self.statics.remove(&instance_id);
-                }
-            }
-            Part::Target(member_id) => _ = self.targets.remove(member_id),
-            Part::Current(member_id) => self.release(member_id),
-            // The partitions of a share group apply their records themselves.
-            Part::Share(_) => {}
             Part::ShareTopic(name) => {
                 self.share.iter_mut().for_each(|share| share.set_topic(name, None));
             }
             Part::ShareSettings => {
                 self.share.iter_mut().for_each(|share| share.settings = Arc::default());
             }
-        }
-    }
-
-    /// Removes the current assignment of a member.
-    fn release(&mut self, member_id: &MemberId) {
-        let Some(before) = self.current.remove(member_id) else { return };
-        for partition in before.owned() {
-            if self.owners.get(partition) == Some(member_id) {
-                self.owners.remove(partition);
-            }
+            // The roster and the partitions of a share group remove their records themselves.
+            _ => {}
         }
     }
 
     /// Tombstones for everything.
     pub(crate) fn tombstones(&self) -> Vec<GroupRecord> {
-        let ids = || self.members.keys().chain(self.targets.keys()).chain(self.current.keys());
-        let mut ids: Vec<&MemberId> = ids().collect();
-        ids.sort_unstable();
-        ids.dedup();
-        let of_member = |id: &MemberId| {
-            [Part::Current(id.clone()), Part::Target(id.clone()), Part::Member(id.clone())]
-        };
         let patterns = self.patterns.keys().map(|pattern| Part::Pattern(pattern.clone()));
-        let parts = ids.into_iter().flat_map(of_member).chain(patterns);
         let share = self.share.iter().flat_map(|share| share.keys()).map(Part::Share);
         let topics = self.share.iter().flat_map(|share| share.topics());
         let share = share.chain(topics.map(|(name, _)| Part::ShareTopic(name.clone())));
-        let settings = (self.kind == Kind::Share).then_some(Part::ShareSettings);
-        let parts = parts.chain(share).chain(settings).chain([Part::TargetEpoch, Part::Epoch]);
-        parts.map(|part| GroupRecord::Modern(self.key(part), None)).collect()
+        let settings = (self.roster.kind == Kind::Share).then_some(Part::ShareSettings);
+        self.roster.tombstones(patterns.chain(share).chain(settings))
     }
 
-    fn key(&self, part: Part) -> ModernKey {
-        ModernKey { group_id: self.id.clone(), kind: self.kind, part }
+    /// Starts new sessions and locks in a group that was just loaded.
+    pub(crate) fn resume(&mut self, cx: &mut GroupContext<'_>) {
+        self.resume_locks(cx);
+        self.roster.resume(cx);
     }
 
-    pub fn state(&self) -> ModernState {
-        let is_reconciled = |id: &MemberId| {
-            self.current.get(id).is_some_and(|it| it.is_reconciled(self.target_epoch))
-        };
-        if self.members.is_empty() {
-            ModernState::Empty
-        } else if self.epoch > self.target_epoch {
-            ModernState::Assigning
-        } else if self.members.keys().all(is_reconciled) {
-            ModernState::Stable
-        } else {
-            ModernState::Reconciling
+    /// Removes a member. Records of a share group stay with it until its share sessions end or its locks
+    /// expire: it may still process them, or acknowledge them.
+    fn remove(&mut self, member_id: &MemberId, cause: Cause, cx: &mut GroupContext<'_>) {
+        if let Some(share) = &mut self.share {
+            share.forget_member(member_id);
         }
-    }
-
-    pub fn members(&self) -> &BTreeMap<MemberId, Arc<Subscription>> {
-        &self.members
-    }
-
-    pub fn member(&self, member_id: &str) -> Option<&Arc<Subscription>> {
-        self.members.get(member_id)
-    }
-
-    /// The current id of a static member.
-    pub fn static_member(&self, instance_id: &str) -> Option<&MemberId> {
-        self.statics.get(instance_id)
-    }
-
-    /// The current assignment of a member; empty if it has just joined.
-    pub fn current(&self, member_id: &str) -> Arc<MemberAssignment> {
-        self.current.get(member_id).cloned().unwrap_or_default()
-    }
-
-    /// The target assignment of a member.
-    pub fn target(&self, member_id: &str) -> Arc<Assignment> {
-        self.targets.get(member_id).cloned().unwrap_or_default()
+        self.roster.remove(member_id, cause, cx);
     }
 
     /// The topics that a member reads, including those that its pattern matches.
@@ -286,13 +156,13 @@ impl ModernGroup {
             let pattern = member.pattern.as_ref().and_then(|pattern| self.patterns.get(pattern));
             member.topics.contains(topic) || pattern.is_some_and(|it| it.topics.contains(topic))
         };
-        self.members.values().any(reads)
+        self.roster.members().values().any(reads)
     }
 
     /// The assignor that most members prefer, or the default one.
     pub fn assignor(&self, default: Assignor) -> Assignor {
         let mut votes = [0; Assignor::ALL.len()];
-        for name in self.members.values().filter_map(|member| member.assignor.as_deref()) {
+        for name in self.roster.members().values().filter_map(|member| member.assignor.as_deref()) {
             let at = Assignor::ALL.iter().position(|assignor| assignor.name() == name);
             if let Some(at) = at {
                 votes[at] += 1;
@@ -307,7 +177,7 @@ impl ModernGroup {
     /// The number of partitions of all topics that members read and that exist.
     fn partition_counts(&self, metadata: &MetadataImage) -> PartitionCounts {
         let mut read = BTreeSet::new();
-        read.extend(self.members.values().flat_map(|member| self.topics_of(member)));
+        read.extend(self.roster.members().values().flat_map(|member| self.topics_of(member)));
         let topics = read.into_iter().filter_map(|topic| metadata.topic(topic));
         topics.map(|topic| (topic.id, topic.partitions.len() as i32)).collect()
     }
@@ -315,7 +185,7 @@ impl ModernGroup {
     /// Whether the target assignment has exactly the partitions that there are.
     fn is_target_complete(&self, metadata: &MetadataImage) -> bool {
         let mut targeted: Vec<TopicIdPartition> =
-            self.targets.values().flat_map(|target| target.iter().copied()).collect();
+            self.roster.targets().values().flat_map(|target| target.iter().copied()).collect();
         targeted.sort_unstable();
         targeted.dedup();
         let counts = self.partition_counts(metadata);
@@ -335,19 +205,20 @@ impl ModernGroup {
         let counts = self.partition_counts(metadata);
         let (nothing, racks) = (Assignment::new(), self.partitions_by_rack(&counts, metadata));
         let in_rack = |member: &Arc<Subscription>| racks.get(member.rack.as_deref()?);
-        let candidate = |(member_id, member)| Candidate {
+        let candidates = self.roster.members().iter().map(|(member_id, member)| Candidate {
             member_id,
-            instance_id: Subscription::instance_id(member),
+            instance_id: member.instance_id.as_ref(),
             topics: self.topic_ids(member, metadata),
-            had: self.targets.get(member_id).map_or(&nothing, |had| &**had),
+            had: self.roster.targets().get(member_id).map_or(&nothing, |had| &**had),
             in_rack: in_rack(member).unwrap_or(&nothing),
+        });
+        let candidates: Vec<_> = candidates.collect();
+        let parts = if self.roster.kind == Kind::Share {
+            share_assignor::assign(&candidates, &counts)
+        } else {
+            self.assignor(default).assign(&candidates, &counts)
         };
-        let candidates: Vec<_> = self.members.iter().map(candidate).collect();
-        let parts = match self.kind {
-            Kind::Consumer => self.assignor(default).assign(&candidates, &counts),
-            Kind::Share => share_assignor::assign(&candidates, &counts),
-        };
-        self.members.keys().cloned().zip(parts).collect()
+        self.roster.members().keys().cloned().zip(parts).collect()
     }
 
     /// For each rack that has a member, the partitions with a replica there.
@@ -356,7 +227,7 @@ impl ModernGroup {
         counts: &PartitionCounts,
         metadata: &MetadataImage,
     ) -> BTreeMap<&str, Assignment> {
-        let racks = self.members.values().filter_map(|member| member.rack.as_deref());
+        let racks = self.roster.members().values().filter_map(|member| member.rack.as_deref());
         let mut racks: BTreeMap<_, _> = racks.map(|rack| (rack, Assignment::new())).collect();
         if racks.is_empty() {
             return racks;
@@ -381,23 +252,43 @@ impl ModernGroup {
 
     /// Whether a member waits for partitions that others still own.
     fn waits_for_others(&self, member_id: &MemberId) -> bool {
-        let target = self.target(member_id);
+        let target = self.roster.target(member_id);
         let is_taken = |partition: &TopicIdPartition| {
-            self.owners.get(partition).is_some_and(|owner| owner != member_id)
+            self.roster.other_owners(*partition, member_id).next().is_some()
         };
-        self.current(member_id).state == MemberState::UnreleasedPartitions
+        self.roster.current(member_id).state == MemberState::UnreleasedPartitions
             && target.iter().any(is_taken)
-    }
-
-    /// A member as it appears in the history.
-    fn participant(&self, member_id: &MemberId) -> Participant {
-        let client = self.members.get(member_id).map(|member| member.client.clone());
-        Participant { member_id: member_id.clone(), client: client.unwrap_or_default() }
     }
 }
 
-impl Subscription {
-    fn instance_id(this: &Arc<Self>) -> Option<&InstanceId> {
-        this.instance_id.as_ref()
+impl RosterMember for Subscription {
+    type Item = TopicIdPartition;
+
+    fn member_value(member: Arc<Self>) -> ModernValue {
+        ModernValue::Member(member)
+    }
+
+    fn target_value(target: Arc<Assignment>) -> ModernValue {
+        ModernValue::Target(target)
+    }
+
+    fn current_value(current: Arc<MemberAssignment>) -> ModernValue {
+        ModernValue::Current(current)
+    }
+
+    fn instance_id(&self) -> Option<&InstanceId> {
+        self.instance_id.as_ref()
+    }
+
+    fn client(&self) -> &Client {
+        &self.client
+    }
+
+    fn rebalance_timeout_ms(&self) -> i32 {
+        self.rebalance_timeout_ms
+    }
+
+    fn classic_timeout_ms(&self) -> Option<i32> {
+        self.classic.as_ref().map(|classic| classic.session_timeout_ms)
     }
 }

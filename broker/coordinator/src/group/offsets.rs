@@ -60,11 +60,9 @@ impl GroupShard {
     fn restart_members(&mut self, group_id: &GroupId, now: Timestamp, out: &mut Vec<Effect>) {
         self.with_classic(group_id, now, out, ClassicGroup::restart);
         self.with_modern(group_id, now, out, |group, cx| {
-            let mut records = Vec::new();
-            if group.kind == Kind::Consumer {
-                group.remove_all(Cause::OffsetsReset, &mut records, cx);
+            if group.roster.kind == Kind::Consumer {
+                group.roster.remove_all(Cause::OffsetsReset, cx);
             }
-            cx.store.append_in_batches(records, cx.out);
         });
     }
 
@@ -134,7 +132,7 @@ impl GroupShard {
         if let (Some((member_id, epoch)), Some(Group::Modern(group))) =
             (&request.member, self.groups.get(group_id))
         {
-            group.check_epoch_of(member_id, *epoch)?;
+            group.roster.check_epoch_of(member_id, *epoch)?;
         }
         let topics = match &request.topics {
             Some(topics) => self.fetch_some(group_id, topics, request.require_stable),
@@ -216,7 +214,7 @@ impl GroupShard {
             Group::Classic(group) if group.state() != State::Empty && !group.is_of_consumers() => {
                 return Err(ErrorCode::NonEmptyGroup);
             }
-            Group::Modern(group) if group.kind == Kind::Share => {
+            Group::Modern(group) if group.roster.kind == Kind::Share => {
                 return Err(ErrorCode::GroupIdNotFound);
             }
             _ => {}
@@ -268,7 +266,13 @@ pub(crate) fn check_commit(
 ) -> Result<(), ErrorCode> {
     let group = match group {
         Group::Classic(group) => group,
-        Group::Modern(group) => return group.check_commit(request, is_transactional),
+        Group::Modern(group) => {
+            return group.roster.check_commit(
+                request,
+                is_transactional,
+                |current, topic, index| current.assigned.get(&(topic.topic_id, index)).copied(),
+            );
+        }
     };
     let OffsetCommitRequest { member_id, instance_id, generation, .. } = request;
     if *generation < 0 && group.state() == State::Empty {

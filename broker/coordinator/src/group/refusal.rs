@@ -80,7 +80,7 @@ impl GroupShard {
         self.timers.cancel(&Timer::Load(group_id.clone()));
         let members: Vec<&MemberId> = match &group {
             Group::Classic(group) => group.members().keys().chain(group.pending.keys()).collect(),
-            Group::Modern(group) => group.members().keys().collect(),
+            Group::Modern(group) => group.roster.members().keys().collect(),
         };
         for member_id in members {
             self.timers.cancel(&Timer::Session(group_id.clone(), member_id.clone()));

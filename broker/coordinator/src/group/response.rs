@@ -10,6 +10,7 @@ use super::assignment::Assignment;
 use super::client::Client;
 use super::ids::{GroupId, InstanceId, MemberId, Text};
 use super::records::modern::Subscription;
+pub use super::rejection::Rejection;
 use super::request::ByTopic;
 use super::share::administer::ShareOffset;
 use super::share::request::ShareResponse;
@@ -52,13 +53,6 @@ pub enum GroupResponse {
 
 /// The result of a request: a response now, none yet, or an error for the whole request.
 pub(crate) type Outcome = Result<Option<GroupResponse>, ErrorCode>;
-
-/// An error with a message for the client.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rejection {
-    pub error: ErrorCode,
-    pub message: String,
-}
 
 /// The response to a ConsumerGroupHeartbeat or ShareGroupHeartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]

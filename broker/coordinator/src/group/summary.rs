@@ -8,9 +8,10 @@ use super::counters::Counters;
 use super::history::Rebalance;
 use super::ids::{GroupId, Text};
 use super::kind::Kind;
-use super::modern::{ModernGroup, ModernState};
+use super::modern::ModernGroup;
 use super::records::modern::{ModernKey, ModernValue};
 use super::records::{CommittedOffset, GroupMetadata, GroupRecord, OffsetKey};
+use super::roster::ModernState;
 use super::share::ShareState;
 use super::{Group, GroupShard};
 
@@ -48,7 +49,7 @@ impl Group {
     pub fn id(&self) -> &GroupId {
         match self {
             Self::Classic(group) => &group.id,
-            Self::Modern(group) => &group.id,
+            Self::Modern(group) => &group.roster.id,
         }
     }
 
@@ -56,7 +57,7 @@ impl Group {
     pub fn type_name(&self) -> &'static str {
         match self {
             Self::Classic(_) => "classic",
-            Self::Modern(group) => group.kind.name(),
+            Self::Modern(group) => group.roster.kind.name(),
         }
     }
 
@@ -64,7 +65,7 @@ impl Group {
     pub fn protocol_type(&self) -> Text {
         match self {
             Self::Classic(group) => group.protocol_type.clone().unwrap_or_default(),
-            Self::Modern(group) => group.kind.name().into(),
+            Self::Modern(group) => group.roster.kind.name().into(),
         }
     }
 
@@ -72,14 +73,14 @@ impl Group {
     pub fn is_idle(&self) -> bool {
         match self {
             Self::Classic(group) => group.is_idle(),
-            Self::Modern(group) => group.members().is_empty(),
+            Self::Modern(group) => group.roster.members().is_empty(),
         }
     }
 
     /// Whether a group without members and offsets is removed. A share group is kept with its progress
     /// until it is deleted (`ShareGroup.shouldExpire`).
     pub fn expires(&self) -> bool {
-        !matches!(self, Self::Modern(group) if group.kind == Kind::Share)
+        !matches!(self, Self::Modern(group) if group.roster.kind == Kind::Share)
     }
 
     /// Whether members read a topic, as far as that is known.
@@ -102,7 +103,7 @@ impl Group {
     pub fn state_name(&self) -> &'static str {
         match self {
             Self::Classic(group) => group.state().name(),
-            Self::Modern(group) => group.state().name(),
+            Self::Modern(group) => group.roster.state().name(),
         }
     }
 
@@ -110,7 +111,7 @@ impl Group {
     pub fn state_since(&self) -> Timestamp {
         match self {
             Self::Classic(group) => group.state_since(),
-            Self::Modern(group) => group.session.since,
+            Self::Modern(group) => group.roster.session.since,
         }
     }
 
@@ -125,7 +126,7 @@ impl Group {
     pub fn member_count(&self) -> usize {
         match self {
             Self::Classic(group) => group.members().len(),
-            Self::Modern(group) => group.members().len(),
+            Self::Modern(group) => group.roster.members().len(),
         }
     }
 
@@ -133,7 +134,7 @@ impl Group {
     pub fn rebalances(&self) -> impl ExactSizeIterator<Item = &Rebalance> {
         match self {
             Self::Classic(group) => group.history.rebalances(),
-            Self::Modern(group) => group.session.history.rebalances(),
+            Self::Modern(group) => group.roster.session.history.rebalances(),
         }
     }
 }

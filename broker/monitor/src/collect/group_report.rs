@@ -89,7 +89,7 @@ pub(super) fn is_pipeline(node: &Node, group: &str) -> bool {
 pub(super) fn members(group: &Group, metadata: &MetadataImage) -> Vec<MemberReport> {
     match group {
         Group::Classic(group) => describe(group, metadata).members,
-        Group::Modern(group) if group.kind == Kind::Share => Vec::new(),
+        Group::Modern(group) if group.roster.kind == Kind::Share => Vec::new(),
         Group::Modern(group) => describe_modern(group, metadata).members,
     }
 }
@@ -185,7 +185,7 @@ fn shared_of(
 
 fn describe_modern(group: &ModernGroup, metadata: &MetadataImage) -> GroupReport {
     let member = |(member_id, member): (&MemberId, &Arc<Subscription>)| {
-        let current = group.current(member_id);
+        let current = group.roster.current(member_id);
         let assigned = by_topic(&current.assigned.keys().copied().collect());
         let topic = |(topic, partitions)| {
             let topic = metadata.topic_by_id(topic)?.name.to_string();
@@ -198,13 +198,13 @@ fn describe_modern(group: &ModernGroup, metadata: &MetadataImage) -> GroupReport
             client_host: member.client.host.to_string(),
             session_timeout_ms: member.classic.as_ref().map_or(0, |it| it.session_timeout_ms),
             rebalance_timeout_ms: member.rebalance_timeout_ms,
-            is_awaited: !current.is_reconciled(group.epoch),
+            is_awaited: !current.is_reconciled(group.roster.epoch),
             assignment: assigned.into_iter().filter_map(topic).collect(),
         }
     };
     GroupReport {
-        generation: group.epoch,
-        members: group.members().iter().map(member).collect(),
+        generation: group.roster.epoch,
+        members: group.roster.members().iter().map(member).collect(),
         ..GroupReport::default()
     }
 }

@@ -142,7 +142,9 @@ fn services(node: &Node, group: &GroupProgress) -> Vec<String> {
 fn clients_of(group: &Group) -> Vec<&Client> {
     match group {
         Group::Classic(group) => group.members().values().map(|member| &member.client).collect(),
-        Group::Modern(group) => group.members().values().map(|member| &member.client).collect(),
+        Group::Modern(group) => {
+            group.roster.members().values().map(|member| &member.client).collect()
+        }
     }
 }
 

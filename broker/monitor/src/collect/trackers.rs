@@ -220,7 +220,7 @@ fn of_queue(
     });
     Some(Observation {
         consumers: Consumers::Queue,
-        members: group.members().iter().map(|(id, it)| member(id, &it.client.id)).collect(),
+        members: group.roster.members().iter().map(|(id, it)| member(id, &it.client.id)).collect(),
         partitions: partitions.collect(),
         ..Observation::default()
     })

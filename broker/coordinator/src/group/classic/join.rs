@@ -57,10 +57,10 @@ impl GroupShard {
         let is_new = match self.groups.get(group_id) {
             Some(Group::Classic(_)) => false,
             // Also without members: its delivery state would be lost with its kind.
-            Some(Group::Modern(group)) if group.kind == Kind::Share => {
+            Some(Group::Modern(group)) if group.roster.kind == Kind::Share => {
                 return refused(ErrorCode::InconsistentGroupProtocol);
             }
-            Some(Group::Modern(group)) if !group.members().is_empty() => {
+            Some(Group::Modern(group)) if !group.roster.members().is_empty() => {
                 return self.join_modern(token, group_id, request, new_id.as_ref(), now, out);
             }
             Some(Group::Modern(group)) => {

@@ -14,7 +14,7 @@ use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, Timestamp};
 
 use super::ModernGroup;
-use super::heartbeat::{Membership, Update};
+use super::heartbeat::Update;
 use crate::group::assignment::{Assigned, Assignment, MemberState};
 use crate::group::classic::subscription::{CONSUMER, ConsumerSubscription};
 use crate::group::client::Protocol;
@@ -25,6 +25,7 @@ use crate::group::kind::Kind;
 use crate::group::records::modern::{ClassicProtocol, Subscription};
 use crate::group::request::{HeartbeatRequest, JoinRequest, LeavingMember, SyncRequest};
 use crate::group::response::{GroupResponse, JoinResponse, LeftMember, Outcome, SyncResponse};
+use crate::group::roster::Membership;
 use crate::group::timers::Timer;
 use crate::group::{Effect, Group, GroupShard, Token};
 use crate::wire::put_text;
@@ -86,10 +87,10 @@ impl ModernGroup {
         member_id: &MemberId,
         instance_id: Option<&InstanceId>,
     ) -> Result<MemberId, ErrorCode> {
-        match instance_id.and_then(|instance_id| self.statics.get(instance_id)) {
-            _ if self.kind != Kind::Consumer => Err(ErrorCode::UnknownMemberId),
+        match instance_id.and_then(|instance_id| self.roster.static_member(instance_id)) {
+            _ if self.roster.kind != Kind::Consumer => Err(ErrorCode::UnknownMemberId),
             Some(present) if member_id.is_empty() => Ok(present.clone()),
-            _ => self.find(member_id, instance_id).map_err(|rejection| rejection.error),
+            _ => self.roster.find(member_id, instance_id).map_err(|rejection| rejection.error),
         }
     }
 
@@ -99,8 +100,9 @@ impl ModernGroup {
         member_id: &MemberId,
         instance_id: Option<&InstanceId>,
     ) -> Result<MemberId, ErrorCode> {
-        let found = self.find(member_id, instance_id).map_err(|rejection| rejection.error)?;
-        let is_classic = self.members.get(&found).is_some_and(|it| it.classic.is_some());
+        let found =
+            self.roster.find(member_id, instance_id).map_err(|rejection| rejection.error)?;
+        let is_classic = self.roster.member(&found).is_some_and(|it| it.classic.is_some());
         if is_classic { Ok(found) } else { Err(ErrorCode::UnknownMemberId) }
     }
 
@@ -108,7 +110,7 @@ impl ModernGroup {
     /// the classic protocol.
     fn supports(&self, protocol_type: &str, protocols: &[Protocol]) -> bool {
         let mut common: BTreeSet<_> = protocols.iter().map(|protocol| &protocol.name).collect();
-        for other in self.members.values().filter_map(|member| member.classic.as_ref()) {
+        for other in self.roster.members().values().filter_map(|member| member.classic.as_ref()) {
             let names = other.protocols.iter().map(|protocol| &protocol.name);
             common = names.filter(|name| common.contains(name)).collect();
         }
@@ -129,15 +131,15 @@ impl ModernGroup {
         let subscription = ConsumerSubscription::read(&protocol.metadata);
         let subscription = subscription.map_err(|_| ErrorCode::InconsistentGroupProtocol)?;
         let (has_no_id, instance_id) = (request.member_id.is_empty(), request.instance_id.as_ref());
-        let present = instance_id.and_then(|instance_id| self.statics.get(instance_id));
+        let present = instance_id.and_then(|instance_id| self.roster.static_member(instance_id));
         let membership = match present {
             Some(present) if has_no_id => Membership::Replaces(present.clone()),
-            _ if self.members.contains_key(member_id) => {
-                self.find(member_id, instance_id).map_err(|rejection| rejection.error)?;
+            _ if self.roster.members().contains_key(member_id) => {
+                self.roster.find(member_id, instance_id).map_err(|rejection| rejection.error)?;
                 Membership::Known
             }
             _ if instance_id.is_some() && !has_no_id => return Err(ErrorCode::UnknownMemberId),
-            _ if self.members.len() >= cx.config.consumer_max_size => {
+            _ if self.roster.members().len() >= cx.config.consumer_max_size => {
                 return Err(ErrorCode::GroupMaxSizeReached);
             }
             _ if has_no_id && instance_id.is_none() && request.requires_member_id => {
@@ -167,8 +169,8 @@ impl ModernGroup {
         };
         let mut records = Vec::new();
         let current = self.update(update, &[], &request.metadata, &mut records, cx);
-        self.extend_session(member_id, request.session_timeout_ms, cx);
-        let sync = Timer::Rebalance(self.id.clone(), member_id.clone());
+        self.roster.extend_session(member_id, request.session_timeout_ms, cx);
+        let sync = Timer::Rebalance(self.roster.id.clone(), member_id.clone());
         cx.timers.set(sync, cx.after(rebalance_timeout_ms));
         let response = JoinResponse {
             error: ErrorCode::None,
@@ -193,7 +195,8 @@ impl ModernGroup {
         cx: &mut GroupContext<'_>,
     ) -> Outcome {
         let member_id = self.find_classic(&request.member_id, request.instance_id.as_ref())?;
-        let (member, current) = (Arc::clone(&self.members[&member_id]), self.current(&member_id));
+        let (member, current) =
+            (Arc::clone(&self.roster.members()[&member_id]), self.roster.current(&member_id));
         let classic = member.classic.as_ref().expect("just checked");
         if request.generation != current.epoch {
             return Err(ErrorCode::IllegalGeneration);
@@ -203,15 +206,15 @@ impl ModernGroup {
         if is_other_type || request.protocol.as_ref().is_some_and(|it| *it != protocol.name) {
             return Err(ErrorCode::InconsistentGroupProtocol);
         }
-        if self.epoch > current.epoch && current.state != MemberState::UnrevokedPartitions {
+        if self.roster.epoch > current.epoch && current.state != MemberState::UnrevokedPartitions {
             self.call_back(&member_id, cx);
             return Err(ErrorCode::RebalanceInProgress);
         }
         // A coordinator that has just taken over does not know the topics' names before the next JoinGroup.
         let assignment = write_assignment(&current.assigned, metadata, version_of(protocol));
         let assignment = assignment.ok_or(ErrorCode::RebalanceInProgress)?;
-        cx.timers.cancel(&Timer::Rebalance(self.id.clone(), member_id.clone()));
-        self.extend_session(&member_id, classic.session_timeout_ms, cx);
+        cx.timers.cancel(&Timer::Rebalance(self.roster.id.clone(), member_id.clone()));
+        self.roster.extend_session(&member_id, classic.session_timeout_ms, cx);
         let response = GroupResponse::Sync(SyncResponse {
             protocol_type: Some(CONSUMER.into()),
             protocol: Some(protocol.name.clone()),
@@ -228,18 +231,18 @@ impl ModernGroup {
         cx: &mut GroupContext<'_>,
     ) -> Result<(), ErrorCode> {
         let member_id = self.find_classic(&request.member_id, request.instance_id.as_ref())?;
-        let current = self.current(&member_id);
+        let current = self.roster.current(&member_id);
         if request.generation != current.epoch {
             return Err(ErrorCode::IllegalGeneration);
         }
-        let classic = self.members[&member_id].classic.as_ref().expect("just checked");
-        self.extend_session(&member_id, classic.session_timeout_ms, cx);
+        let classic = self.roster.members()[&member_id].classic.as_ref().expect("just checked");
+        self.roster.extend_session(&member_id, classic.session_timeout_ms, cx);
         let has_a_step = match current.state {
             MemberState::UnrevokedPartitions => true,
             MemberState::UnreleasedPartitions => !self.waits_for_others(&member_id),
             MemberState::Stable => false,
         };
-        if current.epoch < self.epoch || has_a_step {
+        if current.epoch < self.roster.epoch || has_a_step {
             self.call_back(&member_id, cx);
             return Err(ErrorCode::RebalanceInProgress);
         }
@@ -248,8 +251,9 @@ impl ModernGroup {
 
     /// From now on, a member has its rebalance timeout to join again.
     fn call_back(&self, member_id: &MemberId, cx: &mut GroupContext<'_>) {
-        let timeout = cx.after(self.members[member_id].rebalance_timeout_ms);
-        cx.timers.no_later_than(Timer::Rebalance(self.id.clone(), member_id.clone()), timeout);
+        let timeout = cx.after(self.roster.members()[member_id].rebalance_timeout_ms);
+        cx.timers
+            .no_later_than(Timer::Rebalance(self.roster.id.clone(), member_id.clone()), timeout);
     }
 }
 

@@ -68,11 +68,11 @@ impl GroupShard {
     /// Whether a consumer group becomes a classic one when this member leaves.
     pub(super) fn downgrades_without(&self, group_id: &GroupId, member_id: &MemberId) -> bool {
         let Some(Group::Modern(group)) = self.groups.get(group_id) else { return false };
-        let mut others = group.members.iter().filter(|(id, _)| *id != member_id);
-        group.kind == Kind::Consumer
-            && group.members.contains_key(member_id)
-            && group.members.len() > 1
-            && group.members.len() - 1 <= self.config.max_size
+        let mut others = group.roster.members().iter().filter(|(id, _)| *id != member_id);
+        group.roster.kind == Kind::Consumer
+            && group.roster.members().contains_key(member_id)
+            && group.roster.members().len() > 1
+            && group.roster.members().len() - 1 <= self.config.max_size
             && matches!(self.config.migration, Migration::Downgrade | Migration::Bidirectional)
             && others.all(|(_, member)| member.classic.is_some())
     }
@@ -88,7 +88,7 @@ impl GroupShard {
         let Some(Group::Modern(group)) = self.groups.get(group_id) else { return };
         let mut records = group.tombstones();
         let metadata = Arc::new(group.to_classic(leaving, &self.metadata, now));
-        let participant = group.participant(leaving);
+        let participant = group.roster.participant(leaving);
         records.push(GroupRecord::Group(group_id.clone(), Some(Arc::clone(&metadata))));
         self.forget_group(group_id);
         let classic = ClassicGroup::load(group_id.clone(), &metadata, now);
@@ -157,7 +157,7 @@ impl ModernGroup {
         metadata: &MetadataImage,
         now: Timestamp,
     ) -> GroupMetadata {
-        let others = || self.members.iter().filter(|(id, _)| *id != leaving);
+        let others = || self.roster.members().iter().filter(|(id, _)| *id != leaving);
         let classics = || others().filter_map(|(_, member)| member.classic.as_ref());
         let supports = |classic: &ClassicProtocol, name: &Text| {
             classic.protocols.iter().any(|protocol| protocol.name == *name)
@@ -169,7 +169,7 @@ impl ModernGroup {
         let member = |(member_id, member): (&MemberId, &Arc<Subscription>)| {
             let classic = member.classic.as_ref()?;
             let chosen = classic.protocols.iter().find(|it| Some(&it.name) == protocol.as_ref())?;
-            let assigned = &self.current(member_id).assigned;
+            let assigned = &self.roster.current(member_id).assigned;
             Some(MemberMetadata {
                 member_id: member_id.clone(),
                 instance_id: member.instance_id.clone(),
@@ -185,7 +185,7 @@ impl ModernGroup {
         let members: Vec<_> = others().filter_map(member).collect();
         GroupMetadata {
             protocol_type: CONSUMER.into(),
-            generation: self.epoch,
+            generation: self.roster.epoch,
             leader: members.first().map(|member| member.member_id.clone()),
             protocol,
             state_timestamp: now,

@@ -12,18 +12,20 @@ use vltava_metadata::MetadataImage;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Timestamp, TopicName};
 
-use super::{ModernGroup, ModernState};
-use crate::group::accounts::{ITEM_BYTES, subscription_weight, topics_weight};
-use crate::group::assignment::{Assigned, Assignment, MemberAssignment, MemberState, Target};
+use super::ModernGroup;
+use crate::group::accounts::{subscription_weight, topics_weight};
+use crate::group::assignment::{Assignment, MemberAssignment, Target};
 use crate::group::config::GroupConfig;
 use crate::group::context::GroupContext;
 use crate::group::history::Cause;
-use crate::group::ids::{GroupId, InstanceId, MemberId, TEXT_BYTES_MAX, Text};
+use crate::group::ids::{GroupId, MemberId, TEXT_BYTES_MAX, Text, TopicIdPartition};
 use crate::group::kind::Kind;
 use crate::group::records::GroupRecord;
 use crate::group::records::modern::{ModernValue, Part, ResolvedPattern, Subscription};
+use crate::group::rejection::{Rejection, reject};
 use crate::group::request::{LEAVE, LEAVE_STATIC, ModernHeartbeat};
-use crate::group::response::{GroupResponse, HeartbeatResponse, Rejection};
+use crate::group::response::{GroupResponse, HeartbeatResponse};
+use crate::group::roster::Membership;
 use crate::group::timers::Timer;
 use crate::group::{Effect, Group, GroupShard, Token};
 
@@ -33,21 +35,6 @@ pub(super) struct Update {
     pub(super) subscription: Subscription,
     pub(super) membership: Membership,
     pub(super) owned: Option<Assignment>,
-}
-
-/// How a request relates to the members of the group.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Membership {
-    New,
-    /// The member joins again. It owns nothing any more.
-    Rejoining,
-    Known,
-    /// A new process of this static member.
-    Replaces(MemberId),
-}
-
-fn reject(error: ErrorCode, message: impl Into<String>) -> Rejection {
-    Rejection { error, message: message.into() }
 }
 
 impl ModernHeartbeat {
@@ -199,7 +186,7 @@ impl GroupShard {
         let (kind, joins) = (request.kind, request.epoch == 0);
         let unknown = |message| Err(reject(ErrorCode::GroupIdNotFound, message));
         match self.groups.get(group_id) {
-            Some(Group::Modern(group)) if group.kind == kind => return Ok(Vec::new()),
+            Some(Group::Modern(group)) if group.roster.kind == kind => return Ok(Vec::new()),
             None if !joins => return unknown(format!("Group {group_id} not found.")),
             None => {}
             Some(Group::Classic(group)) if joins && kind == Kind::Consumer => {
@@ -234,7 +221,7 @@ impl GroupShard {
         let Some(Group::Modern(group)) = self.groups.get(group_id) else {
             return Err(reject(ErrorCode::GroupIdNotFound, format!("Group {group_id} not found.")));
         };
-        let member_id = group.find(&request.member_id, request.instance_id.as_ref())?;
+        let member_id = group.roster.find(&request.member_id, request.instance_id.as_ref())?;
         let response = GroupResponse::ModernHeartbeat(HeartbeatResponse {
             member_id: member_id.clone(),
             epoch: request.epoch,
@@ -244,7 +231,7 @@ impl GroupShard {
         if request.epoch == LEAVE_STATIC {
             self.with_modern(group_id, now, out, |group, cx| {
                 let mut records = Vec::new();
-                group.pause(&member_id, &mut records);
+                group.roster.pause(&member_id, &mut records);
                 cx.reply_after(records, token, response);
             });
             return Ok(None);
@@ -266,11 +253,7 @@ impl GroupShard {
         if self.downgrades_without(group_id, member_id) {
             return self.downgrade(group_id, member_id, now, out);
         }
-        self.with_modern(group_id, now, out, |group, cx| {
-            let mut records = Vec::new();
-            group.remove(member_id, cause, &mut records, cx);
-            cx.store.append_in_batches(records, cx.out);
-        });
+        self.with_modern(group_id, now, out, |group, cx| group.remove(member_id, cause, cx));
     }
 
     /// The session timer of a member. The deadline may have moved since it was set.
@@ -282,7 +265,7 @@ impl GroupShard {
         out: &mut Vec<Effect>,
     ) {
         let Some(Group::Modern(group)) = self.groups.get(group_id) else { return };
-        let Some(&deadline) = group.session.deadlines.get(member_id) else { return };
+        let Some(&deadline) = group.roster.session.deadlines.get(member_id) else { return };
         if deadline > now {
             self.timers.set(Timer::Session(group_id.clone(), member_id.clone()), deadline);
         } else {
@@ -292,108 +275,9 @@ impl GroupShard {
 }
 
 impl ModernGroup {
-    /// The subscription of a member, or of the static member that it would replace.
-    pub(crate) fn subscription_of(
-        &self,
-        member_id: &MemberId,
-        instance_id: Option<&InstanceId>,
-    ) -> Option<&Subscription> {
-        let replaced = instance_id.and_then(|it| self.statics.get(it));
-        self.members.get(replaced.unwrap_or(member_id)).map(|member| &**member)
-    }
-
     /// The memory of the members' subscriptions, in bytes.
     pub(crate) fn members_weight(&self) -> usize {
-        self.members.values().map(|member| subscription_weight(member)).sum()
-    }
-
-    /// A member, by its id and that of its instance.
-    pub(super) fn find(
-        &self,
-        member_id: &MemberId,
-        instance_id: Option<&InstanceId>,
-    ) -> Result<MemberId, Rejection> {
-        let unknown = |message| Err(reject(ErrorCode::UnknownMemberId, message));
-        let Some(instance_id) = instance_id else {
-            return if self.members.contains_key(member_id) {
-                Ok(member_id.clone())
-            } else {
-                unknown(format!("Member {member_id} is not a member of group {}.", self.id))
-            };
-        };
-        match self.statics.get(instance_id) {
-            None => unknown(format!("Instance id {instance_id} is unknown.")),
-            Some(present) if present != member_id => {
-                let message = format!(
-                    "Static member {member_id} with instance id {instance_id} was fenced by member {present}."
-                );
-                Err(reject(ErrorCode::FencedInstanceId, message))
-            }
-            Some(present) => Ok(present.clone()),
-        }
-    }
-
-    /// Determines how a heartbeat relates to the members of the group.
-    fn membership(
-        &self,
-        request: &ModernHeartbeat,
-        config: &GroupConfig,
-    ) -> Result<Membership, Rejection> {
-        let ModernHeartbeat { member_id, instance_id, .. } = request;
-        if request.epoch != 0 {
-            self.find(member_id, instance_id.as_ref())?;
-            self.check_epoch(request)?;
-            return Ok(Membership::Known);
-        }
-        let present = instance_id.as_ref().and_then(|instance_id| self.statics.get(instance_id));
-        if let Some(present) = present.filter(|present| *present != member_id) {
-            let is_classic =
-                self.members.get(present).is_some_and(|member| member.classic.is_some());
-            if !is_classic && self.current(present).epoch != LEAVE_STATIC {
-                let message = format!(
-                    "Static member {member_id} cannot join: its instance id is owned by member {present}."
-                );
-                return Err(reject(ErrorCode::UnreleasedInstanceId, message));
-            }
-            return Ok(Membership::Replaces(present.clone()));
-        }
-        if self.members.contains_key(member_id) {
-            return Ok(Membership::Rejoining);
-        }
-        let members_max = match self.kind {
-            Kind::Consumer => config.consumer_max_size,
-            Kind::Share => config.share_max_size,
-        };
-        if self.members.len() >= members_max {
-            let message = format!(
-                "The {} group has reached its maximum capacity of {members_max} members.",
-                self.kind.name()
-            );
-            return Err(reject(ErrorCode::GroupMaxSizeReached, message));
-        }
-        Ok(Membership::New)
-    }
-
-    /// A member may repeat its previous epoch, if the response with its current one was lost.
-    fn check_epoch(&self, request: &ModernHeartbeat) -> Result<(), Rejection> {
-        let current = self.current(&request.member_id);
-        let is_subset = |owned: &Assignment| {
-            owned.iter().all(|partition| current.assigned.contains_key(partition))
-        };
-        let repeats = request.epoch == current.previous_epoch
-            && (self.kind == Kind::Share || request.owned.as_ref().is_some_and(is_subset));
-        if request.epoch == current.epoch || request.epoch < current.epoch && repeats {
-            return Ok(());
-        }
-        let relation = if request.epoch > current.epoch { "greater" } else { "smaller" };
-        let message = format!(
-            "The {} group member has a {relation} member epoch ({}) than the one known by the group coordinator \
-             ({}). The member must abandon all its partitions and rejoin.",
-            self.kind.name(),
-            request.epoch,
-            current.epoch
-        );
-        Err(reject(ErrorCode::FencedMemberEpoch, message))
+        self.roster.members().values().map(|member| subscription_weight(member)).sum()
     }
 
     fn heartbeat(
@@ -402,12 +286,20 @@ impl ModernGroup {
         records: &mut Vec<GroupRecord>,
         cx: &mut GroupContext<'_>,
     ) -> Result<HeartbeatResponse, Rejection> {
-        let membership = self.membership(&request, cx.config)?;
+        let (instance_id, owned) = (request.instance_id.as_ref(), request.owned.as_ref());
+        let membership = self.roster.membership(
+            &request.member_id,
+            instance_id,
+            request.epoch,
+            owned,
+            cx.config,
+        )?;
         let before = match &membership {
-            Membership::Replaces(old) => self.members.get(old),
-            _ => self.members.get(&request.member_id),
+            Membership::Replaces(old) => self.roster.member(old),
+            _ => self.roster.member(&request.member_id),
         };
-        let had: Vec<_> = self.current(&request.member_id).assigned.keys().copied().collect();
+        let had: Vec<_> =
+            self.roster.current(&request.member_id).assigned.keys().copied().collect();
         let update = Update {
             member_id: request.member_id.clone(),
             subscription: request.apply_to(before.map(|member| &**member)),
@@ -415,12 +307,12 @@ impl ModernGroup {
             owned: request.owned.clone(),
         };
         let current = self.update(update, &request.resolved, &request.metadata, records, cx);
-        let settings = cx.config.of_group(&request.metadata, &self.id, self.kind);
-        self.extend_session(&request.member_id, settings.session_timeout_ms, cx);
+        let settings = cx.config.of_group(&request.metadata, &self.roster.id, self.roster.kind);
+        self.roster.extend_session(&request.member_id, settings.session_timeout_ms, cx);
         let has_changed = !had.iter().eq(current.assigned.keys());
         Ok(HeartbeatResponse {
             epoch: current.epoch,
-            interval_ms: self.heartbeat_interval_ms(
+            interval_ms: self.roster.heartbeat_interval_ms(
                 &current,
                 settings.heartbeat_interval_ms,
                 cx.now,
@@ -442,41 +334,42 @@ impl ModernGroup {
         cx: &mut GroupContext<'_>,
     ) -> Arc<MemberAssignment> {
         let Update { member_id, subscription, membership, owned } = update;
-        let before = match &membership {
-            Membership::Replaces(old) => self.members.get(old).cloned(),
-            _ => self.members.get(&member_id).cloned(),
+        let before = self.roster.enroll(&member_id, subscription, &membership, records, cx);
+        let member = &self.roster.members()[&member_id];
+        let mut cause = match before {
+            None => Some(Cause::MemberJoined),
+            Some(before) if before.topics != member.topics || before.pattern != member.pattern => {
+                Some(Cause::MetadataChanged)
+            }
+            Some(_) => None,
         };
-        if let Membership::Replaces(old) = &membership {
-            self.replace(old, &member_id, records, cx);
-        }
-        let mut cause = self.subscribe(&member_id, subscription, before.as_deref(), records);
         let has_subscribed = cause == Some(Cause::MetadataChanged);
-        let has_room = cx.store.accounts.may_follow_topics(&self.id, self.pattern_growth(resolved));
+        let has_room =
+            cx.store.accounts.may_follow_topics(&self.roster.id, self.pattern_growth(resolved));
         let resolved = if has_room { resolved } else { &[] };
         if has_room
-            && !Arc::ptr_eq(metadata, &self.session.checked)
-            && metadata.applied >= self.session.checked.applied
+            && !Arc::ptr_eq(metadata, &self.roster.session.checked)
+            && metadata.applied >= self.roster.session.checked.applied
         {
             let has_other_topics = self.resolve(resolved, cx.now, records);
-            let is_current = cause.is_none() && self.epoch == self.target_epoch;
+            let is_current = cause.is_none() && self.roster.epoch == self.roster.target_epoch;
             if has_other_topics || is_current && !self.is_target_complete(metadata) {
                 cause = cause.or(Some(Cause::TopicsChanged));
             }
-            self.session.checked = Arc::clone(metadata);
+            self.roster.session.checked = Arc::clone(metadata);
         } else if self.resolve(resolved, cx.now, records) {
             cause = cause.or(Some(Cause::TopicsChanged));
         }
         if let Some(cause) = cause {
-            self.next_epoch(cause, Some(&member_id), records, cx);
+            self.roster.next_epoch(cause, Some(&member_id), records, cx);
         }
-        if self.epoch > self.target_epoch {
+        if self.roster.epoch > self.roster.target_epoch {
             self.record_subscriptions(metadata, records);
         }
-        let settings = cx.config.of_group(metadata, &self.id, self.kind);
-        let next =
-            self.session.assigned_at.0.saturating_add(settings.assignment_interval_ms.into());
-        if self.epoch > self.target_epoch && (has_subscribed || cx.now.0 >= next) {
-            self.set_target(metadata, records, cx);
+        let settings = cx.config.of_group(metadata, &self.roster.id, self.roster.kind);
+        if has_subscribed || self.roster.is_target_due(settings.assignment_interval_ms, cx.now) {
+            let targets = self.assign(metadata, cx.config.assignors[0]);
+            self.roster.retarget(targets, records, cx);
         }
         let is_rejoining = matches!(membership, Membership::Rejoining);
         self.reconcile(&member_id, owned.as_ref(), is_rejoining, records, cx)
@@ -490,52 +383,7 @@ impl ModernGroup {
         records: &mut Vec<GroupRecord>,
     ) {
         self.set(&part, value.as_ref());
-        records.push(GroupRecord::Modern(self.key(part), value));
-    }
-
-    /// Transfers the assignment of a static member to its new process.
-    fn replace(
-        &mut self,
-        old: &MemberId,
-        new: &MemberId,
-        records: &mut Vec<GroupRecord>,
-        cx: &mut GroupContext<'_>,
-    ) {
-        let (target, current) = (self.target(old), self.current(old));
-        let current =
-            MemberAssignment { assigned: current.assigned.clone(), ..MemberAssignment::default() };
-        self.forget(old, records, cx);
-        self.write(Part::Target(new.clone()), Some(ModernValue::Target(target)), records);
-        self.write(
-            Part::Current(new.clone()),
-            Some(ModernValue::Current(Arc::new(current))),
-            records,
-        );
-    }
-
-    /// Stores a member's subscription. Returns why the group needs a new assignment, if it does.
-    fn subscribe(
-        &mut self,
-        member_id: &MemberId,
-        subscription: Subscription,
-        before: Option<&Subscription>,
-        records: &mut Vec<GroupRecord>,
-    ) -> Option<Cause> {
-        let cause = match before {
-            None => Some(Cause::MemberJoined),
-            Some(before)
-                if before.topics != subscription.topics
-                    || before.pattern != subscription.pattern =>
-            {
-                Some(Cause::MetadataChanged)
-            }
-            Some(_) => None,
-        };
-        if self.members.get(member_id).is_none_or(|known| **known != subscription) {
-            let value = ModernValue::Member(Arc::new(subscription));
-            self.write(Part::Member(member_id.clone()), Some(value), records);
-        }
-        cause
+        records.push(self.roster.record(part, value));
     }
 
     /// By how many bytes the topics of patterns would grow.
@@ -555,7 +403,7 @@ impl ModernGroup {
         records: &mut Vec<GroupRecord>,
     ) -> bool {
         let used: BTreeSet<Text> =
-            self.members.values().filter_map(|member| member.pattern.clone()).collect();
+            self.roster.members().values().filter_map(|member| member.pattern.clone()).collect();
         let mut has_changed = false;
         for (pattern, topics) in resolved.iter().filter(|(pattern, _)| used.contains(pattern)) {
             if self.patterns.get(pattern).is_none_or(|known| known.topics != *topics) {
@@ -572,46 +420,6 @@ impl ModernGroup {
         has_changed
     }
 
-    pub(super) fn next_epoch(
-        &mut self,
-        cause: Cause,
-        member_id: Option<&MemberId>,
-        records: &mut Vec<GroupRecord>,
-        cx: &mut GroupContext<'_>,
-    ) {
-        let participant = member_id.map(|member_id| self.participant(member_id));
-        self.write(Part::Epoch, Some(ModernValue::Epoch(self.epoch + 1)), records);
-        self.session.since = cx.now;
-        self.session.history.begin(cx.now, cause, participant);
-        cx.counters.rebalances += 1;
-    }
-
-    /// Computes a new target assignment. If the group's owner has no room for it, the old one stays for now.
-    fn set_target(
-        &mut self,
-        metadata: &MetadataImage,
-        records: &mut Vec<GroupRecord>,
-        cx: &GroupContext<'_>,
-    ) {
-        self.session.assigned_at = cx.now;
-        let targets = self.assign(metadata, cx.config.assignors[0]);
-        let had: usize = self.targets.values().map(|target| target.len()).sum();
-        let added = targets.values().map(Assignment::len).sum::<usize>().saturating_sub(had);
-        // A partition is once in a target, and twice in a current assignment. A first member needs an epoch.
-        if self.target_epoch > 0
-            && !cx.store.accounts.may_follow_topics(&self.id, 3 * ITEM_BYTES * added)
-        {
-            return;
-        }
-        for (member_id, target) in targets {
-            if *self.target(&member_id) != target || !self.targets.contains_key(&member_id) {
-                let value = ModernValue::Target(Arc::new(target));
-                self.write(Part::Target(member_id), Some(value), records);
-            }
-        }
-        self.write(Part::TargetEpoch, Some(ModernValue::Epoch(self.epoch)), records);
-    }
-
     /// Takes a member's next step towards the target.
     fn reconcile(
         &mut self,
@@ -621,51 +429,21 @@ impl ModernGroup {
         records: &mut Vec<GroupRecord>,
         cx: &mut GroupContext<'_>,
     ) -> Arc<MemberAssignment> {
-        let before = self.current(member_id);
-        let partitions = self.target(member_id);
-        let target = Target { epoch: self.target_epoch, partitions: &partitions };
-        let is_free = |partition: &_| self.owners.get(partition).is_none_or(|it| it == member_id);
-        let nothing = MemberAssignment::default();
-        let now = match self.kind {
-            // What it had is free, and nobody else can have taken it yet.
-            Kind::Consumer if is_rejoining => nothing.step(&target, owned, is_free),
-            Kind::Consumer => before.step(&target, owned, is_free),
+        let before = self.roster.current(member_id);
+        let partitions = self.roster.target(member_id);
+        let target = Target { epoch: self.roster.target_epoch, partitions: &partitions };
+        let is_free = |partition: &TopicIdPartition| {
+            self.roster.other_owners(*partition, member_id).next().is_none()
+        };
+        let next = match self.roster.kind {
             Kind::Share if before.is_reconciled(target.epoch) && !is_rejoining => (*before).clone(),
             Kind::Share => self.share_step(member_id, &before, &target),
-        };
-        if now == *before && self.current.contains_key(member_id) {
-            return before;
-        }
-        let timer = Timer::Rebalance(self.id.clone(), member_id.clone());
-        let member = &self.members[member_id];
-        if member.classic.is_none() {
-            match now.state {
-                MemberState::UnrevokedPartitions if before.state != now.state => {
-                    cx.timers.set(timer, cx.after(member.rebalance_timeout_ms));
-                }
-                MemberState::UnrevokedPartitions => {}
-                _ => cx.timers.cancel(&timer),
+            // What it had is free, and nobody else can have taken it yet.
+            Kind::Consumer if is_rejoining => {
+                MemberAssignment::default().step(&target, owned, is_free)
             }
-        }
-        let now = Arc::new(now);
-        let value = ModernValue::Current(Arc::clone(&now));
-        self.write(Part::Current(member_id.clone()), Some(value), records);
-        if self.state() == ModernState::Stable {
-            self.finish_rebalance(Some(member_id), cx.now);
-            cx.counters.rebalances_completed += 1;
-        }
-        now
-    }
-
-    /// A static member leaves for a short time.
-    fn pause(&mut self, member_id: &MemberId, records: &mut Vec<GroupRecord>) {
-        let current = self.current(member_id);
-        let paused = MemberAssignment {
-            epoch: LEAVE_STATIC,
-            revoking: Assigned::new(),
-            ..(*current).clone()
+            Kind::Consumer => before.step(&target, owned, is_free),
         };
-        let value = ModernValue::Current(Arc::new(paused));
-        self.write(Part::Current(member_id.clone()), Some(value), records);
+        self.roster.advance(member_id, next, records, cx)
     }
 }

@@ -32,9 +32,9 @@ impl GroupShard {
         match self.groups.get(group_id) {
             Some(Group::Modern(group)) => {
                 patterns.extend(own.filter(|own| !group.patterns.contains_key(*own)));
-                if may_match_others(&group.session.checked, &request.metadata) {
+                if may_match_others(&group.roster.session.checked, &request.metadata) {
                     patterns.extend(own);
-                    let members = group.members.values();
+                    let members = group.roster.members().values();
                     patterns.extend(members.filter_map(|member| member.pattern.as_ref()));
                 }
             }

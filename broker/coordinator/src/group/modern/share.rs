@@ -67,7 +67,8 @@ impl GroupShard {
     /// Reclaims the records whose locks have expired.
     pub(crate) fn lock_timer(&mut self, group_id: &GroupId, now: Timestamp, out: &mut Vec<Effect>) {
         self.with_modern(group_id, now, out, |group, cx| {
-            let ModernGroup { share: Some(share), members, .. } = group else { return };
+            let ModernGroup { share: Some(share), roster, .. } = group else { return };
+            let members = roster.members();
             let is_member = |member_id: &MemberId| members.contains_key(member_id);
             for holder in share.expire_locks(members.len(), &is_member, now) {
                 let (member_id, session_generation) = (&holder.member_id, holder.session_generation);
@@ -109,12 +110,12 @@ impl GroupShard {
         let is_reset = matches!(change, ShareChange::Reset(_) | ShareChange::Restart(_));
         if is_reset && !groups.contains_key(group_id) {
             let mut group = ModernGroup::new(group_id.clone(), Kind::Share, now);
-            group.write(Part::Epoch, Some(ModernValue::Epoch(group.epoch)), &mut records);
+            group.write(Part::Epoch, Some(ModernValue::Epoch(group.roster.epoch)), &mut records);
             groups.insert(group_id.clone(), Group::Modern(group));
         }
         let group = share_group(groups, group_id)?;
         let must_be_empty = matches!(change, ShareChange::Reset(_) | ShareChange::Delete(_));
-        if must_be_empty && !group.members.is_empty() {
+        if must_be_empty && !group.roster.members().is_empty() {
             return Err(ErrorCode::NonEmptyGroup);
         }
         let mut redriven = 0;
@@ -192,14 +193,17 @@ impl ModernGroup {
         match kept {
             Some(kept) => share.keep_deliveries_of(*kept),
             None => {
-                share.load(share_records(store, ModernKey::first_of(&self.id)), LOAD_STEP_BYTES);
+                share.load(
+                    share_records(store, ModernKey::first_of(&self.roster.id)),
+                    LOAD_STEP_BYTES,
+                );
             }
         }
     }
 
     fn continue_loading(&mut self, store: &GroupStore, bytes_max: usize) {
         if let Some(next) = self.unloaded() {
-            let records = share_records(store, self.key(Part::Share(next)));
+            let records = share_records(store, self.roster.key(Part::Share(next)));
             self.share_mut().load(records, bytes_max);
         }
     }
@@ -215,7 +219,8 @@ impl ModernGroup {
         records: &mut Vec<GroupRecord>,
     ) {
         let Some(share) = &self.share else { return };
-        let subscribed: BTreeSet<_> = self.members.values().flat_map(|it| &it.topics).collect();
+        let subscribed: BTreeSet<_> =
+            self.roster.members().values().flat_map(|it| &it.topics).collect();
         for (name, topic) in share.topic_changes(&subscribed, metadata) {
             self.write(Part::ShareTopic(name), topic.map(ModernValue::ShareTopic), records);
         }
@@ -234,12 +239,12 @@ impl ModernGroup {
         let mut partitions = share.partitions_in(metadata);
         partitions.retain(|_, partition| partition.fetched_at <= since);
         let mut unfetched = Vec::new();
-        for member_id in self.members().keys() {
+        for member_id in self.roster.members().keys() {
             if partitions.is_empty() {
                 break;
             }
             if !share.partitions().keys().any(|id| share.holds_records(member_id, id)) {
-                let current = self.current(member_id);
+                let current = self.roster.current(member_id);
                 let assigned = current.assigned.keys();
                 unfetched.extend(assigned.filter_map(|id| partitions.remove_entry(id)));
             }
@@ -280,7 +285,7 @@ impl ModernGroup {
     pub(super) fn resume_locks(&mut self, cx: &mut GroupContext<'_>) {
         let Some(share) = &mut self.share else { return };
         if share.unloaded().is_some() {
-            cx.timers.set(Timer::Load(self.id.clone()), cx.after(LOAD_PAUSE_MS));
+            cx.timers.set(Timer::Load(self.roster.id.clone()), cx.after(LOAD_PAUSE_MS));
             return;
         }
         if planted(Bug::LocksForgotten) {
@@ -288,7 +293,7 @@ impl ModernGroup {
         }
         share.renew_all_locks(cx.now);
         if let Some(next) = share.next_expiry() {
-            cx.timers.no_later_than(Timer::Lock(self.id.clone()), next);
+            cx.timers.no_later_than(Timer::Lock(self.roster.id.clone()), next);
         }
     }
 
@@ -303,11 +308,12 @@ impl ModernGroup {
         records: &mut Vec<GroupRecord>,
         cx: &mut GroupContext<'_>,
     ) -> Result<ShareResponse, ErrorCode> {
-        let (id, target) = (self.id.clone(), self.targets.get(&request.member_id).cloned());
+        let (id, target) =
+            (self.roster.id.clone(), self.roster.targets().get(&request.member_id).cloned());
         let known = self.share_mut().partitions();
         let added = request.partitions.iter().filter(|it| !known.contains_key(&it.id)).count();
         // Only a member adds partitions to the state. One without room for them can still acknowledge.
-        let standing = if self.members.contains_key(&request.member_id)
+        let standing = if self.roster.members().contains_key(&request.member_id)
             && cx.store.accounts.may_follow_topics(&id, added * (ENTRY_BYTES + id.len()))
         {
             Standing::Member(target.as_deref())
@@ -324,7 +330,8 @@ impl ModernGroup {
             self.write(Part::ShareSettings, Some(value), records);
         }
         if response.partitions.iter().any(|partition| !partition.acquired.is_empty()) {
-            cx.timers.no_later_than(Timer::Lock(self.id.clone()), cx.after(settings.lock_ms));
+            cx.timers
+                .no_later_than(Timer::Lock(self.roster.id.clone()), cx.after(settings.lock_ms));
         }
         Ok(response)
     }
@@ -333,7 +340,7 @@ impl ModernGroup {
     fn write_share_changes(&mut self, records: &mut Vec<GroupRecord>) {
         for (key, value) in self.share_mut().take_changes() {
             let value = value.map(ModernValue::Share);
-            records.push(GroupRecord::Modern(self.key(Part::Share(key)), value));
+            records.push(GroupRecord::Modern(self.roster.key(Part::Share(key)), value));
         }
     }
 
@@ -348,7 +355,7 @@ impl ModernGroup {
     fn delete_share_topics(&mut self, topics: &[TopicId], records: &mut Vec<GroupRecord>) {
         let Some(share) = &mut self.share else { return };
         for key in share.delete_topics(topics) {
-            records.push(GroupRecord::Modern(self.key(Part::Share(key)), None));
+            records.push(GroupRecord::Modern(self.roster.key(Part::Share(key)), None));
         }
     }
 }

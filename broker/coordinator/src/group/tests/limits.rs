@@ -389,7 +389,7 @@ fn group_follows_its_topics_only_up_to_twice_the_limit() {
             next.metadata = Arc::clone(&grown);
             assert_eq!(replica.ask(A, "g", GroupRequest::ModernHeartbeat(next)), None);
             let Some(Group::Modern(group)) = replica.shard.group("g") else { panic!() };
-            assert_eq!(group.target("m").len(), partitions, "{kind:?}");
+            assert_eq!(group.roster.target("m").len(), partitions, "{kind:?}");
         }
         assert_eq!(limits.refusal_count(Limit::GroupBytes), 1);
     }

@@ -454,7 +454,7 @@ impl History {
     fn check(&self) {
         let Some(Group::Modern(group)) = self.shard.group(GROUP) else { return };
         let mut owners: BTreeMap<TopicIdPartition, &MemberId> = BTreeMap::new();
-        for client in self.clients.iter().filter(|it| group.member(&it.id).is_some()) {
+        for client in self.clients.iter().filter(|it| group.roster.member(&it.id).is_some()) {
             for partition in &client.reads {
                 if let Some(other) = owners.insert(*partition, &client.id) {
                     panic!("{other} and {} read {partition:?}: {group:#?}", client.id);
@@ -466,7 +466,7 @@ impl History {
     /// Every partition that is subscribed to is read.
     fn check_end(&self) {
         let Some(Group::Modern(group)) = self.shard.group(GROUP) else { return };
-        assert_eq!(group.state().name(), "Stable", "{group:#?} {:#?}", self.clients);
+        assert_eq!(group.roster.state().name(), "Stable", "{group:#?} {:#?}", self.clients);
         let mut wanted = Assignment::new();
         let mut read = Vec::new();
         for client in &self.clients {

@@ -1,21 +1,29 @@
 //! Who may commit and fetch the offsets of a modern group (`ConsumerGroup.validateOffsetCommit`).
 
 use vltava_protocol::ErrorCode;
+use vltava_protocol::ids::PartitionIndex;
 use vltava_storage::bugs::{Bug, planted};
 
-use super::ModernGroup;
+use super::{Roster, RosterMember};
+use crate::group::assignment::MemberAssignment;
 use crate::group::ids::MemberId;
 use crate::group::kind::Kind;
-use crate::group::request::OffsetCommitRequest;
+use crate::group::request::{ByTopic, OffsetCommitRequest, OffsetToCommit};
 
-impl ModernGroup {
+impl<M: RosterMember> Roster<M> {
     /// A member commits in its current epoch. In an older one, it may commit partitions that it had then and
     /// still has (KIP-1251). Others may commit if there are no members, or in a transaction that names no
-    /// member, as producers before KIP-447 do.
+    /// member, as producers before KIP-447 do. `held_since` returns the epoch in which a member got a
+    /// partition that it still has.
     pub(crate) fn check_commit(
         &self,
         request: &OffsetCommitRequest,
         is_transactional: bool,
+        held_since: impl Fn(
+            &MemberAssignment<M::Item>,
+            &ByTopic<OffsetToCommit>,
+            PartitionIndex,
+        ) -> Option<i32>,
     ) -> Result<(), ErrorCode> {
         let OffsetCommitRequest { member_id, instance_id, generation: epoch, .. } = request;
         if self.kind == Kind::Share {
@@ -27,8 +35,8 @@ impl ModernGroup {
         }
         let found = self.find(member_id, instance_id.as_ref());
         let member_id = found.map_err(|rejection| rejection.error)?;
-        let (member, current) = (&self.members[&member_id], self.current(&member_id));
-        if member.classic.is_some() {
+        let current = self.current(&member_id);
+        if self.is_classic(&member_id) {
             let is_current = *epoch == current.epoch;
             return if is_current { Ok(()) } else { Err(ErrorCode::IllegalGeneration) };
         }
@@ -37,12 +45,11 @@ impl ModernGroup {
             return Err(ErrorCode::UnsupportedVersion);
         }
         let has_kept = || {
-            let partitions = request.topics.iter().flat_map(|topic| {
-                topic.partitions.iter().map(|(index, _)| (topic.topic_id, *index))
-            });
-            let is_kept =
-                |partition| current.assigned.get(&partition).is_some_and(|it| it <= epoch);
-            partitions.into_iter().all(is_kept)
+            request.topics.iter().all(|topic| {
+                let is_kept =
+                    |index| held_since(&current, topic, index).is_some_and(|it| it <= *epoch);
+                topic.partitions.iter().all(|(index, _)| is_kept(*index))
+            })
         };
         let is_planted = planted(Bug::StaleEpochCommits);
         let is_older = (0..current.epoch).contains(epoch);
@@ -56,7 +63,7 @@ impl ModernGroup {
     /// Checks the member that fetches offsets.
     pub(crate) fn check_epoch_of(&self, member_id: &MemberId, epoch: i32) -> Result<(), ErrorCode> {
         let member = self.members.get(member_id).ok_or(ErrorCode::UnknownMemberId)?;
-        match (epoch == self.current(member_id).epoch, &member.classic) {
+        match (epoch == self.current(member_id).epoch, member.classic_timeout_ms()) {
             (true, _) => Ok(()),
             (false, None) => Err(ErrorCode::StaleMemberEpoch),
             (false, Some(_)) => Err(ErrorCode::IllegalGeneration),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use vltava_metadata::MetadataImage;
 use vltava_protocol::ids::Timestamp;
 
-use super::ModernGroup;
+use super::{Roster, RosterMember};
 use crate::group::assignment::{MemberAssignment, MemberState};
 use crate::group::context::GroupContext;
 use crate::group::history::Cause;
@@ -20,58 +20,43 @@ const CHANGING_INTERVAL_MS: i32 = 500;
 /// For how long after a change the next one is expected.
 const CHANGING_MS: i64 = 30_000;
 
-impl ModernGroup {
-    /// Removes a member, which makes a new assignment necessary. Records of a share group stay with it until
-    /// its share sessions end or its locks expire: it may still process them, or acknowledge them.
-    pub(super) fn remove(
-        &mut self,
-        member_id: &MemberId,
-        cause: Cause,
-        records: &mut Vec<GroupRecord>,
-        cx: &mut GroupContext<'_>,
-    ) {
+impl<M: RosterMember> Roster<M> {
+    /// Removes a member, which makes a new assignment necessary.
+    pub(crate) fn remove(&mut self, member_id: &MemberId, cause: Cause, cx: &mut GroupContext<'_>) {
         if !self.members.contains_key(member_id) {
             return;
         }
-        self.next_epoch(cause, Some(member_id), records, cx);
-        self.forget(member_id, records, cx);
+        let mut records = Vec::new();
+        self.next_epoch(cause, Some(member_id), &mut records, cx);
+        self.forget(member_id, &mut records, cx);
+        cx.store.append_in_batches(records, cx.out);
         if self.members.is_empty() {
             self.finish_rebalance(None, cx.now);
         }
     }
 
     /// Removes all members.
-    pub(in crate::group) fn remove_all(
-        &mut self,
-        cause: Cause,
-        records: &mut Vec<GroupRecord>,
-        cx: &mut GroupContext<'_>,
-    ) {
+    pub(crate) fn remove_all(&mut self, cause: Cause, cx: &mut GroupContext<'_>) {
         let members: Vec<MemberId> = self.members.keys().cloned().collect();
         if members.is_empty() {
             return;
         }
-        self.next_epoch(cause, None, records, cx);
+        let mut records = Vec::new();
+        self.next_epoch(cause, None, &mut records, cx);
         for member_id in &members {
-            self.forget(member_id, records, cx);
+            self.forget(member_id, &mut records, cx);
         }
+        cx.store.append_in_batches(records, cx.out);
         self.finish_rebalance(None, cx.now);
-    }
-
-    /// Records in the history that all members have their partitions. `last` got them last.
-    pub(super) fn finish_rebalance(&mut self, last: Option<&MemberId>, now: Timestamp) {
-        let slowest = last.map(|member_id| (self.participant(member_id), now));
-        self.session.history.joined(now, self.epoch, slowest, Vec::new());
-        self.session.history.finished(now);
     }
 
     /// When a member should send its next heartbeat, in milliseconds.
     ///
     /// A member learns of a change only with a heartbeat, and changes come in series: instances are added or
     /// restarted one after the other. So a group that has just changed gets a shorter heartbeat interval.
-    pub(super) fn heartbeat_interval_ms(
+    pub(crate) fn heartbeat_interval_ms(
         &self,
-        current: &MemberAssignment,
+        current: &MemberAssignment<M::Item>,
         configured_ms: i32,
         now: Timestamp,
     ) -> i32 {
@@ -97,17 +82,17 @@ impl ModernGroup {
         cx.timers.cancel(&Timer::Session(self.id.clone(), member_id.clone()));
         cx.timers.cancel(&Timer::Rebalance(self.id.clone(), member_id.clone()));
         self.session.deadlines.remove(member_id);
-        if let Some(share) = &mut self.share {
-            share.forget_member(member_id);
-        }
+        self.unset_current(member_id);
+        self.targets.remove(member_id);
+        self.unset_member(member_id);
         let id = || member_id.clone();
         for part in [Part::Current(id()), Part::Target(id()), Part::Member(id())] {
-            self.write(part, None, records);
+            records.push(self.record(part, None));
         }
     }
 
     /// Restarts a member's session.
-    pub(super) fn extend_session(
+    pub(crate) fn extend_session(
         &mut self,
         member_id: &MemberId,
         timeout_ms: i32,
@@ -120,17 +105,15 @@ impl ModernGroup {
 
     /// Starts new sessions for the members of a group that was just loaded.
     pub(crate) fn resume(&mut self, cx: &mut GroupContext<'_>) {
-        self.resume_locks(cx);
         let members: Vec<_> =
             self.members.iter().map(|(id, it)| (id.clone(), Arc::clone(it))).collect();
         for (member_id, member) in members {
             let settings = cx.config.of_group(&MetadataImage::default(), &self.id, self.kind);
-            let classic = member.classic.as_ref().map(|classic| classic.session_timeout_ms);
-            let timeout_ms = classic.unwrap_or(settings.session_timeout_ms);
+            let timeout_ms = member.classic_timeout_ms().unwrap_or(settings.session_timeout_ms);
             self.extend_session(&member_id, timeout_ms, cx);
             if self.current(&member_id).state == MemberState::UnrevokedPartitions {
                 let timer = Timer::Rebalance(self.id.clone(), member_id.clone());
-                cx.timers.set(timer, cx.after(member.rebalance_timeout_ms));
+                cx.timers.set(timer, cx.after(member.rebalance_timeout_ms()));
             }
         }
     }
