@@ -114,7 +114,7 @@ pub struct GroupShard {
     is_clock_doubted: bool,
     counters: Counters,
     ended: EndedTransactions,
-    /// The newest metadata image of any request.
+    /// The newest metadata image of any request or election.
     metadata: Arc<MetadataImage>,
     limits: Arc<UserLimits>,
 }
@@ -236,13 +236,6 @@ impl GroupShard {
         }
     }
 
-    /// Keeps the newest metadata.
-    fn update_metadata(&mut self, metadata: &Arc<MetadataImage>) {
-        if metadata.applied > self.metadata.applied {
-            self.metadata = Arc::clone(metadata);
-        }
-    }
-
     /// A random id for a member.
     fn random_id(&mut self) -> MemberId {
         let mut bytes = [0; 16];
@@ -263,6 +256,7 @@ impl GroupShard {
     ) -> (&'a mut BTreeMap<GroupId, Group>, GroupContext<'a>) {
         let cx = GroupContext {
             config: &self.config,
+            metadata: &self.metadata,
             store: &mut self.store,
             timers: &mut self.timers,
             counters: &mut self.counters,
@@ -437,6 +431,13 @@ impl CoordinatorShard for GroupShard {
             self.delete_offsets_of(topics, out);
             self.delete_share_state_of(topics, out);
             self.settle(out);
+        }
+    }
+
+    /// Keeps the newest metadata.
+    fn update_metadata(&mut self, metadata: &Arc<MetadataImage>) {
+        if metadata.applied > self.metadata.applied {
+            self.metadata = Arc::clone(metadata);
         }
     }
 

@@ -5,8 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use vltava_metadata::MetadataImage;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::format::Newer;
 use vltava_protocol::ids::{Timestamp, TopicId, TopicName};
@@ -77,6 +79,9 @@ pub trait CoordinatorShard: Send + 'static {
     /// Applies a committed record, on followers and while loading. After an error, the shard is unchanged,
     /// and must not get later records or lead.
     fn replay(&mut self, replayed: Replayed<'_>) -> Result<(), Newer>;
+
+    /// Passes the node's metadata before an election, when no request has brought any yet.
+    fn update_metadata(&mut self, _metadata: &Arc<MetadataImage>) {}
 
     /// This node leads the partition, and everything committed was replayed.
     fn on_elected(&mut self, now: Timestamp, out: &mut Vec<EffectOf<Self>>);

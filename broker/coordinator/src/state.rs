@@ -15,7 +15,9 @@
 //! state of a follower at `applied`.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
+use vltava_metadata::MetadataImage;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::format::Newer;
 use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp, TopicId, TopicName};
@@ -121,6 +123,11 @@ impl<S: CoordinatorShard> CoordinatorState<S> {
     pub fn advance(&mut self, offset: Offset) {
         assert!(self.leading.is_none() && offset >= self.applied, "{offset} < {}", self.applied);
         self.applied = offset;
+    }
+
+    /// Passes the node's metadata to the shard. Call it before [`CoordinatorState::on_elected`].
+    pub fn update_metadata(&mut self, metadata: &Arc<MetadataImage>) {
+        self.shard.update_metadata(metadata);
     }
 
     /// Starts leading in `epoch`. Everything committed must have been replayed.

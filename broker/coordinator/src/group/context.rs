@@ -1,5 +1,8 @@
 //! What a group has access to while it handles an event: the rest of its shard, and the time.
 
+use std::sync::Arc;
+
+use vltava_metadata::MetadataImage;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::Timestamp;
 
@@ -16,6 +19,7 @@ use super::{Effect, Token};
 /// The rest of the shard, borrowed by one group for one step.
 pub(crate) struct GroupContext<'a> {
     pub(crate) config: &'a GroupConfig,
+    pub(crate) metadata: &'a Arc<MetadataImage>,
     pub(crate) store: &'a mut GroupStore,
     pub(crate) timers: &'a mut Timers,
     pub(crate) counters: &'a mut Counters,

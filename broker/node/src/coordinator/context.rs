@@ -31,6 +31,7 @@ use vltava_coordinator::shard::{CoordinatorShard, Sender, Token};
 use vltava_coordinator::snapshot::{Snapshot, Snapshots};
 use vltava_coordinator::state::{CoordinatorState, Log, Replies};
 use vltava_coordinator::sweep::SweepStep;
+use vltava_metadata::MetadataImage;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, Offset, ProducerId, Timestamp, TopicId, TopicName};
 use vltava_protocol::record::validate::Validated;
@@ -54,12 +55,16 @@ pub type MakeShard<S> = Arc<dyn Fn() -> S + Send + Sync>;
 pub type Worker<S> =
     Arc<dyn Fn(Arc<CoordinatorContext<S>>, <S as CoordinatorShard>::Work) + Send + Sync>;
 
+/// The newest metadata image that a runtime has seen.
+pub type SharedImage = Arc<Mutex<Arc<MetadataImage>>>;
+
 /// Runs one shard on its partition: serializes requests, appends records and delivers responses.
 pub struct CoordinatorContext<S: CoordinatorShard> {
     partition: Arc<Partition>,
     make: MakeShard<S>,
     worker: Worker<S>,
     clock: Arc<Clock>,
+    image: SharedImage,
     metrics: CoordinatorMetrics,
     snapshots: Snapshots,
     /// Wakes the task when the partition has changed, or when a deadline is earlier than its current one.
@@ -127,6 +132,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         make: MakeShard<S>,
         worker: Worker<S>,
         clock: Arc<Clock>,
+        image: SharedImage,
         metrics: CoordinatorMetrics,
         snapshots: Snapshots,
     ) -> Arc<Self> {
@@ -150,6 +156,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
             make,
             worker,
             clock,
+            image,
             metrics,
             snapshots,
             waiter,
@@ -442,6 +449,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         }
         inner.load_failure = None;
         let mut log = ContextLog { partition: &self.partition, acks: &mut inner.acks };
+        inner.state.update_metadata(&self.image.lock());
         inner.state.on_elected(leadership.epoch, now, &mut log, &mut inner.replies);
         let took = led_since.take().map_or(Duration::ZERO, |since| since.elapsed());
         self.metrics.load_duration.observe(took);

@@ -23,7 +23,7 @@ use vltava_metadata::MetadataImage;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, TopicId, TopicName};
 
-use super::context::{CoordinatorContext, MakeShard, Worker};
+use super::context::{CoordinatorContext, MakeShard, SharedImage, Worker};
 use crate::clock::Clock;
 use crate::controller::follower::Follower;
 use crate::partition::Partition;
@@ -43,6 +43,7 @@ pub struct CoordinatorRuntime<S: CoordinatorShard> {
     topic: &'static str,
     partitions: Arc<Partitions>,
     clock: Arc<Clock>,
+    image: SharedImage,
     metrics: CoordinatorMetrics,
     make: MakeShard<S>,
     worker: Worker<S>,
@@ -72,6 +73,7 @@ impl<S: CoordinatorShard> CoordinatorRuntime<S> {
             topic,
             partitions,
             clock,
+            image: Arc::default(),
             metrics: CoordinatorMetrics::default(),
             make: Arc::new(move || make(uuid::Uuid::new_v4().as_u64_pair().0)),
             worker,
@@ -93,6 +95,7 @@ impl<S: CoordinatorShard> CoordinatorRuntime<S> {
 
     /// The partitions must have applied the image already.
     fn apply_image(&self, before: &MetadataImage, image: &MetadataImage) {
+        *self.image.lock() = Arc::new(image.clone());
         self.open_contexts(image);
         if before.is_restoring() || image.is_restoring() {
             self.contexts().iter().for_each(|context| context.set_restoring(image.is_restoring()));
@@ -133,6 +136,7 @@ impl<S: CoordinatorShard> CoordinatorRuntime<S> {
             self.make.clone(),
             self.worker.clone(),
             self.clock.clone(),
+            self.image.clone(),
             self.metrics.clone(),
             snapshots,
         );

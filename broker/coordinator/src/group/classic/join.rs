@@ -24,7 +24,7 @@ use crate::group::request::JoinRequest;
 use crate::group::response::{GroupResponse, JoinResponse};
 use crate::group::store::AfterCommit;
 use crate::group::timers::Timer;
-use crate::group::{Effect, Group, GroupShard, Token};
+use crate::group::{CoordinatorShard, Effect, Group, GroupShard, Token};
 
 /// The most bytes of a client's name in a member id, so that all pending members take about the same memory.
 const ID_PREFIX_BYTES_MAX: usize = 255;

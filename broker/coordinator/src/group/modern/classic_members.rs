@@ -210,7 +210,7 @@ impl ModernGroup {
             self.call_back(&member_id, cx);
             return Err(ErrorCode::RebalanceInProgress);
         }
-        // A coordinator that has just taken over does not know the topics' names before the next JoinGroup.
+        // A coordinator that has just taken over may not know all topics before the next JoinGroup.
         let assignment = write_assignment(&current.assigned, metadata, version_of(protocol));
         let assignment = assignment.ok_or(ErrorCode::RebalanceInProgress)?;
         cx.timers.cancel(&Timer::Rebalance(self.roster.id.clone(), member_id.clone()));

@@ -27,7 +27,7 @@ use crate::group::request::{LEAVE, LEAVE_STATIC, ModernHeartbeat};
 use crate::group::response::{GroupResponse, HeartbeatResponse};
 use crate::group::roster::Membership;
 use crate::group::timers::Timer;
-use crate::group::{Effect, Group, GroupShard, Token};
+use crate::group::{CoordinatorShard, Effect, Group, GroupShard, Token};
 
 /// A changed member, and how it relates to the group.
 pub(super) struct Update {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use vltava_metadata::MetadataImage;
 use vltava_protocol::ids::Timestamp;
 
 use super::{Roster, RosterMember};
@@ -107,8 +106,8 @@ impl<M: RosterMember> Roster<M> {
     pub(crate) fn resume(&mut self, cx: &mut GroupContext<'_>) {
         let members: Vec<_> =
             self.members.iter().map(|(id, it)| (id.clone(), Arc::clone(it))).collect();
+        let settings = cx.config.of_group(cx.metadata, &self.id, self.kind);
         for (member_id, member) in members {
-            let settings = cx.config.of_group(&MetadataImage::default(), &self.id, self.kind);
             let timeout_ms = member.classic_timeout_ms().unwrap_or(settings.session_timeout_ms);
             self.extend_session(&member_id, timeout_ms, cx);
             if self.current(&member_id).state == MemberState::UnrevokedPartitions {

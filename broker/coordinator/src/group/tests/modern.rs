@@ -11,6 +11,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use vltava_metadata::MetadataImage;
+use vltava_metadata::config::resource::ResourceKind;
 use vltava_metadata::records::MetadataRecord;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicId, TopicName};
@@ -214,6 +215,7 @@ impl History {
     /// Another node becomes the coordinator.
     fn take_over(&mut self) {
         self.shard = self.loaded();
+        self.shard.update_metadata(&self.metadata);
         let mut out = Vec::new();
         self.shard.on_elected(self.now, &mut out);
         self.execute(out);
@@ -527,4 +529,18 @@ fn each_partition_has_exactly_one_owner_in_random_histories() {
         modern += u32::from(matches!(history.shard.group(GROUP), Some(Group::Modern(_))));
     }
     assert!(modern > 30, "{modern}");
+}
+
+#[test]
+fn group_keeps_its_own_session_timeout_after_a_failover() {
+    let mut history = History { is_last: true, ..History::new(0) };
+    let own = [("consumer.session.timeout.ms".to_owned(), "60000".to_owned())].into();
+    Arc::make_mut(&mut history.metadata).resource_configs =
+        Arc::new([((ResourceKind::Group, GROUP.to_owned()), own)].into());
+    history.heartbeat(0);
+    history.take_over();
+    for (ms, members) in [(59_999, 1), (60_000, 0)] {
+        history.shard.on_time(Timestamp(history.now.0 + ms), &mut Vec::new());
+        assert_eq!(history.shard.group(GROUP).unwrap().member_count(), members, "after {ms} ms");
+    }
 }
