@@ -39,6 +39,9 @@ struct Acquisition<'a> {
     remaining: u64,
     /// How many it has acquired in this request.
     count: u64,
+    /// Records with fewer attempts may not join the throttled ones that it has acquired. They would inherit
+    /// their small batch size, and pass it on to all later records.
+    attempts_min: u16,
     /// The number of runs in all partitions of the group.
     group_runs: usize,
 }
@@ -87,8 +90,15 @@ impl ShareState {
         // 5. Now it is known what the member holds, and so what it may acquire.
         let (isolation, remaining) = self.isolate(by, request.records_max);
         let (is_retry, group_runs) = (request.is_retry, self.run_count());
-        let mut acquisition =
-            Acquisition { by, is_retry, isolation, remaining, count: 0, group_runs };
+        let mut acquisition = Acquisition {
+            by,
+            is_retry,
+            isolation,
+            remaining,
+            count: 0,
+            attempts_min: 0,
+            group_runs,
+        };
         let mut holds_records = false;
         for (partition, response) in request.partitions.iter().zip(&mut partitions) {
             self.acquire(partition, standing, &mut acquisition, response);
@@ -172,14 +182,16 @@ impl SharePartition {
     }
 
     /// Delivers a suspect, if one is due and the member holds nothing else. Returns whether the member is
-    /// reserved for the suspects of this partition.
+    /// reserved for the suspects of this partition. Older records come first, unless it is reserved already.
     fn deliver_suspect(
         &mut self,
         acquisition: &mut Acquisition<'_>,
         acquired: &mut Vec<Acquired>,
     ) -> bool {
         let Some(first) = self.open.first_suspect() else { return false };
-        if acquisition.remaining.min(self.free_locks(acquisition)) == 0 {
+        let is_next = acquisition.isolation.is_draining
+            || self.open.first_due().is_none_or(|due| first < due);
+        if !is_next || acquisition.remaining.min(self.free_locks(acquisition)) == 0 {
             return false;
         }
         if acquisition.isolation.is_idle {
@@ -208,8 +220,11 @@ impl SharePartition {
         let batch_size_max = run.batch_size_max.map_or(u64::MAX, u64::from);
         let remaining = acquisition.remaining.min(batch_size_max.saturating_sub(acquisition.count));
         let count = run.deliverable_count(first).min(remaining).min(self.free_locks(acquisition));
-        if count == 0 {
+        if count == 0 || run.attempts() < acquisition.attempts_min {
             return false;
+        }
+        if run.is_throttled(acquisition.by.settings) {
+            acquisition.attempts_min = run.attempts();
         }
         (acquisition.remaining, acquisition.count) = (remaining - count, acquisition.count + count);
         if count < run.count(first) {

@@ -70,6 +70,11 @@ impl ShareState {
 }
 
 impl Run {
+    /// Whether the records have used so many attempts that each release shrinks their batch.
+    pub(super) fn is_throttled(&self, settings: &ShareSettings) -> bool {
+        self.attempts() >= settings.deliveries_max.div_ceil(2).max(UNLIMITED_ATTEMPTS_MIN)
+    }
+
     /// Limits the next batch of lost records. A record is alone by its last attempt, so it crashes no more
     /// consumers than it has attempts.
     pub(super) fn limit_batch_after_loss(&mut self, settings: &ShareSettings) {
@@ -81,8 +86,7 @@ impl Run {
     /// Limits the next batch of records that were among `released` ones, with Kafka's rule: once half of the
     /// attempts are used, each one halves the batch, and a record is alone in its last attempt.
     pub(super) fn limit_batch_after_release(&mut self, released: u64, settings: &ShareSettings) {
-        let unlimited = settings.deliveries_max.div_ceil(2).max(UNLIMITED_ATTEMPTS_MIN);
-        self.batch_size_max = if self.attempts() < unlimited {
+        self.batch_size_max = if !self.is_throttled(settings) {
             None
         } else if self.attempts().saturating_add(1) < settings.deliveries_max {
             // Draining members is too expensive for earlier attempts.

@@ -174,6 +174,40 @@ fn released_batch_shrinks_until_only_the_failing_record_is_set_aside() {
     assert!(queue.partition().set_aside().map(|it| it.offset).eq([Offset(7)]));
 }
 
+/// Halving 125 records leaves one over.
+#[test]
+fn rest_of_a_throttled_batch_does_not_shrink_later_batches() {
+    let mut queue = Queue::new(ShareSettings { deliveries_max: 10, ..ShareSettings::default() });
+    queue.append(500, None, Now);
+    let mut sizes = vec![Vec::new(); 500];
+    while let batch @ [_, ..] = &queue.fetch("a", 250)[..] {
+        for offset in batch {
+            sizes[*offset as usize].push(batch.len());
+        }
+        assert!(queue.acknowledge("a", batch, Release));
+    }
+    assert!(sizes.iter().all(|it| it.len() == 10));
+    for offset in [0, 125, 250, 375] {
+        assert_eq!(sizes[offset], [250, 250, 250, 250, 250, 125, 62, 31, 15, 1], "{offset}");
+    }
+}
+
+#[test]
+fn last_attempt_comes_after_older_records_and_before_new_ones() {
+    let mut queue = Queue::new(ShareSettings::default());
+    queue.append(3, None, Now);
+    assert_eq!(queue.fetch("a", 1), [0]);
+    for _ in 0..4 {
+        assert_eq!(queue.fetch("b", 1), [1]);
+        assert!(queue.acknowledge("b", &[1], Release));
+    }
+    assert!(queue.acknowledge("a", &[0], Release));
+    for offset in 0..3 {
+        assert_eq!(queue.fetch("b", 3), [offset]);
+        assert!(queue.acknowledge("b", &[offset], Accept));
+    }
+}
+
 #[test]
 fn late_acknowledgement_is_refused_for_its_partition_before_the_session_ends() {
     let mut queue = Queue::new(ShareSettings::default());
