@@ -164,6 +164,11 @@ impl Chunk {
             .collect()
     }
 
+    /// The batches as runs of bytes, including those of aborted transactions.
+    pub fn with_aborted(self) -> Vec<Bytes> {
+        self.runs
+    }
+
     /// The batches as runs of bytes. Each batch of an aborted transaction is replaced with an empty control
     /// batch, so that the reader's position still advances.
     pub fn without_aborted(self) -> Vec<Bytes> {

@@ -43,6 +43,7 @@ use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use vltava_metadata::security::Operation;
+use vltava_node::partition::committed::Isolation;
 use vltava_node::partition::{Partition, Waiter};
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
@@ -50,7 +51,7 @@ use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicNa
 use vltava_protocol::messages::FetchRequest;
 use vltava_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
 
-use self::read::{Budget, EmptyBatches, Isolation, PartitionRead, Reader, Tier};
+use self::read::{Budget, EmptyBatches, PartitionRead, Reader, Tier};
 use super::downloads::Downloads;
 use super::{INLINE_BYTES_MAX, blocking, decode_partitions};
 use crate::backlog::Charged;

@@ -27,6 +27,7 @@ use vltava_coordinator::group::share::request::{
 use vltava_metadata::security::Operation;
 use vltava_node::access::Endpoint;
 use vltava_node::partition::Waiter;
+use vltava_node::partition::committed::Isolation;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicId};
@@ -112,13 +113,14 @@ async fn serve(
     let lock_ms = fetch.acquire(&mut session, &mut targets).await?;
     if has_records(&targets) {
         session.empty_responses = 0;
-        read_records(cx, &mut targets).await;
-        let needs_download = targets.iter().any(|target| target.remote.is_some());
+        read_records(cx, member.isolation, &mut targets).await;
+        let has_gaps = targets.iter().any(|target| !target.gaps.is_empty());
         // The coordinator makes unsent records available again, and does not count their delivery.
         if targets.iter().any(|target| !target.acknowledgements.is_empty()) {
             member.send(&mut session, &mut targets, Intent::AcknowledgeOnly).await?;
         }
-        if needs_download && !has_records(&targets) {
+        if !has_gaps && !has_records(&targets) {
+            // The records wait for a download, or for their transaction after a change to `read_committed`.
             // Without a pause, the member would acquire and return these records in a tight loop.
             let pause = max_wait.min(BUSY_WAIT_MAX);
             let _ = tokio::time::timeout(pause, member.downloads.any_ended()).await;
@@ -285,14 +287,15 @@ fn has_records(targets: &[Target]) -> bool {
 
 /// Reads the batches with the acquired records. Marks records as unsent if they do not fit in the response,
 /// need a download, cannot be read, are no longer in the log, or the client has disconnected.
-async fn read_records(cx: &RequestContext, targets: &mut [Target]) {
+async fn read_records(cx: &RequestContext, isolation: Isolation, targets: &mut [Target]) {
     let unsent = |first, last| Acknowledgement::uniform(first, last, AcknowledgeType::Unsent);
     let mut bytes_left = cx.throttle.limit_records(RECORD_BYTES_MAX);
     for target in targets.iter_mut().filter(|target| !target.acquired.is_empty()) {
         let Ok(partition) = target.partition.clone() else { continue };
         let acquired = target.acquired.clone();
         let memory = cx.access.admit_reader().await;
-        match blocking(move || Batches::read(&partition, acquired, bytes_left, &memory)).await {
+        let read = move || Batches::read(&partition, isolation, acquired, bytes_left, &memory);
+        match blocking(read).await {
             Ok(_) if cx.client.has_ended() => {}
             Ok(batches) => {
                 bytes_left = bytes_left.saturating_sub(batches.records.len());

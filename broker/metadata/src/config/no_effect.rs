@@ -13,7 +13,6 @@ pub(super) const ALL_AT_ONCE: &str = "files are deleted at once";
 pub(super) const ALL_PROTOCOLS: &str = "every protocol is served";
 pub(super) const BUFFERS: &str = "buffers have fixed sizes";
 pub(super) const CLEANS: &str = "compaction needs no tuning";
-pub(super) const COMMITTED: &str = "only committed records are delivered";
 pub(super) const CORES: &str = "there are as many threads as cores";
 pub(super) const FIXED: &str = "the number of connections that wait is fixed";
 pub(super) const GROWS: &str = "files grow as they are written";

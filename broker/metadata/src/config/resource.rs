@@ -7,7 +7,6 @@
 use super::broker::BrokerConfig;
 use super::key::{Bound, ConfigError, ConfigKey, Synonym, Unit, key};
 use super::layers::Overrides;
-use super::no_effect::COMMITTED;
 use super::value::ConfigType;
 
 /// The kind of a resource.
@@ -26,6 +25,9 @@ const fn row(row: ConfigKey, doc: &'static str) -> ConfigKey {
 
 /// Whether the pipeline with the group's name is paused. Not a Kafka setting.
 pub const PAUSED: &str = "pipeline.paused";
+
+/// Whether a share group gets the records of open and aborted transactions.
+pub const ISOLATION_LEVEL: &str = "share.isolation.level";
 
 /// The dead letter topic of a share group (KIP-1191).
 pub const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
@@ -93,10 +95,13 @@ pub static GROUP_KEYS: &[ConfigKey] = &[
             .synonyms(&[Synonym { name: "group.share.heartbeat.interval.ms", unit: Unit::Same }]),
         "The heartbeat interval of the members of a share group.",
     ),
-    key("share.isolation.level", "read_committed")
+    key(ISOLATION_LEVEL, "read_committed")
         .bound(Bound::OneOf(&["read_committed", "read_uncommitted"]))
-        .no_effect(COMMITTED)
-        .typed(ConfigType::String, "Whether records of open transactions are delivered."),
+        .typed(
+            ConfigType::String,
+            "Whether records of open and aborted transactions are delivered, from cluster version 6 \
+             on. Kafka's default is read_uncommitted.",
+        ),
     key("share.order", "none").bound(Bound::OneOf(&["none", "key"])).typed(
         ConfigType::String,
         "Whether records with the same key are delivered one after the other. Not a Kafka setting.",

@@ -6,9 +6,12 @@ use serde::{Deserialize, Serialize};
 use vltava_coordinator::group::share::request::{ShareRequest, ShareResponse};
 use vltava_coordinator::group::share::settings::ShareSettings;
 use vltava_coordinator::group::{GroupRequest, GroupResponse};
+use vltava_metadata::ClusterVersion;
+use vltava_metadata::config::resource::{ISOLATION_LEVEL, ResourceKind};
 use vltava_protocol::error_code::ErrorCode;
 
 use super::Group;
+use crate::partition::committed::Isolation;
 use crate::peer_request;
 
 /// Forwards a [`ShareRequest`] to the node that coordinates the group.
@@ -24,6 +27,19 @@ impl Group<'_> {
     /// The settings of a share group.
     pub fn share_settings(&self) -> ShareSettings {
         ShareSettings::of(&self.metadata(), self.id, self.access.config().into())
+    }
+
+    /// The isolation level of a share group. Release 1.0 stores the setting but ignores it, so it applies
+    /// only from version 6 on. Otherwise the delivered records would depend on the leader's release.
+    pub fn share_isolation(&self) -> Isolation {
+        let image = self.metadata();
+        let own = image.resource_configs.get(&(ResourceKind::Group, self.id.to_owned()));
+        match own.and_then(|it| it.get(ISOLATION_LEVEL)).map(String::as_str) {
+            Some("read_uncommitted") if image.version >= ClusterVersion::V6 => {
+                Isolation::ReadUncommitted
+            }
+            _ => Isolation::ReadCommitted,
+        }
     }
 
     /// Sends a request to the coordinator of a share group, on any node.

@@ -8,7 +8,7 @@ use vltava_protocol::ids::{Offset, ProducerId};
 use vltava_protocol::record::{BatchHeader, Records};
 use vltava_storage::log::ReadError;
 use vltava_storage::read_view::ReadView;
-use vltava_storage::scan::{Batch, Chunk, Inflater, PageCache};
+use vltava_storage::scan::{Batch, Inflater, PageCache};
 
 use super::Partition;
 
@@ -60,16 +60,56 @@ impl Partition {
     }
 }
 
+/// The isolation level, which determines how far a consumer may read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Isolation {
+    /// Up to the high watermark.
+    ReadUncommitted,
+    /// Up to the last stable offset.
+    ReadCommitted,
+}
+
+impl Isolation {
+    /// Like Kafka, treats any value other than 1 as `read_uncommitted`.
+    pub fn from_wire(level: i8) -> Self {
+        if level == 1 { Self::ReadCommitted } else { Self::ReadUncommitted }
+    }
+
+    /// The offset at which reads end.
+    pub fn limit(self, view: &ReadView) -> Offset {
+        match self {
+            Self::ReadUncommitted => view.high_watermark,
+            Self::ReadCommitted => view.last_stable_offset,
+        }
+    }
+
+    /// Reads a [chunk](ReadView::chunk) from `from` up to the limit. Only `ReadUncommitted` returns aborted
+    /// records.
+    pub fn read(
+        self,
+        partition: &Partition,
+        view: &ReadView,
+        from: Offset,
+        bytes_max: usize,
+    ) -> Result<Vec<Bytes>, ReadError> {
+        let chunk = view.chunk(from..self.limit(view), bytes_max, PageCache::Fill);
+        let chunk = chunk.inspect_err(|error| partition.on_read_error(error))?;
+        Ok(match self {
+            Self::ReadUncommitted => chunk.with_aborted(),
+            Self::ReadCommitted => chunk.without_aborted(),
+        })
+    }
+}
+
 /// Reads a [chunk](ReadView::chunk) from `from` up to the last stable offset,
-/// [without aborted records](Chunk::without_aborted).
+/// [without aborted records](vltava_storage::scan::Chunk::without_aborted).
 pub fn read_verified(
     partition: &Partition,
     view: &ReadView,
     from: Offset,
     bytes_max: usize,
 ) -> Result<Vec<Bytes>, ReadError> {
-    let chunk = view.chunk(from..view.last_stable_offset, bytes_max, PageCache::Fill);
-    chunk.map(Chunk::without_aborted).inspect_err(|error| partition.on_read_error(error))
+    Isolation::ReadCommitted.read(partition, view, from, bytes_max)
 }
 
 /// The open transactions of a partition: their producers, and the offsets of their first records.

@@ -24,6 +24,7 @@ use crate::suite::{BINARY, vltava};
 pub(crate) use vltava_kit::share as consumer;
 
 mod dead_letters;
+mod isolation;
 mod logs;
 mod rules;
 
@@ -41,6 +42,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(keys_keep_their_order).needs(&[Need::JAVA]).takes(30, 50);
     suite.add(rejected_record_is_redriven).needs(&[Need::JAVA]).takes(10, 50);
     rules::add(suite);
+    isolation::add(suite);
     logs::add(suite);
     dead_letters::add(suite);
 }

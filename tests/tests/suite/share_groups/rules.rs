@@ -39,9 +39,12 @@ pub(super) struct Queue {
 impl Queue {
     /// With a group that has no settings of its own.
     pub(super) fn on_broker(settings: &[(&str, &str)]) -> Tested<Self> {
-        let mut cluster = Cluster::start_with(BINARY, 1, |options, _| {
+        Self::on(Cluster::start_with(BINARY, 1, |options, _| {
             settings.iter().fold(options, |options, (key, value)| options.set(key, value))
-        })?;
+        })?)
+    }
+
+    pub(super) fn on(mut cluster: Cluster) -> Tested<Self> {
         cluster.await_coordinators()?;
         let queue = Self { admin: cluster.node(1).admin().to_owned(), cluster };
         queue.run(&format!("topic create {NAME} --partitions 1"))?;

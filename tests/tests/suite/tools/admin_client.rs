@@ -65,7 +65,7 @@ const DIFFERENCES: [(Option<&str>, Option<&str>); 16] = [
     ),
     // A group can belong to a pipeline.
     (None, Some("  pipeline.paused=false DEFAULT_CONFIG BOOLEAN []")),
-    // Share groups have settings of our own, and see only what is committed.
+    // Share groups have settings of our own, and by default see only what is committed.
     (None, Some("  share.deliver.at=false DEFAULT_CONFIG BOOLEAN []")),
     (None, Some("  share.isolation.level=read_committed DEFAULT_CONFIG STRING []")),
     (None, Some("  share.order=none DEFAULT_CONFIG STRING []")),

@@ -2,6 +2,7 @@
 
 use tracing::warn;
 use vltava_node::access::Access;
+use vltava_node::partition::committed::Isolation;
 use vltava_node::partition::{Leadership, Partition};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset};
@@ -16,29 +17,6 @@ use crate::sessions::fetch::PartitionFetch;
 /// Runs of batches of at least this size are sent from the file to the socket. Shorter ones are written
 /// together with their neighbors. Over loopback, the extra call pays off from this size on.
 const FILE_BYTES_MIN: usize = 128 << 10;
-
-/// The isolation level, which determines how far a consumer may read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Isolation {
-    /// Up to the high watermark.
-    ReadUncommitted,
-    /// Up to the last stable offset.
-    ReadCommitted,
-}
-
-impl Isolation {
-    /// Like Kafka, treats any value other than 1 as `read_uncommitted`.
-    pub(super) fn from_wire(level: i8) -> Self {
-        if level == 1 { Self::ReadCommitted } else { Self::ReadUncommitted }
-    }
-
-    fn limit(self, view: &ReadView) -> Offset {
-        match self {
-            Self::ReadUncommitted => view.high_watermark,
-            Self::ReadCommitted => view.last_stable_offset,
-        }
-    }
-}
 
 /// What a client may do with a batch without records.
 #[derive(Clone, Copy, Debug)]

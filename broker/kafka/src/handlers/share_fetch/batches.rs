@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use vltava_coordinator::group::share::request::Acquired;
 use vltava_coordinator::replay::ReplayError;
 use vltava_node::partition::Partition;
-use vltava_node::partition::committed::read_verified;
+use vltava_node::partition::committed::Isolation;
 use vltava_protocol::ids::Offset;
 use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, split_batches};
 use vltava_protocol::record::memory::BatchMemory;
@@ -50,6 +50,7 @@ impl Batches {
     /// Reads about `bytes_max`. Blocks on the disk.
     pub(super) fn read(
         partition: &Partition,
+        isolation: Isolation,
         acquired: Vec<Acquired>,
         bytes_max: usize,
         memory: &BatchMemory,
@@ -59,13 +60,13 @@ impl Batches {
         let mut batches = Self { pending: acquired.into(), ..Self::default() };
         batches.skip_before(view.log_start_offset);
         while let Some(&Acquired { first, last, .. }) = batches.pending.front()
-            && first < view.last_stable_offset
+            && first < isolation.limit(view)
             && batches.records.len() < bytes_max
         {
             // The next acquired record may be far away.
             let bytes = if first == last { 1 } else { READ_BYTES };
             let mut position = first;
-            let slices = read_verified(partition, view, first, bytes);
+            let slices = isolation.read(partition, view, first, bytes);
             if let Err(ReadError::Remote { offset }) = slices {
                 batches.remote = Some(offset);
                 break;

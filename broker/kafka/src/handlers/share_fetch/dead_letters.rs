@@ -22,7 +22,7 @@ use vltava_metadata::security::{Caller, Operation};
 use vltava_node::access::Access;
 use vltava_node::access::dead_letters::CopyDenied;
 use vltava_node::partition::Partition;
-use vltava_node::partition::committed::read_verified;
+use vltava_node::partition::committed::Isolation;
 use vltava_node::tasks;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, ProducerEpoch, ProducerId, Sequence};
@@ -165,7 +165,8 @@ impl Copier {
         };
         let topic = owner.topic(Operation::Read, self.from.topic_id())?;
         let from = Arc::clone(&self.from);
-        let read = move |view: &ReadView| read_verified(&from, view, offset, 1);
+        // The group has already applied its isolation level to this record.
+        let read = move |view: &ReadView| Isolation::ReadUncommitted.read(&from, view, offset, 1);
         let slices = topic.read_tiers(&self.from, &view, read).await;
         let slices = slices.map_err(|error| failed(error.into()))?;
         let (copier, memory) = (Arc::clone(self), owner.admit_reader().await);

@@ -18,6 +18,7 @@ use vltava_metadata::security::Operation;
 use vltava_node::access::{Access, Group};
 use vltava_node::listener::ClientConnection;
 use vltava_node::partition::Partition;
+use vltava_node::partition::committed::Isolation;
 use vltava_node::tasks;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, Timestamp};
@@ -78,6 +79,7 @@ pub(in crate::handlers) struct ShareMember<'a> {
     group: Group<'a>,
     key: SessionKey,
     settings: ShareSettings,
+    pub(super) isolation: Isolation,
     pub(super) downloads: Downloads,
 }
 
@@ -96,6 +98,7 @@ impl<'a> ShareMember<'a> {
             group,
             key,
             settings: group.share_settings(),
+            isolation: group.share_isolation(),
             downloads: Downloads::default(),
         })
     }
@@ -294,7 +297,7 @@ impl<'a> ShareMember<'a> {
         let mut request =
             PartitionRequest { id, acknowledgements, gaps, ..PartitionRequest::default() };
         let Ok(partition) = &target.partition else { return Ok(request) };
-        let view = partition.view();
+        let (view, isolation) = (partition.view(), self.isolation);
         request.log_start = Some(view.log_start_offset);
         let may_read =
             records_max > 0 && ranges_max > 0 && known.is_some_and(|it| it.wants_candidates);
@@ -304,13 +307,13 @@ impl<'a> ShareMember<'a> {
                 Err(ReadError::Remote { offset }) => target.remote = Some(offset),
                 Err(_) => return Err(ErrorCode::KafkaStorageError),
             },
-            Some(end) if may_read && end < view.last_stable_offset => {
+            Some(end) if may_read && end < isolation.limit(&view) => {
                 let (source, settings) = (Arc::clone(partition), self.settings.clone());
                 let memory = self.cx.access.admit_reader().await;
                 let read = move || {
                     read::candidates(
                         &source,
-                        &view,
+                        isolation,
                         end,
                         records_max,
                         ranges_max,
@@ -343,12 +346,12 @@ impl<'a> ShareMember<'a> {
         let view = partition.view();
         match self.settings.reset {
             OffsetReset::Earliest => Ok(view.log_start_offset),
-            OffsetReset::Latest => Ok(view.last_stable_offset),
+            OffsetReset::Latest => Ok(self.isolation.limit(&view)),
             OffsetReset::ByDuration(ms) => {
                 let now = known.map_or_else(|| self.cx.clock().now(), |it| it.added_at);
                 let from = Timestamp(now.0 - ms);
                 let found = blocking(move || view.offset_for_timestamp(from)).await?;
-                Ok(found.map_or(partition.view().last_stable_offset, |found| found.0))
+                Ok(found.map_or(self.isolation.limit(&partition.view()), |found| found.0))
             }
         }
     }

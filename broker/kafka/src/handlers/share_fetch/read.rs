@@ -1,20 +1,19 @@
 //! Reads the candidates for delivery to a share group from the log.
 //!
-//! Only committed records are read. They are not parsed, unless a setting of the group needs their keys or
-//! headers, or compaction has removed some of their batch.
+//! Records are not parsed, unless a setting of the group needs their keys or headers, or compaction has
+//! removed some of their batch.
 
 use vltava_coordinator::group::share::request::{Candidates, DeliveryTime, NewRecords};
 use vltava_coordinator::group::share::settings::ShareSettings;
 use vltava_coordinator::replay::ReplayError;
 use vltava_metadata::time;
 use vltava_node::partition::Partition;
-use vltava_node::partition::committed::read_verified;
+use vltava_node::partition::committed::Isolation;
 use vltava_protocol::format::stable_hash;
 use vltava_protocol::ids::{Offset, Timestamp};
 use vltava_protocol::record::batch::split_batches;
 use vltava_protocol::record::memory::BatchMemory;
 use vltava_protocol::record::{BatchHeader, Headers, Record, Records};
-use vltava_storage::read_view::ReadView;
 
 /// How much is read at once.
 pub(super) const READ_BYTES: usize = 1 << 20;
@@ -28,7 +27,7 @@ const SECONDS_BY_MISTAKE: std::ops::Range<i64> = 1_000_000_000..10_000_000_000;
 /// The records from an offset on, in at most `ranges_max` ranges. Blocks on the disk.
 pub(super) fn candidates(
     partition: &Partition,
-    view: &ReadView,
+    isolation: Isolation,
     from: Offset,
     records_max: u64,
     ranges_max: usize,
@@ -36,16 +35,17 @@ pub(super) fn candidates(
     memory: &BatchMemory,
 ) -> Result<Candidates, ReplayError> {
     let wanted = records_max.max(if settings.needs_records() { LOOK_AHEAD_RECORDS } else { 0 });
+    let view = partition.view();
     let from = from.max(view.log_start_offset);
     let (mut records, mut count) = (Vec::new(), 0);
     let mut until = from;
     // These records are read again once they are acquired.
-    for slice in read_verified(partition, &view.keeping_from(from), from, READ_BYTES)? {
+    for slice in isolation.read(partition, &view.keeping_from(from), from, READ_BYTES)? {
         for batch in split_batches(&slice) {
             let (header, batch) = batch?;
             // The markers after the last record are passed, or they would count as lag, and later as a loss.
             let has_enough = count >= wanted || records.len() >= ranges_max;
-            if has_enough && has_records(&header) || header.base_offset >= view.last_stable_offset {
+            if has_enough && has_records(&header) || header.base_offset >= isolation.limit(&view) {
                 return Ok(Candidates { from, until, records });
             }
             until = header.end_offset().max(from);
