@@ -1,6 +1,8 @@
 //! `DescribeProducers` (key 61), version 0: the active idempotent producers of partitions (KIP-664).
 //!
-//! Only the leader answers. The epoch, the last sequence number and the time of the last batch are those used
+//! Every replica responds from its own log, so a follower may lag behind the leader.
+//!
+//! The epoch, the last sequence number and the time of the last batch are those that the replica uses
 //! to validate sequence numbers. A producer is listed until it expires. The coordinator epoch is that of the
 //! last transaction, and the start offset that of the open one, or −1. An invalid topic name or an unknown
 //! topic is an error for all its partitions, and the name is checked first
@@ -94,8 +96,10 @@ fn producers(
     partition: PartitionIndex,
 ) -> Result<Vec<producers::ProducerState>, ErrorCode> {
     let partition = cx.topic(Operation::Read, topic)?.partition(partition)?;
-    partition.leadership().check(LeaderEpoch::NONE)?;
-    Ok(partition.producers())
+    match partition.leadership().check(LeaderEpoch::NONE) {
+        Ok(()) | Err(ErrorCode::NotLeaderOrFollower) => Ok(partition.producers()),
+        Err(code) => Err(code),
+    }
 }
 
 fn on_the_wire(state: &producers::ProducerState) -> ProducerState {

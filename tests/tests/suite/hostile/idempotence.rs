@@ -1,12 +1,20 @@
 //! Idempotent producers: what is appended once, what is rejected, and with which error code.
 
+use std::time::Duration;
+
 use kafka_protocol::messages::DescribeProducersRequest;
 use kafka_protocol::messages::describe_producers_request::TopicRequest;
+use kafka_protocol::messages::describe_producers_response::ProducerState;
+use rdkafka::ClientConfig;
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use vltava_tests::harness::{
-    Broker, BrokerOptions, RawBatch, RawClient, Shared, Suite, Tested, eventually, now_ms, requests,
+    Broker, BrokerOptions, Cluster, RawBatch, RawClient, Shared, Suite, Tested, eventually, now_ms,
+    requests,
 };
 
 use crate::suite::BINARY;
+
+const DEADLINE: Duration = Duration::from_mins(1);
 
 pub(super) fn add(suite: &mut Suite, broker: &Shared<Broker>) {
     suite.add_with(broker, producer_ids_are_unique);
@@ -19,6 +27,7 @@ pub(super) fn add(suite: &mut Suite, broker: &Shared<Broker>) {
     suite.add_with(broker, sequence_wraps);
     suite.add_with(broker, negative_sequence_is_invalid_record);
     suite.add_with(broker, first_sequence_must_be_zero_only_in_an_empty_log);
+    suite.add_with(broker, producer_continues_in_a_recreated_topic);
 }
 
 /// An idempotent producer with its connection and its topic.
@@ -46,6 +55,17 @@ impl Producer {
 
     fn end_offset(&mut self) -> Tested<i64> {
         Ok(requests::list_offsets(&mut self.client, 7, &self.topic, -1)?.offset)
+    }
+
+    /// The producers of the partition, according to the connected node.
+    fn described(&mut self) -> Tested<Vec<ProducerState>> {
+        let topic = TopicRequest::default()
+            .with_name(requests::topic_name(&self.topic))
+            .with_partition_indexes(vec![0]);
+        let request = DescribeProducersRequest::default().with_topics(vec![topic]);
+        let partition = self.client.call(0, &request)?.topics.remove(0).partitions.remove(0);
+        assert_eq!(partition.error_code, 0);
+        Ok(partition.active_producers)
     }
 }
 
@@ -156,20 +176,67 @@ fn first_sequence_must_be_zero_only_in_an_empty_log(broker: &Broker) -> Tested {
     Ok(())
 }
 
-pub(crate) fn idle_producer_expires() -> Tested {
+fn broker_with_short_expiry() -> Tested<Broker> {
     let options = BrokerOptions::new(BINARY)
         .set("producer.id.expiration.ms", "100")
         .set("producer.id.expiration.check.interval.ms", "50");
-    let broker = Broker::start(options)?;
+    Broker::start(options)
+}
+
+pub(crate) fn idle_producer_expires() -> Tested {
+    let broker = broker_with_short_expiry()?;
     let mut producer = Producer::new(&broker, "idle")?;
     assert_eq!(producer.send(0, 1)?, (0, 0));
-    let topic = TopicRequest::default()
-        .with_name(requests::topic_name(&producer.topic))
-        .with_partition_indexes(vec![0]);
-    let request = DescribeProducersRequest::default().with_topics(vec![topic]);
-    eventually("the producer expires", || {
-        let response = producer.client.call(0, &request)?;
-        let partition = &response.topics[0].partitions[0];
-        Ok(partition.error_code == 0 && partition.active_producers.is_empty())
-    })
+    eventually("the producer expires", || Ok(producer.described()?.is_empty()))
+}
+
+/// In the older protocol of transactions, only InitProducerId raises the epoch.
+pub(crate) fn transactional_id_outlives_its_producer_state() -> Tested {
+    let broker = broker_with_short_expiry()?;
+    let mut observer = Producer::new(&broker, "outlives")?;
+    let mut config = ClientConfig::new();
+    config.set("bootstrap.servers", broker.bootstrap()).set("transactional.id", "outlives");
+    let mut run = || -> Tested<(i64, i32)> {
+        let producer: BaseProducer = config.create()?;
+        producer.init_transactions(DEADLINE)?;
+        producer.begin_transaction()?;
+        let record = BaseRecord::to(&observer.topic).key("k").payload("v");
+        producer.send(record).map_err(|(error, _)| error)?;
+        producer.flush(DEADLINE)?;
+        let state = observer.described()?.pop().ok_or("no producer")?;
+        producer.commit_transaction(DEADLINE)?;
+        eventually("the producer expires", || Ok(observer.described()?.is_empty()))?;
+        Ok((state.producer_id.0, state.producer_epoch))
+    };
+    let (id, epoch) = run()?;
+    assert_eq!(run()?, (id, epoch + 1));
+    Ok(())
+}
+
+pub(crate) fn every_replica_describes_its_producers() -> Tested {
+    let cluster = Cluster::start(BINARY, 3)?;
+    let mut producer = Producer::new(&cluster.brokers()[0], "replicas")?;
+    cluster.await_in_sync(&producer.topic, 3)?;
+    producer.client = requests::leader(&cluster.bootstrap(), &producer.topic, 0)?;
+    assert_eq!(producer.send(0, 1)?, (0, 0));
+    let expected = producer.described()?;
+    assert_eq!(expected.len(), 1);
+    for broker in cluster.brokers() {
+        producer.client = RawClient::connect(broker.bootstrap())?;
+        eventually("the replica has the batch", || Ok(producer.described()? == expected))?;
+    }
+    Ok(())
+}
+
+/// The error makes a client start a new epoch, and send its batch again.
+fn producer_continues_in_a_recreated_topic(broker: &Broker) -> Tested {
+    let mut producer = Producer::new(broker, "recreated")?;
+    assert_eq!(producer.send(0, 10)?, (0, 0));
+    requests::delete_topic(&mut producer.client, &producer.topic)?;
+    producer.client.call(7, &requests::create_topic_request(&producer.topic, 1, &[]))?;
+    requests::await_leaders(&mut producer.client, &producer.topic, 1)?;
+    assert_eq!(producer.send(10, 1)?, (45, -1));
+    producer.epoch += 1;
+    assert_eq!(producer.send(0, 1)?, (0, 0));
+    Ok(())
 }

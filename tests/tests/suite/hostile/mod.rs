@@ -58,6 +58,8 @@ pub(super) fn add(suite: &mut Suite) {
         suite.add_with(broker, group_limits::disconnected_members_block_no_rebalance).takes(10, 80);
     });
     suite.add(idempotence::idle_producer_expires);
+    suite.add(idempotence::transactional_id_outlives_its_producer_state).takes(3, 30);
+    suite.add(idempotence::every_replica_describes_its_producers).takes(3, 50);
     suite.add(changes::too_many_changes_are_rejected);
     suite.add(changes::audit_details_are_bounded);
     suite.add(changes::missing_permission_is_reported_before_the_limit);
