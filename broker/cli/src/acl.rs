@@ -61,7 +61,8 @@ pub struct RuleArgs {
     operations: Vec<Operation>,
     #[command(flatten)]
     resource: ResourceArgs,
-    /// Address from which the user connects. By default, the rule applies to all addresses.
+    /// Address from which the user connects. A rule can also have a range, such as 10.0.0.0/8, and by
+    /// default applies to all addresses.
     #[arg(long, value_name = "IP", default_value = WILDCARD)]
     host: String,
     #[command(flatten)]
@@ -275,7 +276,10 @@ async fn explain(args: RuleArgs) -> Result<(), CommandError> {
     let name = args.resource.topic.clone().unwrap_or(name);
     let user = args.principal.strip_prefix("User:").filter(|user| !user.is_empty());
     let user = user.ok_or_else(|| invalid_principal(&args.principal))?;
-    let host: IpAddr = args.host.parse().unwrap_or(IpAddr::from([0, 0, 0, 0]));
+    let host = if args.host == WILDCARD { "0.0.0.0" } else { args.host.as_str() };
+    let host: IpAddr = host.parse().map_err(|_| {
+        CommandError::Usage(format!("invalid host {host:?}: write the IP address of one client"))
+    })?;
     let caller = Caller { principal: Principal::User(Arc::from(user)), host };
     let mut acls = AclRules::default();
     for rule in rules(&mut client).await? {

@@ -37,10 +37,7 @@ impl Client {
         node: NodeId,
         feature: &str,
     ) -> Result<FeatureLevels, ClientError> {
-        let request = ApiVersionsRequest::default()
-            .with_client_software_name(text(CLIENT_ID))
-            .with_client_software_version(text(env!("CARGO_PKG_VERSION")));
-        let response = self.ask_node(node, Versions::of(3, 3), |_| request).await?;
+        let response = self.ask_node(node, Versions::of(3, 3), versions_request).await?;
         ClientError::check(|| format!("node {node}"), response.error_code, None)?;
         let finalized = response.finalized_features.iter().find(|it| it.name.as_str() == feature);
         let supported = response.supported_features.iter().find(|it| it.name.as_str() == feature);
@@ -50,6 +47,18 @@ impl Client {
             finalized: finalized.map(|it| it.max_version_level),
             supported: supported.max_version,
         })
+    }
+
+    /// Whether the cluster evaluates address ranges in ACLs (KIP-1276), or else rejects them. Before version
+    /// 4.4, Kafka stores such rules, but they never match.
+    pub async fn knows_address_ranges(&mut self) -> Result<bool, ClientError> {
+        /// The level of `metadata.version` in Kafka 4.4-IV1.
+        const LEVEL_MIN: i16 = 32;
+        let response = self.ask(Versions::of(0, 3), versions_request).await?;
+        ClientError::check(|| "the cluster".to_owned(), response.error_code, None)?;
+        let mut features = response.finalized_features.iter();
+        Ok(features
+            .any(|it| it.name.as_str() == "metadata.version" && it.max_version_level >= LEVEL_MIN))
     }
 
     /// Raises the finalized level of a feature. With `validate_only`, only checks that this is possible.
@@ -68,4 +77,11 @@ impl Client {
         let what = || "the cluster".to_owned();
         ClientError::check(what, response.error_code, response.error_message.as_ref())
     }
+}
+
+/// Versions below 3 omit these fields.
+fn versions_request(_version: i16) -> ApiVersionsRequest {
+    ApiVersionsRequest::default()
+        .with_client_software_name(text(CLIENT_ID))
+        .with_client_software_version(text(env!("CARGO_PKG_VERSION")))
 }

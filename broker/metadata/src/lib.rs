@@ -8,6 +8,7 @@
 //! **Invariant:** there is no metadata outside the log of group 0, and an image only changes by applying
 //! its next record. This crate has no async code and no clock, and does not depend on partitions.
 
+pub mod address_range;
 pub mod audit;
 pub mod config;
 pub mod decide;

@@ -250,6 +250,9 @@ impl MetadataRecord {
             {
                 ClusterVersion::V6
             }
+            Self::Acls { removed: _, added } if added.iter().any(AclBinding::has_range) => {
+                ClusterVersion::V6
+            }
             Self::Cluster { id: _ }
             | Self::Version { version: _ }
             | Self::Broker {

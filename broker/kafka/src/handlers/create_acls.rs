@@ -2,11 +2,14 @@
 //!
 //! All valid rules of a request take effect at once.
 //!
-//! Unlike in Kafka 4.3, a rule that could never match is `INVALID_REQUEST` with the reason, such as a host
-//! that is a name or a range, or a principal without `User:`. Kafka accepts such a rule, and a deny then
-//! denies nothing. Kafka 4.4 supports ranges in CIDR notation; here they are still refused.
+//! Unlike in Kafka 4.4, a rule that could never match is `INVALID_REQUEST` with the reason, such as a host
+//! that is a name, or a principal without `User:`. Kafka accepts such a rule, and a deny then denies nothing.
+//!
+//! A host may be a range in CIDR notation (KIP-1276). Before cluster version 6, such a rule is
+//! `UNSUPPORTED_VERSION`.
 
 use vltava_metadata::decide::ControlError;
+use vltava_metadata::decide::security::check_finalized;
 use vltava_metadata::security::Operation;
 use vltava_metadata::security::acl::{AclBinding, PatternType, Permission, ResourceType};
 use vltava_protocol::ErrorCode;
@@ -23,17 +26,23 @@ use crate::context::RequestContext;
 pub const API: Api = Api::new(ApiKey::CreateAcls, 1..=3);
 
 pub async fn handle(cx: &RequestContext, request: CreateAclsRequest) -> CreateAclsResponse {
-    let read: Vec<Result<AclBinding, String>> = request.creations.iter().map(read).collect();
+    let version = cx.metadata().version().map(|it| it.0).unwrap_or_default();
+    let checked = |creation: &AclCreation| {
+        let rule =
+            read(creation).map_err(|it| ControlError::User(ErrorCode::InvalidRequest, it))?;
+        check_finalized(&rule, version).map(|()| rule)
+    };
+    let read: Vec<Result<AclBinding, ControlError>> =
+        request.creations.iter().map(checked).collect();
     let rules: Vec<_> = read.iter().flatten().cloned().collect();
     let created = match check_enabled(cx) {
         Ok(()) => to_its_end(cx.access.clone().create_acls(rules)).await,
         Err(code) => Some(Err(ControlError::User(code, DISABLED.to_owned()))),
     };
     let created = created.unwrap_or(Err(ControlError::Log(ErrorCode::NotController)));
-    let result = |read: &Result<AclBinding, String>| {
+    let result = |read: &Result<AclBinding, ControlError>| {
         let (code, message) = match (&created, read) {
-            (Err(error), _) => (error.code(), Some(error.to_string())),
-            (Ok(()), Err(reason)) => (ErrorCode::InvalidRequest, Some(reason.clone())),
+            (Err(error), _) | (Ok(()), Err(error)) => (error.code(), Some(error.to_string())),
             (Ok(()), Ok(_)) => (ErrorCode::None, None),
         };
         cx.count(code);

@@ -6,11 +6,11 @@ use vltava_protocol::ErrorCode;
 use vltava_protocol::scram::ScramMechanism;
 
 use super::{ControlError, Decision};
-use crate::MetadataImage;
 use crate::records::MetadataRecord;
 use crate::security::Operation;
 use crate::security::acl::{AclBinding, PatternType, Permission, ResourceType, WILDCARD};
 use crate::security::credentials::{ScramCredential, Secret, check_name};
+use crate::{ClusterVersion, MetadataImage};
 
 /// The maximum number of ACL rules. Kafka has no limit, but here every node keeps all of them in memory.
 const RULES_MAX: usize = 100_000;
@@ -61,8 +61,22 @@ impl AclFilter {
     }
 }
 
+/// Rejects a rule that needs a newer version than the `current` one of the cluster.
+pub fn check_finalized(rule: &AclBinding, current: ClusterVersion) -> Result<(), ControlError> {
+    if rule.has_range() && current < ClusterVersion::V6 {
+        let text = format!(
+            "the address range {} requires cluster version 6: upgrade all nodes, then run \
+             `vltava cluster finalize`",
+            rule.host
+        );
+        return Err(ControlError::User(ErrorCode::UnsupportedVersion, text));
+    }
+    Ok(())
+}
+
 /// Adds rules. Existing ones are ignored.
 pub fn create_acls(image: &MetadataImage, rules: &[AclBinding]) -> Decision<()> {
+    rules.iter().try_for_each(|rule| check_finalized(rule, image.version))?;
     let mut seen = BTreeSet::new();
     let is_new = |rule: &&AclBinding| !image.acls.contains(rule) && seen.insert((*rule).clone());
     let added: Vec<_> = rules.iter().filter(is_new).cloned().collect();
@@ -206,6 +220,16 @@ mod tests {
         assert_eq!(deleted[0], rules[..1]);
         assert_eq!(deleted[1], rules[1..3], "each rule is named once");
         assert_eq!(image.acls.iter().collect::<Vec<_>>(), [&rules[3]]);
+    }
+
+    #[test]
+    fn address_range_needs_version_6() {
+        let mut image = MetadataImage::default();
+        let rules = [AclBinding { host: "10.0.0.0/8".into(), ..rule(PatternType::Literal, "t") }];
+        assert_eq!(create_acls(&image, &rules).unwrap_err().code(), ErrorCode::UnsupportedVersion);
+        let version = ClusterVersion::V6;
+        image.apply(image.applied, MetadataRecord::Version { version }).unwrap();
+        assert_eq!(create_acls(&image, &rules).unwrap().0.unwrap().since(), version);
     }
 
     #[test]

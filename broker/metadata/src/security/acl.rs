@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use super::{Caller, Operation, Principal};
+use crate::address_range::AddressRange;
 
 /// The name of the only resource of type cluster.
 pub const CLUSTER_NAME: &str = "kafka-cluster";
@@ -118,7 +119,7 @@ pub struct AclBinding {
     pub name: String,
     /// `User:name`, or `User:*` for everybody.
     pub principal: String,
-    /// An address, or `*` for all.
+    /// An address, a range such as `10.0.0.0/8` (KIP-1276), or `*` for all.
     pub host: String,
     pub operation: Operation,
     pub permission: Permission,
@@ -129,7 +130,7 @@ pub struct AclBinding {
 pub enum AclError {
     #[error("invalid principal {0:?}: write User:NAME, or User:* for all users")]
     Principal(String),
-    #[error("invalid host {0:?}: write an IP address, or * for all; names and ranges never match")]
+    #[error("invalid host {0:?}: write an IP address, a range such as 10.0.0.0/8, or * for all")]
     Host(String),
     #[error("an ACL needs a resource name")]
     NoName,
@@ -146,10 +147,12 @@ impl AclBinding {
         if self.principal.strip_prefix(USER).is_none_or(str::is_empty) {
             return Err(AclError::Principal(self.principal));
         }
-        if self.host != WILDCARD {
-            let host: Result<IpAddr, _> = self.host.parse();
-            let host = host.map_err(|_| AclError::Host(self.host.clone()))?;
-            self.host = host.to_canonical().to_string();
+        match self.addresses() {
+            Some(single) if !self.has_range() => self.host = single.base.to_string(),
+            // A range keeps its spelling, because filters compare it as text. Its length must be plain.
+            Some(range) if self.host.ends_with(&format!("/{}", range.bits)) => {}
+            None if self.host == WILDCARD => {}
+            _ => return Err(AclError::Host(self.host)),
         }
         if self.name.is_empty() {
             return Err(AclError::NoName);
@@ -164,6 +167,16 @@ impl AclBinding {
             return Err(AclError::Operation(self.operation, self.resource));
         }
         Ok(self)
+    }
+
+    /// Whether the host is written as a range. Release 1.0 would apply such a rule to all hosts.
+    pub fn has_range(&self) -> bool {
+        self.host.contains('/')
+    }
+
+    /// The addresses that the host names. `None` if it is [`WILDCARD`] or invalid.
+    pub fn addresses(&self) -> Option<AddressRange> {
+        AddressRange::parse(&self.host).or_else(|| self.host.parse().ok().map(AddressRange::single))
     }
 }
 
@@ -221,8 +234,7 @@ pub enum Verdict<'a> {
 struct Rule {
     /// The name without `User:`. `None` matches all users.
     user: Option<String>,
-    /// `None` matches all hosts.
-    host: Option<IpAddr>,
+    addresses: Option<AddressRange>,
     binding: AclBinding,
 }
 
@@ -230,7 +242,7 @@ impl Rule {
     fn new(binding: AclBinding) -> Self {
         let user = binding.principal.strip_prefix(USER).unwrap_or(&binding.principal);
         let user = (user != WILDCARD).then(|| user.to_owned());
-        Self { user, host: binding.host.parse().ok(), binding }
+        Self { user, addresses: binding.addresses(), binding }
     }
 
     fn is_of(&self, caller: &Caller) -> bool {
@@ -240,7 +252,7 @@ impl Rule {
             Principal::System(_) => return false,
         };
         self.user.as_ref().is_none_or(|it| it == user)
-            && self.host.is_none_or(|host| host == caller.host)
+            && self.addresses.map_or(self.binding.host == WILDCARD, |it| it.contains(caller.host))
     }
 
     fn matches(&self, operation: Operation) -> bool {
@@ -351,10 +363,13 @@ impl AclRules {
     }
 
     /// The users and the hosts in the rules for a resource. [`WILDCARD`] stands for all users, and `None` for
-    /// all hosts.
+    /// all hosts. The hosts of a rule are the bounds of its addresses: only there can a verdict change.
     pub fn users_of(&self, resource: ResourceType, name: &str) -> Vec<(&str, Option<IpAddr>)> {
-        let rules = self.of(resource, name);
-        rules.map(|rule| (rule.user.as_deref().unwrap_or(WILDCARD), rule.host)).collect()
+        let users = self.of(resource, name).flat_map(|rule| {
+            let hosts = rule.addresses.map_or([None; 2], |it| it.bounds().map(Some));
+            hosts.map(|host| (rule.user.as_deref().unwrap_or(WILDCARD), host))
+        });
+        users.collect()
     }
 
     /// Decides whether a caller may perform `operation` on the resource with this type and name.

@@ -4,10 +4,11 @@
 //! which cloud providers hand out a machine's credentials.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::str::FromStr;
+
+use crate::address_range::AddressRange;
 
 /// Never called, whatever the allow-list says.
-const FORBIDDEN: [Range; 9] = [
+const FORBIDDEN: [AddressRange; 9] = [
     // Linux connects to this machine for 0.0.0.0.
     v4([0, 0, 0, 0], 8),
     v4([169, 254, 0, 0], 16),
@@ -23,23 +24,23 @@ const FORBIDDEN: [Range; 9] = [
 ];
 
 /// Called only if the allow-list names them.
-const INTERNAL: [Range; 9] = [
+const INTERNAL: [AddressRange; 9] = [
     v4([10, 0, 0, 0], 8),
     v4([100, 64, 0, 0], 10),
     v4([127, 0, 0, 0], 8),
     v4([172, 16, 0, 0], 12),
     v4([192, 168, 0, 0], 16),
     v4([198, 18, 0, 0], 15),
-    Range { first: IpAddr::V6(Ipv6Addr::LOCALHOST), bits: 128 },
+    AddressRange { base: IpAddr::V6(Ipv6Addr::LOCALHOST), bits: 128 },
     v6(0xfc00, 0, 7),
     v6(0xfec0, 0, 10),
 ];
 
-const GLOBAL_UNICAST: Range = v6(0x2000, 0, 3);
+const GLOBAL_UNICAST: AddressRange = v6(0x2000, 0, 3);
 /// Teredo and 6to4, whose relays forward to any IPv4 address.
-const TUNNELS: [Range; 2] = [v6(0x2001, 0, 32), v6(0x2002, 0, 16)];
+const TUNNELS: [AddressRange; 2] = [v6(0x2001, 0, 32), v6(0x2002, 0, 16)];
 /// The well-known prefix of NAT64 (RFC 6052). The last 32 bits are an IPv4 address.
-const NAT64: Range = v6(0x64, 0xff9b, 96);
+const NAT64: AddressRange = v6(0x64, 0xff9b, 96);
 
 /// What it takes to call an address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -53,7 +54,7 @@ pub(super) enum Scope {
 impl Scope {
     pub(super) fn of(address: IpAddr) -> Self {
         let address = address.to_canonical();
-        let is_in = |ranges: &[Range]| ranges.iter().any(|range| range.contains(address));
+        let is_in = |ranges: &[AddressRange]| ranges.iter().any(|range| range.contains(address));
         match address {
             _ if is_in(&FORBIDDEN) || is_in(&TUNNELS) => Self::Forbidden,
             _ if is_in(&INTERNAL) => Self::Internal,
@@ -68,47 +69,20 @@ impl Scope {
     }
 }
 
-/// The addresses that have their first `bits` in common with `first`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Range {
-    first: IpAddr,
-    bits: u32,
-}
-
-impl Range {
-    pub(super) fn contains(self, address: IpAddr) -> bool {
-        let common = match (self.first, address.to_canonical()) {
-            (IpAddr::V4(first), IpAddr::V4(it)) => (first.to_bits() ^ it.to_bits()).leading_zeros(),
-            (IpAddr::V6(first), IpAddr::V6(it)) => (first.to_bits() ^ it.to_bits()).leading_zeros(),
-            _ => return false,
-        };
-        common >= self.bits
-    }
-}
-
 /// Reads `ADDRESS/BITS`, which must lie within one internal range.
-impl FromStr for Range {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let parse = |(first, bits): (&str, &str)| {
-            let range = Self { first: first.parse().ok()?, bits: bits.parse().ok()? };
-            range.contains(range.first).then_some(range)
-        };
-        let range = text.split_once('/').and_then(parse);
-        let range = range.ok_or("expected a URL, or a range such as 10.1.0.0/16")?;
-        let is_internal =
-            INTERNAL.iter().any(|it| it.contains(range.first) && it.bits <= range.bits);
-        is_internal.then_some(range).ok_or("only loopback and private ranges can be listed")
-    }
+pub(super) fn internal_range(text: &str) -> Result<AddressRange, &'static str> {
+    let range =
+        AddressRange::parse(text).ok_or("expected a URL, or a range such as 10.1.0.0/16")?;
+    let is_internal = INTERNAL.iter().any(|it| it.covers(range));
+    is_internal.then_some(range).ok_or("only loopback and private ranges can be listed")
 }
 
-const fn v4([a, b, c, d]: [u8; 4], bits: u32) -> Range {
-    Range { first: IpAddr::V4(Ipv4Addr::new(a, b, c, d)), bits }
+const fn v4([a, b, c, d]: [u8; 4], bits: u32) -> AddressRange {
+    AddressRange { base: IpAddr::V4(Ipv4Addr::new(a, b, c, d)), bits }
 }
 
-const fn v6(a: u16, b: u16, bits: u32) -> Range {
-    Range { first: IpAddr::V6(Ipv6Addr::new(a, b, 0, 0, 0, 0, 0, 0)), bits }
+const fn v6(a: u16, b: u16, bits: u32) -> AddressRange {
+    AddressRange { base: IpAddr::V6(Ipv6Addr::new(a, b, 0, 0, 0, 0, 0, 0)), bits }
 }
 
 #[cfg(test)]
@@ -137,12 +111,12 @@ mod tests {
     #[test]
     fn only_internal_ranges_are_parsed() {
         for text in ["10.0.0.0/8", "10.1.2.3/32", "::1/128", "fd12:3456::/32"] {
-            assert!(text.parse::<Range>().is_ok(), "{text}");
+            assert!(internal_range(text).is_ok(), "{text}");
         }
         let refused = "0.0.0.0/0 ::/0 10.0.0.0/7 10.0.0.0/33 10.0.0.1 8.8.8.0/24 169.254.0.0/16 \
                        ::ffff:10.0.0.0/104 ::ffff:10.0.0.0/8 fe80::/10 a/8";
         for text in refused.split(' ') {
-            assert!(text.parse::<Range>().is_err(), "{text}");
+            assert!(internal_range(text).is_err(), "{text}");
         }
     }
 }

@@ -6,8 +6,9 @@
 
 use std::net::IpAddr;
 
-use super::address::{Range, Scope};
+use super::address::{Scope, internal_range};
 use super::url::{Host, Parts, WorkerUrl, parse_port};
+use crate::address_range::AddressRange;
 use crate::config::BrokerConfig;
 use crate::config::key::ConfigError;
 
@@ -16,14 +17,14 @@ use crate::config::key::ConfigError;
 pub struct AllowList {
     patterns: Vec<Pattern>,
     /// The loopback and private addresses to which names may resolve.
-    ranges: Vec<Range>,
+    ranges: Vec<AddressRange>,
 }
 
 /// The addresses at which a URL may be called.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Permit {
     host: Host,
-    ranges: Vec<Range>,
+    ranges: Vec<AddressRange>,
 }
 
 /// `http[s]://[*.]HOST[:PORT|:*][/PATH]`.
@@ -60,7 +61,7 @@ impl AllowList {
         if entry.contains("://") {
             self.patterns.push(Pattern::parse(entry)?);
         } else {
-            self.ranges.push(entry.parse()?);
+            self.ranges.push(internal_range(entry)?);
         }
         Ok(())
     }

@@ -71,7 +71,7 @@ const fields = (query) => [
     help: HELP[type],
     when: ({ resource }) => resource === type,
   })),
-  { name: "host", label: "From address", placeholder: "Any", help: "One IP address, or empty for any." },
+  { name: "host", label: "From address", placeholder: "Any", help: "An IP address, a range such as 10.0.0.0/8, or empty for any." },
 ];
 
 function build(values) {

@@ -1,5 +1,6 @@
 //! Authentication and authorization on every listener of a broker: logins, users and ACLs.
 
+mod address_ranges;
 mod audit;
 mod backups;
 mod certificate_formats;
@@ -74,6 +75,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(statements::statement_needs_permissions_on_its_routes_and_secrets).takes(1, 40);
     suite.add(backups::backup_needs_alter_and_restore_needs_a_super_user).takes(2, 40);
     suite.add(workers::worker_needs_an_allowed_url_and_is_called_only_for_its_users).takes(2, 40);
+    suite.add(address_ranges::ranges_apply_after_finalizing).takes(3, 40);
     teams::add(suite);
     tokens::add(suite);
     own_client::add(suite);

@@ -41,7 +41,11 @@ pub(super) async fn copy(
     let hashes = |rules: &Rules| rules.keys().map(hash).collect::<BTreeSet<_>>();
     ledger.load(pass, &hashes(&source), &hashes(&target)).await?;
 
-    let (wanted, mut refused) = select(pass, &source, topics);
+    // A range that only one cluster evaluates would add an allow, or lose a deny.
+    let copies_ranges = source.keys().filter_map(decode).any(|rule| rule.has_range())
+        && pass.source.knows_address_ranges().await.map_err(unreadable(from))?
+        && pass.target.knows_address_ranges().await.map_err(unreadable(to))?;
+    let (wanted, mut refused) = select(pass, &source, topics, copies_ranges);
     let missing = wanted.iter().copied().filter(|rule| !target.contains_key(rule));
     let (allows, denies): (Vec<&Acl>, Vec<&Acl>) = missing.partition(|rule| is_allow(rule));
     ledger.save(pass, allows.iter().chain(&denies).map(|rule| hash(rule)).collect()).await?;
@@ -96,12 +100,17 @@ fn select<'a>(
     pass: &mut Pass<'_>,
     source: &'a Rules,
     topics: &Selection,
+    copies_ranges: bool,
 ) -> (BTreeSet<&'a Acl>, Refused) {
     let (mut wanted, mut refused) = (BTreeSet::new(), Refused::new());
     let (mut unselected, mut ineffective) = (Vec::new(), Vec::new());
     for rule in source.keys() {
         match decode(rule).map(AclBinding::checked) {
             _ if is_allow(rule) && !is_selected(rule, topics) => unselected.push(shown(rule)),
+            Some(Ok(checked)) if checked.has_range() && !copies_ranges => {
+                let reason = "Kafka ignores address ranges before metadata version 4.4";
+                refused.insert(rule.clone(), reason.to_owned());
+            }
             Some(Ok(_)) => _ = wanted.insert(rule),
             Some(Err(AclError::Operation(..))) => ineffective.push(shown(rule)),
             Some(Err(error)) => _ = refused.insert(rule.clone(), error.to_string()),

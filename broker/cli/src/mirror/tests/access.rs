@@ -40,6 +40,8 @@ pub(super) struct Rights {
     /// Whether the mirror's user lacks the right to read them, and to change them.
     is_hidden: bool,
     is_read_only: bool,
+    /// Whether the cluster is a Kafka before 4.4.
+    ignores_ranges: bool,
     /// The rules that the mirror has read last.
     seen: BTreeSet<Acl>,
     /// What the mirror has created.
@@ -135,6 +137,10 @@ impl Client {
             rights.acls.iter().cloned().collect()
         })
         .await
+    }
+
+    pub(crate) async fn knows_address_ranges(&mut self) -> Answer<bool> {
+        self.read(|rights| !rights.ignores_ranges).await
     }
 
     pub(crate) async fn create_acls(&mut self, rules: &[Acl]) -> Answer<Vec<Answer<()>>> {
@@ -325,6 +331,27 @@ fn refused_deny_is_reported_and_holds_back_only_the_allows_that_it_may_restrict(
         assert_eq!(rights(Target, |it| it.acls.clone()), others.into());
         drop(mirror);
         Mirror::once(&["--acls"], Err("invalid host")).await;
+    });
+}
+
+#[test]
+fn ranges_are_copied_only_if_both_clusters_evaluate_them() {
+    simulate(0, async || {
+        original(1, &[], "a");
+        let rules = [
+            rule(ALLOW, "ada", READ, "t", "*"),
+            rule(DENY, "ada", READ, "t", "10.0.0.0/8"),
+            rule(ALLOW, "bob", READ, "t", "fd00::/8"),
+        ];
+        rights(Source, |it| it.acls.extend(rules.clone()));
+        for side in [Source, Target] {
+            rights(side, |it| it.ignores_ranges = true);
+            Mirror::once(&["--acls"], Err("ignores address ranges")).await;
+            assert!(rights(Target, |it| it.acls.is_empty()));
+            rights(side, |it| it.ignores_ranges = false);
+        }
+        Mirror::once(&["--acls"], Ok(())).await;
+        assert_eq!(rights(Target, |it| it.acls.clone()), rules.into());
     });
 }
 

@@ -165,7 +165,11 @@ fn rules_that_never_match_are_refused() {
     for bad in [
         AclBinding { principal: "user:q".into(), ..good.clone() },
         AclBinding { principal: "User:".into(), ..good.clone() },
-        AclBinding { host: "127.0.0.0/8".into(), ..good.clone() },
+        AclBinding { host: "10.0.0.0/33".into(), ..good.clone() },
+        AclBinding { host: "10.0.0.0/+8".into(), ..good.clone() },
+        AclBinding { host: "10.0.0.0/".into(), ..good.clone() },
+        AclBinding { host: "::/129".into(), ..good.clone() },
+        AclBinding { host: "::ffff:10.0.0.0/104".into(), ..good.clone() },
         AclBinding { host: "localhost".into(), ..good.clone() },
         AclBinding { name: String::new(), ..good.clone() },
         AclBinding { resource: ResourceType::Cluster, ..good.clone() },
@@ -190,7 +194,8 @@ fn index_agrees_with_a_linear_search() {
                 pattern: [PatternType::Literal, PatternType::Prefixed][pick(2)],
                 name: names[1 + pick(names.len() - 1)].to_owned(),
                 principal: ["User:a", "User:b", "User:*"][pick(3)].to_owned(),
-                host: ["*", "10.0.0.1", "10.0.0.2"][pick(3)].to_owned(),
+                host: ["*", "10.0.0.1", "10.0.0.2", "10.0.0.0/31", "10.0.0.2/31"][pick(5)]
+                    .to_owned(),
                 operation: operations[pick(operations.len())],
                 permission: [Permission::Deny, Permission::Allow][pick(2)],
             };
@@ -204,7 +209,7 @@ fn index_agrees_with_a_linear_search() {
                 };
                 let of_caller = |it: &&AclBinding| {
                     ["User:a", "User:*"].contains(&&*it.principal)
-                        && ["*", "10.0.0.1"].contains(&&*it.host)
+                        && ["*", "10.0.0.1", "10.0.0.0/31"].contains(&&*it.host)
                 };
                 let rules: Vec<_> = acls.iter().filter(fits).collect();
                 let own: Vec<_> = rules.iter().copied().filter(of_caller).collect();
@@ -226,5 +231,46 @@ fn index_agrees_with_a_linear_search() {
                 }
             }
         }
+    }
+}
+
+/// The model writes addresses as binary digits, and a range as their prefix.
+#[test]
+fn range_matches_the_addresses_with_its_prefix() {
+    let address = |digits: &str| match u128::from_str_radix(digits, 2).unwrap() {
+        number if digits.len() == 32 => IpAddr::V4((number as u32).into()),
+        number => IpAddr::V6(number.into()),
+    };
+    let mut rng = ChaCha8Rng::seed_from_u64(7);
+    for _ in 0..500 {
+        let digits = format!("{:0128b}", rng.random::<u128>());
+        let (width, other_width) = if rng.random_bool(0.5) { (32_usize, 128) } else { (128, 32) };
+        let (base, bits) = (&digits[..width], rng.random_range(0..=width));
+        let (prefix, host) = (&base[..bits], format!("{}/{bits}", address(base)));
+        let binding =
+            AclBinding { host, ..rule(Permission::Allow, "User:a", Operation::Read, "t") };
+        let mut acls = AclRules::default();
+        acls.insert(binding.clone().checked().unwrap());
+        assert!(acls.contains(&binding), "it keeps its spelling");
+        let allows = |host: IpAddr| {
+            let caller = Caller { principal: Principal::User("a".into()), host };
+            matches!(
+                acls.decide(&caller, Operation::Read, ResourceType::Topic, "t"),
+                Verdict::Allowed(_)
+            )
+        };
+        for at in 0..width {
+            let mut client = base.to_owned();
+            client.replace_range(at..=at, if rng.random_bool(0.5) { "0" } else { "1" });
+            let (host, expected) = (address(&client), client.starts_with(prefix));
+            assert_eq!(allows(host), expected, "{binding}: {host}");
+            if let IpAddr::V4(host) = host {
+                assert_eq!(allows(host.to_ipv6_mapped().into()), expected, "{binding}: {host}");
+            }
+        }
+        assert!(!allows(address(&digits[..other_width])), "{binding}");
+        let next = prefix.rfind('0').map_or(String::new(), |at| format!("{}1", &prefix[..at]));
+        let bounds = [prefix, next.as_str()].map(|it| address(&format!("{it:0<width$}")));
+        assert_eq!(binding.addresses().unwrap().bounds(), bounds, "{binding}");
     }
 }

@@ -178,9 +178,18 @@ impl<'a> Transition<'a> {
         (Enforcement::of(self.access) == Enforcement::DryRun).then(|| warning.to_owned())
     }
 
+    /// A rule that decides for only some of the addresses of `rule` does not count.
     fn verdict_after(&self, rule: &AclBinding) -> Verdict<'_> {
         let (caller, name) = (sample_caller(rule), sample_name(rule));
-        self.after.acls.decide(&caller, rule.operation, rule.resource, &name)
+        let covers = |other: &AclBinding| {
+            other.addresses().is_none_or(|all| rule.addresses().is_some_and(|it| all.covers(it)))
+        };
+        match self.after.acls.decide(&caller, rule.operation, rule.resource, &name) {
+            Verdict::Allowed(other) | Verdict::Denied(other) if !covers(other) => {
+                Verdict::Unmatched
+            }
+            verdict => verdict,
+        }
     }
 }
 
@@ -193,10 +202,10 @@ fn sample_name(rule: &AclBinding) -> String {
     }
 }
 
-/// A caller that a rule matches, and no narrower one.
+/// A caller that a rule matches, and no rule for fewer users.
 fn sample_caller(rule: &AclBinding) -> Caller {
     let user = rule.principal.strip_prefix(USER).unwrap_or(&rule.principal);
-    let host = rule.host.parse().unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+    let host = rule.addresses().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |it| it.bounds()[0]);
     Caller { principal: Principal::User(user.into()), host }
 }
 
