@@ -26,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use vltava_metadata::image::OFFSETS_TOPIC;
 use vltava_metadata::limits::UserLimits;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::format::Newer;
@@ -489,6 +490,11 @@ fn needs_commit(request: &TransactionRequest, response: &TransactionResponse) ->
     match (request, response) {
         (TransactionRequest::AddPartitions { .. }, TransactionResponse::Done) => true,
         (TransactionRequest::End(end), TransactionResponse::Producer(_)) => !end.starts_epoch,
+        // A partition recognizes an ended transaction by its marker, but a new group coordinator has none.
+        (
+            TransactionRequest::Verify { partitions, may_add: false, .. },
+            TransactionResponse::Verified { .. },
+        ) => partitions.iter().any(|it| it.topic.as_str() == OFFSETS_TOPIC),
         _ => false,
     }
 }

@@ -310,6 +310,22 @@ fn deposed_coordinator_confirms_no_retry_of_the_old_protocol() {
 }
 
 #[test]
+fn deposed_coordinator_verifies_no_offsets_of_the_old_protocol() {
+    let (mut scene, of) = (Scene::new(), producer(7, 0));
+    let offsets = TransactionPartition { topic: TopicName::new(OFFSETS_TOPIC), ..partition(0) };
+    scene.ask(init(None, 7));
+    let partitions = [offsets.clone()].into();
+    scene.ask(TransactionRequest::AddPartitions { producer: of, partitions, connection: 1 });
+    let request =
+        TransactionRequest::Verify { producer: of, partitions: vec![offsets], may_add: false };
+    let first = scene.ask(request.clone());
+    let token = scene.send(request.clone());
+    scene.fail_over();
+    assert_eq!(scene.replies.remove(&token), Some(failed(ErrorCode::NotCoordinator)));
+    assert_eq!(scene.ask(request), first);
+}
+
+#[test]
 fn a_transaction_ends_after_its_timeout() {
     let mut scene = Scene::new();
     scene.ask(init(None, 7));
