@@ -294,10 +294,12 @@ fn every_setting_with_a_field_is_read() {
     let accesses = lines.flat_map(|line| line.split('.').skip(1));
     let read: HashSet<&str> = accesses.map(identifier).collect();
     let mut fields = 0;
-    for table in sources.iter().filter(|it| it.text.contains("\nconfig_table! {")) {
-        let rows = table.text.split("\nconfig_table! {").skip(1);
+    for table in sources.iter().filter(|it| it.text.contains("config_table! {\n")) {
+        let rows = table.text.split("config_table! {\n").skip(1);
         let rows = rows.flat_map(|rest| rest.lines().take_while(|line| *line != "}"));
-        for row in rows.filter_map(|line| line.strip_prefix("    ")) {
+        let is_inserted = table.text.contains("$($before)*");
+        let indent = " ".repeat(if is_inserted { 12 } else { 4 });
+        for row in rows.filter_map(|line| line.strip_prefix(&indent)) {
             let field = identifier(row);
             if field.len() > 1 && row[field.len()..].starts_with(": ") {
                 assert!(read.contains(field), "{}: nothing reads {field}", table.path);

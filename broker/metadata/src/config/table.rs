@@ -5,8 +5,27 @@
 /// Each row is `/// documentation`, then `field: Type = key("name", "default")...;`. The field
 /// is the name with underscores, or `_` for a key whose value is not read from this struct.
 /// See [`no_effect`](crate::config::no_effect) for the consequences. The `plain` part lists
-/// fields that are not keys.
+/// fields that are not keys. The line `..name!;` inserts the rows of another file: that macro gets the
+/// tokens before and after the line, and declares the whole table.
 macro_rules! config_table {
+    (
+        $(#[$meta:meta])*
+        pub struct $name:ident, table $keys:ident;
+        plain $plain:tt
+        $($(#[doc = $doc:literal])+ $($field:ident)? $(_)?: $type:ty = $row:expr;)+
+        ..$inserted:ident!;
+        $($after:tt)*
+    ) => {
+        $inserted! {
+            [
+                $(#[$meta])*
+                pub struct $name, table $keys;
+                plain $plain
+                $($(#[doc = $doc])+ $($field)?: $type = $row;)+
+            ]
+            [$($after)*]
+        }
+    };
     (
         $(#[$meta:meta])*
         pub struct $name:ident, table $keys:ident;
