@@ -65,6 +65,13 @@ macro_rules! structures {
             }
         }
 
+        impl $crate::messages::Decodable for $name {
+            fn decode<B: ByteBuf>(body: &mut B, version: i16) -> anyhow::Result<Self> {
+                anyhow::ensure!(matches!(version, 0 | 1), "the version is not supported");
+                Ok(Self::read_from(body, version)?)
+            }
+        }
+
         impl $crate::messages::Encodable for $name {
             fn encode<B: bytes::BufMut>(&self, frame: &mut B, version: i16) -> anyhow::Result<()> {
                 self.write_to(&mut |bytes| frame.put_slice(bytes), version);
@@ -92,13 +99,6 @@ macro_rules! api {
         impl $crate::messages::HeaderVersion for $name {
             fn header_version(_: i16) -> i16 {
                 $header_version
-            }
-        }
-
-        impl $crate::messages::Decodable for $name {
-            fn decode<B: ByteBuf>(body: &mut B, version: i16) -> anyhow::Result<Self> {
-                anyhow::ensure!(matches!(version, 0 | 1), "the version is not supported");
-                Ok(Self::read_from(body, version)?)
             }
         }
     };
