@@ -105,6 +105,16 @@ pub enum Bug {
     OffsetBoundNotRaised,
     /// A consumer may commit in any epoch.
     StaleEpochCommits,
+    /// A member of a streams group gets an active task before another process has released it.
+    TaskAssignedBeforeRelease,
+    /// A member of a streams group gets a task that another thread of its process has in any role.
+    TaskTwiceInProcess,
+    /// A member of a streams group may commit the offsets of any task in an older epoch.
+    StaleTaskCommits,
+    /// A new coordinator does not know that a member has asked its application to shut down.
+    ShutdownForgotten,
+    /// A classic group that becomes a streams group keeps its record.
+    MigrationWithoutTombstone,
     /// A worker of a share group gets records before it is committed that it has them.
     DeliveredBeforeCommit,
     /// A new coordinator of a share group does not watch the locks on records.

@@ -14,18 +14,18 @@
 //! them: they use the appended part as well.
 //!
 //! There are two families of groups. In a [classic] group, one of the members computes the assignment; in
-//! a [modern] one, the coordinator does. The semantics are those of Kafka's `GroupMetadataManager` and
-//! `OffsetMetadataManager`.
+//! a [modern] one or a [streams group](streams_group), the coordinator does. The semantics are those of
+//! Kafka's `GroupMetadataManager` and `OffsetMetadataManager`.
 //!
 //! The modules, from the bottom up:
 //!
 //! | modules | contain |
 //! | --- | --- |
 //! | `ids`, `kind`, `client`, `counters`, `history`, `timers`, `rejection` | small, common types |
-//! | `assignment`, `assignor`, `share`, `config`, `missed` | logic and settings that need no shard |
+//! | `assignment`, `assignor`, `share`, `streams`, `config`, `missed` | logic that needs no shard |
 //! | `records`, `request`, `response` | what goes into and out of a shard |
 //! | `accounts`, `store`, `context` | a group's access to the shard |
-//! | `classic`, `roster`, `modern` | the groups |
+//! | `classic`, `roster`, `modern`, `streams_group` | the groups |
 //! | `offsets`, `transactions`, `expiry`, `describe`, `refusal`, `summary` | operations on any group |
 //! | `limits` | what a request may add, and for whom it counts |
 
@@ -54,6 +54,8 @@ pub mod response;
 pub mod roster;
 pub mod share;
 mod store;
+pub mod streams;
+pub mod streams_group;
 pub mod summary;
 mod timers;
 mod transactions;
@@ -85,6 +87,7 @@ pub use self::request::GroupRequest;
 pub use self::response::GroupResponse;
 use self::response::Outcome;
 use self::store::{AfterCommit, GroupStore, ParkedRequest};
+use self::streams_group::StreamsGroup;
 use self::timers::{Timer, Timers};
 use self::transactions::EndedTransactions;
 pub use super::shard::{CoordinatorShard, Token};
@@ -112,6 +115,8 @@ pub struct GroupShard {
     elected_at: Timestamp,
     /// Whether the clock may be wrong.
     is_clock_doubted: bool,
+    /// When the log may say again that streams groups need a newer cluster version.
+    version_warning_due: Timestamp,
     counters: Counters,
     ended: EndedTransactions,
     /// The newest metadata image of any request or election.
@@ -125,6 +130,7 @@ pub struct GroupShard {
 pub enum Group {
     Classic(ClassicGroup),
     Modern(ModernGroup),
+    Streams(StreamsGroup),
 }
 
 impl GroupShard {
@@ -141,6 +147,7 @@ impl GroupShard {
             expiry_cursor: None,
             elected_at: Timestamp::NONE,
             is_clock_doubted: false,
+            version_warning_due: Timestamp::NONE,
             counters: Counters::default(),
             ended: EndedTransactions::default(),
             metadata: Arc::default(),
@@ -212,6 +219,13 @@ impl GroupShard {
             GroupRequest::ModernHeartbeat(request) => {
                 Ok(self.modern_heartbeat(token, id, *request, now, out))
             }
+            GroupRequest::StreamsHeartbeat(request) => {
+                Ok(self.streams_heartbeat(token, id, &request, now, out))
+            }
+            GroupRequest::StreamsTopicsFailed(reason) => {
+                self.with_streams(id, now, out, |group, _| group.creation_failed(&reason));
+                Ok(Some(GroupResponse::Heartbeat))
+            }
             GroupRequest::Leave(members) => Ok(self.leave(token, id, &members, now, out)),
             GroupRequest::OffsetCommit(request) => self.commit(token, id, request, now, out),
             GroupRequest::OffsetFetch(request) => self.fetch(token, id, &request, out),
@@ -236,6 +250,48 @@ impl GroupShard {
         }
     }
 
+    /// Removes a member from a roster. The others get its partitions with their next heartbeats.
+    fn fence(
+        &mut self,
+        group_id: &GroupId,
+        member_id: &MemberId,
+        cause: Cause,
+        now: Timestamp,
+        out: &mut Vec<Effect>,
+    ) {
+        if self.downgrades_without(group_id, member_id) {
+            return self.downgrade(group_id, member_id, now, out);
+        }
+        self.with_modern(group_id, now, out, |group, cx| {
+            group.remove(member_id, cause.clone(), cx)
+        });
+        self.with_streams(group_id, now, out, |group, cx| {
+            group.roster.remove(member_id, cause, cx);
+            group.forget_removed();
+        });
+    }
+
+    /// The session timer of a member in a roster. The deadline may have moved since it was set.
+    fn modern_session_timer(
+        &mut self,
+        group_id: &GroupId,
+        member_id: &MemberId,
+        now: Timestamp,
+        out: &mut Vec<Effect>,
+    ) {
+        let session = match self.groups.get(group_id) {
+            Some(Group::Modern(group)) => &group.roster.session,
+            Some(Group::Streams(group)) => &group.roster.session,
+            Some(Group::Classic(_)) | None => return,
+        };
+        let Some(&deadline) = session.deadlines.get(member_id) else { return };
+        if deadline > now {
+            self.timers.set(Timer::Session(group_id.clone(), member_id.clone()), deadline);
+        } else {
+            self.fence(group_id, member_id, Cause::SessionExpired, now, out);
+        }
+    }
+
     /// A random id for a member.
     fn random_id(&mut self) -> MemberId {
         let mut bytes = [0; 16];
@@ -246,6 +302,14 @@ impl GroupShard {
     /// Whether a pipeline commits its offsets as this group.
     fn is_of_pipeline(&self, group_id: &GroupId) -> bool {
         self.store.offsets_of(group_id).any(|(_, offset)| &*offset.metadata == OF_PIPELINE)
+    }
+
+    /// Adds a group, in place of an idle classic one if that exists. Returns the tombstone of the latter.
+    fn replace_idle(&mut self, group: Group) -> Vec<GroupRecord> {
+        let id = group.id().clone();
+        self.forget_group(&id);
+        self.groups.insert(id.clone(), group);
+        self.store.needed(vec![GroupRecord::Group(id, None)]).collect()
     }
 
     /// The groups, and what one of them has access to in one step.
@@ -292,6 +356,21 @@ impl GroupShard {
         self.store.accounts.touch(group_id);
         let (groups, mut cx) = self.parts(now, out);
         if let Some(Group::Modern(group)) = groups.get_mut(group_id) {
+            act(group, &mut cx);
+        }
+    }
+
+    /// Runs `act` on a streams group, if it exists.
+    fn with_streams(
+        &mut self,
+        group_id: &str,
+        now: Timestamp,
+        out: &mut Vec<Effect>,
+        act: impl FnOnce(&mut StreamsGroup, &mut GroupContext<'_>),
+    ) {
+        self.store.accounts.touch(group_id);
+        let (groups, mut cx) = self.parts(now, out);
+        if let Some(Group::Streams(group)) = groups.get_mut(group_id) {
             act(group, &mut cx);
         }
     }

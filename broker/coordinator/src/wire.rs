@@ -2,6 +2,7 @@
 
 use bytes::{BufMut, BytesMut};
 use vltava_protocol::format::Newer;
+use vltava_protocol::messages::{Decodable, Encodable};
 use vltava_protocol::record::varint::{put_unsigned, read_unsigned};
 
 use super::group::ids::TEXT_BYTES_MAX;
@@ -139,6 +140,15 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
+    /// A struct that has the format of version 0 in a request, without tagged fields.
+    pub(crate) fn structure<T: Decodable + Encodable>(&mut self) -> Result<T, DecodeError> {
+        let before = self.rest.len();
+        let decoded = T::decode(&mut self.rest, 0).map_err(|_| DecodeError)?;
+        // The decoder skips tagged fields, so only the size reveals them.
+        let is_complete = decoded.compute_size(0).ok() == Some(before - self.rest.len());
+        if is_complete { Ok(decoded) } else { Err(DecodeError) }
+    }
+
     /// The end of a struct for which this version knows no tagged fields.
     pub(crate) fn no_tags(&mut self) -> Result<(), DecodeError> {
         self.tags(|_, _| Err(DecodeError))
@@ -184,6 +194,11 @@ pub(crate) fn put_compact_length(to: &mut BytesMut, length: usize) {
 pub(crate) fn put_compact_bytes(to: &mut BytesMut, bytes: &[u8]) {
     put_compact_length(to, bytes.len());
     to.put_slice(bytes);
+}
+
+/// Writes a struct in the format of version 0 of its message.
+pub(crate) fn put_structure(to: &mut BytesMut, structure: &impl Encodable) {
+    structure.encode(to, 0).expect("version 0 has all fields of the struct");
 }
 
 /// Writes a tagged field, after the number of such fields.

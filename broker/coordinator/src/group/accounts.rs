@@ -15,8 +15,10 @@ use vltava_protocol::ids::TopicName;
 use super::client::{Client, Protocol};
 use super::ids::GroupId;
 use super::records::modern::{ModernKey, ModernValue, Part, Subscription};
+use super::records::streams::StreamsValue;
 use super::records::{CommittedOffset, GroupMetadata, OffsetKey, PendingKey, PendingOffset};
 use super::share::records::ShareValue;
+use super::streams::member::StreamsMember;
 use crate::timeline_map::TimelineMap;
 
 /// A group without members and offsets, and without its name.
@@ -131,6 +133,12 @@ impl Weight<ModernKey> for ModernValue {
             Self::Member(member) => subscription_weight(member),
             Self::Target(partitions) => ITEM_BYTES * partitions.len(),
             Self::Current(it) => 2 * ITEM_BYTES * (it.assigned.len() + it.revoking.len()),
+            Self::Streams(value) => match value {
+                StreamsValue::Member(member) => thread_weight(member),
+                StreamsValue::Target(tasks) => ITEM_BYTES * tasks.len() + value.bytes(),
+                StreamsValue::Current(it) => 2 * ITEM_BYTES * it.owned().count() + value.bytes(),
+                StreamsValue::Topology(_) | StreamsValue::Status(_) => value.bytes(),
+            },
         };
         ENTRY_BYTES + key.group_id.len() + name + value
     }
@@ -153,4 +161,9 @@ pub(crate) fn subscription_weight(member: &Subscription) -> usize {
     let texts = [member.rack.as_deref(), member.pattern.as_deref()].into_iter().flatten();
     let texts: usize = texts.map(str::len).sum();
     member_weight(&member.client, protocols) + topics_weight(&member.topics) + texts
+}
+
+/// The weight of a member of a streams group.
+pub(crate) fn thread_weight(member: &StreamsMember) -> usize {
+    MEMBER_BYTES + member.bytes()
 }

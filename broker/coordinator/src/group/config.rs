@@ -45,6 +45,11 @@ pub struct GroupConfig {
     pub share_max_size: usize,
     /// The settings of share groups that have none of their own.
     pub share: ModernSettings,
+    /// `group.streams.max.size`, in members.
+    pub streams_max_size: usize,
+    /// The settings of streams groups that have none of their own.
+    pub streams: ModernSettings,
+    pub tasks: TaskSettings,
 }
 
 /// Which way a group may change its protocol while it has members (`ConsumerGroupMigrationPolicy`).
@@ -76,23 +81,23 @@ pub struct ModernSettings {
     pub assignment_interval_ms: i32,
 }
 
+/// The settings that only a streams group has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TaskSettings {
+    pub initial_rebalance_delay_ms: i32,
+    pub standby_replicas: i32,
+    pub offset_interval_ms: i32,
+}
+
 impl GroupConfig {
     /// The settings of a modern group: its own, or those of the broker.
     pub fn of_group(&self, metadata: &MetadataImage, group: &str, kind: Kind) -> ModernSettings {
         let defaults = match kind {
             Kind::Consumer => self.consumer,
             Kind::Share => self.share,
+            Kind::Streams => self.streams,
         };
-        if metadata.resource_configs.is_empty() && metadata.cluster_config.is_empty() {
-            return defaults;
-        }
-        let own = metadata.resource_configs.get(&(ResourceKind::Group, group.to_owned()));
-        let setting = |name: &str, default: i32| {
-            let name = format!("{}.{name}", kind.name());
-            let value = own.and_then(|own| own.get(&name));
-            let value = value.or_else(|| metadata.cluster_config.get(&format!("group.{name}")));
-            value.and_then(|value| value.parse().ok()).unwrap_or(default)
-        };
+        let setting = settings_of(metadata, group, kind);
         ModernSettings {
             session_timeout_ms: setting("session.timeout.ms", defaults.session_timeout_ms),
             heartbeat_interval_ms: setting("heartbeat.interval.ms", defaults.heartbeat_interval_ms),
@@ -101,6 +106,33 @@ impl GroupConfig {
                 defaults.assignment_interval_ms,
             ),
         }
+    }
+
+    /// The further settings of a streams group.
+    pub(crate) fn tasks_of(&self, metadata: &MetadataImage, group: &str) -> TaskSettings {
+        let (setting, defaults) = (settings_of(metadata, group, Kind::Streams), self.tasks);
+        TaskSettings {
+            initial_rebalance_delay_ms: setting(
+                "initial.rebalance.delay.ms",
+                defaults.initial_rebalance_delay_ms,
+            ),
+            standby_replicas: setting("num.standby.replicas", defaults.standby_replicas),
+            offset_interval_ms: setting("task.offset.interval.ms", defaults.offset_interval_ms),
+        }
+    }
+}
+
+/// Returns a function that looks up a setting of the group, or else of the cluster, or else takes a default.
+fn settings_of(metadata: &MetadataImage, group: &str, kind: Kind) -> impl Fn(&str, i32) -> i32 {
+    let own = metadata.resource_configs.get(&(ResourceKind::Group, group.to_owned()));
+    move |name: &str, default: i32| {
+        if own.is_none() && metadata.cluster_config.is_empty() {
+            return default;
+        }
+        let name = format!("{}.{name}", kind.name());
+        let value = own.and_then(|own| own.get(&name));
+        let value = value.or_else(|| metadata.cluster_config.get(&format!("group.{name}")));
+        value.and_then(|value| value.parse().ok()).unwrap_or(default)
     }
 }
 
@@ -133,6 +165,17 @@ impl From<&BrokerConfig> for GroupConfig {
                 heartbeat_interval_ms: config.group_share_heartbeat_interval_ms,
                 assignment_interval_ms: config.group_share_assignment_interval_ms,
             },
+            streams_max_size: config.group_streams_max_size.unsigned_abs() as usize,
+            streams: ModernSettings {
+                session_timeout_ms: config.group_streams_session_timeout_ms,
+                heartbeat_interval_ms: config.group_streams_heartbeat_interval_ms,
+                assignment_interval_ms: config.group_streams_assignment_interval_ms,
+            },
+            tasks: TaskSettings {
+                initial_rebalance_delay_ms: config.group_streams_initial_rebalance_delay_ms,
+                standby_replicas: config.group_streams_num_standby_replicas,
+                offset_interval_ms: config.group_streams_task_offset_interval_ms,
+            },
         }
     }
 }
@@ -140,6 +183,11 @@ impl From<&BrokerConfig> for GroupConfig {
 impl Default for GroupConfig {
     /// Kafka's defaults.
     fn default() -> Self {
+        let modern = ModernSettings {
+            session_timeout_ms: 45_000,
+            heartbeat_interval_ms: 5_000,
+            assignment_interval_ms: 1_000,
+        };
         Self {
             min_session_timeout_ms: 6_000,
             max_session_timeout_ms: 1_800_000,
@@ -151,16 +199,15 @@ impl Default for GroupConfig {
             consumer_max_size: i32::MAX as usize,
             assignors: Assignor::ALL.to_vec(),
             migration: Migration::Bidirectional,
-            consumer: ModernSettings {
-                session_timeout_ms: 45_000,
-                heartbeat_interval_ms: 5_000,
-                assignment_interval_ms: 1_000,
-            },
+            consumer: modern,
             share_max_size: 200,
-            share: ModernSettings {
-                session_timeout_ms: 45_000,
-                heartbeat_interval_ms: 5_000,
-                assignment_interval_ms: 1_000,
+            share: modern,
+            streams_max_size: i32::MAX as usize,
+            streams: modern,
+            tasks: TaskSettings {
+                initial_rebalance_delay_ms: 3_000,
+                standby_replicas: 0,
+                offset_interval_ms: 60_000,
             },
         }
     }

@@ -1,4 +1,4 @@
-//! DescribeGroups, ConsumerGroupDescribe, ShareGroupDescribe, ListGroups, DeleteGroups.
+//! DescribeGroups, ConsumerGroupDescribe, ShareGroupDescribe, StreamsGroupDescribe, ListGroups, DeleteGroups.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::response::{
     DescribedGroup, DescribedMember, DescribedModern, GroupResponse, ListedGroup, ModernMember,
     Outcome, Rejection,
 };
-use super::{Effect, Group, GroupShard, Token};
+use super::{Effect, Group, GroupShard, Token, streams_group};
 
 impl GroupShard {
     /// DescribeGroups. The protocol and the members' metadata are only returned for a stable group.
@@ -30,7 +30,7 @@ impl GroupShard {
         let group = self.committed_group(group_id);
         let message = match group.as_deref() {
             Some(Group::Classic(group)) => return GroupResponse::Describe(describe(group)),
-            Some(Group::Modern(_)) => format!("Group {group_id} is not a classic group."),
+            Some(_) => format!("Group {group_id} is not a classic group."),
             None => format!("Group {group_id} not found."),
         };
         let mut described = missing(group_id.clone());
@@ -41,11 +41,14 @@ impl GroupShard {
         GroupResponse::Describe(described)
     }
 
-    /// ConsumerGroupDescribe and ShareGroupDescribe.
+    /// ConsumerGroupDescribe, ShareGroupDescribe and StreamsGroupDescribe.
     pub(crate) fn describe_modern(&self, group_id: &GroupId, kind: Kind) -> GroupResponse {
         let message = match self.committed_group(group_id).as_deref() {
             Some(Group::Modern(group)) if group.roster.kind == kind => {
                 return GroupResponse::DescribeModern(self.describe_members(group));
+            }
+            Some(Group::Streams(group)) if kind == Kind::Streams => {
+                return GroupResponse::DescribeStreams(Box::new(group.describe(&self.metadata)));
             }
             Some(_) => format!("Group {group_id} is not a {} group.", kind.name()),
             None => format!("Group {group_id} not found."),
@@ -78,6 +81,7 @@ impl GroupShard {
         match group.roster.kind {
             Kind::Consumer => group.assignor(self.config.assignors[0]).name(),
             Kind::Share => "simple",
+            Kind::Streams => streams_group::ASSIGNOR,
         }
     }
 
@@ -110,7 +114,9 @@ impl GroupShard {
             Some(group @ Group::Classic(classic)) if classic.state() != State::Empty => {
                 Some(Cow::Borrowed(group))
             }
-            Some(group @ Group::Modern(_)) if !is_pending() => Some(Cow::Borrowed(group)),
+            Some(group @ (Group::Modern(_) | Group::Streams(_))) if !is_pending() => {
+                Some(Cow::Borrowed(group))
+            }
             Some(group @ Group::Classic(_)) => {
                 let recorded = self.store.committed_group(group_id)?;
                 let is_same = matches!(recorded, Group::Classic(_));

@@ -48,6 +48,8 @@ pub enum Cause {
     ProtocolChanged,
     /// An operator reset the group's offsets.
     OffsetsReset,
+    /// A streams group has another number of standbys.
+    StandbysChanged,
 }
 
 impl Cause {
@@ -68,6 +70,7 @@ impl Cause {
             Self::RevocationTimedOut => "partitions not revoked in time".into(),
             Self::ProtocolChanged => "back to the classic protocol".into(),
             Self::OffsetsReset => "offsets were reset".into(),
+            Self::StandbysChanged => "number of standbys changed".into(),
         }
     }
 }

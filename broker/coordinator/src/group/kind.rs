@@ -1,4 +1,4 @@
-//! The two kinds of modern groups.
+//! The kinds of groups whose assignment the coordinator computes.
 
 /// The protocol of a modern group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -7,6 +7,8 @@ pub enum Kind {
     Consumer,
     /// Members share partitions, and get records one by one (KIP-932).
     Share,
+    /// Members are threads of Kafka Streams, and get tasks (KIP-1071).
+    Streams,
 }
 
 impl Kind {
@@ -15,6 +17,7 @@ impl Kind {
         match self {
             Self::Consumer => "consumer",
             Self::Share => "share",
+            Self::Streams => "streams",
         }
     }
 }

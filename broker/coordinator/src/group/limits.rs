@@ -10,12 +10,14 @@ use vltava_protocol::ids::TopicPartition;
 
 use super::accounts::{
     Account, ENTRY_BYTES, GROUP_BYTES, Weight, member_weight, offset_weight, subscription_weight,
+    thread_weight,
 };
 use super::ids::{GroupId, InstanceId, MemberId};
 use super::records::{GroupRecord, OffsetKey};
 use super::request::{JoinRequest, ModernHeartbeat, OffsetCommitRequest, SyncRequest};
 use super::response::Rejection;
 use super::share::administer::ShareChange;
+use super::streams::member::StreamsHeartbeat;
 use super::{Effect, Group, GroupRequest, GroupResponse, GroupShard};
 use crate::shard::Sender;
 
@@ -44,6 +46,9 @@ impl GroupShard {
             GroupRequest::Join(join) => self.join_growth(sender, id, join).map_err(refuse)?,
             GroupRequest::ModernHeartbeat(heartbeat) => {
                 self.heartbeat_growth(sender, id, heartbeat).map_err(refuse)?
+            }
+            GroupRequest::StreamsHeartbeat(heartbeat) => {
+                self.streams_growth(sender, id, heartbeat).map_err(refuse)?
             }
             _ if !sender.is_limited => 0,
             GroupRequest::Sync(sync) => self.sync_growth(id, sync),
@@ -91,7 +96,7 @@ impl GroupShard {
             Some(Group::Modern(group)) => {
                 group.roster.member_or_replaced(member_id, instance_id).map(subscription_weight)
             }
-            None => None,
+            Some(Group::Streams(_)) | None => None,
         };
         let wanted = member_weight(&join.client, &join.protocols);
         // The id of a classic member is the coordinator's choice.
@@ -120,6 +125,25 @@ impl GroupShard {
         self.member_growth(sender, id, names, had.map(subscription_weight), wanted)
     }
 
+    fn streams_growth(
+        &self,
+        sender: Sender<'_>,
+        id: &GroupId,
+        heartbeat: &StreamsHeartbeat,
+    ) -> Result<usize, Exceeded> {
+        let group = self.groups.get(id).and_then(Group::streams);
+        let names = (&heartbeat.member_id, heartbeat.instance_id.as_ref());
+        let member = group.and_then(|group| group.roster.member_or_replaced(names.0, names.1));
+        let (had, wanted) = (member.map(thread_weight), thread_weight(&heartbeat.apply_to(member)));
+        let stored = group.and_then(|group| group.topology.as_ref());
+        let topology = match &heartbeat.topology {
+            Some(topology) => topology.weight().saturating_sub(stored.map_or(0, |it| it.weight())),
+            None if heartbeat.request.member_epoch > 0 && had.is_some_and(|had| had < wanted) => 0,
+            None => return Ok(0),
+        };
+        Ok(self.member_growth(sender, id, names, had, wanted)? + topology)
+    }
+
     /// Checks a member that would weigh `wanted`, and its group. Returns by how much both would grow.
     fn member_growth(
         &self,
@@ -139,6 +163,9 @@ impl GroupShard {
             let members = match self.groups.get(id) {
                 Some(Group::Classic(group)) => group.members_weight(),
                 Some(Group::Modern(group)) => group.members_weight(),
+                Some(Group::Streams(group)) => {
+                    group.roster.members().values().map(|member| thread_weight(member)).sum()
+                }
                 None => 0,
             };
             self.limits.check(Limit::BytesOfGroup, user, members + growth)?;
@@ -218,6 +245,7 @@ impl Group {
                 group.members_weight() + group.history.weight() + protocol_type
             }
             Self::Modern(group) => group.roster.session.history.weight(),
+            Self::Streams(group) => group.weight(),
         };
         GROUP_BYTES + self.id().len() + own
     }

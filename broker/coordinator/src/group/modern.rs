@@ -133,7 +133,7 @@ impl ModernGroup {
 
     /// Removes a member. Records of a share group stay with it until its share sessions end or its locks
     /// expire: it may still process them, or acknowledge them.
-    fn remove(&mut self, member_id: &MemberId, cause: Cause, cx: &mut GroupContext<'_>) {
+    pub(crate) fn remove(&mut self, member_id: &MemberId, cause: Cause, cx: &mut GroupContext<'_>) {
         if let Some(share) = &mut self.share {
             share.forget_member(member_id);
         }

@@ -64,6 +64,10 @@ impl GroupShard {
                 group.roster.remove_all(Cause::OffsetsReset, cx);
             }
         });
+        self.with_streams(group_id, now, out, |group, cx| {
+            group.roster.remove_all(Cause::OffsetsReset, cx);
+            group.forget_removed();
+        });
     }
 
     /// Creates the group of offsets that are committed without members, if it does not exist.
@@ -129,10 +133,12 @@ impl GroupShard {
         request: &OffsetFetchRequest,
         out: &mut Vec<Effect>,
     ) -> Outcome {
-        if let (Some((member_id, epoch)), Some(Group::Modern(group))) =
-            (&request.member, self.groups.get(group_id))
-        {
-            group.roster.check_epoch_of(member_id, *epoch)?;
+        if let Some((member_id, epoch)) = &request.member {
+            match self.groups.get(group_id) {
+                Some(Group::Modern(group)) => group.roster.check_epoch_of(member_id, *epoch)?,
+                Some(Group::Streams(group)) => group.roster.check_epoch_of(member_id, *epoch)?,
+                Some(Group::Classic(_)) | None => {}
+            }
         }
         let topics = match &request.topics {
             Some(topics) => self.fetch_some(group_id, topics, request.require_stable),
@@ -266,6 +272,7 @@ pub(crate) fn check_commit(
 ) -> Result<(), ErrorCode> {
     let group = match group {
         Group::Classic(group) => group,
+        Group::Streams(group) => return group.check_commit(request, is_transactional),
         Group::Modern(group) => {
             return group.roster.check_commit(
                 request,

@@ -9,6 +9,7 @@
 //! Unlike in Kafka, any other type, version or tag is [`Newer`]: the next change of the key would lose it.
 
 pub mod modern;
+pub mod streams;
 
 use std::sync::Arc;
 
@@ -47,7 +48,7 @@ pub enum GroupRecord {
     Group(GroupId, Option<Arc<GroupMetadata>>),
     /// An offset of an open transaction.
     Pending(PendingKey, Option<PendingOffset>),
-    /// A part of a consumer group or of a share group.
+    /// A part of a consumer group, a share group or a streams group.
     Modern(ModernKey, Option<ModernValue>),
     /// The user toward whose limits a group counts.
     Owner(GroupId, Option<Text>),
@@ -223,7 +224,7 @@ impl GroupRecord {
             }
             Self::Modern(modern, value) => {
                 modern.encode(&mut key);
-                (key.freeze(), value.as_ref().map(|value| value.encode(modern.kind)))
+                (key.freeze(), value.as_ref().map(|value| value.encode(modern)))
             }
             Self::Owner(group_id, user) => {
                 key.put_i16(OWNER_KEY);

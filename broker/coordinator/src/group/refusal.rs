@@ -50,6 +50,7 @@ impl GroupShard {
     pub(crate) fn restore(&mut self, group_id: &GroupId, now: Timestamp, out: &mut Vec<Effect>) {
         let (is_modern, deliveries) = match self.groups.get_mut(group_id) {
             Some(Group::Modern(group)) => (true, group.take_deliveries()),
+            Some(Group::Streams(_)) => (true, None),
             _ => (false, None),
         };
         if is_modern || self.store.modern_of(group_id).next().is_some() {
@@ -64,6 +65,7 @@ impl GroupShard {
                 self.groups.insert(group_id.clone(), group);
                 self.with_classic(group_id, now, out, ClassicGroup::resume);
                 self.with_modern(group_id, now, out, ModernGroup::resume);
+                self.with_streams(group_id, now, out, |group, cx| group.roster.resume(cx));
             }
             (Some(Group::Classic(group)), None) if group.is_idle() => self.forget_group(group_id),
             _ => {}
@@ -81,6 +83,7 @@ impl GroupShard {
         let members: Vec<&MemberId> = match &group {
             Group::Classic(group) => group.members().keys().chain(group.pending.keys()).collect(),
             Group::Modern(group) => group.roster.members().keys().collect(),
+            Group::Streams(group) => group.roster.members().keys().collect(),
         };
         for member_id in members {
             self.timers.cancel(&Timer::Session(group_id.clone(), member_id.clone()));

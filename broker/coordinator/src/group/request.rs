@@ -20,6 +20,7 @@ use super::kind::Kind;
 use super::share::administer::ShareChange;
 use super::share::request::ShareRequest;
 use super::share::settings::ShareSettings;
+use super::streams::member::StreamsHeartbeat;
 
 /// A request to the coordinator of a group. The group id is passed separately, because authorization needs
 /// it.
@@ -35,6 +36,11 @@ pub enum GroupRequest {
     Heartbeat(HeartbeatRequest),
     /// ConsumerGroupHeartbeat or ShareGroupHeartbeat.
     ModernHeartbeat(Box<ModernHeartbeat>),
+    /// StreamsGroupHeartbeat.
+    StreamsHeartbeat(Box<StreamsHeartbeat>),
+    /// The reason why the internal topics of a streams group could not be created. The response is
+    /// [`Heartbeat`](super::GroupResponse::Heartbeat).
+    StreamsTopicsFailed(String),
     /// LeaveGroup. Versions before 3 name one member.
     Leave(Vec<LeavingMember>),
     OffsetCommit(OffsetCommitRequest),
@@ -55,7 +61,7 @@ pub enum GroupRequest {
     AlterShareGroup(ShareChange),
     /// DescribeShareGroupOffsets.
     DescribeShareOffsets,
-    /// ConsumerGroupDescribe or ShareGroupDescribe.
+    /// ConsumerGroupDescribe, ShareGroupDescribe or StreamsGroupDescribe.
     DescribeModern(Kind),
     /// DeleteGroups.
     Delete,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
+use vltava_protocol::messages::streams::{self as wire, StreamsGroupHeartbeatResponse, TopicInfo};
 
 use super::assignment::Assignment;
 use super::client::Client;
@@ -25,6 +26,8 @@ pub enum GroupResponse {
     Sync(SyncResponse),
     Heartbeat,
     ModernHeartbeat(HeartbeatResponse),
+    /// The response to a StreamsGroupHeartbeat, and the internal topics that the caller must now create.
+    StreamsHeartbeat(Box<StreamsGroupHeartbeatResponse>, Vec<TopicInfo>),
     /// The same request must be sent again with the topics that these patterns match.
     ResolvePatterns(Vec<Text>),
     /// Like [`Failed`](Self::Failed), with a message for the client.
@@ -39,6 +42,7 @@ pub enum GroupResponse {
     TransactionEnded,
     Describe(DescribedGroup),
     DescribeModern(DescribedModern),
+    DescribeStreams(Box<wire::DescribedGroup>),
     /// How many records were redriven.
     ShareGroupAltered(u64),
     /// The progress of a share group in each partition.
@@ -223,6 +227,6 @@ pub struct ListedGroup {
     pub protocol_type: Text,
     /// Kafka's name.
     pub state: &'static str,
-    /// `classic`, `consumer` or `share`.
+    /// `classic`, `consumer`, `share` or `streams`.
     pub group_type: &'static str,
 }

@@ -86,6 +86,8 @@ pub(crate) struct Session {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ModernState {
     Empty,
+    /// The topics of a streams group are missing, or have the wrong number of partitions.
+    NotReady,
     /// The target assignment is older than the group's epoch.
     Assigning,
     /// Members have not reached the target assignment yet.
@@ -98,6 +100,7 @@ impl ModernState {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Empty => "Empty",
+            Self::NotReady => "NotReady",
             Self::Assigning => "Assigning",
             Self::Reconciling => "Reconciling",
             Self::Stable => "Stable",
@@ -129,6 +132,8 @@ impl<M: RosterMember> Roster<M> {
     }
 
     pub(crate) fn set_member(&mut self, member_id: &MemberId, member: &Arc<M>) {
+        // A member may join again with another instance id.
+        self.unset_member(member_id);
         if let Some(instance_id) = member.instance_id() {
             self.statics.insert(instance_id.clone(), member_id.clone());
         }

@@ -31,7 +31,7 @@ pub(crate) struct GroupStore {
     pub(crate) metadata: TimelineMap<GroupId, Arc<GroupMetadata>>,
     /// The offsets of open transactions.
     pub(crate) pending: TimelineMap<PendingKey, PendingOffset>,
-    /// The parts of consumer groups and share groups.
+    /// The parts of consumer groups, share groups and streams groups.
     pub(crate) modern: TimelineMap<ModernKey, ModernValue>,
     /// The user toward whose limits each group counts.
     pub(crate) owners: TimelineMap<GroupId, Text>,

@@ -13,6 +13,7 @@ use super::records::modern::{ModernKey, ModernValue};
 use super::records::{CommittedOffset, GroupMetadata, GroupRecord, OffsetKey};
 use super::roster::ModernState;
 use super::share::ShareState;
+use super::streams_group::StreamsGroup;
 use super::{Group, GroupShard};
 
 /// Common to all kinds of groups.
@@ -31,6 +32,9 @@ impl Group {
             (Some(metadata), _) => {
                 Some(Self::Classic(ClassicGroup::load(group_id.clone(), metadata, now)))
             }
+            (None, Some(Kind::Streams)) => {
+                Some(Self::Streams(StreamsGroup::load(group_id.clone(), modern, now)))
+            }
             (None, Some(kind)) => {
                 Some(Self::Modern(ModernGroup::load(group_id.clone(), kind, modern, now)))
             }
@@ -42,14 +46,15 @@ impl Group {
 
     /// Kafka's names of the states that a group can be in.
     pub fn state_names() -> impl Iterator<Item = &'static str> {
-        let modern = [ModernState::Assigning, ModernState::Reconciling].map(ModernState::name);
-        State::EXISTING.into_iter().map(State::name).chain(modern)
+        let modern = [ModernState::Assigning, ModernState::Reconciling, ModernState::NotReady];
+        State::EXISTING.into_iter().map(State::name).chain(modern.map(ModernState::name))
     }
 
     pub fn id(&self) -> &GroupId {
         match self {
             Self::Classic(group) => &group.id,
             Self::Modern(group) => &group.roster.id,
+            Self::Streams(group) => &group.roster.id,
         }
     }
 
@@ -58,6 +63,7 @@ impl Group {
         match self {
             Self::Classic(_) => "classic",
             Self::Modern(group) => group.roster.kind.name(),
+            Self::Streams(group) => group.roster.kind.name(),
         }
     }
 
@@ -66,6 +72,7 @@ impl Group {
         match self {
             Self::Classic(group) => group.protocol_type.clone().unwrap_or_default(),
             Self::Modern(group) => group.roster.kind.name().into(),
+            Self::Streams(group) => group.roster.kind.name().into(),
         }
     }
 
@@ -74,6 +81,7 @@ impl Group {
         match self {
             Self::Classic(group) => group.is_idle(),
             Self::Modern(group) => group.roster.members().is_empty(),
+            Self::Streams(group) => group.roster.members().is_empty(),
         }
     }
 
@@ -88,6 +96,7 @@ impl Group {
         match self {
             Self::Classic(group) => group.reads(topic),
             Self::Modern(group) => group.reads(topic),
+            Self::Streams(group) => group.reads(topic),
         }
     }
 
@@ -96,6 +105,7 @@ impl Group {
         match self {
             Self::Classic(group) => vec![GroupRecord::Group(group.id.clone(), None)],
             Self::Modern(group) => group.tombstones(),
+            Self::Streams(group) => group.tombstones(),
         }
     }
 
@@ -104,6 +114,7 @@ impl Group {
         match self {
             Self::Classic(group) => group.state().name(),
             Self::Modern(group) => group.roster.state().name(),
+            Self::Streams(group) => group.state().name(),
         }
     }
 
@@ -112,21 +123,27 @@ impl Group {
         match self {
             Self::Classic(group) => group.state_since(),
             Self::Modern(group) => group.roster.session.since,
+            Self::Streams(group) => group.roster.session.since,
         }
     }
 
     /// The delivery state of a share group; `None` for other groups.
     pub fn share(&self) -> Option<&ShareState> {
         match self {
-            Self::Classic(_) => None,
+            Self::Classic(_) | Self::Streams(_) => None,
             Self::Modern(group) => group.share(),
         }
+    }
+
+    pub fn streams(&self) -> Option<&StreamsGroup> {
+        if let Self::Streams(group) = self { Some(group) } else { None }
     }
 
     pub fn member_count(&self) -> usize {
         match self {
             Self::Classic(group) => group.members().len(),
             Self::Modern(group) => group.roster.members().len(),
+            Self::Streams(group) => group.roster.members().len(),
         }
     }
 
@@ -135,6 +152,7 @@ impl Group {
         match self {
             Self::Classic(group) => group.history.rebalances(),
             Self::Modern(group) => group.roster.session.history.rebalances(),
+            Self::Streams(group) => group.roster.session.history.rebalances(),
         }
     }
 }

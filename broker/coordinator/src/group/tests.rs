@@ -12,6 +12,7 @@ mod requests;
 mod scene;
 mod share;
 mod statics;
+mod streams;
 mod transactions;
 
 use super::classic::ClassicGroup;
@@ -30,6 +31,6 @@ impl GroupShard {
 fn classic(group: &Group) -> Option<&ClassicGroup> {
     match group {
         Group::Classic(group) => Some(group),
-        Group::Modern(_) => None,
+        Group::Modern(_) | Group::Streams(_) => None,
     }
 }

@@ -18,7 +18,8 @@ use self::groups::group_keys;
 use super::key::{Bound, key, unset};
 use super::no_effect::{
     ALL_AT_ONCE, ALL_PROTOCOLS, BUFFERS, CLEANS, CORES, FIXED, GROWS, MAJORITY, NO_JITTER, NO_LAG,
-    ON_CHANGE, ONLY_ACLS, PEERS, PEM_ONLY, SENT, SYNCED, VERIFIED, VOTES, WITH_OFFSETS,
+    NO_TAGS, ON_CHANGE, ONLY_ACLS, PEERS, PEM_ONLY, SENT, STICKY, SYNCED, VERIFIED, VOTES,
+    WITH_OFFSETS,
 };
 use super::settings::Settings;
 use super::value::{CleanupPolicy, CompressionType, ConnectionsPerIp};

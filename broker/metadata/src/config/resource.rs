@@ -7,7 +7,10 @@
 use super::broker::BrokerConfig;
 use super::key::{Bound, ConfigError, ConfigKey, Synonym, Unit, key};
 use super::layers::Overrides;
+use super::no_effect::{INLINE, NO_TAGS, NO_WARMUP};
+use super::topic::same;
 use super::value::ConfigType;
+use crate::ClusterVersion;
 
 /// The kind of a resource.
 #[derive(
@@ -18,6 +21,8 @@ pub enum ResourceKind {
     /// A subscription to client metrics.
     ClientMetrics,
 }
+
+const V6: ClusterVersion = ClusterVersion::V6;
 
 const fn row(row: ConfigKey, doc: &'static str) -> ConfigKey {
     row.typed(ConfigType::Int, doc)
@@ -140,6 +145,69 @@ pub static GROUP_KEYS: &[ConfigKey] = &[
             .synonyms(&[Synonym { name: "group.share.session.timeout.ms", unit: Unit::Same }]),
         "The session timeout of the members of a share group.",
     ),
+    key("streams.acceptable.recovery.lag", "10000")
+        .at_least(0)
+        .internal()
+        .no_effect(NO_WARMUP)
+        .since(V6)
+        .typed(ConfigType::Long, "The lag at which a warm-up task has caught up."),
+    key("streams.assignment.interval.ms", "1000")
+        .at_least(0)
+        .since(V6)
+        .synonyms(&[same("group.streams.assignment.interval.ms")])
+        .typed(ConfigType::Int, "The minimum time between two assignments of a streams group."),
+    key("streams.assignor.name", "sticky")
+        .bound(Bound::OneOf(&["sticky"]))
+        .since(V6)
+        .typed(ConfigType::String, "The assignor of a streams group."),
+    key("streams.assignor.offload.enable", "true")
+        .internal()
+        .no_effect(INLINE)
+        .since(V6)
+        .typed(ConfigType::Boolean, "Whether another thread computes the assignments of tasks."),
+    key("streams.heartbeat.interval.ms", "5000")
+        .at_least(1)
+        .since(V6)
+        .synonyms(&[same("group.streams.heartbeat.interval.ms")])
+        .typed(ConfigType::Int, "The heartbeat interval of the members of a streams group."),
+    key("streams.initial.rebalance.delay.ms", "3000")
+        .at_least(0)
+        .since(V6)
+        .synonyms(&[same("group.streams.initial.rebalance.delay.ms")])
+        .typed(
+            ConfigType::Int,
+            "How long an empty streams group waits for more members before it assigns tasks.",
+        ),
+    key("streams.num.standby.replicas", "0")
+        .at_least(0)
+        .since(V6)
+        .synonyms(&[same("group.streams.num.standby.replicas")])
+        .typed(ConfigType::Int, "The number of standbys of each stateful task of a streams group."),
+    key("streams.num.warmup.replicas", "2")
+        .at_least(0)
+        .internal()
+        .no_effect(NO_WARMUP)
+        .since(V6)
+        .typed(ConfigType::Int, "The maximum number of warm-up tasks of a streams group."),
+    key("streams.rack.aware.assignment.tags", "")
+        .no_effect(NO_TAGS)
+        .since(V6)
+        .synonyms(&[same("group.streams.rack.aware.assignment.tags")])
+        .typed(ConfigType::List, "The client tags over which standbys are spread."),
+    key("streams.session.timeout.ms", "45000")
+        .at_least(1)
+        .since(V6)
+        .synonyms(&[same("group.streams.session.timeout.ms")])
+        .typed(ConfigType::Int, "The session timeout of the members of a streams group."),
+    key("streams.task.offset.interval.ms", "60000")
+        .at_least(1)
+        .internal()
+        .since(V6)
+        .synonyms(&[same("group.streams.task.offset.interval.ms")])
+        .typed(
+            ConfigType::Int,
+            "How often the members of a streams group report the offsets of their local state.",
+        ),
     key(PAUSED, "false").typed(
         ConfigType::Boolean,
         "Whether the pipeline with the group's name is paused, on all nodes.",
@@ -243,6 +311,21 @@ fn check_group(group: &Overrides, broker: &BrokerConfig) -> Result<(), ConfigErr
         ("consumer.session.timeout.ms", timeouts),
         ("share.heartbeat.interval.ms", intervals),
         ("share.session.timeout.ms", timeouts),
+        (
+            "streams.heartbeat.interval.ms",
+            [
+                broker.group_streams_min_heartbeat_interval_ms,
+                broker.group_streams_max_heartbeat_interval_ms,
+            ],
+        ),
+        ("streams.num.standby.replicas", [0, broker.group_streams_max_standby_replicas]),
+        (
+            "streams.session.timeout.ms",
+            [
+                broker.group_streams_min_session_timeout_ms,
+                broker.group_streams_max_session_timeout_ms,
+            ],
+        ),
     ] {
         let Some(value) = group.get(name) else { continue };
         let Ok(number) = value.parse::<i32>() else { continue };
@@ -304,6 +387,7 @@ mod tests {
         assert!(group("consumer.session.timeout.ms", "50000").is_ok());
         assert!(group("consumer.session.timeout.ms", "1").unwrap_err().contains("at least 45000"));
         assert!(group("consumer.heartbeat.interval.ms", "60000").unwrap_err().contains("15000"));
+        assert!(group("streams.num.standby.replicas", "3").unwrap_err().contains("no more than 2"));
         assert_eq!(group("x", "1").unwrap_err(), "Unknown group config name: x");
         assert!(group(DEAD_LETTER_TOPIC, "dlq.jobs").is_ok());
         assert!(group(DEAD_LETTER_TOPIC, "__x").unwrap_err().contains("must not start with '__'"));

@@ -48,7 +48,7 @@ const STRATEGIES: &[&str] = &[
     "io.confluent.kafka.serializers.subject.TopicRecordNameStrategy",
 ];
 
-const fn same(name: &'static str) -> Synonym {
+pub(super) const fn same(name: &'static str) -> Synonym {
     Synonym { name, unit: Unit::Same }
 }
 

@@ -52,18 +52,8 @@ pub static READ_ONLY_KEYS: &[&str] = &[
     "group.share.min.partition.max.record.locks",
     "group.share.min.record.lock.duration.ms",
     "group.share.min.session.timeout.ms",
-    "group.streams.heartbeat.interval.ms",
-    "group.streams.initial.rebalance.delay.ms",
     "group.streams.max.assignment.interval.ms",
-    "group.streams.max.heartbeat.interval.ms",
-    "group.streams.max.session.timeout.ms",
-    "group.streams.max.size",
-    "group.streams.max.standby.replicas",
     "group.streams.min.assignment.interval.ms",
-    "group.streams.min.heartbeat.interval.ms",
-    "group.streams.min.session.timeout.ms",
-    "group.streams.num.standby.replicas",
-    "group.streams.session.timeout.ms",
     "initial.broker.registration.timeout.ms",
     "kafka.metrics.polling.interval.secs",
     "kafka.metrics.reporters",
@@ -168,7 +158,6 @@ pub(super) fn missing_feature(name: &str) -> Option<&'static str> {
         ("sasl.kerberos.", "Kerberos is not supported"),
         ("delegation.token.", "delegation tokens are not supported"),
         ("remote.log.storage.", "tiered storage needs no plug-in; set store.url instead"),
-        ("group.streams.", "streams groups are not supported"),
     ];
     features.into_iter().find(|(prefix, _)| name.starts_with(prefix)).map(|(_, text)| text)
 }

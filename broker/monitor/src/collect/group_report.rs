@@ -15,6 +15,8 @@ use vltava_coordinator::group::kind::Kind;
 use vltava_coordinator::group::modern::ModernGroup;
 use vltava_coordinator::group::records::modern::Subscription;
 use vltava_coordinator::group::share::partition::SharePartition;
+use vltava_coordinator::group::streams::task::to_lists;
+use vltava_coordinator::group::streams_group::{ASSIGNOR, StreamsGroup};
 use vltava_findings::group_report::{
     BacklogReport, CoordinatorReport, GroupReport, HeldReport, MemberReport, OffsetReport,
     RebalanceReport, SetAsideReport, SharedReport, TopicReport,
@@ -40,6 +42,7 @@ pub(super) fn report(
         let group = shard.group(group)?;
         let report = match group {
             Group::Classic(group) => describe(group, &metadata),
+            Group::Streams(group) => describe_streams(group, &metadata),
             Group::Modern(group) => GroupReport {
                 protocol: shard.assignor_of(group).to_owned(),
                 shared: shared(group, set_aside, &metadata, now),
@@ -91,6 +94,7 @@ pub(super) fn members(group: &Group, metadata: &MetadataImage) -> Vec<MemberRepo
         Group::Classic(group) => describe(group, metadata).members,
         Group::Modern(group) if group.roster.kind == Kind::Share => Vec::new(),
         Group::Modern(group) => describe_modern(group, metadata).members,
+        Group::Streams(group) => describe_streams(group, metadata).members,
     }
 }
 
@@ -205,6 +209,32 @@ fn describe_modern(group: &ModernGroup, metadata: &MetadataImage) -> GroupReport
     GroupReport {
         generation: group.roster.epoch,
         members: group.roster.members().iter().map(member).collect(),
+        ..GroupReport::default()
+    }
+}
+
+/// A member of a streams group has the partitions of its active tasks.
+fn describe_streams(group: &StreamsGroup, metadata: &MetadataImage) -> GroupReport {
+    let members = group.roster.members().iter().map(|(member_id, member)| {
+        let current = group.roster.current(member_id);
+        let inputs = group.inputs_of(&to_lists(current.assigned.keys()).active_tasks, metadata);
+        let topics =
+            inputs.into_iter().map(|it| TopicReport { topic: it.topic, partitions: it.partitions });
+        MemberReport {
+            member_id: member_id.to_string(),
+            instance_id: member.instance_id.as_deref().map(str::to_owned),
+            client_id: member.client.id.to_string(),
+            client_host: member.client.host.to_string(),
+            session_timeout_ms: 0,
+            rebalance_timeout_ms: member.rebalance_timeout_ms,
+            is_awaited: !current.is_reconciled(group.roster.epoch),
+            assignment: topics.collect(),
+        }
+    });
+    GroupReport {
+        protocol: ASSIGNOR.to_owned(),
+        generation: group.roster.epoch,
+        members: members.collect(),
         ..GroupReport::default()
     }
 }

@@ -145,6 +145,9 @@ fn clients_of(group: &Group) -> Vec<&Client> {
         Group::Modern(group) => {
             group.roster.members().values().map(|member| &member.client).collect()
         }
+        Group::Streams(group) => {
+            group.roster.members().values().map(|member| &member.client).collect()
+        }
     }
 }
 

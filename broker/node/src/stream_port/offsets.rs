@@ -100,16 +100,18 @@ fn is_reported(topic: &str, metadata: &str, by_others: bool) -> bool {
     if by_others { !is_own } else { is_own || !is_weighted(topic) }
 }
 
-/// Whether consumers of either protocol are members of a pipeline's group.
+/// Whether consumers of any protocol are members of a pipeline's group.
 pub(crate) async fn has_members(access: &Access, pipeline: &str) -> Result<bool, ErrorCode> {
     let classic = GroupRequest::Describe { knows_group_id_not_found: true };
-    for request in [classic, GroupRequest::DescribeModern(Kind::Consumer)] {
+    let [consumer, streams] = [Kind::Consumer, Kind::Streams].map(GroupRequest::DescribeModern);
+    for request in [classic, consumer, streams] {
         let response = access.group(Operation::Describe, pipeline)?.submit(request)?;
         match response.wait().await? {
             GroupResponse::Describe(group) if !group.members.is_empty() => return Ok(true),
+            GroupResponse::DescribeStreams(group) if !group.members.is_empty() => return Ok(true),
             GroupResponse::DescribeModern(group) if !group.members.is_empty() => return Ok(true),
             GroupResponse::Failed(code) => return Err(code),
-            // It is empty, of the other protocol, or does not exist.
+            // It is empty, of another protocol, or does not exist.
             _ => {}
         }
     }

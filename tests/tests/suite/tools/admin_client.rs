@@ -73,7 +73,6 @@ const DIFFERENCES: [(Option<&str>, Option<&str>); 16] = [
     (None, Some("  share.retry.delay.ms=0 DEFAULT_CONFIG INT []")),
     // Some of Kafka's settings are missing.
     (Some("  share."), None),
-    (Some("  streams."), None),
 ];
 
 /// One method: the calls that it needs, and one line per response.

@@ -67,6 +67,13 @@ impl GroupShard {
                 tombstones = group.tombstones();
                 true
             }
+            Some(Group::Streams(group)) => {
+                if !group.roster.members().is_empty() {
+                    return refused(ErrorCode::InconsistentGroupProtocol);
+                }
+                tombstones = group.tombstones();
+                true
+            }
             None => true,
         };
         if is_new {

@@ -66,7 +66,7 @@ impl GroupShard {
     }
 
     /// Whether a consumer group becomes a classic one when this member leaves.
-    pub(super) fn downgrades_without(&self, group_id: &GroupId, member_id: &MemberId) -> bool {
+    pub(crate) fn downgrades_without(&self, group_id: &GroupId, member_id: &MemberId) -> bool {
         let Some(Group::Modern(group)) = self.groups.get(group_id) else { return false };
         let mut others = group.roster.members().iter().filter(|(id, _)| *id != member_id);
         group.roster.kind == Kind::Consumer
@@ -78,7 +78,7 @@ impl GroupShard {
     }
 
     /// Turns a consumer group into a classic one, without this member. The others join again.
-    pub(super) fn downgrade(
+    pub(crate) fn downgrade(
         &mut self,
         group_id: &GroupId,
         leaving: &MemberId,

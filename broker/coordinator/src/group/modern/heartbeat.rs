@@ -26,7 +26,6 @@ use crate::group::rejection::{Rejection, reject};
 use crate::group::request::{LEAVE, LEAVE_STATIC, ModernHeartbeat};
 use crate::group::response::{GroupResponse, HeartbeatResponse};
 use crate::group::roster::Membership;
-use crate::group::timers::Timer;
 use crate::group::{CoordinatorShard, Effect, Group, GroupShard, Token};
 
 /// A changed member, and how it relates to the group.
@@ -199,14 +198,7 @@ impl GroupShard {
             }
             Some(_) => return unknown(format!("Group {group_id} is not a {} group.", kind.name())),
         }
-        let mut records = Vec::new();
-        if self.store.metadata.get(group_id).is_some() {
-            records.push(GroupRecord::Group(group_id.clone(), None));
-        }
-        self.forget_group(group_id);
-        let group = ModernGroup::new(group_id.clone(), kind, now);
-        self.groups.insert(group_id.clone(), Group::Modern(group));
-        Ok(records)
+        Ok(self.replace_idle(Group::Modern(ModernGroup::new(group_id.clone(), kind, now))))
     }
 
     /// The member leaves, or a static member leaves for a short time.
@@ -239,38 +231,6 @@ impl GroupShard {
         self.fence(group_id, &member_id, Cause::MemberLeft(None), now, out);
         self.store.reply_after_last(token, response, out);
         Ok(None)
-    }
-
-    /// Removes a member. The others get its partitions with their next heartbeats.
-    pub(crate) fn fence(
-        &mut self,
-        group_id: &GroupId,
-        member_id: &MemberId,
-        cause: Cause,
-        now: Timestamp,
-        out: &mut Vec<Effect>,
-    ) {
-        if self.downgrades_without(group_id, member_id) {
-            return self.downgrade(group_id, member_id, now, out);
-        }
-        self.with_modern(group_id, now, out, |group, cx| group.remove(member_id, cause, cx));
-    }
-
-    /// The session timer of a member. The deadline may have moved since it was set.
-    pub(crate) fn modern_session_timer(
-        &mut self,
-        group_id: &GroupId,
-        member_id: &MemberId,
-        now: Timestamp,
-        out: &mut Vec<Effect>,
-    ) {
-        let Some(Group::Modern(group)) = self.groups.get(group_id) else { return };
-        let Some(&deadline) = group.roster.session.deadlines.get(member_id) else { return };
-        if deadline > now {
-            self.timers.set(Timer::Session(group_id.clone(), member_id.clone()), deadline);
-        } else {
-            self.fence(group_id, member_id, Cause::SessionExpired, now, out);
-        }
     }
 }
 
@@ -439,10 +399,8 @@ impl ModernGroup {
             Kind::Share if before.is_reconciled(target.epoch) && !is_rejoining => (*before).clone(),
             Kind::Share => self.share_step(member_id, &before, &target),
             // What it had is free, and nobody else can have taken it yet.
-            Kind::Consumer if is_rejoining => {
-                MemberAssignment::default().step(&target, owned, is_free)
-            }
-            Kind::Consumer => before.step(&target, owned, is_free),
+            _ if is_rejoining => MemberAssignment::default().step(&target, owned, is_free),
+            _ => before.step(&target, owned, is_free),
         };
         self.roster.advance(member_id, next, records, cx)
     }

@@ -11,7 +11,7 @@
 //! | [`Part::Share`], [`Part::ShareSettings`], [`Part::ShareTopic`] | | 1001 to 1003, types of our own |
 //!
 //! All values have version 0, which is flexible. Kafka's subscription metadata (4 and 9) is not written;
-//! Kafka itself has replaced it by a hash since 4.1.
+//! Kafka itself has replaced it by a hash since 4.1. [Streams groups](super::streams) have the same keys.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,6 +20,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use vltava_protocol::format::from_json;
 use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicId, TopicName};
 
+use super::streams::{STATUS_KEY, StreamsValue};
 use crate::group::assignment::{Assigned, Assignment, MemberAssignment, MemberState};
 use crate::group::client::{Client, Protocol};
 use crate::group::ids::{GroupId, InstanceId, MemberId, Text, TopicIdPartition};
@@ -63,6 +64,10 @@ pub enum Part {
     ShareSettings,
     /// A topic to which a share group subscribes, or has subscribed.
     ShareTopic(TopicName),
+    /// The topology of a streams group.
+    Topology,
+    /// Whether a streams group is ready, and whether it shuts down.
+    StreamsStatus,
 }
 
 /// The value of a record, of the kind that its [`Part`] names. Cheap to clone.
@@ -77,6 +82,7 @@ pub enum ModernValue {
     Share(ShareValue),
     ShareSettings(Arc<ShareSettings>),
     ShareTopic(SubscribedTopic),
+    Streams(StreamsValue),
 }
 
 /// The topics that a regular expression matches.
@@ -114,7 +120,7 @@ pub struct ClassicProtocol {
 }
 
 /// Adds the last byte of a struct without tagged fields.
-fn end(value: &mut BytesMut) {
+pub(super) fn end(value: &mut BytesMut) {
     value.put_u8(0);
 }
 
@@ -137,6 +143,13 @@ impl ModernKey {
             (Kind::Share, Part::TargetEpoch) => 12,
             (Kind::Share, Part::Target(_)) => 13,
             (Kind::Share, Part::Current(_)) => 14,
+            (Kind::Streams, Part::Epoch) => 17,
+            (Kind::Streams, Part::Member(_)) => 19,
+            (Kind::Streams, Part::TargetEpoch) => 20,
+            (Kind::Streams, Part::Target(_)) => 21,
+            (Kind::Streams, Part::Current(_)) => 22,
+            (_, Part::Topology) => 23,
+            (_, Part::StreamsStatus) => STATUS_KEY,
             (_, Part::Pattern(_)) => 16,
             (_, Part::Share(_)) => SHARE_KEY,
             (_, Part::ShareSettings) => SHARE_SETTINGS_KEY,
@@ -144,11 +157,20 @@ impl ModernKey {
         }
     }
 
+    /// Whether the value ends with Kafka's hash of the topics. Here it is always 0.
+    fn has_hash(&self) -> bool {
+        self.kind == Kind::Streams && self.part == Part::Epoch
+    }
+
     pub fn encode(&self, key: &mut BytesMut) {
         key.put_i16(self.code());
         put_text(key, &self.group_id);
         match &self.part {
-            Part::Epoch | Part::TargetEpoch | Part::ShareSettings => {}
+            Part::Epoch
+            | Part::TargetEpoch
+            | Part::ShareSettings
+            | Part::Topology
+            | Part::StreamsStatus => {}
             Part::Pattern(pattern) => put_text(key, pattern),
             Part::Member(id) | Part::Target(id) | Part::Current(id) => put_text(key, id),
             Part::Share(share) => share.encode(key),
@@ -161,18 +183,21 @@ impl ModernKey {
         let kind = match code {
             3 | 5..=8 | 16 => Kind::Consumer,
             10..=14 | SHARE_KEY | SHARE_SETTINGS_KEY | SHARE_TOPIC_KEY => Kind::Share,
+            17 | 19..=23 | STATUS_KEY => Kind::Streams,
             _ => return Err(DecodeError),
         };
         let group_id = key.text()?.into();
         let part = match code {
-            3 | 11 => Part::Epoch,
-            6 | 12 => Part::TargetEpoch,
+            3 | 11 | 17 => Part::Epoch,
+            6 | 12 | 20 => Part::TargetEpoch,
             16 => Part::Pattern(key.text()?.into()),
             SHARE_KEY => Part::Share(ShareKey::decode(key)?),
             SHARE_SETTINGS_KEY => Part::ShareSettings,
             SHARE_TOPIC_KEY => Part::ShareTopic(TopicName::new(key.text()?)),
-            5 | 10 => Part::Member(key.text()?.into()),
-            7 | 13 => Part::Target(key.text()?.into()),
+            23 => Part::Topology,
+            STATUS_KEY => Part::StreamsStatus,
+            5 | 10 | 19 => Part::Member(key.text()?.into()),
+            7 | 13 | 21 => Part::Target(key.text()?.into()),
             _ => Part::Current(key.text()?.into()),
         };
         Ok(Self { group_id, kind, part })
@@ -183,7 +208,12 @@ impl ModernKey {
         let mut value = Reader::new(value);
         value.version(0)?;
         value.flexible = true;
+        if self.kind == Kind::Streams && !matches!(self.part, Part::Epoch | Part::TargetEpoch) {
+            let decoded = StreamsValue::decode(&self.part, &mut value)?;
+            return value.end(ModernValue::Streams(decoded));
+        }
         let decoded = match &self.part {
+            Part::Topology | Part::StreamsStatus => return Err(DecodeError),
             Part::Epoch | Part::TargetEpoch => ModernValue::Epoch(value.i32()?),
             Part::Pattern(_) => {
                 ModernValue::Pattern(Arc::new(ResolvedPattern::decode(&mut value)?))
@@ -205,6 +235,9 @@ impl ModernKey {
                 ModernValue::ShareSettings(Arc::new(settings))
             }
         };
+        if self.has_hash() && value.i64()? != 0 {
+            return Err(DecodeError);
+        }
         if !matches!(self.part, Part::Member(_)) {
             value.no_tags()?;
         }
@@ -231,29 +264,37 @@ impl ModernValue {
             Self::Share(share) => share.bytes(),
             Self::ShareSettings(_) => 256,
             Self::ShareTopic(_) => size_of::<SubscribedTopic>(),
+            Self::Streams(streams) => streams.bytes(),
         }
     }
 
-    pub fn encode(&self, kind: Kind) -> Bytes {
+    pub fn encode(&self, key: &ModernKey) -> Bytes {
         let mut value = BytesMut::with_capacity(64 + self.bytes());
         value.put_i16(0);
         match self {
             Self::Epoch(epoch) => value.put_i32(*epoch),
             Self::Pattern(pattern) => pattern.encode(&mut value),
             Self::Member(member) => {
-                member.encode(kind, &mut value);
+                member.encode(key.kind, &mut value);
                 return value.freeze();
             }
             Self::Target(partitions) => {
                 put_partitions(&mut value, partitions.iter().map(|partition| (partition, None)));
             }
-            Self::Current(current) => current.encode(kind, &mut value),
+            Self::Current(current) => current.encode(key.kind, &mut value),
+            Self::Streams(streams) => {
+                streams.encode(&mut value);
+                return value.freeze();
+            }
             Self::Share(share) => share.encode(&mut value),
             Self::ShareTopic(topic) => topic.encode(&mut value),
             Self::ShareSettings(settings) => {
                 let settings = serde_json::to_vec(&**settings).expect("numbers and texts are JSON");
                 put_compact_bytes(&mut value, &settings);
             }
+        }
+        if key.has_hash() {
+            value.put_i64(0);
         }
         end(&mut value);
         value.freeze()
@@ -372,10 +413,7 @@ impl MemberAssignment {
             previous_epoch: value.i32()?,
             state: MemberState::from_code(value.i8()?).ok_or(DecodeError)?,
             assigned: read_partitions(value)?,
-            revoking: match kind {
-                Kind::Consumer => read_partitions(value)?,
-                Kind::Share => Assigned::new(),
-            },
+            revoking: if kind == Kind::Share { Assigned::new() } else { read_partitions(value)? },
         })
     }
 }
@@ -412,39 +450,49 @@ fn put_partitions<'a>(
     put_compact_length(value, topics.len());
     for (topic, indexes, epochs) in topics {
         value.put_slice(topic.0.as_bytes());
-        put_numbers(value, &indexes);
-        if epochs.is_empty() {
-            end(value);
-            continue;
-        }
-        let mut field = BytesMut::new();
-        put_numbers(&mut field, &epochs);
-        value.put_u8(1);
-        put_tag(value, EPOCHS_TAG, &field);
+        put_indexes(value, &indexes, &epochs);
     }
+}
+
+/// Writes the rest of a struct with the partitions of one topic, or the tasks of one subtopology.
+pub(super) fn put_indexes(value: &mut BytesMut, indexes: &[i32], epochs: &[i32]) {
+    put_numbers(value, indexes);
+    if epochs.is_empty() {
+        return end(value);
+    }
+    let mut field = BytesMut::new();
+    put_numbers(&mut field, epochs);
+    value.put_u8(1);
+    put_tag(value, EPOCHS_TAG, &field);
 }
 
 fn read_partitions(value: &mut Reader<'_>) -> Result<Assigned, DecodeError> {
     let mut partitions = Assigned::new();
     for _ in 0..value.array_length()? {
         let topic = TopicId(value.uuid()?);
-        let indexes = read_numbers(value)?;
-        let mut epochs = Vec::new();
-        value.tags(|tag, bytes| {
-            if tag != EPOCHS_TAG {
-                return Err(DecodeError);
-            }
-            let mut field = Reader::new(bytes);
-            field.flexible = true;
-            epochs = read_numbers(&mut field)?;
-            field.end(())
-        })?;
-        for (at, index) in indexes.into_iter().enumerate() {
-            let epoch = epochs.get(at).copied().unwrap_or_default();
-            partitions.insert((topic, PartitionIndex(index)), epoch);
+        for (index, epoch) in read_indexes(value)? {
+            partitions.insert((topic, index), epoch);
         }
     }
     Ok(partitions)
+}
+
+pub(super) fn read_indexes(
+    value: &mut Reader<'_>,
+) -> Result<Vec<(PartitionIndex, i32)>, DecodeError> {
+    let indexes = read_numbers(value)?;
+    let mut epochs = Vec::new();
+    value.tags(|tag, bytes| {
+        if tag != EPOCHS_TAG {
+            return Err(DecodeError);
+        }
+        let mut field = Reader::new(bytes);
+        field.flexible = true;
+        epochs = read_numbers(&mut field)?;
+        field.end(())
+    })?;
+    epochs.resize(indexes.len(), 0);
+    Ok(indexes.into_iter().map(PartitionIndex).zip(epochs).collect())
 }
 
 fn put_numbers(value: &mut BytesMut, numbers: &[i32]) {

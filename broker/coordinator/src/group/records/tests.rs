@@ -1,8 +1,10 @@
 use std::collections::BTreeSet;
 
+use vltava_protocol::messages::streams::{Endpoint, KeyValue};
 use vltava_samples::Samples;
 
 use super::modern::{ClassicProtocol, Part, ResolvedPattern, Subscription};
+use super::streams::{StreamsStatus, StreamsValue};
 use super::*;
 use crate::group::assignment::{Assigned, MemberAssignment, MemberState};
 use crate::group::client::{Client, Protocol};
@@ -11,6 +13,10 @@ use crate::group::share::partition::Progress;
 use crate::group::share::records::{ShareKey, SharePart, ShareValue};
 use crate::group::share::settings::ShareSettings;
 use crate::group::share::topics::SubscribedTopic;
+use crate::group::streams::member::StreamsMember;
+use crate::group::streams::task::{Role, Task};
+use crate::group::streams::topology::Topology;
+use crate::group::streams::topology::tests::parse;
 use crate::group::{CoordinatorShard, GroupConfig, GroupShard};
 use crate::replay::Replayed;
 
@@ -126,10 +132,57 @@ fn modern_parts(kind: Kind) -> Vec<(Part, ModernValue)> {
     parts
 }
 
+fn streams_parts() -> Vec<(Part, ModernValue)> {
+    let tag = KeyValue { key: "k".into(), value: "v".into() };
+    let mut topology = parse("a >r; b <r:4 +c =b,r");
+    topology.subtopologies[1].state_changelog_topics[0].topic_configs.push(tag.clone());
+    let member = StreamsMember {
+        instance_id: Some("i".into()),
+        rack: Some("r".into()),
+        client: Client { id: "c".into(), host: "/h".into() },
+        rebalance_timeout_ms: 9,
+        topology_epoch: 1,
+        process_id: "p".into(),
+        endpoint: Some(Endpoint { host: "h".into(), port: 50_000 }),
+        tags: [tag].into(),
+    };
+    let task = |id: &str, index: i32, role: Role| {
+        ((Task { subtopology: id.into(), partition: PartitionIndex(index) }, role), index + 1)
+    };
+    let current = MemberAssignment {
+        epoch: 5,
+        previous_epoch: 4,
+        state: MemberState::UnrevokedPartitions,
+        assigned: [
+            task("0", 0, Role::Active),
+            task("1", 1, Role::Standby),
+            task("1", 2, Role::Active),
+        ]
+        .into(),
+        revoking: [task("1", 1, Role::Active)].into(),
+    };
+    let target = Arc::new(current.assigned.keys().cloned().collect());
+    let status =
+        StreamsStatus { is_ready: true, metadata_offset: Offset(7), shutdown_by: Some("m".into()) };
+    let own = [
+        (Part::Topology, StreamsValue::Topology(Arc::new(Topology::new(topology).unwrap()))),
+        (Part::StreamsStatus, StreamsValue::Status(status)),
+        (Part::Member("m".into()), StreamsValue::Member(Arc::new(member))),
+        (Part::Member("m".into()), StreamsValue::Member(Arc::default())),
+        (Part::Target("m".into()), StreamsValue::Target(target)),
+        (Part::Current("m".into()), StreamsValue::Current(Arc::new(current))),
+    ];
+    let mut parts =
+        vec![(Part::Epoch, ModernValue::Epoch(6)), (Part::TargetEpoch, ModernValue::Epoch(5))];
+    parts.extend(own.map(|(part, value)| (part, ModernValue::Streams(value))));
+    parts
+}
+
 fn records() -> Vec<GroupRecord> {
     let mut records = classic_records();
-    for kind in [Kind::Consumer, Kind::Share] {
-        for (part, value) in modern_parts(kind) {
+    for kind in [Kind::Consumer, Kind::Share, Kind::Streams] {
+        let parts = if kind == Kind::Streams { streams_parts() } else { modern_parts(kind) };
+        for (part, value) in parts {
             let key = ModernKey { group_id: "g".into(), kind, part };
             records.push(GroupRecord::Modern(key, Some(value)));
         }
@@ -221,6 +274,9 @@ fn unknown_version_or_tag_stops_the_replay() {
         shard.replay(Replayed::Record { producer, key, value }).map_err(|it| it.to_string())
     };
     assert_eq!(replay(&known), Ok(()));
+    let target = |value: &[u8]| GroupRecord::decode(b"\0\x15\0\x01g\0\x01m", Some(value));
+    assert!(target(b"\0\0\x01\x01\x01\0").is_ok());
+    assert!(target(b"\0\0\x01\x01\x01\x01\x09\0").is_err());
     let newer = Err("a record of type 1 was written by a newer version of Vltava".to_owned());
     assert_eq!(replay(&[b"\0\x05", &known[2..]].concat()), newer);
     assert_eq!(replay(&[&known[..known.len() - 1], b"\x01\x09\x02xx"].concat()), newer);

@@ -94,6 +94,7 @@ impl<M: RosterMember> Roster<M> {
         let members_max = match self.kind {
             Kind::Consumer => config.consumer_max_size,
             Kind::Share => config.share_max_size,
+            Kind::Streams => config.streams_max_size,
         };
         if self.members.len() >= members_max {
             let message = format!(

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use vltava_protocol::ids::PartitionIndex;
+use vltava_protocol::messages::streams::{Assignment, TaskIds};
 
 use crate::group::ids::Text;
 
@@ -46,3 +47,37 @@ pub struct TaskCount {
 
 /// The tasks of a topology, by subtopology id.
 pub type TaskCounts = BTreeMap<Text, TaskCount>;
+
+/// Lists sorted tasks by role and subtopology, as messages and records do.
+pub fn to_lists<'a>(tasks: impl IntoIterator<Item = &'a (Task, Role)>) -> Assignment {
+    let mut lists = Assignment::default();
+    for (Task { subtopology, partition }, role) in tasks {
+        let list = match role {
+            Role::Active => &mut lists.active_tasks,
+            Role::Standby => &mut lists.standby_tasks,
+        };
+        match list.last_mut() {
+            Some(last) if *last.subtopology_id == **subtopology => {
+                last.partitions.push(partition.0)
+            }
+            _ => list.push(TaskIds {
+                subtopology_id: subtopology.to_string(),
+                partitions: vec![partition.0],
+            }),
+        }
+    }
+    lists
+}
+
+/// The reverse of [`to_lists`].
+pub fn from_lists(active: &[TaskIds], standby: &[TaskIds]) -> Tasks {
+    let mut tasks = Tasks::new();
+    for (list, role) in [(active, Role::Active), (standby, Role::Standby)] {
+        for ids in list {
+            let id = Text::from(ids.subtopology_id.as_str());
+            let task = |index| Task { subtopology: id.clone(), partition: PartitionIndex(index) };
+            tasks.extend(ids.partitions.iter().map(|index| (task(*index), role)));
+        }
+    }
+    tasks
+}

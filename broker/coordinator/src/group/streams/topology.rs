@@ -24,7 +24,7 @@ const ELEMENT_BYTES_MAX: usize = 12;
 /// The estimated memory of such an element, apart from its strings.
 const ELEMENT_WEIGHT: usize = 144;
 /// Each comparison of tasks reads the id of their subtopology. Kafka Streams uses small numbers.
-const ID_BYTES_MAX: usize = 255;
+pub(super) const ID_BYTES_MAX: usize = 255;
 
 /// A valid topology. All its lists are sorted, so equality does not depend on the order in a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -304,4 +304,4 @@ fn invalid(message: String) -> Rejection {
 }
 
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;

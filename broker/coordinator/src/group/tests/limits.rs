@@ -15,6 +15,7 @@ use vltava_protocol::ids::{
     LeaderEpoch, Offset, PartitionIndex, ProducerId, Timestamp, TopicId, TopicName,
 };
 use vltava_protocol::record::TransactionResult;
+use vltava_protocol::version::ClusterVersion;
 
 use crate::group::accounts::{MEMBER_BYTES, Weight, member_weight};
 use crate::group::assignment::Assignment;
@@ -22,6 +23,7 @@ use crate::group::client::{Client, Protocol};
 use crate::group::ids::{GroupId, MemberId};
 use crate::group::kind::Kind;
 use crate::group::request::*;
+use crate::group::streams::member::StreamsHeartbeat;
 use crate::group::{
     CoordinatorShard, Effect, Group, GroupConfig, GroupRecord, GroupResponse, GroupShard, Seq,
     Token,
@@ -168,10 +170,11 @@ fn image() -> Arc<MetadataImage> {
     let (mut image, partitions) = (MetadataImage::default(), vec![vec![(1, 1)]; 4]);
     let (name, id, config) = ("t".to_owned(), TopicId::from_bits(1), BTreeMap::new());
     image.apply(image.applied, MetadataRecord::Topic { name, id, partitions, config }).unwrap();
+    image.version = ClusterVersion::V6;
     Arc::new(image)
 }
 
-fn join(member_id: MemberId, bytes: usize) -> JoinRequest {
+pub(super) fn join(member_id: MemberId, bytes: usize) -> JoinRequest {
     // A subscription to the topic `t`, with user data.
     let length = (bytes as i32).to_be_bytes();
     let metadata = [b"\0\0\0\0\0\x01\0\x01t", &length[..], &vec![0; bytes]].concat().into();
@@ -209,7 +212,7 @@ fn heartbeat(kind: Kind, member: &str, epoch: i32, topics: usize) -> GroupReques
     }))
 }
 
-fn offset(partition: i32, bytes: usize) -> OffsetCommitRequest {
+pub(super) fn offset(partition: i32, bytes: usize) -> OffsetCommitRequest {
     let offset = OffsetToCommit {
         offset: Offset(1),
         leader_epoch: LeaderEpoch::NONE,
@@ -252,6 +255,14 @@ fn random_request(rng: &mut ChaCha8Rng, replica: &Replica, group: &str) -> Group
         }),
         4 => {
             GroupRequest::Leave(vec![LeavingMember { member_id, instance_id: None, reason: None }])
+        }
+        5 if bytes % 3 > 0 => {
+            let mut request = super::streams::join(["m", "n"][bytes % 2], "t");
+            if bytes % 5 == 0 {
+                (request.member_epoch, request.topology) = (LEAVE, None);
+            }
+            let heartbeat = StreamsHeartbeat::new(request, Client::default(), image()).unwrap();
+            GroupRequest::StreamsHeartbeat(Box::new(heartbeat))
         }
         5 | 6 => {
             let kind = if bytes % 4 == 0 { Kind::Share } else { Kind::Consumer };

@@ -12,13 +12,18 @@ use crate::config::mute::Mute;
 use crate::config::settings::Settings;
 
 /// Pairs of keys. The first value must not be greater than the second one (`KafkaConfig.validateValues`).
-const ORDERED: [(&str, &str); 6] = [
+const ORDERED: [(&str, &str); 11] = [
     ("log.cleaner.min.compaction.lag.ms", "log.cleaner.max.compaction.lag.ms"),
     ("group.min.session.timeout.ms", "group.max.session.timeout.ms"),
     ("group.consumer.min.session.timeout.ms", "group.consumer.session.timeout.ms"),
     ("group.consumer.session.timeout.ms", "group.consumer.max.session.timeout.ms"),
     ("group.consumer.min.heartbeat.interval.ms", "group.consumer.heartbeat.interval.ms"),
     ("group.consumer.heartbeat.interval.ms", "group.consumer.max.heartbeat.interval.ms"),
+    ("group.streams.min.session.timeout.ms", "group.streams.session.timeout.ms"),
+    ("group.streams.session.timeout.ms", "group.streams.max.session.timeout.ms"),
+    ("group.streams.min.heartbeat.interval.ms", "group.streams.heartbeat.interval.ms"),
+    ("group.streams.heartbeat.interval.ms", "group.streams.max.heartbeat.interval.ms"),
+    ("group.streams.num.standby.replicas", "group.streams.max.standby.replicas"),
 ];
 
 impl BrokerConfig {
@@ -55,8 +60,10 @@ impl BrokerConfig {
         settings: Settings,
         lookup: impl Fn(&'static ConfigKey) -> Option<String>,
     ) -> Result<Self, ConfigError> {
-        let number = |name| -> i64 {
-            let text = broker_key(name).and_then(&lookup).expect("it has a row and a default");
+        let number = |name: &str| -> i64 {
+            // Unlike `broker_key`, this also finds the keys of newer cluster versions.
+            let key = BROKER_KEYS.iter().find(|key| key.name == name);
+            let text = key.and_then(&lookup).expect("it has a row and a default");
             text.parse().expect("it is a number")
         };
         for (name, other) in ORDERED {

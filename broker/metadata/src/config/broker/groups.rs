@@ -87,6 +87,52 @@ macro_rules! group_keys {
                 key("group.share.record.lock.duration.ms", "30000").between(1000, 3_600_000);
             /// The session timeout of members of a share group.
             group_share_session_timeout_ms: i32 = key("group.share.session.timeout.ms", "45000").at_least(1);
+            /// The minimum time between two assignments of a streams group.
+            group_streams_assignment_interval_ms: i32 =
+                key("group.streams.assignment.interval.ms", "1000")
+                    .at_least(0).cluster_wide().since(ClusterVersion::V6);
+            /// The assignors offered to streams groups.
+            _: Vec<String> =
+                key("group.streams.assignors", "sticky")
+                    .bound(Bound::Each(&["sticky"])).no_effect(STICKY).since(ClusterVersion::V6);
+            /// The heartbeat interval of the members of a streams group.
+            group_streams_heartbeat_interval_ms: i32 =
+                key("group.streams.heartbeat.interval.ms", "5000").at_least(1).since(ClusterVersion::V6);
+            /// How long an empty streams group waits for more members before it assigns tasks.
+            group_streams_initial_rebalance_delay_ms: i32 =
+                key("group.streams.initial.rebalance.delay.ms", "3000").at_least(0).since(ClusterVersion::V6);
+            /// The maximum heartbeat interval that a streams group may ask for.
+            group_streams_max_heartbeat_interval_ms: i32 =
+                key("group.streams.max.heartbeat.interval.ms", "15000").at_least(1).since(ClusterVersion::V6);
+            /// The maximum session timeout that a streams group may ask for.
+            group_streams_max_session_timeout_ms: i32 =
+                key("group.streams.max.session.timeout.ms", "60000").at_least(1).since(ClusterVersion::V6);
+            /// The maximum number of members of a streams group. Each stream thread is a member.
+            group_streams_max_size: i32 =
+                key("group.streams.max.size", "2147483647").at_least(1).since(ClusterVersion::V6);
+            /// The maximum number of standbys that a streams group may ask for.
+            group_streams_max_standby_replicas: i32 =
+                key("group.streams.max.standby.replicas", "2").at_least(0).since(ClusterVersion::V6);
+            /// The minimum heartbeat interval that a streams group may ask for.
+            group_streams_min_heartbeat_interval_ms: i32 =
+                key("group.streams.min.heartbeat.interval.ms", "5000").at_least(1).since(ClusterVersion::V6);
+            /// The minimum session timeout that a streams group may ask for.
+            group_streams_min_session_timeout_ms: i32 =
+                key("group.streams.min.session.timeout.ms", "45000").at_least(1).since(ClusterVersion::V6);
+            /// The number of standbys of each stateful task of a streams group.
+            group_streams_num_standby_replicas: i32 =
+                key("group.streams.num.standby.replicas", "0").at_least(0).since(ClusterVersion::V6);
+            /// The client tags over which standbys are spread.
+            _: Vec<String> =
+                key("group.streams.rack.aware.assignment.tags", "")
+                    .no_effect(NO_TAGS).since(ClusterVersion::V6);
+            /// The session timeout of the members of a streams group.
+            group_streams_session_timeout_ms: i32 =
+                key("group.streams.session.timeout.ms", "45000").at_least(1).since(ClusterVersion::V6);
+            /// How often the members of a streams group report the offsets of their local state.
+            group_streams_task_offset_interval_ms: i32 =
+                key("group.streams.task.offset.interval.ms", "60000")
+                    .at_least(1).internal().since(ClusterVersion::V6);
             $($after)*
         }
     };

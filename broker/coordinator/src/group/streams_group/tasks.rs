@@ -1,0 +1,180 @@
+//! From the metadata to a target assignment, and from there to a member's next step.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use vltava_metadata::MetadataImage;
+use vltava_protocol::ids::PartitionIndex;
+use vltava_protocol::messages::streams::TaskOffset;
+use vltava_storage::bugs::{Bug, planted};
+
+use super::StreamsGroup;
+use crate::group::accounts::ITEM_BYTES;
+use crate::group::assignment::{MemberAssignment, Target};
+use crate::group::context::GroupContext;
+use crate::group::history::Cause;
+use crate::group::ids::MemberId;
+use crate::group::records::GroupRecord;
+use crate::group::records::streams::StreamsStatus;
+use crate::group::streams::assignor::{self, Candidate};
+use crate::group::streams::layout::Layout;
+use crate::group::streams::member::StreamsHeartbeat;
+use crate::group::streams::task::{Role, Task, TaskOffsets, Tasks};
+
+/// The most reported offsets that a group keeps, even if its owner has no limits.
+const REPORTED_MAX: usize = 1_000_000;
+
+impl StreamsGroup {
+    pub(super) fn layout_in(&self, metadata: &MetadataImage) -> Layout {
+        let count = |name: &str| metadata.topic(name).map(|topic| topic.partitions.len() as i32);
+        self.topology.as_ref().map(|topology| Layout::new(topology, &count)).unwrap_or_default()
+    }
+
+    /// Derives the tasks from new metadata, and starts an epoch if the target assignment no longer fits.
+    pub(super) fn follow_metadata(
+        &mut self,
+        standby_replicas: usize,
+        records: &mut Vec<GroupRecord>,
+        cx: &mut GroupContext<'_>,
+    ) {
+        if self.local.is_checked && Arc::ptr_eq(cx.metadata, &self.roster.session.checked) {
+            return;
+        }
+        self.roster.session.checked = Arc::clone(cx.metadata);
+        let layout = self.layout_in(cx.metadata);
+        let local = &mut *self.local;
+        let cause = if !local.is_checked || local.layout != layout {
+            Cause::TopicsChanged
+        } else if local.standby_replicas == standby_replicas {
+            return;
+        } else {
+            Cause::StandbysChanged
+        };
+        if local.layout.not_ready.is_none() {
+            local.not_ready_since = cx.now;
+        }
+        if layout.missing.is_empty() {
+            (local.creation_due, local.creation_failure) = (cx.now, None);
+        }
+        let (is_ready, metadata_offset) = (layout.not_ready.is_none(), cx.metadata.applied);
+        (local.layout, local.standby_replicas) = (layout, standby_replicas);
+        (local.is_checked, local.endpoints) = (true, None);
+
+        if self.roster.epoch == self.roster.target_epoch && !self.is_target_valid() {
+            self.roster.next_epoch(cause, None, records, cx);
+        }
+        if self.roster.epoch > self.roster.target_epoch
+            || is_ready != self.status.is_ready
+            || metadata_offset < self.status.metadata_offset
+        {
+            let status = StreamsStatus { is_ready, metadata_offset, ..self.status.clone() };
+            self.write_status(status, records);
+        }
+    }
+
+    /// The assignor does not change a valid target. So this also finds changes of which a failover has kept
+    /// only the first batches.
+    fn is_target_valid(&self) -> bool {
+        let stored = self.roster.targets().iter().map(|(member_id, tasks)| (member_id, &**tasks));
+        self.assign().iter().eq(stored)
+    }
+
+    /// Computes the target assignment.
+    pub(super) fn assign(&self) -> BTreeMap<MemberId, Tasks> {
+        let (no_tasks, no_offsets, local) = (Tasks::new(), TaskOffsets::new(), &self.local);
+        let candidates = self.roster.members().iter().map(|(member_id, member)| Candidate {
+            process_id: &member.process_id,
+            had: self.roster.targets().get(member_id).map_or(&no_tasks, |had| &**had),
+            offsets: local.reports.get(member_id).map_or(&no_offsets, |[offsets, _]| offsets),
+        });
+        let candidates: Vec<_> = candidates.collect();
+        let targets = assignor::assign(&candidates, &local.layout.tasks, local.standby_replicas);
+        self.roster.members().keys().cloned().zip(targets).collect()
+    }
+
+    /// Keeps the offsets that a member reports for existing tasks. They are only hints for the assignor, so a
+    /// report that exceeds a limit is dropped: a rejection would stop the application.
+    pub(super) fn keep_report(&mut self, heartbeat: &StreamsHeartbeat, cx: &GroupContext<'_>) {
+        let (local, request, group) = (&mut *self.local, &heartbeat.request, &self.roster.id);
+        let counts = &local.layout.tasks;
+        let existing = |reported: &TaskOffset| {
+            let (id, tasks) = counts.get_key_value(reported.subtopology_id.as_str())?;
+            let partition = PartitionIndex(reported.partition);
+            let task = Task { subtopology: id.clone(), partition };
+            (0..tasks.count).contains(&partition.0).then_some((task, reported.offset))
+        };
+        let kept = local.reports.entry(heartbeat.member_id.clone()).or_default();
+        for (kept, list) in kept.iter_mut().zip([&request.task_offsets, &request.task_end_offsets])
+        {
+            let Some(list) = list else { continue };
+            let offsets: TaskOffsets = list.iter().filter_map(existing).collect();
+            let count = local.reported_count + offsets.len() - kept.len();
+            let growth = ITEM_BYTES * offsets.len().saturating_sub(kept.len());
+            if count <= REPORTED_MAX && cx.store.accounts.may_follow_topics(group, growth) {
+                *kept = offsets;
+                local.reported_count = count;
+            } else {
+                tracing::debug!(%group, count, "dropping reported task offsets that exceed a limit");
+            }
+        }
+    }
+
+    /// The tasks that a heartbeat lists. A standby counts as active if it has been promoted: the member may
+    /// have missed that response, but it has not released the task.
+    pub(super) fn owned_by(&self, heartbeat: &StreamsHeartbeat) -> Option<Tasks> {
+        let current = self.roster.current(&heartbeat.member_id);
+        let target = self.roster.target(&heartbeat.member_id);
+        let holds = |it: &(Task, Role)| {
+            current.assigned.contains_key(it) || current.revoking.contains_key(it)
+        };
+        let promote = |listed: &(Task, Role)| {
+            let active = (listed.0.clone(), Role::Active);
+            let is_promoted = holds(&active) && !holds(listed) && !target.contains(listed);
+            if is_promoted { active } else { listed.clone() }
+        };
+        Some(heartbeat.owned.as_ref()?.iter().map(promote).collect())
+    }
+
+    /// A member's next step towards the target. A task changes its role within one response, because a client
+    /// that closes it in between loses its in-memory stores.
+    pub(super) fn step(&self, heartbeat: &StreamsHeartbeat) -> MemberAssignment<(Task, Role)> {
+        let member_id = &heartbeat.member_id;
+        let tasks = self.roster.target(member_id);
+        // A joining member has nothing. It may be in a new process, in which its former tasks are not free.
+        let is_joining = heartbeat.request.member_epoch == 0;
+        let mut before = if is_joining {
+            MemberAssignment::default()
+        } else {
+            (*self.roster.current(member_id)).clone()
+        };
+        let (mut promoted, others): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            before.assigned.into_iter().partition(|((task, role), _)| {
+                *role == Role::Standby && tasks.contains(&(task.clone(), Role::Active))
+            });
+        before.assigned = others;
+
+        let target = Target { epoch: self.roster.target_epoch, partitions: &*tasks };
+        let owned = self.owned_by(heartbeat);
+        let mut next = before.step(&target, owned.as_ref(), |task| self.is_free(task, member_id));
+
+        promoted.retain(|(task, _), _| !next.assigned.contains_key(&(task.clone(), Role::Active)));
+        next.assigned.extend(promoted);
+        for (task, role) in next.revoking.keys() {
+            let standby = (task.clone(), Role::Standby);
+            if *role == Role::Active && tasks.contains(&standby) {
+                next.assigned.entry(standby).or_insert(target.epoch);
+            }
+        }
+        next
+    }
+
+    fn is_free(&self, (task, role): &(Task, Role), member_id: &MemberId) -> bool {
+        let owners = |role: Role| self.roster.other_owners((task.clone(), role), member_id);
+        let process = |id: &MemberId| self.roster.member(id).map(|member| &member.process_id);
+        let is_active = *role == Role::Active && owners(Role::Active).next().is_some();
+        let mut all = owners(Role::Active).chain(owners(Role::Standby));
+        let is_in_process = all.any(|owner| process(owner) == process(member_id));
+        (!is_active || planted(Bug::TaskAssignedBeforeRelease))
+            && (!is_in_process || planted(Bug::TaskTwiceInProcess))
+    }
+}
