@@ -96,12 +96,14 @@ impl StreamsGroup {
     /// report that exceeds a limit is dropped: a rejection would stop the application.
     pub(super) fn keep_report(&mut self, heartbeat: &StreamsHeartbeat, cx: &GroupContext<'_>) {
         let (local, request, group) = (&mut *self.local, &heartbeat.request, &self.roster.id);
-        let counts = &local.layout.tasks;
+        let (counts, topology) = (&local.layout.tasks, self.topology.as_deref());
         let existing = |reported: &TaskOffset| {
-            let (id, tasks) = counts.get_key_value(reported.subtopology_id.as_str())?;
-            let partition = PartitionIndex(reported.partition);
-            let task = Task { subtopology: id.clone(), partition };
-            (0..tasks.count).contains(&partition.0).then_some((task, reported.offset))
+            let (id, topology) = (reported.subtopology_id.as_str(), topology?);
+            let input = topology.inputs_of(id).next()?;
+            let task = topology.task_of(input, PartitionIndex(reported.partition))?;
+            // There are no counts until the group is ready, and a client does not repeat its report.
+            let count = counts.get(id).map_or(i32::MAX, |tasks| tasks.count);
+            (0..count).contains(&reported.partition).then_some((task, reported.offset))
         };
         let kept = local.reports.entry(heartbeat.member_id.clone()).or_default();
         for (kept, list) in kept.iter_mut().zip([&request.task_offsets, &request.task_end_offsets])

@@ -416,6 +416,16 @@ fn description_has_derived_counts_and_the_offsets_of_existing_tasks() {
 }
 
 #[test]
+fn offsets_that_were_reported_before_the_topics_existed_place_the_tasks() {
+    let mut app = App::new("t +c", &[("t", 1)]);
+    app.send(Request { task_offsets: None, ..join("a1", "t +c") }).unwrap();
+    app.beat("b1").unwrap();
+    app.create("c", 1);
+    app.beat("b1").unwrap();
+    assert_eq!(app.counts("b"), [1, 0]);
+}
+
+#[test]
 fn coordinator_waits_for_newer_metadata_but_not_forever() {
     let mut app = App::new("t", &[("t", 2)]);
     app.settle(&["a1"]);
