@@ -60,6 +60,7 @@ struct Local {
     layout: Layout,
     standby_replicas: usize,
     not_ready_since: Timestamp,
+    loaded_at: Timestamp,
     /// The end of the initial rebalance delay.
     delayed_until: Timestamp,
     /// When the next attempt to create internal topics may begin, and why the last one has failed.
@@ -85,6 +86,7 @@ impl StreamsGroup {
         now: Timestamp,
     ) -> Self {
         let mut group = Self::new(id, now);
+        group.local.loaded_at = now;
         for (key, value) in records {
             group.set(&key.part, value);
         }

@@ -165,7 +165,7 @@ impl StreamsGroup {
     ) -> Result<Membership, Rejection> {
         let has_members = !self.roster.members().is_empty();
         // Older metadata could revoke all tasks. The wait is limited: a restore renumbers the metadata.
-        let may_wait = cx.now.0 - self.roster.session.since.0 < i64::from(session_timeout_ms / 2);
+        let may_wait = cx.now.0 - self.local.loaded_at.0 < i64::from(session_timeout_ms / 2);
         if has_members && may_wait && cx.metadata.applied < self.status.metadata_offset {
             let message = "the coordinator is waiting for newer metadata";
             return Err(reject(ErrorCode::CoordinatorLoadInProgress, message));

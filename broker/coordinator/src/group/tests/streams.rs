@@ -428,14 +428,17 @@ fn offsets_that_were_reported_before_the_topics_existed_place_the_tasks() {
 #[test]
 fn coordinator_waits_for_newer_metadata_but_not_forever() {
     let mut app = App::new("t", &[("t", 2)]);
-    app.settle(&["a1"]);
+    app.settle(&["a1", "b1"]);
     app.image().applied = Offset(1);
     app.fail_over();
     assert_eq!(app.beat("a1"), Err(ErrorCode::CoordinatorLoadInProgress));
     app.wait(22_500);
+    // A new epoch does not restart the wait.
+    app.threads.remove("b1");
+    app.send(plain("b1", LEAVE)).unwrap();
     app.beat("a1").unwrap();
     app.fail_over();
-    assert_eq!(app.beat("a1").unwrap().member_epoch, 2);
+    assert_eq!(app.beat("a1").unwrap().member_epoch, 4);
 }
 
 #[test]
