@@ -69,7 +69,7 @@ struct Local {
     /// The offsets and the end offsets that each member has reported, and the number of all of them.
     reports: BTreeMap<MemberId, [TaskOffsets; 2]>,
     reported_count: usize,
-    /// A cache, which each change of the group clears.
+    /// A cache, which is cleared when a member, its tasks or the layout change.
     endpoints: Option<Endpoints>,
 }
 

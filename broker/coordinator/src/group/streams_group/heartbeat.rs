@@ -125,7 +125,8 @@ impl StreamsGroup {
         let (before, next) = (self.roster.current(member_id), self.step(heartbeat));
         let current = self.roster.advance(member_id, next, records, cx);
         self.roster.extend_session(member_id, settings.session_timeout_ms, cx);
-        if !records.is_empty() {
+        let has_other_tasks = before.assigned.keys().ne(current.assigned.keys());
+        if has_other_tasks {
             self.local.endpoints = None;
         }
 
@@ -148,7 +149,7 @@ impl StreamsGroup {
             ..StreamsGroupHeartbeatResponse::default()
         };
         // A member also lists its tasks when it joins, and after it has missed a response.
-        if heartbeat.owned.is_some() || before.assigned.keys().ne(current.assigned.keys()) {
+        if heartbeat.owned.is_some() || has_other_tasks {
             let lists = to_lists(current.assigned.keys());
             response.active_tasks = Some(lists.active_tasks);
             response.standby_tasks = Some(lists.standby_tasks);
@@ -221,14 +222,17 @@ impl StreamsGroup {
     ) {
         let member_id = &heartbeat.member_id;
         let member = heartbeat.apply_to(self.roster.member(member_id).map(|member| &**member));
-        let process_id = member.process_id.clone();
         let before = self.roster.enroll(member_id, member, membership, records, cx);
         if matches!(membership, Membership::Replaces(_)) {
             self.forget_removed();
         }
+        let member = &self.roster.members()[member_id];
+        if before.as_ref() != Some(member) {
+            self.local.endpoints = None;
+        }
         let cause = match before {
             None => Cause::MemberJoined,
-            Some(before) if before.process_id != process_id => Cause::MetadataChanged,
+            Some(before) if before.process_id != member.process_id => Cause::MetadataChanged,
             Some(_) => return,
         };
         self.roster.next_epoch(cause, Some(member_id), records, cx);
