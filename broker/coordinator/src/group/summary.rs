@@ -71,8 +71,7 @@ impl Group {
     pub fn protocol_type(&self) -> Text {
         match self {
             Self::Classic(group) => group.protocol_type.clone().unwrap_or_default(),
-            Self::Modern(group) => group.roster.kind.name().into(),
-            Self::Streams(group) => group.roster.kind.name().into(),
+            Self::Modern(_) | Self::Streams(_) => self.type_name().into(),
         }
     }
 
@@ -80,8 +79,7 @@ impl Group {
     pub fn is_idle(&self) -> bool {
         match self {
             Self::Classic(group) => group.is_idle(),
-            Self::Modern(group) => group.roster.members().is_empty(),
-            Self::Streams(group) => group.roster.members().is_empty(),
+            Self::Modern(_) | Self::Streams(_) => self.member_count() == 0,
         }
     }
 

@@ -125,12 +125,8 @@ fn place_active(placements: &mut [Placement], loads: &mut Loads) {
         for placement in by_partition.iter_mut().filter(|it| it.owners.is_empty()) {
             let load_max = quota + usize::from(extras > 0);
             let claims = placement.claims.iter().filter(|claim| claim.reason == reason);
-            let mut members =
-                claims.map(
-                    |&Claim { member, .. }| {
-                        if is_same_thread { member } else { loads.least_in_process_of(member) }
-                    },
-                );
+            let choose = |it| if is_same_thread { it } else { loads.least_in_process_of(it) };
+            let mut members = claims.map(|claim| claim.member).map(choose);
             if let Some(member) = members.find(|member| loads.of_member[*member] < load_max) {
                 extras -= usize::from(loads.of_member[member] == quota);
                 loads.give(member, &mut placement.owners);
