@@ -20,13 +20,19 @@
 //! - no request gets two responses;
 //! - after all faults, every member works again, and every record of the queue is accepted or set aside;
 //! - and at the end, all replicas have the same groups.
+//!
+//! [`run_streams`] has the threads of a streams group as its members instead. It also checks that:
+//! - no task is active twice or in a process twice, and no thread is removed before its session ends;
+//! - a thread may commit a task in an older epoch if and only if it has had the task since then;
+//! - an acknowledged request to shut down reaches all threads;
+//! - after all faults, the assignment becomes complete, balanced and stable.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use vltava_coordinator::group::config::ModernSettings;
+use vltava_coordinator::group::config::{ModernSettings, TaskSettings};
 use vltava_coordinator::group::{GroupConfig, GroupRecord, GroupResponse, GroupShard, Token};
 use vltava_coordinator::replay;
 use vltava_coordinator::replay::{ReplayError, Replayed};
@@ -39,11 +45,14 @@ use vltava_protocol::ids::{LeaderEpoch, Offset, ProducerId, TopicId};
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::log::Durability;
 
+use self::application::{Application, PROCESSES};
 use self::classic::ClassicConsumer;
 use self::jobs::Queue;
 use self::member::{Client, Member, Promises, Said, Turn};
 use self::modern::ModernConsumer;
+use self::owners::Owners;
 use self::queue::Worker;
+use self::thread::StreamThread;
 use self::transactional::TransactionalProducer;
 use crate::checker::{Violation, violated};
 use crate::coordinators::{
@@ -53,12 +62,15 @@ use crate::coverage::Coverage;
 use crate::network::Time;
 use crate::world::{TICK, World};
 
+mod application;
 mod classic;
 pub(crate) mod commits;
 mod jobs;
 mod member;
 mod modern;
+mod owners;
 mod queue;
+mod thread;
 mod transactional;
 
 /// What all groups but the share group read.
@@ -67,6 +79,7 @@ const PARTITIONS: i32 = 7;
 /// The group with consumers of both protocols.
 const MIXED: &str = "mixed";
 const SESSION_MS: i32 = 3_000;
+const STREAMS_SESSION_MS: i32 = 1_000;
 const HEARTBEAT_MS: i32 = 150;
 /// How long a worker may have a record.
 const LOCK_MS: i32 = 1_000;
@@ -87,8 +100,22 @@ const LOST_PERMILLE: u32 = 20;
 
 /// Runs the history of a seed.
 pub fn run(seed: u64) -> Outcome {
+    run_with(seed, Groups::new(seed))
+}
+
+/// Runs the history of a seed with a streams group.
+pub fn run_streams(seed: u64) -> Outcome {
+    let mut groups = Groups { is_streams: true, members: Vec::new(), ..Groups::new(seed) };
+    groups.promises.application = Application::new(metadata(false), &mut groups.rng);
+    for number in 0..groups.rng.random_range(PROCESSES + 1..3 * PROCESSES) {
+        let thread = StreamThread::new(number, groups.rng.random_ratio(1, 3));
+        groups.members.push(Member::new(Box::new(thread)));
+    }
+    run_with(seed, groups)
+}
+
+fn run_with(seed: u64, mut groups: Groups) -> Outcome {
     let scenario = faults::plan(seed, LENGTH, 1);
-    let mut groups = Groups::new(seed);
     for (at, action) in &scenario {
         groups.world.plan(*at, action.clone());
     }
@@ -111,6 +138,7 @@ pub(crate) struct Groups {
     coverage: Coverage,
     /// There are no more faults.
     is_steady: bool,
+    is_streams: bool,
 }
 
 impl Groups {
@@ -146,9 +174,16 @@ impl Groups {
             members: members.into_iter().map(Member::new).collect(),
             waiting: BTreeMap::new(),
             next_token: 0,
-            promises: Promises { commits: BTreeMap::new(), queue: Queue::new(metadata()) },
+            promises: Promises {
+                commits: BTreeMap::new(),
+                queue: Queue::new(metadata()),
+                application: Application::default(),
+                owners: Owners::default(),
+                shutdown_at: None,
+            },
             coverage: Coverage::default(),
             is_steady: false,
+            is_streams: false,
         }
     }
 
@@ -167,6 +202,9 @@ impl Groups {
         let deadline = self.world.now() + SETTLE;
         while !self.is_alive(&before) {
             if self.world.now() > deadline {
+                if self.is_streams {
+                    violated!("the streams group does not converge: {:?}", self.promises.owners);
+                }
                 let idle = self.members.iter().filter(|member| !member.is_working());
                 let idle: Vec<_> = idle.map(Member::group).collect();
                 violated!(
@@ -187,18 +225,25 @@ impl Groups {
 
     /// Whether all members work, and much was acknowledged since there were so many commits.
     fn is_alive(&self, before: &[usize]) -> bool {
-        let is_queue_done = self.coordinators.leading().into_iter().any(|id| {
+        let is_done = self.coordinators.leading().into_iter().any(|id| {
+            if self.is_streams {
+                let Promises { owners, application, .. } = &self.promises;
+                return owners.has_converged(application, now(&self.world));
+            }
             let coordinator = self.coordinators.get(id);
             coordinator.is_some_and(|it| self.promises.queue.is_done(it.state.shard()))
         });
         let mut progress = self.acknowledged().into_iter().zip(before);
         let goes_on = progress.all(|(now, before)| now >= before + self.members.len());
-        self.members.iter().all(Member::is_working) && is_queue_done && goes_on
+        self.members.iter().all(Member::is_working) && is_done && goes_on
     }
 
     /// Advances the world, then lets coordinators and members act.
     fn step(&mut self) -> Result<(), Violation> {
         self.world.run_until(self.world.now() + SLICE)?;
+        if self.is_streams {
+            self.promises.application.change(now(&self.world), self.is_steady, &mut self.rng);
+        }
         self.act()
     }
 
@@ -306,7 +351,11 @@ impl Groups {
             }
             // Only a leader's shard has groups, not only records.
             shard.on_elected(now(&self.world), &mut Vec::new());
-            self.promises.queue.check(&shard)?;
+            if !self.is_streams {
+                self.promises.queue.check(&shard)?;
+            } else if shard.group(application::GROUP).is_none_or(|it| it.streams().is_none()) {
+                violated!("replica {id} does not load the application as a streams group");
+            }
             match &first {
                 None => first = Some((id, records)),
                 Some((other, known)) if *known != records => {
@@ -363,6 +412,12 @@ fn config() -> GroupConfig {
         initial_rebalance_delay_ms: 50,
         consumer: modern,
         share: modern,
+        streams: ModernSettings {
+            session_timeout_ms: STREAMS_SESSION_MS,
+            assignment_interval_ms: 50,
+            ..modern
+        },
+        tasks: TaskSettings { initial_rebalance_delay_ms: 50, ..GroupConfig::default().tasks },
         ..GroupConfig::default()
     }
 }

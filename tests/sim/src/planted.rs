@@ -10,7 +10,7 @@ use crate::simulate::run;
 use crate::{expiry, groups, recovery, store, transactions};
 
 /// All planted bugs, with their names.
-pub const BUGS: [(&str, Bug); 65] = [
+pub const BUGS: [(&str, Bug); 70] = [
     ("creation-missing-from-wal", Bug::CreationMissingFromWal),
     ("stale-round-resurrected", Bug::StaleRoundResurrected),
     ("cut-recovered-from-older-segment", Bug::CutRecoveredFromOlderSegment),
@@ -59,6 +59,11 @@ pub const BUGS: [(&str, Bug); 65] = [
     ("delivered-before-commit", Bug::DeliveredBeforeCommit),
     ("locks-forgotten", Bug::LocksForgotten),
     ("key-overtaken", Bug::KeyOvertaken),
+    ("task-assigned-before-release", Bug::TaskAssignedBeforeRelease),
+    ("task-twice-in-process", Bug::TaskTwiceInProcess),
+    ("stale-task-commits", Bug::StaleTaskCommits),
+    ("shutdown-forgotten", Bug::ShutdownForgotten),
+    ("migration-without-tombstone", Bug::MigrationWithoutTombstone),
     ("owner-not-checked", Bug::OwnerNotChecked),
     ("cut-without-freeze", Bug::CutWithoutFreeze),
     ("cut-from-deposed-leader", Bug::CutFromDeposedLeader),
@@ -102,6 +107,11 @@ pub fn hunt(bug: Bug, first: u64, seeds_max: u64) -> Option<Caught> {
             | Bug::PendingOffsetLoaded
             | Bug::DecisionWithoutName
             | Bug::TombstoneOfOtherKind => groups::run(seed).violation,
+            Bug::TaskAssignedBeforeRelease
+            | Bug::TaskTwiceInProcess
+            | Bug::StaleTaskCommits
+            | Bug::ShutdownForgotten
+            | Bug::MigrationWithoutTombstone => groups::run_streams(seed).violation,
             Bug::StableBeforeCommit
             | Bug::MarkerWithoutName
             | Bug::MarkerInMemoryOnly

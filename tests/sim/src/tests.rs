@@ -27,6 +27,7 @@ fn replicated_logs_keep_their_invariants_and_repeat_their_history() {
 #[test]
 fn groups_keep_their_invariants_and_repeat_their_history() {
     check_coordinators("groups", groups::run);
+    check_coordinators("streams-groups", groups::run_streams);
 }
 
 #[test]

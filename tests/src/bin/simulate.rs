@@ -62,6 +62,8 @@ enum Subject {
     Logs,
     /// The coordinators of consumer groups and share groups, with their members.
     Groups,
+    /// The coordinators of a streams group, with its threads and changing topics.
+    StreamsGroups,
     /// The coordinators of transactions, with producers and partitions.
     Transactions,
     /// The expiry of offsets and transactional ids, with a wrong clock on one node.
@@ -89,6 +91,7 @@ fn main() -> ExitCode {
     match arguments.of {
         Subject::Logs => simulate(&arguments, first),
         Subject::Groups => coordinate(&arguments, first, groups::run),
+        Subject::StreamsGroups => coordinate(&arguments, first, groups::run_streams),
         Subject::Transactions => coordinate(&arguments, first, transactions::run),
         Subject::Expiry => coordinate(&arguments, first, expiry::run),
         Subject::Recovery => coordinate(&arguments, first, recovery::run),

@@ -52,7 +52,11 @@ const WITH_GROUPS: &[&str] = &[
     "offset committed in a transaction",
     "offset aborted",
 ];
-
+const WITH_STREAMS: &[&str] = &[
+    "commit of a closed task rejected",
+    "thread informed of a shutdown",
+    "thread migrated to the classic protocol",
+];
 const WITH_TRANSACTIONS: &[&str] = &[
     "transaction committed",
     "transaction aborted",
@@ -77,6 +81,7 @@ const WITH_EXPIRY: &[&str] = &[
 
 pub(super) fn add(suite: &mut Suite) {
     suite.add(groups_violate_no_invariant).takes(20, 100);
+    suite.add(streams_groups_violate_no_invariant).takes(20, 100);
     suite.add(transactions_violate_no_invariant).takes(20, 100);
     suite.add(wrong_clock_lets_nothing_expire_early).takes(20, 100);
 }
@@ -93,6 +98,10 @@ fn try_seeds(run: fn(u64) -> Outcome, subject: &str, must_happen: &[&str]) {
 
 fn groups_violate_no_invariant() {
     try_seeds(groups::run, "groups", &[MUST_HAPPEN, WITH_GROUPS].concat());
+}
+
+fn streams_groups_violate_no_invariant() {
+    try_seeds(groups::run_streams, "streams-groups", &[MUST_HAPPEN, WITH_STREAMS].concat());
 }
 
 fn transactions_violate_no_invariant() {

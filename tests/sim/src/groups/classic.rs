@@ -133,7 +133,7 @@ impl ClassicConsumer {
         })
     }
 
-    fn leave(&self) -> GroupRequest {
+    pub(super) fn leave(&self) -> GroupRequest {
         let member_id = self.id.clone();
         let leaving = LeavingMember { member_id, instance_id: None, reason: None };
         GroupRequest::Leave(vec![leaving])

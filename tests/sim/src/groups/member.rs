@@ -9,8 +9,10 @@ use vltava_coordinator::group::{GroupRequest, GroupResponse, Token};
 use vltava_protocol::ids::Timestamp;
 use vltava_storage::ids::ReplicaId;
 
+use super::application::{self, Application};
 use super::commits::Commits;
 use super::jobs::Queue;
+use super::owners::Owners;
 use super::{MIXED, SESSION_MS};
 use crate::checker::Violation;
 use crate::coverage::Coverage;
@@ -26,6 +28,10 @@ pub(super) trait Client: Send + Sync {
 
     /// Its next request, if it has one.
     fn speak(&mut self, turn: &mut Turn<'_>) -> Option<GroupRequest>;
+
+    fn session_ms(&self) -> i32 {
+        SESSION_MS
+    }
 
     /// How long the response may wait for other members.
     fn others_ms(&self) -> i64 {
@@ -69,7 +75,7 @@ impl Turn<'_> {
         (member, generation): (&MemberId, i32),
         partitions: impl IntoIterator<Item = i32>,
     ) -> Result<(), Violation> {
-        if group == MIXED {
+        if group == MIXED || group == application::GROUP {
             Ok(())
         } else {
             self.commits(group).own(generation, partitions, member)
@@ -87,6 +93,10 @@ pub(super) struct Promises {
     /// By group.
     pub(super) commits: BTreeMap<&'static str, Commits>,
     pub(super) queue: Queue,
+    pub(super) application: Application,
+    pub(super) owners: Owners,
+    /// When the last acknowledged request to shut down the application was sent.
+    pub(super) shutdown_at: Option<Timestamp>,
 }
 
 /// A member's request, and its destination.
@@ -142,7 +152,7 @@ impl Member {
             return None;
         }
         if !turn.is_steady && turn.rng.random_ratio(1, 400) {
-            self.silent_until = Timestamp(turn.now.0 + i64::from(SESSION_MS) * 3 / 2);
+            self.silent_until = Timestamp(turn.now.0 + i64::from(self.client.session_ms()) * 3 / 2);
             return None;
         }
         self.coordinator = self.coordinator.or(found);
