@@ -34,6 +34,7 @@
 //! ```
 
 use serde::{Deserialize, Serialize};
+use vltava_protocol::format::Since;
 
 /// The body of a response with an error status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,9 +51,9 @@ pub struct ErrorReport {
 pub struct GroupReport {
     pub group: String,
     /// Kafka's name of its state: `Empty`, `PreparingRebalance`, `CompletingRebalance`, `Stable`,
-    /// `Dead`.
+    /// `Dead`, `Assigning`, `Reconciling`, `NotReady`.
     pub state: String,
-    /// Kafka's name of its type: `classic`, `consumer` or `share`.
+    /// Kafka's name of its type: `classic`, `consumer`, `share` or `streams`.
     #[serde(rename = "type")]
     pub kind: String,
     /// Whether it has the offsets of the pipeline with its name.
@@ -84,6 +85,32 @@ pub struct GroupReport {
     pub lag_ms: i64,
     /// The partitions of a share group.
     pub shared: Vec<SharedReport>,
+    #[serde(skip_serializing_if = "Since::is_absent")]
+    pub streams: Since<6, StreamsReport>,
+}
+
+/// The part of a report that only a streams group has.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StreamsReport {
+    /// Why the group cannot assign tasks.
+    pub not_ready: Option<String>,
+    /// The member that has asked all instances to shut down.
+    pub shutdown_by: Option<String>,
+    /// The instances of the application, by id.
+    pub processes: Vec<ProcessReport>,
+}
+
+/// An instance of a Kafka Streams application. Each of its threads is a member.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProcessReport {
+    pub process_id: String,
+    pub client_host: String,
+    pub threads: usize,
+    /// Tasks have the names that Kafka Streams uses, such as `0_3`.
+    pub active_tasks: Vec<String>,
+    pub standby_tasks: Vec<String>,
 }
 
 /// The records of one partition that a share group works on.

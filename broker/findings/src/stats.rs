@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 use vltava_protocol::format::Since;
 
 use self::backups::BackupStats;
-pub use self::diagnosis::{Diagnosis, FailingKey, GrowingBacklog, Stall, StallCause, Undecided};
+pub use self::diagnosis::{
+    Diagnosis, FailingKey, GrowingBacklog, NotReady, NotReadyCause, Stall, StallCause, Undecided,
+};
 pub use self::statement::{JoinStats, StatementStats};
 use self::tiering::TieringStats;
 use crate::alerting::AlertingStats;

@@ -14,15 +14,17 @@
 //! - **It survives nothing.** The tracker of a new coordinator calls a problem *undecided* until it has
 //!   observed either the problem or its absence.
 
+use vltava_protocol::format::Since;
 use vltava_protocol::ids::TopicPartition;
 
 use self::keys::KeyWatch;
+pub use self::members::BACKOFF_MS_MAX;
 use self::members::Members;
 pub use self::observation::{BlockedKey, Consumers, Member, Observation, PartitionState};
 use self::presence::Presence;
 use self::stalls::Stalls;
 use self::trend::Trend;
-use crate::stats::{Diagnosis, Undecided};
+use crate::stats::{Diagnosis, NotReady, Undecided};
 
 mod keys;
 mod members;
@@ -56,6 +58,7 @@ pub struct GroupTracker {
     trend: Trend,
     key: KeyWatch,
     uncommitted_since: Option<i64>,
+    not_ready_since: Option<i64>,
 }
 
 impl GroupTracker {
@@ -77,6 +80,12 @@ impl GroupTracker {
         let has_visitor = self.members.update(group, now);
         let done = self.stalls.update(group, &self.members, is_settled, now);
         self.presence.update(group, has_visitor || done.is_some(), now);
+        let not_ready = self.not_ready(group, now);
+        if !not_ready.is_absent() {
+            // No member can read, and that has a finding of its own.
+            self.stalls.restart_waits();
+            self.trend.restart();
+        }
 
         let active_at = group.changed_at.max(group.committed_at.unwrap_or(i64::MIN));
         if group.members.is_empty() && active_at < now - ABANDONED_MS {
@@ -109,12 +118,22 @@ impl GroupTracker {
             uncommitted_ms: self.uncommitted_ms(group, now),
             uncommitted_partitions: group.uncommitted,
             rejoins: self.members.most_rejoins(now),
+            not_ready,
         }
     }
 
     /// Whether no member had this partition when the group was last stable.
     pub fn is_unassigned(&self, tp: &TopicPartition) -> bool {
         self.stalls.is_unused(tp)
+    }
+
+    fn not_ready(&mut self, group: &Observation, now: i64) -> Since<6, NotReady> {
+        let since = self.not_ready_since.take().unwrap_or(now);
+        let mut not_ready = group.not_ready.clone();
+        if let Some(reason) = not_ready.get_mut() {
+            (self.not_ready_since, reason.waited_ms) = (Some(since), now - since);
+        }
+        not_ready
     }
 
     fn uncommitted_ms(&mut self, group: &Observation, now: i64) -> Option<i64> {
@@ -129,11 +148,11 @@ impl GroupTracker {
 #[cfg(test)]
 mod tests {
     use vltava_protocol::ids::{PartitionIndex, TopicName, TopicPartition};
+    use vltava_protocol::version::ClusterVersion;
 
     use super::*;
 
-    #[test]
-    fn partition_with_records_and_no_offset_is_reported_after_a_minute() {
+    fn idle_group() -> Observation {
         let committed = PartitionState {
             tp: TopicPartition { topic: TopicName::new("orders"), partition: PartitionIndex(0) },
             position: 5,
@@ -144,14 +163,59 @@ mod tests {
             blocked_key: None,
         };
         let members = vec![Member { has_partitions: true, ..Member::default() }];
-        let mut group =
-            Observation { members, partitions: vec![committed], ..Observation::default() };
+        Observation { members, partitions: vec![committed], ..Observation::default() }
+    }
+
+    #[test]
+    fn partition_with_records_and_no_offset_is_reported_after_a_minute() {
+        let mut group = idle_group();
         let mut tracker = GroupTracker::default();
         for (now, uncommitted, expected) in
             [(0, 0, None), (60_000, 1, None), (120_000, 1, Some(60_000)), (125_000, 0, None)]
         {
             group.uncommitted = uncommitted;
             assert_eq!(tracker.observe(&group, now).uncommitted_ms, expected, "{now}");
+        }
+    }
+
+    fn group_with_lag() -> Observation {
+        let mut group = Observation { committed_at: Some(0), ..idle_group() };
+        (group.partitions[0].unread, group.partitions[0].has_record) = (Some(9), Some(true));
+        group
+    }
+
+    #[test]
+    fn time_without_topics_is_no_stall_and_a_standby_is_not_blamed() {
+        let (mut tracker, mut group) = (GroupTracker::default(), group_with_lag());
+        group.members.push(Member { id: 1, ..Member::default() });
+        group.not_ready = Since::new(ClusterVersion::V6, NotReady::default());
+        for now in (0..1_800_000).step_by(10_000) {
+            let diagnosis = tracker.observe(&group, now);
+            assert_eq!(diagnosis.not_ready.get().unwrap().waited_ms, now);
+            assert_eq!((diagnosis.stall, diagnosis.waited_ms), (None, None));
+        }
+        let not_ready = std::mem::take(&mut group.not_ready);
+        for now in (1_800_000..3_000_000).step_by(10_000) {
+            assert_eq!(tracker.observe(&group, now).stall, None);
+        }
+        assert_eq!(tracker.observe(&group, 3_000_000).stall.unwrap().members, 1);
+        group.not_ready = not_ready;
+        assert_eq!(tracker.observe(&group, 3_010_000).not_ready.get().unwrap().waited_ms, 0);
+    }
+
+    #[test]
+    fn threads_of_one_process_are_one_attempt_of_a_crash_loop() {
+        let (mut tracker, mut group) = (GroupTracker::default(), group_with_lag());
+        for start in 0..4_u32 {
+            let thread = |number: u32| Member {
+                id: u64::from(10 * start + number),
+                client_id: format!("shop-StreamThread-{number}-consumer"),
+                ..Member::default()
+            };
+            group.members = [1, 2, 3, 4].map(thread).into();
+            group.partitions[0].owner = Some(group.members[0].id);
+            let stall = tracker.observe(&group, 30_000 * i64::from(start)).stall;
+            assert_eq!(stall.is_some(), start == 3, "{start}");
         }
     }
 }

@@ -19,6 +19,7 @@ mod tasks;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use vltava_metadata::MetadataImage;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::Timestamp;
 use vltava_storage::bugs::{Bug, planted};
@@ -34,7 +35,7 @@ use super::records::modern::{ModernKey, ModernValue, Part};
 use super::records::streams::{StreamsStatus, StreamsValue};
 use super::request::{LEAVE_STATIC, OffsetCommitRequest};
 use super::roster::{ModernState, Roster, RosterMember};
-use super::streams::layout::{Layout, NotReady};
+use super::streams::layout::{Cause, Layout, NotReady};
 use super::streams::member::StreamsMember;
 use super::streams::task::{Role, Task, TaskOffsets, Tasks};
 use super::streams::topology::Topology;
@@ -59,7 +60,6 @@ struct Local {
     is_checked: bool,
     layout: Layout,
     standby_replicas: usize,
-    not_ready_since: Timestamp,
     loaded_at: Timestamp,
     /// The end of the initial rebalance delay.
     delayed_until: Timestamp,
@@ -143,14 +143,26 @@ impl StreamsGroup {
         if is_blocked { ModernState::NotReady } else { self.roster.state() }
     }
 
-    /// Why the members have no tasks, and since when. A new coordinator knows that after the first heartbeat.
-    pub fn not_ready(&self) -> Option<(NotReady, Timestamp)> {
-        let reason = self.local.layout.not_ready.clone();
-        let mut reason = reason.filter(|_| !self.roster.members().is_empty())?;
-        if let Some(failure) = &self.local.creation_failure {
-            reason.detail = format!("{}; Creation failed: {failure}", reason.detail);
+    /// Why the members get no tasks. Clients exit if topics are missing or incorrectly partitioned, so the
+    /// reason outlasts the last member for as long as it applies.
+    pub fn not_ready(&self, metadata: &MetadataImage) -> Option<NotReady> {
+        let has_members = !self.roster.members().is_empty();
+        let mut reason = if has_members && self.local.is_checked {
+            self.local.layout.not_ready.clone()?
+        } else if self.status.is_ready {
+            return None;
+        } else {
+            self.layout_in(metadata).not_ready?
+        };
+        if reason.cause == Cause::MissingInternalTopics {
+            match &self.local.creation_failure {
+                Some(failure) => reason.detail.extend(["; Creation failed: ", failure.as_str()]),
+                // The next member will create them.
+                None if !has_members => return None,
+                None => {}
+            }
         }
-        Some((reason, self.local.not_ready_since))
+        Some(reason)
     }
 
     /// The member that has asked the application to shut down. The request ends when all members have left

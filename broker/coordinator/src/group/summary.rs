@@ -4,6 +4,7 @@ use vltava_protocol::ids::{Timestamp, TopicName};
 
 use super::classic::ClassicGroup;
 use super::classic::state::State;
+use super::config::GroupConfig;
 use super::counters::Counters;
 use super::history::Rebalance;
 use super::ids::{GroupId, Text};
@@ -156,6 +157,10 @@ impl Group {
 }
 
 impl GroupShard {
+    pub fn config(&self) -> &GroupConfig {
+        &self.config
+    }
+
     pub fn counters(&self) -> Counters {
         self.counters
     }

@@ -5,12 +5,15 @@ use std::collections::BTreeSet;
 use super::{About, Commands, Finding, Level, Rule, Step, step};
 use crate::action::Action;
 use crate::stats::{
-    GroupKind, GroupStats, LossKind, NodeStats, RecordLoss, RecordPosition, Stall, StallCause,
+    GroupKind, GroupStats, LossKind, NodeStats, NotReadyCause, RecordLoss, RecordPosition, Stall,
+    StallCause,
 };
-use crate::text::{count, duration, name, plural};
+use crate::text::{count, duration, name, plural, printable, sentence};
 
 /// Time to restart a consumer before it becomes a finding.
 const RESTART_MS: i64 = 60_000;
+/// Time to create the topics of a streams group.
+const NOT_READY_MS: i64 = 30_000;
 /// Unread records that are deleted sooner than this are a finding.
 const AT_RISK_MS: i64 = 3_600_000;
 /// Records that a consumer processes between two commits, by default (`max.poll.records`).
@@ -27,6 +30,7 @@ pub(super) fn group(group: &GroupStats, commands: &Commands) -> Vec<Finding> {
     let is_losing = is_missing(group) || at_risk.is_some();
     found.extend(at_risk);
     found.extend(super::queues::queue(group, commands));
+    found.extend(not_ready(group, commands));
     let is_blocked =
         !group.queue.full_partitions.is_empty() || group.diagnosis.failing_key.is_some();
     if !is_temporary(group) {
@@ -54,6 +58,7 @@ pub fn is_group_undecided(nodes: &[NodeStats], rule: Rule, group_name: &str) -> 
     let undecided = group.diagnosis.undecided;
     undecided.all
         || match rule {
+            Rule::StreamsGroupNotReady => !group.diagnosis.not_ready.is_absent(),
             Rule::GroupStuck => undecided.stall,
             Rule::GroupBehind => undecided.backlog,
             Rule::QueueKeyFailing => undecided.failing_key || group.diagnosis.failing_key.is_some(),
@@ -71,6 +76,42 @@ pub(super) fn is_missing(group: &GroupStats) -> bool {
 
 fn is_temporary(group: &GroupStats) -> bool {
     TEMPORARY_PREFIXES.iter().any(|prefix| group.name.starts_with(prefix))
+}
+
+/// No step changes partitions: that would separate keys from their state.
+fn not_ready(group: &GroupStats, commands: &Commands) -> Option<Finding> {
+    let reason = group.diagnosis.not_ready.get().filter(|it| it.waited_ms >= NOT_READY_MS)?;
+    let (what, advice) = match reason.cause {
+        NotReadyCause::MissingSourceTopics => (
+            "lacks source topics",
+            "Create the topics, or correct their names in the application. Then restart the instances that \
+             have stopped.",
+        ),
+        NotReadyCause::IncorrectPartitions => (
+            "has topics with the wrong number of partitions",
+            "Repartition the input of the join in the application. If an internal topic does not fit, keep \
+             it: it may have state or unprocessed records. Ask the application's owner to migrate it.",
+        ),
+        NotReadyCause::MissingInternalTopics => (
+            "cannot create its internal topics",
+            "Check the Create permission and the limits of the application's user, and the application's \
+             replication.factor. The creation is retried automatically.",
+        ),
+    };
+    let mut cause =
+        format!("The group has been unable to assign tasks for {}.", duration(reason.waited_ms));
+    if let Some(detail) = &reason.detail {
+        cause = format!("{cause} {}", sentence(&printable(detail).replace('`', "'")));
+    }
+    let explain = commands.about("group explain", &group.name);
+    Some(Finding {
+        level: Level::Warning,
+        rule: Rule::StreamsGroupNotReady,
+        title: format!("Streams group {} {what}", name(&group.name)),
+        cause,
+        steps: vec![step(format!("{advice} To see the status:"), explain)],
+        about: About::Group(group.name.clone()),
+    })
 }
 
 /// All stalls have one rule, so that a member that hangs, is removed and then keeps crashing is one alert.
@@ -428,6 +469,7 @@ fn is_at_risk(group: &GroupStats, at_risk: &RecordLoss) -> bool {
     let diagnosis = &group.diagnosis;
     let is_idle = diagnosis.stall.is_some()
         || diagnosis.waited_ms.is_some()
+        || diagnosis.not_ready.get().is_some_and(|it| it.waited_ms >= NOT_READY_MS)
         || group.members == 0 && group.idle_ms >= RESTART_MS;
     is_near(group, at_risk, 4) && (is_idle || diagnosis.is_catching_up == Some(false))
 }

@@ -233,6 +233,9 @@ rules! {
         "Records that a share group has set aside cannot be copied to its dead letter topic.",
     QueueKeyFailing [Warning]:
         "The records of one key of a share group have been failing for a minute, so its later ones wait.",
+    StreamsGroupNotReady [Warning]:
+        "A streams group has been unable to assign tasks for 30 seconds, because topics are missing or have \
+         the wrong number of partitions.",
     GroupStuck [Warning]:
         "Records have waited much longer than is usual in their group: a member makes no progress, consumers \
          restart at the same offset, a rebalance does not end, or a service has lost all its members.",

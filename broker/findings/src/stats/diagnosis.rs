@@ -1,6 +1,7 @@
 //! What [the tracker](crate::tracker) has concluded from observing a group over time.
 
 use serde::{Deserialize, Serialize};
+use vltava_protocol::format::Since;
 
 use super::RecordPosition;
 
@@ -23,6 +24,29 @@ pub struct Diagnosis {
     pub uncommitted_partitions: u64,
     /// The client that has joined and left most often within five minutes while others stayed, and how often.
     pub rejoins: Option<(String, u64)>,
+    #[serde(skip_serializing_if = "Since::is_absent")]
+    pub not_ready: Since<6, NotReady>,
+}
+
+/// A streams group that cannot assign tasks because of its topics.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NotReady {
+    pub cause: NotReadyCause,
+    /// The status that the members get, which names the topics; `None` if the caller may not see it.
+    pub detail: Option<String>,
+    /// How long the coordinator has observed that the group is not ready.
+    pub waited_ms: i64,
+}
+
+/// What is wrong with the topics of a streams group.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum NotReadyCause {
+    #[default]
+    MissingSourceTopics,
+    IncorrectPartitions,
+    MissingInternalTopics,
 }
 
 /// The problems that are not reported, but that the observations so far do not rule out. An earlier

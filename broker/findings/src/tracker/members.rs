@@ -12,7 +12,7 @@ const REJOINS_MS: i64 = 300_000;
 /// A client that rejoins less often may just have been restarted.
 const REJOINS_MIN: u64 = 3;
 /// The longest time between two attempts of a crash loop. Kubernetes waits up to five minutes.
-const BACKOFF_MS_MAX: i64 = 600_000;
+pub const BACKOFF_MS_MAX: i64 = 600_000;
 /// A member that stays for less has disturbed the measurement of rates, and so has its leaving.
 const BRIEF_MS: i64 = 60_000;
 
@@ -33,6 +33,8 @@ struct Visit {
     client_id: String,
     joined_at: i64,
     left_at: i64,
+    /// False if another thread of its process was a member at the same time, and counts for both.
+    is_attempt: bool,
 }
 
 /// The members that have joined since some time, and have left again.
@@ -54,15 +56,14 @@ impl Members {
             self.current.insert(member.id, known);
         }
         for (id, (joined_at, client_id)) in before {
-            self.visits.push_back(Visit { id, client_id, joined_at, left_at: now });
+            self.add_visit(id, client_id, joined_at, now);
         }
         let mut has_visitor = false;
         for (at, member) in group.rebalanced_by.iter().filter(|(at, _)| *at >= last.unwrap_or(now))
         {
             let id = member.id;
             if !self.current.contains_key(&id) && self.visits.iter().all(|it| it.id != id) {
-                let client_id = member.client_id.clone();
-                self.visits.push_back(Visit { id, client_id, joined_at: *at, left_at: now });
+                self.add_visit(id, member.client_id.clone(), *at, now);
                 has_visitor = true;
             }
         }
@@ -70,10 +71,20 @@ impl Members {
         has_visitor
     }
 
+    fn add_visit(&mut self, id: u64, client_id: String, joined_at: i64, left_at: i64) {
+        let is_attempt = process_of(&client_id).is_none_or(|process| {
+            let latest = self.visits.iter().rev().take(VISITS_MAX);
+            let mut concurrent = latest.filter(|it| it.is_attempt && it.left_at > joined_at);
+            concurrent.all(|it| process_of(&it.client_id) != Some(process))
+        });
+        self.visits.push_back(Visit { id, client_id, joined_at, left_at, is_attempt });
+    }
+
     /// The latest time since which `count` members have joined and left again. `None` if that has ended.
     pub(super) fn attempts_began_at(&self, count: usize, now: i64) -> Option<i64> {
         self.visits.back().filter(|last| now - last.left_at <= BACKOFF_MS_MAX)?;
-        let mut joins: Vec<i64> = self.visits.iter().map(|visit| visit.joined_at).collect();
+        let attempts = self.visits.iter().filter(|visit| visit.is_attempt);
+        let mut joins: Vec<i64> = attempts.map(|visit| visit.joined_at).collect();
         joins.sort_unstable();
         joins.iter().rev().nth(count - 1).copied()
     }
@@ -104,4 +115,10 @@ impl Members {
         let (client_id, count) = counts.into_iter().max_by_key(|(_, count)| *count)?;
         (count >= REJOINS_MIN).then(|| (client_id.to_owned(), count))
     }
+}
+
+/// The part of a client id that all threads of a Kafka Streams process have in common. Unlike the process id,
+/// it is also known with the classic protocol, and for a member that has left before it was observed.
+fn process_of(client_id: &str) -> Option<&str> {
+    client_id.rsplit_once("-StreamThread-").map(|(process, _)| process)
 }

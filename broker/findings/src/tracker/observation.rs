@@ -1,6 +1,9 @@
 //! The input of the tracker: a group as its coordinator sees it at one moment. Times are in milliseconds.
 
+use vltava_protocol::format::Since;
 use vltava_protocol::ids::TopicPartition;
+
+use crate::stats::NotReady;
 
 /// One group.
 #[derive(Clone, Debug, Default)]
@@ -20,6 +23,8 @@ pub struct Observation {
     pub partitions: Vec<PartitionState>,
     /// The number of others that are assigned to a member, and have records.
     pub uncommitted: u64,
+    /// Why a streams group cannot assign tasks. The tracker adds the duration.
+    pub not_ready: Since<6, NotReady>,
 }
 
 /// Who reads for a group.

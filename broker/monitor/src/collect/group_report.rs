@@ -15,34 +15,39 @@ use vltava_coordinator::group::kind::Kind;
 use vltava_coordinator::group::modern::ModernGroup;
 use vltava_coordinator::group::records::modern::Subscription;
 use vltava_coordinator::group::share::partition::SharePartition;
-use vltava_coordinator::group::streams::task::to_lists;
+use vltava_coordinator::group::streams::task::{Role, Tasks, to_lists};
+use vltava_coordinator::group::streams::topology::Topology;
 use vltava_coordinator::group::streams_group::{ASSIGNOR, StreamsGroup};
 use vltava_findings::group_report::{
     BacklogReport, CoordinatorReport, GroupReport, HeldReport, MemberReport, OffsetReport,
-    RebalanceReport, SetAsideReport, SharedReport, TopicReport,
+    ProcessReport, RebalanceReport, SetAsideReport, SharedReport, StreamsReport, TopicReport,
 };
 use vltava_metadata::MetadataImage;
 use vltava_node::Node;
 use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::format::Since;
 use vltava_protocol::ids::{PartitionIndex, Timestamp};
 
 use super::progress::{GroupProgress, PartitionProgress, measure};
 
-/// Reports on a group. Reads files, so it must run on a thread that may block. Errors:
-/// `GROUP_ID_NOT_FOUND`, and those of
+/// Reports on a group. Also returns the topology of a streams group, which decides who may see its status.
+/// Reads files, so it must run on a thread that may block. Errors: `GROUP_ID_NOT_FOUND`, and those of
 /// [`CoordinatorContext::ask`](vltava_node::coordinator::context::CoordinatorContext::ask).
 pub(super) fn report(
     node: &Node,
     group: &str,
     set_aside: SetAsideList,
-) -> Result<GroupReport, ErrorCode> {
+) -> Result<(GroupReport, Option<Arc<Topology>>), ErrorCode> {
     let context = node.groups.context_of(group)?;
     let (now, metadata) = (node.clock.agreed(), node.follower.image());
     let known = context.read(|shard| {
         let group = shard.group(group)?;
         let report = match group {
             Group::Classic(group) => describe(group, &metadata),
-            Group::Streams(group) => describe_streams(group, &metadata),
+            Group::Streams(group) => GroupReport {
+                streams: Since::new(metadata.version, streams_of(group, &metadata)),
+                ..describe_streams(group, &metadata)
+            },
             Group::Modern(group) => GroupReport {
                 protocol: shard.assignor_of(group).to_owned(),
                 shared: shared(group, set_aside, &metadata, now),
@@ -57,9 +62,10 @@ pub(super) fn report(
             rebalances: group.rebalances().map(rebalance_of).collect(),
             ..report
         };
-        Some((report, GroupProgress::of(shard, group.id(), &metadata, |_| true)?))
+        let topology = group.streams().and_then(|group| group.topology.clone());
+        Some((report, topology, GroupProgress::of(shard, group.id(), &metadata, |_| true)?))
     })?;
-    let (mut report, mut progress) = known.ok_or(ErrorCode::GroupIdNotFound)?;
+    let (mut report, topology, mut progress) = known.ok_or(ErrorCode::GroupIdNotFound)?;
     measure(node, &mut progress.partitions, true);
     let last = report.rebalances.last().filter(|last| last.took_ms.is_none());
     report.rebalancing_ms = last.map(|last| (node.clock.agreed().0 - last.at_ms).max(0));
@@ -80,7 +86,7 @@ pub(super) fn report(
     if report.shared.is_empty() {
         report.offsets = progress.partitions.iter().map(|it| offset_of(it, &owners)).collect();
     }
-    Ok(report)
+    Ok((report, topology))
 }
 
 /// Whether a group has the offsets of a pipeline, as far as this node knows.
@@ -236,6 +242,33 @@ fn describe_streams(group: &StreamsGroup, metadata: &MetadataImage) -> GroupRepo
         generation: group.roster.epoch,
         members: members.collect(),
         ..GroupReport::default()
+    }
+}
+
+fn streams_of(group: &StreamsGroup, metadata: &MetadataImage) -> StreamsReport {
+    let mut processes: BTreeMap<&str, (Vec<&str>, Tasks)> = BTreeMap::new();
+    for (member_id, member) in group.roster.members() {
+        let (hosts, tasks) = processes.entry(&member.process_id).or_default();
+        hosts.push(&member.client.host);
+        tasks.extend(group.roster.current(member_id).assigned.keys().cloned());
+    }
+    let processes = processes.into_iter().map(|(process_id, (hosts, tasks))| {
+        let names = |wanted: Role| -> Vec<String> {
+            let tasks = tasks.iter().filter(|(_, role)| *role == wanted);
+            tasks.map(|(task, _)| task.to_string()).collect()
+        };
+        ProcessReport {
+            process_id: process_id.to_owned(),
+            client_host: hosts[0].to_owned(),
+            threads: hosts.len(),
+            active_tasks: names(Role::Active),
+            standby_tasks: names(Role::Standby),
+        }
+    });
+    StreamsReport {
+        not_ready: group.not_ready(metadata).map(|reason| reason.detail),
+        shutdown_by: group.shutdown_by().map(ToString::to_string),
+        processes: processes.collect(),
     }
 }
 

@@ -138,16 +138,15 @@ fn services(node: &Node, group: &GroupProgress) -> Vec<String> {
     services_of(&ids.unwrap_or_default())
 }
 
-/// The clients of all members.
+/// The clients that may belong to different services.
 fn clients_of(group: &Group) -> Vec<&Client> {
     match group {
         Group::Classic(group) => group.members().values().map(|member| &member.client).collect(),
         Group::Modern(group) => {
             group.roster.members().values().map(|member| &member.client).collect()
         }
-        Group::Streams(group) => {
-            group.roster.members().values().map(|member| &member.client).collect()
-        }
+        // Its members have the same topology, so they are one application.
+        Group::Streams(_) => Vec::new(),
     }
 }
 

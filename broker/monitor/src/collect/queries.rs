@@ -113,8 +113,8 @@ impl ClusterQuery for Group {
     fn run(&self, collector: &Collector, _: &Cancellation) -> Result<GroupReport, i16> {
         collector.access.group(Operation::Describe, &self.name).map_err(ErrorCode::code)?;
         let report = group_report::report(&collector.shared.node, &self.name, self.set_aside);
-        let mut report = report.map_err(ErrorCode::code)?;
-        visible::hide_topics(&mut report, &collector.access.metadata());
+        let (mut report, topology) = report.map_err(ErrorCode::code)?;
+        visible::hide_topics(&mut report, topology.as_deref(), &collector.access.metadata());
         Ok(report)
     }
 }

@@ -3,17 +3,21 @@
 use std::collections::{HashMap, HashSet};
 
 use vltava_coordinator::group::Group;
+use vltava_coordinator::group::config::GroupConfig;
 use vltava_coordinator::group::ids::GroupId;
+use vltava_coordinator::group::kind::Kind;
 use vltava_coordinator::group::share::partition::SharePartition;
 use vltava_coordinator::group::share::run::RunState;
-use vltava_findings::stats::Diagnosis;
+use vltava_coordinator::group::streams::layout::Cause;
+use vltava_findings::stats::{Diagnosis, NotReady, NotReadyCause};
 use vltava_findings::tracker::{
-    BlockedKey, Consumers, GroupTracker, Member, Observation, PartitionState, UNFETCHED_MS,
+    BACKOFF_MS_MAX, BlockedKey, Consumers, GroupTracker, Member, Observation, PartitionState,
+    UNFETCHED_MS,
 };
 use vltava_metadata::MetadataImage;
 use vltava_node::Node;
 use vltava_node::access::lag::{lags, without_skipped};
-use vltava_protocol::format::stable_hash;
+use vltava_protocol::format::{Since, stable_hash};
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicPartition};
 
 use super::group_report::members;
@@ -22,6 +26,8 @@ use super::progress::{GroupProgress, PartitionProgress};
 
 /// Longer client ids are cut.
 const CLIENT_ID_BYTES_MAX: usize = 255;
+/// A longer status of a streams group is cut.
+const DETAIL_BYTES_MAX: usize = 1_000;
 /// The partitions without a committed offset that one sample checks for records.
 const UNCOMMITTED_MAX: usize = 2_000;
 
@@ -62,7 +68,10 @@ impl Trackers {
 
     pub(super) fn has_problem(&self, group: &GroupId) -> bool {
         self.0.get(group).is_some_and(|(_, it)| {
-            it.stall.is_some() || it.backlog.is_some() || it.failing_key.is_some()
+            it.stall.is_some()
+                || it.backlog.is_some()
+                || it.failing_key.is_some()
+                || !it.not_ready.is_absent()
         })
     }
 }
@@ -111,16 +120,35 @@ fn observe(
         let (observation, uncommitted) = if group.share().is_some() {
             (of_queue(group, partitions, metadata, now)?, Vec::new())
         } else {
-            of_consumers(node, group, partitions, metadata)
+            of_consumers(shard.config(), group, partitions, metadata)
         };
         let rebalanced_by = group.rebalances().filter_map(|rebalance| {
             let by = rebalance.member.as_ref()?;
             Some((rebalance.started.0, member(&by.member_id, &by.client.id)))
         });
         let (rebalanced_by, changed_at) = (rebalanced_by.collect(), group.state_since().0);
-        Some((Observation { rebalanced_by, changed_at, ..observation }, uncommitted))
+        let not_ready = not_ready(group, metadata, now);
+        Some((Observation { rebalanced_by, changed_at, not_ready, ..observation }, uncommitted))
     });
     observed.ok()?
+}
+
+/// A streams group without members counts only while its application may be restarting.
+fn not_ready(group: &Group, metadata: &MetadataImage, now: Timestamp) -> Since<6, NotReady> {
+    let is_in_use = group.member_count() > 0
+        || group.rebalances().any(|rebalance| now.0 - rebalance.started.0 <= BACKOFF_MS_MAX);
+    let reason = group.streams().filter(|_| is_in_use).and_then(|it| it.not_ready(metadata));
+    let Some(reason) = reason else { return Since::default() };
+    let cause = match reason.cause {
+        Cause::MissingSourceTopics => NotReadyCause::MissingSourceTopics,
+        Cause::IncorrectlyPartitionedTopics => NotReadyCause::IncorrectPartitions,
+        Cause::MissingInternalTopics => NotReadyCause::MissingInternalTopics,
+    };
+    let mut detail = reason.detail;
+    if detail.len() > DETAIL_BYTES_MAX {
+        detail.replace_range(detail.floor_char_boundary(DETAIL_BYTES_MAX).., "…");
+    }
+    Since::new(metadata.version, NotReady { cause, detail: Some(detail), waited_ms: 0 })
 }
 
 fn member_hash(member_id: &str) -> u64 {
@@ -153,7 +181,7 @@ fn committed_state(partition: &PartitionProgress, is_led: bool) -> PartitionStat
 }
 
 fn of_consumers(
-    node: &Node,
+    config: &GroupConfig,
     group: &Group,
     partitions: Vec<(&PartitionProgress, PartitionState)>,
     metadata: &MetadataImage,
@@ -171,9 +199,11 @@ fn of_consumers(
         is_awaited: report.is_awaited,
         ..member(&report.member_id, &report.client_id)
     });
-    // Members with the consumer protocol have the broker's timeout.
+    // Only classic members choose their timeout.
+    let kind = if group.streams().is_some() { Kind::Streams } else { Kind::Consumer };
+    let settings = config.of_group(metadata, group.id(), kind);
     let session_timeouts = reports.iter().map(|report| match report.session_timeout_ms {
-        0 => node.config.group_consumer_session_timeout_ms,
+        0 => settings.session_timeout_ms,
         timeout_ms => timeout_ms,
     });
     let committed_at = partitions.iter().map(|(it, _)| it.committed.commit_timestamp.0).max();

@@ -5,6 +5,7 @@
 //! | the name of a group, pipeline, topic or transactional id | Describe on it or on the cluster |
 //! | the retention of a topic | DescribeConfigs on it; in findings, Describe on the cluster suffices |
 //! | nodes, disks, clients, backups, the object store and the schema registry | Describe on the cluster |
+//! | the status of a streams group | Describe on the cluster; in a report, on all its topics suffices |
 //! | a throttled client | Describe on the cluster, unless the caller is the client's user |
 //! | text that may quote a record | Read on its topic, and permission to use the secrets of its pipeline |
 //! | a statement, and the reason why it has stopped | see [`Metadata::visible_statement`] |
@@ -13,6 +14,7 @@
 //! A test fails for a new serialized field, however deeply it is nested, until `visible/reviewed.txt` lists
 //! it. The patterns for `NodeStats` and `Event` have no `..`, which also covers their other fields.
 
+use vltava_coordinator::group::streams::topology::Topology;
 use vltava_findings::audit::AuditStats;
 use vltava_findings::group_report::GroupReport;
 use vltava_findings::rules::{About, Rule};
@@ -36,6 +38,7 @@ mod workers;
 pub const RECORDS_HIDDEN: &str = "Records are hidden, because other machines can reach this listener, \
     and nobody has to log in. Set authorizer.class.name, use a listener on 127.0.0.1 without \
     console.url through ssh -L or kubectl port-forward, or set console.records.public=true.";
+const STATUS_HIDDEN: &str = "the reason is hidden, because you may not describe all its topics";
 const WAIT_HIDDEN: &str = "the cause is in a topic that you may not describe";
 
 /// Removes all text that may quote a record, except for the topics for which `may_read` is true.
@@ -185,6 +188,9 @@ fn hide_in_group(group: &mut GroupStats, sees_topic: &dyn Fn(&str) -> bool) {
     let sees_partition =
         |tp: &String| tp.rsplit_once('-').is_some_and(|(topic, _)| sees_topic(topic));
     queue.full_partitions.retain(sees_partition);
+    if let Some(not_ready) = diagnosis.not_ready.get_mut() {
+        not_ready.detail = None;
+    }
     if let Some(stall) = &mut diagnosis.stall {
         stall.positions.retain(|record| sees_topic(&record.topic));
     }
@@ -226,12 +232,21 @@ pub fn sees_settings(topic: &str, metadata: &Metadata<'_>) -> bool {
 }
 
 /// Removes the topics that the caller may not see from the report on a group, as OffsetFetch does.
-pub(super) fn hide_topics(report: &mut GroupReport, metadata: &Metadata<'_>) {
+pub(super) fn hide_topics(
+    report: &mut GroupReport,
+    topology: Option<&Topology>,
+    metadata: &Metadata<'_>,
+) {
     if metadata.may(Operation::Describe, Resource::Cluster) {
         return;
     }
     let sees_topic = |name: &str| metadata.may(Operation::Describe, Resource::Topic(name.into()));
-    let GroupReport { offsets, shared, members, .. } = report;
+    let GroupReport { offsets, shared, members, streams, .. } = report;
+    if let Some(detail) = streams.get_mut().and_then(|streams| streams.not_ready.as_mut())
+        && topology.is_none_or(|topology| topology.topics().iter().any(|name| !sees_topic(name)))
+    {
+        STATUS_HIDDEN.clone_into(detail);
+    }
     offsets.retain(|offset| sees_topic(&offset.topic));
     shared.retain(|partition| sees_topic(&partition.topic));
     for member in members {
@@ -292,8 +307,8 @@ mod tests {
     use vltava_findings::rules::{Commands, findings};
     use vltava_findings::stats::backups::BackupStats;
     use vltava_findings::stats::{
-        Diagnosis, FailingKey, FieldType, PipelineJump, PipelineNode, PipelineWait, QueueStats,
-        RecordLoss, RecordPosition, Stall, TransactionStats, UnevenTopic,
+        Diagnosis, FailingKey, FieldType, NotReady, PipelineJump, PipelineNode, PipelineWait,
+        QueueStats, RecordLoss, RecordPosition, Stall, TransactionStats, UnevenTopic,
     };
     use vltava_metadata::records::MetadataRecord;
     use vltava_metadata::security::acl::{AclBinding, PatternType, Permission, ResourceType};
@@ -328,7 +343,9 @@ mod tests {
         let topic = || "hidden".to_owned();
         let loss = || Some(RecordLoss { topic: topic(), ..RecordLoss::default() });
         let position = || RecordPosition { topic: topic(), ..RecordPosition::default() };
+        let not_ready = NotReady { detail: Some(topic()), ..NotReady::default() };
         let diagnosis = Diagnosis {
+            not_ready: Since::new(ClusterVersion::V6, not_ready),
             stall: Some(Stall { positions: vec![position()], ..Stall::default() }),
             failing_key: Some(FailingKey { position: Some(position()), ..FailingKey::default() }),
             ..Diagnosis::default()

@@ -130,7 +130,7 @@ impl StreamsGroup {
             self.local.endpoints = None;
         }
 
-        let status = self.statuses(member_id, cx.now);
+        let status = self.statuses(member_id, cx);
         let mut interval_ms = settings.heartbeat_interval_ms;
         // A client waits only two intervals for its source topics (KAFKA-19521).
         if status.iter().all(|status| status.status_code != Status::MISSING_SOURCE_TOPICS) {
@@ -264,7 +264,7 @@ impl StreamsGroup {
         Ok(GroupResponse::StreamsHeartbeat(Box::new(response), Vec::new()))
     }
 
-    fn statuses(&self, member_id: &MemberId, now: Timestamp) -> Vec<Status> {
+    fn statuses(&self, member_id: &MemberId, cx: &GroupContext<'_>) -> Vec<Status> {
         let mut statuses = Vec::new();
         let mut add =
             |status_code, status_detail| statuses.push(Status { status_code, status_detail });
@@ -279,7 +279,7 @@ impl StreamsGroup {
         // This status stops a client's processing, so members with tasks do not get it.
         if self.roster.epoch > self.roster.target_epoch && self.roster.target(member_id).is_empty()
         {
-            let reason = if now < self.local.delayed_until {
+            let reason = if cx.now < self.local.delayed_until {
                 "initial rebalance delay"
             } else {
                 "assignment interval, or to user.max.group.bytes"
@@ -287,7 +287,7 @@ impl StreamsGroup {
             let detail = format!("Assignment delayed due to the configured {reason}.");
             add(Status::ASSIGNMENT_DELAYED, detail);
         }
-        if let Some((reason, _)) = self.not_ready() {
+        if let Some(reason) = self.not_ready(cx.metadata) {
             add(reason.cause as i8, reason.detail);
         }
         if let Some(by) = self.shutdown_by() {

@@ -50,9 +50,6 @@ impl StreamsGroup {
         } else {
             Cause::StandbysChanged
         };
-        if local.layout.not_ready.is_none() {
-            local.not_ready_since = cx.now;
-        }
         if layout.missing.is_empty() {
             (local.creation_due, local.creation_failure) = (cx.now, None);
         }

@@ -1,7 +1,10 @@
 //! What the rules make of a diagnosis and of losses. The tracker's oracle checks when a diagnosis is made.
 
+use vltava_protocol::format::Since;
+use vltava_protocol::version::ClusterVersion;
+
 use super::*;
-use crate::stats::{Diagnosis, FailingKey, GrowingBacklog};
+use crate::stats::{Diagnosis, FailingKey, GrowingBacklog, NotReady};
 
 const SECOND: i64 = 1_000;
 const MINUTE: i64 = 60 * SECOND;
@@ -206,4 +209,20 @@ fn risk_that_has_become_a_loss_is_not_resolved() {
     assert!(is_undecided(GroupStats { missed: loss(1, 0), ..stopped(HOUR) }));
     assert!(is_undecided(late(9 * MINUTE)));
     assert!(!is_undecided(late(MINUTE)));
+}
+
+#[test]
+fn streams_group_that_is_not_ready_is_undecided_and_then_reported() {
+    let waiting = |waited_ms| {
+        let detail = Some("Source topics orders are missing.".to_owned());
+        let reason = NotReady { detail, waited_ms, ..NotReady::default() };
+        let not_ready = Since::new(ClusterVersion::V6, reason);
+        reading(0, Diagnosis { not_ready, ..Diagnosis::default() })
+    };
+    assert_eq!(found(&waiting(29 * SECOND)), []);
+    let nodes = [NodeStats { groups: vec![waiting(29 * SECOND)], ..NodeStats::default() }];
+    assert!(is_group_undecided(&nodes, Rule::StreamsGroupNotReady, "mailer"));
+    let finding = &found(&waiting(30 * SECOND))[0];
+    assert_eq!(finding.title, "Streams group `mailer` lacks source topics");
+    assert!(finding.cause.ends_with("30 s. Source topics orders are missing."), "{finding:?}");
 }

@@ -201,7 +201,6 @@ impl World {
         });
         let logs = self.logs.iter().enumerate().filter(|_| self.commit_interval_s.is_some());
         Observation {
-            uncommitted: 0,
             consumers: self.consumers,
             members: members.collect(),
             rebalanced_by: self.history.iter().cloned().collect(),
@@ -210,6 +209,7 @@ impl World {
             committed_at: self.committed_at.filter(|_| self.consumers != Consumers::Queue),
             session_timeout_ms: 1_000 * SESSION_S,
             partitions: logs.map(|(index, log)| self.partition(index, log)).collect(),
+            ..Observation::default()
         }
     }
 
