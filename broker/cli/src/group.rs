@@ -80,7 +80,7 @@ pub struct ListArgs {
     /// List only groups in this state, such as stable or empty. Can be repeated.
     #[arg(long = "state", value_name = "STATE")]
     states: Vec<String>,
-    /// List only groups of this type, such as classic or consumer. Can be repeated.
+    /// List only groups of this type: classic, consumer, share or streams. Can be repeated.
     #[arg(long = "type", value_name = "TYPE")]
     kinds: Vec<String>,
     #[command(flatten)]

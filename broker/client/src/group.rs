@@ -10,6 +10,7 @@ pub mod protocol;
 pub mod reset;
 pub mod scope;
 pub mod share;
+mod streams;
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -24,6 +25,7 @@ use super::coordinator::CoordinatorKey;
 use super::{Client, ClientError, text};
 pub use offsets::{Committed, Offsets};
 use protocol::Partitions;
+pub use streams::StreamsProcess;
 
 /// The topic whose leaders coordinate groups.
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
@@ -50,7 +52,7 @@ pub struct GroupDescription {
     pub group: String,
     /// `Stable`, `Empty` and so on.
     pub state: String,
-    /// `classic`, `consumer` or `share`.
+    /// `classic`, `consumer`, `share` or `streams`.
     #[serde(rename = "type")]
     pub kind: &'static str,
     /// `consumer` for consumers.
@@ -62,6 +64,9 @@ pub struct GroupDescription {
     pub coordinator: NodeId,
     #[serde(skip)]
     pub members: Vec<GroupMember>,
+    /// Only a streams group has processes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub processes: Vec<StreamsProcess>,
 }
 
 impl GroupDescription {
@@ -134,9 +139,12 @@ impl Client {
         let described = response.groups.first().ok_or_else(missing)?;
         let not_found = ErrorCode::GroupIdNotFound.code();
         if described.error_code == not_found || *described.group_state == *DEAD {
-            // It may be of another kind, which has its own request (KIP-848, KIP-932).
+            // It may be of another kind, which has its own request (KIP-848, KIP-932, KIP-1071).
             if let Some(consumers) = self.describe_consumer_group(group, coordinator).await? {
                 return Ok(consumers);
+            }
+            if let Some(streams) = self.describe_streams_group(group, coordinator).await? {
+                return Ok(streams);
             }
             return self.describe_share_group(group, coordinator).await?.ok_or_else(missing);
         }
@@ -159,6 +167,7 @@ impl Client {
             epoch: None,
             coordinator,
             members: members.collect(),
+            processes: Vec::new(),
         })
     }
 
@@ -205,6 +214,7 @@ impl Client {
             epoch: Some(described.group_epoch),
             coordinator,
             members: members.collect(),
+            processes: Vec::new(),
         }))
     }
 

@@ -3,7 +3,7 @@
 use clap::Args;
 use serde::Serialize;
 use vltava_client::group::protocol::Partitions;
-use vltava_client::group::{GroupDescription, GroupMember};
+use vltava_client::group::{GroupDescription, GroupMember, StreamsProcess};
 
 use super::position::{Position, or_dash, positions};
 use crate::{ClientArgs, CommandError, output};
@@ -127,8 +127,31 @@ fn show(partitions: &Partitions) -> String {
     if shown.is_empty() { "-".to_owned() } else { shown.join(" ") }
 }
 
+/// Prints the tasks of a streams group, and nothing for another group.
+pub(super) fn print_processes(processes: &[StreamsProcess]) -> Result<(), CommandError> {
+    if processes.is_empty() {
+        return Ok(());
+    }
+    let row = |process: &StreamsProcess| {
+        vec![
+            process.process_id.clone(),
+            process.host.clone(),
+            process.threads.to_string(),
+            output::list(&process.active_tasks),
+            output::list(&process.standby_tasks),
+        ]
+    };
+    let header = ["PROCESS", "HOST", "THREADS", "ACTIVE TASKS", "STANDBY TASKS"];
+    output::table(&header, processes.iter().map(row).collect())
+}
+
 fn print(group: &GroupDescription, positions: &[Position]) -> Result<(), CommandError> {
     output::line(&title(group))?;
+    if group.state == "NotReady" {
+        // Kafka's protocol sends the reason only to the members.
+        output::line("topics are missing or incorrectly partitioned: see `vltava group explain`")?;
+    }
+    print_processes(&group.processes)?;
     if !group.members.is_empty() {
         let row = |member: &GroupMember| {
             vec![

@@ -13,6 +13,7 @@ use std::time::Duration;
 use clap::Args;
 use facts::{Facts, MemberLag};
 use vltava_client::ClientError;
+use vltava_client::group::StreamsProcess;
 use vltava_findings::group_report::{
     GroupReport, MemberReport, RebalanceReport, SharedReport, TopicReport,
 };
@@ -22,6 +23,7 @@ use vltava_findings::text::duration;
 use vltava_metadata::time;
 use vltava_protocol::ids::Timestamp;
 
+use super::describe::print_processes;
 use super::position::or_dash;
 use crate::admin::locate;
 use crate::{ClientArgs, CommandError, DEFAULT_BOOTSTRAP, output};
@@ -68,11 +70,12 @@ pub(super) async fn run(args: ExplainArgs) -> Result<(), CommandError> {
     if args.client.bootstrap != DEFAULT_BOOTSTRAP {
         commands.bootstrap.clone_from(&args.client.bootstrap);
     }
-    print(&report, &facts, findings.as_deref(), &commands)
+    print(&report, &group.processes, &facts, findings.as_deref(), &commands)
 }
 
 fn print(
     report: &GroupReport,
+    processes: &[StreamsProcess],
     facts: &Facts,
     findings: Option<&[ShownFinding]>,
     commands: &Commands,
@@ -93,6 +96,7 @@ fn print(
     for sentence in facts.sentences(report, commands) {
         output::line(&format!("- {sentence}"))?;
     }
+    print_processes(processes)?;
     if !facts.members.is_empty() {
         print_members(report, facts)?;
     }

@@ -88,6 +88,7 @@ impl Client {
             epoch: Some(described.group_epoch),
             coordinator,
             members: members.collect(),
+            processes: Vec::new(),
         }))
     }
 

@@ -3,16 +3,16 @@ import { api } from "../lib/api.js";
 import { charts } from "../lib/chart.js";
 import { findings, levelBadge } from "../lib/findings.js";
 import { count, duration, plural } from "../lib/format.js";
-import { badge, columns, facts, header, section, stats, tabs } from "../lib/layout.js";
+import { badge, columns, facts, header, notice, section, stats, tabs } from "../lib/layout.js";
 import { code, link } from "../lib/names.js";
 import { settings } from "../lib/settings.js";
 import { listQuery, table } from "../lib/table.js";
 import { deleteButton, resetButton } from "./groups/changes.js";
-import { membersTab, offsetsTab, rebalancesTab } from "./groups/members.js";
+import { membersTab, offsetsTab, processes, rebalancesTab } from "./groups/members.js";
 import { LAG_COLUMNS, gaps, isQueue, stateBadge } from "./groups/parts.js";
 import { deadLettersTab, queueTab } from "./groups/queue.js";
 
-const TYPES = { classic: "Classic", consumer: "Consumer", share: "Queue", pipeline: "Pipeline" };
+const TYPES = { classic: "Classic", consumer: "Consumer", share: "Queue", streams: "Streams", pipeline: "Pipeline" };
 /** A pipeline has no members, so the state of its group says nothing. */
 const state = (row) => (row.type === "pipeline" ? "–" : stateBadge(row.state));
 
@@ -98,8 +98,12 @@ async function overview(group, query) {
     [group.type === "classic" ? "Generation" : "Epoch", count(group.generation)],
     ["Coordinator", link("node", group.coordinator)],
   ]);
+  const { not_ready: reason, shutdown_by: stopper } = group.streams ?? {};
   return [
+    !!reason && notice("warning", `The group cannot assign tasks: ${reason}`),
+    !!stopper && notice("warning", "The member ", code(stopper), " has asked all instances to shut down."),
     figures,
+    group.processes_total > 0 && processes(group),
     await charts("group", group.name, query),
     columns(section({ title: "Topics", text }, topics), section("Details", details)),
   ];

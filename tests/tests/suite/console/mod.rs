@@ -10,6 +10,7 @@ mod groups;
 mod records;
 mod schemas;
 mod security;
+mod streams_groups;
 mod topics;
 
 use std::time::Duration;
@@ -41,6 +42,7 @@ pub(super) fn add(suite: &mut Suite) {
     records::add(suite, &console);
     schemas::add(suite, &console);
     security::add(suite, &console);
+    streams_groups::add(suite);
     topics::add(suite, &console);
 }
 

@@ -66,6 +66,14 @@ impl Facts {
     /// The facts as text, one per line.
     pub(super) fn sentences(&self, report: &GroupReport, commands: &Commands) -> Vec<String> {
         let mut sentences = Vec::new();
+        if let Some(streams) = report.streams.get() {
+            if let Some(reason) = &streams.not_ready {
+                sentences.push(format!("the streams group cannot assign tasks: {reason}"));
+            }
+            if let Some(member) = &streams.shutdown_by {
+                sentences.push(format!("member {member} has asked all instances to shut down"));
+            }
+        }
         let unknown = report.offsets.iter().filter(|offset| offset.lag_records.is_none()).count()
             + report.shared.iter().filter(|shared| shared.is_lag_unknown).count();
         let assignments = report.members.iter().flat_map(|member| &member.assignment);
@@ -117,8 +125,8 @@ impl Facts {
             sentences
                 .push(format!("partitions that are not assigned to any member: {}", self.unread));
         }
-        // Nothing waits for the rebalance of a share group.
-        if is_rebalancing(report) && report.protocol_type != SHARE {
+        // Nothing waits for the rebalance of a share group, or of a streams group without tasks.
+        if is_rebalancing(report) && report.protocol_type != SHARE && report.state != "NotReady" {
             let effect = if ["Assigning", "Reconciling"].contains(&report.state.as_str()) {
                 "partitions that do not move are read meanwhile"
             } else {
@@ -179,7 +187,9 @@ fn count(report: &GroupReport, is_it: impl Fn(&RebalanceReport) -> bool) -> usiz
 
 #[cfg(test)]
 mod tests {
-    use vltava_findings::group_report::{MemberReport, OffsetReport, TopicReport};
+    use vltava_findings::group_report::{MemberReport, OffsetReport, StreamsReport, TopicReport};
+    use vltava_protocol::format::Since;
+    use vltava_protocol::version::ClusterVersion;
 
     use super::*;
 
@@ -297,5 +307,26 @@ mod tests {
         let commands = Commands { bootstrap: "kafka:9093".to_owned(), admin: String::new() };
         let text: String = why_waiting(&shared, &commands).collect();
         assert!(text.ends_with("--offset 7 --max 1 --bootstrap kafka:9093 jobs"), "{text}");
+    }
+
+    #[test]
+    fn streams_group_without_tasks_has_its_status_instead_of_a_rebalance() {
+        let streams = StreamsReport {
+            not_ready: Some("Source topics t are missing.".to_owned()),
+            shutdown_by: Some("a".to_owned()),
+            processes: Vec::new(),
+        };
+        let report = GroupReport {
+            state: "NotReady".to_owned(),
+            rebalancing_ms: Some(1),
+            streams: Since::new(ClusterVersion::V6, streams),
+            ..GroupReport::default()
+        };
+        let expected = [
+            "the streams group cannot assign tasks: Source topics t are missing.",
+            "member a has asked all instances to shut down",
+            "the group has not committed any offsets yet",
+        ];
+        assert_eq!(Facts::of(&report, true).sentences(&report, &Commands::default()), expected);
     }
 }

@@ -8,7 +8,7 @@ use axum::extract::{Path, Query};
 use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 use vltava_findings::group_report::{
-    GroupReport, MemberReport, RebalanceReport, SetAsideReport, SharedReport,
+    GroupReport, MemberReport, RebalanceReport, SetAsideReport, SharedReport, StreamsReport,
 };
 use vltava_findings::overview::ShownFinding;
 use vltava_findings::rules::About;
@@ -62,6 +62,9 @@ struct GroupPage<'a> {
     /// At most [`ROWS_MAX`], by name.
     topics: Vec<TopicRow<'a>>,
     topics_total: usize,
+    /// It has at most [`ROWS_MAX`] processes.
+    streams: Option<&'a StreamsReport>,
+    processes_total: usize,
     rebalances: &'a [RebalanceReport],
     findings: Vec<&'a ShownFinding>,
     /// Whether the user may reset and redrive it, given the right to read its topics.
@@ -144,6 +147,10 @@ pub(super) async fn group(
     if !is_long {
         report.shared.iter_mut().for_each(|partition| partition.newest_set_aside.clear());
     }
+    let processes_total = report.streams.get().map_or(0, |streams| streams.processes.len());
+    if let Some(streams) = report.streams.get_mut() {
+        streams.processes.truncate(ROWS_MAX);
+    }
     let offsets = offsets(&report);
     let (mut lag, mut topics) = (Lag::default(), BTreeMap::<&str, Lag>::new());
     let lags = offsets.iter().map(|it| (it.topic, it.lag_records, it.lag_ms));
@@ -173,6 +180,8 @@ pub(super) async fn group(
             .take(ROWS_MAX)
             .map(|(topic, lag)| TopicRow { topic, lag })
             .collect(),
+        streams: report.streams.get(),
+        processes_total,
         rebalances: &report.rebalances,
         findings: cluster.about(&About::Group(name.clone())),
         may_reset: cx.may_change(Operation::Read, Resource::Group(&name)),

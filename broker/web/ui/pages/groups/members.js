@@ -1,13 +1,14 @@
 // The members of a group, their offsets, and their rebalances.
 import { h } from "../../lib/dom.js";
 import { ago, capital, count, duration, when } from "../../lib/format.js";
-import { badge, soft } from "../../lib/layout.js";
+import { badge, section, soft } from "../../lib/layout.js";
 import { code, link } from "../../lib/names.js";
 import { table } from "../../lib/table.js";
 import { LAG_COLUMNS, PARTITION_COLUMNS, isQueue, partitionKey } from "./parts.js";
 
 const TOPICS_SHOWN = 3;
 const PARTITIONS_SHOWN = 8;
+const TASKS_SHOWN = 32;
 
 /** Kafka writes a slash before an address. */
 const host = (text) => text.replace(/^\//, "");
@@ -49,6 +50,24 @@ export const membersTab = (group) =>
     ],
     empty: { title: "No members", text: "The offsets are kept. A consumer that joins the group continues from them." },
   });
+
+const tasks = (all) => [
+  all.slice(0, TASKS_SHOWN).join(", ") || soft("None"),
+  all.length > TASKS_SHOWN && soft(` +${count(all.length - TASKS_SHOWN)}`),
+];
+
+/** The instances of a Kafka Streams application, with the tasks of their threads. */
+export function processes({ streams: { processes: rows }, processes_total: total }) {
+  const text = total > rows.length && `The first ${count(rows.length)} of ${count(total)}.`;
+  const columns = [
+    { key: "process_id", label: "Process", cell: (row) => code(row.process_id) },
+    { key: "client_host", label: "Host", wide: true, cell: (row) => host(row.client_host) },
+    { key: "threads", label: "Threads", numeric: true, wide: true },
+    { key: "active_tasks", label: "Active tasks", sort: false, wrap: true, cell: (row) => tasks(row.active_tasks) },
+    { key: "standby_tasks", label: "Standby tasks", sort: false, wrap: true, cell: (row) => tasks(row.standby_tasks) },
+  ];
+  return section({ title: "Processes", text }, table({ id: "processes", rows, columns }));
+}
 
 const owner = (row) => (row.client_id == null ? soft("–") : code(row.client_id));
 const ifCommitted = (cell) => (row) => (row.offset == null ? soft("–") : cell(row));

@@ -8,8 +8,9 @@ export const isQueue = (group) => group.type === "share";
 /** `Preparing rebalance` from Kafka's `PreparingRebalance`. */
 export const spaced = (state) => state.replace(/(?<=.)[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`);
 
-export const stateBadge = (state) =>
-  badge(spaced(state), state === "Stable" ? "ok" : state === "Empty" ? undefined : "info");
+const TONES = { Stable: "ok", NotReady: "warning" };
+
+export const stateBadge = (state) => badge(spaced(state), state === "Empty" ? undefined : (TONES[state] ?? "info"));
 
 /** Without partitions there is no lag, which differs from an unknown one. */
 const lag = (key, format) => (row) => (row.partitions === 0 ? "–" : format(row[key]));
