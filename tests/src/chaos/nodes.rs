@@ -12,7 +12,7 @@ use super::site::{LOGIN_LIFETIME, PARTITIONS, Site};
 use super::{operator, watchdog};
 use crate::harness::{
     Broker, BrokerOptions, Cluster, Failed, PeerProxy, RawClient, Release, Tested, http, paths,
-    requests,
+    requests, streams_group,
 };
 
 /// Long enough for the watchdog to ask `vltava doctor`, and for its answer.
@@ -381,6 +381,9 @@ fn options(site: &Site, options: BrokerOptions, node: usize) -> BrokerOptions {
     if site.has_postgres {
         options = options.argument("--postgres").argument(&addresses.postgres);
         options = options.set("postgres.ssl.enable", "false");
+    }
+    if site.has_streams_groups() {
+        options = streams_group::configure(options);
     }
     if node.is_multiple_of(2) {
         options = options.set("memory.bytes", &SMALL_MEMORY_BYTES.to_string());

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicU32, Ordering};
 use std::time::Duration;
 
-use kafka_protocol::messages::DescribeConfigsRequest;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::{DescribeConfigsRequest, FindCoordinatorRequest};
 use parking_lot::Mutex;
 use rdkafka::ClientConfig;
 use tempfile::TempDir;
@@ -119,6 +119,11 @@ impl Site {
                 .transpose()?,
             topics: Mutex::default(),
         })
+    }
+
+    /// Streams groups came with the same release as the PostgreSQL port.
+    pub(super) fn has_streams_groups(&self) -> bool {
+        self.has_postgres
     }
 
     pub(super) fn is_tiered(&self) -> bool {
@@ -286,5 +291,15 @@ impl User {
         client.stream().set_read_timeout(Some(timeout))?;
         client.log_in(&self.name, PASSWORD)?;
         Ok(client)
+    }
+
+    /// Like [`Self::connect`], to the coordinator of the group with the user's name.
+    pub(super) fn connect_to_coordinator(&self, timeout: Duration) -> Tested<RawClient> {
+        let request = FindCoordinatorRequest::default().with_key(self.name.clone().into());
+        let found = self.connect(&self.bootstrap, timeout)?.call(3, &request)?;
+        if found.error_code != 0 {
+            return Err(format!("error {}", found.error_code).into());
+        }
+        self.connect(&format!("{}:{}", &*found.host, found.port), timeout)
     }
 }

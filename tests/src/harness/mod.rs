@@ -24,6 +24,7 @@ mod release;
 mod runner;
 mod scheduler;
 pub mod sql;
+pub mod streams_group;
 mod suite;
 pub mod timeline;
 pub mod toolchain;

@@ -14,6 +14,7 @@ mod schemas;
 mod sender;
 mod share;
 mod sql;
+mod streams;
 mod tables;
 mod throttled;
 mod transactional;
@@ -96,6 +97,7 @@ const KINDS: &[Kind] = &[
     Kind::new(&["transactional"], transactional::start),
     Kind::new(&["classic"], groups::start_classic),
     Kind::new(&["consumer"], groups::start_consumer),
+    Kind::new(&[streams::NAME], streams::start),
     Kind::new(&["share"], share::start_unordered),
     Kind::new(&["ordered"], share::start_ordered),
     Kind::new(&["compacted"], compacted::start),
@@ -138,6 +140,7 @@ impl Workloads {
             .iter()
             .filter(|kind| site.has_rust_pipelines || kind.prefixes != pipeline::PREFIXES)
             .filter(|kind| site.has_postgres || kind.name != lookups::NAME)
+            .filter(|kind| site.has_streams_groups() || kind.name != streams::NAME)
             .filter(|kind| site.is_tiered() || kind.name != trimmed::NAME)
             .filter(|kind| selects(kind.name));
         if kinds.clone().next().is_none() {

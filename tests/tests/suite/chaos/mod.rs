@@ -36,8 +36,9 @@ fn tiered_topics_survive_an_outage_and_a_restore_on_fewer_nodes() -> Tested {
     let steps =
         vec![Step::StoreOutage { fault: None }, Step::Restore { nodes: 2, choice: 0, fault: None }];
     // These workloads need the least time to continue in all partitions.
-    let selects =
-        |name: &str| ["transactional", "sql", "called", "audited", "trimmed"].contains(&name);
+    let selects = |name: &str| {
+        ["transactional", "sql", "called", "audited", "trimmed", "streams"].contains(&name)
+    };
     let schedule = Schedule { seed: 0, layout: Layout::Fixed(3), steps, is_tiered: true };
     chaos::run(binaries, &schedule, &selects)
 }

@@ -103,6 +103,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(upgrade::upgrade_with_interrupted_finalizing_is_reported);
     suite.add(upgrade::replaced_statement_keeps_the_stores_of_its_dialect);
     suite.add(upgrade::join_continues_and_is_reported_in_a_mixed_cluster).takes(20, 60);
+    suite.add(upgrade::streams_group_is_served_only_after_finalizing);
     suite.add(upgrade::upgrade_decides_who_may_found_and_join);
     suite.add(upgrade::upgrade_is_finalized_by_kafka_features).needs(&[Need::JAVA]);
     add_under_load(suite);

@@ -12,12 +12,15 @@ use kafka_protocol::messages::UpdateFeaturesRequest;
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
 use serde_json::{Value, json};
 use vltava_metadata::ClusterVersion;
+use vltava_protocol::ErrorCode;
 use vltava_tests::harness::broker::stable_port;
 use vltava_tests::harness::cluster::LoadedCluster;
 use vltava_tests::harness::sql::Sql;
+use vltava_tests::harness::streams_group::{self, StreamsMember};
 use vltava_tests::harness::tools::Tools;
 use vltava_tests::harness::{
-    Broker, BrokerOptions, Cluster, Failed, RawClient, Release, Suite, Tested, eventually, process,
+    Broker, BrokerOptions, Cluster, Failed, RawClient, Release, Suite, Tested, eventually, members,
+    process, requests, until,
 };
 
 use super::{NODES, TIMEOUT};
@@ -159,6 +162,52 @@ pub(super) fn upgrade_of_one_node_waits_for_the_operator() -> Tested {
     })?;
     std::fs::remove_file(&file)?;
     Release::Next.check_refuses(&mut broker, "before Vltava 1.0")
+}
+
+/// Release 1.0 cannot load the records of a streams group, so none is written while a rollback is possible.
+pub(super) fn streams_group_is_served_only_after_finalizing() -> Tested {
+    let mut broker =
+        Broker::start(Release::First.options(BrokerOptions::new(BINARY).stable_port()?))?;
+    let bootstrap = broker.bootstrap().to_owned();
+    expect(&bootstrap, "topic create app --partitions 1", "")?;
+    let heartbeat = |member: &mut StreamsMember| {
+        until("the coordinator has loaded", || {
+            let Ok(mut client) = requests::coordinator(&bootstrap, "app") else { return Ok(None) };
+            let code = member.heartbeat(&mut client)?;
+            Ok((!code.is_retriable()).then_some(code))
+        })
+    };
+    let alter = "config alter group app --set streams.initial.rebalance.delay.ms=0";
+
+    Release::Current.restart(&mut broker)?;
+    assert_eq!(heartbeat(&mut StreamsMember::new("app", 1, 1))?, ErrorCode::UnsupportedVersion);
+    eventually("the log has the remedy", || {
+        let log = broker.stderr()?.to_lowercase();
+        Ok(log.lines().any(|it| it.contains("streams") && it.contains("vltava cluster finalize")))
+    })?;
+    expect_failure(&bootstrap, alter, "version 6")?;
+
+    Release::First.restart(&mut broker)?;
+    assert_eq!(members::committed_offset(&bootstrap, "app", "app")?, -1, "the coordinator loads");
+    let topics = run(&bootstrap, "topic list")?.stdout;
+    assert!(topics.contains("app") && !topics.contains("app-"), "{topics}");
+
+    Release::Current.restart(&mut broker)?;
+    expect(&bootstrap, "cluster finalize", "from 5 to 6")?;
+    assert_eq!(members::committed_offset(&bootstrap, "app", "app")?, -1, "the coordinator loads");
+    let group = streams_group::describe(&bootstrap, "app")?;
+    assert_eq!(group.error_code, ErrorCode::GroupIdNotFound.code(), "{group:?}");
+    expect(&bootstrap, alter, "")?;
+    let (mut member, all) = (StreamsMember::new("app", 2, 1), streams_group::tasks("app", 1));
+    eventually("the member has all tasks", || {
+        assert_eq!(heartbeat(&mut member)?, ErrorCode::None);
+        Ok(member.assigned.active == all)
+    })?;
+    let epoch = member.epoch;
+    broker.restart()?;
+    assert_eq!(heartbeat(&mut member)?, ErrorCode::None);
+    assert_eq!((member.epoch, member.assigned.active), (epoch, all));
+    Ok(())
 }
 
 /// The node has stored the version, and has crashed before the cluster got it.
@@ -337,6 +386,9 @@ pub(super) fn upgrade_is_finalized_by_kafka_features() -> Tested {
         let output = tools.run(&format!("features {command}"))?;
         assert_eq!(output.code == 0, is_success, "{command}: {output:#?}");
         let described = tools.run("features describe")?.out;
+        let streams = described.lines().find(|line| line.contains("streams.version"));
+        let is_enabled = streams.is_some_and(|line| line.contains("FinalizedVersionLevel: 1"));
+        assert_eq!(is_enabled, level == 6, "after {command}: {described}");
         let described = described.split_whitespace().collect::<Vec<_>>().join(" ");
         let expected = format!(
             "vltava.version SupportedMinVersion: 5 SupportedMaxVersion: 6 FinalizedVersionLevel: {level}"

@@ -100,10 +100,13 @@ fn add_programs(suite: &mut Suite, broker: &Shared<Broker>) {
         .add_with(broker, tools::kafka_tools_manage_users_and_acls)
         .needs(&[Need::Maven("java")])
         .takes(25, 90);
-    suite
-        .add_with(broker, programs::kafka_streams_needs_its_permissions)
-        .needs(&[Need::Maven("java")])
-        .takes(25, 90);
+    for protocol in ["classic", "streams"] {
+        let test = programs::kafka_streams_needs_its_permissions;
+        suite
+            .add_case_with(broker, test, protocol, move |test, broker| test(broker, protocol))
+            .needs(&[Need::Maven("java")])
+            .takes(25, 90);
+    }
     suite
         .add_with(broker, programs::kafka_connect_needs_its_permissions)
         .needs(&[Need::Maven("connect")])

@@ -77,7 +77,7 @@ fn needs_exactly(
 }
 
 /// The docs of Kafka Streams ask for all rights to topics and groups that begin with the application's id.
-pub(crate) fn kafka_streams_needs_its_permissions(broker: &Broker) -> Tested {
+pub(crate) fn kafka_streams_needs_its_permissions(broker: &Broker, protocol: &str) -> Tested {
     let java = toolchain::java()?;
     let mut client = RawClient::connect(broker.bootstrap())?;
     let input = requests::create_topic(&mut client, "words", 1, &[])?;
@@ -88,8 +88,14 @@ pub(crate) fn kafka_streams_needs_its_permissions(broker: &Broker) -> Tested {
         0
     );
     let to_topic = |topic: &str| format!("Not authorized to access topics: [{topic}]");
+    // The heartbeat of a streams group may be rejected first, and its exception names no topic.
+    let to_input = if protocol == "streams" {
+        "TopicAuthorizationException".to_owned()
+    } else {
+        to_topic(&input)
+    };
     let rights = [
-        (format!("read --topic {input}"), to_topic(&input)),
+        (format!("read --topic {input}"), to_input),
         (format!("write --topic {output}"), to_topic(&output)),
         (format!("all --topic {application}*"), "TopicAuthorizationException".to_owned()),
         (
@@ -99,7 +105,9 @@ pub(crate) fn kafka_streams_needs_its_permissions(broker: &Broker) -> Tested {
     ];
     let program = |settings: &str| {
         let mut command = java.command("WordCount");
-        command.args([settings, broker.listener("SASL_SSL")?, &application, &input, &output]);
+        // In the same group, it would wait for the session of the instance that was killed before.
+        let id = requests::unique(&application);
+        command.args([settings, broker.listener("SASL_SSL")?, &id, &input, &output, protocol]);
         Ok(command)
     };
     let has_worked = || {

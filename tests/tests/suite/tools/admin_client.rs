@@ -1,7 +1,8 @@
 //! The Java admin client, method by method: the responses must be the same as those of Apache Kafka 4.4.0.
 //!
 //! `AdminTranscript` prints every response. `tests/clients/java/admin.transcript` is its output for Apache
-//! Kafka. To record it again with a newly started Kafka, run:
+//! Kafka, and `streams.transcript` is that of `StreamsTranscript`. To record them again with a newly started
+//! Kafka, run:
 //!
 //! ```text
 //! VLTAVA_TEST_BOOTSTRAP=host:port VLTAVA_TEST_RECORD=1 cargo test --workspace --test system admin_client
@@ -12,6 +13,7 @@
 #![allow(clippy::disallowed_methods, reason = "the transcript is a file of the source tree")]
 
 use std::collections::BTreeMap;
+use std::process::Command;
 use std::time::Duration;
 
 use vltava_tests::harness::{
@@ -82,12 +84,24 @@ struct Section<'a> {
     lines: Vec<&'a str>,
 }
 
-/// Compares or records the transcript.
 pub(crate) fn admin_client_matches_the_transcript(broker: &Broker) -> Tested {
     let java = toolchain::java()?;
     let mut command = java.command("AdminTranscript");
-    let output = process::succeed(command.arg(broker.bootstrap()), b"", DEADLINE)?;
-    let recorded = paths::tests_crate().join("clients/java/admin.transcript");
+    check(broker, command.arg(broker.bootstrap()), "admin.transcript")
+}
+
+/// Kafka Streams migrates to the classic protocol and back, serves interactive queries from active and
+/// standby tasks, and restarts a static member. The admin client and `kafka-streams-groups` manage its group.
+pub(crate) fn streams_group_matches_the_transcript(broker: &Broker) -> Tested {
+    let state = paths::fresh("streams")?;
+    let mut command = toolchain::java()?.command("StreamsTranscript");
+    check(broker, command.arg(broker.bootstrap()).arg(state.path()), "streams.transcript")
+}
+
+/// Compares or records a transcript.
+fn check(broker: &Broker, program: &mut Command, file: &str) -> Tested {
+    let output = process::succeed(program, b"", DEADLINE)?;
+    let recorded = paths::tests_crate().join("clients/java").join(file);
     if std::env::var_os(RECORD).is_some() {
         std::fs::write(recorded, output.stdout)?;
         return Ok(());

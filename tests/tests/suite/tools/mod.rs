@@ -14,6 +14,11 @@ use crate::suite::BINARY;
 pub(super) fn add(suite: &mut Suite) {
     let broker = Shared::new(3, || Broker::start(BrokerOptions::new(BINARY)));
     add_tool_test(suite, &broker, admin_client::admin_client_matches_the_transcript);
+    suite
+        .add_with(&broker, admin_client::streams_group_matches_the_transcript)
+        .needs(&[Need::JAVA])
+        .portable()
+        .takes(25, 50);
     add_tool_test(suite, &broker, groups::kafka_consumer_groups_manages_an_empty_group);
     add_tool_test(suite, &broker, groups::kafka_consumer_groups_describes_a_live_group);
     add_tool_test(suite, &broker, flow::console_consumer_reads_what_console_producer_writes);

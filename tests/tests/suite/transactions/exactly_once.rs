@@ -23,6 +23,7 @@ use rdkafka::{Offset, TopicPartitionList};
 use tempfile::TempDir;
 use vltava_tests::harness::{
     self, BrokerOptions, Cluster, Failed, Need, RawClient, Tested, Volume, paths, requests,
+    streams_group,
 };
 
 use super::NODES;
@@ -177,7 +178,8 @@ impl Power {
 impl Scenario {
     fn start_cluster(&self) -> Tested<(Cluster, Option<Power>)> {
         if self.faults == Faults::Kills {
-            let often = |options: BrokerOptions, _| options.set("log.cleaner.backoff.ms", "200");
+            let often =
+                |options, _| streams_group::configure(options).set("log.cleaner.backoff.ms", "200");
             return Ok((Cluster::start_with(BINARY, NODES, often)?, None));
         }
         let image = paths::fresh("power")?;

@@ -13,7 +13,8 @@ use kafka_protocol::messages::DeleteTopicsRequest;
 use rdkafka::config::ClientConfig;
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
 use vltava_tests::harness::{
-    BrokerOptions, Cluster, Need, RawClient, Suite, Tested, eventually, paths, requests, toolchain,
+    BrokerOptions, Cluster, Need, RawClient, Suite, Tested, eventually, paths, requests, rounds,
+    toolchain,
 };
 
 use crate::suite::BINARY;
@@ -31,10 +32,13 @@ pub(super) fn add(suite: &mut Suite) {
             .needs(scenario.needs)
             .takes(40, if is_jvm { 90 } else { 25 });
     }
-    suite
-        .add(streams_smoke::kafka_streams_passes_its_own_smoke_test)
-        .needs(&[Need::Maven("streams-smoke")])
-        .takes(70, 100);
+    for protocol in std::iter::once("streams").chain(runs_both_protocols().then_some("classic")) {
+        let test = streams_smoke::kafka_streams_passes_its_own_smoke_test;
+        suite
+            .add_case(test, protocol, move |test| test(protocol))
+            .needs(&[Need::Maven("streams-smoke")])
+            .takes(70, 100);
+    }
     suite.add(hanging_transaction_is_aborted).takes(5, 30);
 }
 
@@ -53,7 +57,19 @@ fn scenarios() -> Vec<(&'static str, Scenario)> {
         faults: Faults::Kills,
         leaves: |_| Ok(()),
     };
-    vec![
+    let counter = Scenario {
+        program: || streams_counter("classic"),
+        needs: &[Need::JAVA],
+        group: Some("counter"),
+        // How often the record's key has occurred.
+        result: |number| {
+            let (key, before) = exactly_once::key_of(number);
+            format!("{key}={}", before + 1)
+        },
+        leaves: a_short_changelog,
+        ..copier
+    };
+    let mut scenarios = vec![
         ("librdkafka", copier),
         (
             "librdkafka_through_power_cuts",
@@ -66,21 +82,7 @@ fn scenarios() -> Vec<(&'static str, Scenario)> {
             Scenario { program: || go("confluent"), needs: &[Need::Go], ..copier },
         ),
         ("confluent_kafka_python", Scenario { program: python, needs: &[Need::Python], ..copier }),
-        (
-            "kafka_streams",
-            Scenario {
-                program: || java("java", "StreamsCounter"),
-                needs: &[Need::JAVA],
-                group: Some("counter"),
-                // How often the record's key has occurred.
-                result: |number| {
-                    let (key, before) = exactly_once::key_of(number);
-                    format!("{key}={}", before + 1)
-                },
-                leaves: a_short_changelog,
-                ..copier
-            },
-        ),
+        ("kafka_streams", counter),
         (
             "kafka_connect",
             Scenario {
@@ -102,7 +104,24 @@ fn scenarios() -> Vec<(&'static str, Scenario)> {
                 ..copier
             },
         ),
-    ]
+    ];
+    if runs_both_protocols() {
+        let scenario = Scenario { program: || streams_counter("streams"), ..counter };
+        scenarios.push(("kafka_streams_in_a_streams_group", scenario));
+    }
+    scenarios
+}
+
+/// The two tests of Kafka Streams take a minute each, so by default each has one of the group protocols.
+/// `VLTAVA_TEST_SCALE` adds the other.
+fn runs_both_protocols() -> bool {
+    rounds(1) > 1
+}
+
+fn streams_counter(protocol: &str) -> Tested<Command> {
+    let mut command = java("java", "StreamsCounter")?;
+    command.env("GROUP_PROTOCOL", protocol);
+    Ok(command)
 }
 
 /// Each instance has restored its state from this topic, which had a record for each result.

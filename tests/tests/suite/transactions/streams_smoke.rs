@@ -12,7 +12,7 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use vltava_tests::harness::toolchain::Java;
 use vltava_tests::harness::{
-    self, Cluster, Failed, RawClient, Tested, paths, process, requests, toolchain,
+    self, Cluster, Failed, RawClient, Tested, paths, process, requests, streams_group, toolchain,
 };
 
 use super::NODES;
@@ -23,7 +23,6 @@ const TOPICS: &str = "data fk echo max min min-raw min-suppressed dif sum sws-ra
                       cnt avg tagg";
 const SETTINGS: &str = "processing.guarantee=exactly_once_v2
 replication.factor=3
-consumer.session.timeout.ms=6000
 ";
 /// As many as `SmokeDriver` writes.
 const RECORDS: usize = 2_000;
@@ -34,12 +33,18 @@ const PROCESSORS: usize = 2;
 const DRIVER_DEADLINE: Duration = Duration::from_mins(8);
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
-pub(crate) fn kafka_streams_passes_its_own_smoke_test() -> Tested {
+pub(crate) fn kafka_streams_passes_its_own_smoke_test(protocol: &str) -> Tested {
     let java = &toolchain::maven("streams-smoke")?;
-    let mut cluster = Cluster::start(BINARY, NODES)?;
+    let mut cluster =
+        Cluster::start_with(BINARY, NODES, |options, _| streams_group::configure(options))?;
     create_topics(&cluster)?;
     let scratch = paths::fresh("smoke")?;
-    let settings = format!("bootstrap.servers={}\n{SETTINGS}", cluster.bootstrap());
+    let bootstrap = cluster.bootstrap();
+    let mut settings =
+        format!("bootstrap.servers={bootstrap}\ngroup.protocol={protocol}\n{SETTINGS}");
+    if protocol == "classic" {
+        settings.push_str("consumer.session.timeout.ms=6000\n");
+    }
     #[allow(clippy::disallowed_methods, reason = "another program reads it")]
     std::fs::write(scratch.path().join("settings"), settings)?;
     let start = || Processor::start(java, scratch.path());
@@ -60,6 +65,12 @@ pub(crate) fn kafka_streams_passes_its_own_smoke_test() -> Tested {
     for line in [&echoed, "ALL-RECORDS-DELIVERED", "SUCCESS"] {
         let is_printed = verdict.lines().any(|result| result == line);
         assert!(is_printed, "no {line}:\n{verdict}\n{}\n{}", output.stderr, cluster.stderr_tails());
+    }
+    if protocol == "streams" {
+        cluster.await_that(|_| {
+            let members = streams_group::describe(&bootstrap, "SmokeTest")?.members;
+            Ok(members.iter().any(|it| !it.assignment.standby_tasks.is_empty()).then_some(()))
+        })?;
     }
     processors.iter_mut().try_for_each(Processor::check)
 }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use kafka_protocol::messages::FindCoordinatorRequest;
 use kafka_protocol::messages::share_fetch_response::PartitionData;
 use parking_lot::Mutex;
 use vltava_kit::share::{self, ACCEPT, Consumer, RELEASE};
@@ -97,7 +96,10 @@ impl Member {
     fn heartbeat(&mut self) -> Tested<RawClient> {
         // A response with an assignment may have been lost. The subscription requests it again (KIP-848).
         let has_failed = self.coordinator.is_none();
-        let mut client = self.coordinator.take().map_or_else(|| self.find_coordinator(), Ok)?;
+        let mut client = self
+            .coordinator
+            .take()
+            .map_or_else(|| self.user.connect_to_coordinator(TIMEOUT), Ok)?;
         succeeded(self.membership.heartbeat(&mut client, has_failed)?)?;
         let metadata = client.call(12, &requests::metadata_request(&[&self.user.name]))?;
         let topic = metadata.topics.first().ok_or("no topic in the metadata")?;
@@ -115,15 +117,6 @@ impl Member {
             }
         }
         Ok(client)
-    }
-
-    fn find_coordinator(&self) -> Tested<RawClient> {
-        let request = FindCoordinatorRequest::default().with_key(self.user.name.clone().into());
-        let found = self.user.connect(&self.user.bootstrap, TIMEOUT)?.call(3, &request)?;
-        if found.error_code != 0 {
-            return Err(format!("error {}", found.error_code).into());
-        }
-        self.user.connect(&format!("{}:{}", &*found.host, found.port), TIMEOUT)
     }
 
     /// Fetches from one node, and acknowledges what it gets. Returns whether it got records.

@@ -9,7 +9,7 @@ import org.apache.kafka.streams.kstream.Materialized;
 
 /**
  * Kafka Streams with exactly_once_v2: counts the records of each key, and writes KEY=COUNT for each of them.
- * Arguments: BOOTSTRAP SOURCE TARGET INSTANCE.
+ * Arguments: BOOTSTRAP SOURCE TARGET INSTANCE. The environment variable GROUP_PROTOCOL is classic or streams.
  */
 public final class StreamsCounter {
     public static void main(String[] arguments) throws Exception {
@@ -24,10 +24,13 @@ public final class StreamsCounter {
             "statestore.cache.max.bytes", 0,
             "state.dir", state.toString(),
             "replication.factor", 3,
-            "consumer.session.timeout.ms", 6_000,
+            "group.protocol", System.getenv("GROUP_PROTOCOL"),
             "consumer.auto.offset.reset", "earliest",
             "default.key.serde", Serdes.StringSerde.class,
             "default.value.serde", Serdes.StringSerde.class));
+        if (settings.get("group.protocol").equals("classic")) {
+            settings.put("consumer.session.timeout.ms", 6_000);
+        }
         settings.put("producer.transaction.timeout.ms", 10_000);
         // The changelog is compacted while the program runs.
         settings.put("topic.internal.segment.bytes", 20_000);

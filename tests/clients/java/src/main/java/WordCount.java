@@ -7,7 +7,7 @@ import org.apache.kafka.streams.KafkaStreams;
 import org.apache.kafka.streams.StreamsBuilder;
 import org.apache.kafka.streams.errors.StreamsUncaughtExceptionHandler.StreamThreadExceptionResponse;
 
-/** Counts equal values with Kafka Streams until it is killed or fails: SETTINGS BOOTSTRAP APPLICATION INPUT OUTPUT. */
+/** Counts equal values with Kafka Streams until it is killed or fails: SETTINGS BOOTSTRAP APPLICATION INPUT OUTPUT PROTOCOL. */
 public final class WordCount {
     public static void main(String[] arguments) throws Exception {
         Properties settings = new Properties();
@@ -16,6 +16,7 @@ public final class WordCount {
         }
         settings.put("bootstrap.servers", arguments[1]);
         settings.put("application.id", arguments[2]);
+        settings.put("group.protocol", arguments[5]);
         settings.put("state.dir", Files.createTempDirectory("word-count").toString());
         settings.put("commit.interval.ms", 100);
         settings.put("default.key.serde", Serdes.StringSerde.class);
