@@ -37,8 +37,7 @@ The APIs of delegation tokens only [return an error](../develop/clients.md#not-s
 ## Not served
 
 Many of these are used only between Kafka's own brokers and controllers. The others belong to
-[features that are missing](../../README.md#what-works-and-what-is-missing). Streams
-groups are [not supported](../develop/clients.md#not-supported), and neither is Kerberos.
+[features that are not supported](compatibility.md#not-supported).
 
 {missing}"
     );
