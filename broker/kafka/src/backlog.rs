@@ -22,10 +22,11 @@ const MEMORY_DIVISOR: usize = 16;
 /// they would delay the user's producers.
 const SHORTAGE_DIVISOR: usize = 4;
 /// The APIs that keep a member in its group. Commits use the same connection, ahead of the heartbeats.
-const EXEMPT_APIS: [ApiKey; 4] = [
+const EXEMPT_APIS: [ApiKey; 5] = [
     ApiKey::Heartbeat,
     ApiKey::ConsumerGroupHeartbeat,
     ApiKey::ShareGroupHeartbeat,
+    ApiKey::StreamsGroupHeartbeat,
     ApiKey::OffsetCommit,
 ];
 /// The maximum size of an exempt request.

@@ -63,6 +63,9 @@ const RESPONSE_DIVISOR: usize = 32;
 pub(crate) const ENTRY_BYTES: usize = 256;
 /// A request with at most this many topics and partitions is not counted.
 const UNCOUNTED_ENTRIES: usize = 16;
+/// The bytes of [`Shared::topic_creations`]. One user can create several hundred topics at a time.
+const TOPIC_CREATIONS: PoolLimits =
+    PoolLimits { total: 20 << 20, per_user: 4 << 20, reserve: 4 << 20 };
 
 /// State that all connections of a node share, in addition to the node itself.
 #[derive(Debug)]
@@ -79,6 +82,8 @@ pub struct Shared {
     pub password_checks: Pool,
     /// Held while a client's regular expression is compiled or matched.
     pub patterns: Pool,
+    /// The memory of the internal topics of streams groups, while they are created in the background.
+    pub topic_creations: Pool,
     pub sessions: Sessions,
     pub backlogs: Backlogs,
     /// The limit for one request of a user with limits.
@@ -131,6 +136,7 @@ impl Shared {
             long_requests: Pool::with_limits(PoolLimits { total, per_user, reserve: 1 }),
             password_checks: Pool::new(cores.div_ceil(2)),
             patterns: Pool::new(cores.div_ceil(2)),
+            topic_creations: Pool::with_limits(TOPIC_CREATIONS),
             sessions: Sessions::default(),
             backlogs: Backlogs::default(),
             user_request: unless_set("socket.request.max.bytes", REQUEST_DIVISOR),

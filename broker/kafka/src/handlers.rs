@@ -89,6 +89,8 @@ pub mod share_acknowledge;
 pub mod share_fetch;
 pub mod share_group_describe;
 pub mod share_group_heartbeat;
+pub mod streams_group_describe;
+pub mod streams_group_heartbeat;
 pub mod sync_group;
 mod telemetry;
 mod transactions;
@@ -198,6 +200,8 @@ pub static HANDLERS: &[Handler] = &[
     exclusive!(list_groups),
     exclusive!(consumer_group_heartbeat).up_to(LIST_BYTES_MAX),
     exclusive!(consumer_group_describe).up_to(NAMES_BYTES_MAX),
+    exclusive!(streams_group_heartbeat).up_to(LIST_BYTES_MAX),
+    exclusive!(streams_group_describe).up_to(NAMES_BYTES_MAX),
     exclusive!(share_group_heartbeat).up_to(NAMES_BYTES_MAX),
     exclusive!(share_group_describe).up_to(NAMES_BYTES_MAX),
     exclusive!(share_fetch).up_to(LIST_BYTES_MAX).watching_client(),

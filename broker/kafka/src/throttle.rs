@@ -192,7 +192,8 @@ mod tests {
                 let api = HANDLERS.iter().find(|it| it.api.key == ApiKey::$api).unwrap().api;
                 for version in api.min..=api.max.min(<$response>::VERSIONS.max) {
                     let encode = |ms| {
-                        let response = <$response>::default().with_throttle_time_ms(ms);
+                        let mut response = <$response>::default();
+                        response.throttle_time_ms = ms;
                         encode_response(7, api.key, version, &response).unwrap()
                     };
                     for frame in [encode(0), encode(0).answering(7)] {
@@ -267,6 +268,8 @@ mod tests {
             ShareFetch: m::ShareFetchResponse,
             ShareGroupDescribe: m::ShareGroupDescribeResponse,
             ShareGroupHeartbeat: m::ShareGroupHeartbeatResponse,
+            StreamsGroupDescribe: m::streams::StreamsGroupDescribeResponse,
+            StreamsGroupHeartbeat: m::streams::StreamsGroupHeartbeatResponse,
             SyncGroup: m::SyncGroupResponse,
             TxnOffsetCommit: m::TxnOffsetCommitResponse,
             UnregisterBroker: m::UnregisterBrokerResponse,

@@ -35,14 +35,17 @@ const NAMED_FROM: i16 = 3;
 const SOFTWARE_CHARS_MAX: usize = 80;
 /// The epoch of the finalized features if there are none yet.
 const FEATURES_EPOCH_UNKNOWN: i64 = -1;
+const STREAMS_FEATURE: &str = "streams.version";
 /// Kafka's features, each with the only level that is supported.
-pub(super) const FEATURES: [(&str, i16); 4] = [
+pub(super) const FEATURES: [(&str, i16); 5] = [
     // The consumer protocol is on (KIP-848).
     ("group.version", 1),
     // Tools recognize a cluster's version by it: 4.4-IV2.
     ("metadata.version", 33),
     // Share groups are on (KIP-932), with dead letter topics (KIP-1191).
     ("share.version", 2),
+    // Streams groups are on (KIP-1071).
+    (STREAMS_FEATURE, 1),
     // Clients start a new epoch with each transaction (KIP-890).
     ("transaction.version", 2),
 ];
@@ -113,8 +116,14 @@ fn with_features(
         return response.with_finalized_features_epoch(FEATURES_EPOCH_UNKNOWN);
     };
     let mut features = FEATURES.map(|(name, level)| finalized(name, level)).to_vec();
+    features.retain(|feature| is_enabled(feature.name.as_str(), version));
     features.push(finalized(FEATURE, version.0 as i16));
     response.with_finalized_features_epoch(applied.0).with_finalized_features(features)
+}
+
+/// Whether one of Kafka's features has its level in this cluster version. Otherwise, its level is 0.
+pub(super) fn is_enabled(feature: &str, version: ClusterVersion) -> bool {
+    feature != STREAMS_FEATURE || version >= ClusterVersion::V6
 }
 
 /// The response to an unsupported version.
@@ -168,12 +177,14 @@ mod tests {
     }
 
     #[test]
-    fn both_new_kinds_of_group_are_finalized_features() {
+    fn first_version_has_all_kinds_of_group_except_streams_groups() {
         let version = Some((ClusterVersion::FIRST, Offset(1)));
         let response = with_features(ApiVersionsResponse::default(), version);
-        for (name, level) in [("group.version", 1), ("share.version", 2)] {
+        for (name, level) in
+            [("group.version", Some(1)), ("share.version", Some(2)), (STREAMS_FEATURE, None)]
+        {
             let finalized = response.finalized_features.iter().find(|it| &*it.name == name);
-            assert_eq!(finalized.map(|it| it.max_version_level), Some(level), "{name}");
+            assert_eq!(finalized.map(|it| it.max_version_level), level, "{name}");
             assert!(response.supported_features.iter().any(|it| &*it.name == name), "{name}");
         }
     }
@@ -191,7 +202,7 @@ mod tests {
     fn features_are_finalized_once_there_is_a_cluster() {
         let before = with_features(ApiVersionsResponse::default(), None);
         assert_eq!((before.finalized_features_epoch, before.finalized_features.len()), (-1, 0));
-        let version = Some((ClusterVersion::FIRST, Offset(7)));
+        let version = Some((ClusterVersion::V6, Offset(7)));
         let response = with_features(ApiVersionsResponse::default(), version);
         assert_eq!(response.finalized_features_epoch, 7);
         for supported in &response.supported_features {

@@ -73,7 +73,7 @@ pub async fn handle(
 }
 
 /// How many partitions a topic would add to the cluster.
-fn partitions(cx: &RequestContext, topic: &NewTopic) -> usize {
+pub(super) fn partitions(cx: &RequestContext, topic: &NewTopic) -> usize {
     let (metadata, name) = (cx.metadata(), topic.name.as_str());
     if !may_create(&metadata, name)
         || existing_partitions(&metadata, Operation::Describe, name.into()).is_some()

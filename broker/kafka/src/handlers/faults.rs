@@ -18,6 +18,7 @@ use vltava_protocol::api::ApiKey;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::messages::by_topic_id::{AnyOffsetCommit, AnyTxnOffsetCommit};
 use vltava_protocol::messages::offset_commit_request::OffsetCommitRequestTopic;
+use vltava_protocol::messages::streams::StreamsGroupHeartbeatResponse;
 use vltava_protocol::messages::{
     ConsumerGroupHeartbeatResponse, EndTxnResponse, HeartbeatResponse, JoinGroupRequest,
     JoinGroupResponse, LeaveGroupResponse, SyncGroupResponse,
@@ -29,7 +30,7 @@ use crate::connection::{Boxed, CloseCause, Reply, Stage};
 use crate::context::RequestContext;
 
 /// The APIs that support [`Fault::Error`].
-pub const APIS_WITH_ERRORS: [ApiKey; 10] = [
+pub const APIS_WITH_ERRORS: [ApiKey; 11] = [
     ApiKey::Produce,
     ApiKey::Fetch,
     ApiKey::OffsetCommit,
@@ -40,6 +41,7 @@ pub const APIS_WITH_ERRORS: [ApiKey; 10] = [
     ApiKey::Heartbeat,
     ApiKey::LeaveGroup,
     ApiKey::ConsumerGroupHeartbeat,
+    ApiKey::StreamsGroupHeartbeat,
 ];
 /// Further requests wait until their questions fit.
 const QUESTIONS_MAX: usize = 64;
@@ -160,6 +162,10 @@ async fn fail(cx: RequestContext, body: Bytes, code: ErrorCode) -> Result<Reply,
         ApiKey::ConsumerGroupHeartbeat => {
             cx.reply(&ConsumerGroupHeartbeatResponse::default().with_error_code(error))
         }
+        ApiKey::StreamsGroupHeartbeat => cx.reply(&StreamsGroupHeartbeatResponse {
+            error_code: error,
+            ..StreamsGroupHeartbeatResponse::default()
+        }),
         _ => Reply::Close(CloseCause::Fault),
     })
 }

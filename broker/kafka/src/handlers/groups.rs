@@ -19,6 +19,8 @@ use crate::context::RequestContext;
 
 /// For requests that wait for other members. The coordinator has its own timeouts for them.
 pub(super) const NO_TIMEOUT: Duration = Duration::MAX;
+/// An error message can quote ids of 32 KiB, but clients cannot decode a longer string than that.
+const MESSAGE_CHARS_MAX: usize = 2_000;
 
 /// The rest of a request that the coordinator has already decided. The connection's next overlapping request
 /// may start meanwhile. The request is dropped if the client closes the connection, and fails if the server
@@ -125,6 +127,10 @@ pub(super) fn rejection(response: GroupResponse) -> Rejection {
             Rejection { error, message: error.to_string() }
         }
     }
+}
+
+pub(super) fn short_message(message: &str) -> String {
+    message.chars().take(MESSAGE_CHARS_MAX).collect()
 }
 
 pub(super) fn text(text: &str) -> StrBytes {

@@ -21,7 +21,6 @@ const KEY: QuotaKey = QuotaKey::ControllerMutationRate;
 pub(super) struct Mutations<'a> {
     account: Option<&'a Account>,
     is_strict: bool,
-    /// Not after an automatic creation: its connection also carries records.
     may_wait: bool,
     /// The partitions of each topic; `None` if it is refused.
     charged: Vec<Option<usize>>,
@@ -51,6 +50,11 @@ impl<'a> Mutations<'a> {
             });
         }
         (Self { account, is_strict, may_wait: true, charged }, topics)
+    }
+
+    /// An automatic creation must not delay its connection, which also carries records or heartbeats.
+    pub(super) fn without_wait(self) -> Self {
+        Self { may_wait: false, ..self }
     }
 
     /// Turns the results of the admitted topics into those of all topics, and refunds the failed ones.
@@ -103,7 +107,7 @@ pub(super) async fn auto_create(
     let partitions = cx.config().num_partitions.unsigned_abs() as usize;
     let cost = |name: &String| if may_create(&cx.metadata(), name) { partitions } else { 0 };
     let (mutations, names) = Mutations::admit(cx, names, cost);
-    Mutations { may_wait: false, ..mutations }.settle(cx.auto_create_topics(names).await)
+    mutations.without_wait().settle(cx.auto_create_topics(names).await)
 }
 
 /// Whether the caller may create a topic of this name. Logs no refusal.

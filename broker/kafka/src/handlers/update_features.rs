@@ -16,7 +16,7 @@ use vltava_protocol::messages::update_features_request::FeatureUpdateKey;
 use vltava_protocol::messages::update_features_response::UpdatableFeatureResult;
 use vltava_protocol::messages::{UpdateFeaturesRequest, UpdateFeaturesResponse};
 
-use super::api_versions::FEATURES;
+use super::api_versions::{FEATURES, is_enabled};
 use super::control::{message, within};
 use crate::context::RequestContext;
 
@@ -27,7 +27,8 @@ pub const API: Api = Api::new(ApiKey::UpdateFeatures, 0..=2);
 const UPGRADE: i8 = 1;
 
 pub async fn handle(cx: &RequestContext, request: UpdateFeaturesRequest) -> UpdateFeaturesResponse {
-    let result = match wanted_version(&request.feature_updates, cx.node_id()) {
+    let current = cx.metadata().version().map_or(ClusterVersion::FIRST, |(version, _)| version);
+    let result = match wanted_version(&request.feature_updates, current, cx.node_id()) {
         Ok(Some(version)) => {
             let finalizing = cx.access.clone().finalize(version, request.validate_only);
             match within(request.timeout_ms, finalizing).await {
@@ -59,6 +60,7 @@ pub async fn handle(cx: &RequestContext, request: UpdateFeaturesRequest) -> Upda
 /// `FeatureControlManager`.
 fn wanted_version(
     updates: &[FeatureUpdateKey],
+    current: ClusterVersion,
     node: NodeId,
 ) -> Result<Option<ClusterVersion>, Refusal> {
     let mut wanted = None;
@@ -66,6 +68,9 @@ fn wanted_version(
         let (name, level) = (update.feature.as_str(), update.max_version_level);
         let is_upgrade = update.upgrade_type == UPGRADE && !update.allow_downgrade;
         let reason = match FEATURES.iter().find(|(known, _)| *known == name) {
+            Some(_) if !is_enabled(name, current) => {
+                "Run `vltava cluster finalize` to enable it.".to_owned()
+            }
             Some((_, only)) if *only == level => continue,
             Some((_, only)) => format!("Local controller {node} only supports versions {only}"),
             None if name != FEATURE => {
@@ -98,7 +103,8 @@ mod tests {
             let update = FeatureUpdateKey::default().with_feature(StrBytes::from_static_str(name));
             update.with_max_version_level(level).with_upgrade_type(kind)
         };
-        let got = wanted_version(&updates.iter().map(update).collect::<Vec<_>>(), NodeId(1));
+        let keys: Vec<_> = updates.iter().map(update).collect();
+        let got = wanted_version(&keys, ClusterVersion::FIRST, NodeId(1));
         match (got, expected) {
             (Ok(got), Ok(expected)) => assert_eq!(got, expected.map(ClusterVersion)),
             (Err(got), Err(expected)) => assert!(got.to_string().contains(expected), "{got}"),
@@ -112,6 +118,7 @@ mod tests {
         check(&[("group.version", 1, UPGRADE)], Ok(None));
         check(&[("group.version", 1, UPGRADE), (FEATURE, 6, UPGRADE)], Ok(Some(6)));
         check(&[(FEATURE, 6, UPGRADE), ("group.version", 0, 2)], Err("only supports versions 1"));
+        check(&[("streams.version", 1, UPGRADE)], Err("vltava cluster finalize"));
         check(&[("other", 1, UPGRADE)], Err("does not support this feature"));
         check(&[(FEATURE, 6, 2)], Err("cannot be lowered"));
         check(&[(FEATURE, -6, UPGRADE)], Err("cannot be lowered"));
