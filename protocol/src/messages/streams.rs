@@ -4,6 +4,8 @@
 //! The fields have the names, the order and the defaults of Kafka's schemas. Strings are copied out of the
 //! frame, so the parts of a request can be kept.
 
+use std::sync::Arc;
+
 use kafka_protocol::protocol::buf::ByteBuf;
 
 use super::flexible::Read;
@@ -167,8 +169,8 @@ structures! {
         pub topology_description_required: bool [1..],
         /// The version of `partitions_by_user_endpoint`.
         pub endpoint_information_epoch: i32,
-        /// The routes for interactive queries.
-        pub partitions_by_user_endpoint: Option<Vec<EndpointToPartitions>>,
+        /// The routes for interactive queries. They can be large, so waiting responses refer to one copy.
+        pub partitions_by_user_endpoint: Option<Arc<Vec<EndpointToPartitions>>>,
     }
 
     /// A condition of a group or a member that does not fail the heartbeat.

@@ -3,6 +3,8 @@
 //!
 //! All versions must be flexible (KIP-482). Tagged fields are skipped, and never written.
 
+use std::sync::Arc;
+
 use kafka_protocol::protocol::buf::ByteBuf;
 
 use super::flexible::{Read, SHORT, array, byte, nullable_array, nullable_text, text};
@@ -181,6 +183,19 @@ impl<T: Wire> Wire for Vec<T> {
 impl<T: Wire> Wire for Option<Vec<T>> {
     fn read_from(body: &mut impl ByteBuf, version: i16) -> Read<Self> {
         nullable_array(body, |body| T::read_from(body, version))
+    }
+
+    fn write_to(&self, output: &mut Output<'_>, version: i16) {
+        match self {
+            Some(elements) => elements.write_to(output, version),
+            None => output(&[0]),
+        }
+    }
+}
+
+impl<T: Wire> Wire for Option<Arc<Vec<T>>> {
+    fn read_from(body: &mut impl ByteBuf, version: i16) -> Read<Self> {
+        Ok(Option::<Vec<T>>::read_from(body, version)?.map(Arc::new))
     }
 
     fn write_to(&self, output: &mut Output<'_>, version: i16) {

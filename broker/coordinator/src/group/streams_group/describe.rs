@@ -1,6 +1,7 @@
 //! StreamsGroupDescribe, and the endpoints for interactive queries.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::BytesMut;
 use vltava_metadata::MetadataImage;
@@ -20,7 +21,7 @@ use crate::wire::put_structure;
 /// the last one (KAFKA-20782).
 #[derive(Clone, Debug)]
 pub(super) struct Endpoints {
-    pub(super) table: Vec<EndpointToPartitions>,
+    pub(super) table: Arc<Vec<EndpointToPartitions>>,
     /// A positive hash of the table. Unlike a counter, it means the same to the next coordinator.
     pub(super) epoch: i32,
     pub(super) weight: usize,
@@ -53,7 +54,7 @@ impl StreamsGroup {
             table.push(entry);
         }
         let epoch = (crc32fast::hash(&encoded) >> 1).max(1) as i32;
-        Endpoints { table, epoch, weight: encoded.len() + 2 * ITEM_BYTES * items }
+        Endpoints { table: Arc::new(table), epoch, weight: encoded.len() + 2 * ITEM_BYTES * items }
     }
 
     /// The existing partitions that sorted tasks read. A small input has none for the last tasks.

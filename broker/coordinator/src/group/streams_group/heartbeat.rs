@@ -145,7 +145,7 @@ impl StreamsGroup {
             task_offset_interval_ms: task_settings.offset_interval_ms,
             status,
             endpoint_information_epoch: endpoints.epoch,
-            partitions_by_user_endpoint: (!knows_endpoints).then(|| endpoints.table.clone()),
+            partitions_by_user_endpoint: (!knows_endpoints).then(|| Arc::clone(&endpoints.table)),
             ..StreamsGroupHeartbeatResponse::default()
         };
         // A member also lists its tasks when it joins, and after it has missed a response.
