@@ -16,6 +16,7 @@ use kafka_protocol::protocol::{Request, StrBytes};
 use serde_json::json;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::api::KnownApi;
+use vltava_protocol::messages::streams::StreamsGroupHeartbeatRequest;
 use vltava_tests::harness::{DevCluster, RawBatch, Suite, Tested, members, now_ms, requests};
 
 use super::{TOPIC, deliver, produce, producer, start, values};
@@ -114,6 +115,7 @@ fn error_is_in_the_response_of_each_api_and_version() -> Tested {
     check(cluster, &HeartbeatRequest::default(), |it| it.error_code)?;
     check(cluster, &LeaveGroupRequest::default(), |it| it.error_code)?;
     check(cluster, &ConsumerGroupHeartbeatRequest::default(), |it| it.error_code)?;
+    check(cluster, &StreamsGroupHeartbeatRequest::default(), |it| it.error_code)?;
     started.close()
 }
 

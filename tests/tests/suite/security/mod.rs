@@ -22,6 +22,7 @@ mod rotation;
 mod sql;
 mod start;
 mod statements;
+mod streams_groups;
 mod teams;
 mod tenant;
 mod tokens;
@@ -76,6 +77,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(backups::backup_needs_alter_and_restore_needs_a_super_user).takes(2, 40);
     suite.add(workers::worker_needs_an_allowed_url_and_is_called_only_for_its_users).takes(2, 40);
     suite.add(address_ranges::ranges_apply_after_finalizing).takes(3, 40);
+    streams_groups::add(suite);
     teams::add(suite);
     tokens::add(suite);
     own_client::add(suite);

@@ -18,6 +18,7 @@ use super::{connect_as, new_user, text};
 
 mod calls;
 mod modern;
+pub(super) mod streams;
 mod transactions;
 
 /// A right: resource type, operation, and the error code without it.

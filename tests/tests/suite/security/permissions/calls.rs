@@ -45,7 +45,7 @@ use super::super::text;
 use super::{
     ALLOW, ALTER, ALTER_CONFIGS, ANY, CLUSTER, CLUSTER_ACTION, CREATE, DELETE, DESCRIBE,
     DESCRIBE_CONFIGS, GROUP, IDEMPOTENT_WRITE, LITERAL, READ, Right, Row, TOPIC, TRANSACTIONAL_ID,
-    WRITE, modern, transactions,
+    WRITE, modern, streams, transactions,
 };
 use crate::suite::admin::log_dirs;
 
@@ -123,6 +123,8 @@ pub(super) const ROWS: &[Row] = &[
     Row { key: 77, needs: &[DESCRIBE_GROUP], call: modern::share_describe },
     Row { key: 78, needs: &[READ_GROUP, READ_TOPIC], call: modern::share_fetch },
     Row { key: 79, needs: &[READ_GROUP, READ_TOPIC], call: modern::share_acknowledge },
+    Row { key: 88, needs: &[READ_GROUP, DESCRIBE_TOPIC], call: streams::heartbeat },
+    Row { key: 89, needs: &[DESCRIBE_GROUP, DESCRIBE_TOPIC], call: streams::describe },
     Row { key: 90, needs: &[DESCRIBE_GROUP], call: modern::describe_offsets },
     Row { key: 91, needs: &[READ_GROUP, READ_TOPIC], call: modern::alter_offsets },
     Row { key: 92, needs: &[DELETE_GROUP, READ_TOPIC], call: modern::delete_offsets },
