@@ -158,7 +158,8 @@ impl StreamsGroup {
 
         promoted.retain(|(task, _), _| !next.assigned.contains_key(&(task.clone(), Role::Active)));
         next.assigned.extend(promoted);
-        for (task, role) in next.revoking.keys() {
+        // A member that has missed a promotion releases the active task, but still runs the standby.
+        for (task, role) in before.revoking.keys().chain(next.revoking.keys()) {
             let standby = (task.clone(), Role::Standby);
             if *role == Role::Active && tasks.contains(&standby) {
                 next.assigned.entry(standby).or_insert(target.epoch);
@@ -175,5 +176,53 @@ impl StreamsGroup {
         let is_in_process = all.any(|owner| process(owner) == process(member_id));
         (!is_active || planted(Bug::TaskAssignedBeforeRelease))
             && (!is_in_process || planted(Bug::TaskTwiceInProcess))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_protocol::ids::Timestamp;
+    use vltava_protocol::messages::streams::StreamsGroupHeartbeatRequest;
+
+    use super::*;
+    use crate::group::assignment::MemberState;
+    use crate::group::client::Client;
+
+    fn task(index: i32, role: Role) -> (Task, Role) {
+        (Task { subtopology: "0".into(), partition: PartitionIndex(index) }, role)
+    }
+
+    /// A group whose member must revoke task 0 and may keep task 1, and that member's heartbeat.
+    fn revoking(listed: Tasks) -> (StreamsGroup, StreamsHeartbeat) {
+        let request = StreamsGroupHeartbeatRequest {
+            group_id: "g".into(),
+            member_id: "a".into(),
+            member_epoch: 2,
+            ..StreamsGroupHeartbeatRequest::default()
+        };
+        let mut heartbeat =
+            StreamsHeartbeat::new(request, Client::default(), Arc::default()).unwrap();
+        heartbeat.owned = Some(listed);
+        let current = MemberAssignment {
+            epoch: 2,
+            previous_epoch: 1,
+            state: MemberState::UnrevokedPartitions,
+            assigned: [(task(1, Role::Active), 2)].into(),
+            revoking: [(task(0, Role::Active), 2)].into(),
+        };
+        let mut group = StreamsGroup::new("g".into(), Timestamp(0));
+        group.roster.set_current(&heartbeat.member_id, &Arc::new(current));
+        (group, heartbeat)
+    }
+
+    #[test]
+    fn standby_whose_promotion_was_missed_stays_assigned_during_the_next_revocation() {
+        let (standby, other) = (task(0, Role::Standby), task(1, Role::Active));
+        let (mut group, heartbeat) = revoking([standby.clone(), other.clone()].into());
+        group.roster.target_epoch = 4;
+        group.roster.set_target(&heartbeat.member_id, &Arc::new(Tasks::from([standby.clone()])));
+        let next = group.step(&heartbeat);
+        assert_eq!(next.assigned, BTreeMap::from([(standby, 4)]));
+        assert_eq!(next.revoking, BTreeMap::from([(other, 2)]));
     }
 }
