@@ -120,7 +120,11 @@ impl StreamsGroup {
 
     /// The tasks that a heartbeat lists. A standby counts as active if it has been promoted: the member may
     /// have missed that response, but it has not released the task.
+    ///
+    /// The work depends only on the member's assignment. Of the tasks outside it, one is enough to fence a
+    /// member that repeats its previous epoch.
     pub(super) fn owned_by(&self, heartbeat: &StreamsHeartbeat) -> Option<Tasks> {
+        let all = heartbeat.owned.as_ref()?;
         let current = self.roster.current(&heartbeat.member_id);
         let target = self.roster.target(&heartbeat.member_id);
         let holds = |it: &(Task, Role)| {
@@ -131,7 +135,11 @@ impl StreamsGroup {
             let is_promoted = holds(&active) && !holds(listed) && !target.contains(listed);
             if is_promoted { active } else { listed.clone() }
         };
-        Some(heartbeat.owned.as_ref()?.iter().map(promote).collect())
+        let known = current.owned().flat_map(|(task, _)| {
+            all.range((task.clone(), Role::Active)..=(task.clone(), Role::Standby))
+        });
+        let unknown = all.iter().map(promote).find(|it| !holds(it));
+        Some(known.map(promote).chain(unknown).collect())
     }
 
     /// A member's next step towards the target. A task changes its role within one response, because a client
@@ -224,5 +232,12 @@ mod tests {
         let next = group.step(&heartbeat);
         assert_eq!(next.assigned, BTreeMap::from([(standby, 4)]));
         assert_eq!(next.revoking, BTreeMap::from([(other, 2)]));
+    }
+
+    #[test]
+    fn only_one_task_outside_the_assignment_is_copied() {
+        let active = |index| task(index, Role::Active);
+        let (group, heartbeat) = revoking((-100..100).map(active).collect());
+        assert_eq!(group.owned_by(&heartbeat), Some(Tasks::from([-100, 0, 1].map(active))));
     }
 }
