@@ -136,6 +136,9 @@ impl StreamsGroup {
         if status.iter().all(|status| status.status_code != Status::MISSING_SOURCE_TOPICS) {
             interval_ms = self.roster.heartbeat_interval_ms(&current, interval_ms, cx.now);
         }
+        // Topics are created with the member's permissions, so they must be those of its own topology.
+        let is_stale = status.iter().any(|status| status.status_code == Status::STALE_TOPOLOGY);
+        let missing = if is_stale { Vec::new() } else { self.topics_to_create(cx) };
         let endpoints = self.endpoints(cx.metadata);
         let knows_endpoints = request.endpoint_information_epoch == endpoints.epoch;
         let mut response = StreamsGroupHeartbeatResponse {
@@ -155,7 +158,7 @@ impl StreamsGroup {
             response.standby_tasks = Some(lists.standby_tasks);
             response.warmup_tasks = Some(lists.warmup_tasks);
         }
-        Ok(GroupResponse::StreamsHeartbeat(Box::new(response), self.topics_to_create(cx)))
+        Ok(GroupResponse::StreamsHeartbeat(Box::new(response), missing))
     }
 
     fn check(

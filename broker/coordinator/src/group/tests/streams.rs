@@ -315,6 +315,19 @@ fn first_member_waits_for_the_delay_and_its_topics() {
 }
 
 #[test]
+fn member_does_not_create_the_topics_of_another_topology() {
+    let mut app = App::new("t", &[("t", 2)]);
+    let mut newer = join("a1", "t +c");
+    newer.topology.as_mut().unwrap().epoch = 1;
+    app.send(newer.clone()).unwrap();
+    app.wait(10_000);
+    app.beat("b1").unwrap();
+    assert_eq!(app.requested.len(), 1);
+    app.send(newer).unwrap();
+    assert_eq!(app.requested.len(), 2);
+}
+
+#[test]
 fn task_changes_its_role_without_being_closed() {
     let mut app = App::new("t +c", &[("t", 2), ("c", 2)]);
     app.set("num.standby.replicas", 1);
