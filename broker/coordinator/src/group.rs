@@ -263,7 +263,7 @@ impl GroupShard {
             return self.downgrade(group_id, member_id, now, out);
         }
         self.with_modern(group_id, now, out, |group, cx| {
-            group.remove(member_id, cause.clone(), cx)
+            group.remove(member_id, cause.clone(), cx);
         });
         self.with_streams(group_id, now, out, |group, cx| {
             group.roster.remove(member_id, cause, cx);

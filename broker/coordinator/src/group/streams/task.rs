@@ -58,7 +58,7 @@ pub fn to_lists<'a>(tasks: impl IntoIterator<Item = &'a (Task, Role)>) -> Assign
         };
         match list.last_mut() {
             Some(last) if *last.subtopology_id == **subtopology => {
-                last.partitions.push(partition.0)
+                last.partitions.push(partition.0);
             }
             _ => list.push(TaskIds {
                 subtopology_id: subtopology.to_string(),

@@ -83,11 +83,10 @@ impl GroupShard {
             }
             None if !joins => return unknown(format!("Streams group {group_id} not found.")),
             None => {}
-            Some(Group::Classic(group)) if joins && group.is_idle() => {
-                if self.is_of_pipeline(group_id) {
-                    return unknown(format!("Group {group_id} belongs to a pipeline."));
-                }
+            Some(Group::Classic(_)) if self.is_of_pipeline(group_id) => {
+                return unknown(format!("Group {group_id} belongs to a pipeline."));
             }
+            Some(Group::Classic(group)) if joins && group.is_idle() => {}
             Some(_) => return unknown(format!("Group {group_id} is not a streams group.")),
         }
         let records = self.replace_idle(Group::Streams(StreamsGroup::new(group_id.clone(), now)));
