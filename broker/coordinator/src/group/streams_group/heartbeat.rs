@@ -135,19 +135,20 @@ impl StreamsGroup {
         if status.iter().all(|status| status.status_code != Status::MISSING_SOURCE_TOPICS) {
             interval_ms = self.roster.heartbeat_interval_ms(&current, interval_ms, cx.now);
         }
-        // Topics are created with the member's permissions, so they must be those of its own topology.
+        // A member may create and see only the topics of its own topology.
         let is_stale = status.iter().any(|status| status.status_code == Status::STALE_TOPOLOGY);
         let missing = if is_stale { Vec::new() } else { self.topics_to_create(cx) };
         let endpoints = self.endpoints(cx.metadata);
-        let knows_endpoints = request.endpoint_information_epoch == endpoints.epoch;
+        let known_epoch = request.endpoint_information_epoch;
+        let sends_endpoints = !is_stale && known_epoch != endpoints.epoch;
         let mut response = StreamsGroupHeartbeatResponse {
             member_id: member_id.to_string(),
             member_epoch: current.epoch,
             heartbeat_interval_ms: interval_ms,
             task_offset_interval_ms: task_settings.offset_interval_ms,
             status,
-            endpoint_information_epoch: endpoints.epoch,
-            partitions_by_user_endpoint: (!knows_endpoints).then(|| Arc::clone(&endpoints.table)),
+            endpoint_information_epoch: if is_stale { known_epoch } else { endpoints.epoch },
+            partitions_by_user_endpoint: sends_endpoints.then(|| Arc::clone(&endpoints.table)),
             ..StreamsGroupHeartbeatResponse::default()
         };
         // A member also lists its tasks when it joins, and after it has missed a response.
@@ -290,7 +291,13 @@ impl StreamsGroup {
             add(Status::ASSIGNMENT_DELAYED, detail);
         }
         if let Some(reason) = self.not_ready(cx.metadata) {
-            add(reason.cause as i8, reason.detail);
+            // A stale member may lack the Describe permission for the topics that the detail names.
+            let detail = if own < newest {
+                "The topics of the group's topology are not ready.".to_owned()
+            } else {
+                reason.detail
+            };
+            add(reason.cause as i8, detail);
         }
         if let Some(by) = self.shutdown_by() {
             let detail = format!(

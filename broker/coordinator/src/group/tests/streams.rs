@@ -480,6 +480,20 @@ fn only_an_empty_group_changes_its_topology_or_its_protocol() {
 }
 
 #[test]
+fn stale_member_sees_no_topic_of_the_group() {
+    // The name is in the status while the topic is missing, and otherwise in the endpoints.
+    for existing in ["u", "secret"] {
+        let mut app = App::new("secret", &[(existing, 2)]);
+        let mut newer = join("a1", "secret");
+        newer.topology.as_mut().unwrap().epoch = 1;
+        for (request, sees) in [(newer, true), (join("b1", "u"), false)] {
+            let response = format!("{:?}", app.send(request).unwrap());
+            assert_eq!(response.contains("secret"), sees, "{response}");
+        }
+    }
+}
+
+#[test]
 fn offsets_of_inputs_expire_only_without_members() {
     let mut app = App::new("t", &[("t", 2)]);
     app.set("session.timeout.ms", i32::MAX);
