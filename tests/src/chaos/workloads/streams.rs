@@ -31,7 +31,8 @@ pub(super) const NAME: &str = "streams";
 const MEMBERS: [(usize, usize); 5] = [(1, 1), (2, 1), (3, 1), (1, 2), (2, 2)];
 /// The turns between two leaves. It is a prime, so that each member leaves.
 const LEAVE_EVERY: usize = 31;
-/// A member can rely on its session for this long after it has sent a successful heartbeat.
+/// A member can rely on its session for this long after it has sent a successful heartbeat, if the same node
+/// then accepts its commit. A deposed coordinator can acknowledge a heartbeat, but not a commit.
 const LEASE: Duration = streams_group::SESSION_TIMEOUT.saturating_sub(Duration::from_secs(1));
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -152,7 +153,6 @@ fn take_turn(
     if !code.is_none() {
         return Err(code.into());
     }
-    *lease_end = sent + LEASE;
     let held = member.held();
     ledger.lock().turns_with_standby += u64::from(!held.standby.is_empty());
     if epoch > 0 && member.epoch > epoch {
@@ -175,6 +175,7 @@ fn take_turn(
         }
         timeline.push(span.end(), number);
         ledger.acknowledged.insert(task, number);
+        *lease_end = sent + LEASE;
     }
     Ok(())
 }
