@@ -127,8 +127,11 @@ fn missing_source_is_reported_after_the_application_exits() -> Tested {
     let (admin, mut thread) = (console.admin()?, Thread::new("a", 1));
     assert_eq!(thread.heartbeat(&mut client)?, 0);
     prints(&console, "group describe shop", "topics are missing")?;
-    let metrics = admin.sql.request("GET /metrics", "")?.body;
-    assert!(metrics.contains(r#"vltava_groups{state="NotReady"} 1"#), "{metrics}");
+    eventually("the group's state in the metrics", || {
+        assert_eq!(thread.heartbeat(&mut client)?, 0);
+        let metrics = admin.sql.request("GET /metrics", "")?.body;
+        Ok(metrics.contains(r#"vltava_groups{state="NotReady"} 1"#))
+    })?;
 
     thread.0.member_epoch = -1;
     assert_eq!(thread.heartbeat(&mut client)?, 0);
