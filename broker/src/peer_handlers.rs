@@ -30,6 +30,7 @@ use vltava_node::access::group_changes::ChangeGroup;
 use vltava_node::access::lag::lags_here;
 use vltava_node::access::look_up::LookUp;
 use vltava_node::access::pipeline_control::PipelineRequest;
+use vltava_node::access::quorum::DescribeQuorum;
 use vltava_node::access::read::ReadRecords;
 use vltava_node::access::read_held::ReadHeld;
 use vltava_node::access::remote_loss::LossCall;
@@ -283,6 +284,7 @@ static HANDLERS: &[Handler] = &[
     handler!(|cx, it: BackupCall| cx.access()?.call_backup_here(it)?),
     handler!(|cx, it: LossCall| cx.access()?.call_loss_here(it).await?),
     handler!(|cx, _: IsDiskLow| is_disk_low(cx.node()?).await),
+    handler!(|cx, _: DescribeQuorum| cx.access()?.describe_quorum_here()?),
 ];
 
 /// Reports whether a pipeline runs on this node.

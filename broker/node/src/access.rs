@@ -61,6 +61,7 @@ pub mod memory;
 mod metadata;
 pub mod pipeline_control;
 mod pipelines;
+pub mod quorum;
 mod quotas;
 pub mod read;
 pub mod read_held;

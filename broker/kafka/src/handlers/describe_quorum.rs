@@ -6,8 +6,11 @@
 //! the voters' addresses. These are the ones that clients connect to, since nodes have only one listener. If
 //! there is no error, the error message names the nodes whose clocks are wrong, for the commands of release
 //! 1.0. A secured cluster adds a tagged field with the ids of its secrets and authorities.
+//!
+//! From cluster version 6 on, any node responds with the leader's state.
 
 use vltava_metadata::security::Operation;
+use vltava_node::access::quorum::{QuorumMember, QuorumState};
 use vltava_node::access::{Cluster, Endpoint};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::api::{Api, ApiKey};
@@ -19,7 +22,6 @@ use vltava_protocol::messages::extensions::KEYS_TAG;
 use vltava_protocol::messages::{
     BrokerId, DescribeQuorumRequest, DescribeQuorumResponse, StrBytes, describe_quorum_request,
 };
-use vltava_storage::node::MetadataReplica;
 
 use crate::context::RequestContext;
 
@@ -49,7 +51,10 @@ pub async fn handle(cx: &RequestContext, request: DescribeQuorumRequest) -> Desc
             return DescribeQuorumResponse::default().with_error_code(code.code());
         }
     };
-    let partition = group_zero(cx, cluster);
+    let (partition, keys) = match cx.describe_quorum().await {
+        Ok(quorum) => (group_zero(cx, &quorum), quorum.keys),
+        Err(code) => (failure(cx, cluster, code), None),
+    };
     let nodes = match cx.api_version {
         2 => nodes(cx, &partition),
         _ => Vec::new(),
@@ -58,9 +63,7 @@ pub async fn handle(cx: &RequestContext, request: DescribeQuorumRequest) -> Desc
         .with_topic_name(request.topics[0].topic_name.clone())
         .with_partitions(vec![partition]);
     let mut response = DescribeQuorumResponse::default().with_topics(vec![topic]).with_nodes(nodes);
-    response
-        .unknown_tagged_fields
-        .extend(cluster.member_keys().map(|keys| (KEYS_TAG, keys.into())));
+    response.unknown_tagged_fields.extend(keys.map(|keys| (KEYS_TAG, keys.into())));
     if cx.api_version >= 2 {
         let without_secret = cluster.without_secret();
         let remarks = [wrong_clocks(&cluster.wrong_clocks()), open_links(&without_secret)];
@@ -99,50 +102,37 @@ fn node_list(nodes: &[NodeId]) -> String {
     format!("{} {ids}", if nodes.len() == 1 { "node" } else { "nodes" })
 }
 
-/// The state of the group. An error if this node is not its leader.
-fn group_zero(cx: &RequestContext, cluster: Cluster<'_>) -> PartitionData {
-    let answer = PartitionData::default().with_partition_index(0);
-    let group = cluster.group_zero();
-    let leadership = group.leadership();
-    if !leadership.is_leader {
-        cx.count(ErrorCode::NotLeaderOrFollower);
-        return answer
-            .with_error_code(ErrorCode::NotLeaderOrFollower.code())
-            .with_leader_id(BrokerId(leadership.leader.map_or(-1, |leader| leader.0)))
-            .with_leader_epoch(leadership.epoch.0);
-    }
-    let view = group.view();
+/// An error, with the leader that this node knows.
+fn failure(cx: &RequestContext, cluster: Cluster<'_>, code: ErrorCode) -> PartitionData {
+    cx.count(code);
+    let leadership = cluster.group_zero().leadership();
+    PartitionData::default()
+        .with_error_code(code.code())
+        .with_leader_id(BrokerId(leadership.leader.map_or(-1, |leader| leader.0)))
+        .with_leader_epoch(leadership.epoch.0)
+}
+
+fn group_zero(cx: &RequestContext, quorum: &QuorumState) -> PartitionData {
     let now = if cx.api_version >= 1 { cx.clock().now().0 } else { -1 };
-    let own = cx.node_id();
-    let (ends, controllers) = (group.replica_ends(), cluster.controllers());
-    let voters = group.voters();
-    let state = |member: &MetadataReplica| {
-        let state = ReplicaState::default().with_replica_id(BrokerId(member.node));
-        let end = ends.iter().find(|(replica, _)| *replica == member.replica);
-        let (end, time) = match end.and_then(|(_, end)| *end) {
-            _ if member.node == own.0 => (view.log_end_offset.0, now),
-            Some(end) if cx.is_alive(NodeId(member.node)) => (end.0, now),
-            end => (end.map_or(-1, |end| end.0), -1),
-        };
-        state
-            .with_log_end_offset(end)
+    let state = |member: &QuorumMember| {
+        let time = if member.is_alive && member.log_end_offset.is_some() { now } else { -1 };
+        ReplicaState::default()
+            .with_replica_id(BrokerId(member.node.0))
+            .with_log_end_offset(member.log_end_offset.map_or(-1, |end| end.0))
             .with_last_fetch_timestamp(time)
             .with_last_caught_up_timestamp(time)
     };
-    let answer = if cx.api_version >= 2 {
-        answer.with_error_message(Some(StrBytes::default()))
+    let partition = PartitionData::default()
+        .with_leader_id(BrokerId(quorum.leader.0))
+        .with_leader_epoch(quorum.leader_epoch.0)
+        .with_high_watermark(quorum.high_watermark.0)
+        .with_current_voters(quorum.members.iter().filter(|it| it.is_voter).map(state).collect())
+        .with_observers(quorum.members.iter().filter(|it| !it.is_voter).map(state).collect());
+    if cx.api_version >= 2 {
+        partition.with_error_message(Some(StrBytes::default()))
     } else {
-        answer
-    };
-    let is_voter = |member: &&MetadataReplica| voters.contains(&member.replica);
-    let current = controllers.members.iter().filter(is_voter);
-    let observers = controllers.members.iter().filter(|member| !is_voter(member));
-    answer
-        .with_leader_id(BrokerId(own.0))
-        .with_leader_epoch(leadership.epoch.0)
-        .with_high_watermark(view.high_watermark.0)
-        .with_current_voters(current.map(state).collect())
-        .with_observers(observers.map(state).collect())
+        partition
+    }
 }
 
 /// The addresses of the voters.

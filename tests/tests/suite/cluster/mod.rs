@@ -85,6 +85,7 @@ fn add_without_load(suite: &mut Suite) {
     suite.add(racks::members_get_the_partitions_of_their_own_rack).takes(8, 20);
     suite.add(own_client::own_client_continues_without_its_first_broker).takes(8, 20);
     suite.add(min_insync_replicas_above_the_majority_is_enforced).takes(8, 20);
+    suite.add(every_node_describes_the_metadata_quorum).takes(8, 20);
     suite.add(lags::every_node_reports_the_lag_of_a_group).takes(8, 20);
     suite.add(offsets::recreated_topic_has_no_offsets_if_the_coordinator_was_down).takes(8, 20);
     suite.add(reports::reports_name_a_cut_link_on_every_node).takes(8, 20);
@@ -503,13 +504,31 @@ fn metadata_voters(cluster: &Cluster) -> Tested<usize> {
     Ok(metadata_quorum(cluster)?.1)
 }
 
-/// The leader of the metadata, and the number of its voters.
-fn metadata_quorum(cluster: &Cluster) -> Tested<(usize, usize)> {
+fn quorum_request() -> DescribeQuorumRequest {
     let partition = describe_quorum_request::PartitionData::default().with_partition_index(0);
     let topic = describe_quorum_request::TopicData::default()
         .with_topic_name(TopicName(StrBytes::from_static_str("__cluster_metadata")))
         .with_partitions(vec![partition]);
-    let request = DescribeQuorumRequest::default().with_topics(vec![topic]);
+    DescribeQuorumRequest::default().with_topics(vec![topic])
+}
+
+fn every_node_describes_the_metadata_quorum() -> Tested {
+    let cluster = Cluster::start(BINARY, NODES)?;
+    eventually("the same complete quorum from all nodes", || {
+        let mut states = Vec::new();
+        for node in cluster.bootstrap().split(',') {
+            let response = RawClient::connect(node)?.call(2, &quorum_request())?;
+            let group = &response.topics[0].partitions[0];
+            let copies = group.current_voters.iter().filter(|it| it.log_end_offset > 0).count();
+            states.push((group.leader_id, group.error_code, copies, response.nodes.len()));
+        }
+        Ok(states == [(states[0].0, 0, NODES, NODES); NODES])
+    })
+}
+
+/// The leader of the metadata, and the number of its voters.
+fn metadata_quorum(cluster: &Cluster) -> Tested<(usize, usize)> {
+    let request = quorum_request();
     for node in cluster.bootstrap().split(',') {
         let Ok(mut client) = RawClient::connect(node) else { continue };
         let group = client.call(1, &request)?.topics.remove(0).partitions.remove(0);
