@@ -27,7 +27,7 @@ const RECORD: &str = "VLTAVA_TEST_RECORD";
 
 /// Deliberate differences: the prefix of Kafka's line, and our whole line; `None` for a line that only one of
 /// the two has.
-const DIFFERENCES: [(Option<&str>, Option<&str>); 16] = [
+const DIFFERENCES: [(Option<&str>, Option<&str>); 15] = [
     // Topics have a setting for their durability.
     (
         None,
