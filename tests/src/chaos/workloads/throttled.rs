@@ -35,6 +35,8 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
     let mut config = user.config(producer_config);
     // So that records wait in batches, and not each in a request of its own.
     config.set("max.in.flight", "1");
+    // A record can wait for as long as the quota is too low, and a step can take minutes.
+    config.set("message.timeout.ms", "0");
     let producers = Producers::start(&config, topic, site.plain())?;
     let quotas = Mutex::new(Timeline::new(QUOTAS[0]));
     Ok(Box::new(Throttled { user, producers, changes: AtomicUsize::new(0), quotas }))
