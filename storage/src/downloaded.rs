@@ -97,6 +97,13 @@ impl Downloaded {
         Self { segment, empty_batches, file, open, usage: Mutex::default(), cache }
     }
 
+    /// Returns the blocking work that writes the file to the disk. The kernel would write gigabytes at once,
+    /// which delays the syncs of producers. The object can be read and closed meanwhile.
+    pub fn write_back(&self) -> Box<dyn FnOnce() + Send> {
+        let file = self.file.clone();
+        Box::new(move || file.write_back())
+    }
+
     pub fn is_in_memory(&self) -> bool {
         self.file.is_in_memory()
     }

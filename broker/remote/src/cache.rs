@@ -257,22 +257,18 @@ impl Cache {
             }
             for key in started {
                 files += 1;
-                downloads.push(async move { (key, self.load(host, key, files).await) }.boxed());
+                downloads.push(self.load(host, key, files).boxed());
             }
             let is_empty = self.state.lock().is_empty();
             let mut tick = (!is_empty).then(|| host.sleep(TICK));
             let event = poll_fn(|cx| {
                 self.signal.waker.register(cx.waker());
-                if let Poll::Ready(Some(loaded)) = downloads.poll_next_unpin(cx) {
-                    return Poll::Ready(Some(loaded));
-                }
-                let is_due = self.signal.is_raised.swap(false, Ordering::AcqRel)
+                let is_due = downloads.poll_next_unpin(cx) == Poll::Ready(Some(()))
+                    || self.signal.is_raised.swap(false, Ordering::AcqRel)
                     || tick.as_mut().is_some_and(|it| it.poll_unpin(cx).is_ready());
-                if is_due { Poll::Ready(None) } else { Poll::Pending }
+                if is_due { Poll::Ready(()) } else { Poll::Pending }
             });
-            if let Some((key, result)) = event.await {
-                self.state.lock().on_loaded(key, result, host.now());
-            }
+            event.await;
         }
     }
 
@@ -284,14 +280,28 @@ impl Cache {
         drop(state);
     }
 
-    async fn load(
+    /// Readers do not wait for the write-back. The memory stays reserved until it ends, so that downloads
+    /// cannot create dirty pages faster than the disk writes them.
+    async fn load(&self, host: &dyn Host, key: Key, file: u64) {
+        let memory = Arc::new(Mutex::new(host.reserve(key.1.bytes as usize).await));
+        let result = self.open(host, key, file, memory.clone()).await;
+        let write_back = result.as_ref().ok().map(Downloaded::write_back);
+        self.state.lock().on_loaded(key, result, host.now());
+        self.signal.wake_by_ref();
+        if let Some(write_back) = write_back {
+            host.unblock(write_back).await;
+        }
+        drop(memory);
+    }
+
+    async fn open(
         &self,
         host: &dyn Host,
         key: Key,
         file: u64,
+        memory: Arc<dyn Send + Sync>,
     ) -> Result<Downloaded, DownloadError> {
         let (partition, segment) = key;
-        let memory = host.reserve(segment.bytes as usize).await;
         let data = fetch(&host.stores(), partition, &segment).await?;
         let data = Bytes::from_owner(Reserved { data, _memory: memory });
         let (disk, waker) = (self.disk.clone(), Waker::from(self.signal.clone()));
@@ -474,7 +484,7 @@ impl Wake for Signal {
 /// The memory of an object stays reserved until the last slice of it is dropped.
 struct Reserved {
     data: Bytes,
-    _memory: Box<dyn Send>,
+    _memory: Arc<dyn Send + Sync>,
 }
 
 impl AsRef<[u8]> for Reserved {

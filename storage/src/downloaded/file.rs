@@ -17,13 +17,15 @@ use crate::paths::CACHE_DIR;
 const FREE_OBJECTS_MIN: u64 = 16;
 /// How much of an object in memory is copied for one write to a socket.
 const SEND_BYTES_MAX: u64 = 256 << 10;
+/// How much of an object is in the disk's queue at once. The syncs of producers wait behind it.
+const PART_BYTES: usize = 256 << 10;
 
 #[derive(Debug)]
 pub(super) struct CacheFile {
     /// It is `None` once the file is closed.
     content: Mutex<Option<Arc<Content>>>,
     bytes: u64,
-    /// The first error of a read.
+    /// The first error of a read or of the write-back.
     pub(super) failure: OnceLock<String>,
 }
 
@@ -52,15 +54,30 @@ impl CacheFile {
             let file = disk.create(path, bytes)?;
             let content = Content::File(file.clone(), disk.clone(), path.to_owned());
             let created = Self::new(content, bytes);
-            file.write_at(0, &[IoSlice::new(data)])?;
-            // Gigabytes of dirty pages would delay the syncs of producers.
-            file.start_write_back(0..bytes);
+            // A larger write would get larger folios, and the kernel writes a folio back as a whole.
+            for (number, part) in data.chunks(PART_BYTES).enumerate() {
+                file.write_at((number * PART_BYTES) as u64, &[IoSlice::new(part)])?;
+            }
             Ok(created)
         });
         written.unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot write a cache file, so its object stays in memory");
             Self::in_memory(data)
         })
+    }
+
+    /// Writes the dirty pages to the disk part by part, until the file is closed.
+    pub(super) fn write_back(&self) {
+        for start in (0..self.bytes).step_by(PART_BYTES) {
+            let Ok(content) = self.content() else { return };
+            let Content::File(file, ..) = &*content else { return };
+            let part = start..self.bytes.min(start + PART_BYTES as u64);
+            file.start_write_back(part.clone());
+            if let Err(error) = file.finish_write_back(part) {
+                self.failure.get_or_init(|| format!("cannot write a cache file: {error}"));
+                return;
+            }
+        }
     }
 
     pub(super) fn is_in_memory(&self) -> bool {
