@@ -57,9 +57,6 @@ struct Arguments {
     /// Run only the workload with this name, such as `pipeline`.
     #[arg(long)]
     only: Option<String>,
-    /// Omit the workload with this name, if `--binary` is too old for it.
-    #[arg(long, requires = "binary")]
-    except: Option<String>,
     /// Only print the steps of the first round.
     #[arg(long)]
     dry_run: bool,
@@ -113,10 +110,7 @@ fn run(arguments: &Arguments) -> Tested {
             report::capture(|| disasters::run(own, &plan_disasters(seed)))?;
         } else {
             let schedule = plan(seed);
-            let selects = |name: &str| {
-                arguments.only.as_deref().is_none_or(|only| only == name)
-                    && arguments.except.as_deref() != Some(name)
-            };
+            let selects = |name: &str| arguments.only.as_deref().is_none_or(|only| only == name);
             report::capture(|| chaos::run(binaries, &schedule, &selects))?;
         }
         if Instant::now() >= end {
