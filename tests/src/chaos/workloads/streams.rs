@@ -27,7 +27,7 @@ use crate::harness::timeline::{Span, Timeline};
 use crate::harness::{Clients, RawClient, Tested, requests};
 
 pub(super) const NAME: &str = "streams";
-/// The process and the thread of each member. They keep their ids, so a restore leaves no dead members.
+/// The process and the thread of each member.
 const MEMBERS: [(usize, usize); 5] = [(1, 1), (2, 1), (3, 1), (1, 2), (2, 2)];
 /// The turns between two leaves. It is a prime, so that each member leaves.
 const LEAVE_EVERY: usize = 31;
@@ -49,6 +49,7 @@ struct Ledger {
     sent: BTreeMap<Task, Timeline<u64>>,
     acknowledged: BTreeMap<Task, u64>,
     stale_commits: u64,
+    abandoned_ids: u64,
     turns_with_standby: u64,
     events: Events,
 }
@@ -59,7 +60,10 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
     let topic = site.create_topic(name, &[], Change::AddPartitions)?;
     let ledger = Arc::<Mutex<Ledger>>::default();
     let shared = Arc::clone(&ledger);
-    let clients = Clients::spawn(move |stop| run(&user, &shared, stop));
+    // The ids outlast a restart of the thread, so a restore rarely leaves dead members.
+    let members =
+        Mutex::new(MEMBERS.map(|(process, thread)| StreamsMember::new(NAME, process, thread)));
+    let clients = Clients::spawn(move |stop| run(&user, &mut members.lock(), &shared, stop));
     Ok(Box::new(Streams { topic, ledger, clients }))
 }
 
@@ -107,9 +111,16 @@ impl Workload for Streams {
 }
 
 /// Lets the members take turns. A failed turn is repeated on a new connection. A wrong response panics.
-fn run(user: &User, ledger: &Mutex<Ledger>, stop: &AtomicBool) -> Tested {
-    let mut members = MEMBERS
-        .map(|(process, thread)| (StreamsMember::new(NAME, process, thread), Instant::now()));
+fn run(
+    user: &User,
+    members: &mut [StreamsMember; MEMBERS.len()],
+    ledger: &Mutex<Ledger>,
+    stop: &AtomicBool,
+) -> Tested {
+    let mut members = members.each_mut().map(|member| {
+        member.reset(0);
+        (member, Instant::now())
+    });
     let (mut turn, mut coordinator) = (1_usize, None);
     while !stop.load(Ordering::Relaxed) {
         let (member, lease_end) = &mut members[turn % MEMBERS.len()];
@@ -127,7 +138,7 @@ fn run(user: &User, ledger: &Mutex<Ledger>, stop: &AtomicBool) -> Tested {
             Err(failed) => ledger.lock().events.note(format!("{member:?}: {}", message(&failed))),
         }
         let live = members.iter().filter(|(_, lease_end)| Instant::now() < *lease_end);
-        check_owners(&live.map(|(member, _)| member).collect::<Vec<_>>())?;
+        check_owners(&live.map(|(member, _)| &**member).collect::<Vec<_>>())?;
         std::thread::sleep(PAUSE / MEMBERS.len() as u32);
     }
     Ok(())
@@ -146,7 +157,16 @@ fn take_turn(
     ledger: &Mutex<Ledger>,
 ) -> Tested {
     let (sent, epoch, before) = (Instant::now(), member.epoch, member.held());
-    let code = member.heartbeat(client)?;
+    let response = member.heartbeat(client);
+    if response.is_err() && epoch <= 0 {
+        // This join or leave may still arrive, and would release the tasks that its id has by then.
+        let mut ledger = ledger.lock();
+        ledger.abandoned_ids += 1;
+        member.id = format!("successor-{}", ledger.abandoned_ids);
+        member.reset(0);
+        *lease_end = sent;
+    }
+    let code = response?;
     if code == ErrorCode::UnknownMemberId && epoch > 0 {
         assert!(Instant::now() >= *lease_end, "{} is forgotten during its session", member.id);
     }
