@@ -17,6 +17,8 @@ use vltava_metadata::security::{Caller, Operation, Principal};
 
 use super::{ClientArgs, CommandError, output};
 
+const HOST_CAVEAT: &str = " (some rules depend on the client's address: repeat this with --host)";
+
 /// `vltava acl`.
 #[derive(Debug, Subcommand)]
 #[command(
@@ -281,11 +283,19 @@ async fn explain(args: RuleArgs) -> Result<(), CommandError> {
         CommandError::Usage(format!("invalid host {host:?}: write the IP address of one client"))
     })?;
     let caller = Caller { principal: Principal::User(Arc::from(user)), host };
-    let mut acls = AclRules::default();
+    let (mut acls, mut has_hosts) = (AclRules::default(), false);
     for rule in rules(&mut client).await? {
+        let is_for_user = rule.principal == args.principal || rule.principal == "User:*";
+        has_hosts |= is_for_user && rule.resource == kind && rule.host != WILDCARD;
         acls.insert(rule);
     }
     let (super_users, is_open) = settings(&mut client).await?;
+    // The advice must not open to all addresses what is restricted to some.
+    let (option, caveat) = match args.host.as_str() {
+        WILDCARD if has_hosts => (" --host IP".to_owned(), HOST_CAVEAT),
+        WILDCARD => (String::new(), ""),
+        _ => (format!(" --host {host}"), ""),
+    };
     let mut explained = Vec::new();
     for operation in &args.operations {
         let grant = command::grant(&args.principal, *operation, kind, &name);
@@ -302,10 +312,10 @@ async fn explain(args: RuleArgs) -> Result<(), CommandError> {
                 "there is no rule for it, and allow.everyone.if.no.acl.found is set".to_owned(),
             ),
             Verdict::Unmatched | Verdict::NoRule => {
-                (false, format!("no rule allows it. To grant it: {grant}"))
+                (false, format!("no rule allows it. To grant it: {grant}{option}"))
             }
         };
-        explained.push(Decision { operation: *operation, allowed: is_allowed, why });
+        explained.push(Decision { operation: *operation, allowed: is_allowed, why: why + caveat });
     }
     if args.client.json {
         return output::json(&explained);

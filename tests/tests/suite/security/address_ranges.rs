@@ -40,5 +40,11 @@ pub(super) fn ranges_apply_after_finalizing() -> Tested {
             assert_eq!(code, if expected.contains(&last) { 0 } else { 29 }, "{command}: {last}");
         }
     }
+    for (host, expected) in
+        [("*", "repeat this with --host"), ("127.0.0.8", "--topic t --host 127.0.0.8")]
+    {
+        let output = run(&acl("explain", host))?;
+        assert!(output.stdout.contains(expected), "{output:?}");
+    }
     Ok(())
 }
