@@ -84,8 +84,8 @@ fn not_ready(group: &GroupStats, commands: &Commands) -> Option<Finding> {
     let (what, advice) = match reason.cause {
         NotReadyCause::MissingSourceTopics => (
             "lacks source topics",
-            "Create the topics, or correct their names in the application. Then restart the instances that \
-             have stopped.",
+            "Create the topics, and restart the instances that have stopped. If you correct their names in \
+             the application instead, start it only when the group is empty.",
         ),
         NotReadyCause::IncorrectPartitions => (
             "has topics with the wrong number of partitions",
