@@ -169,3 +169,21 @@ impl Drop for Content {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::sim::SimDisk;
+
+    #[test]
+    fn file_of_several_parts_is_intact_and_may_be_closed_before_its_write_back() {
+        let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
+        let data: Bytes = (0..251_u8).cycle().take(2 * PART_BYTES + 1).collect();
+        let file = CacheFile::write(&disk, &Path::new(CACHE_DIR).join("1"), &data);
+        assert!(!file.is_in_memory());
+        assert_eq!(file.slice(0..file.bytes).unwrap(), data);
+        file.close();
+        file.write_back();
+        assert_eq!(file.failure.get(), None);
+    }
+}
