@@ -19,6 +19,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_channel::oneshot;
 use futures_util::future::{BoxFuture, Shared};
+use futures_util::lock::Mutex as AsyncMutex;
 use futures_util::stream::FuturesUnordered;
 use futures_util::task::AtomicWaker;
 use futures_util::{FutureExt, StreamExt};
@@ -44,6 +45,8 @@ mod policy;
 
 /// The size of the cache on a tight disk.
 const TIGHT_BYTES: u64 = 4 * REMOTE_SEGMENT_BYTES;
+/// How many files are written back at once. Each needs a thread.
+const WRITE_BACKS_MAX: usize = 4;
 /// For this long after a failure, readers get its error without another attempt.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// Each attempt transfers a corrupt object whole, so its pause doubles up to this.
@@ -240,6 +243,7 @@ impl Cache {
                 self.0.stop();
             }
         }
+        let writers: [AsyncMutex<()>; WRITE_BACKS_MAX] = Default::default();
         let (_running, mut downloads, mut files) = (Running(self), FuturesUnordered::new(), 0);
         loop {
             let mut limits = host.limits();
@@ -257,7 +261,8 @@ impl Cache {
             }
             for key in started {
                 files += 1;
-                downloads.push(self.load(host, key, files).boxed());
+                let writer = &writers[files as usize % WRITE_BACKS_MAX];
+                downloads.push(self.load(host, key, files, writer).boxed());
             }
             let is_empty = self.state.lock().is_empty();
             let mut tick = (!is_empty).then(|| host.sleep(TICK));
@@ -282,13 +287,14 @@ impl Cache {
 
     /// Readers do not wait for the write-back. The memory stays reserved until it ends, so that downloads
     /// cannot create dirty pages faster than the disk writes them.
-    async fn load(&self, host: &dyn Host, key: Key, file: u64) {
+    async fn load(&self, host: &dyn Host, key: Key, file: u64, writer: &AsyncMutex<()>) {
         let memory = Arc::new(Mutex::new(host.reserve(key.1.bytes as usize).await));
         let result = self.open(host, key, file, memory.clone()).await;
         let write_back = result.as_ref().ok().map(Downloaded::write_back);
         self.state.lock().on_loaded(key, result, host.now());
         self.signal.wake_by_ref();
         if let Some(write_back) = write_back {
+            let _turn = writer.lock().await;
             host.unblock(write_back).await;
         }
         drop(memory);
