@@ -99,6 +99,11 @@ fn streams_group_is_shown_mirrored_reset_and_deleted() -> Tested {
     assert_eq!(page["partitions"], 4);
     assert_eq!(described[0]["offsets"].as_array().map(Vec::len), Some(4));
     assert_eq!(described[0]["offsets"][0]["lag"], 5);
+    // `rates` has no committed offset, so its lag is known only while it is empty.
+    assert_eq!(page["lag_records"], 5);
+    client
+        .call(9, &requests::produce_request("rates", 0, -1, RawBatch::of(1, now_ms()).encode()))?;
+    assert_eq!(admin.get("groups/shop")?["lag_records"], Value::Null);
     prints(&console, "group list --type streams", "shop Stable streams")?;
     prints(&console, "group describe shop", "STANDBY TASKS a ")?;
     prints(&console, "group explain shop", "STANDBY TASKS a ")?;

@@ -7,6 +7,7 @@ use axum::Json;
 use axum::extract::{Path, Query};
 use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
 use vltava_findings::group_report::{
     GroupReport, MemberReport, RebalanceReport, SetAsideReport, SharedReport, StreamsReport,
 };
@@ -14,6 +15,7 @@ use vltava_findings::overview::ShownFinding;
 use vltava_findings::rules::About;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_monitor::collect::queries::SetAsideList;
+use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
 
 use super::target::is_queue;
 use crate::console::context::RequestContext;
@@ -151,7 +153,8 @@ pub(super) async fn group(
     if let Some(streams) = report.streams.get_mut() {
         streams.processes.truncate(ROWS_MAX);
     }
-    let offsets = offsets(&report);
+    let mut offsets = offsets(&report);
+    measure_uncommitted(&cx, &mut offsets).await?;
     let (mut lag, mut topics) = (Lag::default(), BTreeMap::<&str, Lag>::new());
     let lags = offsets.iter().map(|it| (it.topic, it.lag_records, it.lag_ms));
     let shared = report.shared.iter().map(|it| (it.topic.as_str(), it.lag_records, it.lag_ms));
@@ -247,6 +250,31 @@ fn offsets(report: &GroupReport) -> Vec<OffsetRow<'_>> {
         }
     }
     rows.into_values().collect()
+}
+
+/// A partition that has never had a record has no lag, although Kafka Streams commits no offset for it.
+/// The lag of any other partition without a committed offset stays unknown.
+async fn measure_uncommitted(
+    cx: &RequestContext,
+    rows: &mut [OffsetRow<'_>],
+) -> Result<(), ApiError> {
+    let (mut uncommitted, mut starts) = (Vec::new(), Vec::new());
+    for row in rows.iter_mut().filter(|row| row.offset.is_none()) {
+        let tp = TopicPartition::new(TopicName::new(row.topic), PartitionIndex(row.partition));
+        starts.push((tp, Offset::ZERO));
+        uncommitted.push(row);
+    }
+    let access = cx.access().clone();
+    let counts = spawn_blocking(move || access.records_after(&starts)).await.map_err(|error| {
+        tracing::error!(%error, "cannot measure the lag of a group");
+        ApiError::Unavailable("The node cannot measure the lag: see its log.".to_owned())
+    })?;
+    for (row, count) in uncommitted.into_iter().zip(counts) {
+        if count == Some(0) {
+            (row.lag_records, row.lag_ms) = (Some(0), Some(0));
+        }
+    }
+    Ok(())
 }
 
 fn member_page<'a>(
