@@ -5,6 +5,9 @@
 //! starts at the commit. An OffsetCommit of an old version may set an expiration time instead
 //! (`ClassicGroup.offsetExpirationCondition`, `OffsetExpirationConditionImpl`, KIP-211).
 //!
+//! Only a classic group stores when it became empty. In other groups, a new coordinator counts from the
+//! commit, as Kafka always does.
+//!
 //! A period that had ended before this coordinator took over may have its start from a wrong clock, or this
 //! coordinator's clock may be wrong. Nothing is deleted then: the record that holds the start, that of the
 //! empty group or that of the offset, is stored again with the current time.
@@ -93,7 +96,11 @@ impl GroupShard {
             }
             let before = records.len();
             let is_overdue = self.is_overdue(group);
-            let since = if is_overdue { Since::Emptied(now) } else { Since::of(group) };
+            let since = if is_overdue || self.has_recently_emptied(group, now) {
+                Since::Emptied(now)
+            } else {
+                Since::of(group)
+            };
             let offsets = self.expired(group, since, now, &mut records);
             let is_tombstone = |it: &&GroupRecord| matches!(it, GroupRecord::Offset(_, None));
             let expired = records[before..].iter().filter(is_tombstone).count();
@@ -131,6 +138,16 @@ impl GroupShard {
     fn is_overdue(&self, group: &Group) -> bool {
         let Since::Emptied(since) = Since::of(group) else { return false };
         self.elected_at.0.saturating_sub(since.0) >= self.config.offsets_retention_ms
+    }
+
+    /// Whether this coordinator has seen the last member of a roster leave within the retention period.
+    /// Clients do not repeat the commit of a quiet partition, so a restart would otherwise lose its offset.
+    fn has_recently_emptied(&self, group: &Group, now: Timestamp) -> bool {
+        let since = group.state_since();
+        !matches!(group, Group::Classic(_))
+            && group.is_idle()
+            && since > self.elected_at
+            && now.0.saturating_sub(since.0) < self.config.offsets_retention_ms
     }
 
     /// Adds the records that delete or renew the expired offsets of a group. Returns how many offsets the

@@ -494,7 +494,7 @@ fn stale_member_sees_no_topic_of_the_group() {
 }
 
 #[test]
-fn offsets_of_inputs_expire_only_without_members() {
+fn offsets_of_inputs_expire_only_after_a_whole_period_without_members() {
     let mut app = App::new("t", &[("t", 2)]);
     app.set("session.timeout.ms", i32::MAX);
     app.settle(&["a1"]);
@@ -502,6 +502,8 @@ fn offsets_of_inputs_expire_only_without_members() {
     app.wait(GroupConfig::default().offsets_retention_ms);
     assert_eq!(app.shard.committed_offsets_of(&"g".into()).count(), 1);
     app.send(plain("a1", LEAVE)).unwrap();
+    app.wait(GroupConfig::default().offsets_retention_ms - 1);
+    assert_eq!(app.shard.committed_offsets_of(&"g".into()).count(), 1);
     app.wait(600_000);
     assert_eq!(app.shard.iter_committed().count(), 0);
 }
