@@ -17,6 +17,7 @@ public final class Nodes {
         "transaction.state.log.num.partitions", "3",
         // A node on a saturated CPU must not count as failed.
         "cluster.node.timeout.ms", "5000");
+    private static final int KAFKA_CONTROLLER_ID = 3000;
     private static int portsTried;
 
     public final List<Integer> ids;
@@ -29,10 +30,6 @@ public final class Nodes {
         ids = IntStream.range(0, count).boxed().toList();
         ports = ids.stream().map(id -> freePort()).toList();
         String peers = ids.stream().map(id -> id + "=127.0.0.1:" + freePort()).collect(Collectors.joining(","));
-        // Kafka's separate controllers have no counterpart.
-        overrides.forEach((id, keys) -> {
-            if (id >= count) keys.forEach((key, value) -> ignore("controller:" + key, value));
-        });
         var effectiveKeys = List.of(System.getProperty("vltava.keys").split(","));
         for (int id : ids) {
             var command = new ArrayList<>(List.of(System.getProperty("vltava.binary"), "serve", "--admin", "off",
@@ -40,6 +37,8 @@ public final class Nodes {
             if (count > 1) command.addAll(List.of("--peers", peers));
             var settings = new HashMap<Object, Object>(DEFAULTS);
             settings.putAll(properties);
+            // Every node can be the controller.
+            settings.putAll(overrides.getOrDefault(KAFKA_CONTROLLER_ID, Map.of()));
             settings.putAll(overrides.getOrDefault(id, Map.of()));
             settings.put("listeners", protocol + "://127.0.0.1:" + ports.get(id));
             settings.put("advertised.listeners", protocol + "://localhost:" + ports.get(id));

@@ -11,6 +11,7 @@ import kafka.server.*;
 import org.apache.kafka.clients.admin.*;
 import org.apache.kafka.clients.consumer.Consumer;
 import org.apache.kafka.clients.consumer.GroupProtocol;
+import org.apache.kafka.clients.producer.*;
 import org.apache.kafka.common.KafkaFuture;
 import org.apache.kafka.common.acl.*;
 import org.apache.kafka.common.network.ListenerName;
@@ -18,8 +19,10 @@ import org.apache.kafka.common.test.ClusterInstance;
 import org.apache.kafka.common.test.api.*;
 import org.apache.kafka.common.utils.Utils;
 import org.apache.kafka.metadata.MetadataCache;
+import org.apache.kafka.server.common.Feature;
 import org.apache.kafka.server.common.MetadataVersion;
 import org.apache.kafka.server.fault.FaultHandlerException;
+import org.apache.kafka.test.TestUtils;
 import org.junit.jupiter.api.extension.*;
 import vltava.*;
 import vltava.Worker.InsideBroker;
@@ -46,7 +49,11 @@ public class RaftClusterInvocationContext implements TestTemplateInvocationConte
             ? ConditionEvaluationResult.disabled(Worker.NOT_SELECTED) : ConditionEvaluationResult.enabled("the first type");
         BeforeEachCallback before = context -> { if (config.isAutoStart()) start(); };
         AfterEachCallback after = context -> stop();
-        return List.of(once, before, after, new ClusterInstanceParameterResolver(this));
+        TestExecutionExceptionHandler metrics = (context, error) -> {
+            boolean readsMetrics = Arrays.stream(error.getStackTrace()).anyMatch(it -> it.getMethodName().matches("verifyYammerMetricCount|getGauge"));
+            throw readsMetrics ? new InsideBroker("the broker's metrics in the JVM of the test") : error;
+        };
+        return List.of(once, before, after, metrics, new ClusterInstanceParameterResolver(this));
     }
 
     @Override public void start() {
@@ -101,13 +108,37 @@ public class RaftClusterInvocationContext implements TestTemplateInvocationConte
 
     @Override public <K, V> Consumer<K, V> consumer() {
         // Many tests of share groups end with this check of how Kafka stores their state.
-        if (StackWalker.getInstance().walk(frames -> frames.anyMatch(it -> it.getMethodName().startsWith("verifyShareGroupStateTopic")))) {
+        if (isCalledBy("verifyShareGroupStateTopic")) {
             throw new InsideBroker("__share_group_state, after all other assertions have passed");
         }
         return consumer(Map.of());
     }
 
+    /** A node's transaction.version is always 2. If a test needs less, its producers never read that feature. */
+    @Override public <K, V> Producer<K, V> producer(Map<String, Object> properties) {
+        Producer<K, V> producer = ClusterInstance.super.producer(properties);
+        if (properties.containsKey("transactional.id") && config.features().getOrDefault(Feature.TRANSACTION_VERSION, (short) 2) < 2) {
+            Nodes.unchecked(() -> {
+                Object manager = TestUtils.fieldValue(producer, KafkaProducer.class, "transactionManager");
+                TestUtils.setFieldValue(manager, "latestFinalizedFeaturesEpoch", Long.MAX_VALUE);
+                return null;
+            });
+        }
+        return producer;
+    }
+
+    private static boolean isCalledBy(String prefix) {
+        return StackWalker.getInstance().walk(frames -> frames.anyMatch(it -> it.getMethodName().startsWith(prefix)));
+    }
+
     @Override public Map<Integer, KafkaBroker> brokers() {
+        // This is a test's own copy of Kafka's waitTopicDeletion, so it is replaced in the same way.
+        if (isCalledBy("verifyTopicDeletion")) {
+            waitTopicDeletion("topic");
+            return Map.of();
+        }
+        // This waits for the followers' high watermarks before a failover. Acknowledged records must survive without that.
+        if (isCalledBy("lambda$seekAndCommitWithBrokerFailures")) return Map.of();
         return nodes.ids.stream().collect(Collectors.toMap(id -> id, id -> proxy(KafkaBroker.class, Map.of(
             "startup", () -> { startBroker(id); return null; },
             "shutdown", () -> { shutdownBroker(id); return null; },
