@@ -151,7 +151,7 @@ pub(super) fn alter(
             check_resource_name(*kind, name)?;
             let config = kind.normalize(&wanted, config).map_err(|error| match kind {
                 ResourceKind::Group => ControlError::Config(error),
-                ResourceKind::ClientMetrics => client_metrics_refusal(&error),
+                ResourceKind::ClientMetrics => client_metrics_refusal(error),
             })?;
             MetadataRecord::ResourceConfig { kind: *kind, name: name.clone(), config }
         }
@@ -329,14 +329,18 @@ fn check_resource_name(kind: ResourceKind, name: &str) -> Result<(), ControlErro
     Err(ControlError::Request(refused.to_owned()))
 }
 
-/// Client metrics have their own error code and messages (`ClientMetricsConfigs.validate`).
-fn client_metrics_refusal(error: &ConfigError) -> ControlError {
-    ControlError::Request(match error {
+/// As in Kafka, an unknown key and a number out of range are `INVALID_REQUEST` for client metrics. Only a
+/// value that cannot be parsed is `INVALID_CONFIG`.
+fn client_metrics_refusal(error: ConfigError) -> ControlError {
+    match &error {
         ConfigError::Unknown { name, .. } => {
-            format!("Unknown client metrics configuration: {name}")
+            ControlError::Request(format!("Unknown client metrics configuration: {name}"))
         }
-        other => other.to_string(),
-    })
+        ConfigError::Value { value, .. } if value.trim().parse::<i32>().is_ok() => {
+            ControlError::Request(error.to_string())
+        }
+        _ => ControlError::Config(error),
+    }
 }
 
 #[cfg(test)]

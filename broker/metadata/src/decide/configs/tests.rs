@@ -134,6 +134,8 @@ fn errors_match_kafka() {
         (group("g"), "no.such", set("1"), InvalidConfig, "Unknown group config name"),
         (group(""), "consumer.session.timeout.ms", set("50000"), InvalidRequest, "Default group"),
         (metrics("m"), "no.such", set("1"), InvalidRequest, "Unknown client metrics config"),
+        (metrics("m"), "interval.ms", set("99"), InvalidRequest, "at least 100"),
+        (metrics("m"), "interval.ms", set("x"), InvalidConfig, "Not a number of type INT"),
         (metrics(""), "interval.ms", set("1000"), InvalidRequest, "can't be empty"),
     ] {
         let refused = decide(&mut image(), target, false, &[(key, operation)]).unwrap_err();
