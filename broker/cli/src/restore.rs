@@ -96,6 +96,10 @@ pub async fn run(command: RestoreCommand) -> Result<(), CommandError> {
             if json {
                 return output::json(&json!({ "finished": true }));
             }
+            output::line(
+                "note: Kafka Streams applications must start with an empty state.dir, because their \
+                 local state may be newer than the restore point.",
+            )?;
             output::line("the restore is finished, and the cluster accepts records")
         }
     }
