@@ -143,26 +143,15 @@ impl StreamsGroup {
         if is_blocked { ModernState::NotReady } else { self.roster.state() }
     }
 
-    /// Why the members get no tasks. Clients exit if topics are missing or incorrectly partitioned, so the
-    /// reason outlasts the last member for as long as it applies.
-    pub fn not_ready(&self, metadata: &MetadataImage) -> Option<NotReady> {
+    pub fn readiness(&self) -> Readiness {
         let has_members = !self.roster.members().is_empty();
-        let mut reason = if has_members && self.local.is_checked {
-            self.local.layout.not_ready.clone()?
-        } else if self.status.is_ready {
-            return None;
-        } else {
-            self.layout_in(metadata).not_ready?
-        };
-        if reason.cause == Cause::MissingInternalTopics {
-            match &self.local.creation_failure {
-                Some(failure) => reason.detail.extend(["; Creation failed: ", failure.as_str()]),
-                // The next member will create them.
-                None if !has_members => return None,
-                None => {}
-            }
+        let is_known = has_members && self.local.is_checked;
+        Readiness {
+            known: self.local.layout.not_ready.clone().filter(|_| is_known),
+            unchecked: self.topology.clone().filter(|_| !is_known && !self.status.is_ready),
+            creation_failure: self.local.creation_failure.clone(),
+            has_members,
         }
-        Some(reason)
     }
 
     /// The member that has asked the application to shut down. The request ends when all members have left
@@ -199,6 +188,42 @@ impl StreamsGroup {
         let endpoints = self.local.endpoints.as_ref().map_or(0, |endpoints| endpoints.weight);
         self.roster.session.history.weight() + ITEM_BYTES * self.local.reported_count + endpoints
     }
+}
+
+/// What decides whether a group is ready. It is a copy, so that a large topology can be checked without the
+/// coordinator's lock.
+#[derive(Debug)]
+pub struct Readiness {
+    known: Option<NotReady>,
+    /// The topology, if it was not ready and no heartbeats check it.
+    unchecked: Option<Arc<Topology>>,
+    creation_failure: Option<String>,
+    has_members: bool,
+}
+
+impl Readiness {
+    /// Why the members get no tasks. Clients exit if topics are missing or incorrectly partitioned, so the
+    /// reason outlasts the last member for as long as it applies.
+    pub fn not_ready(self, metadata: &MetadataImage) -> Option<NotReady> {
+        let mut reason = match &self.unchecked {
+            Some(topology) => layout_of(topology, metadata).not_ready?,
+            None => self.known?,
+        };
+        if reason.cause == Cause::MissingInternalTopics {
+            match &self.creation_failure {
+                Some(failure) => reason.detail.extend(["; Creation failed: ", failure.as_str()]),
+                // The next member will create them.
+                None if !self.has_members => return None,
+                None => {}
+            }
+        }
+        Some(reason)
+    }
+}
+
+fn layout_of(topology: &Topology, metadata: &MetadataImage) -> Layout {
+    let count = |name: &str| metadata.topic(name).map(|topic| topic.partitions.len() as i32);
+    Layout::new(topology, &count)
 }
 
 impl RosterMember for StreamsMember {

@@ -266,7 +266,7 @@ fn streams_of(group: &StreamsGroup, metadata: &MetadataImage) -> StreamsReport {
         }
     });
     StreamsReport {
-        not_ready: group.not_ready(metadata).map(|reason| reason.detail),
+        not_ready: group.readiness().not_ready(metadata).map(|reason| reason.detail),
         shutdown_by: group.shutdown_by().map(ToString::to_string),
         processes: processes.collect(),
     }

@@ -9,6 +9,7 @@ use vltava_coordinator::group::kind::Kind;
 use vltava_coordinator::group::share::partition::SharePartition;
 use vltava_coordinator::group::share::run::RunState;
 use vltava_coordinator::group::streams::layout::Cause;
+use vltava_coordinator::group::streams_group::{Readiness, StreamsGroup};
 use vltava_findings::stats::{Diagnosis, NotReady, NotReadyCause};
 use vltava_findings::tracker::{
     BACKOFF_MS_MAX, BlockedKey, Consumers, GroupTracker, Member, Observation, PartitionState,
@@ -127,17 +128,22 @@ fn observe(
             Some((rebalance.started.0, member(&by.member_id, &by.client.id)))
         });
         let (rebalanced_by, changed_at) = (rebalanced_by.collect(), group.state_since().0);
-        let not_ready = not_ready(group, metadata, now);
-        Some((Observation { rebalanced_by, changed_at, not_ready, ..observation }, uncommitted))
+        let observation = Observation { rebalanced_by, changed_at, ..observation };
+        Some((observation, uncommitted, readiness(group, now)))
     });
-    observed.ok()?
+    let (observation, uncommitted, readiness) = observed.ok()??;
+    Some((Observation { not_ready: not_ready(readiness, metadata), ..observation }, uncommitted))
 }
 
 /// A streams group without members counts only while its application may be restarting.
-fn not_ready(group: &Group, metadata: &MetadataImage, now: Timestamp) -> Since<6, NotReady> {
+fn readiness(group: &Group, now: Timestamp) -> Option<Readiness> {
     let is_in_use = group.member_count() > 0
         || group.rebalances().any(|rebalance| now.0 - rebalance.started.0 <= BACKOFF_MS_MAX);
-    let reason = group.streams().filter(|_| is_in_use).and_then(|it| it.not_ready(metadata));
+    group.streams().filter(|_| is_in_use).map(StreamsGroup::readiness)
+}
+
+fn not_ready(readiness: Option<Readiness>, metadata: &MetadataImage) -> Since<6, NotReady> {
+    let reason = readiness.and_then(|it| it.not_ready(metadata));
     let Some(reason) = reason else { return Since::default() };
     let cause = match reason.cause {
         Cause::MissingSourceTopics => NotReadyCause::MissingSourceTopics,

@@ -290,7 +290,7 @@ impl StreamsGroup {
             let detail = format!("Assignment delayed due to the configured {reason}.");
             add(Status::ASSIGNMENT_DELAYED, detail);
         }
-        if let Some(reason) = self.not_ready(cx.metadata) {
+        if let Some(reason) = self.readiness().not_ready(cx.metadata) {
             // A stale member may lack the Describe permission for the topics that the detail names.
             let detail = if own < newest {
                 "The topics of the group's topology are not ready.".to_owned()

@@ -8,7 +8,7 @@ use vltava_protocol::ids::PartitionIndex;
 use vltava_protocol::messages::streams::TaskOffset;
 use vltava_storage::bugs::{Bug, planted};
 
-use super::StreamsGroup;
+use super::{StreamsGroup, layout_of};
 use crate::group::accounts::ITEM_BYTES;
 use crate::group::assignment::{MemberAssignment, Target};
 use crate::group::context::GroupContext;
@@ -26,8 +26,7 @@ const REPORTED_MAX: usize = 1_000_000;
 
 impl StreamsGroup {
     pub(super) fn layout_in(&self, metadata: &MetadataImage) -> Layout {
-        let count = |name: &str| metadata.topic(name).map(|topic| topic.partitions.len() as i32);
-        self.topology.as_ref().map(|topology| Layout::new(topology, &count)).unwrap_or_default()
+        self.topology.as_ref().map(|topology| layout_of(topology, metadata)).unwrap_or_default()
     }
 
     /// Derives the tasks from new metadata, and starts an epoch if the target assignment no longer fits.

@@ -480,6 +480,18 @@ fn only_an_empty_group_changes_its_topology_or_its_protocol() {
 }
 
 #[test]
+fn readiness_of_an_empty_group_is_checked_without_the_shard() {
+    let mut app = App::new("t", &[]);
+    app.beat("a1").unwrap();
+    app.send(plain("a1", LEAVE)).unwrap();
+    let group = app.group().streams().unwrap();
+    let (before, after) = (group.readiness(), group.readiness());
+    assert_eq!(before.not_ready(&app.metadata).unwrap().detail, "Source topics t are missing.");
+    app.create("t", 1);
+    assert_eq!(after.not_ready(&app.metadata), None);
+}
+
+#[test]
 fn stale_member_sees_no_topic_of_the_group() {
     // The name is in the status while the topic is missing, and otherwise in the endpoints.
     for existing in ["u", "secret"] {
