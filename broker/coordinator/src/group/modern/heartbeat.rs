@@ -185,16 +185,15 @@ impl GroupShard {
         let (kind, joins) = (request.kind, request.epoch == 0);
         let unknown = |message| Err(reject(ErrorCode::GroupIdNotFound, message));
         match self.groups.get(group_id) {
+            Some(_) if joins && self.is_of_pipeline(group_id) => {
+                return unknown(format!("Group {group_id} belongs to a pipeline."));
+            }
             Some(Group::Modern(group)) if group.roster.kind == kind => return Ok(Vec::new()),
             None if !joins => return unknown(format!("Group {group_id} not found.")),
             None => {}
-            Some(Group::Classic(group)) if joins && kind == Kind::Consumer => {
-                if self.is_of_pipeline(group_id) {
-                    return unknown(format!("Group {group_id} belongs to a pipeline."));
-                }
-                if !group.is_idle() {
-                    return self.upgrade(group_id, now, out);
-                }
+            Some(Group::Classic(group)) if joins && kind == Kind::Consumer && group.is_idle() => {}
+            Some(Group::Classic(_)) if joins && kind == Kind::Consumer => {
+                return self.upgrade(group_id, now, out);
             }
             Some(_) => return unknown(format!("Group {group_id} is not a {} group.", kind.name())),
         }

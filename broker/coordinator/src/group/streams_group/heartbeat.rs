@@ -71,6 +71,9 @@ impl GroupShard {
     ) -> Result<Vec<GroupRecord>, Rejection> {
         let unknown = |message| Err(reject(ErrorCode::GroupIdNotFound, message));
         match self.groups.get(group_id) {
+            Some(_) if joins && self.is_of_pipeline(group_id) => {
+                return unknown(format!("Group {group_id} belongs to a pipeline."));
+            }
             // Its records prove that the cluster has version 6, even if the metadata here lags.
             Some(Group::Streams(_)) => return Ok(Vec::new()),
             _ if self.metadata.version < ClusterVersion::V6 => {
@@ -83,9 +86,6 @@ impl GroupShard {
             }
             None if !joins => return unknown(format!("Streams group {group_id} not found.")),
             None => {}
-            Some(Group::Classic(_)) if self.is_of_pipeline(group_id) => {
-                return unknown(format!("Group {group_id} belongs to a pipeline."));
-            }
             Some(Group::Classic(group)) if joins && group.is_idle() => {}
             Some(_) => return unknown(format!("Group {group_id} is not a streams group.")),
         }

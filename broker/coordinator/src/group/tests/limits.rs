@@ -193,7 +193,7 @@ pub(super) fn join(member_id: MemberId, bytes: usize) -> JoinRequest {
     }
 }
 
-fn heartbeat(kind: Kind, member: &str, epoch: i32, topics: usize) -> GroupRequest {
+pub(super) fn heartbeat(kind: Kind, member: &str, epoch: i32, topics: usize) -> GroupRequest {
     let names = (1..topics).map(|number| TopicName::from(format!("t{number}")));
     GroupRequest::ModernHeartbeat(Box::new(ModernHeartbeat {
         kind,

@@ -20,6 +20,7 @@ use super::limits;
 use crate::group::client::Client;
 use crate::group::ids::MemberId;
 use crate::group::kind::Kind;
+use crate::group::records::OF_PIPELINE;
 use crate::group::request::*;
 use crate::group::streams::member::StreamsHeartbeat;
 use crate::group::streams::task::{Role, Tasks, from_lists, to_lists};
@@ -489,6 +490,27 @@ fn readiness_of_an_empty_group_is_checked_without_the_shard() {
     assert_eq!(before.not_ready(&app.metadata).unwrap().detail, "Source topics t are missing.");
     app.create("t", 1);
     assert_eq!(after.not_ready(&app.metadata), None);
+}
+
+#[test]
+fn no_member_joins_an_empty_group_that_a_pipeline_has_taken_over() {
+    for kind in [Kind::Consumer, Kind::Streams] {
+        let mut app = App::new("t", &[("t", 2)]);
+        let join_error = |app: &mut App| {
+            if kind == Kind::Streams {
+                app.send(join("a1", "t")).err()
+            } else {
+                app.ask(&limits::heartbeat(kind, "a1", 0, 1)).err()
+            }
+        };
+        assert_eq!(join_error(&mut app), None);
+        app.wait(45_000);
+        let mut commit = limits::offset(0, 0);
+        commit.topics[0].partitions[0].1.metadata = OF_PIPELINE.into();
+        app.ask(&GroupRequest::OffsetCommit(commit)).unwrap();
+        assert_eq!(app.group().type_name(), kind.name());
+        assert_eq!(join_error(&mut app), Some(ErrorCode::GroupIdNotFound));
+    }
 }
 
 #[test]
