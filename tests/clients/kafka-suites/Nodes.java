@@ -36,6 +36,8 @@ public final class Nodes {
                 "--node-id", "" + id, "--data-dir", directory + "/" + id));
             if (count > 1) command.addAll(List.of("--peers", peers));
             var settings = new HashMap<Object, Object>(DEFAULTS);
+            // A test that shortens Kafka's timeout needs fast elections.
+            if (properties.containsKey("broker.session.timeout.ms")) settings.remove("cluster.node.timeout.ms");
             settings.putAll(properties);
             // Every node can be the controller.
             settings.putAll(overrides.getOrDefault(KAFKA_CONTROLLER_ID, Map.of()));
