@@ -120,8 +120,8 @@ impl App {
             (TopicId::from_bits(name.as_bytes()[0].into()), vec![vec![(1, 1)]; count]);
         let topic =
             MetadataRecord::Topic { name: name.into(), id, partitions, config: BTreeMap::new() };
-        let offset = self.metadata.applied;
-        self.image().apply(offset, topic).unwrap();
+        let image = self.image();
+        image.apply(image.applied, topic).unwrap();
     }
 
     fn fail_over(&mut self) {
