@@ -292,7 +292,9 @@ async fn explain(args: RuleArgs) -> Result<(), CommandError> {
     let (super_users, is_open) = settings(&mut client).await?;
     // The advice must not open to all addresses what is restricted to some.
     let (option, caveat) = match args.host.as_str() {
-        WILDCARD if has_hosts => (" --host IP".to_owned(), HOST_CAVEAT),
+        WILDCARD if has_hosts && !super_users.contains(&args.principal) => {
+            (" --host IP".to_owned(), HOST_CAVEAT)
+        }
         WILDCARD => (String::new(), ""),
         _ => (format!(" --host {host}"), ""),
     };

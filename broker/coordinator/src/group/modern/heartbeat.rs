@@ -185,7 +185,7 @@ impl GroupShard {
         let (kind, joins) = (request.kind, request.epoch == 0);
         let unknown = |message| Err(reject(ErrorCode::GroupIdNotFound, message));
         match self.groups.get(group_id) {
-            Some(_) if joins && self.is_of_pipeline(group_id) => {
+            Some(group) if joins && group.is_idle() && self.is_of_pipeline(group_id) => {
                 return unknown(format!("Group {group_id} belongs to a pipeline."));
             }
             Some(Group::Modern(group)) if group.roster.kind == kind => return Ok(Vec::new()),

@@ -71,7 +71,7 @@ impl GroupShard {
     ) -> Result<Vec<GroupRecord>, Rejection> {
         let unknown = |message| Err(reject(ErrorCode::GroupIdNotFound, message));
         match self.groups.get(group_id) {
-            Some(_) if joins && self.is_of_pipeline(group_id) => {
+            Some(group) if joins && group.is_idle() && self.is_of_pipeline(group_id) => {
                 return unknown(format!("Group {group_id} belongs to a pipeline."));
             }
             // Its records prove that the cluster has version 6, even if the metadata here lags.
