@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use vltava_kafka::handlers::faults::RequestFaults;
 use vltava_node::clock::Clock;
+use vltava_storage::disk::pacer::Pacer;
 use vltava_storage::disk::{Disk, DiskFile, LogsMax};
 
 /// What a test makes a node believe about its machine, and does to its requests.
@@ -107,6 +108,10 @@ impl Disk for FillableDisk {
 
     fn keep_room(&self) -> io::Result<()> {
         self.disk.keep_room()
+    }
+
+    fn pacer(&self) -> Option<&Pacer> {
+        self.disk.pacer()
     }
 
     fn sync_many(&self, files: &[Arc<dyn DiskFile>], dirs: &[PathBuf]) -> io::Result<()> {

@@ -20,6 +20,7 @@ use rustix::io::{retry_on_intr, write};
 mod at_once;
 mod descriptors;
 pub mod mapped;
+pub mod pacer;
 mod reaper;
 mod reserve;
 mod resident;
@@ -29,6 +30,7 @@ pub mod sim;
 mod unix;
 mod write_again;
 
+use self::pacer::Pacer;
 pub use self::unix::boot_id;
 pub(crate) use self::write_again::write_again;
 
@@ -98,6 +100,12 @@ pub trait Disk: Send + Sync + fmt::Debug {
     /// every flush round. An error has the same meaning as that of a sync.
     fn keep_room(&self) -> io::Result<()> {
         Ok(())
+    }
+
+    /// The pacer that all page-cache logs of this disk share. Without one, they leave their write-back to
+    /// the kernel, and their appends never wait for it. So a disk with logs needs this.
+    fn pacer(&self) -> Option<&Pacer> {
+        None
     }
 
     /// Syncs many files and directories, and ignores those that no longer exist. By default, one after the

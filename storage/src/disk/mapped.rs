@@ -26,6 +26,7 @@ use rustix::mm::madvise;
 
 use super::at_once::at_once;
 use super::descriptors::{Descriptors, OpenFile};
+use super::pacer::Pacer;
 use super::reaper::{FILES_MAX, Reaper};
 use super::reserve::Reserve;
 use super::resident::Resident;
@@ -76,6 +77,7 @@ pub struct MappedDisk {
     resident: Arc<Resident>,
     descriptors: Arc<Descriptors>,
     reserve: Arc<Reserve>,
+    pacer: Pacer,
 }
 
 impl MappedDisk {
@@ -91,7 +93,8 @@ impl MappedDisk {
         }
         let reserve = Arc::new(Reserve::of(&root));
         let (reaper, descriptors) = (Reaper::start()?, Descriptors::new());
-        Ok(Arc::new(Self { root, reaper, resident: Arc::default(), descriptors, reserve }))
+        let (resident, pacer) = (Arc::default(), Pacer::default());
+        Ok(Arc::new(Self { root, reaper, resident, descriptors, reserve, pacer }))
     }
 
     /// The root directory.
@@ -238,6 +241,10 @@ impl Disk for MappedDisk {
         let by_maps = unix::maps_max();
         let by_maps = by_maps.map(|logs| LogsMax { logs, limit: "sysctl vm.max_map_count" });
         by_maps.into_iter().chain([by_files]).min_by_key(|max| max.logs)
+    }
+
+    fn pacer(&self) -> Option<&Pacer> {
+        Some(&self.pacer)
     }
 
     fn keep_room(&self) -> io::Result<()> {

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use self::medium::{Copier, DirNode, FileContent, FileNode, Node, Rng};
+use super::pacer::Pacer;
 use super::{Disk, DiskFile, untried};
 
 mod medium;
@@ -111,6 +112,7 @@ pub struct SimDisk {
     seed: u64,
     state: Arc<Mutex<State>>,
     root: DirNode,
+    pacer: Arc<Pacer>,
 }
 
 impl std::fmt::Debug for SimDisk {
@@ -122,7 +124,7 @@ impl std::fmt::Debug for SimDisk {
 impl SimDisk {
     /// An empty disk. The seed affects every later [`SimDisk::power_cut`].
     pub fn new(seed: u64) -> Self {
-        Self { seed, state: Arc::default(), root: DirNode::default() }
+        Self { seed, state: Arc::default(), root: DirNode::default(), pacer: Arc::default() }
     }
 
     /// Cuts the power: synced data survives, and a random part of the rest. This disk is dead afterwards.
@@ -131,7 +133,7 @@ impl SimDisk {
         let mut rng = Rng::new(self.seed ^ seed.rotate_left(32));
         self.state.lock().dead = true;
         let root = Arc::new(Mutex::new(self.root.lock().power_cut(&mut rng)));
-        Self { seed: rng.roll(), state: self.fresh_state(), root }
+        Self { seed: rng.roll(), state: self.fresh_state(), root, pacer: Arc::default() }
     }
 
     /// Crashes the process: the whole page cache survives, synced or not. This disk is dead afterwards.
@@ -158,7 +160,7 @@ impl SimDisk {
     #[must_use]
     pub fn fork(&self) -> Self {
         let root = Copier::default().dir(&self.root);
-        Self { seed: self.seed, state: self.fresh_state(), root }
+        Self { seed: self.seed, state: self.fresh_state(), root, pacer: Arc::default() }
     }
 
     fn fresh_state(&self) -> Arc<Mutex<State>> {
@@ -320,6 +322,10 @@ impl Disk for SimDisk {
 
     fn free_bytes(&self) -> u64 {
         self.room()
+    }
+
+    fn pacer(&self) -> Option<&Pacer> {
+        Some(&self.pacer)
     }
 
     fn create(&self, path: &Path, capacity: u64) -> io::Result<Arc<dyn DiskFile>> {

@@ -3,15 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::disk::pacer::{PART_BYTES_MIN, Pacer};
 use crate::ids::{FileId, ReplicaId, SegmentId};
 use crate::segment_file::SegmentFile;
-
-/// How many bytes accumulate before the kernel is asked to write a segment back. So it is nearly clean when
-/// its write-ahead file is retired, and the system stays far below its limit of dirty pages. The next
-/// round waits for the disk to write them, so they are few.
-const WRITE_BACK_BYTES: u64 = 256 << 10;
-/// The most bytes that accumulate in one segment while it is the turn of others.
-const WRITE_BACK_BYTES_MAX: u64 = 4 << 20;
 
 /// A dirty segment.
 #[derive(Debug)]
@@ -32,26 +26,27 @@ pub(super) struct DirtySegments {
     segments: BTreeMap<FileId, DirtySegment>,
     /// By write-ahead file: the segments that became dirty in it. Some of them are clean again.
     by_file: BTreeMap<u64, Vec<FileId>>,
-    /// The bytes that were written to all segments since the last write-back. Segments that grow at the same
-    /// rate would otherwise all be written back at once.
-    bytes_since_write_back: u64,
+    pacer: Pacer,
 }
 
 impl DirtySegments {
     /// Marks a segment as dirty up to `end`, with bytes in the write-ahead file `sequence`.
+    ///
+    /// Early write-back leaves the segment nearly clean when that file is retired, and keeps the system far
+    /// below its limit of dirty pages. The parts are small, because the next round waits for the disk to
+    /// write them.
     pub(super) fn wrote(&mut self, segment: &Arc<SegmentFile>, end: u64, sequence: u64) {
-        let added = self.get(segment.id).map_or(0, |dirty| end.saturating_sub(dirty.end));
-        self.bytes_since_write_back += added;
-        let is_due = self.bytes_since_write_back >= WRITE_BACK_BYTES;
+        let (added, waiting) = self.get(segment.id).map_or((0, 0), |dirty| {
+            (end.saturating_sub(dirty.end), dirty.end.max(end) - dirty.written_back)
+        });
+        let is_due = self.pacer.is_due(added, waiting, PART_BYTES_MIN);
         let dirty = self.insert(segment.id, end, sequence);
         if dirty.segment.is_none() {
             dirty.segment = Some(segment.clone());
         }
-        let bytes_min = if is_due { WRITE_BACK_BYTES } else { WRITE_BACK_BYTES_MAX };
-        if dirty.end - dirty.written_back >= bytes_min {
+        if is_due {
             segment.file.start_write_back(dirty.written_back..dirty.end);
             dirty.written_back = dirty.end;
-            self.bytes_since_write_back = 0;
         }
     }
 

@@ -341,9 +341,9 @@ impl PartitionLog {
             control.filter(|it| !planted(Bug::MarkerInMemoryOnly) || it.ended().is_none());
         if self.config.durability == Durability::Fsync || control.is_some() {
             self.flush_items.push(FlushItem::Write { file, position, bytes });
-        } else {
+        } else if let Some(pacer) = self.disk.pacer() {
             let written = position..position + bytes.len() as u64;
-            if let Some(range) = self.write_back.wrote(file.id, written) {
+            if let Some(range) = self.write_back.wrote(pacer, file.id, written) {
                 self.flush_items.push(FlushItem::WriteBack { file, range });
             }
         }

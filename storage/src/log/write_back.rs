@@ -6,33 +6,41 @@
 
 use std::ops::Range;
 
+use crate::disk::pacer::{DIRTY_BYTES_MAX, PART_BYTES_MIN, Pacer};
 use crate::ids::FileId;
 
-/// How much of a file accumulates before the kernel is asked to write it.
-pub(super) const WRITE_BACK_BYTES: u64 = 4 << 20;
+/// A part costs about as much CPU time as a batch, so large batches are written back in larger parts.
+const PART_BATCHES: u64 = 16;
+/// Leaves the other half of the limit for the wait until it is a log's turn.
+const PART_BYTES_MAX: u64 = DIRTY_BYTES_MAX / 2;
+/// Parts end at a multiple of this, which is the largest page size. Otherwise the next batch would change the
+/// last page while the kernel writes it.
+const ALIGNMENT: u64 = 64 << 10;
 
 /// The part of a log's last file whose write-back was not requested yet.
 #[derive(Debug, Default)]
 pub(super) struct WriteBack {
     file: Option<FileId>,
-    range: Range<u64>,
+    start: u64,
 }
 
 impl WriteBack {
-    /// Records a write, which continues the previous one or starts another file. Returns the range to write
-    /// back now, if it is large enough. The rest of a finished file is left to the kernel.
-    pub(super) fn wrote(&mut self, file: FileId, written: Range<u64>) -> Option<Range<u64>> {
-        if self.file != Some(file) {
-            self.file = Some(file);
-            self.range = written.start..written.start;
+    /// Records a batch, which follows the previous one or starts another file. Returns the range to write
+    /// back now, if any. The rest of a finished file is left to the kernel.
+    pub(super) fn wrote(
+        &mut self,
+        pacer: &Pacer,
+        file: FileId,
+        batch: Range<u64>,
+    ) -> Option<Range<u64>> {
+        if self.file.replace(file) != Some(file) {
+            self.start = batch.start;
         }
-        self.range.end = written.end;
-        if self.range.end - self.range.start < WRITE_BACK_BYTES {
-            return None;
-        }
-        let whole = self.range.clone();
-        self.range.start = whole.end;
-        Some(whole)
+        let written = batch.end - batch.start;
+        let part_bytes = (PART_BATCHES * written).clamp(PART_BYTES_MIN, PART_BYTES_MAX);
+        let end = batch.end - batch.end % ALIGNMENT;
+        let is_due = pacer.is_due(written, end.saturating_sub(self.start), part_bytes);
+        is_due.then(|| std::mem::replace(&mut self.start, end)..end)
     }
 }
 
@@ -41,18 +49,55 @@ mod tests {
     use super::*;
     use crate::ids::{ReplicaId, SegmentId};
 
-    #[test]
-    fn a_file_is_written_back_once_and_in_large_parts() {
-        let id = |segment| FileId { replica: ReplicaId(1), segment: SegmentId(segment) };
-        let mut write_back = WriteBack::default();
-        let (step, mut parts) = (WRITE_BACK_BYTES / 4 + 1, Vec::new());
-        for at in 0..10 {
-            parts.extend(write_back.wrote(id(1), 100 + at * step..100 + (at + 1) * step));
+    const HEADER_BYTES: u64 = 100;
+
+    /// Appends `total` bytes to `logs` logs in turn. Returns the size of each part, and how many bytes all
+    /// logs had when it started. Checks that the parts of a log have no gaps, and that little is left.
+    fn parts(logs: u64, batch_bytes: u64, total: u64) -> Vec<(u64, u64)> {
+        let pacer = Pacer::default();
+        let mut states: Vec<_> = (0..logs).map(|_| (WriteBack::default(), HEADER_BYTES)).collect();
+        let mut parts = Vec::new();
+        for batch in 0..total / batch_bytes {
+            let (log, start) = (batch % logs, HEADER_BYTES + batch / logs * batch_bytes);
+            let (write_back, written_back) = &mut states[log as usize];
+            let file = FileId { replica: ReplicaId(log), segment: SegmentId(1) };
+            if let Some(part) = write_back.wrote(&pacer, file, start..start + batch_bytes) {
+                assert_eq!((part.start, part.end % ALIGNMENT), (*written_back, 0));
+                *written_back = part.end;
+                parts.push((part.end - part.start, batch * batch_bytes));
+            }
+            assert!(start + batch_bytes - *written_back < DIRTY_BYTES_MAX + ALIGNMENT);
         }
-        assert_eq!(parts, [100..100 + 4 * step, 100 + 4 * step..100 + 8 * step]);
-        // Another file starts again from zero.
-        assert_eq!(write_back.wrote(id(2), 64..65), None);
-        let large = 65..65 + WRITE_BACK_BYTES;
-        assert_eq!(write_back.wrote(id(2), large.clone()), Some(64..large.end));
+        parts
+    }
+
+    #[test]
+    fn logs_that_grow_equally_are_not_written_back_together() {
+        for (logs, batch_bytes) in [(1, 5000), (16, 5000), (16, 16 << 10), (500, 1000)] {
+            let parts = parts(logs, batch_bytes, 400 << 20);
+            assert!(parts.len() > 500);
+            for (first, (_, since)) in parts.iter().enumerate() {
+                let together = parts[first..].iter().take_while(|(_, at)| at - since < 512 << 10);
+                let bytes: u64 = together.map(|(bytes, _)| bytes).sum();
+                assert!(bytes <= 2 << 20, "{logs} logs, batches of {batch_bytes}: {bytes} bytes");
+            }
+        }
+    }
+
+    #[test]
+    fn large_batches_are_written_back_in_large_parts() {
+        for logs in [1, 16] {
+            let parts = parts(logs, 1 << 20, 400 << 20);
+            assert!(parts.len() > 50 && parts.iter().all(|(bytes, _)| *bytes >= PART_BYTES_MAX));
+        }
+    }
+
+    #[test]
+    fn another_file_starts_at_its_first_batch() {
+        let id = |segment| FileId { replica: ReplicaId(1), segment: SegmentId(segment) };
+        let (pacer, mut write_back) = (Pacer::default(), WriteBack::default());
+        assert_eq!(write_back.wrote(&pacer, id(1), 100..200), None);
+        assert_eq!(write_back.wrote(&pacer, id(2), 64..65), None);
+        assert_eq!(write_back.wrote(&pacer, id(2), 65..(3 << 20) + 1), Some(64..3 << 20));
     }
 }

@@ -18,13 +18,14 @@ use tokio::time::MissedTickBehavior;
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::image::PartitionImage;
 use vltava_metadata::restore::Phase;
+use vltava_storage::disk::pacer::PART_BYTES_MIN;
 use vltava_storage::flush::Unwritten;
 use vltava_storage::flusher::{FlushError, FlushQueue, Flusher};
 
 use super::leader_balance;
 use crate::coordinator::hanging::HangingTransactions;
 use crate::log_dir::LogDir;
-use crate::log_dir::append_quota::AppendQuota;
+use crate::log_dir::append_quota::{AppendQuota, UNWRITTEN_BYTES_MAX};
 use crate::partitions::Partitions;
 use crate::pipelines::task_producers;
 use crate::resources::anonymous_bytes;
@@ -50,9 +51,8 @@ const RECONCILE_MAX: Duration = Duration::from_secs(10);
 const DISK_FULL_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often to measure the memory of the process.
 const MEASURE_EVERY: Duration = Duration::from_millis(50);
-/// The maximum number of file parts queued for write-back, of at least 4 MiB each. Appends wait before they
-/// fill this queue.
-const WRITE_BACK_PARTS_MAX: usize = 512;
+/// The maximum number of file parts queued for write-back. Appends wait before they fill half of this queue.
+const WRITE_BACK_PARTS_MAX: usize = (2 * UNWRITTEN_BYTES_MAX / PART_BYTES_MIN) as usize;
 
 /// The node's threads. Dropping this ends and joins them, so that nothing writes to the directory once its
 /// lock is released, even if a start fails halfway.
@@ -484,7 +484,6 @@ mod tests {
     use vltava_storage::segment_file::SegmentFile;
 
     use super::*;
-    use crate::log_dir::append_quota::UNWRITTEN_BYTES_MAX;
 
     const PART_BYTES: u64 = 4 << 20;
 
