@@ -106,6 +106,8 @@ pub struct Partition {
     in_sync: Mutex<Option<Box<InSync>>>,
     /// When this node was last elected.
     leads_since: Mutex<Instant>,
+    /// When this node last notified its followers of a commit.
+    notified_at: Mutex<Option<Instant>>,
     succession: Mutex<successors::Succession>,
     compacted_replicas: Mutex<CompactedReplicas>,
     /// The bytes that a compaction needs and does not find on the disk, or 0.
@@ -154,6 +156,7 @@ impl Partition {
             awaits_uploads: AtomicBool::new(false),
             in_sync: Mutex::default(),
             leads_since: Mutex::new(Instant::now()),
+            notified_at: Mutex::default(),
             succession: Mutex::default(),
             compacted_replicas: Mutex::default(),
             compaction_needs: AtomicU64::new(0),

@@ -1,10 +1,12 @@
 //! The queue of messages to another node on one lane. Adding a message never blocks, and the
 //! number of bytes is bounded.
 //!
-//! Small messages cost little more than their system calls and context switches. Two rules avoid those:
+//! Small messages cost little more than their system calls and context switches. Three rules avoid those:
 //!
 //! - **On a busy link, a [deferrable](Urgency::Deferrable) message waits for the next frame**, at most
 //!   5 ms. Half of Raft's messages only spread a commit index. The order never changes.
+//! - **A [replaceable](Urgency::Replaceable) message waits for the next one to the same replica**, at most
+//!   30 ms, and is dropped if that comes.
 //! - **The thread that has filled the queue writes a small frame itself** ([`crate::wakeups`]). The link's
 //!   task writes large frames, those of a saturated link, and what the socket did not accept.
 
@@ -23,8 +25,12 @@ use vltava_replication::codec::message_bytes;
 use vltava_replication::leaders::Leader;
 use vltava_replication::replica::message::{PeerBody, PeerMessage};
 
+pub use self::held::HOLD_MIN;
+use self::held::Held;
 use super::frame_writer::{Contents, FrameWriter};
 use crate::wakeups::{self, Consumer};
+
+mod held;
 
 /// The maximum number of queued bytes. An empty queue accepts a message of any size.
 const WAITING_BYTES_MAX: usize = 32 << 20;
@@ -70,12 +76,14 @@ impl Lane {
     }
 }
 
-/// Whether a message may wait for the next frame.
+/// How long a message may wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Urgency {
     Urgent,
     /// No acknowledgement to a client depends on it.
     Deferrable,
+    /// The same, and any later message to the same replica on this lane makes it unnecessary.
+    Replaceable,
 }
 
 /// A bounded, non-blocking queue of the messages to one node on one lane.
@@ -99,6 +107,7 @@ struct Waiting {
     /// Whether deferrable messages wait for `deferral`.
     is_deferring: bool,
     deferral: Pin<Box<Sleep>>,
+    held: Held,
     /// The link's task, while it waits.
     link: Option<Waker>,
     writer: Weak<tokio::sync::Mutex<FrameWriter>>,
@@ -121,6 +130,11 @@ impl Waiting {
     }
 
     fn poll_due(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        for message in self.held.poll_expired(cx) {
+            self.bytes += message_bytes(&message);
+            self.messages.push_back(message);
+            self.is_due = true;
+        }
         if self.is_deferring && self.deferral.as_mut().poll(cx).is_ready() {
             self.is_deferring = false;
             self.is_due |= !self.is_empty();
@@ -168,6 +182,13 @@ impl Outbox {
     pub fn push(self: &Arc<Self>, message: PeerMessage, urgency: Urgency) -> bool {
         let mut guard = self.waiting.lock();
         let Some(waiting) = &mut *guard else { return false };
+        if urgency == Urgency::Replaceable {
+            if waiting.held.add(message) {
+                drop(guard);
+                self.wake();
+            }
+            return true;
+        }
         if let PeerBody::Chunk { .. } = message.body {
             waiting.drop_chunk(&message);
         }
@@ -177,6 +198,7 @@ impl Outbox {
         if waiting.bytes > 0 && waiting.bytes + needed > waiting.bytes_max {
             return false;
         }
+        waiting.held.remove(message.to);
         waiting.bytes += bytes;
         waiting.messages.push_back(message);
         waiting.has_urgent |= urgency == Urgency::Urgent;
@@ -211,6 +233,7 @@ impl Outbox {
             last_urgent: None,
             is_deferring: false,
             deferral: Box::pin(tokio::time::sleep(DEFER_MAX)),
+            held: Held::new(),
             link: None,
             writer,
         });

@@ -15,6 +15,11 @@ fn chunk(to: u64, bytes: usize) -> PeerMessage {
     PeerMessage { from: ReplicaId(1), to: ReplicaId(to), term: 1, body }
 }
 
+fn notification(to: u64, term: u64) -> PeerMessage {
+    let body = PeerBody::Heartbeat { commit: LogIndex(1), rests: false };
+    PeerMessage { from: ReplicaId(1), to: ReplicaId(to), term, body }
+}
+
 #[tokio::test]
 async fn outbox_rejects_messages_when_closed_or_full() {
     let outbox = Arc::<Outbox>::default();
@@ -84,9 +89,13 @@ struct Receiver {
 impl Receiver {
     /// The addressees of the messages of the next frame.
     async fn frame(&mut self) -> Vec<u64> {
+        self.messages().await.iter().map(|message| message.to.0).collect()
+    }
+
+    async fn messages(&mut self) -> Vec<PeerMessage> {
         loop {
             if let Some(frame) = decode(&mut self.buffer).unwrap() {
-                return frame.messages.iter().map(|message| message.to.0).collect();
+                return frame.messages;
             }
             self.stream.read_buf(&mut self.buffer).await.unwrap();
         }
@@ -111,6 +120,57 @@ async fn deferrable_message_waits_only_on_a_busy_link() {
     assert_eq!(receiver.frame().await, [4, 5]);
     push(6, Urgency::Deferrable);
     assert_eq!((receiver.frame().await, pushed.elapsed()), (vec![6], DEFER_MAX));
+}
+
+/// Each message has its number as its term, like a commit index that only grows.
+#[tokio::test(start_paused = true)]
+async fn replaceable_message_or_a_later_one_arrives_in_order_and_in_time() {
+    const MESSAGES: u64 = 300;
+    for seed in 0..20 {
+        let mut rng = rand::rngs::Xoshiro256PlusPlus::seed_from_u64(seed);
+        let (outbox, mut receiver) = connect(1 << 20);
+        let received = Arc::new(Mutex::new(Vec::new()));
+        let arrivals = received.clone();
+        drop(tokio::spawn(async move {
+            loop {
+                let messages = receiver.messages().await;
+                arrivals.lock().extend(messages.iter().map(|it| (it.to, it.term, Instant::now())));
+            }
+        }));
+        let mut sent = Vec::new();
+        for term in 1..=MESSAGES {
+            let (urgency, delay) = [
+                (Urgency::Urgent, Duration::ZERO),
+                (Urgency::Deferrable, DEFER_MAX),
+                (Urgency::Replaceable, 2 * HOLD_MIN),
+            ][rng.random_range(0..6).min(2)];
+            let message = notification(rng.random_range(2..10), term);
+            sent.push((message.to, term, urgency, Instant::now() + delay));
+            assert!(wakeups::coalesce(|| outbox.push(message, urgency)));
+            tokio::time::sleep(Duration::from_millis(rng.random_range(0..12))).await;
+        }
+        tokio::time::sleep(3 * HOLD_MIN).await;
+        let received = received.lock();
+        for (to, term, urgency, deadline) in sent {
+            let first = received.iter().position(|it| it.0 == to && it.1 >= term).unwrap();
+            let (_, arrived, at) = received[first];
+            assert!(at <= deadline, "seed {seed}, message {term}");
+            assert!(arrived == term || urgency == Urgency::Replaceable, "seed {seed}, {term}");
+            assert!(received[first + 1..].iter().all(|it| it.0 != to || it.1 > term));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn busy_group_sends_only_its_last_commit_notification() {
+    let (outbox, mut receiver) = connect(1 << 20);
+    for term in 0..20 {
+        assert!(outbox.push(notification(2, 2 * term), Urgency::Urgent));
+        assert_eq!(receiver.messages().await, [notification(2, 2 * term)]);
+        assert!(outbox.push(notification(2, 2 * term + 1), Urgency::Replaceable));
+        tokio::time::sleep(HOLD_MIN - Duration::from_millis(1)).await;
+    }
+    assert_eq!(receiver.messages().await, [notification(2, 39)]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,71 @@
+//! Commit notifications that wait for the next append of their group. That append carries the commit index
+//! too, so the notification is dropped, and is neither encoded, stepped nor answered.
+//!
+//! **Invariant:** a notification never follows a later message to the same replica.
+
+use std::collections::HashMap;
+use std::pin::Pin;
+use std::task::Context;
+use std::time::Duration;
+
+use tokio::time::{Instant, Sleep};
+use vltava_replication::replica::message::PeerMessage;
+use vltava_storage::ids::ReplicaId;
+
+/// A notification waits at least this long, and at most twice as long.
+pub const HOLD_MIN: Duration = Duration::from_millis(15);
+
+/// At most one notification for each replica of a node.
+#[derive(Debug)]
+pub(super) struct Held {
+    notifications: HashMap<ReplicaId, Notification>,
+    /// One timer serves all notifications, so a busy link wakes its task only once per [`HOLD_MIN`].
+    sweep: Pin<Box<Sleep>>,
+    is_sweeping: bool,
+}
+
+#[derive(Debug)]
+struct Notification {
+    message: PeerMessage,
+    /// Whether a sweep has seen it, or one that it has replaced. The next sweep releases it.
+    is_old: bool,
+}
+
+impl Held {
+    pub(super) fn new() -> Self {
+        let sweep = Box::pin(tokio::time::sleep(HOLD_MIN));
+        Self { notifications: HashMap::new(), sweep, is_sweeping: false }
+    }
+
+    /// Adds a notification in place of an earlier one. Returns whether the link's task must be woken, so that
+    /// it calls [`Held::poll_expired`].
+    pub(super) fn add(&mut self, message: PeerMessage) -> bool {
+        let is_old = self.notifications.get(&message.to).is_some_and(|earlier| earlier.is_old);
+        self.notifications.insert(message.to, Notification { message, is_old });
+        let starts_sweeping = !std::mem::replace(&mut self.is_sweeping, true);
+        if starts_sweeping {
+            self.sweep.as_mut().reset(Instant::now() + HOLD_MIN);
+        }
+        starts_sweeping
+    }
+
+    /// Drops the notification for a replica that gets a later message.
+    pub(super) fn remove(&mut self, to: ReplicaId) {
+        self.notifications.remove(&to);
+    }
+
+    /// Removes the notifications that have waited long enough. The task of `cx` is woken for the others.
+    pub(super) fn poll_expired(&mut self, cx: &mut Context<'_>) -> Vec<PeerMessage> {
+        let mut expired = Vec::new();
+        while self.is_sweeping && self.sweep.as_mut().poll(cx).is_ready() {
+            let old =
+                self.notifications.extract_if(|_, it| std::mem::replace(&mut it.is_old, true));
+            expired.extend(old.map(|(_, notification)| notification.message));
+            self.is_sweeping = !self.notifications.is_empty();
+            if self.is_sweeping {
+                self.sweep.as_mut().reset(Instant::now() + HOLD_MIN);
+            }
+        }
+        expired
+    }
+}
