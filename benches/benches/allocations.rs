@@ -5,14 +5,14 @@
 //! allocates more than its budget fails. Only allocations of the thread that does the step count, and only
 //! after a few rounds that fill the reused buffers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::hint::black_box;
 
 use allocation_counter::{AllocationInfo, measure, opt_out};
 use bytes::{Bytes, BytesMut};
 use vltava_benches::fixtures::{self, Batch, NOW, Values};
 use vltava_benches::jobs::Job;
-use vltava_benches::logs::{Workbench, append, fill};
+use vltava_benches::logs::{Workbench, append, fill, lone_voter};
 use vltava_benches::nexmark::{self, Event, OPTIONS, Query, TOPICS};
 use vltava_benches::tasks::{Chunk, Feeder, SINK, SOURCE};
 use vltava_protocol::error_code::ErrorCode;
@@ -25,11 +25,14 @@ use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_protocol::record::validate::{Scratch, validate};
+use vltava_replication::replica::message::PeerBody;
 use vltava_replication::replica::raft_node::GroupConfig;
 use vltava_replication::replica::{Conditions, Output, Replica};
 use vltava_sql::ast::Statement;
 use vltava_sql::{Catalog, Plan, TopicInfo};
+use vltava_storage::ids::{LogIndex, ReplicaId};
 use vltava_storage::log::Durability;
+use vltava_storage::state::{Membership, ReplicaState};
 use vltava_streams::Keys;
 use vltava_streams::in_memory::{OwnedRecord, Stepper};
 
@@ -156,6 +159,50 @@ fn group(batch: &Batch, steps: &mut Vec<Step>) {
             replica.on_durable(ticket, &mut output);
         }
     }));
+}
+
+/// The replicas share one flusher. As on the link of a busy partition, commit notifications are dropped.
+fn three_voters(name: &'static str, budget: f64, batch: &Batch, durability: Durability) -> Step {
+    const VOTERS: [ReplicaId; 3] = [ReplicaId(1), ReplicaId(2), ReplicaId(3)];
+    let header = BatchHeader::parse(&batch.bytes).expect("just built");
+    let mut bench = Workbench::new(SCRATCH);
+    let mut replicas = VOTERS.map(|id| {
+        let membership = Membership { voters: VOTERS.into(), ..Membership::default() };
+        let state = ReplicaState { memberships: vec![(LogIndex(1), membership)], ..lone_voter() };
+        let (log, queue) = (bench.log_of(id, state, durability), bench.queue.clone());
+        let mut replica = Replica::<()>::new(log, durability, GroupConfig::default(), queue);
+        replica.set_first_candidate(VOTERS[0]);
+        replica.start();
+        replica
+    });
+    let mut in_flight = VecDeque::new();
+    let mut drive = |replicas: &mut [Replica<()>; 3], first: Output<()>| {
+        in_flight.extend(first.messages);
+        while !(in_flight.is_empty() && bench.queue.is_empty()) {
+            while let Some(message) = in_flight.pop_front() {
+                if matches!(&message.body, PeerBody::Append { entries, .. } if entries.is_empty()) {
+                    continue;
+                }
+                let (mut output, to) = (Output::default(), message.to.0 as usize - 1);
+                replicas[to].step(message, &mut output).expect("the message is valid");
+                in_flight.extend(output.messages);
+            }
+            for (id, ticket) in bench.flusher.round().expect("the disk works").completed {
+                let mut output = Output::default();
+                replicas[id.0 as usize - 1].on_durable(ticket, &mut output);
+                in_flight.extend(output.messages);
+            }
+        }
+    };
+    drive(&mut replicas, Output::default());
+    count(name, budget, || {
+        let mut output = Output::default();
+        let appended =
+            replicas[0].append(Conditions::default(), &batch.bytes, &header, NOW, &mut output);
+        drive(&mut replicas, output);
+        let committed = replicas[0].log().expect("it is in service").committed();
+        assert_eq!(committed, appended.expect("the first candidate leads").index);
+    })
 }
 
 fn fetch(batch: &Batch, steps: &mut Vec<Step>) {
@@ -290,6 +337,13 @@ fn main() {
     door(&batch, &mut steps);
     log(&batch, &mut steps);
     group(&batch, &mut steps);
+    steps.push(three_voters(
+        "through three voters, page cache",
+        99.0,
+        &batch,
+        Durability::PageCache,
+    ));
+    steps.push(three_voters("through three voters, and durable", 99.0, &batch, Durability::Fsync));
     fetch(&batch, &mut steps);
     stream(&mut steps);
     println!("\nallocations per batch of {} bytes, {} records:", batch.bytes.len(), batch.records);

@@ -55,8 +55,18 @@ impl Workbench {
     /// # Panics
     /// If the disk fails.
     pub fn log(&mut self, durability: Durability) -> PartitionLog {
+        self.log_of(REPLICA, lone_voter(), durability)
+    }
+
+    /// Like [`Workbench::log`], for any replica.
+    pub fn log_of(
+        &mut self,
+        replica: ReplicaId,
+        state: ReplicaState,
+        durability: Durability,
+    ) -> PartitionLog {
         let config = LogConfig { durability, ..LogConfig::default() };
-        let mut log = PartitionLog::create(self.disk.clone(), REPLICA, config, lone_voter())
+        let mut log = PartitionLog::create(self.disk.clone(), replica, config, state)
             .expect("an empty directory");
         self.queue.push(log.take_flush_items());
         self.flusher.round().expect("the disk works");

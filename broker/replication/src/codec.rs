@@ -19,9 +19,9 @@
 //! **Invariants:** decoding allocates in proportion to the bytes received, never to a count that they
 //! claim. After an error the connection must be closed, because the start of the next frame is unknown.
 //!
-//! The links between nodes call [`encode`] and [`decode`]. Only [`EpochFilter`] outlives a connection.
+//! The links between nodes use an [`Encoder`] and [`decode`]. Only [`EpochFilter`] outlives a connection.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use uuid::Uuid;
@@ -47,6 +47,8 @@ pub const HEADS_BYTES_MAX: usize = 4 << 20;
 /// Maximum size of a membership change in raft's encoding.
 pub const CONF_CHANGE_BYTES_MAX: usize = 64 << 10;
 
+/// The largest buffer that an [`Encoder`] keeps.
+const HEADS_BYTES_KEPT: usize = 16 << 10;
 const LENGTH_BYTES: usize = 4;
 const CRC_AT: usize = LENGTH_BYTES + 1 + 8 + 8;
 const HEADS_AT: usize = CRC_AT + 4 + 4;
@@ -55,7 +57,7 @@ const ENTRY_HEAD_BYTES_MIN: usize = 8 + 8 + 1;
 const _: () = assert!(CONF_CHANGE_BYTES_MAX < HEADS_BYTES_MAX && HEADS_BYTES_MAX < FRAME_BYTES_MAX);
 
 /// What one node sends to another at once.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PeerFrame {
     /// The epoch of the sender's process: a later process has a higher one. See [`EpochFilter`].
     pub broker_epoch: u64,
@@ -112,43 +114,65 @@ pub enum CodecError {
     Excess(usize),
 }
 
-/// Encodes a frame as pieces for one vectored write: the heads, then the bulk data without copying it.
-///
-/// # Panics
-/// If the frame exceeds [`FRAME_BYTES_MAX`] or its heads [`HEADS_BYTES_MAX`]. Callers use
-/// [`message_bytes`] to stay below the limits.
-pub fn encode(frame: &PeerFrame) -> Vec<Bytes> {
-    let mut heads = BytesMut::with_capacity(HEADS_AT + 64 * frame.messages.len());
-    heads.put_bytes(0, LENGTH_BYTES);
-    heads.put_u8(FRAME_VERSION);
-    heads.put_u64(frame.broker_epoch);
-    heads.put_i64(frame.sent_at.0);
-    heads.put_bytes(0, HEADS_AT - CRC_AT);
-    let mut bulk = Vec::new();
-    let mut prefixes = crc32fast::Hasher::new();
-    for message in &frame.messages {
-        put_head(kind_of(&message.body), &mut heads, |heads| {
-            put_message(message, heads, &mut bulk, &mut prefixes);
-        });
+/// Encodes frames. It reuses its memory once the pieces of the earlier frames are dropped.
+#[derive(Debug, Default)]
+pub struct Encoder {
+    heads: BytesMut,
+}
+
+impl Encoder {
+    /// Appends a frame to `pieces`, for one vectored write: the heads, then the bulk data without copying it.
+    /// Returns its size in bytes.
+    ///
+    /// # Panics
+    /// If the frame exceeds [`FRAME_BYTES_MAX`] or its heads [`HEADS_BYTES_MAX`]. Callers use
+    /// [`message_bytes`] to stay below the limits.
+    pub fn encode(&mut self, frame: &PeerFrame, pieces: &mut VecDeque<Bytes>) -> usize {
+        let (heads, first) = (&mut self.heads, pieces.len());
+        pieces.push_back(Bytes::new());
+        heads.reserve(HEADS_AT + 128 * frame.messages.len());
+        heads.put_bytes(0, LENGTH_BYTES);
+        heads.put_u8(FRAME_VERSION);
+        heads.put_u64(frame.broker_epoch);
+        heads.put_i64(frame.sent_at.0);
+        heads.put_bytes(0, HEADS_AT - CRC_AT);
+        for message in &frame.messages {
+            put_head(kind_of(&message.body), heads, |heads| put_message(message, heads, pieces));
+        }
+        for leader in &frame.leaders {
+            put_head(kind::LEADER, heads, |heads| put_leader(leader, heads));
+        }
+        let heads_len = heads.len() - HEADS_AT;
+        assert!(heads_len <= HEADS_BYTES_MAX, "heads of {heads_len} bytes");
+        let total = heads.len() + pieces.range(first..).map(Bytes::len).sum::<usize>();
+        assert!(total <= FRAME_BYTES_MAX, "frame of {total} bytes");
+        let mut crc = crc32fast::Hasher::new();
+        crc.update(&heads[LENGTH_BYTES..CRC_AT]);
+        crc.update(&heads[HEADS_AT..]);
+        for message in &frame.messages {
+            let PeerBody::Append { entries, .. } = &message.body else { continue };
+            for entry in entries {
+                if let Payload::Batch(batch) = &entry.payload {
+                    crc.update(&batch[..BATCH_UNCHECKED_BYTES]);
+                }
+            }
+        }
+        heads[..LENGTH_BYTES].copy_from_slice(&((total - LENGTH_BYTES) as u32).to_be_bytes());
+        heads[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.finalize().to_be_bytes());
+        heads[CRC_AT + 4..HEADS_AT].copy_from_slice(&(heads_len as u32).to_be_bytes());
+        let own =
+            if heads.capacity() > HEADS_BYTES_KEPT { std::mem::take(heads) } else { heads.split() };
+        pieces[first] = own.freeze();
+        total
     }
-    for leader in &frame.leaders {
-        put_head(kind::LEADER, &mut heads, |heads| put_leader(leader, heads));
-    }
-    let heads_len = heads.len() - HEADS_AT;
-    assert!(heads_len <= HEADS_BYTES_MAX, "heads of {heads_len} bytes");
-    let total = heads.len() + bulk.iter().map(Bytes::len).sum::<usize>();
-    assert!(total <= FRAME_BYTES_MAX, "frame of {total} bytes");
-    let mut crc = crc32fast::Hasher::new();
-    crc.update(&heads[LENGTH_BYTES..CRC_AT]);
-    crc.update(&heads[HEADS_AT..]);
-    crc.combine(&prefixes);
-    heads[..LENGTH_BYTES].copy_from_slice(&((total - LENGTH_BYTES) as u32).to_be_bytes());
-    heads[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.finalize().to_be_bytes());
-    heads[CRC_AT + 4..HEADS_AT].copy_from_slice(&(heads_len as u32).to_be_bytes());
-    let mut pieces = Vec::with_capacity(1 + bulk.len());
-    pieces.push(heads.freeze());
-    pieces.append(&mut bulk);
-    pieces
+}
+
+/// Encodes a frame into one buffer, which copies its bulk data.
+pub fn encode_contiguous(frame: &PeerFrame) -> BytesMut {
+    let (mut pieces, mut bytes) = (VecDeque::new(), BytesMut::new());
+    Encoder::default().encode(frame, &mut pieces);
+    bytes.extend(pieces);
+    bytes
 }
 
 /// Returns an upper bound for the size of `message` in a frame.
@@ -311,12 +335,7 @@ fn put_head(kind: u8, heads: &mut BytesMut, put_fields: impl FnOnce(&mut BytesMu
     heads[fields_at - size_of::<u32>()..fields_at].copy_from_slice(&length.to_be_bytes());
 }
 
-fn put_message(
-    message: &PeerMessage,
-    heads: &mut BytesMut,
-    bulk: &mut Vec<Bytes>,
-    prefixes: &mut crc32fast::Hasher,
-) {
+fn put_message(message: &PeerMessage, heads: &mut BytesMut, bulk: &mut VecDeque<Bytes>) {
     heads.put_u64(message.from.0);
     heads.put_u64(message.to.0);
     heads.put_u64(message.term);
@@ -334,7 +353,7 @@ fn put_message(
             heads.put_u8(u8::from(*durability == Durability::PageCache));
             heads.put_u32(entries.len() as u32);
             for entry in entries {
-                put_entry(entry, heads, bulk, prefixes);
+                put_entry(entry, heads, bulk);
             }
         }
         PeerBody::AppendResponse { index, reject, hint_index, hint_term, commit } => {
@@ -398,28 +417,22 @@ fn put_u64s(heads: &mut BytesMut, numbers: &[u64]) {
     }
 }
 
-fn put_bulk(data: &Bytes, heads: &mut BytesMut, bulk: &mut Vec<Bytes>) {
+fn put_bulk(data: &Bytes, heads: &mut BytesMut, bulk: &mut VecDeque<Bytes>) {
     heads.put_u32(data.len() as u32);
     heads.put_u32(crc32fast::hash(data));
     if !data.is_empty() {
-        bulk.push(data.clone());
+        bulk.push_back(data.clone());
     }
 }
 
-fn put_entry(
-    entry: &PeerEntry,
-    heads: &mut BytesMut,
-    bulk: &mut Vec<Bytes>,
-    prefixes: &mut crc32fast::Hasher,
-) {
+fn put_entry(entry: &PeerEntry, heads: &mut BytesMut, bulk: &mut VecDeque<Bytes>) {
     heads.put_u64(entry.index.0);
     heads.put_u64(entry.term);
     match &entry.payload {
         Payload::Batch(batch) => {
             heads.put_u8(kind::BATCH);
             heads.put_u32(batch.len() as u32);
-            prefixes.update(&batch[..BATCH_UNCHECKED_BYTES]);
-            bulk.push(batch.clone());
+            bulk.push_back(batch.clone());
         }
         Payload::Noop => heads.put_u8(kind::NOOP),
         Payload::ConfChange(change) => put_change(kind::CONF_CHANGE, change, heads),

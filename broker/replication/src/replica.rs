@@ -1,7 +1,7 @@
 //! A replica of a partition: Raft, its log, and the order in which effects are executed.
 //!
 //! ```text
-//! messages, ticks,      ┌───────────┐  Ready{effects}  ┌─────────┐  FlushItems   ┌─────────┐
+//! messages, ticks,      ┌───────────┐       Ready      ┌─────────┐  FlushItems   ┌─────────┐
 //! proposals        ───> │ raft_node │ ───────────────> │ replica │ ────────────> │ flusher │
 //!                       └───────────┘  <─────────────  └─────────┘ <──────────── └─────────┘
 //!                                         on_durable    │     ^     tickets
@@ -33,6 +33,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_protocol::record::batch::BatchHeader;
 use vltava_protocol::record::control::{InternalBatch, InternalKind};
@@ -44,10 +45,10 @@ use vltava_storage::log::{AppendError, Durability, PartitionLog};
 use vltava_storage::read_view::ViewCell;
 use vltava_storage::state::Membership;
 
-use self::message::{Payload, PeerBody, PeerEntry, PeerMessage};
+use self::message::{Payload, PeerBody, PeerMessage};
 use self::pending::Pending;
 use self::raft_node::{ColdRead, GroupConfig, MessageRefused, RaftNode, Role};
-use self::ready::{Effect, Ready};
+use self::ready::{Entries, Ready};
 use self::snapshot::{SnapshotReceived, SnapshotsSent};
 use self::unpersisted::Unpersisted;
 use self::vote_suspension::VoteSuspension;
@@ -391,7 +392,7 @@ impl<W> Replica<W> {
                 break;
             };
             let (number, vote_changed, must_sync) =
-                (step.number, step.vote_changed, step.must_sync);
+                (step.number, step.vote.is_some(), step.must_sync);
             match self.execute(step, output) {
                 Ok(()) => {}
                 // A retry would find the same damage.
@@ -461,34 +462,35 @@ impl<W> Replica<W> {
     }
 
     fn execute(&mut self, step: Ready, output: &mut Output<W>) -> Result<(), AppendError> {
-        let Ready { number, vote_changed, effects, .. } = step;
-        for effect in effects {
-            match effect {
-                Effect::SaveState(vote) => self.log_mut().save_vote(vote),
-                Effect::Install => self.install()?,
-                Effect::Truncate(from) => self.log_mut().truncate(from)?,
-                Effect::Write(entries) => self.write(entries)?,
-                Effect::Commit(index) => self.log_mut().commit_to(index),
-                Effect::Send(messages) => {
-                    let messages = self.outgoing(messages);
-                    let waits_for_vote = vote_changed || self.unpersisted.has_vote();
-                    if waits_for_vote && !planted(Bug::MessageBeforeVoteDurable) {
-                        self.unpersisted.park(number, messages);
-                    } else {
-                        output.messages.extend(messages);
-                    }
-                }
-                Effect::SendPersisted(messages) => {
-                    let messages = self.outgoing(messages);
-                    self.unpersisted.hold(number, messages);
-                }
-            }
+        if let Some(vote) = step.vote {
+            self.log_mut().save_vote(vote);
         }
+        if step.installs {
+            self.install()?;
+        }
+        if let Some(from) = step.truncate_from {
+            self.log_mut().truncate(from)?;
+        }
+        if !step.entries.is_empty() {
+            self.write(step.entries)?;
+        }
+        if let Some(index) = step.commit {
+            self.log_mut().commit_to(index);
+        }
+        self.keep_offered_snapshots(step.messages.iter().chain(&step.promises));
+        let waits_for_vote = || step.vote.is_some() || self.unpersisted.has_vote();
+        if !step.messages.is_empty() && waits_for_vote() && !planted(Bug::MessageBeforeVoteDurable)
+        {
+            self.unpersisted.park(step.number, step.messages);
+        } else {
+            output.messages.extend(step.messages);
+        }
+        self.unpersisted.hold(step.number, step.promises);
         Ok(())
     }
 
     /// Writes entries at the end of the log, or publishes those that were written ahead.
-    fn write(&mut self, entries: Vec<PeerEntry>) -> Result<(), AppendError> {
+    fn write(&mut self, entries: Entries) -> Result<(), AppendError> {
         let leading = self.leading();
         let log = self.log_mut();
         if log.unpublished() > 0 {
@@ -506,7 +508,7 @@ impl<W> Replica<W> {
             return Err(AppendError::FailedWrite(epoch));
         }
         let mut base_offset = log.end_offset();
-        let mut batches = Vec::with_capacity(entries.len());
+        let mut batches = SmallVec::<[_; 2]>::with_capacity(entries.len());
         for entry in entries {
             let epoch = epoch(entry.term);
             let batch = into_batch(entry.payload, base_offset, epoch);
@@ -526,12 +528,11 @@ impl<W> Replica<W> {
         }
         let Some(step) = self.unpersisted.take_steps(ticket) else { return };
         self.active().on_durable(step);
-        while let Some(promises) = self.unpersisted.take_promises(step) {
-            let promises = self.allowed(promises);
-            output.messages.extend(promises);
+        while let Some(promise) = self.unpersisted.take_promise(step) {
+            output.messages.extend(self.allowed(promise));
         }
-        while let Some(messages) = self.unpersisted.take_parked() {
-            output.messages.extend(messages);
+        while let Some(message) = self.unpersisted.take_parked() {
+            output.messages.push(message);
         }
     }
 
@@ -540,8 +541,8 @@ impl<W> Replica<W> {
         if planted(Bug::AckBeforePersist) {
             self.active().on_durable(step);
         }
-        while let Some(promises) = self.unpersisted.take_promises(u64::MAX) {
-            output.messages.extend(promises);
+        while let Some(promise) = self.unpersisted.take_promise(u64::MAX) {
+            output.messages.push(promise);
         }
     }
 

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use crate::bugs::{Bug, planted};
 use crate::disk::DiskFile;
@@ -23,7 +24,7 @@ pub(super) struct Dirty<'a> {
     /// The end of the last write.
     pub(super) end: u64,
     largest: u64,
-    writes: Vec<(u64, &'a Bytes)>,
+    writes: SmallVec<[(u64, &'a Bytes); 2]>,
     /// Synced in its own file instead of being written ahead.
     pub(super) in_place: bool,
 }
@@ -74,7 +75,7 @@ impl<'a> Plan<'a> {
                     bytes: 0,
                     end: 0,
                     largest: 0,
-                    writes: Vec::new(),
+                    writes: SmallVec::new(),
                     in_place: false,
                 });
                 dirty.bytes += length;

@@ -16,6 +16,7 @@
 use std::io::IoSlice;
 
 use bytes::{Buf, BufMut, Bytes};
+use smallvec::SmallVec;
 use vltava_protocol::format::Newer;
 
 use super::record::Record;
@@ -34,6 +35,10 @@ const CRC: std::ops::Range<usize> = 12..16;
 
 /// Shorter writes are copied into the payload, instead of being passed to the kernel as separate parts.
 const SPLICE_BYTES_MIN: usize = 1024;
+/// A round with this many spliced writes needs no list on the heap.
+const SPLICES_INLINE: usize = 6;
+/// The initial capacity for the rest of a payload, which is enough for a small round.
+const OWN_BYTES: usize = 512;
 
 /// The header of a round.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -125,13 +130,20 @@ impl RoundFrame {
 }
 
 /// The payload of a new round. The bytes of large writes are not copied.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct RoundBuilder {
     own: Vec<u8>,
     /// Bytes to insert before the given position of `own`.
-    spliced: Vec<(usize, Bytes)>,
+    spliced: SmallVec<[(usize, Bytes); SPLICES_INLINE]>,
     spliced_bytes: u64,
     records: u64,
+}
+
+impl Default for RoundBuilder {
+    fn default() -> Self {
+        let (own, spliced) = (Vec::with_capacity(OWN_BYTES), SmallVec::new());
+        Self { own, spliced, spliced_bytes: 0, records: 0 }
+    }
 }
 
 impl RoundBuilder {
@@ -173,38 +185,37 @@ impl RoundBuilder {
     ) -> T {
         static ZEROS: [u8; ROUND_ALIGNMENT as usize] = [0; ROUND_ALIGNMENT as usize];
         let length = u32::try_from(self.payload_bytes()).expect("a round is below 4 GiB");
-        let mut head = Vec::with_capacity(ROUND_HEADER_BYTES);
-        head.put_u32(MAGIC);
-        head.put_u16(VERSION);
-        head.put_u16(0);
-        head.put_u32(length);
-        head.put_u32(0);
-        head.put_u64(header.sequence);
-        head.put_u64(header.number);
-        head.put_u64(header.oldest);
-        head.put_u64(header.salt);
-        let mut payload = Vec::with_capacity(self.spliced.len() * 2 + 1);
+        let mut head = [0; ROUND_HEADER_BYTES];
+        let mut fields = &mut head[..];
+        fields.put_u32(MAGIC);
+        fields.put_u16(VERSION);
+        fields.put_u16(0);
+        fields.put_u32(length);
+        fields.put_u32(0);
+        fields.put_u64(header.sequence);
+        fields.put_u64(header.number);
+        fields.put_u64(header.oldest);
+        fields.put_u64(header.salt);
+        // The first part becomes the header, once its checksum is known.
+        let mut parts = SmallVec::<[_; 2 * SPLICES_INLINE + 4]>::new();
+        parts.push(IoSlice::new(&[]));
         let mut from = 0;
         for (until, bytes) in &self.spliced {
-            payload.push(&self.own[from..*until]);
-            payload.push(bytes);
+            parts.extend([IoSlice::new(&self.own[from..*until]), IoSlice::new(bytes)]);
             from = *until;
         }
-        payload.push(&self.own[from..]);
+        parts.push(IoSlice::new(&self.own[from..]));
         let mut hasher = crc32fast::Hasher::new();
         hasher.update(&head[..CRC.start]);
         hasher.update(&head[CRC.end..]);
-        for part in &payload {
+        for part in &parts {
             hasher.update(part);
         }
         head[CRC].copy_from_slice(&hasher.finalize().to_be_bytes());
+        parts[0] = IoSlice::new(&head);
         let padding =
             self.framed_bytes() as usize - ROUND_HEADER_BYTES - self.payload_bytes() as usize;
-        let parts: Vec<IoSlice<'_>> = std::iter::once(&head[..])
-            .chain(payload)
-            .chain(std::iter::once(&ZEROS[..padding]))
-            .map(IoSlice::new)
-            .collect();
+        parts.push(IoSlice::new(&ZEROS[..padding]));
         write(&parts)
     }
 }

@@ -19,7 +19,7 @@ use vltava_protocol::ids::{LeaderEpoch, Timestamp};
 use vltava_protocol::record::batch::BatchHeader;
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::compression::Codec;
-use vltava_replication::codec::{PeerFrame, decode, encode};
+use vltava_replication::codec::{PeerFrame, decode, encode_contiguous};
 use vltava_replication::replica::{Answer, Conditions};
 use vltava_storage::disk::sim::SimDisk;
 use vltava_storage::log::{Durability, LogConfig, OFFSETS_SKIPPED};
@@ -391,7 +391,7 @@ impl Simulation {
             let mut messages = Vec::new();
             for broker in self.machines.iter_mut().filter_map(|it| it.broker.as_mut()) {
                 broker.flush();
-                messages.append(&mut broker.output.messages);
+                messages.extend(broker.output.messages.drain(..));
                 for (record, answer) in broker.output.answers.drain(..) {
                     if answer == Answer::Committed {
                         self.coverage.hit("record acknowledged");
@@ -405,7 +405,7 @@ impl Simulation {
             // The decoder verifies the checksums of the batches.
             let frame =
                 PeerFrame { broker_epoch: 1, sent_at: Timestamp(0), messages, leaders: Vec::new() };
-            let mut bytes = bytes::BytesMut::from(&encode(&frame).concat()[..]);
+            let mut bytes = encode_contiguous(&frame);
             let Ok(Some(frame)) = decode(&mut bytes) else { continue };
             for message in frame.messages {
                 let mut replicas = self.machines.iter_mut().filter_map(Machine::replica_mut);

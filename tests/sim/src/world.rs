@@ -16,7 +16,7 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use vltava_node::log_dir::LogDir;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
-use vltava_replication::codec::{EpochFilter, PeerFrame, decode, encode};
+use vltava_replication::codec::{EpochFilter, PeerFrame, decode, encode_contiguous};
 use vltava_replication::replica::compaction::CompactedReplicas;
 use vltava_replication::replica::message::{PeerBody, PeerMessage};
 use vltava_replication::replica::raft_node::ColdRead;
@@ -527,7 +527,7 @@ impl World {
         let is_snapshot = |it: &&PeerMessage| matches!(it.body, PeerBody::Snapshot { .. });
         let snapshots = frame.messages.iter().filter(is_snapshot);
         snapshots.for_each(|_| self.coverage.hit(SNAPSHOT_SENT));
-        let bytes: Bytes = encode(&frame).concat().into();
+        let bytes = encode_contiguous(&frame).freeze();
         let arrivals =
             self.network.send(self.now, (from, to), &bytes, &mut self.rng, &mut self.coverage);
         if let Some(trace) = &mut self.trace {

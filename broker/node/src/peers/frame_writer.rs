@@ -10,9 +10,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use tokio::io::AsyncWrite;
-use vltava_replication::codec::{PeerFrame, encode};
-use vltava_replication::leaders::Leader;
-use vltava_replication::replica::message::PeerMessage;
+use vltava_replication::codec::{Encoder, PeerFrame};
 
 use crate::clock::Clock;
 
@@ -20,18 +18,15 @@ use crate::clock::Clock;
 const STALL_MAX: Duration = Duration::from_secs(10);
 /// The maximum number of buffers per write.
 const SLICES_MAX: usize = 64;
-
-/// The contents of a frame.
-#[derive(Debug, Default)]
-pub(super) struct Contents {
-    pub(super) messages: Vec<PeerMessage>,
-    pub(super) leaders: Vec<Leader>,
-}
+/// The capacity that the list of messages keeps between frames.
+const MESSAGES_KEPT: usize = 64;
 
 /// The sending half of a link's connection.
 pub(super) struct FrameWriter {
     stream: Pin<Box<dyn AsyncWrite + Send>>,
-    broker_epoch: u64,
+    /// The next frame. It is filled and [started](FrameWriter::start) under the same lock.
+    pub(super) frame: PeerFrame,
+    encoder: Encoder,
     clock: Arc<Clock>,
     /// The rest of the frames that were started.
     unsent: VecDeque<Bytes>,
@@ -48,19 +43,22 @@ impl FrameWriter {
         clock: Arc<Clock>,
     ) -> Self {
         let (stream, unsent) = (Box::pin(stream), VecDeque::new());
-        Self { stream, broker_epoch, clock, unsent, is_idle: true, failure: None }
+        let (frame, encoder) =
+            (PeerFrame { broker_epoch, ..PeerFrame::default() }, Encoder::default());
+        Self { stream, frame, encoder, clock, unsent, is_idle: true, failure: None }
     }
 
     pub(super) fn is_idle(&self) -> bool {
         self.is_idle
     }
 
-    /// Encodes a frame after those that are not complete. Returns its size in bytes.
-    pub(super) fn start(&mut self, Contents { messages, leaders }: Contents) -> usize {
-        let (broker_epoch, sent_at) = (self.broker_epoch, self.clock.machine());
-        let pieces = encode(&PeerFrame { broker_epoch, sent_at, messages, leaders });
-        let bytes = pieces.iter().map(Bytes::len).sum();
-        self.unsent.extend(pieces.into_iter().filter(|piece| !piece.is_empty()));
+    /// Encodes the next frame after those that are not complete, and empties it. Returns its size in bytes.
+    pub(super) fn start(&mut self) -> usize {
+        self.frame.sent_at = self.clock.machine();
+        let bytes = self.encoder.encode(&self.frame, &mut self.unsent);
+        self.frame.messages.clear();
+        self.frame.messages.shrink_to(MESSAGES_KEPT);
+        self.frame.leaders = Vec::new();
         self.is_idle = false;
         bytes
     }

@@ -230,8 +230,8 @@ pub(super) async fn send_frame(
     is_ping: bool,
 ) -> io::Result<usize> {
     let mut writer = writer.lock().await;
-    let contents = outbox.take();
-    let is_empty = contents.messages.is_empty() && contents.leaders.is_empty();
-    let bytes = if is_empty && !is_ping { 0 } else { writer.start(contents) };
+    outbox.fill(&mut writer.frame);
+    let is_empty = writer.frame.messages.is_empty() && writer.frame.leaders.is_empty();
+    let bytes = if is_empty && !is_ping { 0 } else { writer.start() };
     writer.complete().await.map(|()| bytes)
 }

@@ -21,13 +21,13 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, Sleep};
-use vltava_replication::codec::message_bytes;
+use vltava_replication::codec::{PeerFrame, message_bytes};
 use vltava_replication::leaders::Leader;
 use vltava_replication::replica::message::{PeerBody, PeerMessage};
 
 pub use self::held::HOLD_MIN;
 use self::held::Held;
-use super::frame_writer::{Contents, FrameWriter};
+use super::frame_writer::FrameWriter;
 use crate::wakeups::{self, Consumer};
 
 mod held;
@@ -146,30 +146,28 @@ impl Waiting {
         Poll::Pending
     }
 
-    fn take(&mut self) -> Contents {
-        if std::mem::take(&mut self.has_urgent) {
-            let now = Instant::now();
-            if self.last_urgent.replace(now).is_some_and(|last| now - last < DEFER_MAX) {
-                self.deferral.as_mut().reset(now + DEFER_MAX);
-                self.is_deferring = true;
-            }
+    fn fill(&mut self, frame: &mut PeerFrame, now: Instant) {
+        if std::mem::take(&mut self.has_urgent)
+            && self.last_urgent.replace(now).is_some_and(|last| now - last < DEFER_MAX)
+        {
+            self.deferral.as_mut().reset(now + DEFER_MAX);
+            self.is_deferring = true;
         }
-        let (mut messages, mut taken) = (Vec::new(), 0);
+        let mut taken = 0;
         while taken < FRAME_BYTES_FULL
             && let Some(message) = self.messages.pop_front()
         {
             taken += message_bytes(&message);
-            messages.push(message);
+            frame.messages.push(message);
         }
         self.bytes -= taken;
-        let leaders = self.leaders.drain(..self.leaders.len().min(FRAME_LEADERS_MAX)).collect();
+        frame.leaders.extend(self.leaders.drain(..self.leaders.len().min(FRAME_LEADERS_MAX)));
         self.is_due = !self.is_empty();
-        Contents { messages, leaders }
     }
 
     /// The writer, if the calling thread should send the next frame itself.
-    fn inline_writer(&self) -> Option<OwnedMutexGuard<FrameWriter>> {
-        let is_saturated = self.last_urgent.is_some_and(|it| it.elapsed() < INLINE_INTERVAL_MIN);
+    fn inline_writer(&self, now: Instant) -> Option<OwnedMutexGuard<FrameWriter>> {
+        let is_saturated = self.last_urgent.is_some_and(|last| now - last < INLINE_INTERVAL_MIN);
         if is_saturated || self.bytes > INLINE_BYTES_MAX || !self.leaders.is_empty() {
             return None;
         }
@@ -249,9 +247,11 @@ impl Outbox {
             .await;
     }
 
-    /// Takes the contents of the next frame. The caller must hold the writer, which keeps frames in order.
-    pub(super) fn take(&self) -> Contents {
-        self.waiting.lock().as_mut().map(Waiting::take).unwrap_or_default()
+    /// Moves what is next into the frame of the writer, whose lock keeps frames in order.
+    pub(super) fn fill(&self, frame: &mut PeerFrame) {
+        if let Some(waiting) = &mut *self.waiting.lock() {
+            waiting.fill(frame, Instant::now());
+        }
     }
 }
 
@@ -264,16 +264,17 @@ impl Consumer for Outbox {
     fn wake_or_run(&self) {
         let mut guard = self.waiting.lock();
         let Some(waiting) = guard.as_mut().filter(|waiting| waiting.is_due) else { return };
-        let Some(mut writer) = waiting.inline_writer() else {
+        let now = Instant::now();
+        let Some(mut writer) = waiting.inline_writer(now) else {
             drop(guard);
             return self.wake();
         };
         let was_deferring = waiting.is_deferring;
-        let contents = waiting.take();
+        waiting.fill(&mut writer.frame, now);
         // The link's task must start to wait for the end of the deferral.
         let starts_deferring = waiting.is_deferring && !was_deferring;
         drop(guard);
-        writer.start(contents);
+        writer.start();
         writer.try_complete();
         let is_complete = writer.is_idle();
         drop(writer);

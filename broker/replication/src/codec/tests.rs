@@ -108,8 +108,18 @@ fn all() -> PeerFrame {
     PeerFrame { broker_epoch: 9, sent_at: Timestamp(7), messages, leaders: vec![leader] }
 }
 
-fn bytes_of(frame: &PeerFrame) -> BytesMut {
-    encode(frame).iter().flat_map(|piece| piece.iter().copied()).collect()
+#[test]
+fn encoder_keeps_earlier_frames_intact() {
+    let (mut encoder, mut pieces) = (Encoder::default(), VecDeque::new());
+    let large = frame_of((0..100).flat_map(|_| all().messages).collect());
+    let frames = [all(), frame_of(Vec::new()), large, all()];
+    let sizes = frames.each_ref().map(|frame| encoder.encode(frame, &mut pieces));
+    let mut bytes = BytesMut::new();
+    bytes.extend(pieces);
+    assert_eq!(bytes.len(), sizes.iter().sum::<usize>());
+    for frame in frames {
+        assert_eq!(decode(&mut bytes), Ok(Some(frame)));
+    }
 }
 
 #[test]
@@ -118,7 +128,7 @@ fn every_kind_reads_back() {
     for body in bodies() {
         kinds.insert(kind_of(&body));
         let frame = PeerFrame { broker_epoch: u64::MAX, ..frame_of(vec![message(body)]) };
-        let mut bytes = bytes_of(&frame);
+        let mut bytes = encode_contiguous(&frame);
         assert!(bytes.len() <= HEADS_AT + message_bytes(&frame.messages[0]));
         assert_eq!(decode(&mut bytes), Ok(Some(frame)));
         assert!(bytes.is_empty());
@@ -129,7 +139,7 @@ fn every_kind_reads_back() {
 #[test]
 fn frames_follow_each_other_and_may_arrive_in_pieces() {
     let frame = all();
-    let whole = bytes_of(&frame);
+    let whole = encode_contiguous(&frame);
     let mut buffer = BytesMut::new();
     for (at, byte) in whole.iter().chain(&whole).enumerate() {
         buffer.put_u8(*byte);
@@ -150,10 +160,11 @@ fn batches_are_spliced() {
         entries: vec![entry],
     };
     let frame = frame_of(vec![message(body)]);
-    let pieces = encode(&frame);
+    let mut pieces = VecDeque::new();
+    Encoder::default().encode(&frame, &mut pieces);
     assert_eq!(pieces.len(), 2);
     assert_eq!(pieces[1].as_ptr(), batch.as_ptr());
-    let mut bytes = bytes_of(&frame);
+    let mut bytes = encode_contiguous(&frame);
     let place = bytes[bytes.len() - batch.len()..].as_ptr();
     let decoded = decode(&mut bytes).unwrap().unwrap();
     let PeerBody::Append { entries, .. } = &decoded.messages[0].body else { panic!() };
@@ -163,7 +174,7 @@ fn batches_are_spliced() {
 
 #[test]
 fn any_flipped_bit_is_noticed() {
-    let whole = bytes_of(&all());
+    let whole = encode_contiguous(&all());
     for at in LENGTH_BYTES..whole.len() {
         let mut bytes = whole.clone();
         bytes[at] ^= 1 << (at % 8);
@@ -177,10 +188,10 @@ fn hostile_frames_are_errors() {
     assert_eq!(decode(&mut huge), Err(CodecError::Length(u32::MAX)));
     let mut short = BytesMut::from(&[0, 0, 0, 3, 0, 0, 0][..]);
     assert_eq!(decode(&mut short), Err(CodecError::Length(3)));
-    let mut newer = bytes_of(&all());
+    let mut newer = encode_contiguous(&all());
     newer[LENGTH_BYTES] = FRAME_VERSION + 1;
     assert_eq!(decode(&mut newer), Err(CodecError::Version(FRAME_VERSION + 1)));
-    let mut heads = bytes_of(&all());
+    let mut heads = encode_contiguous(&all());
     heads[CRC_AT + 4..HEADS_AT].copy_from_slice(&u32::MAX.to_be_bytes());
     assert_eq!(decode(&mut heads), Err(CodecError::HeadsLength(u32::MAX)));
 }
@@ -189,7 +200,7 @@ fn hostile_frames_are_errors() {
 fn frame_with(kind: u8, fields: &[u8]) -> BytesMut {
     let mut heads = BytesMut::new();
     put_head(kind, &mut heads, |heads| heads.put_slice(fields));
-    let mut bytes = bytes_of(&frame_of(Vec::new()));
+    let mut bytes = encode_contiguous(&frame_of(Vec::new()));
     let length = (HEADS_AT - LENGTH_BYTES + heads.len()) as u32;
     bytes[..LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
     bytes[CRC_AT + 4..].copy_from_slice(&(heads.len() as u32).to_be_bytes());
@@ -211,7 +222,7 @@ fn each_kind_of_head_has_a_sample_or_is_newer() {
     let (mut samples, mut kinds) = (vltava_samples::Samples::new("frames"), Vec::new());
     let frames = bodies().into_iter().map(|body| frame_of(vec![message(body)]));
     for frame in frames.chain([PeerFrame { messages: Vec::new(), ..all() }]) {
-        let mut bytes = bytes_of(&frame);
+        let mut bytes = encode_contiguous(&frame);
         kinds.push(bytes[HEADS_AT]);
         samples.bytes(format!("kind-{}", bytes[HEADS_AT]), &bytes);
         assert_eq!(decode(&mut bytes), Ok(Some(frame)));
@@ -227,7 +238,7 @@ fn each_kind_of_head_has_a_sample_or_is_newer() {
 #[test]
 fn fuzzed_heads_neither_panic_nor_allocate_declared_sizes() {
     let mut rng = ChaCha8Rng::seed_from_u64(1);
-    let whole = bytes_of(&all());
+    let whole = encode_contiguous(&all());
     let heads_len = u32::from_be_bytes(*whole[CRC_AT + 4..].first_chunk().unwrap()) as usize;
     let mut decoded = 0;
     for _ in 0..20_000 {
@@ -251,7 +262,7 @@ fn fuzzed_heads_neither_panic_nor_allocate_declared_sizes() {
         bytes[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.finalize().to_be_bytes());
         if let Ok(Some(frame)) = decode(&mut bytes) {
             decoded += 1;
-            let again = decode(&mut bytes_of(&frame));
+            let again = decode(&mut encode_contiguous(&frame));
             assert_eq!(again, Ok(Some(frame)));
         }
     }

@@ -90,43 +90,39 @@ impl<W> Replica<W> {
     }
 
     /// Keeps the segments of all snapshots that are offered in `messages`.
-    pub(super) fn outgoing(&mut self, messages: Vec<PeerMessage>) -> Vec<PeerMessage> {
-        let Self { state: State::Active(group), sent, .. } = self else { return Vec::new() };
-        for message in &messages {
+    pub(super) fn keep_offered_snapshots<'a>(
+        &mut self,
+        messages: impl Iterator<Item = &'a PeerMessage>,
+    ) {
+        let Self { state: State::Active(group), sent, .. } = self else { return };
+        for message in messages {
             if let PeerBody::Snapshot { index, .. } = message.body {
                 sent.offered(message.to, index, group.log_mut());
             }
         }
-        messages
     }
 
-    /// Returns the promises that may be sent, now that they are durable. Acknowledgements also
-    /// name the last index that this replica has *applied*, which tells the leader which
+    /// Returns a promise if it may be sent, now that it is durable. An acknowledgement also
+    /// names the last index that this replica has *applied*, which tells the leader which
     /// membership changes it remembers.
-    pub(super) fn allowed(&self, mut messages: Vec<PeerMessage>) -> Vec<PeerMessage> {
-        let applied = self.log().map_or(LogIndex(0), |log| log.state().vote.commit);
-        for message in &mut messages {
-            if let PeerBody::AppendResponse { commit, .. } = &mut message.body {
-                *commit = applied;
-            }
-        }
-        let Some(suspension) = &self.suspension else { return messages };
-        let may = |message: &PeerMessage| match message.body {
-            // Index 0 acknowledges nothing: it tells a leader of an older term that there is a newer one.
-            PeerBody::AppendResponse { reject: false, index, .. } => {
-                index == LogIndex(0) || suspension.may_acknowledge(message.term)
-            }
-            _ => true,
+    pub(super) fn allowed(&self, mut promise: PeerMessage) -> Option<PeerMessage> {
+        let PeerBody::AppendResponse { index, reject, commit, .. } = &mut promise.body else {
+            return Some(promise);
         };
-        messages.into_iter().filter(may).collect()
+        *commit = self.log().map_or(LogIndex(0), |log| log.state().vote.commit);
+        // Index 0 acknowledges nothing: it tells a leader of an older term that there is a newer one.
+        let acknowledges = !*reject && *index > LogIndex(0);
+        let abstains = self.suspension.as_ref().is_some_and(|it| !it.may_acknowledge(promise.term));
+        (!(acknowledges && abstains)).then_some(promise)
     }
 
     /// Sends a promise as soon as everything before it is durable.
     pub(super) fn promise(&mut self, to: ReplicaId, body: PeerBody, output: &mut Output<W>) {
         let term = self.group().map_or(0, RaftNode::term);
-        let promises = vec![PeerMessage { from: self.id, to, term, body }];
-        let promises = self.unpersisted.hold_behind_all(promises);
-        output.messages.extend(self.allowed(promises));
+        let promise = PeerMessage { from: self.id, to, term, body };
+        if let Some(promise) = self.unpersisted.hold_behind_all(promise) {
+            output.messages.extend(self.allowed(promise));
+        }
     }
 
     pub(super) fn say(&self, to: ReplicaId, body: PeerBody, output: &mut Output<W>) {

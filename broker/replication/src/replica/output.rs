@@ -1,18 +1,19 @@
 //! What a call of a replica leaves to its caller.
 
+use smallvec::SmallVec;
 use vltava_protocol::ids::Offset;
 use vltava_storage::ids::LogIndex;
 
-use super::message::PeerMessage;
+use super::message::Messages;
 use super::raft_node::ColdRead;
 
 /// Work that must be done outside the lock after calls. `W` is a waiter for a commit.
 #[derive(Debug)]
 pub struct Output<W> {
     /// Messages to peers, in order per peer. They may be lost.
-    pub messages: Vec<PeerMessage>,
+    pub messages: Messages,
     /// The answers for waiters that need not [wait](super::Replica::wait) any longer.
-    pub answers: Vec<(W, Answer)>,
+    pub answers: SmallVec<[(W, Answer); 2]>,
     /// Ranges to read into memory, and then to pass to [`Replica::on_read`](super::Replica::on_read).
     pub reads: Vec<ColdRead>,
     /// Losses that this replica has accepted, because too few voters of a page-cache topic kept their log.
@@ -28,8 +29,8 @@ pub struct Output<W> {
 impl<W> Default for Output<W> {
     fn default() -> Self {
         Self {
-            messages: Vec::new(),
-            answers: Vec::new(),
+            messages: Messages::new(),
+            answers: SmallVec::new(),
             reads: Vec::new(),
             losses: Vec::new(),
             needs_flush: false,

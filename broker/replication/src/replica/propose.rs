@@ -276,7 +276,7 @@ impl<W> Replica<W> {
         self.wake();
         match written {
             Ok(batch) => {
-                self.guarded(output, |replica, _| replica.active().propose_written(vec![batch]));
+                self.guarded(output, |replica, _| replica.active().propose_written(batch));
                 match self.state {
                     State::Active(_) => Ok(()),
                     _ => Err(AppendRefused::NotServing),

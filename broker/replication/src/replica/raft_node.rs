@@ -35,8 +35,8 @@ use convert::{from_entry, from_raft, into_raft};
 
 use super::log_store::{LogStore, conf_state, internal, membership, term_of};
 use super::membership::{MemberRole, MembershipChange};
-use super::message::{PeerBody, PeerMessage};
-use super::ready::{Effect, Ready};
+use super::message::{Messages, PeerBody, PeerMessage};
+use super::ready::{Entries, Ready};
 
 /// Maximum bytes of entries in one append message, unless a single entry is larger.
 const APPEND_BYTES_MAX: u64 = 1 << 20;
@@ -333,17 +333,15 @@ impl RaftNode {
         Ok(())
     }
 
-    /// Proposes batches that are already written to the log, after [`RaftNode::check_propose`].
+    /// Proposes a batch that is already written to the log, after [`RaftNode::check_propose`].
     ///
     /// # Panics
-    /// If raft drops them: the checks are incomplete, and the written batch would be orphaned.
-    pub fn propose_written(&mut self, batches: Vec<bytes::Bytes>) {
-        let entries =
-            batches.into_iter().map(|data| Entry { data, ..Entry::default() }).collect::<Vec<_>>();
+    /// If raft drops it: the checks are incomplete, and the written batch would be orphaned.
+    pub fn propose_written(&mut self, batch: bytes::Bytes) {
         let message = Message {
             msg_type: MessageType::MsgPropose,
             from: self.id.0,
-            entries: entries.into(),
+            entries: vec![Entry { data: batch, ..Entry::default() }].into(),
             ..Message::default()
         };
         self.node.step(message).expect("every cause of a drop was checked before the write");
@@ -507,45 +505,27 @@ impl RaftNode {
             return None;
         }
         let mut ready = self.node.ready();
-        let mut effects = Vec::new();
         let before = self.log().state().vote;
-        let vote_changed =
-            ready.hs().is_some_and(|hs| (hs.term, hs.vote) != (before.term, before.vote));
-        if let Some(hs) = ready.hs()
-            && vote_changed
-        {
-            // The commit index is saved when it is applied, never above what is durable here.
-            effects.push(Effect::SaveState(VoteState {
-                term: hs.term,
-                vote: hs.vote,
-                commit: before.commit,
-            }));
-        }
-        if !ready.snapshot().is_empty() {
-            effects.push(Effect::Install);
-        }
-        let entries = ready.take_entries();
-        if let Some(first) = entries.first() {
-            let first = LogIndex(first.index);
-            if first <= self.log().last_index() && ready.snapshot().is_empty() {
-                effects.push(Effect::Truncate(first));
-            }
-            effects.push(Effect::Write(entries.into_iter().map(from_entry).collect()));
-        }
-        if committed > self.committed {
-            effects.push(Effect::Commit(committed));
-            self.committed = committed;
-        }
-        let now = self.outgoing(ready.take_messages());
-        if !now.is_empty() {
-            effects.push(Effect::Send(now));
-        }
-        let held = self.outgoing(ready.take_persisted_messages());
-        if !held.is_empty() {
-            effects.push(Effect::SendPersisted(held));
-        }
-        let (number, must_sync) = (ready.number(), ready.must_sync());
-        Some((Ready { number, vote_changed, must_sync, effects }, Unfinished(ready)))
+        let changed = ready.hs().filter(|hs| (hs.term, hs.vote) != (before.term, before.vote));
+        // The commit index is saved when it is applied, never above what is durable here.
+        let vote =
+            changed.map(|hs| VoteState { term: hs.term, vote: hs.vote, commit: before.commit });
+        let installs = !ready.snapshot().is_empty();
+        let entries: Entries = ready.take_entries().into_iter().map(from_entry).collect();
+        let first = entries.first().map(|entry| entry.index);
+        let step = Ready {
+            number: ready.number(),
+            must_sync: ready.must_sync(),
+            vote,
+            installs,
+            truncate_from: first.filter(|first| *first <= self.log().last_index() && !installs),
+            entries,
+            commit: (committed > self.committed).then_some(committed),
+            messages: self.outgoing(ready.take_messages()),
+            promises: self.outgoing(ready.take_persisted_messages()),
+        };
+        self.committed = self.committed.max(committed);
+        Some((step, Unfinished(ready)))
     }
 
     /// Completes a step whose writes can be read from the log, and applies the entries that it committed.
@@ -633,7 +613,7 @@ impl RaftNode {
         self.log_mut().set_membership(index, membership(&state));
     }
 
-    fn outgoing(&self, messages: Vec<Message>) -> Vec<PeerMessage> {
+    fn outgoing(&self, messages: Vec<Message>) -> Messages {
         let durability = self.durability;
         messages.into_iter().filter_map(|message| from_raft(message, durability)).collect()
     }

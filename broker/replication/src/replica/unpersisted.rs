@@ -9,7 +9,10 @@ use std::collections::VecDeque;
 use vltava_storage::ids::LogIndex;
 use vltava_storage::state::ReplicaState;
 
-use super::message::PeerMessage;
+use super::message::{Messages, PeerMessage};
+
+/// The capacity that an empty list of promises keeps. There are thousands of replicas.
+const PROMISES_KEPT: usize = 4;
 
 /// An executed step that is not durable.
 struct Step {
@@ -25,9 +28,9 @@ pub(super) struct Unpersisted {
     /// Oldest first, as are the messages.
     steps: VecDeque<Step>,
     /// A leader's messages that wait for a vote to become durable, by their step.
-    parked: VecDeque<(u64, Vec<PeerMessage>)>,
+    parked: VecDeque<(u64, PeerMessage)>,
     /// Promises that wait for steps to become durable, by their step.
-    promises: VecDeque<(u64, Vec<PeerMessage>)>,
+    promises: VecDeque<(u64, PeerMessage)>,
     /// The ticket of the segment that seals off the position of a failed write.
     seal: Option<u64>,
     /// The index since which the newest membership in a durable row is in force. Then the ticket and
@@ -83,21 +86,20 @@ impl Unpersisted {
     }
 
     /// Holds a leader's messages back until the vote of their step or an earlier one is durable.
-    pub(super) fn park(&mut self, step: u64, messages: Vec<PeerMessage>) {
-        self.parked.push_back((step, messages));
+    pub(super) fn park(&mut self, step: u64, messages: Messages) {
+        self.parked.extend(messages.into_iter().map(|message| (step, message)));
     }
 
     /// Holds promises back until their step and all earlier ones are durable.
-    pub(super) fn hold(&mut self, step: u64, promises: Vec<PeerMessage>) {
-        self.promises.push_back((step, promises));
+    pub(super) fn hold(&mut self, step: u64, promises: Messages) {
+        self.promises.extend(promises.into_iter().map(|promise| (step, promise)));
     }
 
-    /// Holds promises back until all present steps are durable. Returns them
-    /// if there is nothing to wait for.
-    pub(super) fn hold_behind_all(&mut self, promises: Vec<PeerMessage>) -> Vec<PeerMessage> {
-        let Some(last) = self.steps.back() else { return promises };
-        self.promises.push_back((last.number, promises));
-        Vec::new()
+    /// Holds a promise back until all present steps are durable. Returns it if there is nothing to wait for.
+    pub(super) fn hold_behind_all(&mut self, promise: PeerMessage) -> Option<PeerMessage> {
+        let Some(last) = self.steps.back() else { return Some(promise) };
+        self.promises.push_back((last.number, promise));
+        None
     }
 
     /// Removes the steps that are durable with `ticket`. Returns the number of the last one, if any.
@@ -114,16 +116,19 @@ impl Unpersisted {
         last
     }
 
-    /// Returns the oldest promises, unless a step after `durable` made them.
-    pub(super) fn take_promises(&mut self, durable: u64) -> Option<Vec<PeerMessage>> {
-        self.promises.pop_front_if(|(step, _)| *step <= durable).map(|(_, promises)| promises)
+    /// Returns the oldest promise, unless a step after `durable` made it.
+    pub(super) fn take_promise(&mut self, durable: u64) -> Option<PeerMessage> {
+        if self.promises.is_empty() {
+            self.promises.shrink_to(PROMISES_KEPT);
+        }
+        self.promises.pop_front_if(|(step, _)| *step <= durable).map(|(_, promise)| promise)
     }
 
-    /// Returns the oldest of a leader's messages, if they no longer wait for a vote.
-    pub(super) fn take_parked(&mut self) -> Option<Vec<PeerMessage>> {
+    /// Returns the oldest of a leader's messages, if it no longer waits for a vote.
+    pub(super) fn take_parked(&mut self) -> Option<PeerMessage> {
         let barrier = self.steps.iter().find(|step| step.vote_changed);
         let barrier = barrier.map_or(u64::MAX, |step| step.number);
-        self.parked.pop_front_if(|(step, _)| *step < barrier).map(|(_, messages)| messages)
+        self.parked.pop_front_if(|(step, _)| *step < barrier).map(|(_, message)| message)
     }
 
     /// Drops everything that was held back, because the group has ended.

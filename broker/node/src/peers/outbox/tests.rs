@@ -20,6 +20,13 @@ fn notification(to: u64, term: u64) -> PeerMessage {
     PeerMessage { from: ReplicaId(1), to: ReplicaId(to), term, body }
 }
 
+/// Takes the messages of the next frame.
+fn take(outbox: &Outbox) -> Vec<PeerMessage> {
+    let mut frame = PeerFrame::default();
+    outbox.fill(&mut frame);
+    frame.messages
+}
+
 #[tokio::test]
 async fn outbox_rejects_messages_when_closed_or_full() {
     let outbox = Arc::<Outbox>::default();
@@ -27,10 +34,10 @@ async fn outbox_rejects_messages_when_closed_or_full() {
     outbox.open(Weak::new(), WAITING_BYTES_MAX);
     assert!(outbox.push(chunk(2, WAITING_BYTES_MAX), Urgency::Urgent), "one is taken in any case");
     assert!(!outbox.push(chunk(3, 1), Urgency::Urgent));
-    assert_eq!(outbox.take().messages.len(), 1);
+    assert_eq!(take(&outbox).len(), 1);
     assert!(outbox.push(chunk(3, 1), Urgency::Urgent));
     outbox.open(Weak::new(), WAITING_BYTES_MAX);
-    assert!(outbox.take().messages.is_empty(), "that was for an earlier connection");
+    assert!(take(&outbox).is_empty(), "that was for an earlier connection");
 }
 
 #[tokio::test]
@@ -50,7 +57,7 @@ async fn frame_size_is_bounded() {
     let outbox = Arc::<Outbox>::default();
     outbox.open(Weak::new(), WAITING_BYTES_MAX);
     (0..5).for_each(|to| assert!(outbox.push(chunk(to, FRAME_BYTES_FULL / 2), Urgency::Urgent)));
-    let taken: Vec<_> = (0..4).map(|_| outbox.take().messages.len()).collect();
+    let taken: Vec<_> = (0..4).map(|_| take(&outbox).len()).collect();
     assert_eq!(taken, [2, 2, 1, 0]);
 }
 
@@ -61,7 +68,7 @@ async fn chunk_requested_twice_is_sent_once() {
     for (to, bytes) in [(2, 7), (3, 7), (2, 9)] {
         assert!(outbox.push(chunk(to, bytes), Urgency::Urgent));
     }
-    assert_eq!(outbox.take().messages, [chunk(3, 7), chunk(2, 9)]);
+    assert_eq!(take(&outbox), [chunk(3, 7), chunk(2, 9)]);
     assert!(outbox.push(chunk(2, WAITING_BYTES_MAX), Urgency::Urgent), "nothing is left");
 }
 
@@ -179,7 +186,7 @@ async fn messages_of_one_scope_are_one_frame_that_needs_no_task() {
     wakeups::coalesce(|| {
         (1..=3).for_each(|to| assert!(outbox.push(chunk(to, 1), Urgency::Urgent)));
     });
-    assert!(outbox.take().messages.is_empty());
+    assert!(take(&outbox).is_empty());
     assert_eq!(receiver.frame().await, [1, 2, 3]);
 }
 
