@@ -25,6 +25,8 @@ use super::session::{Session, Stop};
 const UNAVAILABLE_MAX: Duration = Duration::from_secs(10);
 /// The same for a read that only results in warnings. The previous statement may have just created the topic.
 const ADVICE_UNAVAILABLE_MAX: Duration = Duration::from_secs(1);
+/// How long a read waits for the local replica to reach the end that the leader has reported.
+const CATCH_UP_MAX: Duration = Duration::from_millis(100);
 /// One read from each partition of a topic takes, together, one part in this many of the query's memory. A
 /// read has at least one batch.
 const READS_PART: usize = 8;
@@ -186,7 +188,8 @@ impl Cursor {
             let read = if self.reads_held {
                 topic.read_held(index, next, end).await?
             } else {
-                topic.read(index, StartOffset::At(next), Duration::ZERO).await?
+                let wait = if next < end { CATCH_UP_MAX } else { Duration::ZERO };
+                topic.read(index, StartOffset::At(next), wait).await?
             };
             let is_behind = next < end && read.batches.is_empty() && !read.is_out_of_range;
             if is_behind { Err(ErrorCode::ReplicaNotAvailable) } else { Ok(read) }
