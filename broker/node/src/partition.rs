@@ -30,6 +30,7 @@ use vltava_storage::read_view::{ReadView, ViewCell};
 
 use crate::log_dir::append_quota::AppendQuota;
 use crate::peers::Peers;
+use crate::peers::outbox::CommitStreak;
 use crate::telemetry::metrics::{RaftMetrics, Traffic};
 use crate::wakeups;
 
@@ -106,8 +107,8 @@ pub struct Partition {
     in_sync: Mutex<Option<Box<InSync>>>,
     /// When this node was last elected.
     leads_since: Mutex<Instant>,
-    /// When this node last notified its followers of a commit.
-    notified_at: Mutex<Option<Instant>>,
+    /// The commits of which this node has notified its followers.
+    commits: Mutex<CommitStreak>,
     succession: Mutex<successors::Succession>,
     compacted_replicas: Mutex<CompactedReplicas>,
     /// The bytes that a compaction needs and does not find on the disk, or 0.
@@ -156,7 +157,7 @@ impl Partition {
             awaits_uploads: AtomicBool::new(false),
             in_sync: Mutex::default(),
             leads_since: Mutex::new(Instant::now()),
-            notified_at: Mutex::default(),
+            commits: Mutex::default(),
             succession: Mutex::default(),
             compacted_replicas: Mutex::default(),
             compaction_needs: AtomicU64::new(0),

@@ -1,7 +1,8 @@
 //! The other replicas of a partition: messages to them, which of them are in sync, and leadership transfers.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use tokio::time::Instant;
 use vltava_metadata::image::PartitionImage;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset, TopicId};
@@ -15,7 +16,7 @@ use vltava_storage::ids::{LogIndex, ReplicaId};
 
 use super::{AckFuture, Partition, Sender, wait};
 use crate::peers::Peers;
-use crate::peers::outbox::{HOLD_MIN, Urgency};
+use crate::peers::outbox::Urgency;
 
 /// How many bytes of a log are read ahead for a follower that is far behind.
 const COLD_READ_BYTES: u64 = 1 << 20;
@@ -210,13 +211,18 @@ impl Partition {
         }
         let assignment = self.assignment.read();
         let newcomer = *self.newcomer.lock();
-        let (mut lost, mut of_notifications) = (Vec::new(), None);
+        let (mut lost, mut is_busy) = (Vec::new(), None);
         for message in output.messages.drain(..) {
             let to = message.to;
             // Requests wait until the local replica of an internal log has the commit index.
             let urgency = match &message.body {
                 PeerBody::Append { entries, .. } if entries.is_empty() && !self.is_internal() => {
-                    *of_notifications.get_or_insert_with(|| self.note_commit_notification())
+                    let note = || self.commits.lock().note(Instant::now());
+                    if *is_busy.get_or_insert_with(note) {
+                        Urgency::Replaceable
+                    } else {
+                        Urgency::Deferrable
+                    }
                 }
                 PeerBody::AppendResponse { reject: false, .. }
                     if output.answers_empty_append && !self.is_internal() =>
@@ -235,15 +241,6 @@ impl Partition {
             }
         }
         lost
-    }
-
-    /// Returns the urgency of the appends without entries that spread a new commit index. If the previous
-    /// ones are recent, another batch will probably follow soon and carry that index.
-    fn note_commit_notification(&self) -> Urgency {
-        let now = Instant::now();
-        let is_busy =
-            self.notified_at.lock().replace(now).is_some_and(|last| now - last < HOLD_MIN);
-        if is_busy { Urgency::Replaceable } else { Urgency::Deferrable }
     }
 
     /// Reads entries for followers that are not in memory, on the blocking pool.

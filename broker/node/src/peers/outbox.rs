@@ -25,7 +25,7 @@ use vltava_replication::codec::{PeerFrame, message_bytes};
 use vltava_replication::leaders::Leader;
 use vltava_replication::replica::message::{PeerBody, PeerMessage};
 
-pub use self::held::HOLD_MIN;
+pub use self::held::CommitStreak;
 use self::held::Held;
 use super::frame_writer::FrameWriter;
 use crate::wakeups::{self, Consumer};
@@ -80,9 +80,9 @@ impl Lane {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Urgency {
     Urgent,
-    /// No acknowledgement to a client depends on it.
+    /// No acknowledgement to a client depends on it, except once in each change of a group's membership.
     Deferrable,
-    /// The same, and any later message to the same replica on this lane makes it unnecessary.
+    /// It is deferrable, and any later message to the same replica on this lane makes it unnecessary.
     Replaceable,
 }
 

@@ -12,14 +12,33 @@ use tokio::time::{Instant, Sleep};
 use vltava_replication::replica::message::PeerMessage;
 use vltava_storage::ids::ReplicaId;
 
-/// A notification waits at least this long, and at most twice as long.
-pub const HOLD_MIN: Duration = Duration::from_millis(15);
+/// The time between two sweeps. The second sweep that finds a notification releases it.
+pub(super) const SWEEP_INTERVAL: Duration = Duration::from_millis(15);
+/// A partition is busy after this many commits in a row that were closer together than two sweeps are. So a
+/// short transaction or a few writes reach the readers of followers without a delay.
+const BUSY_COMMITS_MIN: u8 = 8;
+
+/// Predicts whether another batch follows a partition's commit soon.
+#[derive(Debug, Default)]
+pub struct CommitStreak {
+    last: Option<Instant>,
+    commits: u8,
+}
+
+impl CommitStreak {
+    /// Counts a commit. Returns whether the partition is busy.
+    pub fn note(&mut self, now: Instant) -> bool {
+        let continues = self.last.replace(now).is_some_and(|last| now - last < SWEEP_INTERVAL);
+        self.commits = if continues { self.commits.saturating_add(1) } else { 1 };
+        self.commits >= BUSY_COMMITS_MIN
+    }
+}
 
 /// At most one notification for each replica of a node.
 #[derive(Debug)]
 pub(super) struct Held {
     notifications: HashMap<ReplicaId, Notification>,
-    /// One timer serves all notifications, so a busy link wakes its task only once per [`HOLD_MIN`].
+    /// One timer serves all notifications, so a busy link wakes its task only once per [`SWEEP_INTERVAL`].
     sweep: Pin<Box<Sleep>>,
     is_sweeping: bool,
 }
@@ -33,7 +52,7 @@ struct Notification {
 
 impl Held {
     pub(super) fn new() -> Self {
-        let sweep = Box::pin(tokio::time::sleep(HOLD_MIN));
+        let sweep = Box::pin(tokio::time::sleep(SWEEP_INTERVAL));
         Self { notifications: HashMap::new(), sweep, is_sweeping: false }
     }
 
@@ -44,7 +63,7 @@ impl Held {
         self.notifications.insert(message.to, Notification { message, is_old });
         let starts_sweeping = !std::mem::replace(&mut self.is_sweeping, true);
         if starts_sweeping {
-            self.sweep.as_mut().reset(Instant::now() + HOLD_MIN);
+            self.sweep.as_mut().reset(Instant::now() + SWEEP_INTERVAL);
         }
         starts_sweeping
     }
@@ -63,9 +82,26 @@ impl Held {
             expired.extend(old.map(|(_, notification)| notification.message));
             self.is_sweeping = !self.notifications.is_empty();
             if self.is_sweeping {
-                self.sweep.as_mut().reset(Instant::now() + HOLD_MIN);
+                self.sweep.as_mut().reset(Instant::now() + SWEEP_INTERVAL);
             }
         }
         expired
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partition_is_busy_from_the_eighth_close_commit_until_a_pause() {
+        let (mut streak, mut now) = (CommitStreak::default(), Instant::now());
+        for (gap_ms, expected) in [(14, 293), (15, 0), (0, 294)] {
+            let busy = (0..300).filter(|_| {
+                now += Duration::from_millis(gap_ms);
+                streak.note(now)
+            });
+            assert_eq!(busy.count(), expected, "{gap_ms} ms");
+        }
     }
 }

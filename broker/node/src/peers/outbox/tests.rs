@@ -4,6 +4,7 @@ use tokio::io::{AsyncReadExt, DuplexStream};
 use vltava_replication::codec::decode;
 use vltava_storage::ids::{LogIndex, ReplicaId};
 
+use super::held::SWEEP_INTERVAL;
 use super::*;
 use crate::clock::Clock;
 use crate::peers::link::send_frame;
@@ -149,14 +150,14 @@ async fn replaceable_message_or_a_later_one_arrives_in_order_and_in_time() {
             let (urgency, delay) = [
                 (Urgency::Urgent, Duration::ZERO),
                 (Urgency::Deferrable, DEFER_MAX),
-                (Urgency::Replaceable, 2 * HOLD_MIN),
+                (Urgency::Replaceable, 2 * SWEEP_INTERVAL),
             ][rng.random_range(0..6).min(2)];
             let message = notification(rng.random_range(2..10), term);
             sent.push((message.to, term, urgency, Instant::now() + delay));
             assert!(wakeups::coalesce(|| outbox.push(message, urgency)));
             tokio::time::sleep(Duration::from_millis(rng.random_range(0..12))).await;
         }
-        tokio::time::sleep(3 * HOLD_MIN).await;
+        tokio::time::sleep(3 * SWEEP_INTERVAL).await;
         let received = received.lock();
         for (to, term, urgency, deadline) in sent {
             let first = received.iter().position(|it| it.0 == to && it.1 >= term).unwrap();
@@ -175,7 +176,7 @@ async fn busy_group_sends_only_its_last_commit_notification() {
         assert!(outbox.push(notification(2, 2 * term), Urgency::Urgent));
         assert_eq!(receiver.messages().await, [notification(2, 2 * term)]);
         assert!(outbox.push(notification(2, 2 * term + 1), Urgency::Replaceable));
-        tokio::time::sleep(HOLD_MIN - Duration::from_millis(1)).await;
+        tokio::time::sleep(SWEEP_INTERVAL - Duration::from_millis(1)).await;
     }
     assert_eq!(receiver.messages().await, [notification(2, 39)]);
 }
