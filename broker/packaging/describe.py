@@ -1,4 +1,6 @@
-"""Writes the licenses and the CycloneDX bill of materials of the static binary: describe.py TRIPLE DIRECTORY
+"""Writes the licenses and the CycloneDX bill of materials of the static binary.
+
+    describe.py TRIPLE C_COMPILER DIRECTORY
 
 `release` runs this in the root of the workspace. It lists what is linked into the binary, and so no build
 scripts or procedural macros. Anything without a license text is an error.
@@ -89,19 +91,24 @@ def bundled_library(package):
     return component("generic", name, ".".join(str(int(part)) for part in found.groups()), expression)
 
 
-def system_libraries():
-    """The components that the C toolchain links, each with its license texts."""
+def system_libraries(compiler):
+    """The components that the C compiler links, each with its license texts."""
     vendor = re.search(r'^ID="?(\w+)', Path("/etc/os-release").read_text(), re.MULTILINE)[1]
-    libgcc = f"libgcc-{output('cc', '-dumpversion').strip()}-dev"
-    for package, expression, text in [("libc6-dev", "LGPL-2.1-or-later", "LGPL-2.1"),
-                                      (libgcc, "GPL-3.0-or-later WITH GCC-exception-3.1", "GPL-3")]:
-        source = output("dpkg-query", "-W", "-f", "${source:Package} ${source:Version}", f"{package}:amd64")
-        files = [Path("/usr/share/doc", package, "copyright"), COMMON / text]
-        yield (component(f"deb/{vendor}", *source.split(), expression, "?arch=source"),
+    for name, library, expression, text in [("glibc", "libc.a", "LGPL-2.1-or-later", "LGPL-2.1"),
+                                            ("gcc", "libgcc.a", "GPL-3.0-or-later WITH GCC-exception-3.1", "GPL-3")]:
+        path = Path(output(compiler, f"-print-file-name={library}").strip()).resolve()
+        owner = output("dpkg-query", "--search", path).split(": ")[0]
+        # The package of a cross compiler names the library's source in Built-Using.
+        sources = output("dpkg-query", "-W", "-f", "${Built-Using}, ${source:Package} (= ${source:Version})", owner)
+        source = re.search(rf"\b({name}[-\d]*) \(= (\S+)\)", sources)
+        if not source:
+            sys.exit(f"release: cannot find the source of {name} in the package {owner}")
+        files = [Path("/usr/share/doc", owner.split(":")[0], "copyright"), COMMON / text]
+        yield (component(f"deb/{vendor}", *source.groups(), expression, "?arch=source"),
                [file.read_text(encoding="utf-8") for file in files])
 
 
-def describe(triple):
+def describe(triple, compiler):
     """All components, the binary first: (component, references of its dependencies, license texts)."""
     metadata = output("cargo", "metadata", "--locked", "--format-version", "1", "--filter-platform", triple)
     packages = {(it["name"], it["version"]): it for it in json.loads(metadata)["packages"]}
@@ -127,7 +134,7 @@ def describe(triple):
             references.append(library["bom-ref"])
             parts.append((library, [], []))
     rust = component("generic", "rust-std", output("rustc", "--version").split()[1], "MIT OR Apache-2.0")
-    for library, texts in [(rust, []), *system_libraries()]:
+    for library, texts in [(rust, []), *system_libraries(compiler)]:
         parts[0][1].append(library["bom-ref"])
         parts.append((library, [], texts))
     return parts[:1] + sorted(parts[1:], key=lambda part: (part[0]["name"], part[0]["version"]))
@@ -158,8 +165,8 @@ def notices(parts):
     return "\n".join(lines) + "\n"
 
 
-def main(triple, directory):
-    parts = describe(triple)
+def main(triple, compiler, directory):
+    parts = describe(triple, compiler)
     Path(directory, "sbom.cdx.json").write_text(bill_of_materials(parts), encoding="utf-8")
     Path(directory, "THIRD-PARTY-LICENSES").write_text(notices(parts), encoding="utf-8")
     shutil.copyfile("LICENSE", Path(directory, "LICENSE"))
