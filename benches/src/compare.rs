@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
-use crate::error::BenchError;
+use crate::error::{BenchError, foreign};
 use crate::vltava::find_or_build;
 
 mod bare;
@@ -36,7 +36,6 @@ mod suite;
 mod target;
 mod wire;
 
-use kafka::Kafka;
 use kafka_streams::KafkaStreams;
 use loads::{Cx, Scale};
 use machine::Machine;
@@ -76,8 +75,8 @@ pub(crate) struct Options {
     /// Start no new run after this many minutes. The table shows what is missing.
     #[arg(long)]
     minutes: Option<u16>,
-    /// The duration of the small batches of `--cluster`, on each broker. They need 40 MiB of disk a second.
-    #[arg(long, default_value_t = 600, value_parser = clap::value_parser!(u32).range(1..=3600))]
+    /// The duration of each run of the small batches of `--cluster`. They need 30 MiB of disk a second.
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=3600))]
     seconds: u32,
     /// Only list the rows.
     #[arg(long)]
@@ -100,6 +99,23 @@ impl Options {
 
     fn selects(&self, name: &str) -> bool {
         self.only.is_empty() || self.only.iter().any(|part| name.contains(part.as_str()))
+    }
+
+    fn runs_on(&self, kind: Kind) -> bool {
+        self.on.is_empty() || self.on.contains(&kind)
+    }
+
+    fn repetitions(&self) -> usize {
+        let default = if self.quick { REPETITIONS_QUICK } else { REPETITIONS_FULL };
+        self.repetitions.map_or(default, usize::from)
+    }
+
+    /// Rejects a value of `--only` that selects none of these rows.
+    fn check_only(&self, names: &[&str]) -> Result<(), BenchError> {
+        match self.only.iter().find(|part| !names.iter().any(|name| name.contains(part.as_str()))) {
+            Some(part) => Err(foreign("--only")(format!("no row has {part:?} in its name"))),
+            None => Ok(()),
+        }
     }
 }
 
@@ -138,17 +154,19 @@ impl Plan<'_> {
     }
 }
 
-/// Runs the comparison, prints the table and writes the results.
+/// Runs the comparison, prints the table and writes the results. Fails afterwards if any run has failed.
 pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
     if options.cluster {
+        options.check_only(&cluster::PARTS)?;
         if options.list {
-            println!("{}\n{}", cluster::BASICS, cluster::SMALL_BATCHES);
+            println!("{}", cluster::PARTS.join("\n"));
             return Ok(());
         }
         let vltava = options.broker.clone().map_or_else(find_or_build, Ok)?;
-        return cluster::run(options, &vltava, &Kafka::fetch()?);
+        return cluster::run(options, &vltava);
     }
     let suite = if options.streams { &STREAMS } else { &BROKERS };
+    options.check_only(&suite.rows.iter().map(|row| row.name).collect::<Vec<_>>())?;
     let rows: Vec<&Row> = suite.rows.iter().filter(|row| options.takes(row)).collect();
     if options.list {
         for row in rows {
@@ -158,15 +176,11 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
     }
     let vltava = options.broker.clone().map_or_else(find_or_build, Ok)?;
     let mut kinds = suite.kinds().to_vec();
-    kinds.retain(|kind| options.on.is_empty() || options.on.contains(kind));
+    kinds.retain(|kind| options.runs_on(*kind));
     let kafka_streams = options.streams.then(KafkaStreams::fetch).transpose()?;
-    let tools = Tools { vltava, kafka: Kafka::fetch()?, kafka_streams };
-    let (scale, repetitions) = if options.quick {
-        (Scale::QUICK, REPETITIONS_QUICK)
-    } else {
-        (Scale::FULL, REPETITIONS_FULL)
-    };
-    let repetitions = options.repetitions.map_or(repetitions, usize::from);
+    let tools = Tools { vltava, kafka_streams };
+    let scale = if options.quick { Scale::QUICK } else { Scale::FULL };
+    let repetitions = options.repetitions();
     let mut results = Results::new(suite, Machine::detect(), options.quick, repetitions);
     let end = options.minutes.map(|minutes| Instant::now() + Duration::from_mins(minutes.into()));
     let plan = Plan { cx: Cx::new(&tools, scale), kinds, repetitions, end };
@@ -186,7 +200,11 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
     let dir = options.results.as_deref().unwrap_or(&sources);
     // Partial results do not replace the complete ones.
     let is_whole = options.only.is_empty() && options.on.is_empty();
-    report::write(&results, dir, suite.file(is_whole, options.quick))
+    report::write(&results, dir, suite.file(is_whole, options.quick))?;
+    match results.failures.len() {
+        0 => Ok(()),
+        failures => Err(foreign("measuring")(format!("{failures} of the runs gave no figures"))),
+    }
 }
 
 /// Runs the loads on brokers that all of them share, then measures the brokers' memory.
@@ -226,7 +244,7 @@ fn drive(
         let peak = Sample(Metric::PeakMemory, process.peak_resident_bytes()? as f64 / MEBIBYTE);
         results.add(&AFTER, target.kind(), 0, &[own, peak]);
     }
-    Ok(())
+    targets.into_iter().try_for_each(Target::stop)
 }
 
 /// Runs the measurements that need a broker of their own.

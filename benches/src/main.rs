@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-use crate::compare::cluster::{backup, tiering};
+use crate::compare::cluster::{backup, floor, tiering};
 
 mod client;
 mod compare;
@@ -42,6 +42,9 @@ enum Command {
     /// It is started like the broker's binary, so it has the name of that command.
     #[command(hide = true, name = "serve")]
     Embed(embed::Options),
+    /// Run a node of the floor, the baseline of `compare --cluster`.
+    #[command(hide = true)]
+    Floor(floor::Options),
     /// Measure lookups by key beside PostgreSQL, and how soon they see a new record. Needs PostgreSQL.
     Lookups(lookups::Options),
     /// Measure what a job of a share group costs: with an order by key, and next to records that wait.
@@ -65,6 +68,7 @@ fn main() -> ExitCode {
         Command::Backup(options) => backup::run(&options).map_err(|error| error.to_string()),
         Command::Compare(options) => compare::run(&options).map_err(|error| error.to_string()),
         Command::Embed(options) => embed::run(&options).map_err(|error| error.to_string()),
+        Command::Floor(options) => floor::run(&options).map_err(|error| error.to_string()),
         Command::Lookups(options) => lookups::run(&options).map_err(|error| error.to_string()),
         Command::Queues(options) => queues::run(&options).map_err(|error| error.to_string()),
         Command::Scale(options) => scale::run(&options).map_err(|error| error.to_string()),

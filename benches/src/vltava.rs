@@ -8,7 +8,7 @@ use std::process::Command;
 use tempfile::TempDir;
 use vltava_kit::{Broker, BrokerOptions, paths};
 
-use crate::error::{BenchError, io_error};
+use crate::error::{BenchError, foreign, io_error};
 
 /// The address of a listener on a free port.
 pub(crate) const ANY_PORT: &str = "127.0.0.1:0";
@@ -21,7 +21,7 @@ pub(crate) fn serving(binary: &Path, settings: &[&str]) -> BrokerOptions {
 
 /// The options of this program as a broker that runs pipelines (see [`crate::embed`]).
 pub(crate) fn embedded() -> Result<BrokerOptions, BenchError> {
-    Ok(serving(&env::current_exe().map_err(io_error("cannot find this program"))?, &[]))
+    Ok(serving(&own_path()?, &[]))
 }
 
 /// Starts a broker and waits until it is ready. Unlike a test, a benchmark never uses an external one.
@@ -31,9 +31,20 @@ pub(crate) fn launch(options: BrokerOptions) -> Result<Broker, BenchError> {
     Ok(broker)
 }
 
+/// Stops a broker gracefully, because an instrumented binary writes no profile if it is killed.
+pub(crate) fn stop(broker: &mut Broker) -> Result<(), BenchError> {
+    let status = broker.terminate()?;
+    if status.success() { Ok(()) } else { Err(foreign("stopping the broker")(status)) }
+}
+
+/// The path of this program.
+pub(crate) fn own_path() -> Result<PathBuf, BenchError> {
+    env::current_exe().map_err(io_error("cannot find this program"))
+}
+
 /// Returns the path of the broker's binary next to this program. Builds it if it does not exist.
 pub(crate) fn find_or_build() -> Result<PathBuf, BenchError> {
-    let own = env::current_exe().map_err(io_error("cannot find this program"))?;
+    let own = own_path()?;
     let path = own.with_file_name("vltava");
     if !path.exists() {
         let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));

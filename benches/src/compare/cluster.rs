@@ -1,7 +1,6 @@
 //! Compares clusters of three nodes: three replicas, `acks=all`, the same client, one cluster at a time. All
 //! nodes and the client share this machine, so only the ratios are meaningful.
 
-use std::iter::Sum;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Mutex;
@@ -14,23 +13,27 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{BaseProducer, BaseRecord, DeliveryResult, Producer, ProducerContext};
 use tempfile::TempDir;
 use vltava_kit::broker::stable_port;
-use vltava_kit::{Cluster, Process, Tested};
+use vltava_kit::{Broker, Cluster, Process, Tested};
 
 use super::Options;
-use super::kafka::Kafka;
+use super::kafka;
 use super::target::Kind;
 use crate::client::{Client, until_served};
 use crate::error::{BenchError, foreign};
-use crate::vltava::scratch;
+use crate::vltava::{scratch, stop};
 
 pub(crate) mod backup;
+pub(crate) mod floor;
+mod one_producer;
 mod setup;
 mod small_batches;
 pub(crate) mod tiering;
 
-/// The names of the two parts, for `--only`.
-pub(super) const BASICS: &str = "throughput, latency, failover and idle time";
-pub(super) const SMALL_BATCHES: &str = "small batches, beside a consumer from the disk";
+/// The names of the parts, for `--only`.
+pub(super) const PARTS: [&str; 3] = [BASICS, SMALL_BATCHES, ONE_PRODUCER];
+const BASICS: &str = "throughput, latency, failover and idle time";
+const SMALL_BATCHES: &str = "small batches";
+const ONE_PRODUCER: &str = "one producer with fsync";
 
 const NODES: usize = 3;
 const PARTITIONS: i32 = 6;
@@ -62,26 +65,29 @@ const ROWS: [(&str, &str, &str); 6] = [
 ];
 
 /// Runs the parts that `options` select, and prints a table for each.
-pub(super) fn run(options: &Options, vltava: &Path, kafka: &Kafka) -> Result<(), BenchError> {
+pub(super) fn run(options: &Options, vltava: &Path) -> Result<(), BenchError> {
     if options.selects(BASICS) {
-        basics(vltava, kafka)?;
+        basics(vltava)?;
     }
     if options.selects(SMALL_BATCHES) {
-        small_batches::run(options, vltava, kafka)?;
+        small_batches::run(options, vltava)?;
+    }
+    if options.selects(ONE_PRODUCER) {
+        one_producer::run(options, vltava)?;
     }
     Ok(())
 }
 
 /// Measures Kafka and Vltava with the same guarantees.
-fn basics(vltava: &Path, kafka: &Kafka) -> Result<(), BenchError> {
-    let of_kafka = measure(&mut Nodes::start(Kind::Kafka, vltava, kafka)?)?;
-    let of_vltava = measure(&mut Nodes::start(Kind::PageCache, vltava, kafka)?)?;
+fn basics(vltava: &Path) -> Result<(), BenchError> {
+    let of_kafka = measure(&mut Nodes::start(Kind::Kafka, vltava)?)?;
+    let of_vltava = measure(&mut Nodes::start(Kind::PageCache, vltava)?)?;
     println!("| three nodes, three replicas | Kafka | Vltava page-cache | ratio | asked |");
     println!("| --- | --- | --- | --- | --- |");
     for ((name, unit, bar), (kafka, vltava)) in ROWS.iter().zip(of_kafka.iter().zip(&of_vltava)) {
         println!("| {name}, {unit} | {kafka:.2} | {vltava:.2} | {:.2} | {bar} |", vltava / kafka);
     }
-    let nodes = Nodes::start(Kind::PageCache, vltava, kafka)?;
+    let nodes = Nodes::start(Kind::PageCache, vltava)?;
     let idle = nodes.idle("many", 10_000)?;
     println!(
         "\nVltava alone, idle with 10,000 × 3 partitions: {idle:.2} % of a core a node (asked: < 3)"
@@ -89,7 +95,7 @@ fn basics(vltava: &Path, kafka: &Kafka) -> Result<(), BenchError> {
     Ok(())
 }
 
-fn measure(nodes: &mut Nodes<'_>) -> Result<[f64; 6], BenchError> {
+fn measure(nodes: &mut Nodes) -> Result<[f64; 6], BenchError> {
     for _ in 0..WARM_UPS {
         nodes.throughput()?;
         nodes.latency()?;
@@ -102,33 +108,32 @@ fn measure(nodes: &mut Nodes<'_>) -> Result<[f64; 6], BenchError> {
 }
 
 /// A running cluster. Dropping it kills it.
-struct Nodes<'a> {
+struct Nodes {
     kind: Kind,
-    servers: Servers<'a>,
+    servers: Servers,
     dirs: Vec<TempDir>,
 }
 
-enum Servers<'a> {
+enum Servers {
     /// For each node, its process, and its ports for clients and for the quorum.
     Kafka {
-        kafka: &'a Kafka,
         processes: Vec<Process>,
         ports: Vec<(u16, u16)>,
     },
     Vltava(Cluster),
 }
 
-impl<'a> Nodes<'a> {
-    fn start(kind: Kind, vltava: &Path, kafka: &'a Kafka) -> Result<Self, BenchError> {
+impl Nodes {
+    fn start(kind: Kind, vltava: &Path) -> Result<Self, BenchError> {
         let dirs = (0..NODES).map(|_| scratch()).collect::<Result<Vec<_>, _>>()?;
         let servers = if kind == Kind::Kafka {
             let ports = (0..NODES).map(|_| Ok((stable_port()?, stable_port()?)));
             let ports = ports.collect::<Tested<Vec<_>>>()?;
             for (node, dir) in dirs.iter().enumerate() {
-                kafka.format_node(dir.path(), node, &ports)?;
+                kafka::format_node(dir.path(), node, &ports)?;
             }
-            let processes = dirs.iter().map(|dir| kafka.launch(dir.path()));
-            Servers::Kafka { kafka, processes: processes.collect::<Result<_, _>>()?, ports }
+            let processes = dirs.iter().map(|dir| kafka::launch(dir.path()));
+            Servers::Kafka { processes: processes.collect::<Result<_, _>>()?, ports }
         } else {
             let peers = Cluster::peer_addresses(NODES)?;
             Servers::Vltava(Cluster::form(vltava, NODES, peers, |options, id| {
@@ -153,8 +158,8 @@ impl<'a> Nodes<'a> {
     /// Starts a killed node with its existing data.
     fn restart(&mut self, node: usize) -> Result<(), BenchError> {
         match &mut self.servers {
-            Servers::Kafka { kafka, processes, .. } => {
-                processes[node] = kafka.launch(self.dirs[node].path())?;
+            Servers::Kafka { processes, .. } => {
+                processes[node] = kafka::launch(self.dirs[node].path())?;
             }
             Servers::Vltava(cluster) => cluster.node(node + 1).restart()?,
         }
@@ -168,15 +173,19 @@ impl<'a> Nodes<'a> {
         }
     }
 
-    /// The sum of a measurement over the processes of all nodes.
-    fn sum<T: Sum>(&self, measure: fn(&Process) -> Tested<T>) -> Result<T, BenchError> {
-        let sum: Tested<T> = match &self.servers {
-            Servers::Kafka { processes, .. } => processes.iter().map(measure).sum(),
-            Servers::Vltava(cluster) => {
-                cluster.brokers().iter().map(|it| measure(it.process()?)).sum()
-            }
-        };
-        Ok(sum?)
+    fn processes(&self) -> Tested<Vec<&Process>> {
+        match &self.servers {
+            Servers::Kafka { processes, .. } => Ok(processes.iter().collect()),
+            Servers::Vltava(cluster) => cluster.brokers().iter().map(Broker::process).collect(),
+        }
+    }
+
+    /// [Stops](stop) our nodes gracefully, or kills Kafka's.
+    fn stop(mut self) -> Result<(), BenchError> {
+        if let Servers::Vltava(cluster) = &mut self.servers {
+            cluster.in_parallel(|broker, _| Ok(stop(broker)?))?;
+        }
+        Ok(())
     }
 
     /// Creates a topic with three replicas as soon as there are enough nodes.
@@ -199,7 +208,7 @@ impl<'a> Nodes<'a> {
     }
 
     fn cpu_time(&self) -> Result<Duration, BenchError> {
-        self.sum(Process::cpu_time)
+        Ok(self.processes()?.into_iter().map(Process::cpu_time).sum::<Tested<_>>()?)
     }
 
     fn producer(&self, settings: &[(&str, &str)]) -> Result<BaseProducer<Acks>, BenchError> {

@@ -1,22 +1,23 @@
 //! Runs Apache Kafka from its published artifacts: one KRaft node with the production defaults, and Kafka's
 //! own performance tools.
 //!
-//! Maven downloads the artifacts once, into the build directory. Nothing is installed. The settings are those
-//! of the `server.properties` that Kafka ships. They mostly set the replication factor of the internal topics
-//! to one.
+//! Maven downloads the artifacts into the build directory when they are first needed. Nothing is installed.
+//! The settings are those of the `server.properties` that Kafka ships. They mostly set the replication factor
+//! of the internal topics to one.
 
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{self, Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
-use std::{env, fs, thread};
+use std::{fs, thread};
 
 use vltava_kit::Process;
 use vltava_kit::broker::stable_port;
 
 use crate::client::Client;
 use crate::error::{BenchError, foreign, io_error};
+use crate::vltava::own_path;
 
 /// The version in `peers/kafka*/pom.xml`.
 pub(crate) const VERSION: &str = "4.4.0";
@@ -36,97 +37,77 @@ const CLUSTER_ID: &str = "dGhlLXJpdmVyLXJ1bnM2Nw";
 const READY_WITHIN: Duration = Duration::from_mins(2);
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(2);
 
-/// The artifacts, and what is needed to run them.
-#[derive(Debug)]
-pub(crate) struct Kafka {
-    class_path: String,
-    logging: PathBuf,
+/// A command that runs the class `main` with these `options` of the virtual machine.
+fn java(options: &[&str], main: &str) -> Result<Command, BenchError> {
+    let (class_path, _) = artifacts("kafka")?;
+    let logging = project("kafka").join("log4j2.properties");
+    let mut command = Command::new("java");
+    command.args(options).arg("-cp").arg(class_path);
+    command.arg(format!("-Dlog4j2.configurationFile={}", logging.display()));
+    command.arg(main);
+    Ok(command)
 }
 
-impl Kafka {
-    /// Downloads the artifacts, unless they exist.
-    pub(crate) fn fetch() -> Result<Self, BenchError> {
-        let (class_path, _) = artifacts("kafka")?;
-        let logging = project("kafka").join("log4j2.properties");
-        Ok(Self { class_path, logging })
-    }
+/// Runs one of Kafka's tools like its scripts do. Returns its standard output.
+pub(crate) fn tool(main: &str, arguments: &[String]) -> Result<String, BenchError> {
+    let options: Vec<&str> = ["-Xmx512m"].iter().chain(&JVM).copied().collect();
+    succeed(java(&options, main)?.args(arguments))
+}
 
-    /// A command that runs the class `main` with these `options` of the virtual machine.
-    fn java(&self, options: &[&str], main: &str) -> Command {
-        let mut command = Command::new("java");
-        command.args(options).arg("-cp").arg(&self.class_path);
-        command.arg(format!("-Dlog4j2.configurationFile={}", self.logging.display()));
-        command.arg(main);
-        command
-    }
+/// Writes the settings and formats the data directory, as `kafka-storage.sh format` does.
+pub(crate) fn format(dir: &Path) -> Result<(), BenchError> {
+    format_node(dir, 0, &[(stable_port()?, stable_port()?)])
+}
 
-    /// Runs one of Kafka's tools like its scripts do. Returns its standard output.
-    pub(crate) fn tool(&self, main: &str, arguments: &[String]) -> Result<String, BenchError> {
-        let options: Vec<&str> = ["-Xmx512m"].iter().chain(&JVM).copied().collect();
-        succeed(self.java(&options, main).args(arguments))
+/// Formats the directory of one of several nodes, with these ports for clients and for controllers.
+pub(crate) fn format_node(dir: &Path, node: usize, ports: &[(u16, u16)]) -> Result<(), BenchError> {
+    let (broker, controller) = ports[node];
+    let mut settings = String::new();
+    for (key, value) in SETTINGS {
+        let _ = writeln!(settings, "{key}={value}");
     }
-
-    /// Writes the settings and formats the data directory, as `kafka-storage.sh format` does.
-    pub(crate) fn format(&self, dir: &Path) -> Result<(), BenchError> {
-        self.format_node(dir, 0, &[(stable_port()?, stable_port()?)])
+    for key in REPLICATED {
+        let _ = writeln!(settings, "{key}={}", ports.len());
     }
-
-    /// Formats the directory of one of several nodes, with these ports for clients and for controllers.
-    pub(crate) fn format_node(
-        &self,
-        dir: &Path,
-        node: usize,
-        ports: &[(u16, u16)],
-    ) -> Result<(), BenchError> {
-        let (broker, controller) = ports[node];
-        let mut settings = String::new();
-        for (key, value) in SETTINGS {
-            let _ = writeln!(settings, "{key}={value}");
-        }
-        for key in REPLICATED {
-            let _ = writeln!(settings, "{key}={}", ports.len());
-        }
-        let listeners =
-            format!("PLAINTEXT://127.0.0.1:{broker},CONTROLLER://127.0.0.1:{controller}");
-        let voter = |(id, (_, port)): (usize, &(u16, u16))| format!("{id}@127.0.0.1:{port}");
-        let voters = (1..).zip(ports).map(voter).collect::<Vec<_>>().join(",");
-        let _ = write!(
-            settings,
-            "node.id={}\nlisteners={listeners}\n\
+    let listeners = format!("PLAINTEXT://127.0.0.1:{broker},CONTROLLER://127.0.0.1:{controller}");
+    let voter = |(id, (_, port)): (usize, &(u16, u16))| format!("{id}@127.0.0.1:{port}");
+    let voters = (1..).zip(ports).map(voter).collect::<Vec<_>>().join(",");
+    let _ = write!(
+        settings,
+        "node.id={}\nlisteners={listeners}\n\
              advertised.listeners=PLAINTEXT://127.0.0.1:{broker}\n\
              controller.quorum.voters={voters}\nlog.dirs={}\n",
-            node + 1,
-            dir.join("data").display()
-        );
-        put(&dir.join("server.properties"), &settings)?;
-        put(&dir.join("port"), &broker.to_string())?;
-        let mut format = self.java(&["-Xmx128m"], "kafka.tools.StorageTool");
-        format.args(["format", "-t", CLUSTER_ID, "-c"]).arg(dir.join("server.properties"));
-        succeed(&mut format).map(drop)
-    }
+        node + 1,
+        dir.join("data").display()
+    );
+    put(&dir.join("server.properties"), &settings)?;
+    put(&dir.join("port"), &broker.to_string())?;
+    let mut format = java(&["-Xmx128m"], "kafka.tools.StorageTool")?;
+    format.args(["format", "-t", CLUSTER_ID, "-c"]).arg(dir.join("server.properties"));
+    succeed(&mut format).map(drop)
+}
 
-    /// Starts a node on a formatted directory.
-    pub(super) fn launch(&self, dir: &Path) -> Result<Process, BenchError> {
-        let options: Vec<&str> = HEAP.iter().chain(&JVM).copied().collect();
-        let mut command = self.java(&options, "kafka.Kafka");
-        Ok(Process::start(command.arg(dir.join("server.properties")))?)
-    }
+/// Starts a node on a formatted directory.
+pub(super) fn launch(dir: &Path) -> Result<Process, BenchError> {
+    let options: Vec<&str> = HEAP.iter().chain(&JVM).copied().collect();
+    let mut command = java(&options, "kafka.Kafka")?;
+    Ok(Process::start(command.arg(dir.join("server.properties")))?)
+}
 
-    /// Starts a node on a formatted directory and waits until it responds.
-    pub(crate) fn start(&self, dir: &Path) -> Result<(Process, SocketAddr), BenchError> {
-        let port = fs::read_to_string(dir.join("port")).map_err(io_error("cannot read a port"))?;
-        let port = port.parse().map_err(foreign("reading a port"))?;
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let mut process = self.launch(dir)?;
-        let end = Instant::now() + READY_WITHIN;
-        while Client::connect(address).is_err() {
-            if process.exit_status()?.is_some() || Instant::now() > end {
-                return Err(BenchError::NotReady { said: process.stderr_tail() });
-            }
-            thread::sleep(ASK_AGAIN_AFTER);
+/// Starts a node on a formatted directory and waits until it responds.
+pub(crate) fn start(dir: &Path) -> Result<(Process, SocketAddr), BenchError> {
+    let port = fs::read_to_string(dir.join("port")).map_err(io_error("cannot read a port"))?;
+    let port = port.parse().map_err(foreign("reading a port"))?;
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    let mut process = launch(dir)?;
+    let end = Instant::now() + READY_WITHIN;
+    while Client::connect(address).is_err() {
+        if process.exit_status()?.is_some() || Instant::now() > end {
+            return Err(BenchError::NotReady { said: process.stderr_tail() });
         }
-        Ok((process, address))
+        thread::sleep(ASK_AGAIN_AFTER);
     }
+    Ok((process, address))
 }
 
 /// The directory with the sources of a peer.
@@ -137,7 +118,7 @@ pub(crate) fn project(peer: &str) -> PathBuf {
 /// Returns the class path of the artifacts that `peers/PEER/pom.xml` lists, and the directory that contains
 /// them. Downloads the artifacts unless they exist.
 fn artifacts(peer: &str) -> Result<(String, PathBuf), BenchError> {
-    let own = env::current_exe().map_err(io_error("cannot find this program"))?;
+    let own = own_path()?;
     let found = own.ancestors().find(|path| path.join("CACHEDIR.TAG").is_file());
     // It must be absolute, since Maven resolves paths relative to the project.
     let root = path::absolute(found.unwrap_or(Path::new("target")).join("bench-tools"))

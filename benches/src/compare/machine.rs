@@ -7,6 +7,10 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::kafka;
+use crate::error::{BenchError, foreign, io_error};
+
+/// The unit of times in `/proc` on every Linux (`USER_HZ`).
+const TICK: Duration = Duration::from_millis(10);
 
 /// The machine, the versions, the commit.
 #[derive(Clone, Debug, Serialize)]
@@ -74,12 +78,22 @@ impl Machine {
 pub(crate) fn stolen_time() -> Duration {
     /// Fields of the line `cpu`: user, nice, system, idle, iowait, irq, softirq, steal.
     const STEAL: usize = 7;
-    /// The unit of that file on every Linux (`USER_HZ`).
-    const TICK: Duration = Duration::from_millis(10);
     let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
     let all = stat.lines().find_map(|line| line.strip_prefix("cpu ")).unwrap_or_default();
     let ticks = all.split_ascii_whitespace().nth(STEAL).and_then(|ticks| ticks.parse().ok());
     TICK * ticks.unwrap_or(0)
+}
+
+/// The part of a process's CPU time so far that it has spent outside of the kernel. Most kernels estimate it
+/// from where their timer interrupts the process.
+pub(crate) fn user_time(process_id: u32) -> Result<Duration, BenchError> {
+    /// The position of `utime` among the fields after the name in parentheses.
+    const USER: usize = 11;
+    let path = format!("/proc/{process_id}/stat");
+    let stat = fs::read_to_string(&path).map_err(io_error(format!("cannot read {path}")))?;
+    let (_, fields) = stat.rsplit_once(')').unwrap_or_default();
+    let ticks = fields.split_ascii_whitespace().nth(USER).unwrap_or_default();
+    Ok(TICK * ticks.parse::<u32>().map_err(foreign(format!("reading {path}")))?)
 }
 
 /// The value after `name` in a file with `name: value` lines.

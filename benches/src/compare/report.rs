@@ -7,8 +7,9 @@ use std::path::Path;
 use comfy_table::Table;
 use comfy_table::presets::ASCII_MARKDOWN;
 
+use super::metric::Bar;
 use super::plot;
-use super::results::{Line, Ratio, Results};
+use super::results::{Line, Ratio, Results, Spread};
 use super::target::Kind;
 use crate::error::{BenchError, foreign, io_error};
 
@@ -113,6 +114,13 @@ fn verdict(ratio: Ratio) -> Option<String> {
 
 fn judged(share: Ratio) -> String {
     format!("{}, {}", ratio(share), verdict(share).unwrap_or_default())
+}
+
+/// Two cells of a table: the median and the range of the ratios, and whether the median meets the target.
+pub(super) fn against(ratios: Vec<f64>, target: Bar) -> String {
+    let Some(spread) = Spread::of(ratios) else { return format!(" | {target} not decidable") };
+    let figure = Ratio { spread, bar: Some(target), is_met: Some(target.is_met(spread.median)) };
+    format!("{} | {}", ratio(figure), verdict(figure).unwrap_or_default())
 }
 
 /// Formats a number with three significant digits.

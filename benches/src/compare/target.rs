@@ -8,11 +8,11 @@ use serde::Serialize;
 use tempfile::TempDir;
 use vltava_kit::{Broker, Process};
 
-use super::kafka::Kafka;
+use super::kafka;
 use super::kafka_streams::KafkaStreams;
 use crate::client::Client;
 use crate::error::{BenchError, foreign, io_error};
-use crate::vltava::{embedded, scratch, serving};
+use crate::vltava::{embedded, scratch, serving, stop};
 
 /// The timeout for one of our brokers to start or stop a pipeline.
 const ANSWER_WITHIN: Duration = Duration::from_mins(1);
@@ -63,8 +63,6 @@ impl Kind {
 pub(crate) struct Tools {
     /// Our binary.
     pub(crate) vltava: PathBuf,
-    /// Apache Kafka's artifacts.
-    pub(crate) kafka: Kafka,
     /// Kafka Streams' artifacts, where they are needed.
     pub(crate) kafka_streams: Option<KafkaStreams>,
 }
@@ -118,9 +116,9 @@ impl Target {
         let plain = |durability| serving(&tools.vltava, &[durability]);
         let options = match kind {
             Kind::Kafka | Kind::StreamsOnKafka => {
-                tools.kafka.format(dir.path())?;
+                kafka::format(dir.path())?;
                 let started = Instant::now();
-                let (process, address) = tools.kafka.start(dir.path())?;
+                let (process, address) = kafka::start(dir.path())?;
                 return Ok((
                     Self { kind, running: Running::Kafka(process, address), dir },
                     started,
@@ -138,17 +136,26 @@ impl Target {
 
     /// Kills the process with `kill -9` and starts it again on the same directory. Returns when it was
     /// started.
-    pub(crate) fn crash_and_restart(&mut self, tools: &Tools) -> Result<Instant, BenchError> {
+    pub(crate) fn crash_and_restart(&mut self) -> Result<Instant, BenchError> {
         match &mut self.running {
             Running::Kafka(process, _) => process.kill()?,
             Running::Vltava(broker) => broker.kill9()?,
         }
         let started = Instant::now();
         match &mut self.running {
-            Running::Kafka(process, _) => *process = tools.kafka.start(self.dir.path())?.0,
+            Running::Kafka(process, _) => *process = kafka::start(self.dir.path())?.0,
             Running::Vltava(broker) => broker.restart()?,
         }
         Ok(started)
+    }
+
+    /// [Stops](stop) one of our brokers gracefully, or kills Kafka.
+    pub(crate) fn stop(mut self) -> Result<(), BenchError> {
+        match &mut self.running {
+            // The broker inside this program is never instrumented.
+            Running::Vltava(broker) if self.kind != Kind::Pipeline => stop(broker),
+            _ => Ok(()),
+        }
     }
 
     /// The kind of broker.

@@ -15,7 +15,7 @@ use super::input::{Input, Part};
 use super::job::{CpuTime, Job, PARTITIONS};
 use super::rows::Rows;
 use crate::client::Client;
-use crate::compare::kafka::{Kafka, compile, project};
+use crate::compare::kafka::{self, compile, project};
 use crate::error::{BenchError, foreign, io_error, with_stderr};
 use crate::vltava::scratch;
 
@@ -72,13 +72,12 @@ impl Flink {
         let queries = fs::read_to_string(project("flink").join("nexmark.sql"));
         let queries =
             Query::parse(queries.map_err(io_error("cannot read Flink's queries"))?.leak());
-        let (artifacts, class_path, dir) =
-            (Kafka::fetch()?, compile("flink", PROGRAM)?, scratch()?);
-        artifacts.format(dir.path())?;
+        let (class_path, dir) = (compile("flink", PROGRAM)?, scratch()?);
+        kafka::format(dir.path())?;
         let file = OpenOptions::new().append(true).open(dir.path().join("server.properties"));
         file.and_then(|mut file| writeln!(file, "{KAFKA_SETTING}"))
             .map_err(io_error("cannot write a setting"))?;
-        let (kafka, address) = artifacts.start(dir.path())?;
+        let (kafka, address) = kafka::start(dir.path())?;
         let mut command = Command::new("java");
         command.args(JVM).arg("-cp").arg(class_path).arg(PROGRAM);
         command.arg(address.to_string()).arg(dir.path().join("flink"));

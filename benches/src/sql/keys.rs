@@ -13,11 +13,11 @@ use super::admin::Admin;
 use super::input::Part;
 use super::job::{CpuTime, PARTITIONS, await_idle};
 use super::print_head;
-use super::statement::{SETTINGS, stop};
+use super::statement::SETTINGS;
 use crate::client::{Client, LASTING};
 use crate::compare::contents::read_each;
 use crate::error::{BenchError, foreign};
-use crate::vltava::{ANY_PORT, launch, serving};
+use crate::vltava::{ANY_PORT, launch, serving, stop};
 
 const QUERY: &str = "SELECT id, count(*) AS n FROM events GROUP BY id";
 const KEYS: [u64; 2] = [100_000, 20_000_000];

@@ -11,8 +11,8 @@ use super::input::{Input, Part};
 use super::job::{CpuTime, Job, PARTITIONS};
 use super::rows::Rows;
 use crate::client::{Client, LASTING};
-use crate::error::{BenchError, foreign};
-use crate::vltava::{ANY_PORT, launch, serving};
+use crate::error::BenchError;
+use crate::vltava::{ANY_PORT, launch, serving, stop};
 
 /// The same guarantees as Kafka's.
 pub(super) const SETTINGS: [&str; 1] = ["log.durability=page-cache"];
@@ -54,12 +54,6 @@ impl Statement {
         )?;
         Ok(Self { name: query.name, broker, admin, client })
     }
-}
-
-/// Stops a broker gracefully, because an instrumented binary writes no profile if it is killed.
-pub(super) fn stop(broker: &mut Broker) -> Result<(), BenchError> {
-    let status = broker.terminate()?;
-    if status.success() { Ok(()) } else { Err(foreign("stopping the broker")(status)) }
 }
 
 impl Job for Statement {

@@ -13,12 +13,12 @@ use super::admin::Admin;
 use super::input::Part;
 use super::job::{CpuTime, PARTITIONS, await_idle};
 use super::rows::{Rows, differences, sorted};
-use super::statement::{MEMORY, RESULTS, SETTINGS, stop};
+use super::statement::{MEMORY, RESULTS, SETTINGS};
 use super::{Failures, Options, print_head};
 use crate::client::{Client, LASTING};
 use crate::compare::results::Spread;
 use crate::error::{BenchError, foreign};
-use crate::vltava::{ANY_PORT, launch, serving};
+use crate::vltava::{ANY_PORT, launch, serving, stop};
 
 const DEFAULT_SCALE: f64 = 0.1;
 /// The rows of `lineitem` at scale 1.

@@ -7,7 +7,6 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -24,7 +23,7 @@ use crate::compare::pump::Pump;
 use crate::compare::target::Target;
 use crate::error::{BenchError, io_error};
 
-/// The time between two of its requests, beside a single broker.
+/// The time between two of its requests.
 const PACE: Duration = Duration::from_millis(25);
 /// The number of batches in a request: a mebibyte.
 const REQUEST_BATCHES: usize = (1 << 20) / BATCH_BYTES;
@@ -45,27 +44,17 @@ impl Behind {
     pub(super) fn start(cx: &Cx<'_>, target: &Target) -> Result<Self, BenchError> {
         let topic = cx.topic();
         target.client()?.create_lasting_topic(&topic, 1)?;
-        Self::start_on(topic, (target.address(), target.dir()), cx.scale.bytes, PACE)
-    }
-
-    /// Like [`Behind::start`], for an empty partition that the node with this address and directory leads.
-    /// Fills it with `bytes`, and reads a mebibyte per `pace`.
-    pub(crate) fn start_on(
-        topic: String,
-        (address, dir): (SocketAddr, &Path),
-        bytes: u64,
-        pace: Duration,
-    ) -> Result<Self, BenchError> {
+        let address = target.address();
         let batch = fixtures::batch(BATCH_BYTES, Codec::None);
-        let requests = bytes as usize / batch.bytes.len();
+        let requests = cx.scale.bytes as usize / batch.bytes.len();
         let batches = std::slice::from_ref(&batch);
         let (partitions, acks, connections, window) = (1, -1, 1, 5);
         let pump = Pump { topic: &topic, partitions, acks, connections, window, requests, batches };
         pump.run(address)?;
-        forget(dir)?;
+        forget(target.dir())?;
         let life = Arc::new(());
         let (name, alive) = (topic.clone(), Arc::downgrade(&life));
-        let reading = thread::spawn(move || read(&name, &batch, address, pace, &alive));
+        let reading = thread::spawn(move || read(&name, &batch, address, &alive));
         Ok(Self { topic, life, reading })
     }
 
@@ -85,7 +74,6 @@ fn read(
     topic: &str,
     batch: &Batch,
     address: SocketAddr,
-    pace: Duration,
     alive: &Weak<()>,
 ) -> Result<u64, BenchError> {
     let mut socket = TcpStream::connect(address).map_err(io_error("cannot connect"))?;
@@ -95,7 +83,7 @@ fn read(
     let mut records = 0;
     while alive.strong_count() > 0 {
         thread::sleep(due.saturating_sub(start.elapsed()));
-        due = (due + pace).max(start.elapsed());
+        due = (due + PACE).max(start.elapsed());
         let offsets = std::iter::once((0, records as i64));
         let request = fetch_frame(topic, offsets, bytes_max, 0);
         socket.write_all(&request).map_err(io_error("cannot send"))?;

@@ -66,7 +66,7 @@ impl Exchange {
         let mut client = target.client()?;
         let topic = cx.topic();
         client.create_ready_topic(&topic, self.partitions)?;
-        let run = Run { cx, target, exchange: self, topic: &topic, records };
+        let run = Run { target, exchange: self, topic: &topic, records };
         let mut samples = Vec::new();
         match self.library {
             Library::Java => {
@@ -94,7 +94,6 @@ impl Exchange {
 
 /// One run of an exchange.
 pub(super) struct Run<'a> {
-    pub(super) cx: &'a Cx<'a>,
     pub(super) target: &'a Target,
     pub(super) exchange: &'a Exchange,
     pub(super) topic: &'a str,

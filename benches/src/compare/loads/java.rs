@@ -2,6 +2,7 @@
 //! machine. The broker's cost includes the consumer group.
 
 use super::exchange::{Run, same};
+use crate::compare::kafka;
 use crate::error::BenchError;
 
 const MEGA: f64 = 1_048_576.0 / 1e6;
@@ -25,7 +26,7 @@ pub(super) fn produce(run: &Run<'_>) -> Result<f64, BenchError> {
     .map(str::to_owned)
     .to_vec();
     arguments.extend(exchange.settings().iter().map(|(key, value)| format!("{key}={value}")));
-    let said = run.cx.tools.kafka.tool("org.apache.kafka.tools.ProducerPerformance", &arguments)?;
+    let said = kafka::tool("org.apache.kafka.tools.ProducerPerformance", &arguments)?;
     let rate = rate_of(&said, run.records).ok_or(unreadable("kafka-producer-perf-test", &said))?;
     Ok(rate * exchange.record_bytes as f64 / 1e6)
 }
@@ -43,7 +44,7 @@ pub(super) fn consume(run: &Run<'_>) -> Result<f64, BenchError> {
         "120000",
     ]
     .map(str::to_owned);
-    let said = run.cx.tools.kafka.tool("org.apache.kafka.tools.ConsumerPerformance", &arguments)?;
+    let said = kafka::tool("org.apache.kafka.tools.ConsumerPerformance", &arguments)?;
     let column = |name| column_of(&said, name).ok_or(unreadable("kafka-consumer-perf-test", &said));
     same(run.records, column("data.consumed.in.nMsg")? as u64)?;
     Ok(column("fetch.MB.sec")? * MEGA)

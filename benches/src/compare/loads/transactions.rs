@@ -62,7 +62,7 @@ impl Transactions {
         };
         let ((), spent) = target.spent(|| work().map_err(failed("a transaction")))?;
         let exchange = Exchange { partitions: PARTITIONS, ..Exchange::DEFAULT };
-        if consume(&Run { cx, target, exchange: &exchange, topic: &topic, records })? != sum {
+        if consume(&Run { target, exchange: &exchange, topic: &topic, records })? != sum {
             return Err(BenchError::Foreign {
                 what: topic,
                 said: "records are missing".to_owned(),

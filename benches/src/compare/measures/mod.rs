@@ -64,7 +64,7 @@ impl Life {
         }
         samples.extend(idle::measure(cx, &target)?);
         if self.recovers {
-            samples.push(recovery::measure(cx, &mut target)?);
+            samples.push(recovery::measure(&mut target)?);
         }
         Ok(samples)
     }

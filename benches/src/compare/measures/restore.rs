@@ -81,7 +81,7 @@ impl Restore {
 
         let started = if kind == Kind::Pipeline {
             drop(application);
-            target.crash_and_restart(cx.tools)?
+            target.crash_and_restart()?
         } else {
             application.stop()?;
             Instant::now()
