@@ -2,7 +2,7 @@
 //! node.
 //!
 //! All nodes share this machine, so times are upper limits. Each figure is printed as soon as it is known. A
-//! measurement that times out is skipped.
+//! measurement that times out is skipped, and the command fails at the end.
 
 use std::collections::BTreeMap;
 use std::iter;
@@ -67,12 +67,14 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
         ("one more node", Nodes::grow),
         ("the shutdown of a node", Nodes::stop_node),
     ];
+    let mut aborted = Vec::new();
     for (what, measure) in measurements {
         if let Err(error) = measure(&mut nodes) {
             say(what, format!("aborted: {error}"));
+            aborted.push(what);
         }
     }
-    Ok(())
+    if aborted.is_empty() { Ok(()) } else { Err(foreign("measuring")(aborted.join(", "))) }
 }
 
 fn say(figure: &str, value: impl std::fmt::Display) {
