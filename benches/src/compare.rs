@@ -72,7 +72,7 @@ pub(crate) struct Options {
     /// The number of repetitions; by default 2 or 3.
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=50))]
     repetitions: Option<u8>,
-    /// Start no new run after this many minutes. The table shows what is missing.
+    /// Start no new run after this many minutes. If runs are left, they are listed and the command fails.
     #[arg(long)]
     minutes: Option<u16>,
     /// The duration of each run of the small batches of `--cluster`. They need 30 MiB of disk a second.
@@ -203,7 +203,7 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
     report::write(&results, dir, suite.file(is_whole, options.quick))?;
     match results.failures.len() {
         0 => Ok(()),
-        failures => Err(foreign("measuring")(format!("{failures} of the runs gave no figures"))),
+        failures => Err(foreign("measuring")(format!("{failures} of the runs have failed"))),
     }
 }
 
@@ -244,7 +244,13 @@ fn drive(
         let peak = Sample(Metric::PeakMemory, process.peak_resident_bytes()? as f64 / MEBIBYTE);
         results.add(&AFTER, target.kind(), 0, &[own, peak]);
     }
-    targets.into_iter().try_for_each(Target::stop)
+    for target in targets {
+        let kind = target.kind();
+        if let Err(error) = target.stop() {
+            results.fail(&AFTER, kind, error.to_string());
+        }
+    }
+    Ok(())
 }
 
 /// Runs the measurements that need a broker of their own.

@@ -75,8 +75,8 @@ pub(crate) fn format_node(dir: &Path, node: usize, ports: &[(u16, u16)]) -> Resu
     let _ = write!(
         settings,
         "node.id={}\nlisteners={listeners}\n\
-             advertised.listeners=PLAINTEXT://127.0.0.1:{broker}\n\
-             controller.quorum.voters={voters}\nlog.dirs={}\n",
+         advertised.listeners=PLAINTEXT://127.0.0.1:{broker}\n\
+         controller.quorum.voters={voters}\nlog.dirs={}\n",
         node + 1,
         dir.join("data").display()
     );

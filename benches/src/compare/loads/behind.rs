@@ -32,7 +32,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A running consumer.
 #[derive(Debug)]
-pub(crate) struct Behind {
+pub(super) struct Behind {
     topic: String,
     /// The consumer reads as long as this exists.
     life: Arc<()>,
@@ -59,7 +59,7 @@ impl Behind {
     }
 
     /// Stops the consumer, and deletes its topic. It must have read something.
-    pub(crate) fn stop(self, client: &mut Client) -> Result<(), BenchError> {
+    pub(super) fn stop(self, client: &mut Client) -> Result<(), BenchError> {
         drop(self.life);
         let records = self.reading.join().expect("a reader does not panic")?;
         if records == 0 {

@@ -9,7 +9,7 @@ use vltava_benches::fixtures::Values;
 use super::target::{Kind, Tools};
 
 pub(super) mod application;
-pub(super) mod behind;
+mod behind;
 pub(super) mod exchange;
 pub(super) mod fleet;
 mod java;
@@ -17,7 +17,7 @@ mod librdkafka;
 pub(super) mod open_loop;
 pub(super) mod reads;
 pub(super) mod rebalance;
-pub(super) mod rounds;
+mod rounds;
 pub(super) mod streaming;
 pub(super) mod transactions;
 

@@ -12,7 +12,7 @@ use crate::error::{BenchError, io_error};
 
 /// Runs flush rounds for the time `length`. Each round appends this many bytes to a file in `dir`. A round
 /// starts `period` after the start of the previous one, or when the previous one is done, whichever is later.
-pub(crate) fn flush_rounds(
+pub(super) fn flush_rounds(
     dir: &Path,
     bytes: usize,
     period: Duration,
