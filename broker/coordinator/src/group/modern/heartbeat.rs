@@ -222,7 +222,7 @@ impl GroupShard {
         if request.epoch == LEAVE_STATIC {
             self.with_modern(group_id, now, out, |group, cx| {
                 let mut records = Vec::new();
-                group.roster.pause(&member_id, &mut records);
+                group.roster.pause(&member_id, &mut records, cx);
                 cx.reply_after(records, token, response);
             });
             return Ok(None);

@@ -15,6 +15,7 @@ use crate::group::records::GroupRecord;
 use crate::group::records::modern::Part;
 use crate::group::rejection::{Rejection, reject};
 use crate::group::request::LEAVE_STATIC;
+use crate::group::timers::Timer;
 
 /// How a request relates to the members of the group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -169,8 +170,14 @@ impl<M: RosterMember> Roster<M> {
         records.push(self.record(Part::Member(member_id.clone()), Some(M::member_value(member))));
     }
 
-    /// A static member leaves for a short time.
-    pub(crate) fn pause(&mut self, member_id: &MemberId, records: &mut Vec<GroupRecord>) {
+    /// A static member leaves for a short time. That ends its revocation.
+    pub(crate) fn pause(
+        &mut self,
+        member_id: &MemberId,
+        records: &mut Vec<GroupRecord>,
+        cx: &mut GroupContext<'_>,
+    ) {
+        cx.timers.cancel(&Timer::Rebalance(self.id.clone(), member_id.clone()));
         let current = (*self.current(member_id)).clone();
         let paused = MemberAssignment { epoch: LEAVE_STATIC, revoking: BTreeMap::new(), ..current };
         self.write_current(member_id, paused, records);

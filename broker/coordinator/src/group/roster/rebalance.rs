@@ -62,7 +62,7 @@ impl<M: RosterMember> Roster<M> {
         records.push(self.record(Part::TargetEpoch, Some(ModernValue::Epoch(self.epoch))));
     }
 
-    /// Stores a member's next step, and limits the time for a revocation.
+    /// Stores a member's next step, and limits the time for each revocation.
     pub(crate) fn advance(
         &mut self,
         member_id: &MemberId,
@@ -78,7 +78,9 @@ impl<M: RosterMember> Roster<M> {
         let member = &self.members[member_id];
         if member.classic_timeout_ms().is_none() {
             match next.state {
-                MemberState::UnrevokedPartitions if before.state != next.state => {
+                MemberState::UnrevokedPartitions
+                    if (before.state, before.epoch) != (next.state, next.epoch) =>
+                {
                     cx.timers.set(timer, cx.after(member.rebalance_timeout_ms()));
                 }
                 MemberState::UnrevokedPartitions => {}

@@ -11,6 +11,7 @@ use crate::group::history::Cause;
 use crate::group::ids::MemberId;
 use crate::group::records::GroupRecord;
 use crate::group::records::modern::Part;
+use crate::group::request::LEAVE_STATIC;
 use crate::group::timers::Timer;
 
 /// The heartbeat interval while a group changes. Without it, each step of a rebalance would take a whole
@@ -110,7 +111,8 @@ impl<M: RosterMember> Roster<M> {
         for (member_id, member) in members {
             let timeout_ms = member.classic_timeout_ms().unwrap_or(settings.session_timeout_ms);
             self.extend_session(&member_id, timeout_ms, cx);
-            if self.current(&member_id).state == MemberState::UnrevokedPartitions {
+            let current = self.current(&member_id);
+            if current.state == MemberState::UnrevokedPartitions && current.epoch != LEAVE_STATIC {
                 let timer = Timer::Rebalance(self.id.clone(), member_id.clone());
                 cx.timers.set(timer, cx.after(member.rebalance_timeout_ms()));
             }

@@ -253,7 +253,7 @@ impl StreamsGroup {
         cx.store.append_in_batches(std::mem::take(&mut records), cx.out);
         let member_id = self.roster.find(&heartbeat.member_id, heartbeat.instance_id.as_ref())?;
         if member_epoch == LEAVE_STATIC {
-            self.roster.pause(&member_id, &mut records);
+            self.roster.pause(&member_id, &mut records, cx);
             cx.store.append_in_batches(records, cx.out);
         } else {
             self.roster.remove(&member_id, Cause::MemberLeft(None), cx);
