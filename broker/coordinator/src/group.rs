@@ -203,12 +203,13 @@ impl GroupShard {
         groups.chain(offsets).chain(pending).chain(modern).chain(owners)
     }
 
-    /// Passes a request to the code for its kind.
+    /// Passes a request to the code for its kind. That code takes `new_owner` if it stores the owner itself.
     fn dispatch(
         &mut self,
         token: Token,
         id: &GroupId,
         request: GroupRequest,
+        new_owner: &mut Option<&str>,
         now: Timestamp,
         out: &mut Vec<Effect>,
     ) -> Outcome {
@@ -220,7 +221,7 @@ impl GroupShard {
                 Ok(self.modern_heartbeat(token, id, *request, now, out))
             }
             GroupRequest::StreamsHeartbeat(request) => {
-                Ok(self.streams_heartbeat(token, id, &request, now, out))
+                Ok(self.streams_heartbeat(token, id, &request, new_owner, now, out))
             }
             GroupRequest::StreamsTopicsFailed(reason) => {
                 self.with_streams(id, now, out, |group, _| group.creation_failed(&reason));
@@ -441,9 +442,10 @@ impl CoordinatorShard for GroupShard {
             Ok(()) => match self.admit(sender, &id, &request) {
                 Err(refusal) => Ok(Some(*refusal)),
                 Ok(is_new_owner) => {
-                    let outcome = self.dispatch(token, &id, request, now, out);
-                    if is_new_owner {
-                        self.set_owner(&id, sender.user, out);
+                    let mut new_owner = is_new_owner.then_some(sender.user);
+                    let outcome = self.dispatch(token, &id, request, &mut new_owner, now, out);
+                    if let Some(user) = new_owner {
+                        self.set_owner(&id, user, out);
                     }
                     self.store.accounts.touch(&id);
                     self.settle(out);

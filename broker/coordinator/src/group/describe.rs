@@ -48,7 +48,8 @@ impl GroupShard {
                 return GroupResponse::DescribeModern(self.describe_members(group));
             }
             Some(Group::Streams(group)) if kind == Kind::Streams => {
-                return GroupResponse::DescribeStreams(Box::new(group.describe(&self.metadata)));
+                let topology = group.topology.clone();
+                return GroupResponse::DescribeStreams(Box::new(group.describe()), topology);
             }
             Some(_) => format!("Group {group_id} is not a {} group.", kind.name()),
             None => format!("Group {group_id} not found."),

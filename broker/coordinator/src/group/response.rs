@@ -15,6 +15,7 @@ pub use super::rejection::Rejection;
 use super::request::ByTopic;
 use super::share::administer::ShareOffset;
 use super::share::request::ShareResponse;
+use super::streams::topology::Topology;
 
 /// The response to a [`GroupRequest`](super::request::GroupRequest).
 #[derive(Clone, Debug, PartialEq)]
@@ -42,7 +43,9 @@ pub enum GroupResponse {
     TransactionEnded,
     Describe(DescribedGroup),
     DescribeModern(DescribedModern),
-    DescribeStreams(Box<wire::DescribedGroup>),
+    /// The caller completes the description with
+    /// [`describe_topology`](super::streams_group::describe_topology).
+    DescribeStreams(Box<wire::DescribedGroup>, Option<Arc<Topology>>),
     /// How many records were redriven.
     ShareGroupAltered(u64),
     /// The progress of a share group in each partition.

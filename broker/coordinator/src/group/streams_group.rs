@@ -25,6 +25,7 @@ use vltava_protocol::ids::Timestamp;
 use vltava_storage::bugs::{Bug, planted};
 
 use self::describe::Endpoints;
+pub use self::describe::{TaskInputs, describe_topology};
 use super::accounts::ITEM_BYTES;
 use super::assignment::MemberAssignment;
 use super::client::Client;
@@ -66,9 +67,9 @@ struct Local {
     /// When the next attempt to create internal topics may begin, and why the last one has failed.
     creation_due: Timestamp,
     creation_failure: Option<String>,
-    /// The offsets and the end offsets that each member has reported, and the number of all of them.
+    /// The offsets and the end offsets that each member has reported, and the weight of all of them.
     reports: BTreeMap<MemberId, [TaskOffsets; 2]>,
-    reported_count: usize,
+    reports_weight: usize,
     /// A cache, which is cleared when a member, its tasks or the layout change.
     endpoints: Option<Endpoints>,
 }
@@ -133,8 +134,9 @@ impl StreamsGroup {
     /// Drops the reports and the endpoints of members that the roster has removed.
     pub(crate) fn forget_removed(&mut self) {
         let local = &mut *self.local;
-        local.reports.retain(|member_id, _| self.roster.member(member_id).is_some());
-        local.reported_count = local.reports.values().flatten().map(TaskOffsets::len).sum();
+        let removed = local.reports.extract_if(.., |id, _| self.roster.member(id).is_none());
+        local.reports_weight -=
+            removed.flat_map(|(_, it)| it).map(|it| report_weight(&it)).sum::<usize>();
         local.endpoints = None;
     }
 
@@ -186,7 +188,7 @@ impl StreamsGroup {
     /// The memory of what is not in the group's records, in bytes.
     pub(crate) fn weight(&self) -> usize {
         let endpoints = self.local.endpoints.as_ref().map_or(0, |endpoints| endpoints.weight);
-        self.roster.session.history.weight() + ITEM_BYTES * self.local.reported_count + endpoints
+        self.roster.session.history.weight() + self.local.reports_weight + endpoints
     }
 }
 
@@ -219,6 +221,11 @@ impl Readiness {
         }
         Some(reason)
     }
+}
+
+/// The memory of reported offsets, in bytes. It includes the ids, which a description copies for each task.
+fn report_weight(offsets: &TaskOffsets) -> usize {
+    offsets.keys().map(|task| ITEM_BYTES + task.subtopology.len()).sum()
 }
 
 fn layout_of(topology: &Topology, metadata: &MetadataImage) -> Layout {

@@ -7,14 +7,17 @@
 
 use vltava_coordinator::group::kind::Kind;
 use vltava_coordinator::group::response::Rejection;
+use vltava_coordinator::group::streams_group::describe_topology;
 use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_metadata::security::{Operation, Resource};
+use vltava_node::access::Group;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::messages::streams::{
     DescribedGroup, DescribedSubtopology, StreamsGroupDescribeRequest,
     StreamsGroupDescribeResponse, TopologyDescription,
 };
 
+use super::blocking;
 use super::groups::{await_response, rejection, short_message};
 use super::limits::once_each;
 use crate::connection::CloseCause;
@@ -27,7 +30,7 @@ pub async fn handle(
     cx: &RequestContext,
     request: StreamsGroupDescribeRequest,
 ) -> Result<StreamsGroupDescribeResponse, CloseCause> {
-    // This comes first, because the coordinator already copies the topology.
+    // This comes first, because the coordinator already copies the members.
     cx.admit_listing().await;
     let (mut budget, mut groups) = (cx.response_budget(), Vec::new());
     for group_id in once_each(request.group_ids) {
@@ -55,11 +58,23 @@ pub async fn handle(
 
 async fn describe(cx: &RequestContext, group_id: &str) -> Result<DescribedGroup, Rejection> {
     let request = GroupRequest::DescribeModern(Kind::Streams);
-    let submitted = cx.group(Operation::Describe, group_id).and_then(|group| group.submit(request));
-    let group = match await_response(submitted).await {
-        GroupResponse::DescribeStreams(group) => *group,
+    let group = cx.group(Operation::Describe, group_id);
+    let metadata = group.as_ref().map(Group::metadata).unwrap_or_default();
+    let submitted = group.and_then(|group| group.submit(request));
+    let (mut group, topology) = match await_response(submitted).await {
+        GroupResponse::DescribeStreams(group, topology) => (*group, topology),
         other => return Err(rejection(other)),
     };
+    // A topology may have thousands of topics, however short the request is.
+    let cx = cx.clone();
+    blocking(move || {
+        group.topology = Some(describe_topology(topology.as_deref(), &metadata));
+        check_topics(&cx, &group).map(|()| group)
+    })
+    .await
+}
+
+fn check_topics(cx: &RequestContext, group: &DescribedGroup) -> Result<(), Rejection> {
     let subtopologies = group.topology.iter().flat_map(|it| &it.subtopologies).flatten();
     for topic in subtopologies.flat_map(topics) {
         cx.topic(Operation::Describe, topic.as_str()).map_err(|error| {
@@ -68,7 +83,7 @@ async fn describe(cx: &RequestContext, group_id: &str) -> Result<DescribedGroup,
             Rejection { error, message: message.to_owned() }
         })?;
     }
-    Ok(group)
+    Ok(())
 }
 
 fn topics(part: &DescribedSubtopology) -> impl Iterator<Item = &String> {

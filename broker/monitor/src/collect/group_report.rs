@@ -221,9 +221,10 @@ fn describe_modern(group: &ModernGroup, metadata: &MetadataImage) -> GroupReport
 
 /// A member of a streams group has the partitions of its active tasks.
 fn describe_streams(group: &StreamsGroup, metadata: &MetadataImage) -> GroupReport {
+    let mut task_inputs = group.inputs(metadata);
     let members = group.roster.members().iter().map(|(member_id, member)| {
         let current = group.roster.current(member_id);
-        let inputs = group.inputs_of(&to_lists(current.assigned.keys()).active_tasks, metadata);
+        let inputs = task_inputs.of(&to_lists(current.assigned.keys()).active_tasks);
         let topics =
             inputs.into_iter().map(|it| TopicReport { topic: it.topic, partitions: it.partitions });
         MemberReport {

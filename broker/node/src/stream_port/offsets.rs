@@ -108,7 +108,9 @@ pub(crate) async fn has_members(access: &Access, pipeline: &str) -> Result<bool,
         let response = access.group(Operation::Describe, pipeline)?.submit(request)?;
         match response.wait().await? {
             GroupResponse::Describe(group) if !group.members.is_empty() => return Ok(true),
-            GroupResponse::DescribeStreams(group) if !group.members.is_empty() => return Ok(true),
+            GroupResponse::DescribeStreams(group, _) if !group.members.is_empty() => {
+                return Ok(true);
+            }
             GroupResponse::DescribeModern(group) if !group.members.is_empty() => return Ok(true),
             GroupResponse::Failed(code) => return Err(code),
             // It is empty, of another protocol, or does not exist.

@@ -13,6 +13,10 @@ use crate::group::ids::{InstanceId, MemberId, Text};
 use crate::group::rejection::{Rejection, reject};
 use crate::group::request::LEAVE_STATIC;
 
+/// The most bytes with which one heartbeat describes its member. Each change of a member writes all of
+/// them to the log again.
+const STRINGS_BYTES_MAX: usize = 8 << 10;
+
 /// A thread of a Kafka Streams application.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamsMember {
@@ -55,7 +59,7 @@ impl StreamsHeartbeat {
             return Err(reject(ErrorCode::InvalidRequest, message));
         }
         let lists = request.active_tasks.take().zip(request.standby_tasks.take());
-        Ok(Self {
+        let heartbeat = Self {
             topology: request.topology.take().map(Topology::new).transpose()?.map(Arc::new),
             member_id: request.member_id.as_str().into(),
             instance_id: request.instance_id.as_deref().map(InstanceId::from),
@@ -63,7 +67,16 @@ impl StreamsHeartbeat {
             request,
             metadata,
             client,
-        })
+        };
+        let bytes = heartbeat.apply_to(None).bytes();
+        if bytes > STRINGS_BYTES_MAX {
+            let message = format!(
+                "the ids, the endpoint and the tags of the member have {bytes} bytes, but at most \
+                 {STRINGS_BYTES_MAX} are allowed"
+            );
+            return Err(reject(ErrorCode::InvalidRequest, message));
+        }
+        Ok(heartbeat)
     }
 
     /// The member after this heartbeat. A join describes it completely.

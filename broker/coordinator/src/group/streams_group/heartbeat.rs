@@ -41,6 +41,7 @@ impl GroupShard {
         token: Token,
         group_id: &GroupId,
         heartbeat: &StreamsHeartbeat,
+        new_owner: &mut Option<&str>,
         now: Timestamp,
         out: &mut Vec<Effect>,
     ) -> Option<GroupResponse> {
@@ -50,6 +51,10 @@ impl GroupShard {
             Ok(records) => records,
             Err(rejection) => return Some(GroupResponse::Rejected(rejection)),
         };
+        // The owner comes first, because a large topology may commit without the batches after it.
+        if let Some(user) = new_owner.take() {
+            self.set_owner(group_id, user, out);
+        }
         self.with_streams(group_id, now, out, |group, cx| {
             let result = if epoch < 0 {
                 group.leave(heartbeat, cx)

@@ -3,13 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use vltava_metadata::MetadataImage;
 use vltava_protocol::ids::PartitionIndex;
 use vltava_protocol::messages::streams::TaskOffset;
 use vltava_storage::bugs::{Bug, planted};
 
-use super::{StreamsGroup, layout_of};
-use crate::group::accounts::ITEM_BYTES;
+use super::{StreamsGroup, layout_of, report_weight};
 use crate::group::assignment::{MemberAssignment, Target};
 use crate::group::context::GroupContext;
 use crate::group::history::Cause;
@@ -17,18 +15,13 @@ use crate::group::ids::MemberId;
 use crate::group::records::GroupRecord;
 use crate::group::records::streams::StreamsStatus;
 use crate::group::streams::assignor::{self, Candidate};
-use crate::group::streams::layout::Layout;
 use crate::group::streams::member::StreamsHeartbeat;
 use crate::group::streams::task::{Role, Task, TaskOffsets, Tasks};
 
-/// The most reported offsets that a group keeps, even if its owner has no limits.
-const REPORTED_MAX: usize = 1_000_000;
+/// The most bytes of reported offsets that a group keeps, even if its owner has no limits.
+const REPORTS_WEIGHT_MAX: usize = 8 << 20;
 
 impl StreamsGroup {
-    pub(super) fn layout_in(&self, metadata: &MetadataImage) -> Layout {
-        self.topology.as_ref().map(|topology| layout_of(topology, metadata)).unwrap_or_default()
-    }
-
     /// Derives the tasks from new metadata, and starts an epoch if the target assignment no longer fits.
     pub(super) fn follow_metadata(
         &mut self,
@@ -40,7 +33,8 @@ impl StreamsGroup {
             return;
         }
         self.roster.session.checked = Arc::clone(cx.metadata);
-        let layout = self.layout_in(cx.metadata);
+        let layout =
+            self.topology.as_ref().map(|it| layout_of(it, cx.metadata)).unwrap_or_default();
         let local = &mut *self.local;
         let cause = if !local.is_checked || local.layout != layout {
             Cause::TopicsChanged
@@ -106,13 +100,13 @@ impl StreamsGroup {
         {
             let Some(list) = list else { continue };
             let offsets: TaskOffsets = list.iter().filter_map(existing).collect();
-            let count = local.reported_count + offsets.len() - kept.len();
-            let growth = ITEM_BYTES * offsets.len().saturating_sub(kept.len());
-            if count <= REPORTED_MAX && cx.store.accounts.may_follow_topics(group, growth) {
+            let bytes = local.reports_weight + report_weight(&offsets) - report_weight(kept);
+            let growth = bytes.saturating_sub(local.reports_weight);
+            if bytes <= REPORTS_WEIGHT_MAX && cx.store.accounts.may_follow_topics(group, growth) {
                 *kept = offsets;
-                local.reported_count = count;
+                local.reports_weight = bytes;
             } else {
-                tracing::debug!(%group, count, "dropping reported task offsets that exceed a limit");
+                tracing::debug!(%group, bytes, "dropping reported task offsets that exceed a limit");
             }
         }
     }

@@ -166,6 +166,16 @@ impl Replica {
     }
 }
 
+#[test]
+fn owner_of_a_streams_group_is_stored_before_its_topology() {
+    let mut replica = Replica::new(&Arc::default(), BTreeMap::new(), Timestamp(1_000_000));
+    let join = StreamsHeartbeat::new(super::streams::join("m", "t"), Client::default(), image());
+    assert_eq!(replica.ask(A, "g", GroupRequest::StreamsHeartbeat(Box::new(join.unwrap()))), None);
+    let records = replica.appended.iter().flat_map(|(_, records)| records);
+    let owners = records.enumerate().filter(|(_, it)| matches!(it, GroupRecord::Owner(..)));
+    assert!(owners.map(|(at, _)| at).eq([0]));
+}
+
 fn image() -> Arc<MetadataImage> {
     let (mut image, partitions) = (MetadataImage::default(), vec![vec![(1, 1)]; 4]);
     let (name, id, config) = ("t".to_owned(), TopicId::from_bits(1), BTreeMap::new());

@@ -11,7 +11,7 @@ use vltava_metadata::records::MetadataRecord;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Offset, ProducerId, Timestamp, TopicId};
 use vltava_protocol::messages::streams::{
-    Endpoint, Status, StreamsGroupHeartbeatRequest as Request,
+    Endpoint, KeyValue, Status, StreamsGroupHeartbeatRequest as Request,
     StreamsGroupHeartbeatResponse as Response, TaskOffset,
 };
 use vltava_protocol::version::ClusterVersion;
@@ -25,6 +25,7 @@ use crate::group::request::*;
 use crate::group::streams::member::StreamsHeartbeat;
 use crate::group::streams::task::{Role, Tasks, from_lists, to_lists};
 use crate::group::streams::topology::tests::parse;
+use crate::group::streams_group::describe_topology;
 use crate::group::{
     CoordinatorShard, Effect, Group, GroupConfig, GroupRecord, GroupResponse, GroupShard, Token,
 };
@@ -423,10 +424,68 @@ fn description_has_derived_counts_and_the_offsets_of_existing_tasks() {
         [1, 2].map(|partition| TaskOffset { subtopology_id: "0".into(), partition, offset: 7 });
     app.send(Request { task_offsets: Some(offsets.to_vec()), ..join("a1", "t +c") }).unwrap();
     let response = app.ask(&GroupRequest::DescribeModern(Kind::Streams));
-    let Ok(Some(GroupResponse::DescribeStreams(group))) = response else { panic!() };
+    let Ok(Some(GroupResponse::DescribeStreams(group, topology))) = response else { panic!() };
     assert_eq!(group.members[0].task_offsets, offsets[..1]);
-    let parts = group.topology.unwrap().subtopologies.unwrap();
+    let parts = describe_topology(topology.as_deref(), &app.metadata).subtopologies.unwrap();
     assert_eq!(parts[0].state_changelog_topics[0].partitions, 2);
+}
+
+#[test]
+fn reported_offsets_count_with_their_ids_until_their_member_leaves() {
+    let mut app = App::new("t", &[]);
+    let mut weight_with = |count: i32| {
+        let offset = |partition| TaskOffset { subtopology_id: "0".into(), partition, offset: 1 };
+        let task_offsets = Some((0..count).map(offset).collect());
+        app.send(Request { task_offsets, ..join("a1", "t") }).unwrap();
+        let weight = app.group().weight();
+        app.send(plain("a1", LEAVE)).unwrap();
+        // The division ignores the small changes of the history and the endpoints.
+        (weight + 5_000 - app.group().weight()) / 10_000
+    };
+    assert_eq!([10_000, 200_000].map(&mut weight_with), [49, 0]);
+}
+
+#[test]
+fn member_with_large_tags_is_rejected() {
+    let mut app = App::new("t", &[("t", 1)]);
+    let tag = KeyValue { key: "k".into(), value: "v".repeat(3_000) };
+    let with_tags =
+        |count| Request { client_tags: Some(vec![tag.clone(); count]), ..join("a1", "t") };
+    assert_eq!(app.send(with_tags(3)), Err(ErrorCode::InvalidRequest));
+    assert!(app.log.is_empty());
+    app.send(with_tags(2)).unwrap();
+}
+
+#[test]
+fn each_revocation_has_the_whole_rebalance_timeout() {
+    let mut app = App::new("t", &[("t", 12)]);
+    app.set("session.timeout.ms", i32::MAX);
+    app.settle(&["a1"]);
+    for (member, kept) in [("b1", 6), ("c1", 4)] {
+        app.beat(member).unwrap();
+        app.beat("a1").unwrap();
+        assert_eq!(app.counts("a"), [kept, 0]);
+        app.wait(200_000);
+    }
+    app.beat("a1").unwrap();
+}
+
+#[test]
+fn static_member_that_pauses_during_a_revocation_stays_for_its_session() {
+    for fails_over in [false, true] {
+        let mut app = App::new("t", &[("t", 2)]);
+        app.set("session.timeout.ms", i32::MAX);
+        let epoch = app.send(as_static(join("a1", "t"))).unwrap().member_epoch;
+        app.beat("b1").unwrap();
+        let kept = app.send(as_static(plain("a1", epoch))).unwrap().active_tasks.unwrap();
+        assert_eq!(kept[0].partitions.len(), 1);
+        app.send(as_static(plain("a1", LEAVE_STATIC))).unwrap();
+        if fails_over {
+            app.fail_over();
+        }
+        app.wait(400_000);
+        assert_eq!(app.group().streams().unwrap().roster.members().len(), 2);
+    }
 }
 
 #[test]
