@@ -71,7 +71,7 @@ use vltava_metadata::MetadataImage;
 use vltava_metadata::limits::UserLimits;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::format::Newer;
-use vltava_protocol::ids::{Timestamp, TopicId, TopicName};
+use vltava_protocol::ids::{Offset, Timestamp, TopicId, TopicName};
 use vltava_storage::bugs::{Bug, planted};
 
 use self::classic::ClassicGroup;
@@ -121,6 +121,8 @@ pub struct GroupShard {
     ended: EndedTransactions,
     /// The newest metadata image of any request or election.
     metadata: Arc<MetadataImage>,
+    /// The offset of the last of those images in which a pattern may match other topics than before.
+    matches_changed_at: Offset,
     limits: Arc<UserLimits>,
 }
 
@@ -151,6 +153,7 @@ impl GroupShard {
             counters: Counters::default(),
             ended: EndedTransactions::default(),
             metadata: Arc::default(),
+            matches_changed_at: Offset::NONE,
             limits: Arc::default(),
         }
     }
@@ -518,6 +521,7 @@ impl CoordinatorShard for GroupShard {
     /// Keeps the newest metadata.
     fn update_metadata(&mut self, metadata: &Arc<MetadataImage>) {
         if metadata.applied > self.metadata.applied {
+            self.compare_matches(metadata);
             self.metadata = Arc::clone(metadata);
         }
     }

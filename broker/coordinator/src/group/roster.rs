@@ -20,8 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use vltava_metadata::MetadataImage;
-use vltava_protocol::ids::Timestamp;
+use vltava_protocol::ids::{Offset, Timestamp};
 
 pub(crate) use self::membership::Membership;
 use super::assignment::MemberAssignment;
@@ -73,8 +72,9 @@ pub trait RosterMember: PartialEq + Sized {
 pub(crate) struct Session {
     /// When each member's session expires.
     pub(crate) deadlines: BTreeMap<MemberId, Timestamp>,
-    /// The metadata that the target assignment and the patterns were checked against.
-    pub(crate) checked: Arc<MetadataImage>,
+    /// The offset of the metadata that the target assignment and the patterns were checked against. With the
+    /// image itself, each group could keep another old one in memory.
+    pub(crate) checked: Option<Offset>,
     /// When the last target assignment was computed.
     pub(crate) assigned_at: Timestamp,
     pub(crate) history: History,
@@ -112,7 +112,7 @@ impl<M: RosterMember> Roster<M> {
     pub(crate) fn new(id: GroupId, kind: Kind, now: Timestamp) -> Self {
         let session = Session {
             deadlines: BTreeMap::new(),
-            checked: Arc::default(),
+            checked: None,
             assigned_at: Timestamp(0),
             history: History::default(),
             since: now,

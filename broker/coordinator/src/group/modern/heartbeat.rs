@@ -288,7 +288,7 @@ impl ModernGroup {
         &mut self,
         update: Update,
         resolved: &[(Text, BTreeSet<TopicName>)],
-        metadata: &Arc<MetadataImage>,
+        metadata: &MetadataImage,
         records: &mut Vec<GroupRecord>,
         cx: &mut GroupContext<'_>,
     ) -> Arc<MemberAssignment> {
@@ -306,16 +306,13 @@ impl ModernGroup {
         let has_room =
             cx.store.accounts.may_follow_topics(&self.roster.id, self.pattern_growth(resolved));
         let resolved = if has_room { resolved } else { &[] };
-        if has_room
-            && !Arc::ptr_eq(metadata, &self.roster.session.checked)
-            && metadata.applied >= self.roster.session.checked.applied
-        {
+        if has_room && self.roster.session.checked < Some(metadata.applied) {
             let has_other_topics = self.resolve(resolved, cx.now, records);
             let is_current = cause.is_none() && self.roster.epoch == self.roster.target_epoch;
             if has_other_topics || is_current && !self.is_target_complete(metadata) {
                 cause = cause.or(Some(Cause::TopicsChanged));
             }
-            self.roster.session.checked = Arc::clone(metadata);
+            self.roster.session.checked = Some(metadata.applied);
         } else if self.resolve(resolved, cx.now, records) {
             cause = cause.or(Some(Cause::TopicsChanged));
         }

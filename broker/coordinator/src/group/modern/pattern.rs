@@ -14,13 +14,20 @@ use crate::group::request::ModernHeartbeat;
 use crate::group::{Group, GroupShard};
 
 /// Whether an expression may match other topics now.
-fn may_match_others(before: &Arc<MetadataImage>, now: &Arc<MetadataImage>) -> bool {
+fn may_match_others(before: &MetadataImage, now: &MetadataImage) -> bool {
     let is_new = || now.topics_unlike(before).any(|topic| before.topic(&topic.name).is_none());
     let is_gone = || before.topics_unlike(now).any(|topic| now.topic(&topic.name).is_none());
-    !Arc::ptr_eq(before, now) && (!Arc::ptr_eq(&before.acls, &now.acls) || is_new() || is_gone())
+    !Arc::ptr_eq(&before.acls, &now.acls) || is_new() || is_gone()
 }
 
 impl GroupShard {
+    /// Notes whether patterns must be resolved again, before newer metadata replaces that of the shard.
+    pub(crate) fn compare_matches(&mut self, newer: &MetadataImage) {
+        if may_match_others(&self.metadata, newer) {
+            self.matches_changed_at = newer.applied;
+        }
+    }
+
     /// The patterns that must be resolved before this heartbeat is handled.
     pub(super) fn unresolved(
         &self,
@@ -32,7 +39,7 @@ impl GroupShard {
         match self.groups.get(group_id) {
             Some(Group::Modern(group)) => {
                 patterns.extend(own.filter(|own| !group.patterns.contains_key(*own)));
-                if may_match_others(&group.roster.session.checked, &request.metadata) {
+                if group.roster.session.checked < Some(self.matches_changed_at) {
                     patterns.extend(own);
                     let members = group.roster.members().values();
                     patterns.extend(members.filter_map(|member| member.pattern.as_ref()));

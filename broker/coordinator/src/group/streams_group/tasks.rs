@@ -1,7 +1,6 @@
 //! From the metadata to a target assignment, and from there to a member's next step.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use vltava_protocol::ids::PartitionIndex;
 use vltava_protocol::messages::streams::TaskOffset;
@@ -29,10 +28,10 @@ impl StreamsGroup {
         records: &mut Vec<GroupRecord>,
         cx: &mut GroupContext<'_>,
     ) {
-        if self.local.is_checked && Arc::ptr_eq(cx.metadata, &self.roster.session.checked) {
+        if self.local.is_checked && self.roster.session.checked == Some(cx.metadata.applied) {
             return;
         }
-        self.roster.session.checked = Arc::clone(cx.metadata);
+        self.roster.session.checked = Some(cx.metadata.applied);
         let layout =
             self.topology.as_ref().map(|it| layout_of(it, cx.metadata)).unwrap_or_default();
         let local = &mut *self.local;
@@ -182,6 +181,8 @@ impl StreamsGroup {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use vltava_protocol::ids::Timestamp;
     use vltava_protocol::messages::streams::StreamsGroupHeartbeatRequest;
 

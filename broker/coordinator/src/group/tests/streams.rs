@@ -446,6 +446,16 @@ fn reported_offsets_count_with_their_ids_until_their_member_leaves() {
 }
 
 #[test]
+fn group_does_not_keep_old_metadata_in_memory() {
+    let mut app = App::new("t", &[("t", 1)]);
+    app.beat("a1").unwrap();
+    let old = Arc::clone(&app.metadata);
+    app.create("u", 1);
+    app.shard.update_metadata(&app.metadata);
+    assert_eq!(Arc::strong_count(&old), 1);
+}
+
+#[test]
 fn member_with_large_tags_is_rejected() {
     let mut app = App::new("t", &[("t", 1)]);
     let tag = KeyValue { key: "k".into(), value: "v".repeat(3_000) };
