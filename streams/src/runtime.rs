@@ -448,7 +448,8 @@ impl Queue {
     }
 
     fn turn(&self, id: usize, mut slot: Slot, now: impl Fn() -> Instant) {
-        slot.waker.is_ready.store(false, Ordering::Release);
+        // Unlike a store, a swap lets this turn see everything that was written before the job was woken.
+        slot.waker.is_ready.swap(false, Ordering::AcqRel);
         let waker = Waker::from(slot.waker.clone());
         let job = &mut slot.job;
         let turn =
