@@ -39,6 +39,10 @@ pub(super) fn add(suite: &mut Suite) {
         .needs(&[Need::Program("systemd-analyze", "systemd")])
         .takes(5, 90);
     suite
+        .add_with(&artifacts, cluster_continues_its_pipeline_after_all_nodes_are_killed)
+        .needs(COMMON)
+        .takes(20, 90);
+    suite
         .add(small_static_program_packs_to_valid_and_reproducible_files)
         .needs(COMMON)
         .needs(&[Need::Program("docker-compose", "docker-compose")])
@@ -89,6 +93,10 @@ fn package_starts_nothing_and_a_purge_keeps_the_records(artifacts: &Artifacts) -
     artifacts.check("deb")
 }
 
+fn cluster_continues_its_pipeline_after_all_nodes_are_killed(artifacts: &Artifacts) -> Tested {
+    artifacts.check("cluster")
+}
+
 fn small_static_program_packs_to_valid_and_reproducible_files() -> Tested {
     let mut check = Command::new(packaging().join("check"));
     process::succeed(check.arg("--self"), b"", DEADLINE).map(drop)
@@ -97,6 +105,7 @@ fn small_static_program_packs_to_valid_and_reproducible_files() -> Tested {
 fn scripts_pass_shellcheck() -> Tested {
     let scripts = [
         "../fixtures/pack",
+        "architectures.sh",
         "build",
         "check",
         "pgo-rustc",
