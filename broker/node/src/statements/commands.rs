@@ -268,8 +268,17 @@ impl Access {
         samples: &Samples,
         version: ClusterVersion,
     ) -> Result<Plan, StatementError> {
-        let catalog = self.sql_catalog().for_new(samples.clone(), version);
-        let plan = Self::bind_in(catalog, create).await?;
+        let bind = |at| Self::bind_in(self.sql_catalog().for_new(samples.clone(), at), create);
+        let plan = match bind(version).await {
+            // The rules of release 1.0 reject it with their own advice, which does not mention the upgrade.
+            Err(StatementError::Invalid(mut error))
+                if version < ClusterVersion::V6 && bind(ClusterVersion::V6).await.is_ok() =>
+            {
+                error.help += "; this statement is valid after `vltava cluster finalize`";
+                return Err(StatementError::Invalid(error));
+            }
+            bound => bound?,
+        };
         if let Some(span) = plan.names_types().filter(|_| version < ClusterVersion::V6) {
             let message =
                 "a pipeline needs cluster version 6 for this, because release 1.0 cannot run it";
