@@ -85,6 +85,11 @@ impl BrokerOptions {
         self
     }
 
+    /// Whether this argument was added.
+    pub fn has_argument(&self, argument: &str) -> bool {
+        self.arguments.iter().any(|it| it == argument)
+    }
+
     /// Sets an environment variable of the broker.
     #[must_use]
     pub fn environment(self, name: &str, value: &str) -> Self {

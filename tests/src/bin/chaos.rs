@@ -11,6 +11,9 @@
 //! chaos --disasters              more faults than replication tolerates, and an operator who follows advice
 //! ```
 //!
+//! If `VLTAVA_TEST_FIRST_BINARY` names a binary of release 1.0, `--upgrade` goes from that to this build or to
+//! `--binary`. Otherwise it goes from this build to a version that only the tests support.
+//!
 //! Each round has a new cluster and the next seed. It grows to five nodes and back: from one node with an odd
 //! seed, and with an even one from three, whose links are also cut.
 
@@ -20,7 +23,7 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use vltava_tests::chaos::schedule::Schedule;
 use vltava_tests::chaos::{self, Binaries, disasters};
-use vltava_tests::harness::{Tested, broker, report};
+use vltava_tests::harness::{Release, Tested, broker, report};
 
 /// As in the shipped binary, because this program is also the nodes.
 #[global_allocator]
@@ -49,14 +52,14 @@ struct Arguments {
     #[arg(long, conflicts_with = "disasters")]
     tiering: bool,
     /// Run this `vltava` instead of the tests' own build. It has no pipelines in Rust, and no next version.
-    #[arg(long, value_name = "PATH", conflicts_with = "upgrade")]
+    #[arg(long, value_name = "PATH")]
     binary: Option<String>,
     /// Cause disasters on three nodes, with `--steps` faults in a round, and follow the product's advice.
     #[arg(long, conflicts_with_all = ["upgrade", "binary", "only"])]
     disasters: bool,
-    /// Run only the workload with this name, such as `pipeline`.
-    #[arg(long)]
-    only: Option<String>,
+    /// Run only the workloads with these names, such as `pipeline,sql`.
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<String>,
     /// Only print the steps of the first round.
     #[arg(long)]
     dry_run: bool,
@@ -81,6 +84,9 @@ fn run(arguments: &Arguments) -> Tested {
     let own = std::env::current_exe()?;
     let own = own.to_str().ok_or("paths are UTF-8 here")?;
     let binaries = match &arguments.binary {
+        Some(_) if arguments.upgrade && Release::First.real_binary().is_none() => {
+            return Err("an upgrade to `--binary` needs VLTAVA_TEST_FIRST_BINARY".into());
+        }
         Some(vltava) => Binaries { vltava, pipelines: None },
         None => Binaries { vltava: own, pipelines: Some(own) },
     };
@@ -110,7 +116,8 @@ fn run(arguments: &Arguments) -> Tested {
             report::capture(|| disasters::run(own, &plan_disasters(seed)))?;
         } else {
             let schedule = plan(seed);
-            let selects = |name: &str| arguments.only.as_deref().is_none_or(|only| only == name);
+            let only = &arguments.only;
+            let selects = |name: &str| only.is_empty() || only.iter().any(|it| it == name);
             report::capture(|| chaos::run(binaries, &schedule, &selects))?;
         }
         if Instant::now() >= end {

@@ -44,8 +44,8 @@ impl Round<'_> {
     /// With tiering, only producers must continue: a reader that is behind needs the store.
     pub(super) fn fail_store(&mut self, fault: Option<Fault>) -> Tested {
         let site = self.site;
-        let Some(store) = &site.store else {
-            println!("        skipped: this binary has no backups");
+        let Some(store) = site.store() else {
+            println!("        skipped: release 1.0 has no backups");
             return Ok(());
         };
         if site.is_tiered() {
@@ -69,7 +69,7 @@ impl Round<'_> {
     /// Replaces the cluster with one of `count` nodes, and restores the point that `choice` selects.
     pub(super) fn restore(&mut self, count: usize, choice: u16, fault: Option<Fault>) -> Tested {
         let site = self.site;
-        let store = site.store.as_ref().ok_or("this binary has no backups")?;
+        let store = site.store().ok_or("release 1.0 has no backups")?;
         let times_ms = self.running_since_ms..=take_point(site)?.time;
         // Every workload is to lose something in every partition.
         site.run(&format!("user add {LOST_USER}"))?;

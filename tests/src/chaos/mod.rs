@@ -56,10 +56,11 @@ pub struct Binaries<'a> {
 ///
 /// Errors: a check has failed. The error names the directory with the logs of the nodes.
 pub fn run(binaries: Binaries<'_>, schedule: &Schedule, selects: &dyn Fn(&str) -> bool) -> Tested {
-    let Schedule { seed, layout, steps, is_tiered } = schedule;
-    println!("seed {seed}: {layout:?}, {} steps", steps.len());
-    let site = Arc::new(Site::new(binaries, schedule.node_id_max(), *is_tiered)?);
-    let mut nodes = Nodes::start(binaries.pipelines.unwrap_or(binaries.vltava), &site, *layout)?;
+    let Schedule { seed, layout, release, steps, .. } = schedule;
+    println!("seed {seed}: {layout:?}, release {release:?}, {} steps", steps.len());
+    let site = Arc::new(Site::new(binaries, schedule)?);
+    let binary = binaries.pipelines.filter(|_| site.has_rust_pipelines).unwrap_or(binaries.vltava);
+    let mut nodes = Nodes::start(binary, &site, schedule)?;
     run_on(&site, &mut nodes, steps, selects).map_err(|failed| {
         let saved = nodes.save_logs(*seed).map(|path| path.display().to_string());
         let logs = saved.unwrap_or_else(|failed| format!("not saved: {}", message(&failed)));
@@ -76,7 +77,7 @@ fn run_on(
     let begun = Instant::now();
     let workloads = Arc::new(Workloads::start(site, selects)?);
     let watchdog = watchdog::start(Arc::clone(site), Arc::clone(&workloads));
-    let mut round = Round { site, nodes, workloads, watchdog, running_since_ms: 0 };
+    let mut round = Round { site, nodes, selects, workloads, watchdog, running_since_ms: 0 };
     if site.is_tiered() {
         // So that the first step, and every point that may be restored, has remote records.
         round.await_progress()?;
@@ -92,7 +93,7 @@ fn run_on(
     }
     round.nodes.await_in_sync()?;
     round.await_progress()?;
-    if site.store.is_some() {
+    if site.store().is_some() {
         backups::take_point(site)?;
     }
     let Round { nodes, workloads, watchdog, .. } = round;
@@ -103,7 +104,7 @@ fn run_on(
     nodes.check_running()?;
     nodes.await_pools_drained()?;
     nodes.destroy()?;
-    let Some(store) = &site.store else { return Ok(()) };
+    let Some(store) = site.store() else { return Ok(()) };
     store.check_downloads()?;
     backups::verify(site, &store.url()).map(drop)
 }
@@ -111,6 +112,7 @@ fn run_on(
 struct Round<'a> {
     site: &'a Arc<Site>,
     nodes: &'a mut Nodes,
+    selects: &'a dyn Fn(&str) -> bool,
     workloads: Arc<Workloads>,
     watchdog: Worker,
     /// Since when all workloads run on this cluster. Earlier points may lack their topics.
@@ -131,6 +133,7 @@ impl Round<'_> {
             Step::Upgrade { node } => self.nodes.upgrade(node),
             Step::RollBack { node } => self.nodes.roll_back(node),
             Step::RefusedRollBack { node } => self.nodes.fail_to_roll_back(node),
+            Step::UseNewFeatures => self.use_new_features(),
             Step::StoreOutage { fault } => self.fail_store(fault),
             Step::Restore { nodes, choice, fault } => self.restore(nodes, choice, fault),
             Step::Grow => self.nodes.grow(),
@@ -144,6 +147,16 @@ impl Round<'_> {
                 self.nodes.remove(node)
             }
         }
+    }
+
+    fn use_new_features(&mut self) -> Tested {
+        self.nodes.use_new_features()?;
+        self.nodes.await_in_sync()?;
+        self.watchdog.stop()?;
+        let workloads = Arc::get_mut(&mut self.workloads).expect("the watchdog has ended");
+        workloads.start_more(self.site, self.selects)?;
+        self.watchdog = watchdog::start(Arc::clone(self.site), Arc::clone(&self.workloads));
+        Ok(())
     }
 
     fn inject(&mut self, fault: Fault) -> Tested {

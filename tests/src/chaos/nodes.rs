@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
 
-use super::schedule::{Fault, Layout, REPLICAS};
+use super::schedule::{Fault, Layout, REPLICAS, Schedule};
 use super::site::{LOGIN_LIFETIME, PARTITIONS, Site};
 use super::{operator, watchdog};
 use crate::harness::{
@@ -44,6 +44,9 @@ pub(super) struct Nodes {
     binary: String,
     site: Arc<Site>,
     layout: Layout,
+    /// The releases before and after an upgrade.
+    old: Release,
+    new: Release,
     cluster: Cluster,
     /// In front of the [first nodes](Layout::proxied).
     proxy: Option<PeerProxy>,
@@ -54,13 +57,18 @@ pub(super) struct Nodes {
 }
 
 impl Nodes {
-    pub(super) fn start(binary: &str, site: &Arc<Site>, layout: Layout) -> Tested<Self> {
-        let (cluster, proxy) =
-            form(binary, layout, |it, node| with_pipelines(site, options(site, it, node)))?;
+    pub(super) fn start(binary: &str, site: &Arc<Site>, schedule: &Schedule) -> Tested<Self> {
+        let (layout, old) = (schedule.layout, schedule.release);
+        let (cluster, proxy) = form(binary, layout, |it, node| {
+            let options = with_pipelines(site, options(site, it, node));
+            if old == Release::First { old.options(options) } else { options }
+        })?;
         Ok(Self {
             binary: binary.to_owned(),
             site: Arc::clone(site),
             layout,
+            old,
+            new: if old == Release::First { Release::Current } else { Release::Next },
             cluster,
             proxy,
             members: (1..=layout.founders()).collect(),
@@ -230,18 +238,27 @@ impl Nodes {
     pub(super) fn upgrade(&mut self, node: usize) -> Tested {
         self.await_in_sync()?;
         self.terminate(node)?;
-        Release::Next.restart(self.cluster.node(node))
+        self.new.restart(self.cluster.node(node))
     }
 
     pub(super) fn roll_back(&mut self, node: usize) -> Tested {
         self.check_running()?;
-        Release::Current.restart(self.cluster.node(node))
+        self.old.restart(self.cluster.node(node))
     }
 
     pub(super) fn fail_to_roll_back(&mut self, node: usize) -> Tested {
         self.check_running()?;
-        Release::Current.check_refuses(self.cluster.node(node), "or later")?;
-        Release::Next.restart(self.cluster.node(node))
+        self.old.check_refuses(self.cluster.node(node), "or later")?;
+        self.new.restart(self.cluster.node(node))
+    }
+
+    /// Restarts the nodes of a finalized cluster with the settings that release 1.0 lacks.
+    pub(super) fn use_new_features(&mut self) -> Tested {
+        self.site.use_new_features();
+        for node in &self.members {
+            self.cluster.node(*node).next_options(|it| with_new_features(&self.site, it, *node));
+        }
+        self.restart_one_by_one()
     }
 
     pub(super) fn grow(&mut self) -> Tested {
@@ -332,7 +349,7 @@ impl Nodes {
         // Running nodes would log the move of the store's files as an outage.
         let site = Arc::clone(&self.site);
         drop(self);
-        if let Some(store) = &site.store {
+        if let Some(store) = site.store() {
             store.save(&directory.join("store"))?;
         }
         Ok(directory)
@@ -374,24 +391,23 @@ fn with_pipelines(site: &Site, options: BrokerOptions) -> BrokerOptions {
 fn options(site: &Site, options: BrokerOptions, node: usize) -> BrokerOptions {
     let addresses = &site.addresses[node - 1];
     let options = site.secure(options, addresses).argument("--http").argument(&addresses.http);
-    let mut options = site.webhook.configure(options);
-    if let Some(store) = &site.store {
-        options = store.configure(options);
-    }
-    if site.has_postgres {
-        options = options.argument("--postgres").argument(&addresses.postgres);
-        options = options.set("postgres.ssl.enable", "false");
-    }
-    if site.has_streams_groups() {
-        options = streams_group::configure(options);
-    }
+    let options = with_new_features(site, site.webhook.configure(options), node);
+    let options = options.set("num.partitions", &PARTITIONS.to_string());
+    let options = options.set("connections.max.reauth.ms", &LOGIN_LIFETIME.as_millis().to_string());
+    SETTINGS.iter().fold(options, |options, (key, value)| options.set(key, value))
+}
+
+/// Adds the settings that release 1.0 lacks, if the round uses them.
+fn with_new_features(site: &Site, options: BrokerOptions, node: usize) -> BrokerOptions {
+    let Some(store) = site.store() else { return options };
+    let mut options = streams_group::configure(store.configure(options));
+    options = options.argument("--postgres").argument(&site.addresses[node - 1].postgres);
+    options = options.set("postgres.ssl.enable", "false");
     if node.is_multiple_of(2) {
         options = options.set("memory.bytes", &SMALL_MEMORY_BYTES.to_string());
         if site.is_tiered() {
             options = options.set("store.cache.bytes", &SMALL_CACHE_BYTES.to_string());
         }
     }
-    let options = options.set("num.partitions", &PARTITIONS.to_string());
-    let options = options.set("connections.max.reauth.ms", &LOGIN_LIFETIME.as_millis().to_string());
-    SETTINGS.iter().fold(options, |options, (key, value)| options.set(key, value))
+    options
 }

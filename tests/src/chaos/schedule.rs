@@ -6,6 +6,8 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
+use crate::harness::Release;
+
 /// The replicas of a partition, if there are enough nodes.
 pub const REPLICAS: usize = 3;
 /// The most nodes of a cluster.
@@ -105,18 +107,20 @@ pub enum Step {
         node: usize,
         fault: Option<Fault>,
     },
-    /// The node is stopped with SIGTERM, and starts as the next release.
+    /// The node is stopped with SIGTERM, and starts as the newer release.
     Upgrade {
         node: usize,
     },
-    /// The node is killed, and starts as the current release.
+    /// The node is killed, and starts as the release with which the round began.
     RollBack {
         node: usize,
     },
-    /// The same, but it must refuse its directory, and starts as the next release again.
+    /// The same, but it must refuse its directory, and starts as the newer release again.
     RefusedRollBack {
         node: usize,
     },
+    /// The nodes restart with the settings that release 1.0 lacks, and the workloads that need them start.
+    UseNewFeatures,
     /// The store is gone for a while.
     StoreOutage {
         fault: Option<Fault>,
@@ -142,6 +146,8 @@ pub enum Step {
 pub struct Schedule {
     pub seed: u64,
     pub layout: Layout,
+    /// The release that the nodes run at first.
+    pub release: Release,
     pub steps: Vec<Step>,
     /// Whether topics are tiered. The store is then an S3 server.
     pub is_tiered: bool,
@@ -162,12 +168,13 @@ impl Schedule {
                 planner.shrink();
             }
         }
-        Self { seed, layout, steps: planner.steps, is_tiered: false }
+        Self { seed, layout, release: Release::Current, steps: planner.steps, is_tiered: false }
     }
 
     /// Upgrades three nodes, kills them, rolls them back, upgrades them again, and finalizes. Draws `count`
-    /// other steps in between.
+    /// other steps in between. The nodes begin with release 1.0 if the environment names its real binary.
     pub fn upgrade(seed: u64, count: usize) -> Self {
+        let release = Release::First.real_binary().map_or(Release::Current, |_| Release::First);
         let mut planner = Planner::new(seed, Layout::FromThree);
         let mut fixed = planner.for_each_node(|node| Step::Upgrade { node });
         fixed.push(Step::Fault(Fault::KillAll));
@@ -175,12 +182,13 @@ impl Schedule {
         fixed.extend(planner.for_each_node(|node| Step::Upgrade { node }));
         fixed.push(Step::Command(Command::Finalize, planner.fault()));
         fixed.push(Step::RefusedRollBack { node: planner.node() });
+        fixed.extend((release == Release::First).then_some(Step::UseNewFeatures));
         for (stage, step) in fixed.iter().enumerate() {
             planner.steps.push(*step);
             let until = |stage| count * stage / fixed.len();
             (until(stage)..until(stage + 1)).for_each(|_| planner.draw());
         }
-        Self { seed, layout: planner.layout, steps: planner.steps, is_tiered: false }
+        Self { seed, layout: planner.layout, release, steps: planner.steps, is_tiered: false }
     }
 
     /// Begins with a restore of three nodes, and draws `count` other steps with more restores in between.
@@ -197,7 +205,7 @@ impl Schedule {
                 planner.steps.push(step);
             }
         }
-        Self { seed, layout, steps: planner.steps, is_tiered: false }
+        Self { seed, layout, release: Release::Current, steps: planner.steps, is_tiered: false }
     }
 
     /// Adds tiering, and lets every second fault happen during an outage of the store.

@@ -4,10 +4,10 @@
 //! user, who has rights only on its own names. Audits use a listener without a login.
 
 use std::net::TcpStream;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU32, Ordering};
 use std::time::Duration;
 
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
@@ -18,11 +18,12 @@ use tempfile::TempDir;
 use vltava_node::security::setup::Setup;
 
 use super::Binaries;
+use super::schedule::Schedule;
 use super::store::Store;
 use super::webhook::Webhook;
 use crate::harness::broker::Addresses;
 use crate::harness::timeline::{Span, Timeline};
-use crate::harness::{BrokerOptions, RawClient, Tested, paths, process, requests};
+use crate::harness::{BrokerOptions, RawClient, Release, Tested, paths, process, requests};
 
 /// The partitions of a new topic.
 pub(super) const PARTITIONS: i32 = crate::numbers::audit::PARTITIONS;
@@ -39,18 +40,18 @@ pub(super) const TOPIC_RESOURCE: i8 = 2;
 pub(super) struct Site {
     /// Has the command line of `vltava`.
     pub binary: String,
+    /// The same of the release that is upgraded, if that is a real one.
+    old_binary: Option<PathBuf>,
     keys: TempDir,
     /// Whether the nodes run the pipelines of [`numbers`](crate::numbers).
     pub has_rust_pipelines: bool,
-    /// Whether the nodes have a PostgreSQL port. Those of release 1.0 do not.
-    pub has_postgres: bool,
+    has_new_features: AtomicBool,
     /// The client settings of the first user.
     pub admin_settings: PathBuf,
     /// By node id, from 1, including nodes that have not joined yet or were removed.
     pub addresses: Vec<Addresses>,
     pub webhook: Webhook,
-    /// Release 1.0 has no backups.
-    pub store: Option<Store>,
+    store: Store,
     topics: Mutex<Vec<Topic>>,
 }
 
@@ -98,36 +99,55 @@ impl Topic {
 }
 
 impl Site {
-    pub(super) fn new(binaries: Binaries<'_>, nodes: usize, is_tiered: bool) -> Tested<Self> {
+    pub(super) fn new(binaries: Binaries<'_>, schedule: &Schedule) -> Tested<Self> {
+        let Schedule { release, is_tiered, .. } = *schedule;
         let keys = paths::fresh("keys")?;
         let admin_settings = Setup::prepare(keys.path())?.client_settings();
-        let addresses = (0..nodes).map(|_| Addresses::choose()).collect::<Tested<_>>()?;
+        let addresses = (0..schedule.node_id_max()).map(|_| Addresses::choose());
         let mut serve = process::isolated(binaries.vltava);
         let help = process::succeed(serve.args(["serve", "--help"]), b"", COMMAND_DEADLINE)?;
-        let mut backup = process::isolated(binaries.vltava);
-        let backup = process::run(backup.args(["backup", "--help"]), b"", COMMAND_DEADLINE)?;
+        let has_new_features = release != Release::First && help.stdout.contains("--postgres");
+        if is_tiered && !has_new_features {
+            return Err("release 1.0 has no tiered storage".into());
+        }
+        let old_binary = release.real_binary();
+        let lacks_pipelines = old_binary.is_some() && release.real_pipelines().is_none();
         Ok(Self {
             binary: binaries.vltava.to_owned(),
+            old_binary,
             keys,
-            has_rust_pipelines: binaries.pipelines.is_some(),
-            has_postgres: help.stdout.contains("--postgres"),
+            has_rust_pipelines: binaries.pipelines.is_some() && !lacks_pipelines,
+            has_new_features: has_new_features.into(),
             admin_settings,
-            addresses,
+            addresses: addresses.collect::<Tested<_>>()?,
             webhook: Webhook::start()?,
-            store: (is_tiered || backup.status.success())
-                .then(|| Store::new(is_tiered))
-                .transpose()?,
+            store: Store::new(is_tiered)?,
             topics: Mutex::default(),
         })
     }
 
-    /// Streams groups came with the same release as the PostgreSQL port.
-    pub(super) fn has_streams_groups(&self) -> bool {
-        self.has_postgres
+    /// Whether the round uses what release 1.0 lacks, such as backups and the PostgreSQL port.
+    pub(super) fn has_new_features(&self) -> bool {
+        self.has_new_features.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn use_new_features(&self) {
+        self.has_new_features.store(true, Ordering::SeqCst);
+    }
+
+    /// The store of the backups, if the round has them.
+    pub(super) fn store(&self) -> Option<&Store> {
+        self.has_new_features().then_some(&self.store)
+    }
+
+    /// The binary for commands. The operator keeps that of the old release until the upgrade is complete.
+    fn vltava(&self) -> &Path {
+        let old = self.old_binary.as_deref().filter(|_| !self.has_new_features());
+        old.unwrap_or(Path::new(&self.binary))
     }
 
     pub(super) fn is_tiered(&self) -> bool {
-        self.store.as_ref().is_some_and(Store::is_bucket)
+        self.store.is_bucket()
     }
 
     /// Secures a broker with the keys of the cluster.
@@ -137,7 +157,7 @@ impl Site {
 
     /// The options of a secured broker outside the cluster, which has the same first user.
     pub(super) fn other_broker(&self, addresses: &Addresses) -> BrokerOptions {
-        self.secure(BrokerOptions::new(&self.binary), addresses)
+        self.secure(BrokerOptions::new(self.vltava()), addresses)
     }
 
     /// The `cluster.secret.file` of all nodes.
@@ -172,11 +192,11 @@ impl Site {
 
     /// `vltava` with arguments that are separated by spaces, as the first user of the cluster.
     pub(super) fn command(&self, arguments: &str) -> Command {
-        let mut command = process::isolated(&self.binary);
+        let mut command = process::isolated(self.vltava());
         command.args(arguments.split(' '));
         command.env("VLTAVA_COMMAND_CONFIG", &self.admin_settings);
         command.env("VLTAVA_BOOTSTRAP", self.tls()).env("VLTAVA_PASSWORD", PASSWORD);
-        command.envs(self.store.iter().flat_map(Store::variables));
+        command.envs(self.store.variables());
         command
     }
 

@@ -36,13 +36,24 @@ impl Release {
         }
     }
 
+    /// The real `vltava` of this release, if the environment names it.
+    pub fn real_binary(self) -> Option<PathBuf> {
+        std::env::var_os(FIRST_BINARY).filter(|_| self == Self::First).map(PathBuf::from)
+    }
+
+    /// The release's own build of [`embedded`](crate::embedded), if it is next to its real binary.
+    pub fn real_pipelines(self) -> Option<PathBuf> {
+        Some(self.real_binary()?.with_file_name("vltava-pipelines")).filter(|path| path.exists())
+    }
+
     /// Makes a new broker run as this release.
     pub fn options(self, options: BrokerOptions) -> BrokerOptions {
-        match std::env::var_os(FIRST_BINARY) {
-            Some(binary) if self == Self::First => {
-                options.substitute(Some(binary.into())).without_environment(NEWEST_VERSION)
+        let pipelines = self.real_pipelines().filter(|_| options.has_argument("--counts"));
+        match pipelines.or_else(|| self.real_binary()) {
+            Some(binary) => options.substitute(Some(binary)).without_environment(NEWEST_VERSION),
+            None => {
+                options.substitute(None).environment(NEWEST_VERSION, &self.version().to_string())
             }
-            _ => options.substitute(None).environment(NEWEST_VERSION, &self.version().to_string()),
         }
     }
 

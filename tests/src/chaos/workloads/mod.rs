@@ -102,7 +102,7 @@ const KINDS: &[Kind] = &[
     Kind::new(&["ordered"], share::start_ordered),
     Kind::new(&["compacted"], compacted::start),
     Kind::new(&["sql"], sql::start),
-    Kind::new(&["tables"], tables::start),
+    Kind::new(&[tables::NAME], tables::start),
     Kind::new(&[lookups::NAME], lookups::start),
     Kind::new(&["called"], called::start),
     Kind::new(&["schemas"], schemas::start),
@@ -113,6 +113,9 @@ const KINDS: &[Kind] = &[
     Kind::new(&["mirror-out"], mirror::start_outbound),
     Kind::new(pipeline::PREFIXES, pipeline::start),
 ];
+
+/// The workloads that release 1.0 cannot serve.
+const NEW_KINDS: [&str; 3] = [streams::NAME, tables::NAME, lookups::NAME];
 
 /// Something that must keep growing.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -136,18 +139,28 @@ pub(super) struct Workloads(Vec<(&'static Kind, Box<dyn Workload>)>);
 
 impl Workloads {
     pub(super) fn start(site: &Site, selects: &dyn Fn(&str) -> bool) -> Tested<Self> {
-        let kinds = KINDS
-            .iter()
-            .filter(|kind| site.has_rust_pipelines || kind.prefixes != pipeline::PREFIXES)
-            .filter(|kind| site.has_postgres || kind.name != lookups::NAME)
-            .filter(|kind| site.has_streams_groups() || kind.name != streams::NAME)
-            .filter(|kind| site.is_tiered() || kind.name != trimmed::NAME)
-            .filter(|kind| selects(kind.name));
-        if kinds.clone().next().is_none() {
-            return Err("there is no such workload".into());
+        let mut workloads = Self(Vec::new());
+        workloads.start_more(site, selects)?;
+        if workloads.0.is_empty() { Err("there is no such workload".into()) } else { Ok(workloads) }
+    }
+
+    /// Starts the selected workloads that do not run yet, and names those that the nodes cannot serve.
+    pub(super) fn start_more(&mut self, site: &Site, selects: &dyn Fn(&str) -> bool) -> Tested {
+        let mut kinds = Vec::new();
+        for kind in KINDS.iter().filter(|kind| selects(kind.name)) {
+            let name = kind.name;
+            if !site.has_rust_pipelines && kind.prefixes == pipeline::PREFIXES {
+                println!("        {name} is omitted: the nodes have no pipelines in Rust");
+            } else if !site.has_new_features() && NEW_KINDS.contains(&name) {
+                println!("        {name} is omitted until the cluster has version 6");
+            } else if (site.is_tiered() || name != trimmed::NAME)
+                && self.0.iter().all(|(running, _)| running.name != name)
+            {
+                kinds.push((kind, ()));
+            }
         }
-        side_by_side(kinds.map(|kind| (kind, ())), |kind, ()| (kind.start)(site, kind.name))
-            .map(Self)
+        self.0.extend(side_by_side(kinds, |kind, ()| (kind.start)(site, kind.name))?);
+        Ok(())
     }
 
     pub(super) fn progress(&self) -> Tested<Progress> {

@@ -26,11 +26,13 @@ const QUOTAS: &str = "consumer_byte_rate=50000 producer_byte_rate=100000";
 /// A single record exhausts these. They never apply during a fault, where they would hide a stall.
 const TINY_QUOTAS: &str = "consumer_byte_rate=1 producer_byte_rate=1";
 
-/// Each number gives another text with the same result. Every second one omits interim rows.
-fn sums(number: u32) -> String {
-    let emit = ["latest", "final"][number as usize % 2];
+/// Each number gives another text with the same result. Every second one omits interim rows, which release
+/// 1.0 cannot do.
+fn sums(site: &Site, number: u32) -> String {
+    let emit = ["WITH (emit = 'latest')", "WITH (emit = 'final')"][number as usize % 2];
+    let options = if site.has_new_features() { emit } else { "" };
     format!(
-        "CREATE OR REPLACE PIPELINE sql_sum REBUILD WITH (emit = '{emit}') AS INSERT INTO sql_sums \
+        "CREATE OR REPLACE PIPELINE sql_sum REBUILD {options} AS INSERT INTO sql_sums \
          SELECT part, count(*) AS count, sum(number) AS sum FROM sql WHERE number > -1 - {number} \
          GROUP BY part"
     )
@@ -43,6 +45,8 @@ struct Statements {
     copies: Reader,
     sums: Reader,
     rebuilds: AtomicU32,
+    /// Quotas do not apply to a pipeline that release 1.0 has created.
+    has_quotas: bool,
     /// The statements of the pipeline that sums.
     texts: Mutex<Timeline<String>>,
 }
@@ -53,10 +57,10 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
     site.run(&format!("acl allow User:{name} alter-configs,delete --group {name}*"))?;
     set_quotas(site, QUOTAS)?;
     let topic = site.create_topic(name, &[], Change::AddPartitions)?;
-    for text in [COPY, &sums(0)] {
+    for text in [COPY, &sums(site, 0)] {
         any_node(site, name)?.run(text)?;
     }
-    let texts = Mutex::new(Timeline::new(sums(0)));
+    let texts = Mutex::new(Timeline::new(sums(site, 0)));
     let config = user.config(|bootstrap| reader_config(bootstrap, "sql-reader"));
     let read = |name| Reader::start(&config, name, Arc::new(PARTITIONS.into()));
     let (copies, sums) = (read("sql_copies"), read("sql_sums"));
@@ -70,6 +74,7 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
         copies,
         sums,
         rebuilds: AtomicU32::new(0),
+        has_quotas: site.has_new_features(),
         texts,
     }))
 }
@@ -147,11 +152,11 @@ impl Workload for Statements {
 
     fn audit(&self, site: &Site) -> Tested {
         let number = self.rebuilds.fetch_add(1, Ordering::Relaxed) + 1;
-        let (sql, text) = (any_node(site, "sql")?, sums(number));
+        let (sql, text) = (any_node(site, "sql")?, sums(site, number));
         let span = Span::begin();
         sql.run(&text)?;
         self.texts.lock().push(span.end(), text.clone());
-        if number.is_multiple_of(3) {
+        if self.has_quotas && number.is_multiple_of(3) {
             exhaust_quotas(site, &sql)?;
         }
         eventually("the rebuild is complete", || sql.runs("sql_sum", &text))?;

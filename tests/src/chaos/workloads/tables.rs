@@ -20,6 +20,7 @@ use crate::harness::reader::{Reader, Records, reader_config};
 use crate::harness::timeline::Span;
 use crate::harness::{Clients, Tested, eventually};
 
+pub(super) const NAME: &str = "tables";
 const STATEMENT: &str = "CREATE PIPELINE tables_join AS INSERT INTO tables_totals \
     SELECT a.part, max(a.number) AS newest, sum(b.number) AS sum \
     FROM TABLE(tables) a JOIN TABLE(tables) b ON a.number % 3 = b.number % 3 \

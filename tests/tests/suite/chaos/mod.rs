@@ -2,7 +2,7 @@
 
 use vltava_tests::chaos::schedule::{Command, Fault, Layout, Schedule, Step};
 use vltava_tests::chaos::{self, Binaries};
-use vltava_tests::harness::{Need, Suite, Tested};
+use vltava_tests::harness::{Need, Release, Suite, Tested};
 
 use crate::suite::{BINARY, PIPELINES_BINARY};
 
@@ -39,7 +39,8 @@ fn tiered_topics_survive_an_outage_and_a_restore_on_fewer_nodes() -> Tested {
     let selects = |name: &str| {
         ["transactional", "sql", "called", "audited", "trimmed", "streams"].contains(&name)
     };
-    let schedule = Schedule { seed: 0, layout: Layout::Fixed(3), steps, is_tiered: true };
+    let (layout, release) = (Layout::Fixed(3), Release::Current);
+    let schedule = Schedule { seed: 0, layout, release, steps, is_tiered: true };
     chaos::run(binaries, &schedule, &selects)
 }
 
@@ -54,6 +55,7 @@ fn short_round(pipelines: Option<&str>, selects: &dyn Fn(&str) -> bool) -> Teste
             Some(Fault::Terminate { node: 1, ms: 2590 }),
         ),
     ];
-    let schedule = Schedule { seed: 0, layout: Layout::FromThree, steps, is_tiered: false };
+    let (layout, release) = (Layout::FromThree, Release::Current);
+    let schedule = Schedule { seed: 0, layout, release, steps, is_tiered: false };
     chaos::run(binaries, &schedule, selects)
 }

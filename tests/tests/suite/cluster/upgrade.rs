@@ -28,6 +28,8 @@ use crate::suite::statements::cluster::bring_back;
 use crate::suite::statements::{create_topic, records, write_to_all};
 use crate::suite::{BINARY, vltava};
 
+mod statements;
+
 /// Only [`Release::Next`] has them.
 const NEW_SETTINGS: [&str; 2] = ["internal.next.max.message.bytes=900000", "compression.type=none"];
 const WEEK_MS: i64 = 7 * 86_400_000;
@@ -40,6 +42,10 @@ pub(super) fn add_under_load(suite: &mut Suite) {
         suite
             .add_case(upgrade_and_rollback_lose_nothing, case, move |test| test(old, new))
             .takes(15, 50);
+    }
+    // Without a real binary, it would compare this build with itself.
+    if Release::First.real_binary().is_some() {
+        suite.add(statements::every_kind_of_statement_continues_with_its_state).exclusive();
     }
 }
 
@@ -252,7 +258,17 @@ pub(super) fn replaced_statement_keeps_the_stores_of_its_dialect() -> Tested {
     let sql = Sql::at(broker.admin());
     sql.refuse("CREATE TABLE a (x int)", "cluster version 6")?;
     sql.refuse("CREATE PIPELINE p AS INSERT INTO b SELECT (x).* FROM a", "release 1.0")?;
-    sql.refuse("CREATE PIPELINE p AS INSERT INTO b SELECT * FROM marks", "TABLE(marks)")?;
+    for query in [
+        "SELECT * FROM marks",
+        "SELECT n AS _key FROM TABLE(marks)",
+        "SELECT row_number() OVER (ORDER BY x) AS place FROM a",
+    ] {
+        let text = format!("CREATE PIPELINE p AS INSERT INTO b {query}");
+        sql.refuse(&text, "valid after `vltava cluster finalize`")?;
+    }
+    let invalid =
+        sql.send("CREATE PIPELINE p AS INSERT INTO b SELECT * FROM gone", &Value::Null)?;
+    assert!(invalid["error"]["help"].as_str().is_some_and(|it| !it.contains("finalize")));
     expect_failure(broker.bootstrap(), "topic create b --config vltava.table=x", "version 6")?;
     expect(broker.bootstrap(), "cluster finalize", "from 5 to 6")?;
     for (old, query) in statements {
