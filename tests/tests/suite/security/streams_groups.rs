@@ -171,7 +171,11 @@ fn hostile_topology_is_rejected_and_leaves_no_group() -> Tested {
         let group = CopartitionGroup { source_topics: vec![-1], ..CopartitionGroup::default() };
         part.copartition_groups.push(group);
     };
-    let cases: [(Edit, ErrorCode, &str); 8] = [
+    let many_settings: Edit = |part| {
+        let setting = KeyValue { key: "k".into(), value: "v".into() };
+        part.state_changelog_topics[0].topic_configs = vec![setting; 30_000];
+    };
+    let cases: [(Edit, ErrorCode, &str); 9] = [
         (|it| it.source_topics.push("x".repeat(STRING_BYTES_MAX)), invalid, "not valid"),
         (|it| it.source_topics.push("__consumer_offsets".into()), invalid, "prohibited"),
         (|it| it.state_changelog_topics[0].name = "__audit".into(), invalid, "prohibited"),
@@ -179,7 +183,8 @@ fn hostile_topology_is_rejected_and_leaves_no_group() -> Tested {
         (negative_index, invalid, "out of range"),
         (|it| it.source_topic_regex.push(".*".into()), ErrorCode::InvalidRequest, "Regular"),
         (|it| it.source_topics = vec!["x".repeat(249); 4_000], invalid, "at most"),
-        (|it| it.state_changelog_topics = changelogs(30_000), full, "user.max.group.bytes"),
+        (|it| it.state_changelog_topics = changelogs(5_000), invalid, "at most 5000"),
+        (many_settings, full, "user.max.group.bytes"),
     ];
     for (edit, code, expected) in cases {
         let response = client.call(1, &edited_join(edit))?;

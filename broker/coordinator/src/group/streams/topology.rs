@@ -19,6 +19,9 @@ use crate::group::rejection::Rejection;
 
 /// A topology is one record. With the longest group id as its key, it still fits into a batch of 1 MiB.
 const TOPOLOGY_BYTES_MAX: usize = 960 << 10;
+/// How often a topology may name a topic, in its lists and its copartition groups. That bounds the time for
+/// which a layout holds the coordinator's lock.
+const TOPICS_MAX: usize = 5_000;
 /// An upper bound of the bytes that an element of a list has in that record, apart from its strings.
 const ELEMENT_BYTES_MAX: usize = 12;
 /// The estimated memory of such an element, apart from its strings.
@@ -47,6 +50,13 @@ impl Topology {
         if bytes > TOPOLOGY_BYTES_MAX {
             return Err(invalid(format!(
                 "the topology has about {bytes} bytes, but at most {TOPOLOGY_BYTES_MAX} are allowed"
+            )));
+        }
+        let named = |it| topics(it).count() + copartition_elements(it);
+        let named: usize = topology.subtopologies.iter().map(named).sum();
+        if named > TOPICS_MAX {
+            return Err(invalid(format!(
+                "the topology names topics {named} times, but at most {TOPICS_MAX} are allowed"
             )));
         }
         for subtopology in &mut topology.subtopologies {
@@ -188,12 +198,15 @@ fn element_lengths(subtopology: &Subtopology) -> impl Iterator<Item = usize> {
     let Subtopology { repartition_source_topics, state_changelog_topics, .. } = subtopology;
     let defined = repartition_source_topics.iter().chain(state_changelog_topics);
     let configs = defined.flat_map(|it| &it.topic_configs).map(|it| it.key.len() + it.value.len());
-    let groups = subtopology.copartition_groups.iter().flat_map(|group| {
-        let indexes = group.source_topics.len() + group.repartition_source_topics.len();
-        std::iter::repeat_n(0, 1 + indexes)
-    });
+    let groups = std::iter::repeat_n(0, copartition_elements(subtopology));
     let names = topics(subtopology).chain([subtopology.subtopology_id.as_str()]);
     names.map(str::len).chain(configs).chain(groups)
+}
+
+/// The number of copartition groups and of their indexes.
+fn copartition_elements(subtopology: &Subtopology) -> usize {
+    let groups = subtopology.copartition_groups.iter();
+    groups.map(|group| 1 + group.source_topics.len() + group.repartition_source_topics.len()).sum()
 }
 
 fn check_subtopology(subtopology: &Subtopology) -> Result<(), Rejection> {

@@ -83,9 +83,9 @@ fn count_from_another_order_of_subtopologies_is_kept() {
 
 #[test]
 fn largest_count_passes_backwards_through_a_long_chain() {
-    let links: Vec<_> = (0..10_000).map(|at| format!("<r{} >r{at}", at + 1)).collect();
-    let layout = layout(&format!("{}; <first:{} >r10000", links.join(";"), i32::MAX), "");
-    assert_eq!(layout.missing.len(), 10_001);
+    let links: Vec<_> = (0..2_000).map(|at| format!("<r{} >r{at}", at + 1)).collect();
+    let layout = layout(&format!("{}; <first:{} >r2000", links.join(";"), i32::MAX), "");
+    assert_eq!(layout.missing.len(), 2_001);
     assert!(layout.missing.iter().all(|topic| topic.partitions == i32::MAX));
     assert!(layout.tasks.is_empty());
 }

@@ -99,6 +99,10 @@ fn invalid_topologies_are_rejected() {
         subtopology.state_changelog_topics[0].topic_configs = vec![config; 100];
     });
     assert_invalid(large, "at most 983040");
+    assert_invalid(
+        changed(|it| it.copartition_groups[0].source_topics = vec![0; 5000]),
+        "most 5000",
+    );
     let pattern = changed(|it| it.source_topic_regex.push("a.*".into()));
     assert_eq!(Topology::new(pattern).unwrap_err().error, ErrorCode::InvalidRequest);
 }
