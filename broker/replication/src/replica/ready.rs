@@ -18,8 +18,8 @@ pub struct Ready {
     /// Whether raft itself requires a sync for this step. This must not decide when promises leave: a
     /// step without writes can carry the acknowledgement of an earlier one.
     pub must_sync: bool,
-    /// The term and the vote to save, if they have changed. No message of this step *or any later one* may leave before
-    /// this step is durable. Messages of earlier steps are not affected.
+    /// The term and the vote to save, if they have changed. No message of this step *or any later one* may
+    /// leave before this step is durable. Messages of earlier steps are not affected.
     pub vote: Option<VoteState>,
     /// Whether the snapshot whose segments have arrived replaces the whole log.
     pub installs: bool,
