@@ -111,12 +111,15 @@ impl Site {
             return Err("release 1.0 has no tiered storage".into());
         }
         let old_binary = release.real_binary();
-        let lacks_pipelines = old_binary.is_some() && release.real_pipelines().is_none();
+        let has_rust_pipelines = binaries.pipelines.is_some();
+        if has_rust_pipelines && old_binary.is_some() && release.real_pipelines().is_none() {
+            return Err("cannot find `vltava-pipelines` next to the binary of release 1.0".into());
+        }
         Ok(Self {
             binary: binaries.vltava.to_owned(),
             old_binary,
             keys,
-            has_rust_pipelines: binaries.pipelines.is_some() && !lacks_pipelines,
+            has_rust_pipelines,
             has_new_features: has_new_features.into(),
             admin_settings,
             addresses: addresses.collect::<Tested<_>>()?,

@@ -258,6 +258,7 @@ pub(super) fn replaced_statement_keeps_the_stores_of_its_dialect() -> Tested {
     let sql = Sql::at(broker.admin());
     sql.refuse("CREATE TABLE a (x int)", "cluster version 6")?;
     sql.refuse("CREATE PIPELINE p AS INSERT INTO b SELECT (x).* FROM a", "release 1.0")?;
+    sql.refuse("CREATE PIPELINE p AS INSERT INTO b SELECT * FROM marks", "TABLE(marks)")?;
     for query in [
         "SELECT * FROM marks",
         "SELECT n AS _key FROM TABLE(marks)",

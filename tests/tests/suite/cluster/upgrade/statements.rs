@@ -83,7 +83,8 @@ pub(super) fn every_kind_of_statement_continues_with_its_state() -> Tested {
             let rows = await_equal(&reference, &cluster, name).map_err(|failed| {
                 format!("round {round}, after {step:?}: {}", failed.message().unwrap_or_default())
             })?;
-            if results.insert(name, rows.clone()) != Some(rows) {
+            let [output, _] = rows;
+            if results.insert(name, output.clone()) != Some(output) {
                 unchanged.remove(name);
             }
         }
@@ -180,7 +181,7 @@ fn write(cluster: &Cluster, inputs: &[Input]) -> Tested {
 }
 
 /// Waits until a pipeline has processed its inputs in both clusters, with the same results. Returns those.
-fn await_equal(reference: &Cluster, cluster: &Cluster, name: &str) -> Tested<Rows> {
+fn await_equal(reference: &Cluster, cluster: &Cluster, name: &str) -> Tested<[Rows; 2]> {
     cluster.await_that(|_| {
         let (expected, found) = (results(reference, name)?, results(cluster, name)?);
         if found != expected {
@@ -190,11 +191,13 @@ fn await_equal(reference: &Cluster, cluster: &Cluster, name: &str) -> Tested<Row
     })
 }
 
-/// The output of a pipeline without lag, and its failed records. The interim rows of a table depend on timing.
-fn results(cluster: &Cluster, name: &str) -> Tested<Rows> {
+/// The output of a pipeline without lag, and its failed records. The interim rows of a table depend on
+/// timing, and are left out.
+fn results(cluster: &Cluster, name: &str) -> Tested<[Rows; 2]> {
     let report = Sql::at(cluster.brokers()[0].admin()).report(name)?;
-    let mut tasks = report["tasks"].as_array().into_iter().flatten();
-    if report["state"] != "running" || tasks.any(|task| task["lag"] != 0) {
+    let tasks = report["tasks"].as_array().filter(|tasks| !tasks.is_empty());
+    if report["state"] != "running" || tasks.is_none_or(|it| it.iter().any(|task| task["lag"] != 0))
+    {
         return Err(format!("{name} is not idle: {report}").into());
     }
     let mut rows = read(cluster, name)?;
@@ -202,9 +205,10 @@ fn results(cluster: &Cluster, name: &str) -> Tested<Rows> {
         rows = rows.into_iter().collect::<BTreeMap<_, _>>().into_iter().collect();
         rows.retain(|(_, value)| !value.is_empty());
     }
-    rows.extend(read(cluster, &format!("{name}.errors"))?);
+    let mut errors = read(cluster, &format!("{name}.errors"))?;
     rows.sort_unstable();
-    Ok(rows)
+    errors.sort_unstable();
+    Ok([rows, errors])
 }
 
 fn read(cluster: &Cluster, topic: &str) -> Tested<Rows> {

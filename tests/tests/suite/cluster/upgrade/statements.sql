@@ -1,5 +1,6 @@
--- One pipeline for each kind of state that the SQL of release 1.0 has. Each writes to the topic with its name,
--- which begins with `table_` if the result is a table. The chaos test covers workers and rebuilds.
+-- Pipelines for the stateful operators in the SQL of release 1.0. Each writes to the topic with its name,
+-- which begins with `table_` if the result is a table. The chaos test covers keyed workers and rebuilds.
+-- Nothing covers the functions of workers, or a lookup in a table that changes.
 
 -- Groups.
 CREATE PIPELINE table_sums AS INSERT INTO table_sums
