@@ -72,7 +72,9 @@ impl LocalCopy {
     }
 
     pub(super) fn highest_id(&self) -> u32 {
-        self.highest_id.load(Ordering::Relaxed).max(self.state.read().registry.highest_id())
+        // The state comes first, because its id moves to the atomic just before it is replaced.
+        let of_state = self.state.read().registry.highest_id();
+        of_state.max(self.highest_id.load(Ordering::Relaxed))
     }
 
     /// `None` if this node has no replica, or has not tried to load it yet.
