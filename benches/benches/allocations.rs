@@ -134,7 +134,7 @@ fn log(batch: &Batch, steps: &mut Vec<Step>) {
     drop((log, bench));
     let mut bench = Workbench::new(SCRATCH);
     let mut log = bench.log(Durability::Fsync);
-    steps.push(count("the same, and made durable alone in a round", 16.0, || {
+    steps.push(count("the same, and made durable alone in a round", 5.0, || {
         let index = append(&mut log, &batch.bytes, &header);
         log.commit_to(index);
         bench.queue.push(log.take_flush_items());
@@ -149,7 +149,7 @@ fn group(batch: &Batch, steps: &mut Vec<Step>) {
     let config = GroupConfig::default();
     let mut replica = Replica::<()>::new(log, Durability::Fsync, config, bench.queue.clone());
     replica.start();
-    steps.push(count("through a group of one voter, and durable", 28.0, || {
+    steps.push(count("through a group of one voter, and durable", 10.0, || {
         let mut output = Output::default();
         // It is not the leader until the first rounds have made its vote durable.
         black_box(
@@ -172,9 +172,9 @@ fn three_voters(name: &'static str, budget: f64, batch: &Batch, durability: Dura
         let (log, queue) = (bench.log_of(id, state, durability), bench.queue.clone());
         let mut replica = Replica::<()>::new(log, durability, GroupConfig::default(), queue);
         replica.set_first_candidate(VOTERS[0]);
-        replica.start();
         replica
     });
+    replicas.iter_mut().for_each(Replica::start);
     let mut in_flight = VecDeque::new();
     let mut drive = |replicas: &mut [Replica<()>; 3], first: Output<()>| {
         in_flight.extend(first.messages);
@@ -339,11 +339,11 @@ fn main() {
     group(&batch, &mut steps);
     steps.push(three_voters(
         "through three voters, page cache",
-        99.0,
+        19.0,
         &batch,
         Durability::PageCache,
     ));
-    steps.push(three_voters("through three voters, and durable", 99.0, &batch, Durability::Fsync));
+    steps.push(three_voters("through three voters, and durable", 26.0, &batch, Durability::Fsync));
     fetch(&batch, &mut steps);
     stream(&mut steps);
     println!("\nallocations per batch of {} bytes, {} records:", batch.bytes.len(), batch.records);
