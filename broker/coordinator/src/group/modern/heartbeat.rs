@@ -295,6 +295,8 @@ impl ModernGroup {
         let Update { member_id, subscription, membership, owned } = update;
         let before = self.roster.enroll(&member_id, subscription, &membership, records, cx);
         let member = &self.roster.members()[&member_id];
+        // Only the heartbeats of the modern protocol resolve patterns.
+        let skips_patterns = member.classic.is_some() && !self.patterns.is_empty();
         let mut cause = match before {
             None => Some(Cause::MemberJoined),
             Some(before) if before.topics != member.topics || before.pattern != member.pattern => {
@@ -312,9 +314,15 @@ impl ModernGroup {
             if has_other_topics || is_current && !self.is_target_complete(metadata) {
                 cause = cause.or(Some(Cause::TopicsChanged));
             }
-            self.roster.session.checked = Some(metadata.applied);
-        } else if self.resolve(resolved, cx.now, records) {
-            cause = cause.or(Some(Cause::TopicsChanged));
+            if !skips_patterns {
+                self.roster.session.checked = Some(metadata.applied);
+            }
+        } else {
+            if self.resolve(resolved, cx.now, records) {
+                cause = cause.or(Some(Cause::TopicsChanged));
+            }
+            // A delayed request may resolve or assign with older metadata, so the next one checks again.
+            self.roster.session.checked = self.roster.session.checked.min(Some(metadata.applied));
         }
         if let Some(cause) = cause {
             self.roster.next_epoch(cause, Some(&member_id), records, cx);

@@ -15,7 +15,9 @@ use crate::group::{Group, GroupShard};
 
 /// Whether an expression may match other topics now.
 fn may_match_others(before: &MetadataImage, now: &MetadataImage) -> bool {
-    let is_new = || now.topics_unlike(before).any(|topic| before.topic(&topic.name).is_none());
+    // A topic that was created again counts as new, because a pattern may have been resolved in between.
+    let had = |name: &str| before.topic(name).map(|topic| topic.id);
+    let is_new = || now.topics_unlike(before).any(|topic| had(&topic.name) != Some(topic.id));
     let is_gone = || before.topics_unlike(now).any(|topic| now.topic(&topic.name).is_none());
     !Arc::ptr_eq(&before.acls, &now.acls) || is_new() || is_gone()
 }
@@ -49,8 +51,7 @@ impl GroupShard {
         }
         let is_there =
             |pattern: &&Text| request.resolved.iter().any(|(known, _)| known == *pattern);
-        let missing = patterns.into_iter().filter(|pattern| !is_there(pattern));
-        let missing: Vec<Text> = missing.cloned().collect();
-        (!missing.is_empty()).then_some(missing)
+        // The handler replaces its earlier results, so it gets all patterns if one is missing.
+        (!patterns.iter().all(is_there)).then(|| patterns.into_iter().cloned().collect())
     }
 }

@@ -21,6 +21,7 @@ use crate::group::classic::assignment;
 use crate::group::client::Protocol;
 use crate::group::ids::{MemberId, Text, TopicIdPartition};
 use crate::group::kind::Kind;
+use crate::group::records::modern::ModernValue;
 use crate::group::request::{LEAVE, ModernHeartbeat, *};
 use crate::group::response::*;
 use crate::group::{CoordinatorShard, Effect, Group, GroupConfig, GroupRecord, GroupShard, Token};
@@ -542,5 +543,35 @@ fn group_keeps_its_own_session_timeout_after_a_failover() {
     for (ms, members) in [(59_999, 1), (60_000, 0)] {
         history.shard.on_time(Timestamp(history.now.0 + ms), &mut Vec::new());
         assert_eq!(history.shard.group(GROUP).unwrap().member_count(), members, "after {ms} ms");
+    }
+}
+
+#[test]
+fn pattern_finds_a_new_topic_despite_a_classic_join_or_a_delayed_heartbeat() {
+    for is_classic in [true, false] {
+        let mut history = History { is_last: true, ..History::new(0) };
+        history.clients = vec![
+            Client { pattern: Some(PATTERN.into()), is_full: true, ..Client::default() },
+            Client { classic: Some(Phase::Join), ..Client::default() },
+        ];
+        history.heartbeat(0);
+        let resolved = vec![(PATTERN.into(), history.matching(PATTERN))];
+        let delayed = ModernHeartbeat { resolved, ..history.heartbeat_of(0) };
+        history.create_topic(1);
+        if is_classic {
+            let join = JoinRequest { requires_member_id: false, ..history.join_of(1) };
+            history.ask(1, GroupRequest::Join(join));
+        } else {
+            history.heartbeat(0);
+            let delayed = ModernHeartbeat { epoch: history.clients[0].epoch, ..delayed };
+            history.ask(0, GroupRequest::ModernHeartbeat(Box::new(delayed)));
+        }
+        history.heartbeat(0);
+        let members = history.shard.group(GROUP).unwrap().member_count();
+        let matched = history.log.iter().rev().find_map(|record| match record {
+            GroupRecord::Modern(_, Some(ModernValue::Pattern(it))) => Some(it.topics.len()),
+            _ => None,
+        });
+        assert_eq!((members, matched), (1 + usize::from(is_classic), Some(2)));
     }
 }
