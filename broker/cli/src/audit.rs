@@ -103,13 +103,11 @@ async fn print(args: &AuditArgs) -> Result<(), CommandError> {
     let mut positions = BTreeMap::from([(PARTITION, if start.0 < 0 { end } else { start })]);
     let (wait, mut is_empty) = (FETCH_WAIT_MAX.min(client.timeout() / 2), true);
     while args.follow || positions[&PARTITION] < end {
-        let consumed = client.fetch(&topic, &mut positions, wait).await.map_err(explained)?;
+        let consumed =
+            client.fetch_with_retries(&mut topic, &mut positions, wait).await.map_err(explained)?;
         if !consumed.out_of_range.is_empty() {
             output::warn("retention has deleted events before they were read");
             positions.insert(PARTITION, offset_at(&mut client, &topic, EARLIEST).await?);
-        }
-        if consumed.moved {
-            topic = client.topic(AUDIT_TOPIC, false).await?;
         }
         for record in consumed.records {
             match serde_json::from_slice(record.value.as_deref().unwrap_or_default()) {

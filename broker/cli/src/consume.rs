@@ -117,12 +117,9 @@ async fn consume(args: ConsumeArgs) -> Result<(), CommandError> {
     let mut positions = start(&mut client, &topic, &args).await?;
     let mut printer = Printer::new(&args);
     while let Some(wait) = printer.next_wait(client.timeout()) {
-        let consumed = client.fetch(&topic, &mut positions, wait).await?;
+        let consumed = client.fetch_with_retries(&mut topic, &mut positions, wait).await?;
         if let Some(partition) = consumed.out_of_range.first() {
             return Err(out_of_range(&topic, *partition, positions[partition]).into());
-        }
-        if consumed.moved {
-            topic = client.topic(&args.topic, false).await?;
         }
         printer.note_blocked(&topic, &consumed.blocked);
         printer.print(&mut client, consumed.records).await?;

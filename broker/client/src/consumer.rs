@@ -23,7 +23,7 @@ use vltava_protocol::record::record::PayloadError;
 
 use super::connection::Versions;
 use super::offsets::plausible;
-use super::producer::by_leader;
+use super::producer::{Retries, by_leader};
 use super::waiting::Wait;
 use super::{Client, ClientError, ClusterTopic, text};
 
@@ -260,6 +260,39 @@ impl Client {
             self.fetch_from(leader, topic, &partitions, positions, wait, &mut consumed).await?;
         }
         Ok(consumed)
+    }
+
+    /// Like [`Self::fetch`], but keeps the leaders in `topic` up to date, and retries for up to the client's
+    /// timeout while a leader is missing or cannot be reached.
+    pub async fn fetch_with_retries(
+        &mut self,
+        topic: &mut ClusterTopic,
+        positions: &mut BTreeMap<PartitionIndex, Offset>,
+        wait: Duration,
+    ) -> Result<Consumed, ClientError> {
+        let (mut retries, mut is_stale) = (Retries::within(self.timeout()), false);
+        loop {
+            // A failed attempt drops the records that it has read from other leaders.
+            let mut advanced = positions.clone();
+            let attempt = async {
+                if is_stale {
+                    *topic = self.topic(&topic.name, false).await?;
+                }
+                let consumed = self.fetch(topic, &mut advanced, wait).await?;
+                if consumed.moved {
+                    *topic = self.topic(&topic.name, false).await?;
+                }
+                Ok(consumed)
+            };
+            match attempt.await {
+                Ok(consumed) => {
+                    *positions = advanced;
+                    return Ok(consumed);
+                }
+                Err(error) => retries.pause(self, error).await?,
+            }
+            is_stale = true;
+        }
     }
 
     /// Fetches batches as they are stored, up to the first one whose offset is implausible. Waits for `wait`

@@ -267,19 +267,23 @@ impl<'a> Producer<'a> {
 }
 
 /// The attempts of one operation.
-struct Retries {
+pub(super) struct Retries {
     wait: Wait,
     limit: Duration,
     count: u32,
 }
 
 impl Retries {
-    fn within(limit: Duration) -> Self {
+    pub(super) fn within(limit: Duration) -> Self {
         Self { wait: Wait::begin(), limit, count: 0 }
     }
 
     /// Prepares the next attempt after `error`, or returns that error if there is none.
-    async fn pause(&mut self, client: &mut Client, error: ClientError) -> Result<(), ClientError> {
+    pub(super) async fn pause(
+        &mut self,
+        client: &mut Client,
+        error: ClientError,
+    ) -> Result<(), ClientError> {
         if !error.is_transient() || !self.wait.retry(self.limit, &error).await {
             return Err(error);
         }

@@ -55,15 +55,13 @@ async fn within(
         if positions.is_empty() {
             return Ok((newest.records.into_iter().map(|(_, record)| record).collect(), is_all));
         }
-        let mut consumed = client.fetch(&topic, &mut positions, FETCH_WAIT).await?;
+        let mut consumed =
+            client.fetch_with_retries(&mut topic, &mut positions, FETCH_WAIT).await?;
         consumed.records.retain(|record| record.offset < end(&record.partition));
         newest.add(consumed.records, count);
         // The rest of these is in an open transaction, or was deleted meanwhile.
         for partition in consumed.blocked.iter().chain(&consumed.out_of_range) {
             positions.remove(partition);
-        }
-        if consumed.moved {
-            topic = client.topic(name, false).await?;
         }
     }
 }

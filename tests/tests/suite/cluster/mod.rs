@@ -84,6 +84,9 @@ fn add_without_load(suite: &mut Suite) {
     suite.add(racks::consumers_read_from_their_own_rack).takes(8, 20);
     suite.add(racks::members_get_the_partitions_of_their_own_rack).takes(8, 20);
     suite.add(own_client::own_client_continues_without_its_first_broker).takes(8, 20);
+    suite
+        .add(own_client::own_client_reads_each_record_once_while_a_leader_is_replaced)
+        .takes(6, 20);
     suite.add(min_insync_replicas_above_the_majority_is_enforced).takes(8, 20);
     suite.add(every_node_describes_the_metadata_quorum).takes(8, 20);
     suite.add(lags::every_node_reports_the_lag_of_a_group).takes(8, 20);
