@@ -39,6 +39,10 @@ pub(super) fn add(suite: &mut Suite) {
         .needs(&[Need::Program("systemd-analyze", "systemd")])
         .takes(5, 90);
     suite
+        .add_with(&artifacts, cluster_continues_its_pipeline_after_all_nodes_are_killed)
+        .needs(COMMON)
+        .takes(20, 90);
+    suite
         .add(small_static_program_packs_to_valid_and_reproducible_files)
         .needs(COMMON)
         .needs(&[Need::Program("docker-compose", "docker-compose")])
@@ -87,6 +91,10 @@ fn image_has_the_settings_of_the_dockerfile_and_stores_a_record(artifacts: &Arti
 
 fn package_starts_nothing_and_a_purge_keeps_the_records(artifacts: &Artifacts) -> Tested {
     artifacts.check("deb")
+}
+
+fn cluster_continues_its_pipeline_after_all_nodes_are_killed(artifacts: &Artifacts) -> Tested {
+    artifacts.check("cluster")
 }
 
 fn small_static_program_packs_to_valid_and_reproducible_files() -> Tested {
