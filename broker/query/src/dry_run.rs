@@ -28,6 +28,8 @@ pub(super) struct Topics {
     tables: BTreeMap<String, Declaration>,
     /// The columns of the index that `CREATE INDEX` is checking. Its query reads no other table.
     pub(super) to_index: Option<Vec<String>>,
+    /// Whether a pipeline is being bound with the rules of release 1.0. A query never is.
+    pub(super) has_first_dialect: bool,
     /// The topics whose samples the current statement has asked for, and those that were found.
     pub(super) wanted: RefCell<BTreeSet<String>>,
     pub(super) samples: Samples,
@@ -57,6 +59,7 @@ impl Topics {
             results,
             bytes: 0,
             to_index: None,
+            has_first_dialect: false,
             tables,
             wanted,
             samples,
@@ -197,6 +200,10 @@ impl Catalog for Topics {
         let shape = self.shapes.get(topic).cloned();
         self.wanted_shapes.borrow_mut().extend(shape.is_none().then(|| topic.to_owned()));
         shape
+    }
+
+    fn has_first_dialect(&self) -> bool {
+        self.has_first_dialect
     }
 
     fn keys(&self, secret: &str) -> Result<Keys, String> {

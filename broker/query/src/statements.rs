@@ -193,8 +193,25 @@ impl<'a> Runner<'a> {
         })
     }
 
+    /// Returns the plan that the pipeline would run. Before finalizing, that is the plan of release 1.0. If
+    /// there is none, it warns, and returns the plan after finalizing.
     fn bind_pipeline(&mut self, create: &CreatePipeline) -> Result<Plan, Stop> {
-        self.bind(&|topics| Plan::of_pipeline(create, topics))
+        let plan = self.bind(&|topics| Plan::of_pipeline(create, topics))?;
+        if self.topics.cluster.is_finalized() {
+            return Ok(plan);
+        }
+        // The first dialect would accept these, but release 1.0 has neither.
+        if plan.names_types().is_none() && plan.tables().is_empty() {
+            self.topics.has_first_dialect = true;
+            let first = self.try_bind(&|topics| Plan::of_pipeline(create, topics));
+            self.topics.has_first_dialect = false;
+            if let Ok(first) = first? {
+                return Ok(first);
+            }
+        }
+        let warning = "this pipeline can be created only after `vltava cluster finalize`";
+        self.session.send(&Line::Warning(warning.to_owned()))?;
+        Ok(plan)
     }
 
     /// A call may cost money or change something, so a run in memory makes none unless it is asked to.

@@ -259,6 +259,13 @@ pub(super) fn replaced_statement_keeps_the_stores_of_its_dialect() -> Tested {
     sql.refuse("CREATE TABLE a (x int)", "cluster version 6")?;
     sql.refuse("CREATE PIPELINE p AS INSERT INTO b SELECT (x).* FROM a", "release 1.0")?;
     sql.refuse("CREATE PIPELINE p AS INSERT INTO b SELECT * FROM marks", "TABLE(marks)")?;
+    let explain = |query: &str| -> Tested<String> {
+        let text = format!("EXPLAIN CREATE PIPELINE p AS INSERT INTO b {query}");
+        Ok(sql.request("POST /sql", &json!({ "sql": text }).to_string())?.body)
+    };
+    let plan = explain(statements[1].1)?;
+    assert!(plan.contains("group-by-") && !plan.contains("distinct-"), "{plan}");
+    assert!(!plan.contains("finalize"), "{plan}");
     for query in [
         "SELECT * FROM marks",
         "SELECT n AS _key FROM TABLE(marks)",
@@ -266,12 +273,15 @@ pub(super) fn replaced_statement_keeps_the_stores_of_its_dialect() -> Tested {
     ] {
         let text = format!("CREATE PIPELINE p AS INSERT INTO b {query}");
         sql.refuse(&text, "valid after `vltava cluster finalize`")?;
+        let plan = explain(query)?;
+        assert!(plan.contains("only after `vltava cluster finalize`"), "{plan}");
     }
     let invalid =
         sql.send("CREATE PIPELINE p AS INSERT INTO b SELECT * FROM gone", &Value::Null)?;
     assert!(invalid["error"]["help"].as_str().is_some_and(|it| !it.contains("finalize")));
     expect_failure(broker.bootstrap(), "topic create b --config vltava.table=x", "version 6")?;
     expect(broker.bootstrap(), "cluster finalize", "from 5 to 6")?;
+    assert!(explain(statements[1].1)?.contains("distinct-"));
     for (old, query) in statements {
         let new = format!("new_{old}");
         store(&broker, &new, query)?;
