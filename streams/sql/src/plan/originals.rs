@@ -107,7 +107,12 @@ impl Binder<'_> {
             }
             _ => return Ok(MessageId::FIRST),
         };
-        Err(SqlError::new(span, problem, "choose the target's message: add WITH (message = '…')"))
+        let help = if self.catalog.is_finalized() {
+            "choose the target's message: add WITH (message = '…')"
+        } else {
+            "choose the target's message: add WITH (message = '…'), which needs `vltava cluster finalize`"
+        };
+        Err(SqlError::new(span, problem, help))
     }
 
     /// The record that the only `*` of a result copies.
