@@ -286,7 +286,7 @@ impl RegistryRuntime {
                 None if follows => Err(following()),
                 None if !has_version_6 && parse(basis.source())?.has_extended_groups() => {
                     Err(RegistryError::InvalidSchema(
-                        "a group may have only fields until the upgrade is finalized".to_owned(),
+                        "a group may have only fields until `vltava cluster finalize`".to_owned(),
                     ))
                 }
                 None => basis.prepare(&parse, is_strict).map(Evaluated::Pending),
