@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use vltava_client::security::random;
 use vltava_metadata::ClusterVersion;
-use vltava_metadata::config::resource::ResourceKind;
+use vltava_metadata::config::resource::{ISOLATION_LEVEL, ResourceKind};
 use vltava_metadata::config::topic::TABLE;
 use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
 use vltava_metadata::decide::quotas::QuotaChange;
@@ -250,9 +250,26 @@ impl Access {
             for change in &mut changes {
                 change.set_dead_letter_owner(&owner);
             }
+            if !validate_only {
+                self.warn_of_ignored_isolation(&changes);
+            }
             it.alter_configs(self.limited(), changes, validate_only).await
         };
         self.change_each(changes, validate_only, actions::configure, may, alter).await
+    }
+
+    /// Release 1.0 accepts `read_uncommitted` and ignores it, so it cannot be rejected before finalizing.
+    fn warn_of_ignored_isolation(&self, changes: &[ConfigChange]) {
+        let mut operations = changes.iter().flat_map(|change| &change.operations);
+        let is_set = operations.any(|(key, operation)| {
+            key == ISOLATION_LEVEL
+                && matches!(operation, ConfigOperation::Set(level) if level == "read_uncommitted")
+        });
+        if is_set && self.node.follower.image().version < ClusterVersion::V6 {
+            tracing::warn!(
+                "{ISOLATION_LEVEL}=read_uncommitted has no effect until `vltava cluster finalize`"
+            );
+        }
     }
 
     /// Checks that the caller may write to the dead letter topic that a change names. Each copy is checked

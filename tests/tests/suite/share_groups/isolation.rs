@@ -2,7 +2,7 @@
 
 use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
-use vltava_tests::harness::{Cluster, Release, Suite, Tested};
+use vltava_tests::harness::{Cluster, Release, Suite, Tested, eventually};
 
 use super::DEADLINE;
 use super::consumer::{ACCEPT, REJECT, RELEASE};
@@ -70,9 +70,12 @@ fn uncommitted_records_are_delivered_only_on_request() -> Tested {
 fn read_uncommitted_waits_for_finalizing() -> Tested {
     let mut cluster = Cluster::start_with(BINARY, 1, |options, _| Release::First.options(options))?;
     Release::Current.restart(cluster.node(1))?;
-    let queue = Queue::on(cluster)?;
+    let mut queue = Queue::on(cluster)?;
     queue.set("share.auto.offset.reset=earliest")?;
     queue.set(UNCOMMITTED)?;
+    let node = queue.cluster.node(1);
+    let warning = format!("{UNCOMMITTED} has no effect until `vltava cluster finalize`");
+    eventually("the log has the remedy", || Ok(node.stderr()?.contains(&warning)))?;
     let _producer = queue.begin()?;
     let mut consumer = queue.join()?;
     assert_eq!(consumer.poll()?, []);
