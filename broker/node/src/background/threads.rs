@@ -288,7 +288,7 @@ impl<F: Fn()> WriteBack<F> {
 /// Retention has its own task, because it must not wait for other nodes: two full disks would otherwise wait
 /// for each other.
 #[derive(Debug)]
-pub struct Housekeeper([tokio::task::JoinHandle<()>; 7]);
+pub struct Housekeeper([tokio::task::JoinHandle<()>; 8]);
 
 impl Housekeeper {
     pub fn start(node: &Arc<Node>) -> Self {
@@ -298,6 +298,7 @@ impl Housekeeper {
         Self([
             tasks::spawn(run_housekeeping(node.clone())),
             tasks::spawn(measure_memory(node.clone())),
+            tasks::spawn(warn_of_ignored_limits(node.clone())),
             tasks::spawn(expire_producers(node.clone())),
             tasks::spawn(remove_unused_checkpoints(node.clone())),
             tasks::spawn(reconcile_cluster(node.clone())),
@@ -365,6 +366,22 @@ async fn measure_memory(node: Arc<Node>) {
             node.resources.note_used(bytes, &node.limits, is_enforced, || node.usage());
         }
         tokio::time::sleep(MEASURE_EVERY).await;
+    }
+}
+
+/// Logs the limits that wait for finalizing. Only cluster-wide values are rejected until then.
+async fn warn_of_ignored_limits(node: Arc<Node>) {
+    let (follower, config) = (&node.follower, &node.config);
+    follower.until(|| !follower.image().cluster_id.is_empty()).await;
+    for (key, value) in [
+        ("user.max.pipeline.bytes", config.user_max_pipeline_bytes),
+        ("user.max.pipelines", config.user_max_pipelines),
+        ("user.max.producers", config.user_max_producers),
+        ("user.max.schema.bytes", config.user_max_schema_bytes),
+    ] {
+        if value.is_some() && follower.image().version < ClusterVersion::V6 {
+            tracing::warn!("{key} has no effect until `vltava cluster finalize`");
+        }
     }
 }
 
