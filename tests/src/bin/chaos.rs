@@ -21,6 +21,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
+use clap::builder::PossibleValuesParser;
 use vltava_tests::chaos::schedule::Schedule;
 use vltava_tests::chaos::{self, Binaries, disasters};
 use vltava_tests::harness::{Release, Tested, broker, report};
@@ -58,7 +59,7 @@ struct Arguments {
     #[arg(long, conflicts_with_all = ["upgrade", "binary", "only"])]
     disasters: bool,
     /// Run only the workloads with these names, such as `pipeline,sql`.
-    #[arg(long, value_delimiter = ',')]
+    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(chaos::workload_names()))]
     only: Vec<String>,
     /// Only print the steps of the first round.
     #[arg(long)]

@@ -38,6 +38,7 @@ use self::nodes::Nodes;
 use self::operator::Operator;
 use self::schedule::{Command, Fault, Schedule, Step};
 use self::site::Site;
+pub use self::workloads::workload_names;
 use self::workloads::{Counter, Workloads};
 use crate::harness::{Failed, Tested, Worker, eventually, now_ms};
 

@@ -117,6 +117,11 @@ const KINDS: &[Kind] = &[
 /// The workloads that release 1.0 cannot serve.
 const NEW_KINDS: [&str; 3] = [streams::NAME, tables::NAME, lookups::NAME];
 
+/// The names of all workloads.
+pub fn workload_names() -> Vec<&'static str> {
+    KINDS.iter().map(|kind| kind.name).collect()
+}
+
 /// Something that must keep growing.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Counter {
