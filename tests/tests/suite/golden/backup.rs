@@ -1,8 +1,8 @@
-//! Upgrades and backs up the clusters of release 1.0, restores them, and continues their work. Their listings
-//! are the expected results, so those do not depend on the code under test.
+//! Backs up the clusters of releases, restores them, and continues their work. Their listings are the
+//! expected results, so those do not depend on the code under test.
 //!
-//! `tests/testdata/golden/stores` has such a backup for each cluster version, which every later build must
-//! restore. This writes the one of the newest version, unless it exists:
+//! `tests/testdata/golden/stores` has such backups for each cluster version, which every later build must
+//! restore. This writes those of the newest version, unless they exist:
 //!
 //! ```text
 //! VLTAVA_BLESS=1 cargo test --workspace --test system golden::backup::store
@@ -14,16 +14,18 @@ use serde_json::Value;
 use tempfile::TempDir;
 use vltava_tests::harness::{Release, Suite, Tested, now_ms, paths, requests};
 
-use super::site::{Machine, Site};
+use super::site::{Machine, Site, store_in};
 use super::{
-    Archive, Clients, MOVING, STOPPED, STORES, TAR, check, compress, coordinators, listing, logs,
-    pipelines, root, second_half, unpack,
+    Archive, Clients, MOVING, STOPPED, STORES, TAR, check, complete_streams, compress,
+    coordinators, listing, logs, root, second_half, unpack,
 };
 use crate::suite::BINARY;
-use crate::suite::backup::{Cli, OFFSETS_SKIPPED, directory, point_id, with_store};
+use crate::suite::backup::{Cli, OFFSETS_SKIPPED, point_id, with_store};
 use crate::suite::tiering::topic::{EARLIEST_LOCAL, Topic};
 
-const RELEASE: &str = "1.0";
+/// The releases whose clusters are backed up. The first has the pipelines of dialect 1, and the second has
+/// the state that needs cluster version 6.
+const RELEASES: [&str; 2] = ["1.0", "1.1"];
 /// The first cluster version with backups.
 const FIRST_VERSION: u16 = 6;
 /// A tiered topic, which gets this many records before each point. The last three of them are local.
@@ -31,53 +33,57 @@ const TIERED: &str = "tiered";
 const TIERED_RECORDS: i64 = 30;
 
 pub(super) fn add(suite: &mut Suite) {
-    for (case, archive, nodes) in
-        [("three_nodes_to_one", MOVING, 1), ("one_node_to_three", STOPPED, 3)]
-    {
-        let test = suite.add_case(cluster_is_restored, case, move |test| test(archive, nodes));
+    for (case, release, archive, nodes) in [
+        ("three_nodes_to_one", RELEASES[0], MOVING, 1),
+        ("one_node_to_three", RELEASES[0], STOPPED, 3),
+        ("one_node_to_three_with_dialect_2", RELEASES[1], STOPPED, 3),
+    ] {
+        let test =
+            suite.add_case(cluster_is_restored, case, move |test| test(release, archive, nodes));
         test.needs(TAR).takes(25, 80);
     }
     for version in FIRST_VERSION..=Release::Current.version() {
-        let case = format!("version_{version}");
-        suite
-            .add_case(store_is_restored, &case, move |test| test(version))
-            .needs(TAR)
-            .takes(10, 80);
+        for release in RELEASES {
+            let case = format!("version_{version}_from_{release}");
+            let test = suite.add_case(store_is_restored, &case, move |test| test(version, release));
+            test.needs(TAR).takes(10, 80);
+        }
     }
 }
 
-fn cluster_is_restored(archive: Archive, nodes: usize) -> Tested {
-    let (store, clients) = back_up(archive)?;
-    check_store(store.path(), &clients, nodes)
+fn cluster_is_restored(release: &str, archive: Archive, nodes: usize) -> Tested {
+    let (dir, clients) = back_up(release, archive)?;
+    check_store(release, &store_in(dir.path())?, &clients, nodes)
 }
 
-fn store_is_restored(version: u16) -> Tested {
-    let path = root().join(STORES).join(format!("{version}.tar.zst"));
+fn store_is_restored(version: u16, release: &str) -> Tested {
+    let path = root().join(STORES).join(format!("{version}-from-{release}.tar.zst"));
     let is_newest = version == Release::Current.version();
     if is_newest && !path.exists() && std::env::var_os("VLTAVA_BLESS").is_some() {
-        let (store, clients) = back_up(MOVING)?;
+        let (dir, clients) = back_up(release, MOVING)?;
         std::fs::create_dir_all(root().join(STORES))?;
-        std::fs::write(&path, compress(store.path(), &clients)?)?;
+        std::fs::write(&path, compress(&store_in(dir.path())?, &clients)?)?;
     }
     let (store, clients) = unpack(&path)?;
-    check_store(store.path(), &clients, 1)
+    check_store(release, store.path(), &clients, 1)
 }
 
-/// Returns a store with two points: the bases before the second half of the work, and an increment after it.
-fn back_up((name, nodes): Archive) -> Tested<(TempDir, Clients)> {
-    let (dir, clients) = unpack(&root().join(RELEASE).join(format!("{name}.tar.zst")))?;
-    let (store, url) = directory()?;
+/// Unpacks an archive, and adds two points to its store: the bases before the second half of the work, and an
+/// increment after it.
+fn back_up(release: &str, (name, nodes): Archive) -> Tested<(TempDir, Clients)> {
+    let (dir, clients) = unpack(&root().join(release).join(format!("{name}.tar.zst")))?;
+    let url = store_in(dir.path())?.display().to_string();
     let (site, cli) = start(dir.path(), nodes, &url, clients.time_ms)?;
-    listing::expect(&site, &read_listing("written.txt")?)?;
+    listing::expect(&site, &read_listing(release, "written.txt")?)?;
     site.run_until_success("cluster finalize")?;
     let tiered = Topic::create(&cli, TIERED, 1)?;
     extend_tiers(tiered, TIERED_RECORDS)?;
     cli.back_up()?;
     second_half(&site, &clients)?;
-    listing::expect(&site, &read_listing("continued.txt")?)?;
+    listing::expect(&site, &read_listing(release, "continued.txt")?)?;
     extend_tiers(tiered, 2 * TIERED_RECORDS)?;
     cli.back_up()?;
-    Ok((store, clients))
+    Ok((dir, clients))
 }
 
 fn extend_tiers(topic: Topic<'_>, end: i64) -> Tested {
@@ -94,12 +100,12 @@ fn check_tiers(cli: &Cli, end: i64) -> Tested {
 
 /// Restores the newer point on one node. Then restores the older one on `nodes`, and does the second half of
 /// the work there.
-fn check_store(store: &Path, clients: &Clients, nodes: usize) -> Tested {
+fn check_store(release: &str, store: &Path, clients: &Clients, nodes: usize) -> Tested {
     let url = store.display().to_string();
     let cli = Cli { bootstrap: String::new(), url: url.clone() };
     let verified = cli.json("backup verify --from URL")?;
     let (written, continued) =
-        (restored_listing("written.txt")?, restored_listing("continued.txt")?);
+        (restored_listing(release, "written.txt")?, restored_listing(release, "continued.txt")?);
 
     let dir = paths::fresh("restored")?;
     let (site, cli) = restore(dir.path(), 1, &url, &verified["points"][1])?;
@@ -123,7 +129,7 @@ fn check_store(store: &Path, clients: &Clients, nodes: usize) -> Tested {
     logs::post(&site)?;
     logs::repeat_last_batch(&site, clients.idempotent_producer)?;
     coordinators::continue_groups(&site, &clients.members)?;
-    pipelines::complete(&site)?;
+    complete_streams(&site, clients)?;
     let continued = continued
         .replace("ledger 4: open 1\nledger 5: (marker) [0, 0, 0, 1]\n", &aborted)
         .replace("group open: jobs 7 \"\"\n", "")
@@ -149,14 +155,14 @@ fn restore(dir: &Path, nodes: usize, url: &str, point: &Value) -> Tested<(Site, 
     Ok((site, cli))
 }
 
-fn read_listing(name: &str) -> Tested<String> {
-    Ok(std::fs::read_to_string(root().join(RELEASE).join(name))?)
+fn read_listing(release: &str, name: &str) -> Tested<String> {
+    Ok(std::fs::read_to_string(root().join(release).join(name))?)
 }
 
 /// A restore fences all transactional producers, which leaves their ids without a transaction.
-fn restored_listing(name: &str) -> Tested<String> {
+fn restored_listing(release: &str, name: &str) -> Tested<String> {
     let states = ["CompleteCommit", "CompleteAbort", "Ongoing"].into_iter();
-    Ok(states.fold(read_listing(name)?, |listing, state| listing.replace(state, "Empty")))
+    Ok(states.fold(read_listing(release, name)?, |listing, state| listing.replace(state, "Empty")))
 }
 
 fn end_offset(site: &Site, topic: &str) -> Tested<i64> {

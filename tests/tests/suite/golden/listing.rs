@@ -16,10 +16,13 @@ use vltava_tests::harness::{RawClient, Tested, requests};
 use super::coordinators::GROUPS;
 use super::pipelines::PIPELINES;
 use super::site::Site;
+use super::version_6::{self, INDEXED, OFFLOADED, STREAM};
 use super::{check, retry};
 
 const LOGS: [&str; 8] =
     ["cached", "codecs", "compacted", "jobs", "ledger", "moved", "posted", "trimmed"];
+/// The topics whose settings are listed.
+const CONFIGURED: [&str; 6] = ["cached", "compacted", "deleted", "settings", "sums", "unsent"];
 /// The outputs whose interim rows depend on timing.
 const TABLES: [&str; 2] = ["cities", "located"];
 /// `ConfigSource.DYNAMIC_TOPIC_CONFIG`.
@@ -55,7 +58,7 @@ pub(super) fn settled(site: &Site) -> Tested<String> {
 fn list(site: &Site) -> Tested<String> {
     let mut client = RawClient::connect(&site.bootstrap)?;
     let mut lines = access(&mut client)?;
-    lines.extend(settings(&mut client)?);
+    lines.extend(settings(&mut client, &CONFIGURED)?);
     lines.push(format!(
         "schema: {}",
         site.http("GET /subjects/words-value/versions/1/schema", &[], "")?
@@ -68,23 +71,37 @@ fn list(site: &Site) -> Tested<String> {
         );
     }
     for topic in PIPELINES.iter().map(|(name, ..)| *name).chain(["excess"]) {
-        let records = records(site, topic)?.into_iter().map(|(_, key, value)| (key, value));
-        let mut records: Vec<_> = records.collect();
-        if TABLES.contains(&topic) {
-            records = records.into_iter().collect::<BTreeMap<_, _>>().into_iter().collect();
-        }
-        // Results are in order only for each key.
-        records.sort_by(|a, b| a.0.cmp(&b.0));
-        let numbered = records.iter().enumerate();
-        lines.extend(
-            numbered.map(|(number, (key, value))| format!("{topic} #{number}: {key} {value}")),
-        );
+        lines.extend(results(site, topic, TABLES.contains(&topic))?);
     }
-    for (name, ..) in PIPELINES {
+    let mut pipelines = PIPELINES.map(|(name, ..)| name).to_vec();
+    if version_6::is_present(&mut client)? {
+        lines.extend(settings(&mut client, &[INDEXED, OFFLOADED])?);
+        lines.extend(version_6::list_group(site)?);
+        lines.extend(results(site, OFFLOADED, false)?);
+        for (name, _) in version_6::TABLES.into_iter().chain([STREAM]) {
+            lines.extend(results(site, name, name != STREAM.0)?);
+            pipelines.push(name);
+        }
+    }
+    for name in pipelines {
         let failed = records(site, &format!("{name}.errors"))?;
         lines.extend(failed.iter().map(|(_, key, value)| format!("{name}.errors: {key} {value}")));
     }
     Ok(lines.join("\n") + "\n")
+}
+
+/// The records of a topic without their offsets, or only the current rows of a table.
+fn results(site: &Site, topic: &str, is_table: bool) -> Tested<Vec<String>> {
+    let records = records(site, topic)?.into_iter().map(|(_, key, value)| (key, value));
+    let mut records: Vec<_> = records.collect();
+    if is_table {
+        records = records.into_iter().collect::<BTreeMap<_, _>>().into_iter().collect();
+        records.retain(|(_, value)| value != "null");
+    }
+    // Results are in order only for each key.
+    records.sort_by(|a, b| a.0.cmp(&b.0));
+    let numbered = records.iter().enumerate();
+    Ok(numbered.map(|(number, (key, value))| format!("{topic} #{number}: {key} {value}")).collect())
 }
 
 /// Users, ACLs and quotas.
@@ -118,13 +135,13 @@ fn access(client: &mut RawClient) -> Tested<Vec<String>> {
     Ok(lines)
 }
 
-fn settings(client: &mut RawClient) -> Tested<Vec<String>> {
-    let names = ["cached", "compacted", "deleted", "settings", "sums", "unsent"];
+fn settings(client: &mut RawClient, names: &[&'static str]) -> Tested<Vec<String>> {
     let resource = |name: &'static str| {
         let resource = DescribeConfigsResource::default().with_resource_type(2);
         resource.with_resource_name(name.into()).with_configuration_keys(None)
     };
-    let request = DescribeConfigsRequest::default().with_resources(names.map(resource).into());
+    let resources = names.iter().copied().map(resource).collect();
+    let request = DescribeConfigsRequest::default().with_resources(resources);
     let mut lines = Vec::new();
     for result in client.call(4, &request)?.results {
         let set = result.configs.iter().filter(|it| it.config_source == SET_ON_TOPIC);

@@ -35,9 +35,10 @@ mod listing;
 mod logs;
 mod pipelines;
 mod site;
+mod version_6;
 
 /// The archives of every release stay in the repository.
-const ARCHIVE_BYTES_MAX: usize = 300_000;
+const ARCHIVE_BYTES_MAX: usize = 500_000;
 const TIMEOUT: Duration = Duration::from_mins(2);
 /// The timestamp of most records: 2026-01-01T00:00:00Z.
 const START_MS: i64 = 1_767_225_600_000;
@@ -61,6 +62,8 @@ struct Clients {
     boot_id: String,
     idempotent_producer: (i64, i16),
     members: coordinators::Members,
+    /// Only the archives with the state of [`version_6`] have it.
+    streams_member_epoch: Option<i32>,
 }
 
 pub(super) fn add(suite: &mut Suite) {
@@ -148,17 +151,23 @@ fn first_half(site: &Site) -> Tested<Clients> {
     site.configure()?;
     let idempotent_producer = logs::write(site)?;
     pipelines::create(site)?;
+    let streams_member_epoch = Some(version_6::begin(site)?);
     let members = coordinators::begin(site)?;
     logs::post(site)?;
     let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned();
-    Ok(Clients { time_ms: now_ms(), boot_id, idempotent_producer, members })
+    Ok(Clients { time_ms: now_ms(), boot_id, idempotent_producer, members, streams_member_epoch })
 }
 
 fn second_half(site: &Site, clients: &Clients) -> Tested {
     logs::post(site)?;
     logs::repeat_last_batch(site, clients.idempotent_producer)?;
     coordinators::complete(site, &clients.members)?;
-    pipelines::complete(site)
+    complete_streams(site, clients)
+}
+
+fn complete_streams(site: &Site, clients: &Clients) -> Tested {
+    pipelines::complete(site)?;
+    clients.streams_member_epoch.map_or(Ok(()), |epoch| version_6::complete(site, epoch))
 }
 
 /// Writes the files of the release that [`RELEASED_BINARY`] names.

@@ -118,7 +118,7 @@ fn append(site: &Site, topic: &str, batch: RawBatch) -> Tested {
     retry(topic, || logs::append(site, topic, &batch)).map(drop)
 }
 
-fn row(site: &Site, topic: &str, key: &str, value: &str) -> Tested {
+pub(super) fn row(site: &Site, topic: &str, key: &str, value: &str) -> Tested {
     append(site, topic, logs::record(key, Some(value), 0))
 }
 

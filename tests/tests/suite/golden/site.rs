@@ -1,6 +1,6 @@
 //! The nodes of an archive, with their users and settings. They get other ports at each start.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -18,12 +18,15 @@ use crate::suite::vltava;
 const USER: &str = "ada";
 const PASSWORD: &str = "golden password";
 const HOUR_MS: &str = "3600000";
-const SETTINGS: [(&str, &str); 9] = [
+const SETTINGS: [(&str, &str); 12] = [
     ("cluster.node.timeout.ms", "3000"),
     ("group.consumer.max.session.timeout.ms", HOUR_MS),
     ("group.consumer.session.timeout.ms", HOUR_MS),
     ("group.initial.rebalance.delay.ms", "0"),
     ("group.share.session.timeout.ms", HOUR_MS),
+    ("group.streams.initial.rebalance.delay.ms", "0"),
+    ("group.streams.max.session.timeout.ms", HOUR_MS),
+    ("group.streams.session.timeout.ms", HOUR_MS),
     ("log.cleaner.backoff.ms", "200"),
     ("log.retention.ms", "-1"),
     ("offsets.topic.num.partitions", "3"),
@@ -35,6 +38,13 @@ const SETTINGS: [(&str, &str); 9] = [
 pub(super) struct Machine<'a> {
     pub(super) ahead_ms: i64,
     pub(super) boot_id: &'a str,
+}
+
+/// Returns the object store in the directory of an archive, and creates it if it is missing.
+pub(super) fn store_in(dir: &Path) -> Tested<PathBuf> {
+    let store = dir.join("store");
+    std::fs::create_dir_all(&store)?;
+    Ok(store)
 }
 
 pub(super) struct Site {
@@ -50,10 +60,11 @@ impl Site {
         nodes: usize,
         machine: Option<Machine<'_>>,
     ) -> Tested<Self> {
-        Self::start_with(binary, dir, nodes, machine, |options| options)
+        let url = store_in(dir)?.display().to_string();
+        Self::start_with(binary, dir, nodes, machine, |options| options.set("store.url", &url))
     }
 
-    /// Like [`Site::start`], with additional options for each node.
+    /// Like [`Site::start`], with other options for each node instead of the store.
     pub(super) fn start_with(
         binary: &str,
         dir: &Path,
