@@ -60,3 +60,15 @@ pub(super) fn offset_of(mut row: &[u8]) -> Option<Offset> {
 pub(super) fn record_of(row: &[u8]) -> Option<Record<'_>> {
     Records::new(row.get(PREFIX_BYTES..)?, 1).next()?.ok()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn row_matches_its_sample() {
+        let mut samples = vltava_samples::Samples::new("index-rows");
+        samples.bytes("row", &encode(Offset(1), Timestamp(2), b"record"));
+        samples.check();
+    }
+}
