@@ -180,3 +180,13 @@ fn io_error(error: CheckpointError) -> io::Error {
         error => io::Error::other(error),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn prefix_of_rows_matches_its_sample() {
+        let mut samples = vltava_samples::Samples::new("index-keys");
+        samples.bytes("prefix", super::ROW);
+        samples.check();
+    }
+}

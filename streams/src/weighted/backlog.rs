@@ -197,3 +197,28 @@ impl Backlog {
         free_if_large(&mut self.value);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::changelog::store_prefix;
+
+    #[test]
+    fn rows_match_their_samples() {
+        let mut rows = StateStore::default();
+        let mut backlog = Backlog::new(rows.open(&store_prefix("s")));
+        let (key, input, timestamp) = (&b"key"[..], 1, Timestamp(3));
+        let change = Change { key, input, row: b"row", weight: -4, timestamp };
+        backlog.add(&mut rows, &change).unwrap();
+        let page = Page { key, input, timestamp, changes: &[change], cursor: None };
+        backlog.pause(&mut rows, &page, b"cursor");
+
+        let mut samples = vltava_samples::Samples::new("backlog");
+        for (key, value) in rows.at(backlog.store, b"") {
+            samples.record("waiting", key, Some(value));
+        }
+        samples.bytes("emitted", EMITTED);
+        samples.bytes("started", STARTED);
+        samples.check();
+    }
+}

@@ -417,3 +417,23 @@ impl WeightedOperator for TableSource {
         free_if_large(&mut self.after);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::task::resources::sending::Generation;
+
+    /// The samples of SQL have only entries with rows, of a partition that is read once.
+    #[test]
+    fn generations_and_notices_match_their_samples() {
+        let mut samples = vltava_samples::Samples::new("table-generations");
+        samples.json::<Generation>("generation");
+        samples.json::<(u32, Notice)>("notice");
+        for kind in [SWEEP_GENERATIONS, SWEEP_TOPIC, SWEEP_DELETIONS] {
+            samples.bytes("sweep", &sweep_timer(kind, 4, 5));
+        }
+        samples.bytes("expire", &[EXPIRE]);
+        samples.bytes("flags", &[HAS_ROW, HAS_FAILED, IS_TOMBSTONE, TRUNCATIONS]);
+        samples.check();
+    }
+}

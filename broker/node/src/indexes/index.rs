@@ -317,3 +317,13 @@ impl LogState {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn mark_matches_its_sample() {
+        let mut samples = vltava_samples::Samples::new("index-mark");
+        samples.json::<super::Mark>("mark");
+        samples.check();
+    }
+}

@@ -56,3 +56,18 @@ pub(super) fn changed(
     }
     Ok(Some(after).filter(|it| it.len() > BUCKET.len()))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bucket_matches_its_sample() {
+        let key = vec![1; KEY_BYTES_MAX + 2];
+        let bucket = changed(None, &[(&key[..], Some(&b"value"[..]))]).unwrap().unwrap();
+        let mut samples = vltava_samples::Samples::new("long-keys");
+        samples.bytes("bucket", &bucket);
+        samples.bytes("before-mark", super::super::HAS_BUCKETS);
+        samples.check();
+    }
+}
