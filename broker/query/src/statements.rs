@@ -196,12 +196,12 @@ impl<'a> Runner<'a> {
     /// Returns the plan that the pipeline would run. Before finalizing, that is the plan of release 1.0. If
     /// there is none, it warns, and returns the plan after finalizing.
     fn bind_pipeline(&mut self, create: &CreatePipeline) -> Result<Plan, Stop> {
-        let plan = self.bind(&|topics| Plan::of_pipeline(create, topics))?;
+        let plan = self.try_bind(&|topics| Plan::of_pipeline(create, topics))?;
         if self.topics.cluster.is_finalized() {
-            return Ok(plan);
+            return Ok(plan?);
         }
         // The first dialect would accept these, but release 1.0 has neither.
-        if plan.names_types().is_none() && plan.tables().is_empty() {
+        if !plan.as_ref().is_ok_and(|it| it.names_types().is_some() || !it.tables().is_empty()) {
             self.topics.has_first_dialect = true;
             let first = self.try_bind(&|topics| Plan::of_pipeline(create, topics));
             self.topics.has_first_dialect = false;
@@ -209,6 +209,7 @@ impl<'a> Runner<'a> {
                 return Ok(first);
             }
         }
+        let plan = plan?;
         let warning = "this pipeline can be created only after `vltava cluster finalize`";
         self.session.send(&Line::Warning(warning.to_owned()))?;
         Ok(plan)
