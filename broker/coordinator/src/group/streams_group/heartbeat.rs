@@ -28,6 +28,8 @@ use crate::group::{CoordinatorShard, Effect, Group, GroupShard, Token};
 
 /// The time between two attempts to create the internal topics of a group.
 const CREATION_RETRY_MS: i32 = 10_000;
+/// How long a new coordinator waits for newer metadata, however long the sessions are.
+const METADATA_WAIT_MS_MAX: i32 = 30_000;
 /// How much of the reason for a failed attempt is kept.
 const FAILURE_CHARS_MAX: usize = 1_000;
 /// The time between two warnings that the cluster version is too old.
@@ -174,7 +176,8 @@ impl StreamsGroup {
     ) -> Result<Membership, Rejection> {
         let has_members = !self.roster.members().is_empty();
         // Older metadata could revoke all tasks. The wait is limited: a restore renumbers the metadata.
-        let may_wait = cx.now.0 - self.local.loaded_at.0 < i64::from(session_timeout_ms / 2);
+        let wait_ms = METADATA_WAIT_MS_MAX.min(session_timeout_ms / 2);
+        let may_wait = cx.now.0 - self.local.loaded_at.0 < i64::from(wait_ms);
         if has_members && may_wait && cx.metadata.applied < self.status.metadata_offset {
             let message = "the coordinator is waiting for newer metadata";
             return Err(reject(ErrorCode::CoordinatorLoadInProgress, message));
