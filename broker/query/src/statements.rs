@@ -201,11 +201,14 @@ impl<'a> Runner<'a> {
             return Ok(plan?);
         }
         // The first dialect would accept these, but release 1.0 has neither.
-        if !plan.as_ref().is_ok_and(|it| it.names_types().is_some() || !it.tables().is_empty()) {
+        let is_new = |plan: &Plan| plan.names_types().is_some() || !plan.tables().is_empty();
+        if !plan.as_ref().is_ok_and(is_new) {
             self.topics.has_first_dialect = true;
             let first = self.try_bind(&|topics| Plan::of_pipeline(create, topics));
             self.topics.has_first_dialect = false;
-            if let Ok(first) = first? {
+            if let Ok(first) = first?
+                && !is_new(&first)
+            {
                 return Ok(first);
             }
         }
