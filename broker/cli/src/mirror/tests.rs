@@ -424,6 +424,36 @@ fn deleted_copy_among_many_idle_topics_is_noticed_at_once() {
 }
 
 #[test]
+fn node_failure_after_an_outage_costs_one_backoff() {
+    // Timers are a little late, as on a real machine. Otherwise the worker that has put the topic back would
+    // wake exactly when it is due, and no other worker would take it.
+    let pass = async |ms: u64| {
+        for _ in 0..ms / 3 {
+            tokio::time::advance(Duration::from_millis(3)).await;
+        }
+    };
+    simulate(0, async || {
+        original(1, &[], "a");
+        let _mirror = Mirror::start(&[]);
+        wait(2).await;
+        // A topic without leaders passes from worker to worker, and each of them connects.
+        world(|world| {
+            world.source.node_failures += 1;
+            world.topic(Source, "t").has_leaders = false;
+        });
+        pass(30_000).await;
+        world(|world| world.topic(Source, "t").has_leaders = true);
+        pass(5_000).await;
+        world(|world| {
+            world.source.node_failures += 1;
+            write(world, "b");
+        });
+        pass(1_200).await;
+        assert_eq!(world(|world| world.topic(Target, "t").logs[0].end), 2);
+    });
+}
+
+#[test]
 fn positions_of_many_groups_are_current_or_their_age_is_shown() {
     simulate(0, async || {
         original(1, &[], "a b c");

@@ -108,11 +108,16 @@ impl Work {
                 self.names.lock().remove(&job.name);
                 continue;
             }
+            // A node's failure probably breaks the connections of all workers. A retry uses new ones, because
+            // otherwise each worker would fail once, and extend the topic's backoff.
+            if job.failures > 0 {
+                clients = None;
+            }
             match self.advance(&mut clients, &mut job).await {
                 Ok(()) => job.failures = 0,
                 Err(error) => {
                     // Leaders may have moved, to nodes that this worker does not know yet.
-                    clients = None;
+                    (clients, job.copy) = (None, None);
                     let is_unknown = matches!(error, CommandError::Client(ClientError::Missing(_)));
                     if is_unknown && job.failures == 0 {
                         job.failures = 1;

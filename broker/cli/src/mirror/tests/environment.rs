@@ -44,7 +44,8 @@ pub(crate) async fn connect_other(
     _: Duration,
     _: &ClientSecurity,
 ) -> Answer<Client> {
-    let client = Client(if bootstrap == "source" { Side::Source } else { Side::Target });
+    let side = if bootstrap == "source" { Side::Source } else { Side::Target };
+    let client = Client { side, node_failures: world(|world| world.cluster(side).node_failures) };
     client.request(|_, _| Ok(())).await?;
     Ok(client)
 }
@@ -75,7 +76,11 @@ pub(crate) fn warn(text: &str) {
 }
 
 /// It has the methods of the real client that the mirror uses. None of them changes a setting.
-pub(crate) struct Client(Side);
+pub(crate) struct Client {
+    side: Side,
+    /// The number of its cluster's node failures when it connected.
+    node_failures: u32,
+}
 
 impl Client {
     pub(super) async fn request<T>(
@@ -85,13 +90,14 @@ impl Client {
         let transfer = || async {
             let (ms, fails) = world(|world| {
                 let ms = world.rng.random_range(1..=world.latency_ms_max);
-                (ms, world.rng.random_bool(world.failure_rate))
+                let is_broken = world.cluster(self.side).node_failures != self.node_failures;
+                (ms, world.rng.random_bool(world.failure_rate) || is_broken)
             });
             sleep(Duration::from_millis(ms)).await;
             if fails { Err(timed_out()) } else { Ok(()) }
         };
         transfer().await?;
-        let answer = world(|world| execute(world, self.0));
+        let answer = world(|world| execute(world, self.side));
         transfer().await.and(answer)
     }
 
@@ -249,7 +255,7 @@ impl Client {
     ) -> Answer<Vec<FetchedBatches>> {
         let (is_idle, appended) = world(|world| {
             let is_idle = positions.iter().all(|(partition, at)| {
-                log(world, self.0, &topic.name, *partition).is_ok_and(|log| {
+                log(world, self.side, &topic.name, *partition).is_ok_and(|log| {
                     (log.start..=log.end).contains(&at.0)
                         && !log.batches.iter().any(|it| it.end > at.0 && it.base < log.stable())
                 })
@@ -284,7 +290,7 @@ impl Client {
         batches: Bytes,
         transactional_id: Option<&str>,
     ) -> Answer<Offset> {
-        assert_eq!(self.0, Side::Target);
+        assert_eq!(self.side, Side::Target);
         let (name, id, keeps_offsets) = (topic.name.clone(), topic.id, transactional_id.is_some());
         if world(|world| world.rng.random_bool(world.failure_rate)) {
             // It arrives after the client has timed out.
@@ -443,7 +449,7 @@ fn log<'a>(
 fn describe(name: &str, topic: &Topic) -> ClusterTopic {
     let partition = |(log, index): (&Log, i32)| ClusterPartition {
         index: PartitionIndex(index),
-        leader: Some(NodeId(1)),
+        leader: topic.has_leaders.then_some(NodeId(1)),
         leader_epoch: log.epoch(),
         replicas: Vec::new(),
         isr: Vec::new(),

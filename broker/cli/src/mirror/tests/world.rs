@@ -30,6 +30,7 @@ pub(super) struct Topic {
     pub id: TopicId,
     pub settings: BTreeMap<String, String>,
     pub logs: Vec<Log>,
+    pub has_leaders: bool,
     pub is_created_by_mirror: bool,
     /// Since when it has records of other clients, if the mirror had not accepted it before.
     pub foreign_since: Option<i64>,
@@ -61,6 +62,8 @@ pub(super) struct Cluster {
     /// The topics to which it has no right.
     pub hidden_topics: BTreeSet<String>,
     pub rights: Rights,
+    /// The number of node failures. Each one breaks all existing clients.
+    pub node_failures: u32,
 }
 
 /// Where and when a record was written to the source.
@@ -168,6 +171,7 @@ impl World {
                 .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
                 .collect(),
             logs: vec![Log::default(); partitions],
+            has_leaders: true,
             is_created_by_mirror: false,
             foreign_since: None,
             is_accepted: false,
