@@ -217,10 +217,12 @@ def reinstall(kubelet, chart, directory):
         assert json.load(response) == []
     log("uninstall, and install with another cluster domain")
     uninstall(release, observer)
+    default_domain = kubelet.network.cluster_domain
     kubelet.network.cluster_domain = release.values["clusterDomain"] = "other.example"
     install(release, observer)
     read_again(release.internal_client(), acknowledged)
     uninstall(release, observer)
+    kubelet.network.cluster_domain = default_domain
 
 
 def restore(kubelet, chart, _directory):
