@@ -66,6 +66,8 @@ class Writer:
             time.sleep(1 / RECORDS_PER_S)
         while self.producer.flush(1):
             pass
+        # Otherwise it keeps asking for the topic, and so creates it in the next cluster at this address.
+        self.producer.close()
 
     def note(self, error, record):
         place = (record.partition(), record.offset())
