@@ -2,10 +2,10 @@
 //! are open after the first half of the input, and the results of the second half depend on them.
 
 use serde_json::json;
-use vltava_tests::harness::{RawBatch, RawClient, Tested, eventually, requests};
+use vltava_tests::harness::{RawBatch, RawClient, Tested, requests};
 
 use super::site::Site;
-use super::{START_MS, logs, retry};
+use super::{START_MS, listing, logs, retry};
 
 /// The name of a pipeline and of its output, its options, and its query. No result depends on the clock,
 /// unless a node runs for nine minutes.
@@ -67,13 +67,13 @@ pub(super) const PIPELINES: [(&str, &str, &str); 16] = [
     ("unsent", "", "SELECT count(*) FROM events GROUP BY _key"),
 ];
 
-/// With this setting, a topic refuses old timestamps.
-const REFUSAL: &str = "message.timestamp.before.max.ms";
+/// With this setting, a topic rejects old timestamps.
+const AGE_LIMIT: &str = "message.timestamp.before.max.ms";
 
 pub(super) fn create(site: &Site) -> Tested {
     site.run("topic create events replies baskets people places")?;
     let table = "--config cleanup.policy=compact --config vltava.rows=table";
-    site.run(&format!("topic create unsent {table} --config {REFUSAL}=1"))?;
+    site.run(&format!("topic create unsent {table} --config {AGE_LIMIT}=1"))?;
     row(site, "places", "Brno", r#"{"land":"CZ","mayor":"a"}"#)?;
     row(site, "places", "Linz", r#"{"land":"AT","mayor":"b"}"#)?;
     for (name, options, query) in PIPELINES {
@@ -87,15 +87,21 @@ pub(super) fn create(site: &Site) -> Tested {
         event(site, "events", it)?;
     }
     baskets(site, 10)?;
-    eventually("an output is refused", || Ok(site.sql().report("unsent")?["state"] == "stopped"))
+    await_stop(site)
 }
 
 pub(super) fn complete(site: &Site) -> Tested {
-    site.run_until_success(&format!("config alter topic unsent --delete {REFUSAL}"))?;
+    // A restarted task sends its outputs again, and stops when they are rejected.
+    await_stop(site)?;
+    site.run_until_success(&format!("config alter topic unsent --delete {AGE_LIMIT}"))?;
+    // The topic's leader may reject an output even after the setting is deleted, and a resume restarts only
+    // tasks that have already stopped. So the test resumes once more after the topic has accepted an output.
     retry("the pipeline resumes", || {
+        let has_output = !listing::records(site, "unsent")?.is_empty();
         match site.sql().request("POST /pipelines/unsent/resume", "")? {
-            response if response.status == 200 => Ok(()),
-            response => Err(format!("{response:?}").into()),
+            response if response.status != 200 => Err(format!("{response:?}").into()),
+            _ if has_output => Ok(()),
+            _ => Err("the output topic is empty".into()),
         }
     })?;
     row(site, "people", "b", r#"{"city":"Linz"}"#)?;
@@ -108,6 +114,13 @@ pub(super) fn complete(site: &Site) -> Tested {
     baskets(site, 20)?;
     baskets(site, 600)?;
     baskets(site, 1200)
+}
+
+fn await_stop(site: &Site) -> Tested {
+    retry("the pipeline stops", || match site.sql().report("unsent")? {
+        report if report["state"] == "stopped" => Ok(()),
+        report => Err(report.to_string().into()),
+    })
 }
 
 /// Repeats a batch that may have been appended. That is harmless, because it has a producer of its own.
