@@ -104,6 +104,12 @@ pub(crate) enum Bug {
     ClocksNotRestored,
     /// The watermark of a step precedes the records that operators have deferred until its end.
     WatermarkBeforeFlush,
+    /// A new leader assumes that its weighted operators have no backlog.
+    BacklogNotRestored,
+    /// After a table has lost its end, the offsets of its new generation are compared with the lost ones.
+    TruncationNotCounted,
+    /// A weighted table is not read again although tombstones were removed before they were read.
+    MissedTombstonesIgnored,
     /// An event is sent to its worker before its entry is committed. This and the following ones are found by
     /// the simulator's `workers`.
     UncommittedEventSent,
@@ -135,6 +141,9 @@ impl Bug {
         Self::DeliveredWhenAppended,
         Self::TablesReadNotWritten,
         Self::TombstoneOmitted,
+        Self::BacklogNotRestored,
+        Self::TruncationNotCounted,
+        Self::MissedTombstonesIgnored,
     ];
 
     pub(crate) const ALL: &[Self] = &[
@@ -182,6 +191,9 @@ impl Bug {
         Self::WatermarkBeforeFlush,
         Self::TablesReadNotWritten,
         Self::TombstoneOmitted,
+        Self::BacklogNotRestored,
+        Self::TruncationNotCounted,
+        Self::MissedTombstonesIgnored,
     ];
 }
 

@@ -62,6 +62,7 @@ mod throttled;
 mod timed;
 mod traffic;
 mod waits;
+mod weighted;
 mod workers;
 
 /// Every test run tries the seeds below this.
@@ -128,7 +129,7 @@ impl World {
     /// By default, the seed also chooses the program.
     fn with(seed: u64, program: Option<Program>) -> Self {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
-        let program = program.unwrap_or_else(|| draw_program(&mut random));
+        let program = program.unwrap_or_else(|| draw_program(seed, &mut random));
         let partitions = random.random_range(1..=2);
         let nodes = [1, 3, 3, moves::NODES, moves::NODES][random.random_range(0..5)];
         let built = program.build();
@@ -166,7 +167,7 @@ impl World {
         let processes = (0..nodes).map(|_| None).collect();
         let batch_max = match program {
             Program::Joined => 1,
-            Program::Workers => [1, 4][random.random_range(0..2)],
+            Program::Workers | Program::Weighted => [1, 4][random.random_range(0..2)],
             _ => [1, 10, 300][random.random_range(0..3)],
         };
         let pace_ms = [5, 50][random.random_range(0..2)];
@@ -270,6 +271,8 @@ impl World {
             if self.random.random_ratio(1, 20) {
                 state.partitions[inputs[self.random.random_range(0..inputs.len())]].compact();
             }
+        } else if self.program == Program::Weighted {
+            state.draw_table_faults(&mut self.random, happens[11]);
         } else if happens[11]
             && !matches!(self.program, Program::Nested | Program::Timed | Program::Workers)
         {
@@ -326,7 +329,7 @@ impl World {
         let topics = self.program.sources();
         let topic = topics[self.random.random_range(0..topics.len())];
         // The keys of tables go out of use, or a later record would correct a wrong row.
-        let is_table = self.program == Program::Tables;
+        let is_table = matches!(self.program, Program::Tables | Program::Weighted);
         let first = if is_table { self.sent / (10 * self.batch_max) } else { 0 };
         let key = format!("k{}", first + self.random.random_range(0..7));
         let partition = partition_of_key(key.as_bytes(), self.partitions);
@@ -486,8 +489,10 @@ impl World {
                 self.cluster.0.lock().exchange();
                 is_idle = self.turns(1000)?;
             }
-            if self.program == Program::Workers {
-                self.skip_poison();
+            match self.program {
+                Program::Workers => self.skip_poison(),
+                Program::Weighted => self.produce_after_losses(),
+                _ => {}
             }
             // The results are the same until something is committed, and most of this time is silence.
             let version = self.cluster.0.lock().version();
@@ -518,17 +523,16 @@ impl World {
 
     /// Returns what is wrong or missing, if anything.
     fn check_results(&self) -> Result<(), String> {
-        if self.program.is_changed() {
-            return self.check_changed();
+        match self.program {
+            program if program.is_changed() => self.check_changed(),
+            Program::Workers => self.check_calls(),
+            Program::Weighted => self.check_weighted(),
+            Program::Tables => {
+                let state = self.cluster.0.lock();
+                state.checker.compare_tables(&state.partitions)
+            }
+            program => program.check(&self.found()),
         }
-        if self.program == Program::Workers {
-            return self.check_calls();
-        }
-        if self.program != Program::Tables {
-            return self.program.check(&self.found());
-        }
-        let state = self.cluster.0.lock();
-        state.checker.compare_tables(&state.partitions)
     }
 
     /// The committed records of a topic, in the order of each partition.
@@ -574,8 +578,9 @@ fn number_in(variable: &str) -> Option<u64> {
 }
 
 /// The first draw of a history.
-fn draw_program(random: &mut ChaCha8Rng) -> Program {
+fn draw_program(seed: u64, random: &mut ChaCha8Rng) -> Program {
     match Program::ALL[random.random_range(0..Program::ALL.len())] {
+        _ if weighted::has_seed(seed) => Program::Weighted,
         Program::Counts if random.random() => Program::Stateless,
         Program::Upgraded if random.random() => Program::Switched,
         Program::Dedup if random.random() => Program::Reset,
@@ -584,17 +589,22 @@ fn draw_program(random: &mut ChaCha8Rng) -> Program {
     }
 }
 
+fn program_of(seed: u64) -> Program {
+    draw_program(seed, &mut ChaCha8Rng::seed_from_u64(seed))
+}
+
+fn replay_command(seed: u64) -> String {
+    format!("VLTAVA_SIM_SEED={seed} cargo test --workspace --lib each_record_is")
+}
+
 /// Seeds from `first` on. By default, they differ from run to run.
 fn seeds_from(first: Option<u64>, count: u64) -> Vec<u64> {
     let name = std::env::var("VLTAVA_SIM_PROGRAM").ok();
     let only = name.map(|name| {
-        let mut drawn = (0..1000).map(|seed| draw_program(&mut ChaCha8Rng::seed_from_u64(seed)));
-        let found = drawn.find(|program| format!("{program:?}") == name);
+        let found = (0..2000).map(program_of).find(|program| format!("{program:?}") == name);
         found.expect("VLTAVA_SIM_PROGRAM is the name of a program")
     });
-    let is_wanted = |seed: &u64| {
-        only.is_none_or(|only| only == draw_program(&mut ChaCha8Rng::seed_from_u64(*seed)))
-    };
+    let is_wanted = |seed: &u64| only.is_none_or(|only| only == program_of(*seed));
     let first = first.unwrap_or_else(|| RandomState::new().build_hasher().finish() >> 16);
     (first..u64::MAX).filter(is_wanted).take(count as usize).collect()
 }
@@ -618,13 +628,10 @@ fn each_record_is_processed_exactly_once_under_faults() {
             ));
         }
         let result = catch_unwind(|| run(seed)).unwrap_or_else(|panic| {
-            let program = draw_program(&mut ChaCha8Rng::seed_from_u64(seed));
-            Err(format!("{program:?}: panic: {}", panic_message(panic.as_ref())))
+            Err(format!("{:?}: panic: {}", program_of(seed), panic_message(panic.as_ref())))
         });
         if let Err(wrong) = result {
-            report(format!(
-                "VLTAVA_SIM_SEED={seed} cargo test --workspace --lib each_record_is: {wrong}"
-            ));
+            report(format!("{}: {wrong}", replay_command(seed)));
             failed.lock().push(seed);
         }
         Some(())
@@ -653,12 +660,16 @@ fn planted_bugs_are_caught() {
     let mut missed = Vec::new();
     for bug in bugs {
         plant(Some(*bug));
-        // Other programs cannot reveal this one.
-        let can_reveal = |seed: &u64| {
-            *bug != Bug::TablesReadNotWritten
-                || draw_program(&mut ChaCha8Rng::seed_from_u64(*seed)) == Program::Tables
+        // Other programs cannot reveal these.
+        let (fixed, others, only) = match bug {
+            Bug::TablesReadNotWritten => (REGRESSION_SEEDS, 0..seeds, Some(Program::Tables)),
+            Bug::BacklogNotRestored | Bug::TruncationNotCounted | Bug::MissedTombstonesIgnored => {
+                (weighted::SEEDS, 2000..2000 + seeds, Some(Program::Weighted))
+            }
+            _ => (REGRESSION_SEEDS, 0..seeds, None),
         };
-        let mut seeds = REGRESSION_SEEDS.iter().copied().chain(0..seeds).filter(can_reveal);
+        let can_reveal = |seed: &u64| only.is_none_or(|only| only == program_of(*seed));
+        let mut seeds = fixed.iter().copied().chain(others).filter(can_reveal);
         let caught = seeds.find_map(|seed| Some((seed, run(seed).err()?)));
         plant(None);
         match caught {

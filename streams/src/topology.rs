@@ -28,6 +28,7 @@ use crate::task::processor::{
 };
 use crate::task::resources::Resources;
 use crate::task::resources::failures::{Policy, Rewrite, Seal};
+use crate::task::resources::paged::PAGE_ROWS;
 use crate::task::time::InputTime;
 use crate::task::{Input, StreamTask};
 use crate::topology::explain::Explanation;
@@ -84,6 +85,8 @@ pub struct Program {
     pub(crate) on_fault: OnFault,
     pub(crate) limits: Limits,
     pub(crate) inbox: InboxLimits,
+    /// The rows at which a page of a weighted operator is full.
+    pub(crate) page_rows: usize,
     rewrite: Option<Rewrite>,
     pub(crate) seal: Option<Seal>,
     is_at_least_once: bool,
@@ -316,6 +319,7 @@ impl Topology {
             on_fault: self.on_fault.clone(),
             limits: self.limits,
             inbox: InboxLimits::DEFAULT,
+            page_rows: PAGE_ROWS,
             rewrite: plan.rewrite.take(),
             seal: plan.seal.take(),
             is_at_least_once: self.is_at_least_once,
@@ -638,6 +642,7 @@ impl Program {
         task.failures.rewrite.clone_from(&self.rewrite);
         task.failures.seal.clone_from(&self.seal);
         task.failures.state_bytes_max = self.limits.task_state_bytes;
+        task.paged.page_rows = self.page_rows;
         task.inboxes.pipeline.clone_from(&self.name);
         task.placement.nodes = self.by_key.clone();
         let mut input = |(at, (topic, position)): (usize, &(TopicName, Offset))| {

@@ -12,6 +12,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Bound;
 
 use bytes::Bytes;
+use serde_json::Value;
 use vltava_protocol::ids::{LeaderEpoch, Offset, ProducerId, Timestamp, TopicPartition};
 use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader};
 use vltava_protocol::record::record::Records;
@@ -19,7 +20,7 @@ use vltava_protocol::record::record::Records;
 use super::changes::Starts;
 use super::replica::Partition;
 use crate::log_access::Position;
-use crate::state::changelog;
+use crate::state::changelog::{self, MetadataRow};
 use crate::state::output::{self, EPOCH_SEQUENCES, Output};
 use crate::state::store::{FullKey, StateStore, StoreId, TIMER};
 
@@ -101,6 +102,12 @@ pub(super) fn records<'a>(batches: impl Iterator<Item = &'a Bytes>) -> Vec<(Offs
     found
 }
 
+/// What the rows of a reader say about its pass over a table. It is null for any other task.
+pub(super) fn generation(rows: &StateStore, input: &TopicPartition) -> Value {
+    let row = rows.get(StoreId::TASK, &MetadataRow::Generation.key(input));
+    row.map_or(Value::Null, |row| serde_json::from_slice(row).unwrap())
+}
+
 /// A hash over all rows that is cheap to update. Skips rows that are only written together with others.
 fn hash_of(key: &[u8], value: &[u8]) -> u64 {
     if key.starts_with(DELIVERED) {
@@ -150,6 +157,11 @@ impl Checker {
     /// The inputs of the tasks that may start elsewhere, and where.
     pub(super) fn starts(&mut self) -> impl Iterator<Item = (&TopicPartition, &mut Starts)> {
         self.tasks.iter_mut().filter_map(|task| task.starts.as_mut()).map(|(tp, it)| (&*tp, it))
+    }
+
+    /// The committed state of the task that reads a partition.
+    pub(super) fn rows_of_reader(&self, input: usize) -> &StateStore {
+        &self.tasks.iter().find(|task| task.inputs.contains(&input)).expect("it is an input").rows
     }
 
     /// Checks that the tasks have read their inputs to the end, and delivered all outputs.
@@ -398,6 +410,7 @@ impl Task {
         let mut before = positions(&self.rows);
         let first = &partitions[self.inputs[0]];
         let last = changelog::position(&self.rows, &first.tp, first.id);
+        let last_generation = generation(&self.rows, &first.tp);
         let mut sum = *self.folds.values().next_back().expect("there is the first");
         let header = BatchHeader::parse(batch).expect("a builder has built it");
         let mut outputs = Vec::new();
@@ -415,6 +428,12 @@ impl Task {
         }
         self.folds.insert(end, sum);
         let after = positions(&self.rows);
+        // The reader of a weighted table leaves no traces, and each generation starts at the first offset.
+        let generation = generation(&self.rows, &first.tp);
+        self.is_traced &= generation.is_null();
+        if generation["number"] != last_generation["number"] {
+            before[0] = Position::at(Offset::ZERO);
+        }
         if let Some((_, starts)) = &mut self.starts {
             let made = |topic: &str| {
                 let outputs = outputs.iter().filter(|output| output.tp.topic.as_str() == topic);

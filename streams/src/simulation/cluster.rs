@@ -493,6 +493,13 @@ impl PartitionAccess for Handle {
         }
     }
 
+    /// Each record counts as 1 MiB, so that weighted topics are purged often.
+    fn retained_bytes(&self) -> u64 {
+        let state = self.cluster.0.lock();
+        let replica = &state.partitions[self.at].replicas[self.node];
+        ((replica.high_watermark().0 - replica.start.0).max(0) as u64) << 20
+    }
+
     fn watch(&self, waker: Waker) -> Watch {
         let state = &mut *self.cluster.0.lock();
         Box::new(state.partitions[self.at].replicas[self.node].watch(waker))

@@ -9,8 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rand::{RngExt, SeedableRng};
-use rand_chacha::ChaCha8Rng;
+use rand::RngExt;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{CHANGELOG_PREFIX, LeaderEpoch, Offset, TopicName, TopicPartition};
 
@@ -18,7 +17,7 @@ use super::changes::{GROWING, GROWN, Metadata, Reset, Starts};
 use super::checker::{Plain, records};
 use super::cluster::State;
 use super::programs::Program;
-use super::{STEPS, World, draw_program, run};
+use super::{STEPS, World, program_of, run};
 use crate::bugs::{Bug, plant};
 use crate::log_access::{Position, TopicIdPartition};
 
@@ -223,7 +222,7 @@ impl World {
 
 /// The seeds that run a program.
 fn seeds_of(program: Program) -> impl Iterator<Item = u64> {
-    (0..).filter(move |seed| draw_program(&mut ChaCha8Rng::seed_from_u64(*seed)) == program)
+    (0..).filter(move |seed| program_of(*seed) == program)
 }
 
 #[test]

@@ -8,7 +8,7 @@ use vltava_protocol::ids::Timestamp;
 
 use super::changes::GROWING;
 use super::checker::Plain;
-use super::{timed, workers};
+use super::{timed, weighted, workers};
 use crate::task::chain::Root;
 use crate::{Event, OnFault, Stream, Topology, Utf8, int64, raw, tumbling, utf8, within};
 
@@ -59,6 +59,8 @@ pub(super) enum Program {
     Reset,
     /// Calls workers, with a window behind them. It has its own seeds: see [`workers`].
     Workers,
+    /// Joins and groups two tables with weighted rows. It has its own seeds: see [`weighted::has_seed`].
+    Weighted,
 }
 
 /// The final results.
@@ -197,7 +199,10 @@ impl Program {
     }
 
     pub(super) fn sources(self) -> &'static [&'static str] {
-        if matches!(self, Self::Merged | Self::Joined) { &["in", "other"] } else { &["in"] }
+        match self {
+            Self::Merged | Self::Joined | Self::Weighted => &["in", "other"],
+            _ => &["in"],
+        }
     }
 
     /// The program; the newer version if there are two.
@@ -210,6 +215,7 @@ impl Program {
         let records = || traced(&t, "in");
         match self {
             Self::Tables => tables(&t),
+            Self::Weighted => weighted::build(&t),
             Self::Counts | Self::Reset => number(records()),
             Self::Stateless | Self::Switched => spread(records()),
             Self::Groups => number(grouped(records())),
@@ -267,7 +273,7 @@ impl Program {
             _ => t,
         };
         let mut program = t.build().expect("it is right");
-        program.inbox = workers::INBOX;
+        (program.inbox, program.page_rows) = (workers::INBOX, weighted::PAGE_ROWS);
         program
     }
 
@@ -286,7 +292,7 @@ impl Program {
             is_all.then_some(()).ok_or(format!("{} outputs instead of {expected}", outputs.len()))
         };
         match self {
-            Self::Tables => unreachable!("the checker has their rows"),
+            Self::Tables | Self::Weighted => unreachable!("their records leave no traces"),
             Self::Workers => unreachable!("the workers know a part of the results"),
             Self::Switched | Self::Reset => unreachable!("they may read records twice"),
             Self::Stateless => {

@@ -466,6 +466,11 @@ impl Partition {
         (begin <= end && end <= last).then(|| read.map(|(_, record)| record).collect())
     }
 
+    /// Whether the log has no record after the offset at which it has once lost its end.
+    pub(super) fn ends_at_loss(&self) -> bool {
+        self.losses.iter().any(|loss| self.truth().high_watermark() <= loss.end)
+    }
+
     /// The records that this partition has lost.
     pub(super) fn lost(&self) -> impl Iterator<Item = Plain> {
         self.losses.iter().flat_map(|loss| {

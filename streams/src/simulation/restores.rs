@@ -6,7 +6,7 @@
 use rand::RngExt;
 use vltava_protocol::ids::TopicName;
 
-use super::{RECOVERY_MS_MAX, STEPS, World, number_in, programs, seeds_from};
+use super::{RECOVERY_MS_MAX, STEPS, World, number_in, programs, seeds_from, weighted};
 
 /// The steps between two restores. The last step has one, so that inputs end with skipped offsets.
 const INTERVAL: usize = STEPS / 5;
@@ -89,7 +89,7 @@ fn run(seed: u64, restores: Restores) -> Result<(), String> {
 #[test]
 fn restored_pipelines_continue_exactly_once() {
     let seeds = match (number_in("VLTAVA_SIM_SEED"), number_in("VLTAVA_SIM_SEEDS")) {
-        (None, None) => (0..SEEDS).collect(),
+        (None, None) => (0..SEEDS).chain([weighted::SEEDS[0]]).collect(),
         (first, count) => seeds_from(first, count.unwrap_or(1)),
     };
     for seed in seeds {

@@ -1,8 +1,8 @@
 //! Histories in which tasks wait for quotas or permits at random. All other histories have neither.
 
-use super::{World, number_in, programs, seeds_from};
+use super::{World, number_in, programs, seeds_from, weighted};
 
-/// Every test run tries the seeds below this.
+/// Every test run tries the seeds below this, and one with weighted rows.
 const SEEDS: u64 = 15;
 
 #[test]
@@ -20,7 +20,7 @@ fn run_seeds(has_quota: fn(u64) -> bool, delays_permits: bool) {
         // A long run spends most of its time on the histories without quotas.
         (first, Some(count)) => seeds_from(first, count.div_ceil(4)),
         (Some(seed), None) => vec![seed],
-        (None, None) => (0..SEEDS).collect(),
+        (None, None) => (0..SEEDS).chain([weighted::SEEDS[1]]).collect(),
     };
     let mut waits = 0;
     for seed in seeds {

@@ -4,14 +4,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rand::SeedableRng;
-use rand_chacha::ChaCha8Rng;
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::record::partitioner::partition_of_key;
 
 use super::checker::Plain;
 use super::programs::{Found, Program};
-use super::{draw_program, run};
+use super::{program_of, run};
 use crate::bugs::{Bug, plant};
 use crate::task::chain::Root;
 use crate::{Buffer, Combiner, Stream, Utf8, int64, tumbling, utf8};
@@ -107,8 +105,7 @@ fn compare<T: Ord + std::fmt::Debug>(
 /// Only few seeds run this program, so it has its own.
 #[test]
 fn event_time_does_not_depend_on_faults() {
-    let is_timed =
-        |seed: &u64| draw_program(&mut ChaCha8Rng::seed_from_u64(*seed)) == Program::Timed;
+    let is_timed = |seed: &u64| program_of(*seed) == Program::Timed;
     let seeds = |count| (0..u64::MAX).filter(is_timed).take(count);
     for seed in seeds(5) {
         assert_eq!(run(seed), Ok(()), "seed {seed}");

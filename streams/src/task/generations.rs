@@ -14,7 +14,7 @@ use vltava_protocol::ids::{Offset, Timestamp, TopicId};
 use vltava_protocol::record::record::Headers;
 
 use super::{Input, StreamTask};
-use crate::bugs::named::planted;
+use crate::bugs::{Bug, named, planted};
 use crate::log_access::Position;
 use crate::record::RawRecord;
 use crate::state::changelog::MetadataRow;
@@ -87,7 +87,7 @@ impl StreamTask {
     /// Asks for a new generation. A running one is completed first, so that frequent compaction cannot keep
     /// the reader from reaching the end. Returns whether that is new.
     pub(crate) fn on_missed_tombstones(&mut self, input: usize) -> bool {
-        self.update_generation(input, |it| it.is_outdated = true)
+        self.update_generation(input, |it| it.is_outdated |= !planted(Bug::MissedTombstonesIgnored))
     }
 
     /// Asks for a new generation, because the input has lost the records after its position.
@@ -95,7 +95,9 @@ impl StreamTask {
         let position = self.position(input);
         self.update_generation(input, |it| {
             (it.is_outdated, it.is_incomplete) = (true, false);
-            it.truncations = it.truncations.wrapping_add(1);
+            if !planted(Bug::TruncationNotCounted) {
+                it.truncations = it.truncations.wrapping_add(1);
+            }
             it.streams_from = position.0;
         });
     }
@@ -122,7 +124,7 @@ impl StreamTask {
 
     /// Completes the generation of an input that has been read to its `end`. Returns whether it has.
     pub(crate) fn complete_generation(&mut self, input: usize, end: Offset) -> bool {
-        if self.position(input) < end && !planted("generation is ended early") {
+        if self.position(input) < end && !named::planted("generation is ended early") {
             return false;
         }
         let Some(generation) = self.generation(input).filter(|it| it.is_incomplete) else {

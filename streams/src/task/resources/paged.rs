@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use vltava_protocol::ids::{Offset, Timestamp};
 
+use crate::bugs::{Bug, planted};
 use crate::repartition::is_weighted;
 use crate::state::changelog::{self, STEP_BYTES_MAX, store_prefix, times_prefix};
 use crate::state::store::StoreId;
@@ -14,7 +15,7 @@ use crate::task::clocks::NEVER;
 use crate::task::resources::Resources;
 
 /// The rows and the bytes at which a page is full.
-const PAGE_ROWS: usize = 1000;
+pub(crate) const PAGE_ROWS: usize = 1000;
 pub(crate) const PAGE_BYTES: usize = 1 << 20;
 /// A task that has had unfinished work for this long empties its backlogs before it reads on. Otherwise
 /// steady input could hold back its timers, its watermarks and the end of a rebuild forever.
@@ -152,7 +153,7 @@ impl Resources {
                 node: usize::MAX,
                 copies: 0,
                 flushed_copies: 0,
-                has_backlog: true,
+                has_backlog: !planted(Bug::BacklogNotRestored),
                 is_congested: false,
                 needs_start: true,
                 due: NEVER,
