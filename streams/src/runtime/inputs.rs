@@ -439,7 +439,9 @@ impl Input {
                 self.dropped = dropped;
             }
         }
-        if position.offset.max(self.dropped_in_generation) < dropped {
+        // A new generation forgets the epoch of the position, so a lost end must be handled first.
+        let is_whole = continuity == Continuity::Whole;
+        if is_whole && position.offset.max(self.dropped_in_generation) < dropped {
             self.dropped_in_generation = dropped;
             if task.on_missed_tombstones(at) {
                 return self.read(at, task, pipeline, bytes_max, is_step_open, cx);

@@ -257,3 +257,24 @@ fn join_and_group_of_tables_equal_their_query_under_faults() {
     println!("{reached:?}");
     assert!(reached.len() == 4 && reached.values().all(|times| *times > 0), "{reached:?}");
 }
+
+#[test]
+fn lost_end_is_repaired_if_tombstones_were_missed_too() {
+    let mut worlds = (0..2000).filter(|seed| has_seed(*seed)).map(World::new);
+    let mut world = worlds.find(|it| (it.processes.len(), it.partitions) == (1, 1)).unwrap();
+    let cluster = world.cluster.clone();
+    let inputs = TABLES.map(|topic| cluster.0.lock().topics[topic].1[0]);
+    let produce = |world: &mut World| {
+        for at in inputs {
+            cluster.0.lock().elect(at, 0);
+        }
+        (0..100).for_each(|_| world.produce());
+    };
+    produce(&mut world);
+    assert_eq!(world.finish(), Ok(()));
+    // No task has a turn until the logs have grown past its position, and are compacted.
+    cluster.0.lock().partitions[inputs[0]].lose(20, 0);
+    produce(&mut world);
+    cluster.0.lock().partitions[inputs[0]].compact();
+    assert_eq!(world.finish(), Ok(()));
+}
