@@ -13,7 +13,7 @@ use vltava_protocol::record::plain::lost_offsets;
 use crate::bugs::{Bug, planted};
 use crate::log_access::capacity::Permits;
 use crate::log_access::remote::{Continuity, Fetched};
-use crate::log_access::{DOWNLOADING, Position, View, Watch};
+use crate::log_access::{DOWNLOADING, Position, Role, View, Watch};
 use crate::repartition::{is_repartition, is_weighted};
 use crate::runtime::reader::{ReadContext, Reader, Response};
 use crate::runtime::shared::Shared;
@@ -61,6 +61,9 @@ struct Input {
     dropped: Offset,
     /// The same for the current generation of its weighted tables.
     dropped_in_generation: Offset,
+    /// The epoch of the position that the task has left for its current generation. The changelog has only
+    /// the offset, so it is `None` if the task was restored since.
+    left_epoch: Option<LeaderEpoch>,
     repair: Option<TableRepair>,
 }
 
@@ -99,6 +102,7 @@ impl Inputs {
                 end: None,
                 dropped,
                 dropped_in_generation: dropped,
+                left_epoch: None,
                 repair,
             }
         };
@@ -165,7 +169,7 @@ impl Inputs {
             input.ahead.clear();
             input.reader.cancel();
             input.probe.cancel();
-            input.dropped_in_generation = Offset::ZERO;
+            (input.dropped_in_generation, input.left_epoch) = (Offset::ZERO, None);
             (input.dropped, input.repair, input.end) = (Offset::ZERO, None, None);
         }
     }
@@ -336,6 +340,22 @@ fn drop_processed(batches: &mut Bytes, position: Offset) {
     }
 }
 
+/// Removes the batches of the epochs after `epoch`. Returns whether there were any.
+fn drop_newer(batches: &mut Vec<Bytes>, epoch: LeaderEpoch) -> bool {
+    for (at, part) in batches.iter_mut().enumerate() {
+        let mut bytes = 0;
+        while let Some(Ok(header)) = part.get(bytes..).map(BatchHeader::parse) {
+            if header.leader_epoch > epoch {
+                part.truncate(bytes);
+                batches.truncate(at + usize::from(bytes > 0));
+                return true;
+            }
+            bytes += header.size();
+        }
+    }
+    false
+}
+
 /// The number of tasks whose watermarks the readers of a repartition topic wait for, which is 0 in a loop. A
 /// task without a changelog does not run, so it does not count.
 pub(crate) fn writer_count(pipeline: &Shared, topic: &TopicName) -> i32 {
@@ -407,6 +427,7 @@ impl Input {
                 pipeline, source = %self.status.tp,
                 "reading the table again; if this repeats, raise its `delete.retention.ms`"
             );
+            self.left_epoch = Some(task.read_up_to(at).leader_epoch);
             task.begin_generation(at);
         }
         let (source, position) = (&self.status.tp, task.read_up_to(at));
@@ -416,7 +437,7 @@ impl Input {
             }
             Unreadable::Now
         })?;
-        let Some(Fetched { view, batches, continuity, .. }) = fetched else { return Ok(()) };
+        let Some(Fetched { view, mut batches, continuity, .. }) = fetched else { return Ok(()) };
         let View { log_start_offset, tombstones_dropped: dropped, high_watermark, .. } = view;
         let has_gap = position.offset < log_start_offset;
         if self.is_weighted() && (has_gap || matches!(continuity, Continuity::LostFrom(_))) {
@@ -439,13 +460,16 @@ impl Input {
                 self.dropped = dropped;
             }
         }
-        // A new generation forgets the epoch of the position, so a lost end must be handled first.
+        // A lost end starts a generation too, so it is handled first.
         let is_whole = continuity == Continuity::Whole;
         if is_whole && position.offset.max(self.dropped_in_generation) < dropped {
             self.dropped_in_generation = dropped;
             if task.on_missed_tombstones(at) {
                 return self.read(at, task, pipeline, bytes_max, is_step_open, cx);
             }
+        }
+        if is_whole && self.leave_old_records(at, task, &view, &mut batches, is_step_open)? {
+            return self.read(at, task, pipeline, bytes_max, is_step_open, cx);
         }
         let from = unread.max(self.dropped);
         let has_missed = !batches.is_empty() && from < dropped;
@@ -499,6 +523,49 @@ impl Input {
                 position.offset
             ))),
         }
+    }
+
+    /// Keeps a generation from reading past a loss of the records that it has yet to read again. It drops the
+    /// batches that are newer than those records, and moves the task if none of them is left. Returns whether
+    /// it has moved the task.
+    fn leave_old_records(
+        &self,
+        at: usize,
+        task: &mut StreamTask,
+        view: &View,
+        batches: &mut Vec<Bytes>,
+        is_step_open: bool,
+    ) -> Result<bool, Unreadable> {
+        let (position, unread) = (task.read_up_to(at), task.first_unread(at));
+        if position.offset == unread {
+            return Ok(false);
+        }
+        let leader_epoch = match self.left_epoch {
+            Some(epoch) if epoch != LeaderEpoch::NONE => epoch,
+            // This lower bound can suggest a loss that never happened. Only tables may be read twice.
+            None if task.has_only_tables(at) => position.leader_epoch,
+            _ => return Ok(false),
+        };
+        // A leader of a later epoch has everything that was committed before.
+        let is_at_end = view.role == Role::Leader
+            && view.leader_epoch > leader_epoch
+            && view.high_watermark <= position.offset;
+        let has_newer = drop_newer(batches, leader_epoch);
+        if !(is_at_end || has_newer && batches.is_empty()) {
+            return Ok(false);
+        }
+        if is_step_open {
+            return Err(Unreadable::Now);
+        }
+        if self.left_epoch.is_some() {
+            // The next read shows whether the records in between were lost, or removed by compaction.
+            task.go_to(at, Position { offset: unread, leader_epoch });
+        } else {
+            // The next generation has no position to return to, so another failover does not restart it.
+            task.go_to(at, Position::at(view.log_start_offset));
+            task.on_truncated(at);
+        }
+        Ok(true)
     }
 
     /// Sets the approximate timestamp of the next record. The task returns the exact one when it stops there.

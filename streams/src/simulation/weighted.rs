@@ -32,8 +32,9 @@ use crate::weighted::{
 use crate::{Topology, raw};
 
 pub(super) const PAGE_ROWS: usize = 4;
-/// Every test run tries these seeds.
-pub(super) const SEEDS: &[u64] = &[1001, 1011, 1021, 1031, 1041, 1051];
+/// Every test run tries these seeds. In the last four, a table loses its end while it is read again. In 1571,
+/// its reader is also restored.
+pub(super) const SEEDS: &[u64] = &[1001, 1011, 1031, 1051, 1571, 2081];
 const TABLES: [&str; 2] = ["in", "other"];
 const JOIN: &str = "join";
 
@@ -155,7 +156,7 @@ impl Logs {
     pub(super) fn draw_table_faults(&mut self, random: &mut ChaCha8Rng, loses_end: bool) {
         let topic = TopicName::new(TABLES.choose(random).unwrap());
         let at = *self.topics[&topic].1.choose(random).unwrap();
-        if loses_end && self.would_notice_loss(at) {
+        if loses_end {
             let input = &mut self.partitions[at];
             let committed = &input.truth().log[..input.truth().committed];
             let uncompacted = committed.iter().filter(|entry| entry.end > input.dropped).count();
@@ -164,18 +165,6 @@ impl Logs {
         } else if random.random_ratio(1, 50) {
             self.partitions[at].compact();
         }
-    }
-
-    /// Whether the reader of a partition is not in a new generation, nor about to start one. A generation
-    /// does not store the epoch of the position from which it has gone back, so it misses a loss of the
-    /// records that it has yet to read again.
-    fn would_notice_loss(&self, at: usize) -> bool {
-        let (rows, input) = (self.checker.rows_of_reader(at), &self.partitions[at]);
-        let read = changelog::position(rows, &input.tp, input.id).map(|it| it.offset);
-        let generation = generation(rows, &input.tp);
-        read >= Some(input.dropped)
-            && generation["is_incomplete"] == false
-            && generation["is_outdated"] == false
     }
 }
 

@@ -90,7 +90,7 @@ impl StreamTask {
         self.update_generation(input, |it| it.is_outdated |= !planted(Bug::MissedTombstonesIgnored))
     }
 
-    /// Asks for a new generation, because the input has lost the records after its position.
+    /// Asks for a new generation, because the input may have lost the records after its position.
     pub(crate) fn on_truncated(&mut self, input: usize) {
         let position = self.position(input);
         self.update_generation(input, |it| {
