@@ -215,7 +215,7 @@ impl App {
                 }
             }
             Err(ErrorCode::FencedMemberEpoch | ErrorCode::UnknownMemberId) => {
-                *thread = Thread::default()
+                *thread = Thread::default();
             }
             Err(_) => {}
         }

@@ -176,7 +176,7 @@ async fn busy_group_sends_only_its_last_commit_notification() {
         assert!(outbox.push(notification(2, 2 * term), Urgency::Urgent));
         assert_eq!(receiver.messages().await, [notification(2, 2 * term)]);
         assert!(outbox.push(notification(2, 2 * term + 1), Urgency::Replaceable));
-        tokio::time::sleep(SWEEP_INTERVAL - Duration::from_millis(1)).await;
+        tokio::time::sleep(SWEEP_INTERVAL.saturating_sub(Duration::from_millis(1))).await;
     }
     assert_eq!(receiver.messages().await, [notification(2, 39)]);
 }
