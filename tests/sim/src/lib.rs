@@ -23,6 +23,3 @@ pub mod store;
 pub mod transactions;
 pub mod workload;
 pub mod world;
-
-#[cfg(test)]
-mod tests;

@@ -2,10 +2,12 @@
 //! be reproduced if a seed always gives the same history.
 //!
 //! The system test `simulation` runs more seeds, and checks that they reach every kind of fault.
+//!
+//! These are not unit tests, because the compiler would then optimize all simulators a second time.
 
-use crate::coordinators::Outcome;
-use crate::plan::Plan;
-use crate::{expiry, groups, recovery, simulate, store, transactions};
+use vltava_sim::coordinators::Outcome;
+use vltava_sim::plan::Plan;
+use vltava_sim::{expiry, groups, recovery, simulate, store, transactions};
 
 const FIRST_SEED: u64 = 1000;
 
