@@ -10,8 +10,6 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
-use std::sync::LazyLock;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use rustix::process::Signal;
@@ -227,18 +225,32 @@ pub fn stable_address() -> Tested<String> {
 ///
 /// Errors: no port is free in the range for this.
 pub fn stable_port() -> Tested<u16> {
-    // In sequence, because a port stays free until the broker that it was chosen for has started.
-    static NEXT: LazyLock<AtomicUsize> =
-        LazyLock::new(|| AtomicUsize::new(uuid::Uuid::new_v4().as_u64_pair().1 as usize >> 8));
-    for _ in 0..STABLE_PORTS.len() {
-        let next = NEXT.fetch_add(1, Ordering::Relaxed) % STABLE_PORTS.len();
-        let port = STABLE_PORTS.start + next as u16;
+    for _ in STABLE_PORTS {
+        let port = STABLE_PORTS.start + (next_number()? % STABLE_PORTS.len() as u64) as u16;
         // Binding it would be a race: a process that another test is starting holds a copy of the socket.
         if TcpStream::connect(("127.0.0.1", port)).is_err() {
             return Ok(port);
         }
     }
     Err(Failed::from(format!("no free port in {STABLE_PORTS:?}")))
+}
+
+/// The next number of a sequence that all tests of this build share, although each has its own process. Ports
+/// are chosen in sequence, because one stays free until the broker that it was chosen for has started.
+fn next_number() -> Tested<u64> {
+    let path = paths::target()?.join("next-test-port");
+    let file = File::options().read(true).write(true).create(true).truncate(false).open(path)?;
+    file.lock()?;
+    let mut bytes = [0; 8];
+    let number = match file.read_exact_at(&mut bytes, 0) {
+        Ok(()) => u64::from_le_bytes(bytes),
+        // The start is random, because the tests of another build can run on the same machine.
+        Err(_) => uuid::Uuid::new_v4().as_u64_pair().1,
+    };
+    file.write_all_at(&number.wrapping_add(1).to_le_bytes(), 0)?;
+    // A process that is being started holds a copy of the file, so closing it would not release the lock.
+    file.unlock()?;
+    Ok(number)
 }
 
 /// A running broker, or the one that the environment names.
