@@ -26,6 +26,7 @@ mod scheduler;
 pub mod sql;
 pub mod streams_group;
 mod suite;
+mod test_process;
 pub mod timeline;
 pub mod toolchain;
 pub mod tools;

@@ -73,6 +73,11 @@ impl Scheduler {
         self.running.iter().map(|running| running.name.as_str()).collect()
     }
 
+    /// Whether a job with this limit has yet to start.
+    pub(super) fn has_pending(&self, limit: &Limit) -> bool {
+        self.pending.iter().any(|job| is_same(job.test.limit.as_ref(), limit))
+    }
+
     fn is_ready(&self, test: &Test) -> bool {
         let pending = self.pending.iter().map(|job| job.installs);
         let mut installing = pending.chain(self.running.iter().map(|it| it.installs)).flatten();
@@ -84,7 +89,7 @@ impl Scheduler {
     }
 }
 
-fn is_same(one: Option<&Limit>, other: &Limit) -> bool {
+pub(super) fn is_same(one: Option<&Limit>, other: &Limit) -> bool {
     one.is_some_and(|one| Arc::ptr_eq(one, other))
 }
 

@@ -3,7 +3,7 @@
 //! A test is named by the path of its function. A function with parameters has a test for each case, named
 //! `path::case`.
 
-use std::any::type_name;
+use std::any::{Any, type_name};
 use std::sync::{Arc, OnceLock};
 
 use super::{Need, Tested, report};
@@ -16,10 +16,13 @@ pub struct Test {
     pub(super) seconds: u32,
     pub(super) cpu_percent: u32,
     pub(super) is_portable: bool,
+    pub(super) is_extended: bool,
     pub(super) limit: Option<Limit>,
+    /// Its shared fixture, which stops when the last reference is dropped.
+    pub(super) fixture: Option<Arc<dyn Any + Send + Sync>>,
 }
 
-/// The most tests that may run at a time, among those that hold clones of one limit.
+/// The most tests that may run at a time, among those that hold clones of one limit. They run in one process.
 pub(super) type Limit = Arc<usize>;
 
 impl Test {
@@ -31,7 +34,9 @@ impl Test {
             seconds: 1,
             cpu_percent: 33,
             is_portable: false,
+            is_extended: false,
             limit: None,
+            fixture: None,
         }
     }
 
@@ -57,6 +62,18 @@ impl Test {
     /// It also passes against Apache Kafka. With `VLTAVA_TEST_BOOTSTRAP`, only such tests run.
     pub fn portable(&mut self) -> &mut Self {
         self.is_portable = true;
+        self
+    }
+
+    /// Moves it to the extended tier, which has the long tests of other people's programs and of packaging.
+    /// It then runs only if a filter selects it, or with `VLTAVA_TEST_TIER=extended`.
+    pub fn extended(&mut self) -> &mut Self {
+        self.extended_if(true)
+    }
+
+    /// Like [`Self::extended`], for some of the cases of a test.
+    pub fn extended_if(&mut self, is_extended: bool) -> &mut Self {
+        self.is_extended = is_extended;
         self
     }
 }
@@ -202,7 +219,6 @@ impl Suite {
         name: String,
         run: RunWith<T>,
     ) -> &mut Test {
-        // The last test to drop its reference stops the fixture.
         let started = Arc::clone(&shared.started);
         let (start, check) = (Arc::clone(&shared.start), shared.check);
         let run = move || {
@@ -213,6 +229,7 @@ impl Suite {
         };
         let test = self.push(name, Box::new(run));
         test.limit = Some(Arc::clone(&shared.limit));
+        test.fixture = Some(shared.started.clone());
         test
     }
 }

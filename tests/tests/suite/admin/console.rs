@@ -14,8 +14,8 @@ use kafka_protocol::messages::offset_commit_request::{
 use kafka_protocol::messages::{DeleteRecordsRequest, GroupId, OffsetCommitRequest};
 use serde_json::{Value, json};
 use vltava_tests::harness::{
-    Broker, BrokerOptions, Cluster, RawBatch, RawClient, Shared, Suite, Tested, eventually, http,
-    now_ms, paths, process, requests, toolchain,
+    Broker, BrokerOptions, Cluster, Need, RawBatch, RawClient, Shared, Suite, Tested, eventually,
+    http, now_ms, paths, process, requests, toolchain,
 };
 
 use crate::suite::{BINARY, vltava};
@@ -32,8 +32,27 @@ pub(super) fn add(suite: &mut Suite, broker: &Shared<Broker>) {
     suite.add_with(broker, find_and_doctor_agree_with_the_console);
 }
 
-/// How long the browser may take for the whole test.
-const BROWSER_DEADLINE: Duration = Duration::from_mins(12);
+/// Adds a test for each file in `tests/clients/browser/tasks`.
+pub(super) fn add_tour(suite: &mut Suite) {
+    const STANDARD_AREA: &str = "topics";
+    let needs =
+        [Need::Browser, Need::Program("nginx", "nginx"), Need::Program("openssl", "openssl")];
+    let tasks = paths::tests_crate().join("clients/browser/tasks");
+    assert!(tasks.join(STANDARD_AREA).with_extension("py").exists());
+    for file in std::fs::read_dir(tasks).expect("the tasks are in the repository").flatten() {
+        let name = file.file_name().display().to_string();
+        let Some(area) = name.strip_suffix(".py") else { continue };
+        let owned = area.to_owned();
+        suite
+            .add_case(browser_can_use_all_pages, area, move |test| test(&owned))
+            .needs(&needs)
+            .extended_if(area != STANDARD_AREA)
+            .takes(15, 100);
+    }
+}
+
+/// How long the browser may take for one area.
+const BROWSER_DEADLINE: Duration = Duration::from_mins(6);
 /// A hostile name for topics, groups and clients.
 const HOSTILE: &str = "<img src=x onerror=alert(1)>'; rm -rf ~ #";
 
@@ -395,12 +414,12 @@ pub(super) fn each_node_responds_for_all() -> Tested {
     eventually("the missing node is reported", || is_reported(cluster.node(1)))
 }
 
-/// Does the tasks of all areas in a browser, behind nginx: `tests/clients/browser/console.py`.
-pub(super) fn browser_can_use_all_pages() -> Tested {
+/// Does the tasks of one area in a browser, behind nginx: `tests/clients/browser/console.py`.
+fn browser_can_use_all_pages(area: &str) -> Tested {
     let (browser, python) = toolchain::browser()?;
     let script = paths::tests_crate().join("clients/browser/console.py");
     process::succeed(
-        Command::new(python).arg(script).args([BINARY, browser]),
+        Command::new(python).arg(script).args([BINARY, browser, "--only", area]),
         b"",
         BROWSER_DEADLINE,
     )?;

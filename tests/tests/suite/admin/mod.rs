@@ -62,16 +62,13 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(console::missing_resources_are_named);
     suite.add(console::each_node_responds_for_all).takes(5, 30);
     suite.add(client_findings::faulty_clients_are_reported).takes(60, 10);
-    suite
-        .add(console::browser_can_use_all_pages)
-        .needs(&[
-            Need::Browser,
-            Need::Program("nginx", "nginx"),
-            Need::Program("openssl", "openssl"),
-        ])
-        .takes(200, 100);
+    console::add_tour(suite);
     suite.add(alerts::finding_reaches_webhook_log_and_metrics).takes(20, 5);
-    suite.add(drill::drill_gets_one_alert_for_each_incident).needs(&[Need::Python]).takes(60, 50);
+    suite
+        .add(drill::drill_gets_one_alert_for_each_incident)
+        .needs(&[Need::Python])
+        .extended()
+        .takes(60, 50);
     suite.add(delivery::alert_is_repeated_until_the_webhook_accepts_it).takes(3, 20);
     suite.add(delivery::muted_alert_is_withdrawn_until_unmute).takes(3, 20);
     suite.add(delivery::crashes_neither_repeat_nor_resolve_an_alert).takes(25, 40);

@@ -40,6 +40,7 @@ pub(super) fn add(suite: &mut Suite) {
         suite
             .add_case(test, language, move |test| test(language, install))
             .needs(needs)
+            .extended()
             .takes(12, 50);
     }
 }

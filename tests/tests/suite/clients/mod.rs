@@ -59,15 +59,18 @@ pub(super) fn add(suite: &mut Suite) {
     suite
         .add_with(&broker, migration::three_libraries_move_from_apache_kafka_and_back)
         .needs(&Library::needs_of(&migration::LIBRARIES))
+        .extended()
         .takes(50, 80);
     suite
         .add_with(&broker, migration::mirror_maker_copies_both_ways)
         .needs(&[Need::JAVA, Need::Maven("connect")])
+        .extended()
         .takes(40, 100);
     suite.add(avro::avro_equals_java).needs(&[Need::Maven("avro")]).takes(8, 100);
     suite
         .add(schemas::serializers_read_each_other_on_three_secured_nodes)
         .needs(&[Need::Python, Need::Node, Need::Go, Need::JAVA, Need::Program("curl", "curl")])
+        .extended()
         .takes(15, 120);
 }
 
@@ -92,6 +95,7 @@ fn add_library(suite: &mut Suite, broker: &Shared<Broker>, library: Library) {
                 test(broker, library, login)
             })
             .needs(needs)
+            .extended_if(name != "python_confluent_kafka")
             .takes(5, 50);
     }
     for (prefix, is_supported, strategy, versions) in [
@@ -108,6 +112,7 @@ fn add_library(suite: &mut Suite, broker: &Shared<Broker>, library: Library) {
                 })
                 .needs(needs)
                 .portable()
+                .extended_if(!prefix.is_empty() && name != "rust_rdkafka")
                 .takes(25, 15);
         }
     }

@@ -45,7 +45,10 @@ pub(super) fn add_under_load(suite: &mut Suite) {
     }
     // Without a real binary, it would compare this build with itself.
     if Release::First.real_binary().is_some() {
-        suite.add(statements::every_kind_of_statement_continues_with_its_state).exclusive();
+        suite
+            .add(statements::every_kind_of_statement_continues_with_its_state)
+            .exclusive()
+            .extended();
     }
 }
 

@@ -40,7 +40,7 @@ pub(super) fn add(suite: &mut Suite) {
     ] {
         let test =
             suite.add_case(cluster_is_restored, case, move |test| test(release, archive, nodes));
-        test.needs(TAR).takes(25, 80);
+        test.needs(TAR).extended_if(case == "one_node_to_three").takes(25, 80);
     }
     for version in FIRST_VERSION..=Release::Current.version() {
         for release in RELEASES {

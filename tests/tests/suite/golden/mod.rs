@@ -76,11 +76,14 @@ pub(super) fn add(suite: &mut Suite) {
             let version = release.file_name().unwrap_or_default().to_string_lossy();
             let boot = if is_rebooted { "after_a_reboot" } else { "without_a_reboot" };
             let case = format!("{version}_{}_{boot}", archive.0);
+            let is_newest = version == minor(env!("CARGO_PKG_VERSION"));
             let release = release.clone();
             let test = suite.add_case(data_of_a_release_is_continued, &case, move |test| {
                 test(&release, archive, is_rebooted)
             });
-            test.needs(TAR).takes(10 * archive.1 as u32, 80);
+            test.needs(TAR)
+                .extended_if(archive == MOVING && !(is_rebooted && is_newest))
+                .takes(10 * archive.1 as u32, 80);
         }
     }
     backup::add(suite);

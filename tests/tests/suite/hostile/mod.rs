@@ -64,7 +64,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(changes::audit_details_are_bounded);
     suite.add(changes::missing_permission_is_reported_before_the_limit);
     costs::add(suite, &Shared::new(2, costs::start_broker));
-    suite.add(generated::requests_without_permissions_are_bounded).takes(50, 50);
+    suite.add(generated::requests_without_permissions_are_bounded).extended().takes(50, 50);
     suite.add(generated::requests_with_permissions_are_bounded).takes(50, 50);
     suite.add(generated::postgres::messages_before_the_login_are_bounded).takes(3, 30);
     suite.add(generated::postgres::messages_of_a_session_are_bounded).takes(6, 90);

@@ -24,13 +24,14 @@ const REVENUE: &str = "CREATE TABLE revenue (id VARCHAR(200) PRIMARY KEY, catego
                        minute BIGINT, cents BIGINT)";
 
 pub(super) fn add(suite: &mut Suite) {
-    suite.add(shop_counts_each_order_once_through_sigkill).takes(10, 60);
+    suite.add(shop_counts_each_order_once_through_sigkill).extended().takes(10, 60);
     suite
         .add(shop_writes_each_order_once_through_sigkill_of_its_database)
         .needs(&[Kind::MariaDb.need()])
-        .takes(130, 25);
+        .extended()
+        .takes(130, 50);
     suite.add(psql_reads_the_best_customers).needs(&[PSQL]).takes(3, 60);
-    suite.add(page_works_in_a_browser).needs(&[Need::Browser]).takes(25, 150);
+    suite.add(page_works_in_a_browser).needs(&[Need::Browser]).extended().takes(25, 150);
 }
 
 fn shop_counts_each_order_once_through_sigkill() -> Tested {

@@ -27,26 +27,31 @@ pub(super) fn add(suite: &mut Suite) {
     suite
         .add_with(&artifacts, binary_in_an_empty_root_stores_a_record_and_forms_a_cluster)
         .needs(COMMON)
+        .extended()
         .takes(5, 90);
     suite
         .add_with(&artifacts, image_has_the_settings_of_the_dockerfile_and_stores_a_record)
         .needs(COMMON)
         .needs(&[Need::Program("umoci", "umoci")])
+        .extended()
         .takes(5, 90);
     suite
         .add_with(&artifacts, package_starts_nothing_and_a_purge_keeps_the_records)
         .needs(COMMON)
         .needs(&[Need::Program("systemd-analyze", "systemd")])
+        .extended()
         .takes(5, 90);
     suite
         .add_with(&artifacts, cluster_continues_its_pipeline_after_all_nodes_are_killed)
         .needs(COMMON)
+        .extended()
         .takes(20, 90);
     suite
         .add(small_static_program_packs_to_valid_and_reproducible_files)
         .needs(COMMON)
         .needs(&[Need::Program("docker-compose", "docker-compose")])
         .needs(&[Need::Program("lintian", "lintian")])
+        .extended()
         .takes(20, 100);
     suite.add(scripts_pass_shellcheck).needs(&[Need::Program("shellcheck", "shellcheck")]);
 }

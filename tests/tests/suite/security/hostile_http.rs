@@ -25,7 +25,10 @@ use super::{PASSWORD, new_user, secured_broker, text};
 mod load;
 
 pub(super) fn add(suite: &mut Suite) {
-    suite.add(load::http_floods_stay_within_memory_and_block_no_other_user).takes(15, 150);
+    suite
+        .add(load::http_floods_stay_within_memory_and_block_no_other_user)
+        .extended()
+        .takes(15, 150);
     suite.add(every_http_route_has_hostile_requests).takes(10, 80);
     suite.add(hostile_http_requests_get_small_responses_without_secrets).takes(10, 80);
     suite.add(every_http_route_rejects_foreign_web_pages).takes(10, 80);

@@ -101,21 +101,25 @@ fn add_programs(suite: &mut Suite, broker: &Shared<Broker>) {
     suite
         .add_with(broker, tools::kafka_tools_manage_users_and_acls)
         .needs(&[Need::Maven("java")])
+        .extended()
         .takes(25, 90);
     for protocol in ["classic", "streams"] {
         let test = programs::kafka_streams_needs_its_permissions;
         suite
             .add_case_with(broker, test, protocol, move |test, broker| test(broker, protocol))
             .needs(&[Need::Maven("java")])
+            .extended()
             .takes(25, 90);
     }
     suite
         .add_with(broker, programs::kafka_connect_needs_its_permissions)
         .needs(&[Need::Maven("connect")])
+        .extended()
         .takes(25, 90);
     suite
         .add_with(broker, programs::old_java_client_logs_in)
         .needs(&[Need::Maven("java-2")])
+        .extended()
         .takes(25, 90);
     suite.add_with(broker, commands::mirror_reports_groups_that_it_may_not_list).takes(6, 40);
 }
@@ -129,12 +133,14 @@ fn add_certificates(suite: &mut Suite) {
     suite
         .add(certificate_names::names_from_certificates_equal_kafkas)
         .needs(&[Need::JAVA])
+        .extended()
         .takes(4, 100);
     suite
         .add(certificate_formats::suggested_commands_convert_certificate_files)
         .needs(&[Need::JAVA, Need::Program("openssl", "openssl")])
+        .extended()
         .takes(4, 100);
-    suite.add(certificates::certificates_change_under_load).takes(10, 70);
+    suite.add(certificates::certificates_change_under_load).extended().takes(10, 70);
 }
 
 fn secured_broker() -> Tested<Broker> {

@@ -39,7 +39,7 @@ const DEADLINE: Duration = Duration::from_mins(3);
 
 pub(super) fn add(suite: &mut Suite) {
     suite.add(locks_are_renewed).needs(&[Need::JAVA]).takes(10, 50);
-    suite.add(keys_keep_their_order).needs(&[Need::JAVA]).takes(30, 50);
+    suite.add(keys_keep_their_order).needs(&[Need::JAVA]).extended().takes(30, 50);
     suite.add(rejected_record_is_redriven).needs(&[Need::JAVA]).takes(10, 50);
     rules::add(suite);
     isolation::add(suite);

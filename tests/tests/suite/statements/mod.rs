@@ -38,6 +38,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite
         .add(debezium::joined_table_equals_its_query_in_postgresql)
         .needs(&[Kind::Postgres.need(), Need::Maven("connect")])
+        .extended()
         .takes(12, 80);
     let postgres = [Kind::Postgres.need()];
     suite

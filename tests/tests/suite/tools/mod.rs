@@ -13,7 +13,11 @@ use crate::suite::BINARY;
 
 pub(super) fn add(suite: &mut Suite) {
     let broker = Shared::new(3, || Broker::start(BrokerOptions::new(BINARY)));
-    add_tool_test(suite, &broker, admin_client::admin_client_matches_the_transcript);
+    suite
+        .add_with(&broker, admin_client::admin_client_matches_the_transcript)
+        .needs(&[Need::JAVA])
+        .portable()
+        .takes(8, 60);
     suite
         .add_with(&broker, admin_client::streams_group_matches_the_transcript)
         .needs(&[Need::JAVA])
@@ -37,5 +41,5 @@ fn add_tool_test(
     broker: &Shared<Broker>,
     test: impl FnOnce(&Broker) -> Tested + Send + 'static,
 ) {
-    suite.add_with(broker, test).needs(&[Need::JAVA]).portable().takes(8, 60);
+    suite.add_with(broker, test).needs(&[Need::JAVA]).portable().extended().takes(8, 60);
 }

@@ -22,6 +22,9 @@ use crate::suite::BINARY;
 /// Makes the test program run a [`copier`].
 pub(super) const AS_COPIER: &str = "VLTAVA_TEST_AS_COPIER";
 const NODES: usize = 3;
+/// The cases of the standard tier. The library `confluent_kafka_go` has no other test.
+const STANDARD_CASES: [&str; 3] =
+    ["librdkafka", "librdkafka_through_power_cuts", "confluent_kafka_go"];
 
 pub(super) fn add(suite: &mut Suite) {
     suite.add(basics::only_committed_records_are_read_after_failover).takes(8, 30);
@@ -30,6 +33,7 @@ pub(super) fn add(suite: &mut Suite) {
         suite
             .add_case(input_is_processed_exactly_once, case, move |test| test(&scenario))
             .needs(scenario.needs)
+            .extended_if(!STANDARD_CASES.contains(&case))
             .takes(40, if is_jvm { 90 } else { 25 });
     }
     for protocol in std::iter::once("streams").chain(runs_both_protocols().then_some("classic")) {
@@ -37,6 +41,7 @@ pub(super) fn add(suite: &mut Suite) {
         suite
             .add_case(test, protocol, move |test| test(protocol))
             .needs(&[Need::Maven("streams-smoke")])
+            .extended()
             .takes(70, 100);
     }
     suite.add(hanging_transaction_is_aborted).takes(5, 30);

@@ -25,7 +25,11 @@ const NEEDS: [Need; 4] = [
 ];
 
 pub(super) fn add(suite: &mut Suite) {
-    suite.add(crashes::examples_count_each_order_once_through_sigkill).needs(&NEEDS).takes(20, 100);
+    suite
+        .add(crashes::examples_count_each_order_once_through_sigkill)
+        .needs(&NEEDS)
+        .extended()
+        .takes(20, 100);
     suite
         .add(schema::schema_accepts_real_calls_and_responses)
         .needs(&[&NEEDS[..], &[Need::Python]].concat())
