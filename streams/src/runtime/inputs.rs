@@ -468,7 +468,9 @@ impl Input {
                 return self.read(at, task, pipeline, bytes_max, is_step_open, cx);
             }
         }
-        if is_whole && self.leave_old_records(at, task, &view, &mut batches, is_step_open)? {
+        if is_whole
+            && self.leave_old_records(at, task, pipeline, &view, &mut batches, is_step_open)?
+        {
             return self.read(at, task, pipeline, bytes_max, is_step_open, cx);
         }
         let from = unread.max(self.dropped);
@@ -532,6 +534,7 @@ impl Input {
         &self,
         at: usize,
         task: &mut StreamTask,
+        pipeline: &str,
         view: &View,
         batches: &mut Vec<Bytes>,
         is_step_open: bool,
@@ -561,6 +564,10 @@ impl Input {
             // The next read shows whether the records in between were lost, or removed by compaction.
             task.go_to(at, Position { offset: unread, leader_epoch });
         } else {
+            tracing::info!(
+                pipeline, source = %self.status.tp,
+                "the task was restored while it read the table again; it starts over to rule out a loss"
+            );
             // The next generation has no position to return to, so another failover does not restart it.
             task.go_to(at, Position::at(view.log_start_offset));
             task.on_truncated(at);
