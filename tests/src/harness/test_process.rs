@@ -55,7 +55,8 @@ impl TestProcess {
     pub(super) fn start(notify: impl Fn(Event) + Send + 'static) -> Tested<Self> {
         let (ours, theirs) = UnixStream::pair()?;
         let reports = BufReader::new(ours.try_clone()?);
-        let mut command = Command::new(std::env::current_exe()?);
+        // This is the running program, also if a build has replaced its file since.
+        let mut command = Command::new("/proc/self/exe");
         let mut child = command.arg(AS_TEST_PROCESS).stdin(OwnedFd::from(theirs)).spawn()?;
         thread::spawn(move || {
             let lines = reports.lines().map_while(Result::ok);
