@@ -160,7 +160,7 @@ mod tests {
         let read: Message = from_json(&json(ClusterVersion::FIRST)).unwrap();
         assert_eq!((read.known.get(), read.next.get()), (Some(&1), None));
         let error = from_json::<Message>(&json(ClusterVersion::NEXT)).unwrap_err();
-        assert!(error.to_string().contains("cluster version 7"), "{error}");
+        assert!(error.to_string().contains("cluster version 8"), "{error}");
     }
 
     #[test]

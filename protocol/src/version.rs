@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// The name of the cluster version among Kafka's features (KIP-584).
 pub const FEATURE: &str = "vltava.version";
 
-static NEWEST: AtomicU16 = AtomicU16::new(ClusterVersion::V6.0);
+static NEWEST: AtomicU16 = AtomicU16::new(ClusterVersion::V7.0);
 
 /// The version of a cluster determines which formats its nodes may write: to the metadata, to their disks,
 /// and to each other.
@@ -24,9 +24,12 @@ impl ClusterVersion {
     /// The version of release 1.1.
     pub const V6: Self = Self(6);
 
+    /// The version of release 1.2.
+    pub const V7: Self = Self(7);
+
     /// The version after the newest one of this release. Only the tests' binary supports it, so that they can
     /// upgrade to it: see [`Self::simulate_newest`].
-    pub const NEXT: Self = Self(7);
+    pub const NEXT: Self = Self(8);
 
     /// The newest version that this build supports.
     pub fn newest() -> Self {
@@ -39,8 +42,10 @@ impl ClusterVersion {
             "1.0"
         } else if self == Self::V6 {
             "1.1"
+        } else if self == Self::V7 {
+            "1.2"
         } else {
-            "1.2-test"
+            "1.3-test"
         }
     }
 

@@ -453,7 +453,7 @@ mod tests {
             ("{}", "cannot parse"),
             (r#"{"v":99,"anything":true}"#, "version 99"),
             (r#"{"v":5,"record":{"Version":{"version":99}}}"#, "version 99"),
-            (r#"{"v":5,"record":{"Started":{"node":1}}}"#, "version 7"),
+            (r#"{"v":5,"record":{"Started":{"node":1}}}"#, "version 8"),
             (r#"{"v":5,"record":{"Ghost":{}}}"#, "Ghost"),
             (r#"{"v":5,"record":{"ProducerIds":{"next":1,"more":2}}}"#, "more"),
             (r#"{"v":5,"record":{"ProducerIds":{}}}"#, "next"),
@@ -476,8 +476,8 @@ mod tests {
         for (name, value, expected) in [
             ("cleanup.policies", "compact", "does not know the setting cleanup.policies=compact"),
             ("cleanup.policy", "archive", "does not know the setting cleanup.policy=archive"),
-            ("compression.type", "none", "requires cluster version 7"),
-            ("internal.next.max.message.bytes", "1", "requires cluster version 7"),
+            ("compression.type", "none", "requires cluster version 8"),
+            ("internal.next.max.message.bytes", "1", "requires cluster version 8"),
         ] {
             let config = [(name.to_owned(), value.to_owned())].into();
             let record = MetadataRecord::TopicConfig { id: TopicId::ZERO, config };

@@ -11,6 +11,8 @@ use crate::under_test::NEWEST_VERSION;
 
 /// The environment variable with the absolute path of a binary of release 1.0.
 const FIRST_BINARY: &str = "VLTAVA_TEST_FIRST_BINARY";
+/// The same for release 1.1.
+const SECOND_BINARY: &str = "VLTAVA_TEST_SECOND_BINARY";
 
 /// The time of the last change and the content of each file and directory.
 type Files = BTreeMap<PathBuf, (SystemTime, Vec<u8>)>;
@@ -20,6 +22,8 @@ type Files = BTreeMap<PathBuf, (SystemTime, Vec<u8>)>;
 pub enum Release {
     /// Release 1.0. The tests' binary acts as it, unless `VLTAVA_TEST_FIRST_BINARY` names the real one.
     First,
+    /// Release 1.1. The tests' binary acts as it, unless `VLTAVA_TEST_SECOND_BINARY` names the real one.
+    Second,
     /// The same as the shipped binary.
     Current,
     /// Also [`ClusterVersion::NEXT`].
@@ -31,6 +35,7 @@ impl Release {
     pub fn version(self) -> u16 {
         match self {
             Self::First => ClusterVersion::FIRST.0,
+            Self::Second => ClusterVersion::V6.0,
             Self::Current => ClusterVersion::NEXT.0 - 1,
             Self::Next => ClusterVersion::NEXT.0,
         }
@@ -38,7 +43,12 @@ impl Release {
 
     /// The real `vltava` of this release, if the environment names it.
     pub fn real_binary(self) -> Option<PathBuf> {
-        std::env::var_os(FIRST_BINARY).filter(|_| self == Self::First).map(PathBuf::from)
+        let variable = match self {
+            Self::First => FIRST_BINARY,
+            Self::Second => SECOND_BINARY,
+            Self::Current | Self::Next => return None,
+        };
+        std::env::var_os(variable).map(PathBuf::from)
     }
 
     /// The release's own build of [`embedded`](crate::embedded), if it is next to its real binary.

@@ -248,7 +248,7 @@ mod tests {
             (MetadataRecord::Started { node: 1 }, "vltava cluster finalize"),
             (setting("compression.type", "none"), "vltava cluster finalize"),
             (setting("cleanup.policy", "archive"), "does not know the setting"),
-            (MetadataRecord::Version { version: ClusterVersion::NEXT }, "supports up to 6"),
+            (MetadataRecord::Version { version: ClusterVersion::NEXT }, "supports up to 7"),
             (MetadataRecord::TopicDeleted { id: id(9) }, "does not exist"),
             (topic(1, &[(1001, 1)]), "twice"),
             (topic(2, &[(1000, 1)]), "already in use"),

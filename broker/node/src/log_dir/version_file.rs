@@ -243,7 +243,7 @@ mod tests {
             (Some(r#"{"cluster_version":4,"first_release":"1.0"}"#), "`cluster_version` to 5"),
             (
                 Some(r#"{"cluster_version":7,"first_release":"1.0","build_version":7}"#),
-                "has cluster version 7, and this build supports",
+                "has cluster version 8, and this build supports",
             ),
             (Some(""), "cannot parse"),
             (Some(r#"{"first_release":"1.0"}"#), "cannot parse"),

@@ -129,7 +129,7 @@ pub(super) fn upgrade_of_one_node_waits_for_the_operator() -> Tested {
     expect_failure(&bootstrap, &alter(NEW_SETTINGS[1]), "must be one of")?;
 
     Release::Next.restart(&mut broker)?;
-    let advice = "requires cluster version 7, and the cluster has version 5: upgrade all nodes, then \
+    let advice = "requires cluster version 8, and the cluster has version 5: upgrade all nodes, then \
                   run `vltava cluster finalize`";
     for setting in NEW_SETTINGS {
         expect_failure(&bootstrap, &alter(setting), advice)?;
@@ -393,7 +393,7 @@ pub(super) fn upgrade_decides_who_may_found_and_join() -> Tested {
         Release::First.options(BrokerOptions::new(BINARY)).argument("--node-id").argument("3");
     let refused = Broker::start(old.joining(cluster.peer_address(1), &address));
     let refused = refused.err().ok_or("an old node has joined")?;
-    let reason = "the cluster has version 6, and node 3 supports up to 5";
+    let reason = "the cluster has version 7, and node 3 supports up to 5";
     assert!(refused.message().is_some_and(|it| it.contains(reason)), "{refused:?}");
     let (joined, reason) = (cluster.join()?, too_new(Release::First, Release::Current));
     Release::First.check_refuses(cluster.node(joined), &reason)?;
