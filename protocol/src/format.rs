@@ -54,8 +54,14 @@ pub fn from_json<'a, T: Deserialize<'a>>(json: &'a [u8]) -> serde_json::Result<T
 
 /// A field that cluster version `VERSION` adds to a JSON format. Declare it with
 /// `#[serde(default, skip_serializing_if = "Since::is_absent")]`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub struct Since<const VERSION: u16, T>(Option<T>);
+
+impl<const VERSION: u16, T> Default for Since<VERSION, T> {
+    fn default() -> Self {
+        Self(None)
+    }
+}
 
 impl<const VERSION: u16, T> Since<VERSION, T> {
     /// Has `value` only if the version of the cluster allows it.

@@ -73,6 +73,12 @@ quantity! {
     PartitionIndex(i32)
 }
 
+/// After a loss, a log continues this far after its end. Consumers, groups and sinks that had read the lost
+/// records are past the log's end, but before that offset, so they miss nothing new.
+pub const OFFSETS_SKIPPED: i64 = 1_000_000_000;
+// A single batch can span them all, and a segment can contain it.
+const _: () = assert!(OFFSETS_SKIPPED < i32::MAX as i64);
+
 impl Offset {
     /// The first offset of a new partition.
     pub const ZERO: Self = Self(0);

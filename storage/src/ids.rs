@@ -3,12 +3,7 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-
-/// After a loss, a log continues this far after its end. Consumers, groups and sinks that had read the lost
-/// records are past the log's end, but before that offset, so they miss nothing new.
-pub const OFFSETS_SKIPPED: i64 = 1_000_000_000;
-// A single batch can span them all, and a segment can contain it.
-const _: () = assert!(OFFSETS_SKIPPED < i32::MAX as i64);
+pub use vltava_protocol::ids::OFFSETS_SKIPPED;
 
 /// The position of a batch in its replicated log: the n-th batch ever appended. Internal batches, which
 /// contain no records, have an index too. So indexes and offsets differ.
