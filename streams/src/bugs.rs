@@ -110,6 +110,12 @@ pub(crate) enum Bug {
     TruncationNotCounted,
     /// A weighted table is not read again although tombstones were removed before they were read.
     MissedTombstonesIgnored,
+    /// The restored reader of a table does not know how far its earlier generations have read.
+    ReachedNotRestored,
+    /// After a reset, the reader of a table checks the operator's position for a loss, and not its own.
+    ResetHidesLoss,
+    /// The reader of a table continues although a recovery has skipped the offsets that it has read.
+    SkippedOffsetsIgnored,
     /// An event is sent to its worker before its entry is committed. This and the following ones are found by
     /// the simulator's `workers`.
     UncommittedEventSent,
@@ -144,6 +150,9 @@ impl Bug {
         Self::BacklogNotRestored,
         Self::TruncationNotCounted,
         Self::MissedTombstonesIgnored,
+        Self::ReachedNotRestored,
+        Self::ResetHidesLoss,
+        Self::SkippedOffsetsIgnored,
     ];
 
     pub(crate) const ALL: &[Self] = &[
@@ -194,6 +203,9 @@ impl Bug {
         Self::BacklogNotRestored,
         Self::TruncationNotCounted,
         Self::MissedTombstonesIgnored,
+        Self::ReachedNotRestored,
+        Self::ResetHidesLoss,
+        Self::SkippedOffsetsIgnored,
     ];
 }
 

@@ -663,7 +663,12 @@ fn planted_bugs_are_caught() {
         // Other programs cannot reveal these.
         let (fixed, others, only) = match bug {
             Bug::TablesReadNotWritten => (REGRESSION_SEEDS, 0..seeds, Some(Program::Tables)),
-            Bug::BacklogNotRestored | Bug::TruncationNotCounted | Bug::MissedTombstonesIgnored => {
+            Bug::BacklogNotRestored
+            | Bug::TruncationNotCounted
+            | Bug::MissedTombstonesIgnored
+            | Bug::ReachedNotRestored
+            | Bug::ResetHidesLoss
+            | Bug::SkippedOffsetsIgnored => {
                 (weighted::SEEDS, 2000..2000 + seeds, Some(Program::Weighted))
             }
             _ => (REGRESSION_SEEDS, 0..seeds, None),

@@ -75,6 +75,9 @@ pub(crate) struct Input {
     pub(crate) position: Offset,
     /// The leader epoch of the last batch that was started.
     leader_epoch: LeaderEpoch,
+    /// How far the earlier generations of a weighted table have read. Before cluster version 7, the changelog
+    /// does not have it.
+    reached: Position,
     pub(crate) stages: Vec<Box<dyn Stage>>,
     /// How many of them read it as a weighted table. They come first.
     tables: usize,
@@ -95,8 +98,18 @@ impl Input {
         time: InputTime,
         decoded: DecodedParts,
     ) -> Self {
-        let (leader_epoch, rest, scratch) = (LeaderEpoch::NONE, None, Vec::new());
-        Self { source, position, leader_epoch, stages, tables, time, decoded, rest, scratch }
+        Self {
+            source,
+            position,
+            leader_epoch: LeaderEpoch::NONE,
+            reached: Position::at(Offset::ZERO),
+            stages,
+            tables,
+            time,
+            decoded,
+            rest: None,
+            scratch: Vec::new(),
+        }
     }
 }
 

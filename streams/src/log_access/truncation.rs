@@ -5,8 +5,8 @@
 //! (KIP-320).
 
 use bytes::Bytes;
-use vltava_protocol::ids::{LeaderEpoch, Offset};
-use vltava_protocol::record::batch::BatchHeader;
+use vltava_protocol::ids::{LeaderEpoch, OFFSETS_SKIPPED, Offset};
+use vltava_protocol::record::batch::{BatchHeader, split_batches};
 
 use crate::bugs::{Bug, planted};
 use crate::log_access::{PartitionAccess, Position, Role};
@@ -61,6 +61,20 @@ impl Position {
             }
             _ => Continuity::Whole,
         }
+    }
+
+    /// The start of the offsets that a recovery has skipped, if `batches` show that this position is among them.
+    /// The records that were read there are lost. No epoch reveals that, because the batch that skips the
+    /// offsets has the last epoch before the loss.
+    pub(crate) fn skipped_from(self, batches: &[Bytes], log_start: Offset) -> Option<Offset> {
+        let headers = batches.iter().flat_map(|part| split_batches(part).map_while(Result::ok));
+        let header = headers.map(|(header, _)| header).find(|it| it.end_offset() > self.offset)?;
+        // After compaction, the skipped offsets are the end of a batch with records.
+        let ahead = (header.end_offset() - self.offset).cast_unsigned();
+        let skipped = ahead.next_multiple_of(OFFSETS_SKIPPED.cast_unsigned()).cast_signed();
+        let start = Offset(header.end_offset().0 - skipped);
+        let is_among = start >= header.base_offset && start.max(log_start) < self.offset;
+        (is_among && !planted(Bug::SkippedOffsetsIgnored)).then(|| start.max(log_start))
     }
 
     /// Whether the log still has all records that were read, as far as this replica knows.

@@ -61,9 +61,6 @@ struct Input {
     dropped: Offset,
     /// The same for the current generation of its weighted tables.
     dropped_in_generation: Offset,
-    /// The epoch of the position that the task has left for its current generation. The changelog has only
-    /// the offset, so it is `None` if the task was restored since.
-    left_epoch: Option<LeaderEpoch>,
     repair: Option<TableRepair>,
 }
 
@@ -102,7 +99,6 @@ impl Inputs {
                 end: None,
                 dropped,
                 dropped_in_generation: dropped,
-                left_epoch: None,
                 repair,
             }
         };
@@ -169,7 +165,7 @@ impl Inputs {
             input.ahead.clear();
             input.reader.cancel();
             input.probe.cancel();
-            (input.dropped_in_generation, input.left_epoch) = (Offset::ZERO, None);
+            input.dropped_in_generation = Offset::ZERO;
             (input.dropped, input.repair, input.end) = (Offset::ZERO, None, None);
         }
     }
@@ -427,7 +423,6 @@ impl Input {
                 pipeline, source = %self.status.tp,
                 "reading the table again; if this repeats, raise its `delete.retention.ms`"
             );
-            self.left_epoch = Some(task.read_up_to(at).leader_epoch);
             task.begin_generation(at);
         }
         let (source, position) = (&self.status.tp, task.read_up_to(at));
@@ -462,16 +457,14 @@ impl Input {
         }
         // A lost end starts a generation too, so it is handled first.
         let is_whole = continuity == Continuity::Whole;
+        if is_whole && self.find_loss(at, task, pipeline, &view, &mut batches, is_step_open)? {
+            return self.read(at, task, pipeline, bytes_max, is_step_open, cx);
+        }
         if is_whole && position.offset.max(self.dropped_in_generation) < dropped {
             self.dropped_in_generation = dropped;
             if task.on_missed_tombstones(at) {
                 return self.read(at, task, pipeline, bytes_max, is_step_open, cx);
             }
-        }
-        if is_whole
-            && self.leave_old_records(at, task, pipeline, &view, &mut batches, is_step_open)?
-        {
-            return self.read(at, task, pipeline, bytes_max, is_step_open, cx);
         }
         let from = unread.max(self.dropped);
         let has_missed = !batches.is_empty() && from < dropped;
@@ -493,7 +486,7 @@ impl Input {
         }
         match continuity {
             Continuity::Whole => {
-                self.end = view.is_in_sync.then_some(high_watermark.max(unread));
+                self.end = view.is_in_sync.then_some(high_watermark.max(task.furthest(at).offset));
                 if self.end.is_some_and(|end| task.complete_generation(at, end)) {
                     // Another generation may have to follow.
                     cx.waker.wake_by_ref();
@@ -515,8 +508,7 @@ impl Input {
             Continuity::LostFrom(_) if is_step_open => Err(Unreadable::Now),
             Continuity::LostFrom(offset) => {
                 self.status.on_lost_end(pipeline, offset, position.offset);
-                task.go_to(at, Position { offset, ..position });
-                task.on_truncated(at);
+                task.on_truncated(at, Position { offset, ..position });
                 self.read(at, task, pipeline, bytes_max, is_step_open, cx)
             }
             Continuity::Behind => Err(Unreadable::Now),
@@ -527,10 +519,12 @@ impl Input {
         }
     }
 
-    /// Keeps a generation from reading past a loss of the records that it has yet to read again. It drops the
-    /// batches that are newer than those records, and moves the task if none of them is left. Returns whether
+    /// Keeps a table from reading past a loss that the continuity of its position does not show. Returns whether
     /// it has moved the task.
-    fn leave_old_records(
+    ///
+    /// During a generation, it drops the batches that are newer than the records that the task has yet to read
+    /// again.
+    fn find_loss(
         &self,
         at: usize,
         task: &mut StreamTask,
@@ -539,38 +533,27 @@ impl Input {
         batches: &mut Vec<Bytes>,
         is_step_open: bool,
     ) -> Result<bool, Unreadable> {
-        let (position, unread) = (task.read_up_to(at), task.first_unread(at));
-        if position.offset == unread {
+        let (position, furthest) = (task.position(at), task.furthest(at));
+        if task.table_count(at) == 0 || furthest.leader_epoch == LeaderEpoch::NONE {
             return Ok(false);
         }
-        let leader_epoch = match self.left_epoch {
-            Some(epoch) if epoch != LeaderEpoch::NONE => epoch,
-            // This lower bound can suggest a loss that never happened. Only tables may be read twice.
-            None if task.has_only_tables(at) => position.leader_epoch,
-            _ => return Ok(false),
+        let skipped = furthest.skipped_from(batches, view.log_start_offset);
+        let has_no_old_records = position < furthest.offset && {
+            // A leader of a later epoch has everything that was committed before.
+            let is_at_end = view.role == Role::Leader
+                && view.leader_epoch > furthest.leader_epoch
+                && view.high_watermark <= position;
+            is_at_end || drop_newer(batches, furthest.leader_epoch) && batches.is_empty()
         };
-        // A leader of a later epoch has everything that was committed before.
-        let is_at_end = view.role == Role::Leader
-            && view.leader_epoch > leader_epoch
-            && view.high_watermark <= position.offset;
-        let has_newer = drop_newer(batches, leader_epoch);
-        if !(is_at_end || has_newer && batches.is_empty()) {
-            return Ok(false);
-        }
-        if is_step_open {
-            return Err(Unreadable::Now);
-        }
-        if self.left_epoch.is_some() {
+        match skipped {
+            None if !has_no_old_records => return Ok(false),
+            _ if is_step_open => return Err(Unreadable::Now),
             // The next read shows whether the records in between were lost, or removed by compaction.
-            task.go_to(at, Position { offset: unread, leader_epoch });
-        } else {
-            tracing::info!(
-                pipeline, source = %self.status.tp,
-                "the task was restored while it read the table again; it starts over to rule out a loss"
-            );
-            // The next generation has no position to return to, so another failover does not restart it.
-            task.go_to(at, Position::at(view.log_start_offset));
-            task.on_truncated(at);
+            None => task.go_to(at, furthest),
+            Some(offset) => {
+                self.status.on_lost_end(pipeline, offset, furthest.offset);
+                task.on_truncated(at, Position { offset, ..furthest });
+            }
         }
         Ok(true)
     }

@@ -338,8 +338,8 @@ impl StatefulExecutor {
                 status.on_recreated(self.cx.pipeline.name());
             }
             self.cx.task.go_to(at, position);
-            self.cx.has_changes |= self.cx.task.open_table(at, id, positions[at].is_moved);
-            status.set_committable(position);
+            self.cx.has_changes |= self.cx.task.open_table(at, id, positions[at].known);
+            status.set_committable(self.cx.task.read_up_to(at));
             status.set_position(position.offset);
         }
         if is_back {

@@ -410,7 +410,6 @@ impl Task {
         let mut before = positions(&self.rows);
         let first = &partitions[self.inputs[0]];
         let last = changelog::position(&self.rows, &first.tp, first.id);
-        let last_generation = generation(&self.rows, &first.tp);
         let mut sum = *self.folds.values().next_back().expect("there is the first");
         let header = BatchHeader::parse(batch).expect("a builder has built it");
         let mut outputs = Vec::new();
@@ -428,12 +427,9 @@ impl Task {
         }
         self.folds.insert(end, sum);
         let after = positions(&self.rows);
-        // The reader of a weighted table leaves no traces, and each generation starts at the first offset.
-        let generation = generation(&self.rows, &first.tp);
-        self.is_traced &= generation.is_null();
-        if generation["number"] != last_generation["number"] {
-            before[0] = Position::at(Offset::ZERO);
-        }
+        // The reader of a weighted table goes back and forth. Its results are checked in the end.
+        let is_table = !generation(&self.rows, &first.tp).is_null();
+        self.is_traced &= !is_table;
         if let Some((_, starts)) = &mut self.starts {
             let made = |topic: &str| {
                 let outputs = outputs.iter().filter(|output| output.tp.topic.as_str() == topic);
@@ -444,7 +440,7 @@ impl Task {
             before[0] = starts.on_entry(moved, header.leader_epoch, read, counted)?;
         }
         let (mut consumed, mut traced) = (Vec::new(), Vec::new());
-        for ((input, from), to) in self.inputs.iter().zip(before).zip(after) {
+        for ((input, from), to) in self.inputs.iter().zip(before).zip(after).filter(|_| !is_table) {
             let read = partitions[*input].read_between(from, to);
             let read = read.ok_or_else(|| format!("it goes from {from:?} to {to:?}"))?;
             consumed.extend(read.iter().map(|record| record.number().to_owned()));

@@ -106,6 +106,9 @@ impl World {
 
     /// Lets an operator act.
     pub(super) fn draw_changes(&mut self, step: usize) {
+        if self.program == Program::Weighted && self.random.random_ratio(1, 300) {
+            self.reset_table();
+        }
         if !self.program.is_changed() {
             return;
         }

@@ -9,7 +9,8 @@ use std::task::{Poll, Waker};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use vltava_protocol::ids::{
-    LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, TopicId, TopicPartition,
+    LeaderEpoch, OFFSETS_SKIPPED, Offset, ProducerEpoch, ProducerId, Sequence, TopicId,
+    TopicPartition,
 };
 use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader};
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
@@ -384,7 +385,7 @@ impl Partition {
             entry.producer = NO_PRODUCER;
         }
         for _ in 0..billions {
-            skip_offsets(&mut log, 1_000_000_000);
+            skip_offsets(&mut log, OFFSETS_SKIPPED);
         }
         self.moving = None;
         self.replicas.fill_with(|| Replica::new(nodes));
@@ -469,6 +470,11 @@ impl Partition {
     /// Whether the log has no record after the offset at which it has once lost its end.
     pub(super) fn ends_at_loss(&self) -> bool {
         self.losses.iter().any(|loss| self.truth().high_watermark() <= loss.end)
+    }
+
+    /// The end of the last offsets that were skipped after a loss.
+    pub(super) fn skipped_to(&self) -> Offset {
+        self.losses.iter().rfind(|loss| loss.next > loss.end).map_or(Offset::ZERO, |loss| loss.next)
     }
 
     /// The records that this partition has lost.

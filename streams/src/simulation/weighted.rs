@@ -6,23 +6,25 @@
 //! ```
 //!
 //! Pages are tiny, so the join pauses within a key, and all operators have backlogs. The inputs are compacted
-//! and lose their ends, so their readers start new generations.
+//! and lose their ends, so their readers start new generations. `in` is also copied to `trace` as a stream, and
+//! an operator resets the offsets of `other`.
 //!
 //! It has its own [seeds](has_seed). `VLTAVA_SIM_PROGRAM=Weighted` selects only those.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use rand_chacha::ChaCha8Rng;
-use vltava_protocol::ids::{LeaderEpoch, Offset, TopicName};
+use vltava_protocol::ids::{LeaderEpoch, OFFSETS_SKIPPED, Offset, TopicName};
 use vltava_protocol::record::batch::BatchHeader;
 
 use super::checker::generation;
 use super::cluster::State as Logs;
 use super::replica::Partition;
 use super::{World, replay_command};
+use crate::log_access::Position;
 use crate::state::changelog;
 use crate::state::store::StateStore;
 use crate::weighted::{
@@ -32,9 +34,8 @@ use crate::weighted::{
 use crate::{Topology, raw};
 
 pub(super) const PAGE_ROWS: usize = 4;
-/// Every test run tries these seeds. In the last four, a table loses its end while it is read again. In 1571,
-/// its reader is also restored.
-pub(super) const SEEDS: &[u64] = &[1001, 1011, 1031, 1051, 1571, 2081];
+/// Every test run tries these seeds. Together, they reveal each planted bug that needs this program.
+pub(super) const SEEDS: &[u64] = &[1001, 1011, 1031, 2081];
 const TABLES: [&str; 2] = ["in", "other"];
 const JOIN: &str = "join";
 
@@ -139,6 +140,7 @@ pub(super) fn build(t: &Topology) {
         arrange(rows, &format!("{topic}-side"), |row, out| out.emit(join_key(row).as_bytes(), row))
     };
     let sides = TABLES.map(side).into();
+    t.stream("in", (raw(), raw())).to("trace");
     let grouped = arrange(Weighted::operate(sides, JOIN, "1", Join), "by-group", |pair, out| {
         let right = pair.rsplit(|byte| *byte == b' ').next().unwrap_or_default();
         let (group, amount) = group_of(pair, right);
@@ -153,15 +155,18 @@ impl Logs {
     }
 
     /// Compacts a partition of a table from time to time, or lets it lose records that are not compacted.
+    /// Skipped offsets are never lost.
     pub(super) fn draw_table_faults(&mut self, random: &mut ChaCha8Rng, loses_end: bool) {
         let topic = TopicName::new(TABLES.choose(random).unwrap());
         let at = *self.topics[&topic].1.choose(random).unwrap();
         if loses_end {
             let input = &mut self.partitions[at];
-            let committed = &input.truth().log[..input.truth().committed];
-            let uncompacted = committed.iter().filter(|entry| entry.end > input.dropped).count();
-            let kept = committed.len() - random.random_range(0..=uncompacted.min(20));
-            input.lose(kept, 0);
+            let (committed, safe) =
+                (input.truth().committed, input.dropped.max(input.skipped_to()));
+            let log = input.truth().log[..committed].iter();
+            let exposed = log.filter(|entry| entry.end > safe).count();
+            let kept = committed - random.random_range(0..=exposed.min(20));
+            input.lose(kept, if random.random_ratio(1, 4) { OFFSETS_SKIPPED } else { 0 });
         } else if random.random_ratio(1, 50) {
             self.partitions[at].compact();
         }
@@ -169,6 +174,30 @@ impl Logs {
 }
 
 impl World {
+    /// Ends all nodes, and moves the offset of a partition of `other`, without an epoch.
+    pub(super) fn reset_table(&mut self) {
+        (0..self.processes.len()).for_each(|node| self.crash(node));
+        let logs = &mut *self.cluster.0.lock();
+        let input = &logs.partitions[*logs.topics["other"].1.choose(&mut self.random).unwrap()];
+        let committed = &input.truth().log[..input.truth().committed];
+        let Some(entry) = committed.choose(&mut self.random) else { return };
+        let to = if self.random.random() { entry.end } else { input.truth().high_watermark() };
+        logs.committed.insert(input.tp.clone(), Position::at(to));
+        logs.changes.reset.insert(input.tp.clone());
+    }
+
+    /// Checks that the stream has got no record twice, and each one that its topic still has.
+    fn check_stream(&self) -> Result<(), String> {
+        let mut traced = BTreeSet::new();
+        if let Some(twice) =
+            self.committed("trace").iter().find(|it| !traced.insert(it.value.clone()))
+        {
+            return Err(format!("the stream has got {twice:?} twice"));
+        }
+        let missed = self.committed("in").into_iter().find(|it| !traced.contains(&it.value));
+        missed.map_or(Ok(()), |missed| Err(format!("the stream has missed {missed:?}")))
+    }
+
     /// Continues to produce while an input has not grown past a loss. A follower reveals it only then.
     pub(super) fn produce_after_losses(&mut self) {
         let is_needed = self.cluster.0.lock().partitions.iter().any(Partition::ends_at_loss);
@@ -179,6 +208,7 @@ impl World {
 
     /// Checks that everything is processed, and that the output is the result for the current inputs.
     pub(super) fn check_weighted(&self) -> Result<(), String> {
+        self.check_stream()?;
         let logs = self.cluster.0.lock();
         logs.checker.check_complete(&logs.partitions)?;
         let table = |topic| logs.partitions_of(topic).flat_map(Partition::table);

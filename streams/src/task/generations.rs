@@ -1,7 +1,7 @@
 //! The readers of weighted tables, and how they repair what they have missed.
 //!
 //! A reader has no rows. It sends each record to the task of its key, marked with a *generation*. After
-//! missed tombstones, a reset or the recreation of the topic, it starts a new generation and reads the
+//! missed tombstones, a loss, a reset or the recreation of the topic, it starts a new generation and reads the
 //! partition again. It then tells all tasks that the generation is complete, and they retract older rows.
 //!
 //! **Invariant:** a generation is complete only at the current end of the partition. Compaction can remove
@@ -10,7 +10,8 @@
 use std::iter::successors;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use vltava_protocol::ids::{Offset, Timestamp, TopicId};
+use vltava_protocol::format::Since;
+use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp, TopicId};
 use vltava_protocol::record::record::Headers;
 
 use super::{Input, StreamTask};
@@ -71,17 +72,43 @@ impl StreamTask {
         after != before
     }
 
-    /// Call this when an input has got its start position. Returns whether the state has changed.
-    pub(crate) fn open_table(&mut self, input: usize, id: TopicId, is_reset: bool) -> bool {
-        let (topic, position) = (topic_hash(id), self.position(input));
+    /// Call this when an input has got its start position. `known` is its position in the changelog, which
+    /// differs after a reset. Returns whether the state has changed.
+    pub(crate) fn open_table(
+        &mut self,
+        input: usize,
+        id: TopicId,
+        known: Option<Position>,
+    ) -> bool {
+        let Some(stored) = self.generation(input) else { return false };
+        let (topic, start) = (topic_hash(id), self.read_up_to(input));
+        let reached = stored.reached.get().filter(|_| !planted(Bug::ReachedNotRestored));
+        self.inputs[input].reached =
+            reached.copied().unwrap_or(Position::at(Offset(stored.streams_from)));
+        // The rows are from the records before the known position, whatever an operator has set.
+        self.go_to(input, known.filter(|_| !planted(Bug::ResetHidesLoss)).unwrap_or(start));
+        let is_reset = known.is_some_and(|known| known.offset != start.offset);
+        // The first generation of a running pipeline is 1.
+        let is_new = stored.number == 0;
+        let is_other_log = if is_new { start.offset > Offset::ZERO } else { stored.topic != topic };
+        if is_reset || is_other_log {
+            let reached = if is_other_log { self.read_up_to(input) } else { self.furthest(input) };
+            self.go_to(input, Position::at(start.offset));
+            self.set_reached(input, reached, start.offset);
+        }
         self.update_generation(input, |it| {
-            // The first generation of a running pipeline is 1.
-            let is_new = it.number == 0;
-            if is_reset || if is_new { position > Offset::ZERO } else { it.topic != topic } {
-                (it.is_outdated, it.is_incomplete, it.streams_from) = (true, false, position.0);
+            if is_reset || is_other_log {
+                (it.is_outdated, it.is_incomplete) = (true, false);
             }
             (it.number, it.topic) = (it.number.max(1), topic);
         })
+    }
+
+    /// Records how far the tables and the streams of an input have read, before it goes back.
+    fn set_reached(&mut self, input: usize, tables: Position, streams: Offset) {
+        self.inputs[input].reached = tables;
+        let reached = Since::new(self.resources.version, tables);
+        self.update_generation(input, |it| (it.reached, it.streams_from) = (reached, streams.0));
     }
 
     /// Asks for a new generation. A running one is completed first, so that frequent compaction cannot keep
@@ -90,16 +117,30 @@ impl StreamTask {
         self.update_generation(input, |it| it.is_outdated |= !planted(Bug::MissedTombstonesIgnored))
     }
 
-    /// Asks for a new generation, because the input may have lost the records after its position.
-    pub(crate) fn on_truncated(&mut self, input: usize) {
-        let position = self.position(input);
+    /// Moves an input back, because its log has lost the records from `end` on. Its tables get a new generation.
+    pub(crate) fn on_truncated(&mut self, input: usize, end: Position) {
+        let unread = self.first_unread(input);
+        // An operator has moved the streams past all that was read.
+        let is_skipping = unread > self.furthest(input).offset.max(self.position(input));
+        self.go_to(input, Position { offset: end.offset.min(self.position(input)), ..end });
+        if self.table_count(input) == 0 {
+            return;
+        }
+        self.set_reached(input, end, if is_skipping { unread } else { unread.min(end.offset) });
         self.update_generation(input, |it| {
             (it.is_outdated, it.is_incomplete) = (true, false);
             if !planted(Bug::TruncationNotCounted) {
                 it.truncations = it.truncations.wrapping_add(1);
             }
-            it.streams_from = position.0;
         });
+    }
+
+    /// How far the tables of an input have read in any generation. If the log loses records before that, the
+    /// entries of those records would win against all that replace them.
+    pub(crate) fn furthest(&self, input: usize) -> Position {
+        let (position, reached) = (self.read_up_to(input), self.inputs[input].reached);
+        let has_read = position.leader_epoch != LeaderEpoch::NONE;
+        if has_read && position.offset >= reached.offset { position } else { reached }
     }
 
     /// The position of an input, or the one from which it has gone back for a generation.
@@ -113,9 +154,9 @@ impl StreamTask {
 
     /// Goes back to the start of the log.
     pub(crate) fn begin_generation(&mut self, input: usize) {
-        let streams_from = self.first_unread(input);
+        self.set_reached(input, self.furthest(input), self.first_unread(input));
         self.update_generation(input, |it| {
-            (it.number, it.streams_from) = (it.number.saturating_add(1), streams_from.0);
+            it.number = it.number.saturating_add(1);
             (it.is_outdated, it.is_incomplete) = (false, true);
             it.removed = Removed::default();
         });

@@ -33,7 +33,7 @@ impl Stepper {
         let task =
             self.runner.tasks.get_mut(&(group[0].clone(), partition)).expect("it has a task");
         task.go_to(input, Position::at(Offset::ZERO));
-        task.open_table(input, id, false);
+        task.open_table(input, id, None);
         if task.needs_generation(input) {
             task.begin_generation(input);
         }

@@ -43,8 +43,8 @@ pub(super) struct StartPosition {
     pub(super) position: Position,
     /// It is before the position in the changelog.
     pub(super) is_back: bool,
-    /// An operator has moved it.
-    pub(super) is_moved: bool,
+    /// The position in the changelog.
+    pub(super) known: Option<Position>,
 }
 
 impl Start {
@@ -111,8 +111,7 @@ impl Start {
                 let (pipeline, source) = (cx.pipeline.name(), &status.tp);
                 tracing::info!(pipeline, %source, %to, clears_state = is_back, "the offset was reset");
             }
-            let is_moved = known[at].is_some_and(|known| position.offset != known.offset);
-            positions.push(StartPosition { position, is_back, is_moved });
+            positions.push(StartPosition { position, is_back, known: known[at] });
         }
         Ok(positions)
     }

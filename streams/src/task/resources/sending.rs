@@ -1,6 +1,10 @@
 //! What the reader of a weighted table sends along with each record.
 
 use serde::{Deserialize, Serialize};
+use vltava_protocol::format::Since;
+use vltava_protocol::version::ClusterVersion;
+
+use crate::log_access::Position;
 
 /// One pass of a reader over its partition.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -17,6 +21,9 @@ pub(crate) struct Generation {
     pub(in crate::task) is_incomplete: bool,
     /// Another generation must follow.
     pub(in crate::task) is_outdated: bool,
+    /// How far the earlier generations have read.
+    #[serde(default, skip_serializing_if = "Since::is_absent")]
+    pub(in crate::task) reached: Since<{ ClusterVersion::V7.0 }, Position>,
 }
 
 /// The offsets before which a partition has no records, and no tombstones. They hold for one generation.

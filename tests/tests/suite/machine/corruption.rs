@@ -4,6 +4,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use vltava_protocol::record::batch::BATCH_HEADER_BYTES;
+use vltava_tests::harness::reader::read_topic;
+use vltava_tests::harness::sql::Sql;
 use vltava_tests::harness::{
     Broker, BrokerOptions, RawClient, Tested, batch, eventually, http, process, requests,
 };
@@ -206,6 +208,11 @@ fn forty_records(broker: &Broker) -> Tested<(String, Vec<PathBuf>)> {
     for offset in 0..40 {
         assert_eq!(super::produce(&mut client, &topic, 100_000)?, Ok(offset));
     }
+    Ok((topic, large_segments(broker)?))
+}
+
+/// The segments of about a mebibyte, in the order of their offsets.
+fn large_segments(broker: &Broker) -> Tested<Vec<PathBuf>> {
     let mut segments = Vec::new();
     for replica in std::fs::read_dir(broker.data_dir().join("logs"))? {
         for file in std::fs::read_dir(replica?.path())? {
@@ -215,7 +222,7 @@ fn forty_records(broker: &Broker) -> Tested<(String, Vec<PathBuf>)> {
         }
     }
     segments.sort();
-    Ok((topic, segments))
+    Ok(segments)
 }
 
 /// Reads from the start until an error. Returns the number of records and the error.
@@ -339,6 +346,52 @@ pub(super) fn truncated_log_is_readable_until_repaired() -> Tested {
     broker.terminate()?;
     assert!(repair(&[])?.stdout.contains("no damaged logs found"));
     Ok(())
+}
+
+/// A repair skips the offsets of the records that it discards, so no epoch tells a reader of the loss.
+pub(super) fn table_of_a_pipeline_follows_a_repair() -> Tested {
+    let mut broker = Broker::start(BrokerOptions::new(BINARY))?;
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    let topic = requests::create_topic(&mut client, "rows", 1, &[("segment.bytes", "1048576")])?;
+    // The second segment changes one row, and adds another.
+    let padding = "x".repeat(950_000);
+    for (key, n, note) in [("a", 1, ""), ("b", 2, &*padding), ("a", 10, &*padding), ("c", 100, "")]
+    {
+        let mut command = vltava();
+        command.args([
+            "produce",
+            &topic,
+            "--key-separator",
+            "|",
+            "--bootstrap",
+            broker.bootstrap(),
+        ]);
+        let line = format!(r#"{key}|{{"n":{n},"note":"{note}"}}"#);
+        process::succeed(&mut command, line.as_bytes(), TIMEOUT)?;
+    }
+    Sql::at(broker.admin()).run(&format!(
+        r#"CREATE PIPELINE p AS INSERT INTO total SELECT sum(n) AS n FROM TABLE("{topic}")"#
+    ))?;
+    let await_sum = |broker: &Broker, sum: &str| {
+        eventually(sum, || {
+            let last = read_topic(broker.bootstrap(), "total", 1)?.concat().pop();
+            Ok(last.and_then(|record| record.value).is_some_and(|it| it == sum.as_bytes()))
+        })
+    };
+    await_sum(&broker, r#"{"n":112}"#)?;
+
+    broker.terminate()?;
+    std::fs::remove_file(large_segments(&broker)?.last().ok_or("a segment")?)?;
+    let repair = |more: &[&str]| {
+        let mut command = vltava();
+        command.args(["log", "repair", "--data-dir"]).arg(broker.data_dir()).args(more);
+        process::succeed(&mut command, b"", TIMEOUT)
+    };
+    let plan = repair(&[])?.stdout;
+    let id = plan.split_whitespace().next_back().ok_or("the command ends with the id")?;
+    repair(&["--accept-loss", id])?;
+    broker.restart()?;
+    await_sum(&broker, r#"{"n":3}"#)
 }
 
 /// A topic without other replicas has lost its information about the producers of deleted records. It

@@ -29,6 +29,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(limits::repeated_sigterm_stops_the_broker_in_order);
     suite.add(limits::too_low_size_limits_are_named_at_the_start);
     suite.add(corruption::corrupt_metadata_prevents_the_start);
+    suite.add(corruption::table_of_a_pipeline_follows_a_repair).takes(3, 60);
     suite.add(corruption::truncated_log_is_readable_until_repaired);
     suite.add(corruption::records_before_a_corrupt_batch_are_served);
     suite.add(corruption::missing_newest_segment_is_detected);
