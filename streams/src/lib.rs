@@ -97,6 +97,7 @@ mod format;
 pub mod in_memory;
 pub mod log_access;
 mod mining;
+mod operator_kind;
 mod operators;
 mod pattern;
 mod record;
@@ -126,6 +127,7 @@ pub use format::{
     Blob, Borrowed, Format, Int32, Int64, JsonFormat, Malformed, Nullable, Raw, UnknownFormat,
     Utf8, bytes, int32, int64, json, lazy_json, nullable, raw, utf8,
 };
+pub use operator_kind::OperatorKind;
 pub use operators::encryption::{KeyError, Keys};
 pub use operators::{
     Change, Clusters, Combiner, Event, Excess, GlobalTable, Items, JoinWindow, MarkStores, Rate,

@@ -11,6 +11,7 @@ use vltava_schemas::ReaderVersion;
 use crate::buffer::Buffer;
 use crate::format::decoded::Form;
 use crate::format::{Format, Raw};
+use crate::operator_kind::OperatorKind;
 use crate::record::{RawRecord, Record};
 use crate::repartition::is_repartition;
 use crate::schemas::decoder::{DecodedParts, Decoder};
@@ -23,8 +24,8 @@ use crate::task::chain::{Head, Root, Running};
 use crate::task::inbox::InboxLimits;
 use crate::task::placement::{self, ByKey};
 use crate::task::processor::{
-    DEAD_LETTERS, Entry, Fault, InputBatch, Meter, OnFault, ProcessorId, ProcessorNode, Run, Site,
-    Stage, TaskContext,
+    Entry, Fault, InputBatch, Meter, OnFault, ProcessorId, ProcessorNode, Run, Site, Stage,
+    TaskContext,
 };
 use crate::task::resources::Resources;
 use crate::task::resources::failures::{Policy, Rewrite, Seal};
@@ -267,7 +268,7 @@ impl Topology {
     #[track_caller]
     pub fn drain<K: Format, V: Format>(&self, topic: &str, formats: (K, V)) -> Stream<Root<K, V>> {
         let stream = self.stream(topic, formats);
-        stream.node.plan.lock().nodes[stream.node.id.0].operator = "drain";
+        stream.node.plan.lock().nodes[stream.node.id.0].operator = OperatorKind::Drain;
         stream
     }
 
@@ -281,7 +282,7 @@ impl Topology {
     pub fn build(self) -> Result<Program, BuildError> {
         let mut plan = self.plan.lock();
         if let OnFault::DeadLetter(topic) = &self.on_fault {
-            let node = ProcessorNode::new(DEAD_LETTERS, Some(topic), None, plan.site);
+            let node = ProcessorNode::new(OperatorKind::DeadLetters, Some(topic), None, plan.site);
             plan.add(ProcessorNode { name: "dead-letters".to_owned(), ..node });
         }
         plan.check()?;
@@ -348,7 +349,7 @@ pub(crate) fn read_decoding<K: Format, V: Format>(
 ) -> Stream<Root<K, V>> {
     let (key, value) = root.formats;
     let formats = Some((K::NAME, V::NAME));
-    let node = ProcessorNode::new("stream", Some(topic), formats, Site::caller());
+    let node = ProcessorNode::new(OperatorKind::Stream, Some(topic), formats, Site::caller());
     let id = plan.lock().add(node);
     let node = PlanNode { plan: plan.clone(), id };
     node.check_formats(key, value);
@@ -503,7 +504,7 @@ impl Program {
     fn writer_of(&self, topic: &TopicName) -> Option<&ProcessorNode> {
         self.nodes.iter().find(|node| {
             matches!(&node.topic, Some(own) if own == topic.as_str())
-                && matches!(node.operator, "repartition" | "broadcast")
+                && node.operator.writes_internal_topic()
         })
     }
 
@@ -541,13 +542,14 @@ impl Program {
 
     /// Whether every partition of the topic gets all records that the program writes to it.
     pub(crate) fn is_broadcast(&self, topic: &TopicName) -> bool {
-        self.writer_of(topic).is_some_and(|node| node.operator == "broadcast")
+        self.writer_of(topic).is_some_and(|node| node.operator == OperatorKind::Broadcast)
     }
 
     /// Whether the topic's records are deleted after they have been processed.
     pub(crate) fn is_purged(&self, topic: &TopicName) -> bool {
         let is_drained = |source: &Source| {
-            source.topic == topic.as_str() && self.nodes[source.node.0].operator == "drain"
+            source.topic == topic.as_str()
+                && self.nodes[source.node.0].operator == OperatorKind::Drain
         };
         is_repartition(topic) || self.sources.iter().any(is_drained)
     }
@@ -576,9 +578,9 @@ impl Program {
             let node = &self.nodes[store.node.0];
             let source = &self.nodes[node.input?.0];
             let kind = match node.operator {
-                "table" => TableKind::Latest,
-                "versioned_table" => TableKind::Versioned,
-                "broadcast" => TableKind::Broadcast(node.topic.clone()?),
+                OperatorKind::Table => TableKind::Latest,
+                OperatorKind::VersionedTable => TableKind::Versioned,
+                OperatorKind::Broadcast => TableKind::Broadcast(node.topic.clone()?),
                 _ => return None,
             };
             let is_direct = source.input.is_none() && source.topic.as_deref()? == topic.as_str();

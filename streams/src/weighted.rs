@@ -22,10 +22,10 @@ pub use stateless::{ROW_BYTES_MAX, Route, Rows, WEIGHT_HEADER};
 
 pub use crate::bugs::named::{plant, plant_in_process, planted};
 use crate::format::Raw;
+use crate::operator_kind::OperatorKind;
 pub use crate::repartition::is_weighted;
 use crate::repartition::{WEIGHTED_SUFFIX, name_of};
 use crate::task::chain::Root;
-use crate::task::generations::SEND_ROWS;
 use crate::task::processor::WEIGHTED;
 use crate::topology::operator::Function;
 use crate::topology::read_topic;
@@ -65,7 +65,7 @@ impl Records {
     /// The input of a [`TableSource`], which must be shuffled. The records are upserts that steps without
     /// state have made from a topic, or from the results of a worker. One that fails there deletes its key.
     pub fn table_entries(self) -> Weighted {
-        Weighted::new(self.then(SEND_ROWS, source::SendRows::default()).boxed(), None)
+        Weighted::new(self.then(OperatorKind::SendRows, source::SendRows::default()).boxed(), None)
     }
 
     /// The changes of a table of upserts. `store` has its current rows.
@@ -101,7 +101,10 @@ impl Weighted {
     where
         F: FnMut(&[u8], &[u8], &mut Rows) -> Result<(), String> + Function,
     {
-        Self::new(self.records.then("map_rows", Map::new(header, write)).boxed(), self.route)
+        Self::new(
+            self.records.then(OperatorKind::MapRows, Map::new(header, write)).boxed(),
+            self.route,
+        )
     }
 
     /// The changes of both. The same tasks then run both.
@@ -114,7 +117,7 @@ impl Weighted {
         let plan = self.records.node.plan.clone();
         let topic = name_of(&plan.lock().name, &format!("{name}{WEIGHTED_SUFFIX}"));
         self.records.node.keep(name, None);
-        self.records.end("repartition", Some(&topic), Shuffle::new(&topic, route));
+        self.records.end(OperatorKind::Repartition, Some(&topic), Shuffle::new(&topic, route));
         let root = Root { formats: (Raw, Raw), delay_ms: 0 };
         Self::new(read_topic(&plan, &topic, root).named(name), Some(route))
     }
@@ -136,10 +139,10 @@ impl Weighted {
     ) -> Self {
         let inputs = inputs.into_iter().enumerate().map(|(at, Self { records, route })| {
             let input = Input::new(name, u8::try_from(at).expect("an operator has few inputs"));
-            Self::new(records.then("collect", input).boxed(), route)
+            Self::new(records.then(OperatorKind::Collect, input).boxed(), route)
         });
         let Self { records, route } = inputs.reduce(Self::merge).expect("it has an input");
-        let records = records.then(O::NAME, Host::new(name, operator, route)).keeping(name);
+        let records = records.then(O::KIND, Host::new(name, operator, route)).keeping(name);
         for store in host::store_names::<O>(name).filter(|store| store != name) {
             records.node.keep(&store, Some(String::new()));
         }

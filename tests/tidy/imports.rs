@@ -75,6 +75,7 @@ const STREAMS_LAYERS: &[&str] = &[
     "buffer",
     "schemas",
     "contract",
+    "operator_kind",
     "state",
     "repartition",
     "task",

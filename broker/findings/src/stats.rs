@@ -473,6 +473,19 @@ pub struct PipelineNode {
     pub late_per_s: f64,
 }
 
+// This crate does not depend on the stream runtime. A test in `monitor` compares these names with its kinds.
+impl PipelineNode {
+    /// Whether it writes to a database.
+    pub fn is_sink(&self) -> bool {
+        self.operator == "sink"
+    }
+
+    /// Whether it stands for the late records of the previous node.
+    pub fn is_late_outlet(&self) -> bool {
+        self.operator == "late"
+    }
+}
+
 /// One client id on one node.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

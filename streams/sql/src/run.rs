@@ -25,7 +25,7 @@ use vltava_schemas::wire::SchemaKey;
 use vltava_streams::in_memory::{OwnedRecord, Spill, Stepper};
 use vltava_streams::log_access::schemas::{NoSchema, Registered};
 use vltava_streams::weighted::is_weighted;
-use vltava_streams::{Meter, Program};
+use vltava_streams::{Meter, OperatorKind, Program};
 
 use crate::catalog::Catalog;
 use crate::compile::{Plan, QUERY_RESULT};
@@ -55,20 +55,6 @@ const END_OF_TIME: Timestamp = Timestamp(i64::MAX / 2);
 
 /// The inputs of weighted operators that can wait together within the memory of a query.
 const POSTPONED_INPUTS: usize = 128;
-
-/// The operators whose final results do not depend on how the records of different partitions interleave.
-#[rustfmt::skip]
-const UNORDERED: [&str; 18] = [
-    "aggregate", "branch", "call", "changes", "check_keys", "collect", "dead_letters", "filter", "flat_map",
-    "group", "map_rows", "merge", "rejects", "repartition", "stream", "table_output", "to", "try_map",
-];
-
-/// The operators that hold results back until time has passed.
-#[rustfmt::skip]
-const WAITING: [&str; 9] = [
-    "call_keyed", "in_order", "left_join_within", "outer_join_within", "over_time",
-    "pattern", "sessions", "silence", "window",
-];
 
 const EXPIRED: &str = "to close the last windows, time has advanced so far that all rows of the tables with \
     keep have expired; leave keep out to see them in the last results";
@@ -190,7 +176,7 @@ impl Run {
         let has_state = stepper.as_ref().map(Stepper::program).is_some_and(Program::has_state);
         // The key of a table can be in several partitions.
         let is_ordered = plan.reads.iter().any(|input| input.is_table)
-            || has_state && nodes.iter().any(|node| !UNORDERED.contains(&node.operator));
+            || has_state && nodes.iter().any(|node| !node.operator.ignores_order());
         // Weighted sources compare the timestamps themselves, so the order does not matter.
         let is_postponed = mode == Mode::Answer
             && sources.iter().all(|it| it.is_table)
@@ -385,16 +371,17 @@ impl Run {
         let mut warnings = self.fields.warnings();
         self.end_input();
         if let Some(stepper) = &mut self.stepper {
-            let has = |names: &[&str]| {
-                stepper.program().nodes().iter().any(|it| names.contains(&it.operator))
+            let has = |is_wanted: fn(OperatorKind) -> bool| {
+                stepper.program().nodes().iter().any(|it| is_wanted(it.operator))
             };
-            if has(&["timed"])
+            if has(|it| it == OperatorKind::Timed)
                 && SECONDS_AS_MILLIS.contains(&self.newest.0)
                 && !self.fields.has_seconds()
             {
                 warnings.push(IN_1970.to_owned());
             }
-            let (waits, expires) = (has(&WAITING), has(&["expire_after"]));
+            let waits = has(OperatorKind::waits_for_time);
+            let expires = has(|it| it == OperatorKind::ExpireAfter);
             if waits && expires {
                 warnings.push(EXPIRED.to_owned());
             }
@@ -475,8 +462,8 @@ fn dropped(stepper: &Stepper, meters: &[Meter]) -> Vec<String> {
     let nodes = stepper.program().nodes().iter().zip(meters);
     let warnings = nodes.filter(|(_, meter)| meter.dropped > 0).filter_map(|(node, meter)| {
         let what = match node.operator {
-            "pattern" => "partial matches dropped, because a partition had too many",
-            "rate_limit" => "rows dropped, because too many were waiting",
+            OperatorKind::Pattern => "partial matches dropped, because a partition had too many",
+            OperatorKind::RateLimit => "rows dropped, because too many were waiting",
             _ => return None,
         };
         Some(format!("{}: the result is incomplete; {what}: {}", node.site, meter.dropped))

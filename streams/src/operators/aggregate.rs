@@ -4,6 +4,7 @@ use super::expiry::{Expiry, Store};
 use super::{Function, Next, Operator, Then};
 use crate::buffer::Buffer;
 use crate::format::{Format, Int64, int64};
+use crate::operator_kind::OperatorKind;
 use crate::record::Record;
 use crate::state::changelog::store_prefix;
 use crate::state::store::StoreId;
@@ -34,7 +35,7 @@ impl<C: Chain> Stream<C> {
     {
         let store = store.into();
         let name = store.name.clone();
-        self.then("aggregate", Aggregate::new(store, value, update))
+        self.then(OperatorKind::Aggregate, Aggregate::new(store, value, update))
             .keeping_values(&name, &value.shape())
     }
 
@@ -63,7 +64,8 @@ impl<C: Chain> Stream<C> {
         let name = store.name.clone();
         let left = Aggregate::new(store.clone(), value, update);
         let right = Aggregate::new(store, value, add_other);
-        self.unite("cogroup", other, (left, right)).keeping_values(&name, &value.shape())
+        self.unite(OperatorKind::Cogroup, other, (left, right))
+            .keeping_values(&name, &value.shape())
     }
 
     /// Keeps one value per key: at first that of the key's first record, then what `merge` writes for the

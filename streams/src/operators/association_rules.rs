@@ -9,6 +9,7 @@ use crate::format::{JsonFormat, Utf8};
 use crate::mining::itemsets::{Baskets, Rule};
 use crate::mining::random::mix;
 use crate::mining::sample;
+use crate::operator_kind::OperatorKind;
 use crate::record::Record;
 use crate::task::chain::Chain;
 use crate::topology::stream::Stream;
@@ -130,7 +131,7 @@ impl<C: Chain> Windowed<C, TimeWindows> {
     where
         F: for<'a> FnMut(Record<'a, C::Key, C::Value>, &mut Items) + Function,
     {
-        self.find("association_rules", store, rules, basket)
+        self.find(OperatorKind::AssociationRules, store, rules, basket)
     }
 }
 

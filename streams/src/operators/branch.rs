@@ -2,6 +2,7 @@
 
 use super::Function;
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::record::Record;
 use crate::state::timers::Timer;
 use crate::task::chain::{Chain, Head, Root, Running};
@@ -21,7 +22,7 @@ impl<C: Chain> Stream<C> {
         let (accepted, others) = (Head::default(), Head::default());
         let streams = (accepted.clone(), others.clone());
         let root = Root { formats: self.chain.formats(), delay_ms: self.chain.delay_ms() };
-        let node = self.split("branch", move |chain, node| {
+        let node = self.split(OperatorKind::Branch, move |chain, node| {
             Box::new(move |task| {
                 let branch = Branch {
                     node,

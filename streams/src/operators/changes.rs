@@ -3,6 +3,7 @@
 use super::{Function, Next, Operator};
 use crate::buffer::Emitter;
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::record::{RawRecord, Record};
 use crate::state::changelog::store_prefix;
 use crate::state::store::StoreId;
@@ -52,7 +53,7 @@ impl<C: Chain> Stream<C> {
             store_id: StoreId::UNOPENED,
             emitter: Emitter::default(),
         };
-        self.then("changes", operator).keeping_values(store, &value.shape())
+        self.then(OperatorKind::Changes, operator).keeping_values(store, &value.shape())
     }
 }
 

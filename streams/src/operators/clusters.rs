@@ -24,6 +24,7 @@ use crate::format::{Blob, Format, JsonFormat, Utf8, bytes, json, utf8};
 use crate::mining::centres::{Centre, Learned, Scale, Summary, heavy};
 use crate::mining::cluster_ids::keep_numbers;
 use crate::mining::k_means;
+use crate::operator_kind::OperatorKind;
 use crate::record::{RawRecord, Record};
 use crate::state::changelog::store_prefix;
 use crate::state::store::{Key, StateStore, StoreId};
@@ -171,13 +172,15 @@ impl<C: Chain> Stream<C> {
             unusual: None,
             centres: Centres::new(&counted, clusters.clone(), self.chain.delay_ms()),
         };
-        let parts = self.then("summarize", learn).keeping(&counted);
+        let parts = self.then(OperatorKind::Summarize, learn).keeping(&counted);
         if let Some(topic) = unusual {
-            parts.node.leaf("unusual", Some(&topic));
+            parts.node.leaf(OperatorKind::Unusual, Some(&topic));
         }
         let parts = parts.repartition(&format!("{store}.parts"));
         let centres = Centres::new(store, clusters, parts.chain.delay_ms());
-        parts.then("clusters", Cluster { names, centres, found: Results::default() }).keeping(store)
+        parts
+            .then(OperatorKind::Clusters, Cluster { names, centres, found: Results::default() })
+            .keeping(store)
     }
 }
 
@@ -331,7 +334,7 @@ where
         let is_unusual = self.learn(&mut cx.task.state, now, features);
         self.centres.plan(&mut cx.task.state, self.centres.options.round_after(now));
         if let Some(output) = self.unusual.filter(|_| is_unusual) {
-            let outlet = (next.node, "unusual");
+            let outlet = (next.node, OperatorKind::Unusual);
             cx.task.write_dead_letter(output, &cx.origin, outlet, "unlike nearly all others");
         }
         Ok(())

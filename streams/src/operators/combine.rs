@@ -9,6 +9,7 @@ use vltava_protocol::ids::Timestamp;
 use super::{Function, Next, Operator};
 use crate::buffer::Buffer;
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::record::{RawRecord, Record};
 use crate::task::chain::Chain;
 use crate::task::outcome::EffectKind;
@@ -47,7 +48,10 @@ impl<C: Chain> Stream<C> {
         combiner: B,
     ) -> Stream<impl Chain<Key = C::Key, Value = C::Value> + use<C, B>> {
         let formats = self.chain.formats();
-        self.then("combine", Combine { formats, combiner, queue: 0, value: Buffer::default() })
+        self.then(
+            OperatorKind::Combine,
+            Combine { formats, combiner, queue: 0, value: Buffer::default() },
+        )
     }
 }
 

@@ -7,6 +7,7 @@ use vltava_protocol::ids::Timestamp;
 use super::{Function, Next, Operator, Then};
 use crate::buffer::Buffer;
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::record::Record;
 use crate::state::changelog::{number_in, store_prefix};
 use crate::state::store::StoreId;
@@ -35,7 +36,7 @@ impl<C: Chain> Stream<C> {
             store_id: StoreId::UNOPENED,
             written: Buffer::default(),
         };
-        self.then("dedup", operator).keeping(store)
+        self.then(OperatorKind::Dedup, operator).keeping(store)
     }
 }
 

@@ -6,6 +6,7 @@ use vltava_protocol::ids::Timestamp;
 
 use super::{Next, Operator};
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::record::{RawRecord, Record};
 use crate::state::changelog::{number_in, times_prefix};
 use crate::state::store::StoreId;
@@ -68,7 +69,7 @@ impl<C: Chain> Stream<C> {
         let formats = self.chain.formats();
         assert!(formats.1.view(None).is_ok(), "a deletion is a null: use a `nullable` format");
         let expiry = Expiry::new(expiring(store, time));
-        self.then("expire_after", ExpireAfter { formats, expiry }).keeping(store)
+        self.then(OperatorKind::ExpireAfter, ExpireAfter { formats, expiry }).keeping(store)
     }
 }
 

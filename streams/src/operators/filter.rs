@@ -2,6 +2,7 @@
 
 use super::{Function, Next, Operator, Then};
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::record::Record;
 use crate::task::chain::Chain;
 use crate::task::processor::{Fault, Processor, TaskContext};
@@ -15,7 +16,7 @@ impl<C: Chain> Stream<C> {
     where
         F: for<'a> FnMut(Record<'a, C::Key, C::Value>) -> bool + Function,
     {
-        self.then("filter", Filter(predicate))
+        self.then(OperatorKind::Filter, Filter(predicate))
     }
 }
 

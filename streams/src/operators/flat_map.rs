@@ -3,6 +3,7 @@
 use super::{Function, Next, Operator, Then};
 use crate::buffer::Emitter;
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::record::{RawRecord, Record};
 use crate::schemas::Schemas;
 use crate::task::chain::Chain;
@@ -23,7 +24,7 @@ impl<C: Chain> Stream<C> {
         V: Format,
         F: for<'a> FnMut(Record<'a, C::Key, C::Value>, &mut Emitter) + Function,
     {
-        self.then("flat_map", FlatMap { formats, write, emitter: Emitter::default() })
+        self.then(OperatorKind::FlatMap, FlatMap { formats, write, emitter: Emitter::default() })
     }
 
     /// Like [`Stream::flat_map`], for a closure that reads these fields. It gets counters for each, in their
@@ -44,7 +45,8 @@ impl<C: Chain> Stream<C> {
             + Function,
     {
         let flat_map = FlatMap { formats, write, emitter: Emitter::default() };
-        let stream = self.then("flat_map", Counting { flat_map, field_count: fields.len() });
+        let stream =
+            self.then(OperatorKind::FlatMap, Counting { flat_map, field_count: fields.len() });
         stream.node.plan.lock().nodes[stream.node.id.0].fields = fields;
         stream
     }
@@ -71,7 +73,8 @@ impl<C: Chain> Stream<C> {
             ) + Function,
     {
         let flat_map = FlatMap { formats, write, emitter: Emitter::default() };
-        let stream = self.then("flat_map", WithOrigin { flat_map, field_count: fields.len() });
+        let stream =
+            self.then(OperatorKind::FlatMap, WithOrigin { flat_map, field_count: fields.len() });
         stream.node.plan.lock().nodes[stream.node.id.0].fields = fields;
         stream
     }

@@ -17,6 +17,7 @@ use vltava_protocol::ids::Timestamp;
 use super::{Function, Next, Operator};
 use crate::buffer::{Buffer, free_if_large};
 use crate::format::{Blob, Format, Raw, bytes, raw};
+use crate::operator_kind::OperatorKind;
 use crate::record::{RawRecord, Record};
 use crate::state::changelog::{global_prefix, number, number_in, store_prefix};
 use crate::state::store::{Key, StoreId};
@@ -81,15 +82,16 @@ impl<C: Chain> Stream<C> {
             out: Buffer::default(),
             result: Vec::new(),
         };
-        let other = other.then("has_key", HasKey).repartition(&format!("{store}.referred"));
-        self.then("refer", refer)
+        let other =
+            other.then(OperatorKind::HasKey, HasKey).repartition(&format!("{store}.referred"));
+        self.then(OperatorKind::Refer, refer)
             .keeping(&references)
             .repartition(&format!("{store}.referring"))
-            .unite("join_foreign", other, (Referring(meet.clone()), Referred(meet)))
+            .unite(OperatorKind::JoinForeign, other, (Referring(meet.clone()), Referred(meet)))
             .keeping_values(store, &values)
             .repartition(&format!("{store}.results"))
             .then(
-                "newest",
+                OperatorKind::Newest,
                 Newest {
                     formats: (key, value),
                     store: newest.clone(),

@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 
 use super::merge::Pass;
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::record::Record;
 use crate::state::timers::Timer;
 use crate::task::chain::{Chain, Head, Root, Running};
@@ -19,7 +20,7 @@ impl<K: Format, V: Format> BoxedStream<K, V> {
     #[track_caller]
     pub fn fork(self) -> impl Fn() -> Self {
         let root: Root<K, V> = self.chain.clone();
-        let Stream { chain, node, head } = self.then("fork", Pass);
+        let Stream { chain, node, head } = self.then(OperatorKind::Fork, Pass);
         let heads = Arc::new(Mutex::new(Vec::<Head<K, V>>::new()));
         let all = heads.clone();
         head.end(Box::new(move |task| {

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use super::{Function, Next, Operator};
 use crate::buffer::Buffer;
 use crate::format::{Format, Raw, raw};
+use crate::operator_kind::OperatorKind;
 use crate::record::Record;
 use crate::repartition::name_of;
 use crate::state::changelog::global_prefix;
@@ -82,7 +83,7 @@ impl<C: Chain> Stream<C> {
             wanted: Buffer::default(),
             out: Buffer::default(),
         };
-        let stream = self.then("join_global", join);
+        let stream = self.then(OperatorKind::JoinGlobal, join);
         stream.node.work_with(&node);
         stream
     }
@@ -108,10 +109,12 @@ impl<K: Format, V: Format> GlobalTable<K, V> {
             keys: keys.clone(),
             store_id: StoreId::UNOPENED,
         };
-        let end = records.end("broadcast", Some(&topic), spread);
+        let end = records.end(OperatorKind::Broadcast, Some(&topic), spread);
         end.keeping::<K, V>(&keys);
         let keep = KeepAll { store: store.to_owned(), store_id: StoreId::UNOPENED };
-        read_topic(plan, &topic, root).end("global_table", None, keep).keeping::<K, V>(store)
+        read_topic(plan, &topic, root)
+            .end(OperatorKind::GlobalTable, None, keep)
+            .keeping::<K, V>(store)
     }
 }
 

@@ -5,6 +5,7 @@ use vltava_protocol::ids::Timestamp;
 use super::disorder::Disorder;
 use super::{Next, Operator};
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::record::{RawRecord, Record, trailing_micros};
 use crate::state::changelog::{store_prefix, times_prefix};
 use crate::state::store::{Key, StoreId};
@@ -37,7 +38,7 @@ impl<C: Chain> Stream<C> {
             disorder: Disorder::default(),
             store: store.to_owned(),
         };
-        self.then("in_order", operator).keeping_values(store, C::Value::NAME)
+        self.then(OperatorKind::InOrder, operator).keeping_values(store, C::Value::NAME)
     }
 }
 

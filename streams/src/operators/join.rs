@@ -4,6 +4,7 @@ use super::table::{Table, TableRows};
 use super::{Function, Next, Operator};
 use crate::buffer::{Buffer, free_if_large};
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::record::Record;
 use crate::task::chain::Chain;
 use crate::task::joins::JoinCounts;
@@ -31,7 +32,7 @@ impl<C: Chain> Stream<C> {
         V: Format,
         F: for<'a> FnMut(Record<'a, C::Key, C::Value>, T::View<'a>, &mut Buffer) + Function,
     {
-        self.look_up("join", table, value, move |record, row, out| {
+        self.look_up(OperatorKind::Join, table, value, move |record, row, out| {
             let is_there = row.is_some();
             if let Some(row) = row {
                 write(record, row, out);
@@ -56,7 +57,7 @@ impl<C: Chain> Stream<C> {
         V: Format,
         F: for<'a> FnMut(Record<'a, C::Key, C::Value>, Option<T::View<'a>>, &mut Buffer) + Function,
     {
-        self.look_up("left_join", table, value, move |record, row, out| {
+        self.look_up(OperatorKind::LeftJoin, table, value, move |record, row, out| {
             write(record, row, out);
             true
         })
@@ -65,7 +66,7 @@ impl<C: Chain> Stream<C> {
     #[track_caller]
     fn look_up<T, V, F>(
         self,
-        name: &'static str,
+        kind: OperatorKind,
         table: &Table<C::Key, T>,
         value: V,
         write: F,
@@ -78,7 +79,7 @@ impl<C: Chain> Stream<C> {
     {
         let (rows, found, out) = (table.rows.clone(), Vec::new(), Buffer::default());
         let operator = TableJoin { table: table.value, value, write, rows, found, out };
-        let stream = self.then(name, operator);
+        let stream = self.then(kind, operator);
         stream.node.work_with(&table.node);
         stream
     }

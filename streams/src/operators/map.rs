@@ -3,6 +3,7 @@
 use super::{Function, Next, Operator, Then};
 use crate::buffer::Buffer;
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::record::Record;
 use crate::task::chain::Chain;
 use crate::task::processor::{Fault, Processor, TaskContext};
@@ -19,7 +20,7 @@ impl<C: Chain> Stream<C> {
         F: for<'a> FnMut(Record<'a, C::Key, C::Value>, &mut Buffer, &mut Buffer) + Function,
     {
         let (key, value) = (Buffer::default(), Buffer::default());
-        self.then("map", Map { formats, write, key, value })
+        self.then(OperatorKind::Map, Map { formats, write, key, value })
     }
 }
 

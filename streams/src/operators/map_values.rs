@@ -3,6 +3,7 @@
 use super::{Function, Next, Operator, Then};
 use crate::buffer::Buffer;
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::record::Record;
 use crate::task::chain::Chain;
 use crate::task::processor::{Fault, Processor, TaskContext};
@@ -17,7 +18,10 @@ impl<C: Chain> Stream<C> {
         V: Format,
         F: for<'a> FnMut(Record<'a, C::Key, C::Value>, &mut Buffer) + Function,
     {
-        self.then("map_values", MapValues { format: value, write, value: Buffer::default() })
+        self.then(
+            OperatorKind::MapValues,
+            MapValues { format: value, write, value: Buffer::default() },
+        )
     }
 }
 

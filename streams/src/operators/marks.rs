@@ -8,6 +8,7 @@ use vltava_protocol::ids::Timestamp;
 use super::{Function, Next, Operator};
 use crate::buffer::Buffer;
 use crate::format::{Format, Raw, raw};
+use crate::operator_kind::OperatorKind;
 use crate::record::{RawRecord, Record};
 use crate::state::changelog::store_prefix;
 use crate::state::schema::with_version;
@@ -75,8 +76,10 @@ impl BoxedStream<Raw, Raw> {
         let Some((first, _)) = stores.first() else { return self };
         let prefixes = stores.iter().map(|(name, _)| store_prefix(name)).collect();
         let (delay_ms, (row, value)) = (self.chain.delay_ms(), Default::default());
-        let stream =
-            self.then("process", Marks { run, delay_ms, prefixes, stores: Vec::new(), row, value });
+        let stream = self.then(
+            OperatorKind::Process,
+            Marks { run, delay_ms, prefixes, stores: Vec::new(), row, value },
+        );
         for (name, version) in stores {
             stream.node.keep(name, Some(with_version(&raw().shape(), version)));
         }

@@ -2,6 +2,7 @@
 
 use super::{Next, Operator};
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::record::Record;
 use crate::task::chain::{Chain, Root};
 use crate::task::processor::{Fault, Processor, TaskContext};
@@ -18,7 +19,7 @@ impl<C: Chain> Stream<C> {
     where
         D: Chain<Key = C::Key, Value = C::Value>,
     {
-        self.unite("merge", other, (Pass, Pass))
+        self.unite(OperatorKind::Merge, other, (Pass, Pass))
     }
 }
 

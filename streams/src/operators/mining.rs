@@ -22,6 +22,7 @@ use super::windowed::{WindowStore, Windowed};
 use super::{Function, Next, Operator};
 use crate::buffer::Emitter;
 use crate::format::{Blob, Format, JsonFormat, Utf8, bytes, json, utf8};
+use crate::operator_kind::OperatorKind;
 use crate::record::{RawRecord, Record};
 use crate::state::store::{StateStore, StoreId};
 use crate::state::timers::Timer;
@@ -202,7 +203,7 @@ impl<C: Chain> Windowed<C, TimeWindows> {
     #[track_caller]
     pub(super) fn find<T, F>(
         self,
-        name: &'static str,
+        kind: OperatorKind,
         store: &str,
         finding: T,
         items: F,
@@ -214,20 +215,23 @@ impl<C: Chain> Windowed<C, TimeWindows> {
         let (windows, late) = (self.windows.clone(), self.late());
         let counted = format!("{store}.counted");
         let kept = self.store(&counted, bytes());
-        assert!(windows.advance.is_some(), "{name} takes tumbling or hopping windows");
-        assert!(!kept.emits_updates, "{name} cannot emit results before a window closes");
+        assert!(windows.advance.is_some(), "{kind} takes tumbling or hopping windows");
+        assert!(!kept.emits_updates, "{kind} cannot emit results before a window closes");
         let one = store.as_bytes().to_vec();
         let (items, parts) = ((items, Items::default()), Vec::new());
         let count =
             Count { windows: windows.clone(), kept, finding: finding.clone(), one, items, parts };
-        let parts =
-            self.stream.then("count_items", count).keeps_windows(&counted, &windows.shape(), late);
+        let parts = self.stream.then(OperatorKind::CountItems, count).keeps_windows(
+            &counted,
+            &windows.shape(),
+            late,
+        );
         parts.node.check_zone(windows.zone_error());
         let parts = parts.repartition(&format!("{store}.parts")).window(windows.grace(PARTS_WAIT));
         let (windows, kept) = (parts.windows.clone(), parts.store(store, bytes()));
         let (searches, found) = (Searches::default(), Results::default());
         let combine = Combine { windows: windows.clone(), kept, finding, searches, found };
-        parts.stream.then(name, combine).keeps_windows(store, &windows.shape(), None)
+        parts.stream.then(kind, combine).keeps_windows(store, &windows.shape(), None)
     }
 }
 

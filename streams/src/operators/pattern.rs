@@ -12,6 +12,7 @@ use super::in_order::Waiting;
 use super::{Function, Next, Operator, Then};
 use crate::buffer::Buffer;
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::pattern::partial::{self, Head, KeyPrefix};
 use crate::pattern::{Compiled, Found, Pattern, step};
 use crate::record::{RawRecord, Record};
@@ -111,7 +112,7 @@ impl<C: Chain> Stream<C> {
             store: store.to_owned(),
             store_id: StoreId::UNOPENED,
         };
-        let stream = self.then("pattern", operator).keeping(store);
+        let stream = self.then(OperatorKind::Pattern, operator).keeping(store);
         stream.node.find(text, error);
         stream
     }
@@ -138,7 +139,7 @@ where
     where
         H: for<'a> Fn(Found<'a, C::Key, C::Value>, &mut Buffer) + Send + Sync + 'static,
     {
-        self.node.leaf("timed_out", Some(topic));
+        self.node.leaf(OperatorKind::TimedOut, Some(topic));
         self.chain.operator.half = Some((topic.to_owned(), Arc::new(write)));
         self
     }
@@ -294,7 +295,12 @@ where
                 next.meter.rejects += 1;
                 next.meter.dropped += u64::from(reason == TOO_MANY);
                 if let Some(output) = self.timed_out {
-                    cx.task.write_untraced_letter(output, &raw, (next.node, "timed_out"), reason);
+                    cx.task.write_untraced_letter(
+                        output,
+                        &raw,
+                        (next.node, OperatorKind::TimedOut),
+                        reason,
+                    );
                 }
                 continue;
             }

@@ -3,9 +3,9 @@
 use super::merge::Pass;
 use super::{Function, Next, Operator, Then};
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::record::Record;
 use crate::task::chain::Chain;
-use crate::task::placement::CHECK_KEYS;
 use crate::task::processor::{Fault, Processor, TaskContext};
 use crate::topology::stream::Stream;
 
@@ -17,7 +17,7 @@ impl<C: Chain> Stream<C> {
     where
         F: for<'a> FnMut(Record<'a, C::Key, C::Value>) + Function,
     {
-        self.then("peek", Peek(look))
+        self.then(OperatorKind::Peek, Peek(look))
     }
 
     /// Emits each record unchanged, and reports it if equal keys can be in different partitions: see
@@ -26,7 +26,7 @@ impl<C: Chain> Stream<C> {
     /// partitions of the old ones. All such checks whose records meet are compared with each other.
     #[track_caller]
     pub fn check_keys(self) -> Stream<impl Chain<Key = C::Key, Value = C::Value> + use<C>> {
-        self.then(CHECK_KEYS, Pass)
+        self.then(OperatorKind::CheckKeys, Pass)
     }
 }
 

@@ -7,6 +7,7 @@ use vltava_protocol::ids::Timestamp;
 use super::{Function, Next, Operator};
 use crate::buffer::{Buffer, Emitter};
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::record::{RawRecord, Record};
 use crate::state::changelog::store_prefix;
 use crate::state::store::StoreId;
@@ -103,7 +104,7 @@ impl<C: Chain> Stream<C> {
                 timers: Vec::new(),
             },
         };
-        self.then("process", operator).keeping_values(store, &state.shape())
+        self.then(OperatorKind::Process, operator).keeping_values(store, &state.shape())
     }
 }
 

@@ -4,6 +4,7 @@ use vltava_protocol::ids::Timestamp;
 
 use super::{Next, Operator};
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::record::{RawRecord, Record};
 use crate::state::changelog::{number, store_prefix};
 use crate::state::store::StoreId;
@@ -71,9 +72,9 @@ impl<C: Chain> Stream<C> {
             over: None,
         };
         let values = if operator.waiting_max > 0 { C::Value::NAME } else { "" };
-        let stream = self.then("rate_limit", operator).keeping_values(store, values);
+        let stream = self.then(OperatorKind::RateLimit, operator).keeping_values(store, values);
         if let Some(topic) = topic {
-            stream.node.leaf("over", Some(topic));
+            stream.node.leaf(OperatorKind::OverRate, Some(topic));
         }
         stream
     }
@@ -153,7 +154,12 @@ impl<K: Format, V: Format> Operator<K, V> for RateLimit<K, V> {
             next.meter.dropped += u64::from(self.over.is_none());
             cx.task.trace.note_rejected("over the rate");
             if let Some(output) = self.over {
-                cx.task.write_dead_letter(output, &cx.origin, (next.node, "over"), "over the rate");
+                cx.task.write_dead_letter(
+                    output,
+                    &cx.origin,
+                    (next.node, OperatorKind::OverRate),
+                    "over the rate",
+                );
             }
             return Ok(());
         }

@@ -4,6 +4,7 @@ use super::windowed::{Held, WindowStore, Windowed};
 use super::{Function, Next, Operator};
 use crate::buffer::Buffer;
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::record::Record;
 use crate::task::chain::Chain;
 use crate::task::processor::{Fault, Processor, TaskContext};
@@ -27,7 +28,7 @@ impl<C: Chain> Windowed<C, RecordWindows> {
         let (kept, late) = (self.store(store, value), self.late());
         let shape = self.windows.count.to_string();
         let operator = RecordAggregate { windows: self.windows, kept, update };
-        self.stream.then("records", operator).keeps_windows(store, &shape, late)
+        self.stream.then(OperatorKind::Records, operator).keeps_windows(store, &shape, late)
     }
 }
 

@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 
 use super::{Next, Operator, Then};
+use crate::operator_kind::OperatorKind;
 use crate::operators::encryption::Keys;
 use crate::task::chain::Chain;
 use crate::task::processor::TaskContext;
@@ -39,8 +40,8 @@ pub struct Tried<C: Chain, O> {
 
 /// An operator that may reject records.
 pub trait Rejecting: Sized {
-    /// The operator's name in the topology.
-    const NAME: &'static str;
+    /// The operator's kind in the topology.
+    const KIND: OperatorKind;
 
     fn rejects(&mut self) -> &mut Rejects;
 
@@ -77,8 +78,8 @@ impl<C: Chain, O: Rejecting + Operator<C::Key, C::Value>> Tried<C, O> {
     #[track_caller]
     fn into_stream(mut self) -> Stream<Then<C, O>> {
         let topic = self.operator.rejects().topic.clone();
-        let stream = self.stream.then(O::NAME, self.operator.clone());
-        stream.node.leaf("rejects", topic.as_deref());
+        let stream = self.stream.then(O::KIND, self.operator.clone());
+        stream.node.leaf(OperatorKind::Rejects, topic.as_deref());
         self.operator.declare(stream)
     }
 
@@ -118,16 +119,16 @@ impl Rejects {
     ) {
         cx.task.trace.note_rejected(reject.reason());
         if self.output.is_none() {
-            cx.task.count_at((next.node, "rejects"), &cx.origin);
+            cx.task.count_at((next.node, OperatorKind::Rejects), &cx.origin);
         }
-        self.write((None, "rejects"), reject.reason(), next, cx);
+        self.write((None, OperatorKind::Rejects), reject.reason(), next, cx);
     }
 
     /// Counts the record that is being processed as rejected, and writes it to `output`, or else to the topic
     /// for rejects. The caller notes the effect in the trace.
     pub(super) fn write<N>(
         &self,
-        (output, outlet): (Option<OutputId>, &'static str),
+        (output, outlet): (Option<OutputId>, OperatorKind),
         reason: &str,
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,

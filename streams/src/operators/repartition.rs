@@ -4,6 +4,7 @@ use super::to::To;
 use super::{Function, Next, Operator};
 use crate::buffer::Buffer;
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::record::Record;
 use crate::repartition::name_of;
 use crate::task::chain::{Chain, Root};
@@ -20,7 +21,7 @@ impl<C: Chain> Stream<C> {
         K: Format,
         F: for<'a> FnMut(Record<'a, C::Key, C::Value>, &mut Buffer) + Function,
     {
-        self.then("group_by", GroupBy { format: key, write, key: Buffer::default() })
+        self.then(OperatorKind::GroupBy, GroupBy { format: key, write, key: Buffer::default() })
             .repartition(name)
     }
 
@@ -32,7 +33,7 @@ impl<C: Chain> Stream<C> {
         let topic = name_of(&plan.lock().name, name);
         let root = Root { formats: self.chain.formats(), delay_ms: self.chain.delay_ms() };
         self.node.keep(name, None);
-        self.end("repartition", Some(&topic), To::new(&topic));
+        self.end(OperatorKind::Repartition, Some(&topic), To::new(&topic));
         read_topic(&plan, &topic, root).named(name)
     }
 }

@@ -2,6 +2,7 @@
 
 use super::{Function, Next, Operator, Then};
 use crate::format::{Borrowed, Format};
+use crate::operator_kind::OperatorKind;
 use crate::record::Record;
 use crate::task::chain::Chain;
 use crate::task::processor::{Fault, Processor, TaskContext};
@@ -15,7 +16,7 @@ impl<C: Chain> Stream<C> {
         K: Borrowed,
         F: for<'a> FnMut(Record<'a, C::Key, C::Value>) -> K::View<'a> + Function,
     {
-        self.then("select_key", SelectKey { format, part })
+        self.then(OperatorKind::SelectKey, SelectKey { format, part })
     }
 }
 

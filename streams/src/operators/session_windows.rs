@@ -6,6 +6,7 @@ use super::windowed::{Held, WindowStore, Windowed};
 use super::{Function, Next, Operator};
 use crate::buffer::Buffer;
 use crate::format::{Format, Int64, int64};
+use crate::operator_kind::OperatorKind;
 use crate::record::Record;
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
@@ -40,7 +41,7 @@ impl<C: Chain> Windowed<C, SessionWindows> {
         kept.gap_ms = self.windows.gap_ms;
         let shape = format!("{} ms", self.windows.gap_ms);
         let operator = SessionAggregate { windows: self.windows, kept, update, merge };
-        self.stream.then("sessions", operator).keeps_windows(store, &shape, late)
+        self.stream.then(OperatorKind::Sessions, operator).keeps_windows(store, &shape, late)
     }
 
     /// Counts the records per key and session.

@@ -7,6 +7,7 @@ use vltava_protocol::ids::Timestamp;
 use super::windowed::Held;
 use super::{Next, Operator};
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::record::{RawRecord, Record};
 use crate::state::changelog::store_prefix;
 use crate::state::store::StoreId;
@@ -34,7 +35,7 @@ impl<C: Chain> Stream<C> {
             store: store.to_owned(),
             store_id: StoreId::UNOPENED,
         };
-        self.then("silence", operator).keeping_values(store, C::Value::NAME)
+        self.then(OperatorKind::Silence, operator).keeping_values(store, C::Value::NAME)
     }
 }
 

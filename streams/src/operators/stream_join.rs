@@ -12,6 +12,7 @@ use super::sides::{Join, LEFT, Left, RIGHT, Right};
 use super::{Function, Next};
 use crate::buffer::Buffer;
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::record::RawRecord;
 use crate::state::changelog::store_prefix;
 use crate::state::store::{Key, StateStore, StoreId};
@@ -64,7 +65,7 @@ impl<C: Chain> Stream<C> {
     {
         let alone = Alone { left: false, right: false };
         self.meet(
-            "join_within",
+            OperatorKind::JoinWithin,
             store,
             other,
             (window.into(), alone),
@@ -102,7 +103,7 @@ impl<C: Chain> Stream<C> {
     {
         let alone = Alone { left: true, right: false };
         self.meet(
-            "left_join_within",
+            OperatorKind::LeftJoinWithin,
             store,
             other,
             (window.into(), alone),
@@ -139,13 +140,13 @@ impl<C: Chain> Stream<C> {
             ) + Function,
     {
         let alone = Alone { left: true, right: true };
-        self.meet("outer_join_within", store, other, (window.into(), alone), value, write)
+        self.meet(OperatorKind::OuterJoinWithin, store, other, (window.into(), alone), value, write)
     }
 
     #[track_caller]
     fn meet<D, V, F>(
         self,
-        name: &'static str,
+        kind: OperatorKind,
         store: &str,
         other: Stream<D>,
         (window, alone): (JoinWindow, Alone),
@@ -180,7 +181,7 @@ impl<C: Chain> Stream<C> {
             out: Buffer::default(),
         };
         let values = format!("{} {}", C::Value::NAME, D::Value::NAME);
-        self.unite(name, other, (Left(join.clone()), Right(join))).keeping_values(store, &values)
+        self.unite(kind, other, (Left(join.clone()), Right(join))).keeping_values(store, &values)
     }
 }
 

@@ -7,6 +7,7 @@ use vltava_protocol::ids::Timestamp;
 use super::windowed::Held;
 use super::{Next, Operator};
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::record::{RawRecord, Record};
 use crate::state::changelog::store_prefix;
 use crate::state::store::StoreId;
@@ -35,7 +36,7 @@ impl<C: Chain> Stream<C> {
             store: store.to_owned(),
             store_id: StoreId::UNOPENED,
         };
-        self.then("suppress", operator).keeping_values(store, C::Value::NAME)
+        self.then(OperatorKind::Suppress, operator).keeping_values(store, C::Value::NAME)
     }
 }
 

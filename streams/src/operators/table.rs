@@ -7,6 +7,7 @@ use vltava_protocol::ids::Timestamp;
 use super::windowed::Held;
 use super::{Next, Operator};
 use crate::format::{Format, raw};
+use crate::operator_kind::OperatorKind;
 use crate::record::Record;
 use crate::state::changelog::store_prefix;
 use crate::state::store::{Key, StateStore, StoreId};
@@ -104,8 +105,9 @@ impl<C: Chain> Stream<C> {
     ) -> Table<C::Key, V> {
         let (key, _) = self.chain.formats();
         let rows = TableRows { store: store.to_owned(), store_id: StoreId::UNOPENED, history_ms };
-        let name = if history_ms.is_some() { "versioned_table" } else { "table" };
-        let end = self.end(name, None, Keep { value, rows: rows.clone() });
+        let kind =
+            if history_ms.is_some() { OperatorKind::VersionedTable } else { OperatorKind::Table };
+        let end = self.end(kind, None, Keep { value, rows: rows.clone() });
         let node = end.keeping::<C::Key, V>(store);
         Table { node, value, rows, _key: key }
     }

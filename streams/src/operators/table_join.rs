@@ -4,6 +4,7 @@ use super::sides::{Join, LEFT, Left, RIGHT, Right};
 use super::{Function, Next};
 use crate::buffer::Buffer;
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::record::RawRecord;
 use crate::state::changelog::store_prefix;
 use crate::state::store::{Key, StoreId};
@@ -51,7 +52,7 @@ impl<C: Chain> Stream<C> {
             out: Buffer::default(),
         };
         let values = format!("{} {}", C::Value::NAME, D::Value::NAME);
-        self.unite("join_table", other, (Left(join.clone()), Right(join)))
+        self.unite(OperatorKind::JoinTable, other, (Left(join.clone()), Right(join)))
             .keeping_values(store, &values)
     }
 }

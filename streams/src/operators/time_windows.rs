@@ -9,6 +9,7 @@ use super::windowed::{Held, WindowStore, Windowed};
 use super::{Function, Next, Operator};
 use crate::buffer::Buffer;
 use crate::format::{Format, Int64, int64};
+use crate::operator_kind::OperatorKind;
 use crate::record::Record;
 use crate::state::store::StateStore;
 use crate::state::timers::Timer;
@@ -39,7 +40,8 @@ impl<C: Chain> Windowed<C, TimeWindows> {
         let shape = self.windows.shape();
         let zone_error = self.windows.zone_error();
         let operator = TimeAggregate { windows: self.windows, kept, update };
-        let stream = self.stream.then("window", operator).keeps_windows(store, &shape, late);
+        let stream =
+            self.stream.then(OperatorKind::Window, operator).keeps_windows(store, &shape, late);
         stream.node.check_zone(zone_error);
         stream
     }

@@ -8,6 +8,7 @@ use super::rejects::{Reject, Rejecting, Rejects, Tried};
 use super::{Function, Next, Operator};
 use crate::format::Format;
 use crate::format::json::Json;
+use crate::operator_kind::OperatorKind;
 use crate::record::Record;
 use crate::task::chain::Chain;
 use crate::task::clocks::ClockId;
@@ -132,7 +133,7 @@ pub struct EventTime<F> {
 }
 
 impl<F> Rejecting for EventTime<F> {
-    const NAME: &'static str = "timed";
+    const KIND: OperatorKind = OperatorKind::Timed;
 
     fn rejects(&mut self) -> &mut Rejects {
         &mut self.rejects
@@ -143,7 +144,7 @@ impl<F> Rejecting for EventTime<F> {
         // The clock needs a changelog, but it is no store with rows by key.
         stream.node.keep(&self.name, None);
         if let Some(topic) = self.late_topic.as_deref().or(self.rejects.topic()) {
-            stream.node.leaf("late", Some(topic));
+            stream.node.leaf(OperatorKind::Late, Some(topic));
         }
         stream
     }
@@ -195,7 +196,7 @@ where
                 next.meter.late += 1;
                 cx.task.trace.note(EffectKind::Late);
                 let reason = if cx.task.time.clocks.is_finished(time) { FINISHED } else { LATE };
-                self.rejects.write((self.late, "late"), reason, next, cx);
+                self.rejects.write((self.late, OperatorKind::Late), reason, next, cx);
             }
             Err(reject) => self.rejects.reject(&reject, next, cx),
         }

@@ -6,6 +6,7 @@ use vltava_protocol::ids::REPARTITION_PREFIX;
 
 use super::{Function, Next, Operator};
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::record::{RawRecord, Record};
 use crate::repartition::read_watermark;
 use crate::task::chain::Chain;
@@ -19,7 +20,7 @@ impl<C: Chain> Stream<C> {
     /// is created if it does not exist.
     #[track_caller]
     pub fn to(self, topic: &str) -> End {
-        self.end("to", Some(topic), To::new(topic))
+        self.end(OperatorKind::To, Some(topic), To::new(topic))
     }
 
     /// Writes each record to the topic that `name` writes for it. Topics are created if they do not exist. A
@@ -65,7 +66,11 @@ impl<C: Chain> Stream<C> {
         F: for<'a> FnMut(Record<'a, C::Key, C::Value>, &mut String) -> RawRecord<'a> + Function,
     {
         let (topic, names) = (String::new(), BTreeSet::new());
-        self.end("to_each", rest, ToEach { name, topic, most, names, rest: rest.map(To::new) })
+        self.end(
+            OperatorKind::ToEach,
+            rest,
+            ToEach { name, topic, most, names, rest: rest.map(To::new) },
+        )
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::{Next, Operator};
 use crate::format::Format;
 use crate::format::decoded::Form;
+use crate::operator_kind::OperatorKind;
 use crate::record::Record;
 use crate::schemas::encoder::{Encoding, OutputSchema, RecordEncoder};
 use crate::task::chain::Chain;
@@ -50,7 +51,11 @@ impl<C: Chain> Stream<C> {
             (key, Form::of(formats.0), formats.0.decodes_to().is_some()),
             (value, Form::of(formats.1), formats.1.decodes_to().is_some()),
         ]);
-        self.end("to", Some(topic), ToEncoded { topic: topic.to_owned(), output: None, encoder })
+        self.end(
+            OperatorKind::To,
+            Some(topic),
+            ToEncoded { topic: topic.to_owned(), output: None, encoder },
+        )
     }
 }
 

@@ -4,6 +4,7 @@ use super::expiry::{Expiry, Store};
 use super::{Function, Next, Operator};
 use crate::buffer::Buffer;
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::record::Record;
 use crate::state::changelog::store_prefix;
 use crate::state::store::{Key, StateStore, StoreId};
@@ -54,7 +55,7 @@ impl<C: Chain> Stream<C> {
             id: Buffer::default(),
             out: Buffer::default(),
         };
-        self.then("top", operator).keeping_values(&name, C::Value::NAME)
+        self.then(OperatorKind::Top, operator).keeping_values(&name, C::Value::NAME)
     }
 }
 

@@ -7,6 +7,7 @@ use super::mining::{Finding, Items, Results, Search, WindowState};
 use super::windowed::Windowed;
 use crate::format::{JsonFormat, Utf8};
 use crate::mining::space_saving::{Count, SpaceSaving};
+use crate::operator_kind::OperatorKind;
 use crate::record::Record;
 use crate::task::chain::Chain;
 use crate::topology::stream::Stream;
@@ -57,7 +58,7 @@ impl<C: Chain> Windowed<C, TimeWindows> {
     where
         F: for<'a> FnMut(Record<'a, C::Key, C::Value>, &mut Items) + Function,
     {
-        self.find("top_items", store, TopItems { count: count.min(TOP_MAX) }, items)
+        self.find(OperatorKind::TopItems, store, TopItems { count: count.min(TOP_MAX) }, items)
     }
 }
 

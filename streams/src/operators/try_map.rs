@@ -4,6 +4,7 @@ use super::rejects::{Reject, Rejecting, Rejects, Tried};
 use super::{Function, Next, Operator};
 use crate::buffer::Buffer;
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::record::Record;
 use crate::task::chain::Chain;
 use crate::task::processor::{Fault, Processor, TaskContext};
@@ -34,7 +35,7 @@ pub struct TryMap<V, F> {
 }
 
 impl<V, F> Rejecting for TryMap<V, F> {
-    const NAME: &'static str = "try_map";
+    const KIND: OperatorKind = OperatorKind::TryMap;
 
     fn rejects(&mut self) -> &mut Rejects {
         &mut self.rejects

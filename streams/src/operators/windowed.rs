@@ -6,6 +6,7 @@ use vltava_protocol::ids::Timestamp;
 use super::{Function, Next};
 use crate::buffer::{Buffer, free_if_large};
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::record::{RawRecord, Record};
 use crate::state::changelog::store_prefix;
 use crate::state::store::{Key, StateStore, StoreId};
@@ -91,7 +92,7 @@ impl<C: Chain> Stream<C> {
         let values = self.chain.formats().1.shape();
         let stream = self.keeping_values(store, &format!("{values} {shape}"));
         if let Some(topic) = late {
-            stream.node.leaf("late", Some(&topic));
+            stream.node.leaf(OperatorKind::Late, Some(&topic));
         }
         stream
     }
@@ -296,7 +297,7 @@ impl<K: Format, V: Format> WindowStore<K, V> {
         next.meter.late += 1;
         cx.task.trace.note(EffectKind::Late);
         if let Some(output) = self.late {
-            let outlet = (next.node, "late");
+            let outlet = (next.node, OperatorKind::Late);
             cx.task.write_dead_letter(output, &cx.origin, outlet, "too late for its window");
         }
     }

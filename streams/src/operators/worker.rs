@@ -7,6 +7,7 @@ use super::{Function, Next, Operator, Then};
 use crate::buffer::{Buffer, Emitter};
 use crate::contract::{Encoding, Encodings, Output, Update};
 use crate::format::{Format, Raw, raw};
+use crate::operator_kind::OperatorKind;
 use crate::record::{RawRecord, Record};
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
@@ -62,7 +63,7 @@ impl<C: Chain> Stream<C> {
         formats: (K, V),
     ) -> Stream<impl Chain<Key = K, Value = V> + use<C, K, V>> {
         let step = self.step(store, worker, Usage::Function, encodings(formats));
-        self.then_call("call", &step, formats, Whole)
+        self.then_call(OperatorKind::Call, &step, formats, Whole)
     }
 
     /// Like [`Stream::call`], and the worker also gets the state of the record's key: any JSON of up to
@@ -78,7 +79,7 @@ impl<C: Chain> Stream<C> {
         formats: (K, V),
     ) -> Stream<impl Chain<Key = K, Value = V> + use<C, K, V>> {
         let step = self.step(store, worker, Usage::Keyed, encodings(formats));
-        self.then_call("call_keyed", &step, formats, Whole)
+        self.then_call(OperatorKind::CallKeyed, &step, formats, Whole)
     }
 
     /// Like [`Stream::call`], for a worker that needs only a part of each record, and adds something to it.
@@ -105,7 +106,7 @@ impl<C: Chain> Stream<C> {
         let sent = (Encoding::Text, Encoding::Json);
         let step = WorkerStep { sent, ..self.step(store, worker, Usage::Function, sent) };
         let (input, asked) = (self.chain.formats(), Default::default());
-        self.then_call("call", &step, formats, Part { input, ask, join, asked })
+        self.then_call(OperatorKind::Call, &step, formats, Part { input, ask, join, asked })
     }
 
     /// Ends the stream at a worker, which gets each value as the body of a request of its own. Any status of
@@ -116,7 +117,7 @@ impl<C: Chain> Stream<C> {
         let formats = (raw(), raw());
         let step = self.step(store, worker, Usage::Push, encodings(formats));
         let operator: Call<Raw, Raw, _> = Call::new(step.clone(), formats, Whole);
-        let end = self.end("push", None, operator);
+        let end = self.end(OperatorKind::Push, None, operator);
         describe(&end.0, &step);
         end
     }
@@ -137,12 +138,12 @@ impl<C: Chain> Stream<C> {
     #[track_caller]
     fn then_call<K: Format, V: Format, H: Hooks<C::Key, C::Value>>(
         self,
-        name: &'static str,
+        kind: OperatorKind,
         step: &WorkerStep,
         formats: (K, V),
         hooks: H,
     ) -> Stream<Then<C, Call<K, V, H>>> {
-        let stream = self.then(name, Call::new(step.clone(), formats, hooks));
+        let stream = self.then(kind, Call::new(step.clone(), formats, hooks));
         describe(&stream.node, step);
         stream.node.check_formats(formats.0, formats.1);
         stream

@@ -23,9 +23,6 @@ const RISE_MIN: f64 = 0.25;
 const STANDARD_ERRORS_MIN: f64 = 7.0;
 /// After this time, the new fraction is the usual one.
 const REPORTED_FOR: Duration = Duration::from_hours(24);
-/// The operators that drop a record when they get it. A join of two streams drops it when its window ends,
-/// so its fraction would jump after every start.
-const LOOKUPS: [&str; 2] = ["join", "join_global"];
 
 /// A part of some records.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
@@ -113,7 +110,8 @@ pub(crate) struct Jumps {
 impl Jumps {
     pub(crate) fn new(node: &ProcessorNode) -> Self {
         Self {
-            dropped: LOOKUPS.contains(&node.operator).then(Detector::default),
+            // The fraction of any other join would jump after every start.
+            dropped: node.operator.drops_unmatched_at_once().then(Detector::default),
             fields: vec![Default::default(); node.fields.len()],
         }
     }
@@ -206,6 +204,7 @@ impl Detector {
 mod tests {
     use super::*;
     use crate::mining::random::Random;
+    use crate::operator_kind::OperatorKind;
     use crate::task::fields::TypeCounts;
     use crate::task::processor::Site;
 
@@ -292,7 +291,7 @@ mod tests {
     #[test]
     fn more_nulls_and_another_type_are_jumps_but_fewer_nulls_are_not() {
         use JsonType::{Null, Number, Text};
-        let mut node = ProcessorNode::new("flat_map", None, None, Site::caller());
+        let mut node = ProcessorNode::new(OperatorKind::FlatMap, None, None, Site::caller());
         node.fields = vec![InputField { topic: "orders".to_owned(), name: "total".to_owned() }];
         for (before, after, expected) in [
             ([Number, Number], Null, &[Null][..]),

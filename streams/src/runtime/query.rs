@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName, TopicPartition};
 use vltava_protocol::record::partitioner::{librdkafka_partition_of_key, partition_of_key};
 
+use crate::operator_kind::OperatorKind;
 use crate::operators::{Held, window_rows, windows_between};
 use crate::repartition::is_repartition;
 use crate::runtime::blocking::{repeat, wait};
@@ -90,16 +91,21 @@ impl Pipeline {
         let no_store = || QueryError::NoStore(name.to_owned());
         let (node, source) = self.program().store(name).ok_or_else(no_store)?;
         let has_several = match node.operator {
-            "window" | "sessions" | "versioned_table" => true,
-            "aggregate" | "call_keyed" | "cogroup" | "global_table" | "process" | "table" => false,
+            OperatorKind::Window | OperatorKind::Sessions | OperatorKind::VersionedTable => true,
+            OperatorKind::Aggregate
+            | OperatorKind::CallKeyed
+            | OperatorKind::Cogroup
+            | OperatorKind::GlobalTable
+            | OperatorKind::Process
+            | OperatorKind::Table => false,
             _ => return Err(no_store()),
         };
         let prefix = match node.operator {
-            "global_table" => global_prefix(name),
+            OperatorKind::GlobalTable => global_prefix(name),
             _ => store_prefix(name),
         };
         let format = match node.operator {
-            "call_keyed" => "json",
+            OperatorKind::CallKeyed => "json",
             _ => node.formats.map_or("raw", |formats| formats.1),
         };
         Ok(StoreReader {

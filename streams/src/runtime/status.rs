@@ -10,6 +10,7 @@ use vltava_protocol::ids::REPARTITION_PREFIX;
 use vltava_protocol::version::ClusterVersion;
 
 use crate::log_access::{LogAccess, Role};
+use crate::operator_kind::OperatorKind;
 use crate::runtime::jumps::{FieldStatus, Jump};
 use crate::runtime::shared::Shared;
 use crate::runtime::task_status::{Location, MissingRecords, Restoring, StoreSize, TaskStatus};
@@ -17,7 +18,7 @@ use crate::runtime::waits::{Cause, Wait, WaitReason};
 use crate::runtime::worker_status::InboxStatus;
 use crate::task::joins::JoinCounts;
 use crate::task::placement::scattered;
-use crate::task::processor::{DEAD_LETTERS, Meter, ProcessorId};
+use crate::task::processor::{Meter, ProcessorId};
 
 /// A task that works on one read for longer than this is reported as stuck.
 const STUCK_MS: u64 = 10_000;
@@ -85,7 +86,7 @@ pub struct StatementInfo {
 pub struct NodeStatus {
     /// The node's name.
     pub name: String,
-    /// Its operator.
+    /// The name of its operator: see [`Self::kind`].
     pub operator: String,
     /// The name of the previous node; `None` for a source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -134,9 +135,14 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
+    /// What it does, if this release knows its operator.
+    pub fn kind(&self) -> Option<OperatorKind> {
+        OperatorKind::from_name(&self.operator, self.topic.is_some())
+    }
+
     /// Whether it reads its topic.
     pub fn is_source(&self) -> bool {
-        self.input.is_none() && self.operator != DEAD_LETTERS
+        self.input.is_none() && self.kind() != Some(OperatorKind::DeadLetters)
     }
 }
 
@@ -327,7 +333,7 @@ impl PipelineStatus {
         let nodes = all.iter().zip(&state.meters).enumerate();
         let nodes = nodes.map(|(at, (node, meter))| NodeStatus {
             name: node.name.clone(),
-            operator: node.operator.to_owned(),
+            operator: node.operator.name().to_owned(),
             input: node.input.map(|input| all[input.0].name.clone()),
             topic: node.topic.clone(),
             worker: node.worker.clone(),

@@ -23,6 +23,7 @@ use super::checker::generation;
 use super::cluster::State as Logs;
 use super::replica::Partition;
 use super::{World, replay_command};
+use crate::operator_kind::OperatorKind;
 use crate::state::changelog;
 use crate::state::store::StateStore;
 use crate::weighted::{
@@ -64,7 +65,7 @@ fn group_of(left: &[u8], right: &[u8]) -> (String, i64) {
 struct Join;
 
 impl WeightedOperator for Join {
-    const NAME: &'static str = "pairs";
+    const KIND: OperatorKind = OperatorKind::Custom("pairs");
     const STORES: &'static [&'static str] = &[".left", ".right"];
 
     fn apply(
@@ -97,7 +98,7 @@ impl WeightedOperator for Join {
 struct Group;
 
 impl WeightedOperator for Group {
-    const NAME: &'static str = "totals";
+    const KIND: OperatorKind = OperatorKind::Custom("totals");
     const STORES: &'static [&'static str] = &[".count", ".sum"];
 
     fn apply(

@@ -11,11 +11,10 @@ use serde::{Deserialize, Serialize};
 use vltava_protocol::format::{Newer, from_json};
 
 use crate::bugs::{Bug, planted};
+use crate::operator_kind::OperatorKind;
 use crate::state::changelog::{RETURNING, SCHEMAS, clear_stores, inbox_prefix};
 use crate::state::store::{StateStore, StoreId};
 
-/// The shape prefix of the operator that writes a global table to all tasks.
-const BROADCAST: &str = "broadcast ";
 /// The separator between a shape and the version that the program sets.
 const VERSION: &str = " version ";
 
@@ -52,19 +51,24 @@ pub(crate) struct SchemaChange {
     pub(crate) returning_stores: Vec<String>,
 }
 
+/// The operator that has written a store of this shape.
+fn operator_of(shape: &str) -> Option<OperatorKind> {
+    OperatorKind::from_name(shape.split(' ').next()?, false)
+}
+
 /// Whether the operator of this shape only broadcasts its records, and has no state by key.
 pub(crate) fn is_broadcast(shape: &str) -> bool {
-    shape.starts_with(BROADCAST)
+    operator_of(shape) == Some(OperatorKind::Broadcast)
 }
 
 /// Whether a store of this shape has only the events that wait for a worker, and no state by key.
 pub(crate) fn is_inbox(shape: &str) -> bool {
-    matches!(shape.split(' ').next(), Some("call" | "push"))
+    operator_of(shape).is_some_and(OperatorKind::has_only_inbox)
 }
 
 /// The number of events that wait for a worker in a store.
 fn events_in(rows: &StateStore, name: &str, shape: &str) -> usize {
-    if !is_inbox(shape) && !shape.starts_with("call_keyed ") {
+    if !operator_of(shape).is_some_and(OperatorKind::calls_worker) {
         return 0;
     }
     rows.scan_prefix(&inbox_prefix(name)).count()

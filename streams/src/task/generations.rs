@@ -16,6 +16,7 @@ use vltava_protocol::record::record::Headers;
 use super::{Input, StreamTask};
 use crate::bugs::{Bug, named, planted};
 use crate::log_access::Position;
+use crate::operator_kind::OperatorKind;
 use crate::record::RawRecord;
 use crate::state::changelog::MetadataRow;
 use crate::state::store::StoreId;
@@ -24,9 +25,6 @@ use crate::task::processor::{InputBatch, ProcessorId, Run, Stage, TaskContext};
 use crate::task::resources::Resources;
 use crate::task::resources::failures::take_failure;
 use crate::task::resources::sending::{Generation, Notice, Removed, Sending};
-
-/// The operator that sends the rows of a table to the tasks that store them.
-pub(crate) const SEND_ROWS: &str = "send_rows";
 
 /// The short form of a topic's id that each entry has.
 pub(crate) fn topic_hash(id: TopicId) -> u32 {
@@ -188,7 +186,7 @@ impl Run<'_> {
 impl Resources {
     /// Whether the records of a source or a worker become the entries of a table.
     pub(crate) fn sends_rows_of(&self, node: ProcessorId) -> bool {
-        let mut senders = self.nodes.iter().filter(|it| it.operator == SEND_ROWS);
+        let mut senders = self.nodes.iter().filter(|it| it.operator == OperatorKind::SendRows);
         let before =
             |id: &ProcessorId| Some(&self.nodes[id.0]).filter(|it| it.worker.is_none())?.input;
         senders.any(|it| successors(it.input, before).last() == Some(node))

@@ -18,38 +18,8 @@ use std::sync::Arc;
 use vltava_protocol::ids::REPARTITION_PREFIX;
 use vltava_protocol::record::partitioner::{librdkafka_partition_of_key, partition_of_key};
 
+use crate::operator_kind::OperatorKind;
 use crate::task::processor::{Meter, ProcessorNode};
-
-/// Operators with state that does not depend on a record's key.
-const BY_OTHERS: [&str; 10] = [
-    "broadcast",
-    "call",
-    "clusters",
-    "count_items",
-    "dedup",
-    "global_table",
-    "in_order",
-    "push",
-    "rate_limit",
-    "summarize",
-];
-/// Operators that change the keys.
-const NEW_KEYS: [&str; 10] = [
-    "association_rules",
-    "call",
-    "call_keyed",
-    "changes",
-    "clusters",
-    "flat_map",
-    "map",
-    "process",
-    "select_key",
-    "top_items",
-];
-/// Operators without state that look up the key in a table.
-const LOOK_UP: [&str; 2] = ["join", "left_join"];
-/// The operator that does nothing but depend on the keys.
-pub(crate) const CHECK_KEYS: &str = "check_keys";
 
 /// How an operator depends on the keys of its records.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -167,11 +137,11 @@ enum PlacedBy {
 /// How each node depends on keys, given the nodes with stores.
 pub(crate) fn by_key(nodes: &[ProcessorNode], stateful: &BTreeSet<usize>) -> Arc<[ByKey]> {
     let of = |(at, node): (usize, &ProcessorNode)| {
-        if node.operator == CHECK_KEYS {
+        if node.operator == OperatorKind::CheckKeys {
             return ByKey::Yes;
         }
-        let is_by_key = stateful.contains(&at) && !BY_OTHERS.contains(&node.operator);
-        if !is_by_key && !LOOK_UP.contains(&node.operator) {
+        let is_by_key = stateful.contains(&at) && !node.operator.has_unkeyed_state();
+        if !is_by_key && !node.operator.looks_up_by_key() {
             return ByKey::No;
         }
         let mut sources = BTreeSet::new();
@@ -190,7 +160,7 @@ pub(crate) fn by_key(nodes: &[ProcessorNode], stateful: &BTreeSet<usize>) -> Arc
 /// The nodes whose keys must be in the same partition as this node's: a table and its joins. Includes the
 /// node.
 fn met_by(nodes: &[ProcessorNode], at: usize) -> impl Iterator<Item = usize> {
-    let looks = |node: &ProcessorNode| LOOK_UP.contains(&node.operator);
+    let looks = |node: &ProcessorNode| node.operator.looks_up_by_key();
     let table = nodes[at].with.filter(|_| looks(&nodes[at])).map(|table| table.0);
     let lookers = nodes
         .iter()
@@ -199,7 +169,7 @@ fn met_by(nodes: &[ProcessorNode], at: usize) -> impl Iterator<Item = usize> {
     std::iter::once(at).chain(table).chain(lookers.map(|(looker, _)| looker))
 }
 
-/// The [`CHECK_KEYS`] whose records can meet those of this one without a repartition. Includes the node.
+/// The checks of keys whose records can meet those of this one without a repartition. Includes the node.
 fn checks_with(nodes: &[ProcessorNode], at: usize) -> Vec<usize> {
     let inputs = |at: usize| nodes[at].input.into_iter().chain(nodes[at].with).map(|id| id.0);
     // A node comes after its inputs.
@@ -214,7 +184,7 @@ fn checks_with(nodes: &[ProcessorNode], at: usize) -> Vec<usize> {
             met.extend(inputs(earlier));
         }
     }
-    met.into_iter().filter(|at| nodes[*at].operator == CHECK_KEYS).collect()
+    met.into_iter().filter(|at| nodes[*at].operator == OperatorKind::CheckKeys).collect()
 }
 
 /// Adds what determined the partitions of a node's input records.
@@ -226,9 +196,9 @@ fn add_sources(nodes: &[ProcessorNode], at: usize, sources: &mut BTreeSet<Placed
         return;
     };
     // A join looks up the table's rows, but does not emit them.
-    let is_united = !LOOK_UP.contains(&node.operator) && node.operator != "join_global";
+    let is_united = !node.operator.looks_up();
     for from in [Some(input), node.with.filter(|_| is_united)].into_iter().flatten() {
-        if NEW_KEYS.contains(&nodes[from.0].operator) {
+        if nodes[from.0].operator.changes_keys() {
             sources.insert(PlacedBy::Nobody);
         } else {
             add_sources(nodes, from.0, sources);
@@ -239,7 +209,7 @@ fn add_sources(nodes: &[ProcessorNode], at: usize, sources: &mut BTreeSet<Placed
 /// For each node, the minimum number of keys that are in another partition than equal ones.
 pub(crate) fn scattered(nodes: &[ProcessorNode], meters: &[Meter]) -> Vec<u64> {
     let of = |at: usize| {
-        let is_check = nodes[at].operator == CHECK_KEYS;
+        let is_check = nodes[at].operator == OperatorKind::CheckKeys;
         let met = if is_check { checks_with(nodes, at) } else { met_by(nodes, at).collect() };
         let met = met.into_iter().filter_map(|met| meters.get(met));
         let (kafkas, librdkafkas) = met.fold((0, 0), |(kafkas, librdkafkas), meter| {
@@ -300,7 +270,8 @@ mod tests {
         checked("a").merge(checked("b")).to("out");
         checked("c").to("out");
         let plan = t.plan().lock();
-        let checks = (0..plan.nodes.len()).filter(|at| plan.nodes[*at].operator == CHECK_KEYS);
+        let checks =
+            (0..plan.nodes.len()).filter(|at| plan.nodes[*at].operator == OperatorKind::CheckKeys);
         let checks: Vec<_> = checks.collect();
         let mut meters = vec![Meter::default(); plan.nodes.len()];
         meters[checks[0]].not_kafkas = 3;

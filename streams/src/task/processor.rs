@@ -17,6 +17,7 @@ use vltava_protocol::record::record::{Record as WireRecord, RecordError, Records
 
 use crate::crash_notes::{STOP_REASON, TaskNotes};
 use crate::format::{Format, Malformed};
+use crate::operator_kind::OperatorKind;
 use crate::record::{RawRecord, Record};
 use crate::repartition::{is_newer, is_weighted, read_watermark, store_watermark};
 use crate::schemas::decoder::{DecodedParts, Decoder};
@@ -77,9 +78,6 @@ impl fmt::Display for Site {
     }
 }
 
-/// The operator of the node that stands for [`OnFault::DeadLetter`]. It has no input, but is no source.
-pub(crate) const DEAD_LETTERS: &str = "dead_letters";
-
 /// The formats of a node that emits weighted rows.
 pub(crate) const WEIGHTED: (&str, &str) = ("raw", "weighted rows");
 
@@ -88,11 +86,11 @@ pub(crate) const WEIGHTED: (&str, &str) = ("raw", "weighted rows");
 pub struct ProcessorNode {
     /// Unique in the topology: set by the user, or made from the operator and a number.
     pub name: String,
-    /// The operator's name, such as `filter`.
-    pub operator: &'static str,
+    /// What it does.
+    pub operator: OperatorKind,
     /// Where it was defined.
     pub site: Site,
-    /// The previous node; `None` for a source.
+    /// The previous node; `None` for a source, and for the node that stands for [`OnFault::DeadLetter`].
     pub input: Option<ProcessorId>,
     /// Another node whose records it also reads, or whose table it looks up.
     pub with: Option<ProcessorId>,
@@ -110,7 +108,7 @@ pub struct ProcessorNode {
 
 impl ProcessorNode {
     pub(crate) fn new(
-        operator: &'static str,
+        operator: OperatorKind,
         topic: Option<&str>,
         formats: Option<(&'static str, &'static str)>,
         site: Site,

@@ -90,9 +90,7 @@ impl Resources {
             sending: Sending::default(),
             version: ClusterVersion::newest(),
             outlets: vec![Meter::default(); nodes.len()],
-            has_sql_join: nodes
-                .iter()
-                .any(|it| it.site.file().is_none() && it.operator.contains("join")),
+            has_sql_join: nodes.iter().any(|it| it.site.file().is_none() && it.operator.is_join()),
             nodes,
             work: 0,
             work_max: usize::MAX,

@@ -2,9 +2,10 @@
 
 use std::fmt;
 
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
-use crate::task::processor::{DEAD_LETTERS, ProcessorId, ProcessorNode};
+use crate::operator_kind::OperatorKind;
+use crate::task::processor::{ProcessorId, ProcessorNode};
 
 /// Incremented when the JSON changes in a way that could break its readers.
 const VERSION: u32 = 1;
@@ -20,7 +21,8 @@ pub struct Explanation {
 #[derive(Clone, PartialEq, Eq, Serialize, Debug)]
 struct ExplainedNode {
     name: String,
-    operator: &'static str,
+    #[serde(serialize_with = "by_name")]
+    operator: OperatorKind,
     #[serde(skip_serializing_if = "Option::is_none")]
     topic: Option<String>,
     /// The name of the previous node.
@@ -71,7 +73,7 @@ impl Explanation {
             let beside = node.with.as_deref().and_then(place);
             lines.extend(before.map(|before| format!("  n{before} --> n{at}")));
             lines.extend(beside.map(|beside| format!("  n{beside} -.-> n{at}")));
-            let is_source = before.is_none() && node.operator != DEAD_LETTERS;
+            let is_source = before.is_none() && node.operator != OperatorKind::DeadLetters;
             lines.extend(node.topic.as_deref().map(|name| match () {
                 () if is_source => format!("  {} --> n{at}", topic(name)),
                 () => format!("  n{at} --> {}", topic(name)),
@@ -85,6 +87,10 @@ impl Explanation {
     pub fn to_json(&self) -> String {
         serde_json::to_string_pretty(self).expect("its keys are texts")
     }
+}
+
+fn by_name<S: Serializer>(kind: &OperatorKind, to: S) -> Result<S::Ok, S::Error> {
+    to.serialize_str(kind.name())
 }
 
 fn visit(

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use vltava_protocol::ids::TopicName;
 
 use super::Program;
+use crate::operator_kind::OperatorKind;
 use crate::repartition::is_repartition;
 use crate::task::processor::{OnFault, ProcessorNode};
 
@@ -74,7 +75,7 @@ impl Program {
             _ if is_repartition(topic) => is_named,
             Links::Internal => false,
             Links::Named => is_named,
-            Links::Possible => is_named || is_dead_letter || node.operator == "to_each",
+            Links::Possible => is_named || is_dead_letter || node.operator == OperatorKind::ToEach,
         }
     }
 }

@@ -362,7 +362,7 @@ pub(crate) fn ranks(
         let found = topics.iter().filter(move |(id, _)| seen.contains(id));
         found.map(|(_, topic)| topic.clone()).collect::<BTreeSet<_>>()
     };
-    let looks_up = |node: &&ProcessorNode| ["join", "left_join"].contains(&node.operator);
+    let looks_up = |node: &&ProcessorNode| node.operator.looks_up_by_key();
     let pairs = nodes.iter().filter(looks_up).filter_map(|node| Some((node.input?, node.with?)));
     let pairs: Vec<_> = pairs.map(|(stream, table)| (sources(stream), sources(table))).collect();
     let mut ranks: BTreeMap<_, _> = topics.iter().map(|(_, topic)| (topic.clone(), 0)).collect();

@@ -18,6 +18,7 @@ use std::time::Duration;
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicId, TopicName};
 
 use crate::log_access::Position;
+use crate::operator_kind::OperatorKind;
 use crate::record::RawRecord;
 use crate::task::processor::{ProcessorId, ProcessorNode, Site};
 use crate::topology::Topology;
@@ -115,7 +116,7 @@ impl Topology {
     /// should have equal keys.
     #[track_caller]
     pub fn sink(&self, name: &str, topic: &str, sink: impl Sink) {
-        let node = ProcessorNode::new("sink", Some(topic), None, Site::caller());
+        let node = ProcessorNode::new(OperatorKind::Sink, Some(topic), None, Site::caller());
         let mut plan = self.plan.lock();
         let node = plan.add(ProcessorNode { name: name.to_owned(), ..node });
         plan.sinks.push(SinkNode { node, topic: TopicName::new(topic), sink: Arc::new(sink) });

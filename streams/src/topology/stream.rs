@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::task::chain::{Chain, Factory, Head, Root};
 use crate::task::processor::{ProcessorId, ProcessorNode, Site};
 use crate::topology::operator::{Operator, Then};
@@ -130,23 +131,23 @@ impl<C: Chain> Stream<C> {
 
     /// Adds an operator.
     #[track_caller]
-    pub(crate) fn then<O>(self, name: &'static str, operator: O) -> Stream<Then<C, O>>
+    pub(crate) fn then<O>(self, kind: OperatorKind, operator: O) -> Stream<Then<C, O>>
     where
         O: Operator<C::Key, C::Value>,
     {
         let formats = Some((O::Key::NAME, O::Value::NAME));
-        let node = self.node.extend(ProcessorNode::new(name, None, formats, Site::caller()));
+        let node = self.node.extend(ProcessorNode::new(kind, None, formats, Site::caller()));
         node.open();
         Stream { chain: Then { chain: self.chain, node: node.id, operator }, node, head: self.head }
     }
 
     /// Adds an operator without an output.
     #[track_caller]
-    pub(crate) fn end<O>(self, name: &'static str, topic: Option<&str>, operator: O) -> End
+    pub(crate) fn end<O>(self, kind: OperatorKind, topic: Option<&str>, operator: O) -> End
     where
         O: Operator<C::Key, C::Value>,
     {
-        let node = self.node.extend(ProcessorNode::new(name, topic, None, Site::caller()));
+        let node = self.node.extend(ProcessorNode::new(kind, topic, None, Site::caller()));
         let chain = Then { chain: self.chain, node: node.id, operator };
         self.head.end(Box::new(move |task| chain.close((), task)));
         End(node)
@@ -156,7 +157,7 @@ impl<C: Chain> Stream<C> {
     #[track_caller]
     pub(crate) fn unite<D, L, R>(
         self,
-        name: &'static str,
+        kind: OperatorKind,
         other: Stream<D>,
         (left, right): (L, R),
     ) -> Stream<Root<L::Key, L::Value>>
@@ -166,7 +167,7 @@ impl<C: Chain> Stream<C> {
         R: Operator<D::Key, D::Value, Key = L::Key, Value = L::Value>,
     {
         let formats = Some((L::Key::NAME, L::Value::NAME));
-        let node = self.node.extend(ProcessorNode::new(name, None, formats, Site::caller()));
+        let node = self.node.extend(ProcessorNode::new(kind, None, formats, Site::caller()));
         node.work_with(&other.node);
         other.node.end();
         let left = Then { chain: self.chain, node: node.id, operator: left };
@@ -185,11 +186,11 @@ impl<C: Chain> Stream<C> {
     #[track_caller]
     pub(crate) fn split(
         self,
-        name: &'static str,
+        kind: OperatorKind,
         factory: impl FnOnce(C, ProcessorId) -> Factory<C::KeyIn, C::ValueIn>,
     ) -> PlanNode {
         let formats = Some((C::Key::NAME, C::Value::NAME));
-        let node = self.node.extend(ProcessorNode::new(name, None, formats, Site::caller()));
+        let node = self.node.extend(ProcessorNode::new(kind, None, formats, Site::caller()));
         self.head.end(factory(self.chain, node.id));
         node
     }
@@ -198,8 +199,8 @@ impl<C: Chain> Stream<C> {
 impl PlanNode {
     /// Adds a node that only marks the end of a side stream.
     #[track_caller]
-    pub(crate) fn leaf(&self, operator: &'static str, topic: Option<&str>) -> End {
-        End(self.add(ProcessorNode::new(operator, topic, None, Site::caller())))
+    pub(crate) fn leaf(&self, kind: OperatorKind, topic: Option<&str>) -> End {
+        End(self.add(ProcessorNode::new(kind, topic, None, Site::caller())))
     }
 }
 

@@ -7,16 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use vltava_protocol::ids::{REPARTITION_PREFIX, Timestamp, TopicName};
 
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::task::processor::{ProcessorId, ProcessorNode, WEIGHTED};
 use crate::task::time::InputTime;
 use crate::topology::plan::{BuildError, Plan};
 use crate::topology::stream::BoxedStream;
 use crate::topology::{Program, Topology};
-
-/// Operators that fill a table, and emit nothing to a stream.
-const TABLES: [&str; 4] = ["broadcast", "global_table", "table", "versioned_table"];
-/// Operators whose second input is a table that they look up.
-const LOOKUPS: [&str; 3] = ["join", "join_global", "left_join"];
 
 /// Where a pipeline starts to read a topic for which it has no committed offsets.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, serde::Serialize, serde::Deserialize)]
@@ -72,8 +68,8 @@ impl Timing {
         groups: &[Vec<TopicName>],
     ) -> Result<Self, BuildError> {
         let (nodes, stateful) = (&plan.nodes[..], plan.stateful_nodes());
-        let is_table = |at: &usize| TABLES.contains(&nodes[*at].operator);
-        let is_timed = |at: &usize| nodes[*at].operator == "timed";
+        let is_table = |at: &usize| nodes[*at].operator.fills_table();
+        let is_timed = |at: &usize| nodes[*at].operator == OperatorKind::Timed;
         // Weighted rows have no order, so time means nothing to their operators.
         let has_weights = |at: usize| nodes[at].formats == Some(WEIGHTED);
         let after = |topic: &TopicName| {
@@ -84,9 +80,9 @@ impl Timing {
             let after = after(topic);
             let is_end = |at: usize| !nodes.iter().any(|node| inputs(node).any(|it| it == at));
             // Few operators with state never hold a record back.
-            let needs_time = |at: usize| match nodes[at].operator {
-                "aggregate" | "changes" | "expire_after" | "late" | "rejects" => false,
-                _ => stateful.contains(&at) && !has_weights(at) || is_end(at),
+            let needs_time = |at: usize| {
+                !nodes[at].operator.needs_no_time()
+                    && (stateful.contains(&at) && !has_weights(at) || is_end(at))
             };
             after.iter().all(|at| is_table(at) || !needs_time(*at))
         };
@@ -106,7 +102,8 @@ impl Timing {
             let members: BTreeSet<_> = streams.iter().flat_map(|topic| after(topic)).collect();
             let is_event_time = !members.is_disjoint(&timed);
             let uses_time = |at: &&usize| {
-                stateful.contains(at) && !is_table(at) || nodes[**at].operator == "repartition"
+                stateful.contains(at) && !is_table(at)
+                    || nodes[**at].operator == OperatorKind::Repartition
             };
             if let Some(at) =
                 members.intersection(&untimed).find(uses_time).filter(|_| is_event_time)
@@ -175,7 +172,7 @@ enum Across {
 
 /// The nodes whose records a node receives.
 fn inputs(node: &ProcessorNode) -> impl Iterator<Item = usize> {
-    let with = node.with.filter(|_| !LOOKUPS.contains(&node.operator));
+    let with = node.with.filter(|_| !node.operator.looks_up());
     node.input.into_iter().chain(with).map(|id| id.0)
 }
 
@@ -195,7 +192,7 @@ fn reach(
         if is_barrier(at) || !found.insert(at) {
             continue;
         }
-        let writes = across == Across::Pipeline && nodes[at].operator == "repartition";
+        let writes = across == Across::Pipeline && nodes[at].operator == OperatorKind::Repartition;
         let follows = |node: &ProcessorNode| {
             inputs(node).any(|input| input == at)
                 || writes && node.input.is_none() && node.topic == nodes[at].topic
@@ -214,7 +211,7 @@ fn check_place(
     let before = std::iter::successors(nodes[timed].input, |id| nodes[id.0].input);
     let is_wrong = |(at, node): &(usize, &ProcessorNode)| {
         stateful.contains(at)
-            || node.operator == "timed"
+            || node.operator == OperatorKind::Timed
             || inputs(node).count() > 1
             || is_internal(node)
     };
@@ -230,8 +227,7 @@ fn check_place(
 fn check_workers(nodes: &[ProcessorNode], stateful: &BTreeSet<usize>) -> Result<(), BuildError> {
     for (at, step) in nodes.iter().enumerate().filter(|(_, node)| node.worker.is_some()) {
         let after = reach(nodes, std::iter::once(at), Across::Task, |_| false);
-        let is_wrong =
-            |it: &&usize| **it != at && !["call", "push"].contains(&nodes[**it].operator);
+        let is_wrong = |it: &&usize| **it != at && !nodes[**it].operator.has_only_inbox();
         if let Some(wrong) = after.intersection(stateful).find(is_wrong) {
             let ProcessorNode { name, site, .. } = &nodes[*wrong];
             let (node, after) = (name.clone(), step.name.clone());

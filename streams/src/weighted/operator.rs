@@ -8,6 +8,7 @@ use vltava_protocol::ids::Timestamp;
 use super::backlog::timer_key;
 use super::changes::{Changes, Halt, Weight, read_number, write_change, write_number, write_part};
 use crate::buffer::Emitter;
+use crate::operator_kind::OperatorKind;
 use crate::state::store::{Key, StateStore, StoreId};
 use crate::task::joins::JoinCounts;
 use crate::task::resources::outputs::Outputs;
@@ -16,7 +17,7 @@ use crate::task::resources::paged::{PAGE_BYTES, TableTopics};
 /// An operator with state. All of that must be in its stores.
 pub trait WeightedOperator: Clone + Send + Sync + 'static {
     /// The operator of its node.
-    const NAME: &'static str;
+    const KIND: OperatorKind;
     /// The suffixes of the names of its stores. The methods of [`State`] take indexes of this list.
     const STORES: &'static [&'static str];
 

@@ -16,6 +16,7 @@ use super::{Halt, Out, Records, State};
 use crate::buffer::free_if_large;
 use crate::fail_record;
 use crate::format::Raw;
+use crate::operator_kind::OperatorKind;
 use crate::record::Record;
 use crate::state::changelog::{store_prefix, times_prefix};
 use crate::state::store::{Key, StoreId};
@@ -81,11 +82,11 @@ impl Records {
             late: None,
             bytes: Vec::new(),
         };
-        let records = self.then("over_time", host).keeping(name);
+        let records = self.then(OperatorKind::OverTime, host).keeping(name);
         for suffix in O::STORES.iter().filter(|suffix| !suffix.is_empty()) {
             records.node.keep(&format!("{name}{suffix}"), Some(String::new()));
         }
-        records.node.leaf("late", Some(late));
+        records.node.leaf(OperatorKind::Late, Some(late));
         records.version(version).boxed()
     }
 }
@@ -172,7 +173,7 @@ impl<O: SortedOperator> Operator<Raw, Raw> for Sorted<O> {
                 cx.task.write_dead_letter(
                     late,
                     &cx.origin,
-                    (next.node, "late"),
+                    (next.node, OperatorKind::Late),
                     "too late for its window",
                 );
             }

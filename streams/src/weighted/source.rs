@@ -27,6 +27,7 @@ use super::stateless::ROW_BYTES_MAX;
 use crate::buffer::free_if_large;
 use crate::bugs::named::planted;
 use crate::format::Raw;
+use crate::operator_kind::OperatorKind;
 use crate::record::{RawRecord, Record};
 use crate::state::store::StoreId;
 use crate::state::timers::Timer;
@@ -365,7 +366,7 @@ fn next_key(state: &State<'_>, store: usize, key: &mut Vec<u8>) -> bool {
 }
 
 impl WeightedOperator for TableSource {
-    const NAME: &'static str = "table_source";
+    const KIND: OperatorKind = OperatorKind::TableSource;
     const STORES: &'static [&'static str] = &["", ".topics"];
 
     fn apply(

@@ -3,7 +3,7 @@
 use clap::Args;
 use vltava_metadata::time;
 use vltava_protocol::ids::Timestamp;
-use vltava_streams::PipelineStatus;
+use vltava_streams::{OperatorKind, PipelineStatus};
 
 use super::{CHANGE_TIMEOUT, NameArgs};
 use crate::admin::{percent_encoded, post, read};
@@ -32,7 +32,7 @@ pub(super) async fn finish(FinishArgs { pipeline, until }: FinishArgs) -> Result
             "{name} has not finished yet, still waiting: `vltava pipeline describe` shows its progress"
         ));
         let status = serde_json::from_slice::<PipelineStatus>(&answer.body).unwrap_or_default();
-        if status.nodes.iter().any(|node| node.operator == "call_keyed") {
+        if status.nodes.iter().any(|node| node.kind() == Some(OperatorKind::CallKeyed)) {
             output::warn(
                 "each timer that is due needs a call to its worker, so this does not end while a worker \
                  keeps setting timers faster than it responds to them. An interrupt ends only this command",
@@ -70,7 +70,7 @@ pub(super) fn describe(status: &PipelineStatus) -> Result<(), CommandError> {
     } else {
         "call `read_first` on the table"
     };
-    let joins = status.nodes.iter().filter(|node| node.operator == "join");
+    let joins = status.nodes.iter().filter(|node| node.kind() == Some(OperatorKind::Join));
     for node in joins.filter(|node| node.dropped > 0 && node.dropped == node.records) {
         output::line(&format!(
             "{} has dropped all its records, because its table had no row for them. If the rows are newer \

@@ -11,7 +11,7 @@ use vltava_metadata::time;
 use vltava_node::clock::Clock;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Timestamp, TopicName};
-use vltava_streams::{PARTIAL_HEADER, PipelineStatus};
+use vltava_streams::{NodeStatus, OperatorKind, PARTIAL_HEADER, PipelineStatus};
 
 use super::{CHANGE_TIMEOUT, TIMEOUT, change_state, headline, read};
 use crate::admin::{get, locate, percent_encoded, post};
@@ -157,7 +157,11 @@ fn check_resettable(status: &PipelineStatus, force: bool) -> Result<(), String> 
         ));
     }
     // Only the store of this operator knows which rows the result has.
-    if !force && status.nodes.iter().any(|it| it.operator == "table_output" && it.name == "result")
+    if !force
+        && status
+            .nodes
+            .iter()
+            .any(|it| it.kind() == Some(OperatorKind::TableOutput) && it.name == "result")
     {
         let name = &status.name;
         return Err(format!(
@@ -170,7 +174,7 @@ fn check_resettable(status: &PipelineStatus, force: bool) -> Result<(), String> 
 
 /// Warns that the first windows lack the records that a reset skips.
 fn warn_of_partial_windows(status: &PipelineStatus, start: Option<Timestamp>) {
-    if !status.nodes.iter().any(|node| WINDOWS.contains(&node.operator.as_str())) {
+    if !status.nodes.iter().filter_map(NodeStatus::kind).any(OperatorKind::has_windows) {
         return;
     }
     let start = start.map_or_else(|| "the newest skipped record".to_owned(), time::show);
@@ -230,14 +234,15 @@ async fn outputs(
     named: &[String],
 ) -> Result<Vec<ClusterTopic>, CommandError> {
     let refuse = |reason| Err(CommandError::Failed(reason));
-    let drained = status.nodes.iter().filter(|node| node.operator == "drain");
+    let drained = status.nodes.iter().filter(|node| node.kind() == Some(OperatorKind::Drain));
     let mut drained = drained.filter_map(|node| node.topic.as_ref());
     if let Some(topic) = drained.find(|topic| !TopicKind::of(topic).is_internal()) {
         return refuse(format!(
             "records of {topic} are deleted once read, so the outputs could not be created again"
         ));
     }
-    if named.is_empty() && status.nodes.iter().any(|node| node.operator == "to_each") {
+    if named.is_empty() && status.nodes.iter().any(|node| node.kind() == Some(OperatorKind::ToEach))
+    {
         let name = &status.name;
         return refuse(format!(
             "{name} chooses output topics record by record: name them with --drop-outputs=TOPIC,..."
@@ -266,11 +271,6 @@ async fn outputs(
     }
     Ok(topics)
 }
-
-/// Operators with windows of time.
-const WINDOWS: [&str; 3] = ["window", "sessions", "count_items"];
-/// Operators that read a topic as a table.
-const TABLES: [&str; 3] = ["table", "versioned_table", "broadcast"];
 
 #[cfg(test)]
 mod tests {

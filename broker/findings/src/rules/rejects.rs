@@ -59,7 +59,7 @@ fn rejects(pipeline: &PipelineStats, commands: &Commands) -> Option<Finding> {
     );
     // A sink keeps the previous rows. For SQL, the finding about failing rows reports that.
     let is_stale = pipeline.statement.is_absent()
-        && pipeline.nodes.iter().any(|it| it.operator == "sink" && it.rejects_per_s > 0.0);
+        && pipeline.nodes.iter().any(|it| it.is_sink() && it.rejects_per_s > 0.0);
     Some(Finding {
         level: if is_full || is_stale { Level::Warning } else { Level::Info },
         rule: Rule::PipelineRejects,
@@ -73,7 +73,7 @@ fn rejects(pipeline: &PipelineStats, commands: &Commands) -> Option<Finding> {
 fn late(pipeline: &PipelineStats, node: &PipelineNode, commands: &Commands) -> Option<Finding> {
     let records = plural(per_minute(node.late_per_s)?, "late record");
     let is_outlet =
-        |it: &&PipelineNode| it.operator == "late" && it.input.as_ref() == Some(&node.name);
+        |it: &&PipelineNode| it.is_late_outlet() && it.input.as_ref() == Some(&node.name);
     let describe = |text| step(text, commands.about("pipeline describe", &pipeline.name));
     let (kept, step) = match pipeline.nodes.iter().find(is_outlet).map(|it| it.topic.as_ref()) {
         Some(Some(topic)) => (

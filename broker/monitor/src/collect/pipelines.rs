@@ -13,8 +13,8 @@ use vltava_node::partition::Partition;
 use vltava_protocol::format::Since;
 use vltava_protocol::ids::{CHANGELOG_PREFIX, Offset, PartitionIndex, TopicName};
 use vltava_streams::{
-    Jump, Missing, NodeStatus, ORIGIN_HEADER, Pipeline, PipelineStatus, REASON_HEADER, TaskInfo,
-    Wait, WaitReason,
+    Jump, Missing, NodeStatus, ORIGIN_HEADER, OperatorKind, Pipeline, PipelineStatus,
+    REASON_HEADER, TaskInfo, Wait, WaitReason,
 };
 
 use super::samples::{PipelineCounts, Window};
@@ -96,8 +96,9 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
     let recreated = tasks.iter().filter_map(|task| task.recreated_ago_ms);
     let scattered = status.nodes.iter().filter(|node| node.scattered > 0);
     let out_of_order = status.nodes.iter().map(|node| node.out_of_order).sum();
-    let inputs =
-        nodes.iter().filter(|node| node.input.is_none() && node.operator != "dead_letters");
+    let inputs = nodes
+        .iter()
+        .filter(|node| node.input.is_none() && kind_of(node) != Some(OperatorKind::DeadLetters));
     let inputs =
         inputs.filter(|node| node.topic.as_ref().is_some_and(|topic| reads.contains(topic)));
     let image = node.follower.image();
@@ -216,6 +217,10 @@ fn waits(tasks: &[TaskInfo]) -> Vec<PipelineWait> {
     waits
 }
 
+fn kind_of(node: &PipelineNode) -> Option<OperatorKind> {
+    OperatorKind::from_name(&node.operator, node.topic.is_some())
+}
+
 /// Sets the rates of the nodes that stand for rejected and late records, which are counted where they are
 /// rejected. `per_s` is the rate of a counter of the node with an index. Returns the topic that keeps the
 /// most frequent kind of rejected records, if one does.
@@ -228,13 +233,18 @@ fn outlets(
     let mut faults = ((0..nodes.len()).map(|at| per_s(at, |it| it.faults)).sum(), None);
     for at in 0..nodes.len() {
         let input = nodes.iter().position(|node| Some(&node.name) == nodes[at].input.as_ref());
-        match (nodes[at].operator.as_str(), input) {
-            ("late", Some(input)) => nodes[at].records_per_s = nodes[input].late_per_s,
-            ("rejects" | "over" | "timed_out", Some(input)) => {
+        match (kind_of(&nodes[at]), input) {
+            (Some(OperatorKind::Late), Some(input)) => {
+                nodes[at].records_per_s = nodes[input].late_per_s
+            }
+            (
+                Some(OperatorKind::Rejects | OperatorKind::OverRate | OperatorKind::TimedOut),
+                Some(input),
+            ) => {
                 nodes[at].records_per_s = rejects(input);
                 kinds[input].1.clone_from(&nodes[at].topic);
             }
-            ("dead_letters", _) => faults.1.clone_from(&nodes[at].topic),
+            (Some(OperatorKind::DeadLetters), _) => faults.1.clone_from(&nodes[at].topic),
             _ => {}
         }
     }
@@ -325,5 +335,35 @@ mod tests {
         let (reads, writes) = reads_and_writes(&serde_json::from_value(status).unwrap());
         assert_eq!(reads, read);
         assert_eq!(writes, ["out"]);
+    }
+
+    fn node_of(kind: OperatorKind, input: &str, topic: Option<&str>) -> PipelineNode {
+        PipelineNode {
+            name: kind.to_string(),
+            operator: kind.to_string(),
+            input: Some(input.to_owned()),
+            topic: topic.map(str::to_owned),
+            records_per_s: 5.0,
+            ..PipelineNode::default()
+        }
+    }
+
+    #[test]
+    fn window_function_is_not_the_outlet_of_a_rate_limit() {
+        let mut nodes = [
+            node_of(OperatorKind::RateLimit, "", None),
+            node_of(OperatorKind::OverRate, "rate_limit", Some("later")),
+            node_of(OperatorKind::Collect, "rate_limit", None),
+            node_of(OperatorKind::Over, "collect", None),
+        ];
+        let topic = outlets(&mut nodes, &|at, _| if at == 0 { 2.0 } else { 0.0 });
+        assert_eq!(topic.as_deref(), Some("later"));
+        assert_eq!(nodes.map(|node| node.records_per_s.to_string()), ["5", "2", "5", "5"]);
+    }
+
+    #[test]
+    fn findings_know_the_names_of_operators() {
+        assert!(node_of(OperatorKind::Sink, "", None).is_sink());
+        assert!(node_of(OperatorKind::Late, "", None).is_late_outlet());
     }
 }

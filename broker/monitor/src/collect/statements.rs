@@ -4,10 +4,7 @@ use vltava_findings::stats::{JoinStats, StatementStats};
 use vltava_metadata::statements::Statement;
 use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_sql::run::SECONDS_AS_MILLIS;
-use vltava_streams::{JoinCounts, NodeStatus, PipelineStatus};
-
-/// The operators with which dialect 1 follows the rows of a table.
-const TABLE_OPERATORS: [&str; 3] = ["changes", "join_foreign", "join_table"];
+use vltava_streams::{JoinCounts, NodeStatus, OperatorKind, PipelineStatus};
 
 /// `None` for a pipeline in Rust.
 pub(super) fn stats(status: &PipelineStatus, image: &MetadataImage) -> Option<StatementStats> {
@@ -19,7 +16,7 @@ pub(super) fn stats(status: &PipelineStatus, image: &MetadataImage) -> Option<St
     let is_restoring = status.tasks.iter().any(|task| task.standby && task.is_lag_unknown);
     let join = |node: &NodeStatus| {
         // A task that has not restored its state yet may have the only match.
-        if is_restoring && node.operator.contains("join") {
+        if is_restoring && node.kind().is_some_and(OperatorKind::is_join) {
             return Some((
                 node.name.clone(),
                 JoinStats { has_matched: true, ..JoinStats::default() },
@@ -46,6 +43,6 @@ pub(super) fn stats(status: &PipelineStatus, image: &MetadataImage) -> Option<St
 fn has_old_plan(statement: &Statement, status: &PipelineStatus) -> bool {
     statement.dialect == 1
         && statement.uses.table.is_some()
-        && status.nodes.iter().any(|node| TABLE_OPERATORS.contains(&node.operator.as_str()))
+        && status.nodes.iter().filter_map(NodeStatus::kind).any(OperatorKind::follows_upserts)
         && statement.text.to_ascii_lowercase().split('(').any(|it| it.trim_end().ends_with("table"))
 }

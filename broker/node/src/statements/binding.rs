@@ -3,7 +3,7 @@
 use vltava_metadata::MetadataImage;
 use vltava_metadata::statements::{Sampled, Statement, Uses};
 use vltava_sql::{Plan, Sample, ast};
-use vltava_streams::Program;
+use vltava_streams::{OperatorKind, Program};
 
 use super::catalog::SqlCatalog;
 
@@ -14,7 +14,8 @@ pub(super) const DIALECT: u16 = 2;
 
 /// Returns the resources that the plan of a new statement uses.
 pub(super) fn uses_in(image: &MetadataImage, plan: &Plan) -> Uses {
-    let has_event_time = |it: Program| it.nodes().iter().any(|node| node.operator == "timed");
+    let has_event_time =
+        |it: Program| it.nodes().iter().any(|node| node.operator == OperatorKind::Timed);
     let mut streams =
         plan.reads.iter().filter(|it| !it.is_table).filter_map(|it| image.topic(&it.topic));
     let has_old_timestamps = streams

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use vltava_streams::in_memory::OwnedRecord;
-use vltava_streams::weighted::{TableSource, WeightedOperator, is_weighted, key_in};
-use vltava_streams::{Meter, ProcessorId, ProcessorNode};
+use vltava_streams::weighted::{TableSource, is_weighted, key_in};
+use vltava_streams::{Meter, OperatorKind, ProcessorId, ProcessorNode};
 
 use crate::lower::DROPPED_ROWS;
 use crate::value::{Value, read_key, record_key, with_arena};
@@ -45,10 +45,10 @@ impl JoinKeys {
             let both = node.input.filter(|_| node.with.is_none()).map_or(node, |id| &nodes[id.0]);
             Some((at, node.site.to_string(), [topic_of(both.input)?, topic_of(both.with)?]))
         };
-        let joins = nodes.iter().enumerate().filter(|(_, node)| node.operator.contains("join"));
+        let joins = nodes.iter().enumerate().filter(|(_, node)| node.operator.is_join());
         let joins: Vec<_> = joins.filter_map(join).collect();
         let topics = joins.iter().flat_map(|(.., topics)| topics);
-        let tables = nodes.iter().filter(|node| node.operator == TableSource::NAME);
+        let tables = nodes.iter().filter(|node| node.operator == OperatorKind::TableSource);
         let tables: BTreeSet<_> = tables.filter_map(|node| topic_of(node.input)).collect();
         let side = |topic: &str| Side { has_entries: tables.contains(topic), ..Side::default() };
         Self { sides: topics.map(|topic| (topic.clone(), side(topic))).collect(), joins }

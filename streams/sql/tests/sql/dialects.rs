@@ -242,7 +242,8 @@ fn plans_of_each_dialect_match_their_samples() {
             let plan = plan(&statement(WINDOWS[1], ["sum(n)", "max(n)"], query), 1, dialect == 1);
             let (name, program) =
                 (format!("{dialect}.{name}"), plan.topology("p", None).build().unwrap());
-            let operators: Vec<_> = program.nodes().iter().map(|node| node.operator).collect();
+            let operators: Vec<_> =
+                program.nodes().iter().map(|node| node.operator.name()).collect();
             samples.text(format!("{name}.operators"), operators.join(" "));
             let stores: Vec<_> = plan.stores.iter().map(|it| &it.name[..]).collect();
             samples.text(format!("{name}.stores"), stores.join(" "));

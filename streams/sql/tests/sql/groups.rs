@@ -15,7 +15,7 @@ use vltava_protocol::ids::Timestamp;
 use vltava_samples::Samples;
 use vltava_sql::{Plan, parse};
 use vltava_streams::testing::{TestDriver, TestRecord};
-use vltava_streams::{NODE_HEADER, Program, REASON_HEADER};
+use vltava_streams::{NODE_HEADER, OperatorKind, Program, REASON_HEADER};
 
 use crate::support::{Cluster, START};
 
@@ -128,7 +128,9 @@ impl History {
         let topics: BTreeSet<_> =
             program.nodes().iter().filter_map(|node| node.topic.clone()).collect();
         // Metrics and dead letters show the names of the operators after those for DISTINCT.
-        for node in program.nodes().iter().rev().take_while(|node| node.operator != "process") {
+        for node in
+            program.nodes().iter().rev().take_while(|node| node.operator != OperatorKind::Process)
+        {
             self.add(Some(node.name.as_bytes()));
         }
         let mut driver = TestDriver::new(program);

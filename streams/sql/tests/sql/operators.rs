@@ -13,8 +13,8 @@ use vltava_sql::ast::Statement;
 use vltava_sql::{Catalog, DatabaseTable, Plan, TopicInfo, parse};
 use vltava_streams::testing::{TestDriver, TestRecord};
 use vltava_streams::{
-    BoxedStream, Excess, Json, JsonFormat, Keys, OnFault, REASON_HEADER, Sink, Timestamp, Topology,
-    Utf8, json, k_means, per_second, rules, tumbling, utf8,
+    BoxedStream, Excess, Json, JsonFormat, Keys, OnFault, OperatorKind, REASON_HEADER, Sink,
+    Timestamp, Topology, Utf8, json, k_means, per_second, rules, tumbling, utf8,
 };
 
 use crate::support::{Cluster, START};
@@ -352,7 +352,7 @@ fn database_follows_a_topic_with_the_rows_that_pass() {
     assert_eq!(catalog.1.take(), [DatabaseTable { name, key, columns }]);
     assert_eq!(plan.secrets, ["crm"]);
     let program = plan.topology("p", None).build().unwrap();
-    let sink = program.nodes().iter().find(|node| node.operator == "sink").unwrap();
+    let sink = program.nodes().iter().find(|node| node.operator == OperatorKind::Sink).unwrap();
     let topic = sink.topic.clone().unwrap();
     let (mut driver, mut table, mut expected) =
         (TestDriver::new(program), BTreeMap::new(), BTreeMap::new());

@@ -6,7 +6,7 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use vltava_sql::{Plan, parse};
 use vltava_streams::testing::{TestDriver, TestRecord};
-use vltava_streams::{Program, REASON_HEADER, Timestamp};
+use vltava_streams::{OperatorKind, Program, REASON_HEADER, Timestamp};
 
 use crate::support::Cluster;
 
@@ -47,7 +47,7 @@ fn table(driver: &mut TestDriver, rows: &mut BTreeMap<String, String>) {
 fn filter_with_projection_is_one_operator() {
     let program =
         program("SELECT y * 2 AS z FROM (SELECT x + 1 AS y FROM a WHERE x > 0) WHERE y < 9");
-    let operators: Vec<_> = program.nodes().iter().map(|node| node.operator).collect();
+    let operators: Vec<_> = program.nodes().iter().map(|node| node.operator.name()).collect();
     assert_eq!(operators, ["stream", "flat_map", "to", "dead_letters"]);
 }
 
@@ -165,7 +165,7 @@ fn keys_are_checked_where_a_pipeline_relies_on_their_partitions() {
         // Dialect 2 does not rely on the partitions of a table.
         let dialect = if query.contains("TABLE(") { 1 } else { 2 };
         let program = plan_in(dialect, options, query).topology("p", None).build().unwrap();
-        let checks = program.nodes().iter().filter(|node| node.operator == "check_keys");
+        let checks = program.nodes().iter().filter(|node| node.operator == OperatorKind::CheckKeys);
         assert_eq!(checks.count(), expected, "{query}");
     }
 }
@@ -175,7 +175,7 @@ fn keys_are_checked_where_a_pipeline_relies_on_their_partitions() {
 fn lookup_keeps_its_name_in_a_replacement() {
     for start in ["a", "a LEFT", "a CROSS JOIN UNNEST(a.list) AS e LEFT"] {
         let program = program(&format!("SELECT b.n FROM {start} JOIN TABLE(b) b ON a.x = b._key"));
-        let lookup = program.nodes().iter().find(|node| node.operator.contains("join")).unwrap();
+        let lookup = program.nodes().iter().find(|node| node.operator.is_join()).unwrap();
         assert_eq!(lookup.name, "lookup-in-table-b._key", "{start}");
     }
 }

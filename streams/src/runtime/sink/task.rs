@@ -18,6 +18,7 @@ use crate::log_access::capacity::Permits;
 use crate::log_access::quota::Usage;
 use crate::log_access::truncation::Continuity;
 use crate::log_access::{Position, Role, Watch};
+use crate::operator_kind::OperatorKind;
 use crate::record::RawRecord;
 use crate::runtime::blocking::{Signal, wait};
 use crate::runtime::shared::Shared;
@@ -25,7 +26,7 @@ use crate::runtime::sink_status::SinkStatus;
 use crate::runtime::throttle::QuotaGate;
 use crate::runtime::waits::{Cause, WaitReason};
 use crate::task::panic_message;
-use crate::task::processor::{DEAD_LETTERS, OnFault, ProcessorId};
+use crate::task::processor::{OnFault, ProcessorId};
 use crate::task::resources::Resources;
 
 /// How many bytes of the log are read at once.
@@ -454,7 +455,7 @@ impl SinkTask {
         let output = task.outputs.open(topic);
         task.describe(&name, found);
         task.begin_record();
-        task.write_dead_letter(output, record, (self.node, DEAD_LETTERS), reason);
+        task.write_dead_letter(output, record, (self.node, OperatorKind::DeadLetters), reason);
         let mut bytes = 0;
         for batch in task.close() {
             let partition =

@@ -9,8 +9,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::buffer::Buffer;
+use crate::operator_kind::OperatorKind;
 use crate::record::RawRecord;
-use crate::task::processor::{DEAD_LETTERS, Fault, FaultCause, Meter, ProcessorId, TaskContext};
+use crate::task::processor::{Fault, FaultCause, Meter, ProcessorId, TaskContext};
 use crate::task::resources::Resources;
 use crate::task::resources::outputs::{OutputId, RECORD_BYTES_MAX};
 use crate::task::work;
@@ -213,7 +214,7 @@ impl Resources {
         self.trace.note_failed(node.0, reason);
         self.failures.count(node);
         if let Policy::DeadLetter(output) = self.failures.policy {
-            self.write_dead_letter(output, record, (node, DEAD_LETTERS), reason);
+            self.write_dead_letter(output, record, (node, OperatorKind::DeadLetters), reason);
         }
     }
 
@@ -228,7 +229,12 @@ impl Resources {
             Policy::Stop => return Err(self.failures.of_closure(node, reason)),
             Policy::Skip => {}
             Policy::DeadLetter(output) => {
-                _ = self.write_untraced_letter(output, record, (node, DEAD_LETTERS), &reason);
+                _ = self.write_untraced_letter(
+                    output,
+                    record,
+                    (node, OperatorKind::DeadLetters),
+                    &reason,
+                );
             }
         }
         self.trace.note_rejected(&reason);

@@ -40,11 +40,13 @@ impl Resources {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::operator_kind::OperatorKind;
     use crate::task::processor::{ProcessorNode, Site};
 
     #[test]
     fn counts_match_their_sample() {
-        let node = ProcessorNode::new("join", None, None, Site::Text { line: 1, column: 1 });
+        let node =
+            ProcessorNode::new(OperatorKind::Join, None, None, Site::Text { line: 1, column: 1 });
         let mut task = Resources::new(vec![ProcessorNode { name: "j".to_owned(), ..node }].into());
         task.count_join(0, JoinCounts { rows: [1, 2], has_matched: true });
         let mut samples = vltava_samples::Samples::new("join-counts");

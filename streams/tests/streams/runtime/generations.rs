@@ -6,7 +6,7 @@ use vltava_protocol::ids::TopicId;
 use vltava_streams::weighted::{
     Call, Halt, Out, Progress, State, TableSource, Weighted, WeightedOperator,
 };
-use vltava_streams::{Topology, raw};
+use vltava_streams::{OperatorKind, Topology, raw};
 
 use super::memory_log::MemoryLog;
 use super::{runtime, start, until};
@@ -16,7 +16,7 @@ use super::{runtime, start, until};
 struct Present;
 
 impl WeightedOperator for Present {
-    const NAME: &'static str = "present";
+    const KIND: OperatorKind = OperatorKind::Custom("present");
     const STORES: &'static [&'static str] = &[""];
 
     fn apply(

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use vltava_streams::log_access::AppendError;
 use vltava_streams::weighted::{Call, Halt, Out, Progress, State, Weighted, WeightedOperator};
-use vltava_streams::{Limits, OnFault, Pipeline, Topology, raw};
+use vltava_streams::{Limits, OnFault, OperatorKind, Pipeline, Topology, raw};
 
 use super::memory_log::MemoryLog;
 use super::{TIMEOUT, runtime, start, until};
@@ -17,7 +17,7 @@ const SHUFFLE: &str = "__repartition.t.all.__rows";
 struct Expand(usize);
 
 impl WeightedOperator for Expand {
-    const NAME: &'static str = "expand";
+    const KIND: OperatorKind = OperatorKind::Custom("expand");
     const STORES: &'static [&'static str] = &[];
 
     fn apply(
@@ -52,7 +52,7 @@ impl WeightedOperator for Expand {
 struct Count;
 
 impl WeightedOperator for Count {
-    const NAME: &'static str = "count_rows";
+    const KIND: OperatorKind = OperatorKind::Custom("count_rows");
     const STORES: &'static [&'static str] = &[""];
 
     fn apply(

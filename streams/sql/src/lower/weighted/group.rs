@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use vltava_streams::free_if_large;
 use vltava_streams::weighted::{Call, Halt, Out, Progress, State, WeightedOperator, push_key};
+use vltava_streams::{OperatorKind, free_if_large};
 
 use super::bag::{Aggregator, Bag, COMPUTED, emit, intact, invalid_sum};
 use super::{Table, WriteRow};
@@ -76,7 +76,7 @@ impl Lowering<'_> {
 }
 
 impl WeightedOperator for Group {
-    const NAME: &'static str = "group";
+    const KIND: OperatorKind = OperatorKind::Group;
     const STORES: &'static [&'static str] = &["", ".values"];
 
     fn apply(

@@ -14,10 +14,10 @@
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 
-use vltava_streams::free_if_large;
 use vltava_streams::weighted::{
     Call, Halt, Out, Progress, State, Weight, Weighted, WeightedOperator, planted, push_key,
 };
+use vltava_streams::{OperatorKind, free_if_large};
 
 use super::{Table, WriteRow, pack, unpack};
 use crate::error::Span;
@@ -164,7 +164,7 @@ impl TableJoinKind {
 }
 
 impl WeightedOperator for Join {
-    const NAME: &'static str = "join_rows";
+    const KIND: OperatorKind = OperatorKind::JoinRows;
     const STORES: &'static [&'static str] = &[".left", ".right", ".left-matches", ".right-matches"];
 
     fn apply(

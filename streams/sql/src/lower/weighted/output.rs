@@ -18,7 +18,7 @@ use vltava_streams::free_if_large;
 use vltava_streams::weighted::{
     Call, Halt, Out, Progress, State, Weight, Weighted, WeightedOperator, planted, push_key,
 };
-use vltava_streams::{RawRecord, Timestamp};
+use vltava_streams::{OperatorKind, RawRecord, Timestamp};
 
 use super::{WriteRow, route_text};
 use crate::lower::bytes::{
@@ -298,7 +298,7 @@ impl Least {
 }
 
 impl WeightedOperator for Least {
-    const NAME: &'static str = "table_output";
+    const KIND: OperatorKind = OperatorKind::TableOutput;
     const STORES: &'static [&'static str] = &["", ".further"];
 
     fn apply(

@@ -11,6 +11,7 @@ use std::ops::Bound::Unbounded;
 use std::sync::Arc;
 
 use smallvec::SmallVec;
+use vltava_streams::OperatorKind;
 use vltava_streams::weighted::{Call, Halt, Out, Progress, State, Weight, WeightedOperator};
 
 use super::bag::{Place, emit, intact, joined};
@@ -95,7 +96,7 @@ impl Lowering<'_> {
 }
 
 impl WeightedOperator for Over {
-    const NAME: &'static str = "over";
+    const KIND: OperatorKind = OperatorKind::Over;
     const STORES: &'static [&'static str] = &["", ".values", ".frames"];
 
     fn apply(

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use vltava_streams::weighted::{Call, Halt, Out, Progress, State, Weight, WeightedOperator};
-use vltava_streams::{Timestamp, free_if_large};
+use vltava_streams::{OperatorKind, Timestamp, free_if_large};
 
 use super::{Table, WriteRow, pack, route_text};
 use crate::error::Span;
@@ -51,7 +51,7 @@ impl Lowering<'_> {
 }
 
 impl WeightedOperator for TimeFilter {
-    const NAME: &'static str = "recent_rows";
+    const KIND: OperatorKind = OperatorKind::RecentRows;
     const STORES: &'static [&'static str] = &[""];
 
     fn apply(

@@ -4,9 +4,10 @@ use vltava_protocol::record::record::{Header, Headers};
 
 use super::{OutputId, RECORD_HEADER_BYTES};
 use crate::buffer::Buffer;
+use crate::operator_kind::OperatorKind;
 use crate::record::RawRecord;
 use crate::schemas::encoded::ORIGIN_HEADER;
-use crate::task::processor::{DEAD_LETTERS, Meter, ProcessorId};
+use crate::task::processor::{Meter, ProcessorId};
 use crate::task::resources::Resources;
 
 /// The most bytes of the reason in a dead letter. A reason may quote a record of any size.
@@ -18,7 +19,7 @@ pub const REASON_HEADER: &str = "vltava.reason";
 pub const NODE_HEADER: &str = "vltava.node";
 
 /// A node that sets a record aside, and the operator that stands for such records, such as `late`.
-pub(crate) type Outlet = (ProcessorId, &'static str);
+pub(crate) type Outlet = (ProcessorId, OperatorKind);
 
 impl Resources {
     /// Adds a failed or rejected record: its bytes unchanged, plus headers with the reason.
@@ -89,7 +90,7 @@ impl Resources {
 
     /// Counts a record that is set aside.
     pub(crate) fn count_at(&mut self, (from, operator): Outlet, record: &RawRecord<'_>) {
-        let input = (operator != DEAD_LETTERS).then_some(from);
+        let input = (operator != OperatorKind::DeadLetters).then_some(from);
         let at = self.nodes.iter().position(|it| it.input == input && it.operator == operator);
         #[cfg(test)]
         assert!(at.is_some(), "{} has no outlet {operator}", self.nodes[from.0].name);
