@@ -18,7 +18,7 @@ use super::execution::Execution;
 use crate::bugs::{Bug, planted};
 use crate::crash_notes::TaskNotes;
 use crate::log_access::{Committed, Pending, Position};
-use crate::repartition::is_weighted;
+use crate::repartition::{is_repartition, is_weighted};
 use crate::runtime::Pause;
 use crate::state::changelog;
 use crate::topology::timing;
@@ -114,6 +114,7 @@ impl Start {
             let is_moved = known[at].is_some_and(|known| position.offset != known.offset);
             positions.push(StartPosition { position, is_back, is_moved });
         }
+        rewind_tables(cx, &known, reset, &mut positions);
         Ok(positions)
     }
 
@@ -159,5 +160,35 @@ impl Start {
         }
         cx.inputs.statuses().for_each(|status| status.set_committed(status.committable()));
         Ok(())
+    }
+}
+
+/// Moves the tables that a task looks up to their first records if it clears its state. Only an offset that
+/// an operator has set for a table, and for no stream, stays.
+fn rewind_tables(
+    cx: &Execution,
+    known: &[Option<Position>],
+    reset: &[Option<Position>],
+    positions: &mut [StartPosition],
+) {
+    let (tables, streams): (Vec<_>, Vec<_>) = cx
+        .inputs
+        .statuses()
+        .enumerate()
+        .partition(|(_, status)| cx.pipeline.program().is_looked_up(&status.tp.topic));
+    let is_cleared = positions.iter().any(|start| start.is_back);
+    let is_stream_set = streams.iter().any(|(at, _)| reset[*at].is_some());
+    for (at, status) in tables.into_iter().filter(|(_, status)| !is_repartition(&status.tp.topic)) {
+        let first = status.access().view().log_start_offset;
+        let is_rewound = if is_stream_set {
+            // When the reset is applied again after a crash, nothing moves back, and the table is empty.
+            is_cleared || known[at].is_none_or(|known| known.offset <= first)
+        } else {
+            is_cleared && reset[at].is_none()
+        };
+        if is_rewound {
+            positions[at].position = Position::at(first);
+            positions[at].is_moved = known[at].is_some_and(|known| known.offset != first);
+        }
     }
 }
