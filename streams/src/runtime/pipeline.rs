@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicId, TopicName, TopicPartition};
+use vltava_protocol::version::ClusterVersion;
 
 use crate::log_access::{Committed, LogAccess, Position};
 use crate::runtime::Runtime;
@@ -17,7 +18,7 @@ use crate::runtime::purger::Purger;
 use crate::runtime::schemas;
 use crate::runtime::shared::Shared;
 use crate::runtime::sink::SinkThreads;
-use crate::runtime::status::PipelineStatus;
+use crate::runtime::status::{PipelineStatus, describe_starts};
 use crate::runtime::store_request::{PendingRequest, StoreReply};
 use crate::runtime::task_manager::TaskManager;
 use crate::runtime::task_status::TaskStatus;
@@ -379,6 +380,12 @@ impl Pipeline {
     /// What the pipeline has done so far.
     pub fn status(&self) -> PipelineStatus {
         self.status_at(Instant::now())
+    }
+
+    /// Says in a report on this pipeline where each source starts. Before cluster version 7, the statuses of
+    /// nodes lack that, so the result must not be sent to another node.
+    pub fn describe_starts(&self, status: &mut PipelineStatus) {
+        describe_starts(&mut status.nodes, self.program(), ClusterVersion::newest());
     }
 
     /// The distribution of [`PipelineStatus::turnaround_us`] since the start on this node: microseconds, each

@@ -119,6 +119,9 @@ fn add_node(whole: &mut NodeStatus, part: &NodeStatus) {
         (Some(_), None) => {}
         (None, _) => whole.join.clone_from(&part.join),
     }
+    if whole.from_beginning.is_absent() {
+        whole.from_beginning = part.from_beginning;
+    }
     whole.scattered += part.scattered;
     whole.out_of_order += part.out_of_order;
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 use vltava_protocol::format::Since;
-use vltava_protocol::ids::REPARTITION_PREFIX;
+use vltava_protocol::ids::{REPARTITION_PREFIX, TopicName};
 use vltava_protocol::version::ClusterVersion;
 
 use crate::log_access::{LogAccess, Role};
@@ -19,6 +19,7 @@ use crate::runtime::worker_status::InboxStatus;
 use crate::task::joins::JoinCounts;
 use crate::task::placement::scattered;
 use crate::task::processor::{Meter, ProcessorId};
+use crate::topology::Program;
 
 /// A task that works on one read for longer than this is reported as stuck.
 const STUCK_MS: u64 = 10_000;
@@ -94,6 +95,9 @@ pub struct NodeStatus {
     /// The topic that it reads or writes, if there is exactly one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topic: Option<String>,
+    /// For a source: whether it starts at the first record after a reset to any offset, as a table does.
+    #[serde(default, skip_serializing_if = "Since::is_absent")]
+    pub from_beginning: Since<7, bool>,
     /// The worker that it calls.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker: Option<String>,
@@ -336,6 +340,7 @@ impl PipelineStatus {
             operator: node.operator.name().to_owned(),
             input: node.input.map(|input| all[input.0].name.clone()),
             topic: node.topic.clone(),
+            from_beginning: Since::default(),
             worker: node.worker.clone(),
             records: meter.records,
             bytes: meter.bytes,
@@ -353,6 +358,8 @@ impl PipelineStatus {
             out_of_order: meter.out_of_order,
             micros: micros(at, meter),
         });
+        let mut nodes: Vec<_> = nodes.collect();
+        describe_starts(&mut nodes, shared.program(), version);
         Self {
             name: shared.name().to_owned(),
             state: match () {
@@ -365,7 +372,7 @@ impl PipelineStatus {
             .to_owned(),
             reason: None,
             statement: None,
-            nodes: nodes.collect(),
+            nodes,
             outputs: state.outputs.iter().map(ToString::to_string).collect(),
             named_outputs: state.named_outputs.iter().map(ToString::to_string).collect(),
             latency_us: Quantiles::of(&state.latency),
@@ -374,6 +381,20 @@ impl PipelineStatus {
             group_taken: state.is_group_taken,
             unread,
             tasks,
+        }
+    }
+}
+
+/// Sets where those of the sources start that `program` has, if `version` has that field.
+pub(crate) fn describe_starts(
+    nodes: &mut [NodeStatus],
+    program: &Program,
+    version: ClusterVersion,
+) {
+    for node in nodes.iter_mut().filter(|node| node.is_source()) {
+        let topic = node.topic.as_deref().map(TopicName::new);
+        if let Some(topic) = topic.filter(|topic| program.reader_of(topic).is_some()) {
+            node.from_beginning = Since::new(version, program.is_read_from_beginning(&topic));
         }
     }
 }

@@ -150,8 +150,9 @@ pub(crate) fn reconcile(
     let mut spread = wanted.here.iter().filter(|(_, shape)| is_broadcast(shape));
     if let Some((name, _)) = spread.find(|(name, _)| has_read && is_new(name)) {
         return Err(format!(
-            "the global table {name:?} is new, but its topic was read already: reset the offsets of that topic to \
-             the earliest"
+            "the global table {name:?} is new, but its topic was read already: process the input again with \
+             `vltava pipeline reset {} --to-earliest`, or go back to the former version",
+            wanted.pipeline
         ));
     }
     for (name, shape) in &wanted.here {

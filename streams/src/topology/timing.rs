@@ -78,11 +78,10 @@ impl Timing {
         };
         let only_fills_tables = |topic: &TopicName| {
             let after = after(topic);
-            let is_end = |at: usize| !nodes.iter().any(|node| inputs(node).any(|it| it == at));
             // Few operators with state never hold a record back.
             let needs_time = |at: usize| {
                 !nodes[at].operator.needs_no_time()
-                    && (stateful.contains(&at) && !has_weights(at) || is_end(at))
+                    && (stateful.contains(&at) && !has_weights(at) || is_end(nodes, at))
             };
             after.iter().all(|at| is_table(at) || !needs_time(*at))
         };
@@ -121,11 +120,9 @@ impl Timing {
         let leading_to = |is_wanted: &dyn Fn(&usize) -> bool| {
             all.keys().filter(|topic| after(topic).iter().any(is_wanted)).cloned().collect()
         };
-        let is_read_as_table = |at: &usize| {
-            is_table(at) && nodes[*at].input.is_some_and(|input| nodes[input.0].input.is_none())
-        };
-        let tables =
-            leading_to(&|at| is_read_as_table(at) || plan.whole.contains(&ProcessorId(*at)));
+        let tables = leading_to(&|at| {
+            is_source_of_table(nodes, &stateful, *at) || plan.whole.contains(&ProcessorId(*at))
+        });
         let first = leading_to(&|at| plan.read_first.contains(&ProcessorId(*at)));
         Ok(Self { inputs: all, tables, first, start: plan.start })
     }
@@ -153,12 +150,16 @@ impl Program {
         self.timing.start
     }
 
+    /// Whether a task without state reads a topic from its first record, whatever the start is.
+    pub(crate) fn is_read_from_beginning(&self, topic: &TopicName) -> bool {
+        self.timing.tables.contains(topic)
+            || self.is_looked_up(topic)
+            || topic.as_str().starts_with(REPARTITION_PREFIX)
+    }
+
     /// Where a topic is read from if it has no committed offsets.
     pub(crate) fn start_of(&self, topic: &TopicName) -> Start {
-        let is_whole = self.timing.tables.contains(topic)
-            || self.is_looked_up(topic)
-            || topic.as_str().starts_with(REPARTITION_PREFIX);
-        if is_whole { Start::Beginning } else { self.timing.start }
+        if self.is_read_from_beginning(topic) { Start::Beginning } else { self.timing.start }
     }
 }
 
@@ -174,6 +175,11 @@ enum Across {
 fn inputs(node: &ProcessorNode) -> impl Iterator<Item = usize> {
     let with = node.with.filter(|_| !node.operator.looks_up());
     node.input.into_iter().chain(with).map(|id| id.0)
+}
+
+/// Whether no node of its task receives the records of this one.
+fn is_end(nodes: &[ProcessorNode], at: usize) -> bool {
+    !nodes.iter().any(|node| inputs(node).any(|input| input == at))
 }
 
 fn is_internal(node: &ProcessorNode) -> bool {
@@ -200,6 +206,22 @@ fn reach(
         next.extend((0..nodes.len()).filter(|other| follows(&nodes[*other])));
     }
     found
+}
+
+/// Whether a node is a source whose records go only into tables, through steps without state.
+fn is_source_of_table(nodes: &[ProcessorNode], stateful: &BTreeSet<usize>, at: usize) -> bool {
+    if nodes[at].input.is_some() {
+        return false;
+    }
+    let after = reach(nodes, std::iter::once(at), Across::Pipeline, |_| false);
+    let (tables, steps): (Vec<usize>, Vec<usize>) =
+        after.into_iter().partition(|step| nodes[*step].operator.fills_table());
+    let is_on_the_way = |step: &usize| {
+        let kind = nodes[*step].operator;
+        let is_output = is_end(nodes, *step) && !kind.is_outlet() && !kind.writes_internal_topic();
+        !is_output && !stateful.contains(step)
+    };
+    !tables.is_empty() && steps.iter().all(is_on_the_way)
 }
 
 /// Checks that a `timed` gets the records of one partition in their order, before anything that uses time.
@@ -235,4 +257,29 @@ fn check_workers(nodes: &[ProcessorNode], stateful: &BTreeSet<usize>) -> Result<
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::utf8;
+
+    #[test]
+    fn tables_behind_other_steps_are_read_from_the_beginning() {
+        let t = Topology::new("t").start_at(Start::End);
+        let read = |topic: &str| t.stream(topic, (utf8(), utf8()));
+        let tables = [
+            t.table("direct", (utf8(), utf8())),
+            read("filtered").filter(|_| true).into_table("a"),
+            read("moved").repartition("b").into_table("c"),
+        ];
+        for table in &tables {
+            read("events").join(table, utf8(), |_, row, out| out.text(row)).to("out");
+        }
+        read("counted").repartition("d").count("e").to("out");
+        let program = t.build().unwrap();
+        let start = |topic: &str| program.start_of(&TopicName::new(topic));
+        assert_eq!(["direct", "filtered", "moved"].map(start), [Start::Beginning; 3]);
+        assert_eq!(["events", "counted"].map(start), [Start::End; 2]);
+    }
 }

@@ -165,6 +165,9 @@ impl Collector {
         let mut reports =
             PipelineReport::combine(responses.parts.into_iter().flatten(), &unanswered);
         for report in &mut reports {
+            if let Some(pipeline) = self.shared.node.pipelines.get(&report.status.name) {
+                pipeline.describe_starts(&mut report.status);
+            }
             visible::hide_in_status(&mut report.status, &self.access);
             let stats =
                 super::statements::stats(&report.status, &self.shared.node.follower.image());
