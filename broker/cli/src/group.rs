@@ -10,6 +10,7 @@ mod scope;
 
 use clap::{Args, Subcommand};
 use vltava_client::ClientError;
+use vltava_coordinator::group::pipelines::{PROTECTED_ERROR, PROTECTED_REASON};
 use vltava_protocol::ErrorCode;
 
 use super::{ClientArgs, CommandError, output};
@@ -111,6 +112,11 @@ fn with_advice(mut error: ClientError) -> ClientError {
              to a pipeline"
                 .to_owned(),
         );
+    }
+    if let ClientError::Refused { code, message, .. } = &mut error
+        && *code == PROTECTED_ERROR.code()
+    {
+        *message = Some(format!("the cluster is being restored, or {PROTECTED_REASON}"));
     }
     error
 }

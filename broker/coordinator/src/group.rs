@@ -27,6 +27,7 @@
 //! | `accounts`, `store`, `context` | a group's access to the shard |
 //! | `classic`, `roster`, `modern`, `streams_group` | the groups |
 //! | `offsets`, `transactions`, `expiry`, `describe`, `refusal`, `summary` | operations on any group |
+//! | `pipelines` | which requests may change the offsets of a pipeline |
 //! | `limits` | what a request may add, and for whom it counts |
 
 mod accounts;
@@ -46,6 +47,7 @@ mod limits;
 pub mod missed;
 pub mod modern;
 mod offsets;
+pub mod pipelines;
 pub mod records;
 mod refusal;
 mod rejection;
@@ -442,6 +444,9 @@ impl CoordinatorShard for GroupShard {
             _ if !self.leading => Err(ErrorCode::NotCoordinator),
             Err(code) => Err(code),
             Ok(()) if self.is_loading(&id) => Err(ErrorCode::CoordinatorLoadInProgress),
+            Ok(()) if !sender.is_node && self.harms_pipeline(&id, &request) => {
+                Err(pipelines::PROTECTED_ERROR)
+            }
             Ok(()) => match self.admit(sender, &id, &request) {
                 Err(refusal) => Ok(Some(*refusal)),
                 Ok(is_new_owner) => {

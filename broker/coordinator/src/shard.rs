@@ -26,11 +26,13 @@ pub struct Sender<'a> {
     pub user: &'a str,
     /// Whether the limits per user apply to it.
     pub is_limited: bool,
+    /// Whether it is a part of a node, such as a pipeline, and not a client.
+    pub is_node: bool,
 }
 
 impl Sender<'_> {
     /// A part of the node.
-    pub const NODE: Self = Self { user: "node", is_limited: false };
+    pub const NODE: Self = Self { user: "node", is_limited: false, is_node: true };
 }
 
 /// An action that a shard asks for. Actions are executed in order.
@@ -80,7 +82,7 @@ pub trait CoordinatorShard: Send + 'static {
     /// and must not get later records or lead.
     fn replay(&mut self, replayed: Replayed<'_>) -> Result<(), Newer>;
 
-    /// Passes the node's metadata before an election, when no request has brought any yet.
+    /// Passes the node's metadata before an election, and before each request.
     fn update_metadata(&mut self, _metadata: &Arc<MetadataImage>) {}
 
     /// This node leads the partition, and everything committed was replayed.

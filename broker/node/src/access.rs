@@ -589,6 +589,10 @@ impl Group<'_> {
         {
             return Err(code);
         }
+        if matches!(&request, GroupRequest::OffsetCommit(commit) if commit.resets_pipeline()) {
+            // Otherwise the caller could move the offsets back, and then fail to delete the state.
+            self.access.check(Operation::Delete, Resource::Group(self.id))?;
+        }
         let context = self.access.node.groups.context_of(self.id)?;
         context.submit_in(epoch, self.access.sender(), (self.id.into(), request))
     }

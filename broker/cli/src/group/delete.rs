@@ -72,7 +72,7 @@ pub(super) async fn offsets(args: DeleteOffsetsArgs) -> Result<(), CommandError>
         described => described?.kind == SHARE,
     };
     let answers = if !is_share_group {
-        client.delete_offsets(group, &partitions).await?
+        client.delete_offsets(group, &partitions).await.map_err(with_advice)?
     } else if args.scopes.iter().all(|scope| scope.partitions.is_none()) {
         client.delete_share_offsets(group, &partitions).await.map_err(with_advice)?
     } else {

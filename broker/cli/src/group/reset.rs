@@ -10,11 +10,12 @@ use std::path::PathBuf;
 use clap::{ArgGroup, Args};
 use serde::Serialize;
 use vltava_client::admin::Resource;
+use vltava_client::group::Committed;
 use vltava_client::group::protocol::Partitions;
-use vltava_client::group::reset::{LogBounds, SHARE_GROUP_WARNING, Target, check_may_move_back};
+use vltava_client::group::reset::{LogBounds, SHARE_GROUP_WARNING, Target};
 use vltava_client::group::share::SHARE;
-use vltava_client::group::{Committed, Offsets};
 use vltava_client::{Client, ClientError, EARLIEST, LATEST};
+use vltava_coordinator::group::pipelines::{OF_RESET, PROTECTED_REASON, is_own_repartition};
 use vltava_findings::text::plural;
 use vltava_metadata::time;
 use vltava_node::clock::Clock;
@@ -158,9 +159,10 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
     if is_share_group && changed().any(|reset| reset.before.is_some()) {
         output::warn(SHARE_GROUP_WARNING);
     }
-    if !is_share_group && resets.iter().any(Reset::is_back) {
-        let topics = committed.keys().map(|(topic, _)| topic.as_str());
-        check_may_move_back(&args.group, topics).map_err(CommandError::Failed)?;
+    // The coordinator checks this too, but not for a dry run, and not if it runs a release before 1.2.
+    let is_protected = committed.keys().any(|(topic, _)| is_own_repartition(&args.group, topic));
+    if is_protected && !is_share_group && resets.iter().any(Reset::is_back) {
+        return Err(CommandError::Failed(format!("group {}: {PROTECTED_REASON}", args.group)));
     }
     if args.execute {
         // In one request: members that start again must find all offsets.
@@ -329,7 +331,7 @@ async fn plan(
     Ok(resets)
 }
 
-/// Commits the new offsets.
+/// Commits the new offsets of a pipeline. They may move back, so the caller must then delete its state.
 pub(crate) async fn execute(
     client: &mut Client,
     group: &str,
@@ -337,8 +339,9 @@ pub(crate) async fn execute(
 ) -> Result<(), CommandError> {
     let mut progress = Progress::items(resets.len() as u64, "partitions reset");
     for resets in resets.chunks(PARTITIONS_PER_REQUEST) {
-        let offsets: Offsets = resets.iter().map(|reset| (reset.tp.clone(), reset.after)).collect();
-        client.set_offsets(group, &offsets).await.map_err(with_advice)?;
+        let noted = |reset: &Reset| (reset.tp.clone(), (reset.after, OF_RESET.to_owned()));
+        let offsets = resets.iter().map(noted).collect();
+        client.set_noted_offsets(group, &offsets).await.map_err(with_advice)?;
         progress.add(resets.len() as u64);
     }
     Ok(())

@@ -1,11 +1,13 @@
 //! `vltava pipeline reset`: deletes the state of a pipeline, and restarts it at other offsets.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use clap::{ArgGroup, Args};
 use serde::{Deserialize, Serialize};
 use vltava_client::admin::Resource;
 use vltava_client::{Client, ClientError, ClusterTopic, LATEST};
+use vltava_coordinator::group::pipelines::PROTECTED_ERROR;
 use vltava_metadata::image::TopicKind;
 use vltava_metadata::time;
 use vltava_node::clock::Clock;
@@ -45,6 +47,8 @@ pub struct ResetArgs {
 }
 
 const NOT_FOUND: u16 = 404;
+/// The time between two attempts to delete the group.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The JSON of `vltava pipeline reset`.
 #[derive(Serialize)]
@@ -84,7 +88,7 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
     }
     let status: PipelineStatus = read(&admin, &known)?;
     check_resettable(&status, force).map_err(CommandError::Failed)?;
-    let sources = sources(&status);
+    let sources = sources(&status, target.is_earliest()).map_err(CommandError::Failed)?;
     let outputs = match &drop_outputs {
         Some(named) => outputs(&mut connected, &status, named).await?,
         None => Vec::new(),
@@ -193,10 +197,7 @@ async fn remove(
 ) -> Result<(), CommandError> {
     let path = format!("/pipelines/{}/reset", percent_encoded(name));
     let Removed { deleted } = read(admin, &post(admin, &path, CHANGE_TIMEOUT).await?)?;
-    match client.delete_group(name).await {
-        Err(ClientError::Refused { code, .. }) if code == ErrorCode::GroupIdNotFound.code() => {}
-        other => other?,
-    }
+    delete_group(client, name).await?;
     if json {
         return output::json(&Removed { deleted });
     }
@@ -204,27 +205,54 @@ async fn remove(
     output::line(&format!("{name} is not running. When it starts, it begins with the first record"))
 }
 
+/// Deletes the group of a pipeline whose internal topics were just deleted. The coordinator rejects that
+/// until it has noticed their deletion.
+async fn delete_group(client: &mut Client, name: &str) -> Result<(), ClientError> {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        match client.delete_group(name).await {
+            Err(ClientError::Refused { code, .. }) if code == ErrorCode::GroupIdNotFound.code() => {
+                return Ok(());
+            }
+            Err(ClientError::Refused { code, .. })
+                if code == PROTECTED_ERROR.code() && Instant::now() < deadline =>
+            {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+            result => return result,
+        }
+    }
+}
+
 /// The topics that it reads, and from where. Tables are always read from the beginning. A topic that it
 /// also writes to continues at the committed offset, because the new outputs follow there.
-fn sources(status: &PipelineStatus) -> BTreeMap<String, ReadFrom> {
-    let is_table = |name: &str| {
-        let mut readers = status.nodes.iter().filter(|node| node.input.as_deref() == Some(name));
-        readers.any(|node| TABLES.contains(&node.operator.as_str()))
-    };
+fn sources(
+    status: &PipelineStatus,
+    is_to_earliest: bool,
+) -> Result<BTreeMap<String, ReadFrom>, String> {
     let mut sources = BTreeMap::new();
     for node in status.nodes.iter().filter(|node| node.is_source()) {
         let Some(topic) = &node.topic else { continue };
-        if !TopicKind::of(topic).is_internal() {
-            let from = match () {
-                () if is_table(&node.name) => ReadFrom::Beginning,
-                () if status.named_outputs.contains(topic) => ReadFrom::Committed,
-                () => ReadFrom::Target,
-            };
-            let known = sources.entry(topic.clone()).or_default();
-            *known = from.max(*known);
+        if TopicKind::of(topic).is_internal() {
+            continue;
         }
+        let from = match (node.from_beginning.get(), status.named_outputs.contains(topic)) {
+            (Some(true), _) => ReadFrom::Beginning,
+            (Some(false), true) => ReadFrom::Committed,
+            (Some(false), false) => ReadFrom::Target,
+            (None, false) if is_to_earliest => ReadFrom::Target,
+            (None, _) => {
+                return Err(format!(
+                    "this broker does not report whether {} reads {topic} as a table: set --admin to a \
+                     broker that runs the pipeline with release 1.2 or later. Nothing was changed",
+                    status.name
+                ));
+            }
+        };
+        let known = sources.entry(topic.clone()).or_default();
+        *known = from.max(*known);
     }
-    sources
+    Ok(sources)
 }
 
 /// The topics whose records are deleted: the named ones, or all outputs of the pipeline.
@@ -274,25 +302,38 @@ async fn outputs(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
-    #[test]
-    fn dead_letter_topic_is_no_source() {
-        let node = |operator: &str, topic: &str| {
-            json!({
-                "name": operator, "operator": operator, "topic": topic,
-                "records": 0, "bytes": 0, "rejects": 0, "faults": 0, "micros": 0,
-            })
-        };
+    fn node(operator: &str, topic: &str, from_beginning: Option<bool>) -> Value {
+        json!({
+            "name": topic, "operator": operator, "topic": topic, "from_beginning": from_beginning,
+            "records": 0, "bytes": 0, "rejects": 0, "faults": 0, "micros": 0,
+        })
+    }
+
+    fn status(nodes: &[Value]) -> PipelineStatus {
         let quantiles = json!({ "count": 0, "p50": 0, "p99": 0, "p999": 0, "max": 0 });
         let status = json!({
             "name": "floods", "state": "running", "outputs": [], "named_outputs": ["bad"], "tasks": [],
-            "latency_us": quantiles, "turnaround_us": quantiles, "busy_seconds": 0,
-            "nodes": [node("stream", "levels"), node("dead_letters", "bad")],
+            "latency_us": quantiles, "turnaround_us": quantiles, "busy_seconds": 0, "nodes": nodes,
         });
-        let sources = sources(&serde_json::from_value(status).unwrap());
+        serde_json::from_value(status).unwrap()
+    }
+
+    #[test]
+    fn dead_letter_topic_is_no_source() {
+        let nodes = [node("stream", "levels", Some(false)), node("dead_letters", "bad", None)];
+        let sources = sources(&status(&nodes), false).unwrap();
         assert_eq!(sources.keys().collect::<Vec<_>>(), ["levels"]);
+    }
+
+    #[test]
+    fn source_with_an_unknown_start_is_reset_only_to_the_earliest_offset() {
+        let of_release_1_1 = |topic: &str| status(&[node("stream", topic, None)]);
+        assert_eq!(sources(&of_release_1_1("levels"), true).unwrap()["levels"], ReadFrom::Target);
+        assert!(sources(&of_release_1_1("levels"), false).is_err());
+        assert!(sources(&of_release_1_1("bad"), true).is_err(), "it is also an output");
     }
 }

@@ -3,7 +3,7 @@
 //! They are those of Kafka's own tool (`ConsumerGroupCommand`): an offset outside the log is replaced by its
 //! nearest end.
 
-use vltava_protocol::ids::{Offset, REPARTITION_PREFIX, Timestamp};
+use vltava_protocol::ids::{Offset, Timestamp};
 
 /// What a user must know before the reset of a share group.
 pub const SHARE_GROUP_WARNING: &str = "a reset of a share group discards the records that were set aside in \
@@ -56,23 +56,6 @@ impl Target {
     }
 }
 
-/// Checks that the offsets of a group that reads these topics may move back. Those of a pipeline with
-/// `group_by` may not: that clears the state of a task, but not of the tasks after it, which would count the
-/// records twice. The error is a message for the user.
-pub fn check_may_move_back<'t>(
-    group: &str,
-    mut topics: impl Iterator<Item = &'t str>,
-) -> Result<(), String> {
-    let prefix = format!("{REPARTITION_PREFIX}{group}.");
-    if topics.any(|topic| topic.starts_with(&prefix)) {
-        return Err(format!(
-            "{group} is a pipeline with `group_by` or `repartition`, and would count records twice if its \
-             offsets moved back: use `vltava pipeline reset`, which also clears its state"
-        ));
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -103,12 +86,5 @@ mod tests {
             let resolved = resolved.map(|(offset, note)| (offset.0, !note.is_empty()));
             assert_eq!(resolved, expected, "{target:?}");
         }
-    }
-
-    #[test]
-    fn only_a_pipeline_with_its_own_repartition_topic_cannot_move_back() {
-        let topics = ["orders", "__repartition.shop.by-item"];
-        assert!(check_may_move_back("shop", topics.into_iter()).is_err());
-        assert!(check_may_move_back("sho", topics.into_iter()).is_ok());
     }
 }

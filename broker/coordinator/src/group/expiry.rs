@@ -33,7 +33,7 @@ enum Since {
     Emptied(Timestamp),
     /// When the offset was committed.
     Committed,
-    /// Offsets do not expire, since members may still need them.
+    /// Offsets do not expire, since members or a pipeline may still need them.
     Never,
 }
 
@@ -96,7 +96,9 @@ impl GroupShard {
             }
             let before = records.len();
             let is_overdue = self.is_overdue(group);
-            let since = if is_overdue || self.has_recently_emptied(group, now) {
+            let since = if self.is_protected(group_id) {
+                Since::Never
+            } else if is_overdue || self.has_recently_emptied(group, now) {
                 Since::Emptied(now)
             } else {
                 Since::of(group)

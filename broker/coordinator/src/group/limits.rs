@@ -147,7 +147,7 @@ impl GroupShard {
     /// Checks a member that would weigh `wanted`, and its group. Returns by how much both would grow.
     fn member_growth(
         &self,
-        Sender { user, is_limited }: Sender<'_>,
+        Sender { user, is_limited, .. }: Sender<'_>,
         id: &GroupId,
         (member_id, instance_id): (&MemberId, Option<&InstanceId>),
         had: Option<usize>,

@@ -5,6 +5,7 @@ mod limits;
 mod members;
 mod modern;
 mod offsets;
+mod pipelines;
 mod queues;
 mod random;
 mod rebalances;

@@ -500,7 +500,7 @@ impl Scene {
                 }
             };
         let user = ["a", "b", "admin"][rng.random_range(0..3)];
-        self.send_for(Sender { user, is_limited: user != "admin" }, id, request);
+        self.send_for(Sender { user, is_limited: user != "admin", is_node: false }, id, request);
     }
 
     fn send_for(&mut self, by: Sender<'_>, id: TransactionalId, request: TransactionRequest) {

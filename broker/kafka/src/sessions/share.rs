@@ -172,7 +172,7 @@ impl ShareSessions {
     fn begin(
         &self,
         sessions: &mut HashMap<SessionKey, ShareSession>,
-        Sender { user, is_limited }: Sender<'_>,
+        Sender { user, is_limited, .. }: Sender<'_>,
         (group, member): &SessionKey,
         now: Timestamp,
     ) -> Result<ShareSession, Exceeded> {
@@ -247,7 +247,12 @@ mod tests {
         let maxima = Maxima::unlimited().with(Limit::ShareSessions, 2);
         let sessions = sessions(maxima.with(Limit::SharePartitions, 1));
         let begin = |user, member| {
-            sessions.take(Sender { user, is_limited: true }, &key(member), 0, Timestamp(0))
+            sessions.take(
+                Sender { user, is_limited: true, is_node: false },
+                &key(member),
+                0,
+                Timestamp(0),
+            )
         };
         let add_partition = |session: &mut ShareSession| {
             let (id, end) = ((TopicId::ZERO, PartitionIndex(0)), None);

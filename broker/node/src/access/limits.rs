@@ -28,7 +28,7 @@ impl Access {
     /// The caller's name, and whether the limits per user apply to it.
     pub fn sender(&self) -> Sender<'_> {
         let is_limited = self.node.policy.is_limited(&self.caller);
-        Sender { user: self.caller.principal.name(), is_limited }
+        Sender { user: self.caller.principal.name(), is_limited, is_node: self.caller.is_system() }
     }
 
     /// The memory and the cores of this node.
@@ -38,7 +38,7 @@ impl Access {
 
     /// `pool` as the caller may use it: within the limit per user if that applies, or else with the reserve.
     pub fn portion(&self, pool: &Pool) -> Pool {
-        let Sender { user, is_limited } = self.sender();
+        let Sender { user, is_limited, .. } = self.sender();
         pool.of(is_limited.then_some(user))
     }
 
@@ -80,7 +80,7 @@ impl Access {
         partition: &Partition,
         header: &BatchHeader,
     ) -> Result<(), Exceeded> {
-        let Sender { user, is_limited } = self.sender();
+        let Sender { user, is_limited, .. } = self.sender();
         if is_limited && header.has_producer() {
             let is_enforced = || self.node.follower.image().version >= ClusterVersion::V6;
             partition.charge_producer(header.producer_id, &self.node.limits, user, is_enforced)?;
@@ -91,7 +91,7 @@ impl Access {
     /// Charges batches that have an idempotency key to the caller. On a small node, it fails if the caller
     /// has sent too many, with the time after which it may retry.
     pub fn charge_idempotency_keys(&self, batches: usize) -> Result<(), Duration> {
-        let Sender { user, is_limited } = self.sender();
+        let Sender { user, is_limited, .. } = self.sender();
         if is_limited && batches > 0 && self.node.limits.memory_bytes() < FULL_MEMORY_BYTES {
             self.node.quotas.charge_idempotency_keys(&self.node.limits, user, batches)?;
         }
@@ -100,7 +100,7 @@ impl Access {
 
     /// The caller, if the limits per user apply to it.
     pub(crate) fn limited(&self) -> Option<Limited<'_>> {
-        let Sender { user, is_limited } = self.sender();
+        let Sender { user, is_limited, .. } = self.sender();
         is_limited.then_some(Limited { user, limits: &self.node.limits })
     }
 }

@@ -196,6 +196,8 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         if epoch.is_some_and(|epoch| inner.state.epoch() != Some(epoch)) {
             return Err(ErrorCode::NotCoordinator);
         }
+        let image = Arc::clone(&self.image.lock());
+        inner.state.update_metadata(&image);
         inner.next_token += 1;
         let token = Token(inner.next_token);
         let mut log = ContextLog { partition: &self.partition, acks: &mut inner.acks };

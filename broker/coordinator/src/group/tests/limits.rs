@@ -31,8 +31,8 @@ use crate::group::{
 use crate::replay::Replayed;
 use crate::shard::Sender;
 
-const A: Sender<'static> = Sender { user: "a", is_limited: true };
-const B: Sender<'static> = Sender { user: "b", is_limited: true };
+const A: Sender<'static> = Sender { user: "a", is_limited: true, is_node: false };
+const B: Sender<'static> = Sender { user: "b", is_limited: true, is_node: false };
 
 /// A leading shard, and its log.
 struct Replica {

@@ -14,7 +14,8 @@ use std::collections::{BTreeMap, HashMap};
 use axum::Json;
 use axum::extract::{Path, Query};
 use serde::{Deserialize, Serialize};
-use vltava_client::group::reset::{LogBounds, SHARE_GROUP_WARNING, Target, check_may_move_back};
+use vltava_client::group::reset::{LogBounds, SHARE_GROUP_WARNING, Target};
+use vltava_coordinator::group::pipelines::{PROTECTED_REASON, is_own_repartition};
 use vltava_findings::group_report::GroupReport;
 use vltava_findings::text::{excerpt, plural, sentence};
 use vltava_metadata::security::{Operation, Resource};
@@ -176,10 +177,11 @@ impl ResetOffsets {
             }
             is_back |= current.is_some_and(|current| planned.after < *current);
         }
-        if is_back && !self.is_queue {
-            let topics = committed.keys().map(|(topic, _)| topic.as_str());
-            let checked = check_may_move_back(&self.group, topics);
-            checked.map_err(|error| ApiError::Conflict(format!("The group {error}.")))?;
+        // The coordinator checks this too, but not for a preview, and not if it runs a release before 1.2.
+        let is_protected =
+            committed.keys().any(|(topic, _)| is_own_repartition(&self.group, topic));
+        if is_back && is_protected && !self.is_queue {
+            return Err(ApiError::Conflict(sentence(PROTECTED_REASON)));
         }
         Ok(())
     }

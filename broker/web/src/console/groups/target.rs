@@ -3,6 +3,7 @@
 use vltava_client::group::protocol::Partitions;
 use vltava_client::group::scope::Scope;
 use vltava_client::group::share::SHARE;
+use vltava_coordinator::group::pipelines::{PROTECTED_ERROR, PROTECTED_REASON};
 use vltava_findings::group_report::GroupReport;
 use vltava_findings::text::{excerpt, sentence};
 use vltava_metadata::security::{Operation, Resource};
@@ -91,6 +92,9 @@ pub(super) async fn apply(
     Err(match code {
         ErrorCode::GroupIdNotFound => ApiError::missing("group", group),
         ErrorCode::NonEmptyGroup | ErrorCode::UnknownMemberId => in_use(),
+        PROTECTED_ERROR => {
+            ApiError::Conflict(format!("The cluster is being restored, or {PROTECTED_REASON}."))
+        }
         code => ApiError::of_coordinator(code),
     })
 }
