@@ -1,7 +1,7 @@
 //! The contract of the command line: the ready line, errors that name their cause, clean stops, and the basic
 //! commands.
 
-mod commands;
+pub(super) mod commands;
 mod configs;
 mod groups;
 mod load;

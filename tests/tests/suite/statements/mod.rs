@@ -5,6 +5,7 @@ pub(super) mod cluster;
 mod database;
 mod debezium;
 pub(super) mod life;
+mod resets;
 mod spill;
 
 use std::collections::BTreeMap;
@@ -12,7 +13,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use vltava_tests::harness::reader::read_topic;
 use vltava_tests::harness::{
-    Need, RawBatch, RawClient, Suite, Tested, eventually, now_ms, requests,
+    Need, RawBatch, RawClient, Release, Suite, Tested, eventually, now_ms, requests,
 };
 
 use super::databases::server::Kind;
@@ -32,6 +33,16 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(life::replacement_keeps_state_and_drop_removes_it).takes(15, 60);
     suite.add(life::rebuild_writes_only_differences).takes(15, 60);
     suite.add(life::lag_of_a_table_stays_in_its_input).takes(15, 60);
+    for (case, release) in [("finalized", Release::Current), ("before_finalizing", Release::Second)]
+    {
+        suite
+            .add_case(resets::reset_reads_a_filtered_table_from_its_beginning, case, move |test| {
+                test(release)
+            })
+            .takes(2, 40);
+    }
+    suite.add(resets::stream_that_moves_back_still_finds_its_table).takes(2, 40);
+    suite.add(resets::kafka_client_cannot_make_a_pipeline_count_twice).takes(3, 40);
     suite.add(cluster::sums_are_exact_through_sigkill_and_on_a_new_node).takes(15, 60);
     suite.add(cluster::drop_and_rebuild_complete_after_sigkill).takes(15, 60);
     suite.add(spill::files_are_limited_and_removed_also_after_a_crash).takes(3, 60);
