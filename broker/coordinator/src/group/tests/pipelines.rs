@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use vltava_metadata::MetadataImage;
 use vltava_metadata::records::MetadataRecord;
@@ -48,8 +49,9 @@ fn commit(topic: &str, at: i64, metadata: &str) -> GroupRequest {
 
 /// The error of a request that fails at once.
 fn ask(shard: &mut GroupShard, sender: Sender<'_>, request: GroupRequest) -> Option<ErrorCode> {
-    let mut out = Vec::new();
-    shard.handle_for(sender, Token(0), ("shop".into(), request), Timestamp(1), &mut out);
+    static TOKENS: AtomicU64 = AtomicU64::new(0);
+    let (token, mut out) = (Token(TOKENS.fetch_add(1, Ordering::Relaxed)), Vec::new());
+    shard.handle_for(sender, token, ("shop".into(), request), Timestamp(1), &mut out);
     out.into_iter().find_map(|effect| match effect {
         Effect::Reply { response: GroupResponse::Failed(code), .. } => Some(code),
         _ => None,
