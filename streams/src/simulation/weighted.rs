@@ -25,6 +25,7 @@ use super::cluster::State as Logs;
 use super::replica::Partition;
 use super::{World, replay_command};
 use crate::log_access::Position;
+use crate::operator_kind::OperatorKind;
 use crate::state::changelog;
 use crate::state::store::StateStore;
 use crate::weighted::{
@@ -65,7 +66,7 @@ fn group_of(left: &[u8], right: &[u8]) -> (String, i64) {
 struct Join;
 
 impl WeightedOperator for Join {
-    const NAME: &'static str = "pairs";
+    const KIND: OperatorKind = OperatorKind::Custom("pairs");
     const STORES: &'static [&'static str] = &[".left", ".right"];
 
     fn apply(
@@ -98,7 +99,7 @@ impl WeightedOperator for Join {
 struct Group;
 
 impl WeightedOperator for Group {
-    const NAME: &'static str = "totals";
+    const KIND: OperatorKind = OperatorKind::Custom("totals");
     const STORES: &'static [&'static str] = &[".count", ".sum"];
 
     fn apply(

@@ -7,16 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use vltava_protocol::ids::{REPARTITION_PREFIX, Timestamp, TopicName};
 
 use crate::format::Format;
+use crate::operator_kind::OperatorKind;
 use crate::task::processor::{ProcessorId, ProcessorNode, WEIGHTED};
 use crate::task::time::InputTime;
 use crate::topology::plan::{BuildError, Plan};
 use crate::topology::stream::BoxedStream;
 use crate::topology::{Program, Topology};
-
-/// Operators that fill a table, and emit nothing to a stream.
-const TABLES: [&str; 4] = ["broadcast", "global_table", "table", "versioned_table"];
-/// Operators whose second input is a table that they look up.
-const LOOKUPS: [&str; 3] = ["join", "join_global", "left_join"];
 
 /// Where a pipeline starts to read a topic for which it has no committed offsets.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, serde::Serialize, serde::Deserialize)]
@@ -72,8 +68,8 @@ impl Timing {
         groups: &[Vec<TopicName>],
     ) -> Result<Self, BuildError> {
         let (nodes, stateful) = (&plan.nodes[..], plan.stateful_nodes());
-        let is_table = |at: &usize| TABLES.contains(&nodes[*at].operator);
-        let is_timed = |at: &usize| nodes[*at].operator == "timed";
+        let is_table = |at: &usize| nodes[*at].operator.fills_table();
+        let is_timed = |at: &usize| nodes[*at].operator == OperatorKind::Timed;
         // Weighted rows have no order, so time means nothing to their operators.
         let has_weights = |at: usize| nodes[at].formats == Some(WEIGHTED);
         let after = |topic: &TopicName| {
@@ -82,11 +78,10 @@ impl Timing {
         };
         let only_fills_tables = |topic: &TopicName| {
             let after = after(topic);
-            let is_end = |at: usize| !nodes.iter().any(|node| inputs(node).any(|it| it == at));
             // Few operators with state never hold a record back.
-            let needs_time = |at: usize| match nodes[at].operator {
-                "aggregate" | "changes" | "expire_after" | "late" | "rejects" => false,
-                _ => stateful.contains(&at) && !has_weights(at) || is_end(at),
+            let needs_time = |at: usize| {
+                !nodes[at].operator.needs_no_time()
+                    && (stateful.contains(&at) && !has_weights(at) || is_end(nodes, at))
             };
             after.iter().all(|at| is_table(at) || !needs_time(*at))
         };
@@ -106,7 +101,8 @@ impl Timing {
             let members: BTreeSet<_> = streams.iter().flat_map(|topic| after(topic)).collect();
             let is_event_time = !members.is_disjoint(&timed);
             let uses_time = |at: &&usize| {
-                stateful.contains(at) && !is_table(at) || nodes[**at].operator == "repartition"
+                stateful.contains(at) && !is_table(at)
+                    || nodes[**at].operator == OperatorKind::Repartition
             };
             if let Some(at) =
                 members.intersection(&untimed).find(uses_time).filter(|_| is_event_time)
@@ -124,11 +120,9 @@ impl Timing {
         let leading_to = |is_wanted: &dyn Fn(&usize) -> bool| {
             all.keys().filter(|topic| after(topic).iter().any(is_wanted)).cloned().collect()
         };
-        let is_read_as_table = |at: &usize| {
-            is_table(at) && nodes[*at].input.is_some_and(|input| nodes[input.0].input.is_none())
-        };
-        let tables =
-            leading_to(&|at| is_read_as_table(at) || plan.whole.contains(&ProcessorId(*at)));
+        let tables = leading_to(&|at| {
+            is_source_of_table(nodes, &stateful, *at) || plan.whole.contains(&ProcessorId(*at))
+        });
         let first = leading_to(&|at| plan.read_first.contains(&ProcessorId(*at)));
         Ok(Self { inputs: all, tables, first, start: plan.start })
     }
@@ -156,12 +150,16 @@ impl Program {
         self.timing.start
     }
 
+    /// Whether a task without state reads a topic from its first record, whatever the start is.
+    pub(crate) fn is_read_from_beginning(&self, topic: &TopicName) -> bool {
+        self.timing.tables.contains(topic)
+            || self.is_looked_up(topic)
+            || topic.as_str().starts_with(REPARTITION_PREFIX)
+    }
+
     /// Where a topic is read from if it has no committed offsets.
     pub(crate) fn start_of(&self, topic: &TopicName) -> Start {
-        let is_whole = self.timing.tables.contains(topic)
-            || self.is_looked_up(topic)
-            || topic.as_str().starts_with(REPARTITION_PREFIX);
-        if is_whole { Start::Beginning } else { self.timing.start }
+        if self.is_read_from_beginning(topic) { Start::Beginning } else { self.timing.start }
     }
 }
 
@@ -175,8 +173,13 @@ enum Across {
 
 /// The nodes whose records a node receives.
 fn inputs(node: &ProcessorNode) -> impl Iterator<Item = usize> {
-    let with = node.with.filter(|_| !LOOKUPS.contains(&node.operator));
+    let with = node.with.filter(|_| !node.operator.looks_up());
     node.input.into_iter().chain(with).map(|id| id.0)
+}
+
+/// Whether no node of its task receives the records of this one.
+fn is_end(nodes: &[ProcessorNode], at: usize) -> bool {
+    !nodes.iter().any(|node| inputs(node).any(|input| input == at))
 }
 
 fn is_internal(node: &ProcessorNode) -> bool {
@@ -195,7 +198,7 @@ fn reach(
         if is_barrier(at) || !found.insert(at) {
             continue;
         }
-        let writes = across == Across::Pipeline && nodes[at].operator == "repartition";
+        let writes = across == Across::Pipeline && nodes[at].operator == OperatorKind::Repartition;
         let follows = |node: &ProcessorNode| {
             inputs(node).any(|input| input == at)
                 || writes && node.input.is_none() && node.topic == nodes[at].topic
@@ -203,6 +206,22 @@ fn reach(
         next.extend((0..nodes.len()).filter(|other| follows(&nodes[*other])));
     }
     found
+}
+
+/// Whether a node is a source whose records go only into tables, through steps without state.
+fn is_source_of_table(nodes: &[ProcessorNode], stateful: &BTreeSet<usize>, at: usize) -> bool {
+    if nodes[at].input.is_some() {
+        return false;
+    }
+    let after = reach(nodes, std::iter::once(at), Across::Pipeline, |_| false);
+    let (tables, steps): (Vec<usize>, Vec<usize>) =
+        after.into_iter().partition(|step| nodes[*step].operator.fills_table());
+    let is_on_the_way = |step: &usize| {
+        let kind = nodes[*step].operator;
+        let is_output = is_end(nodes, *step) && !kind.is_outlet() && !kind.writes_internal_topic();
+        !is_output && !stateful.contains(step)
+    };
+    !tables.is_empty() && steps.iter().all(is_on_the_way)
 }
 
 /// Checks that a `timed` gets the records of one partition in their order, before anything that uses time.
@@ -214,7 +233,7 @@ fn check_place(
     let before = std::iter::successors(nodes[timed].input, |id| nodes[id.0].input);
     let is_wrong = |(at, node): &(usize, &ProcessorNode)| {
         stateful.contains(at)
-            || node.operator == "timed"
+            || node.operator == OperatorKind::Timed
             || inputs(node).count() > 1
             || is_internal(node)
     };
@@ -230,8 +249,7 @@ fn check_place(
 fn check_workers(nodes: &[ProcessorNode], stateful: &BTreeSet<usize>) -> Result<(), BuildError> {
     for (at, step) in nodes.iter().enumerate().filter(|(_, node)| node.worker.is_some()) {
         let after = reach(nodes, std::iter::once(at), Across::Task, |_| false);
-        let is_wrong =
-            |it: &&usize| **it != at && !["call", "push"].contains(&nodes[**it].operator);
+        let is_wrong = |it: &&usize| **it != at && !nodes[**it].operator.has_only_inbox();
         if let Some(wrong) = after.intersection(stateful).find(is_wrong) {
             let ProcessorNode { name, site, .. } = &nodes[*wrong];
             let (node, after) = (name.clone(), step.name.clone());
@@ -239,4 +257,29 @@ fn check_workers(nodes: &[ProcessorNode], stateful: &BTreeSet<usize>) -> Result<
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::utf8;
+
+    #[test]
+    fn tables_behind_other_steps_are_read_from_the_beginning() {
+        let t = Topology::new("t").start_at(Start::End);
+        let read = |topic: &str| t.stream(topic, (utf8(), utf8()));
+        let tables = [
+            t.table("direct", (utf8(), utf8())),
+            read("filtered").filter(|_| true).into_table("a"),
+            read("moved").repartition("b").into_table("c"),
+        ];
+        for table in &tables {
+            read("events").join(table, utf8(), |_, row, out| out.text(row)).to("out");
+        }
+        read("counted").repartition("d").count("e").to("out");
+        let program = t.build().unwrap();
+        let start = |topic: &str| program.start_of(&TopicName::new(topic));
+        assert_eq!(["direct", "filtered", "moved"].map(start), [Start::Beginning; 3]);
+        assert_eq!(["events", "counted"].map(start), [Start::End; 2]);
+    }
 }
