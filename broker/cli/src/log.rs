@@ -1,5 +1,5 @@
 //! `vltava log dump`: shows the contents of files in a data directory. `vltava log repair` (`repair.rs`)
-//! truncates damaged logs.
+//! truncates damaged logs, and `vltava log salvage` (`salvage.rs`) writes their records to a topic.
 //!
 //! The broker may be running or not. Files are recognized by their first bytes, not by their names: segments
 //! (`logs/*/*.log`), indexes (`*.index`, `*.remote`), producer snapshots (`*.producers`) and write-ahead
@@ -10,6 +10,7 @@
 
 mod json;
 mod repair;
+mod salvage;
 mod segment;
 mod side;
 mod wal;
@@ -43,6 +44,12 @@ pub enum LogCommand {
   vltava log repair --data-dir /var/lib/vltava
   vltava log repair --data-dir /var/lib/vltava --accept-loss PLAN")]
     Repair(repair::RepairArgs),
+    /// Write the committed records of an abandoned replica to a topic, with their keys, headers and
+    /// timestamps. Records of aborted and open transactions are left out. The files stay unchanged.
+    #[command(after_help = "Examples:
+  vltava log salvage vltava-data/abandoned/orders-0-1003      # counts the records, and writes none
+  vltava log salvage vltava-data/abandoned/orders-0-1003 --from-offset 4200 --topic orders")]
+    Salvage(salvage::SalvageArgs),
 }
 
 /// `vltava log dump`.
@@ -139,6 +146,7 @@ pub fn run(command: &LogCommand) -> Result<(), CommandError> {
     let args = match command {
         LogCommand::Dump(args) => args,
         LogCommand::Repair(args) => return repair::run(args),
+        LogCommand::Salvage(args) => return crate::run(salvage::run(args)),
     };
     let stdout = std::io::stdout();
     let size = |file: &PathBuf| std::fs::metadata(file).map_or(0, |file| file.len());

@@ -11,7 +11,7 @@
 
 mod csv;
 mod encode;
-mod limits;
+pub(crate) mod limits;
 mod lines;
 mod rounds;
 mod rows;

@@ -135,7 +135,15 @@ impl<'a> Producer<'a> {
     /// After an error, or if the future is dropped, any of the batches may have been appended, and the
     /// producer must not be used again.
     pub async fn send(&mut self, records: &[Outgoing]) -> Result<Vec<Sent>, ClientError> {
-        let mut pending = self.build_batches(records)?;
+        self.send_batches(self.by_partition(records)).await
+    }
+
+    /// Like [`Producer::send`], for records that are in one builder per partition, with its own codec.
+    pub async fn send_batches(
+        &mut self,
+        builders: BTreeMap<PartitionIndex, BatchBuilder>,
+    ) -> Result<Vec<Sent>, ClientError> {
+        let mut pending = self.build_batches(builders)?;
         let mut sent = Vec::new();
         let mut retries = Retries::within(self.options.delivery_timeout);
         while let Err(mut error) = self.attempt(&mut pending, &mut sent).await {
@@ -154,11 +162,8 @@ impl<'a> Producer<'a> {
         Ok(sent)
     }
 
-    /// Builds one batch per partition, in the order of the records.
-    fn build_batches(
-        &mut self,
-        records: &[Outgoing],
-    ) -> Result<BTreeMap<PartitionIndex, Pending>, ClientError> {
+    /// Collects the records of each partition, in their order.
+    fn by_partition(&self, records: &[Outgoing]) -> BTreeMap<PartitionIndex, BatchBuilder> {
         let mut builders = BTreeMap::new();
         for record in records {
             let builder = builders
@@ -172,6 +177,14 @@ impl<'a> Producer<'a> {
             let (key, value) = (record.key.as_deref(), record.value.as_deref());
             builder.append(record.timestamp, key, value, &headers);
         }
+        builders
+    }
+
+    /// Builds the batches, with the next sequence numbers.
+    fn build_batches(
+        &mut self,
+        builders: BTreeMap<PartitionIndex, BatchBuilder>,
+    ) -> Result<BTreeMap<PartitionIndex, Pending>, ClientError> {
         let mut batches = BTreeMap::new();
         for (partition, mut builder) in builders {
             let (records, mut fields) = (builder.record_count(), BatchFields::default());

@@ -16,7 +16,7 @@ use super::rows::{Row, RowError};
 
 /// What a topic accepts and keeps. `None` is no limit, or an unknown one.
 #[derive(Debug)]
-pub(super) struct TopicLimits {
+pub(crate) struct TopicLimits {
     topic: String,
     codec: Codec,
     batch_bytes_max: Option<usize>,
@@ -29,7 +29,7 @@ pub(super) struct TopicLimits {
 }
 
 impl TopicLimits {
-    pub(super) async fn fetch(client: &mut Client, topic: &str, codec: Codec) -> Self {
+    pub(crate) async fn fetch(client: &mut Client, topic: &str, codec: Codec) -> Self {
         let described = client.describe_configs(&[Resource::Topic(topic.to_owned())]).await;
         let entries = described.ok().and_then(|mut topics| topics.pop()?.ok()).unwrap_or_default();
         let value = |key: &str| entries.iter().find(|entry| entry.name == key)?.value.as_deref();
@@ -57,7 +57,7 @@ impl TopicLimits {
         }
     }
 
-    pub(super) fn batch_bytes_max(&self) -> usize {
+    pub(crate) fn batch_bytes_max(&self) -> usize {
         self.batch_bytes_max.unwrap_or(usize::MAX)
     }
 
@@ -88,12 +88,24 @@ impl TopicLimits {
 
     /// Warns of the first row that the topic accepts, but does not keep as it is.
     pub(super) fn warning(&mut self, row: &Row, now: Timestamp) -> Option<String> {
-        let timestamp = row.timestamp.filter(|_| !self.has_warned)?;
+        self.timestamp_warning(row.timestamp?, now)
+    }
+
+    /// The same for the timestamp of a record.
+    pub(crate) fn timestamp_warning(
+        &mut self,
+        timestamp: Timestamp,
+        now: Timestamp,
+    ) -> Option<String> {
+        if self.has_warned {
+            return None;
+        }
         let (problem, setting) = if self.replaces_timestamps {
             let problem = "the topic replaces timestamps with the time of the append";
             (problem.to_owned(), "message.timestamp.type=CreateTime")
         } else {
-            let retention_ms = self.retention_ms.filter(|limit| now.0 - timestamp.0 > *limit)?;
+            let retention_ms =
+                self.retention_ms.filter(|limit| now.0.saturating_sub(timestamp.0) > *limit)?;
             let (at, retention) = (time::show(timestamp), duration(retention_ms));
             let problem = format!(
                 "the timestamp {at} is older than the topic's retention of {retention}, so such \
