@@ -17,11 +17,13 @@ mod check_ids;
 mod explain;
 mod finalize;
 mod recover;
+mod retention;
 mod status;
 
 use check_ids::CheckIdsArgs;
 use finalize::FinalizeArgs;
 use recover::RecoverArgs;
+use retention::ResumeRetentionArgs;
 use status::loads;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -73,8 +75,14 @@ pub enum ClusterCommand {
     /// Recover partitions that have permanently lost most of their replicas.
     #[command(after_help = "Example:
   vltava cluster recover                 # prints the plan, and changes nothing
-  vltava cluster recover --accept-loss PLAN")]
+  vltava cluster recover --accept-loss PLAN
+  vltava cluster recover --topics scratch")]
     Recover(RecoverArgs),
+    /// Resume retention and compaction for all topics for which a loss of metadata has paused them.
+    #[command(after_help = "Example:
+  vltava cluster resume-retention        # prints the topics and their settings, and changes nothing
+  vltava cluster resume-retention --accept-loss PLAN")]
+    ResumeRetention(ResumeRetentionArgs),
 }
 
 /// Options of commands on one node.
@@ -108,6 +116,7 @@ pub async fn run(command: ClusterCommand) -> Result<(), CommandError> {
         }
         ClusterCommand::Finalize(args) => finalize::run(&args).await,
         ClusterCommand::Recover(args) => recover::run(&args).await,
+        ClusterCommand::ResumeRetention(args) => retention::run(&args).await,
     }
 }
 

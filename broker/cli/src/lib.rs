@@ -151,7 +151,7 @@ enum Command {
     Audit(audit::AuditArgs),
     /// Check whether a broker is healthy.
     Health(health::HealthArgs),
-    /// Inspect and repair the log files of a data directory.
+    /// Inspect and repair the log files of a data directory, and salvage their records.
     #[command(subcommand)]
     Log(log::LogCommand),
     /// Print a shell completion script.
@@ -414,6 +414,9 @@ mod tests {
             "vltava serve --node-id 4 --join a:1 --listen-peers 127.0.0.1:0",
             "vltava cluster status --json",
             "vltava cluster drain 3",
+            "vltava cluster recover --topics t,u --accept-loss",
+            "vltava cluster resume-retention --accept-loss 0123",
+            "vltava log salvage d --topic t --from-offset 0 --partition 2",
             "vltava doctor --json",
             "vltava alert mute --group billing --for 2h",
             "vltava alert unmute --rule GroupStuck",
@@ -483,6 +486,8 @@ mod tests {
             "vltava serve --peers a:1",
             "vltava serve --join a:1",
             "vltava dev-cluster 0",
+            "vltava cluster recover --topics t --metadata",
+            "vltava log salvage d --topic t",
             "vltava dev-cluster --control --secure",
             "vltava topic create",
             "vltava topic create t --partitions 0",

@@ -15,7 +15,7 @@ use vltava_client::{Client, ClusterTopic};
 use super::{ClientArgs, CommandError, output};
 
 /// How many topics one request creates or deletes, or describes the configuration of.
-const TOPICS_PER_REQUEST: usize = 100;
+pub(crate) const TOPICS_PER_REQUEST: usize = 100;
 
 /// `vltava topic`.
 #[derive(Debug, Subcommand)]

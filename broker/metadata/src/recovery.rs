@@ -3,6 +3,8 @@
 //! A plan is a pure function of the facts, and its [id](Plan::id) is their hash. So a node that is given an
 //! id collects the facts again, and executes its own plan if that has the same id.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use vltava_protocol::format::stable_hash;
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, TopicId};
@@ -10,7 +12,7 @@ use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::ids::ReplicaId;
 
 /// What a client sends in [`RECOVERY_TAG`](vltava_protocol::messages::extensions::RECOVERY_TAG).
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct RecoveryCall {
     /// Whether it concerns the cluster's metadata, or the partitions without a leader.
     pub metadata: bool,
@@ -19,12 +21,24 @@ pub struct RecoveryCall {
     /// Asks only for the plan to skip the metadata record at this offset. Nothing is changed.
     #[serde(default)]
     pub skip: Option<Offset>,
+    /// Only the partitions of these topics, or all if it is empty. Release 1.1 rejects this field and the
+    /// next one, so it never recovers more than was asked for.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub topics: BTreeSet<String>,
+    /// Asks only for [`Plan::paused`]. Nothing is changed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
 }
 
 impl RecoveryCall {
     /// `None` if this is not the JSON of a call.
     pub fn decode(json: &[u8]) -> Option<Self> {
         vltava_protocol::format::from_json(json).ok()
+    }
+
+    /// Whether it concerns the partitions of this topic.
+    pub fn selects(&self, topic: &str) -> bool {
+        self.topics.is_empty() || self.topics.contains(topic)
     }
 }
 
@@ -36,6 +50,9 @@ pub struct Plan {
     pub planner: Option<String>,
     /// The offset of the metadata record that would be skipped, and why it cannot be applied.
     pub skipped: Option<(Offset, String)>,
+    /// The topics whose retention and compaction a loss of metadata has paused, if the call asks for them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paused: Vec<String>,
 }
 
 impl Plan {
@@ -43,7 +60,7 @@ impl Plan {
     /// it started, so it distinguishes this outage from earlier ones in place of the leader's epoch.
     pub fn new(partitions: Vec<PartitionPlan>, process: String) -> Self {
         let lacks_epoch = partitions.iter().any(|it| it.last_leader_epoch.is_none());
-        Self { partitions, planner: lacks_epoch.then_some(process), skipped: None }
+        Self { partitions, planner: lacks_epoch.then_some(process), ..Self::default() }
     }
 
     /// The plan as JSON.

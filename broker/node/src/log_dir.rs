@@ -76,8 +76,8 @@ pub enum OpenError {
     /// See [`LogDir::check_not_deleted`].
     #[error(
         "its log is missing, and may have been moved or deleted by metadata that was lost; another \
-         node may keep it as an abandoned replica. If the partition has no leader, run \
-         `vltava cluster recover`"
+         node may keep it as an abandoned replica. A leader refills it, so start all nodes with \
+         their disks. Only if the partition still has no leader, run `vltava cluster recover`"
     )]
     Deleted,
     #[error(

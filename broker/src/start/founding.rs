@@ -319,8 +319,9 @@ fn id_of(founders: &[MetadataReplica]) -> String {
 
 /// The advice for a node that cannot be admitted, because the metadata cannot be changed.
 const NO_LEADER: &str = "If this persists, the cluster's metadata has no leader: start the other nodes with \
-                         their disks. If most of them have lost their disks permanently, or have damaged \
-                         metadata, run `vltava cluster recover --metadata` on an intact node for a plan. If \
+                         their disks, and check the network between them. Only if most of them have lost \
+                         their disks permanently, or have damaged metadata, run `vltava cluster recover \
+                         --metadata` on an intact node for a plan. If \
                          no node is intact, follow \"Damaged metadata\" in docs/operate/troubleshooting.md";
 
 /// Asks these members in turn for admission, until one of them agrees. They may include this node, which

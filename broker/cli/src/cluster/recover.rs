@@ -23,9 +23,10 @@ use super::{ClientArgs, CommandError, output};
 use crate::accept_loss::{self, AcceptLoss};
 
 const NO_CONTROLLER: &str = "the cluster's metadata has no leader, because most of its voters are \
-                             down, or have damaged metadata. Start them with their disks. If they log \
-                             such damage, or the disks are lost permanently, --metadata shows how the \
-                             metadata would be recovered from this node";
+                             down, unreachable, or have damaged metadata. Start them with their disks, or \
+                             repair the network. Only if they log such damage, or the disks are lost \
+                             permanently, --metadata shows how the metadata would be recovered from this \
+                             node";
 const METADATA_RECOVERED: &str = "The cluster continues with the metadata of this node. Any changes that it \
                                   lacked are lost, such as new topics, deletions, moves and settings. No \
                                   partition was recovered. Other running nodes may now exit. Start every \
@@ -34,9 +35,9 @@ const METADATA_RECOVERED: &str = "The cluster continues with the metadata of thi
                                   have no leader.";
 const OLD_SETTINGS: &str = "Older settings may return, such as a shorter retention or another cleanup policy. \
                             From cluster version 6 on, retention and compaction of your topics therefore \
-                            pause until you confirm their settings, as `vltava doctor` explains. Before \
-                            that version, the older settings apply at once and may delete records: copy \
-                            the data directories first.";
+                            pause until you confirm their settings with `vltava cluster resume-retention`. \
+                            Before that version, the older settings apply at once and may delete records: \
+                            copy the data directories first.";
 const METADATA_HAS_LEADER: &str = "Nothing was changed: the cluster's metadata has a leader. `vltava \
                                    cluster recover` lists the partitions that have none.";
 const NOTHING_TO_RECOVER: &str = "Nothing to recover: every partition has a leader, and no node reports \
@@ -46,6 +47,16 @@ const NO_PLAN: &str = "There is no plan, because every partition had a leader. B
                        these problems:";
 const START_NODES: &str = "Start every node that still has its disk, wait until it is ready, and run this \
                            command again. Use an empty disk only for a node whose disk is lost permanently.";
+const NOTHING_SELECTED: &str =
+    "There is no plan, because every partition of these topics has a leader.";
+const SELECT_TOPICS: &str =
+    "To recover only some of these topics, add --topics, and read that plan.";
+const SALVAGE: &str = "If a node keeps or returns with an abandoned replica, `vltava log salvage` writes its \
+                       committed records to a topic.";
+const MAY_ELECT: &str = "Most of its replicas are in service, so it may need no recovery: first fix what \
+                         `vltava doctor` reports, such as a full disk.";
+const IS_MOVING: &str = "It is being moved. Canceling the move may give it a leader without any loss: see \
+                         \"Cancel a move\" in docs/operate/cluster.md.";
 const MAY_DIFFER: &str = "are not known to be committed. If a later leader has acknowledged other records \
                           at those offsets, these are lost too.";
 /// How long a node that has just started may take to connect to the others.
@@ -67,6 +78,11 @@ pub struct RecoverArgs {
     /// offset.
     #[arg(long, value_name = "OFFSET", conflicts_with = "metadata")]
     skip_metadata: Option<i64>,
+    /// Recover only the partitions of these topics, separated by commas. The replicas of all others stay
+    /// unchanged.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    #[arg(conflicts_with_all = ["metadata", "skip_metadata"])]
+    topics: Vec<String>,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -97,7 +113,7 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), CommandError> {
     }
     check_links(&args.client).await?;
     let mut plan = Plan::default();
-    if args.metadata || !leaderless(&mut client).await?.is_empty() {
+    if args.metadata || !leaderless(&mut client).await?.is_empty() || !args.topics.is_empty() {
         args.report("Waiting a few seconds, in case leaders can still be elected normally.")?;
         plan = call(&mut client, args, None).await?;
     }
@@ -106,7 +122,7 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), CommandError> {
         leaderless(&mut client).await?;
     }
     if !args.client.json {
-        plan.partitions.iter().try_for_each(print)?;
+        print_plan(&mut client, &plan).await?;
     }
     let has_effect = plan.partitions.iter().any(PartitionPlan::is_recovered);
     if args.metadata && has_effect {
@@ -126,7 +142,7 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), CommandError> {
     let is_done = |it: &&PartitionPlan| is_executed && it.is_recovered() && has_leader(it);
     let recovered: Vec<_> = plan.partitions.iter().filter(is_done).collect();
     let mut doubts = Vec::new();
-    if plan.partitions.is_empty() && !args.metadata {
+    if plan.partitions.is_empty() && !args.metadata && args.topics.is_empty() {
         doubts = doubts_about(verdict(&mut client, &[]).await, left.len());
     }
     if args.client.json {
@@ -142,26 +158,23 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), CommandError> {
     } else if !doubts.is_empty() {
         output::line(NO_PLAN)?;
         doubts.iter().try_for_each(|doubt| output::line(&format!("  {doubt}")))?;
+    } else if plan.partitions.is_empty() && !args.topics.is_empty() {
+        output::line(NOTHING_SELECTED)?;
     } else if plan.partitions.is_empty() {
         output::line(if args.metadata { METADATA_HAS_LEADER } else { NOTHING_TO_RECOVER })?;
     } else if !is_executed {
-        output::line("Nothing was changed.")?;
-        // Nodes with damaged metadata are running, and become ready only after the recovery.
-        let mut replicas = plan.partitions.iter().flat_map(|it| &it.replicas);
-        let absent = [Condition::NodeDown, Condition::EmptyDirectory];
-        if !args.metadata || replicas.any(|it| absent.contains(&it.state)) {
-            output::line(START_NODES)?;
-        }
-        if has_effect {
-            output::line("If no other disk can come back, this command executes the plan:")?;
-            output::line(&format!("  {}", accept_loss::command(&plan.id())))?;
-        }
+        print_next_steps(args, &plan)?;
     } else if args.metadata {
         output::line(METADATA_RECOVERED)?;
     } else {
         for partition in &recovered {
             output::line(&format!("{} was recovered as planned.", partition.name()))?;
         }
+        output::line(SALVAGE)?;
+    }
+    let others = left.iter().filter(|(topic, _)| !args.topics.contains(topic)).count();
+    if !args.topics.is_empty() && others > 0 && (is_executed || plan.partitions.is_empty()) {
+        args.report(&format!("Partitions of other topics without a leader: {others}."))?;
     }
     let is_unfinished = |it: &&PartitionPlan| it.action != Remedy::WaitForNode && !has_leader(it);
     match plan.partitions.iter().find(is_unfinished).filter(|_| is_accepted) {
@@ -172,6 +185,27 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), CommandError> {
         ))),
         None => Ok(()),
     }
+}
+
+/// Prints what to do about a plan that was not executed.
+fn print_next_steps(args: &RecoverArgs, plan: &Plan) -> Result<(), CommandError> {
+    output::line("Nothing was changed.")?;
+    // Nodes with damaged metadata are running, and become ready only after the recovery.
+    let mut replicas = plan.partitions.iter().flat_map(|it| &it.replicas);
+    let absent = [Condition::NodeDown, Condition::EmptyDirectory];
+    if !args.metadata || replicas.any(|it| absent.contains(&it.state)) {
+        output::line(START_NODES)?;
+    }
+    let recovered = plan.partitions.iter().filter(|it| it.is_recovered());
+    let topics: BTreeSet<_> = recovered.map(|it| &it.topic).collect();
+    if topics.len() > 1 && args.topics.is_empty() {
+        output::line(SELECT_TOPICS)?;
+    }
+    if !topics.is_empty() {
+        output::line("If no other disk can come back, this command executes the plan:")?;
+        output::line(&format!("  {}", accept_loss::command(&plan.id())))?;
+    }
+    Ok(())
 }
 
 /// Prints the plan to skip a metadata record, and executes it if it is accepted. The record is committed, so
@@ -225,14 +259,32 @@ async fn call(
     accepted: Option<String>,
 ) -> Result<Plan, CommandError> {
     let skip = args.skip_metadata.map(Offset);
-    let call = RecoveryCall { metadata: args.metadata, accepted, skip };
-    let call = serde_json::to_vec(&call).map_err(CommandError::failed)?;
-    match client.call_recovery(call.into()).await {
+    let topics = args.topics.iter().cloned().collect();
+    let call = RecoveryCall { metadata: args.metadata, accepted, skip, topics, paused: false };
+    request_plan(client, &call).await
+}
+
+pub(super) async fn request_plan(
+    client: &mut Client,
+    call: &RecoveryCall,
+) -> Result<Plan, CommandError> {
+    let json = serde_json::to_vec(call).map_err(CommandError::failed)?;
+    match client.call_recovery(json.into()).await {
         Ok(plan) => serde_json::from_slice(&plan).map_err(CommandError::failed),
         Err(ClientError::Refused { code, .. })
-            if !args.metadata && code == ErrorCode::NotController.code() =>
+            if !call.metadata && code == ErrorCode::NotController.code() =>
         {
             Err(CommandError::Failed(NO_CONTROLLER.to_owned()))
+        }
+        // The node cannot decode the call.
+        Err(ClientError::Refused { code, message: None, .. })
+            if code == ErrorCode::InvalidRequest.code() =>
+        {
+            Err(CommandError::Failed(format!(
+                "nothing was changed, because {} does not support this request: connect to a node of \
+                 release 1.2 or later",
+                client.bootstrap()
+            )))
         }
         Err(error) => Err(error.into()),
     }
@@ -270,7 +322,31 @@ fn check_reviewed(args: &RecoverArgs, plan: &Plan) -> Result<(), CommandError> {
     }
 }
 
-fn print(plan: &PartitionPlan) -> Result<(), CommandError> {
+async fn print_plan(client: &mut Client, plan: &Plan) -> Result<(), CommandError> {
+    let mut moves = Vec::new();
+    if plan.partitions.iter().any(|it| it.topic != METADATA_TOPIC) {
+        moves = client.moves().await.unwrap_or_else(|error| {
+            output::warn(&format!(
+                "cannot check whether these partitions are being moved: {error}"
+            ));
+            Vec::new()
+        });
+    }
+    plan.partitions.iter().try_for_each(|plan| {
+        print(plan, moves.iter().any(|it| it.topic == plan.topic && it.partition == plan.partition))
+    })
+}
+
+/// What may give a partition a leader without a recovery, apart from starting its nodes.
+fn harmless_remedy(plan: &PartitionPlan, is_moving: bool) -> Option<&'static str> {
+    let is_filled = |it: &&ReplicaFacts| {
+        it.state == Condition::InService && it.end.is_some_and(|end| end.index > 0)
+    };
+    let has_majority = 2 * plan.replicas.iter().filter(is_filled).count() > plan.replicas.len();
+    if is_moving { Some(IS_MOVING) } else { has_majority.then_some(MAY_ELECT) }
+}
+
+fn print(plan: &PartitionPlan, is_moving: bool) -> Result<(), CommandError> {
     output::line(&format!("{} has no leader:", plan.name()))?;
     let row = |replica: &ReplicaFacts| {
         let state = match replica.state {
@@ -327,6 +403,9 @@ fn print(plan: &PartitionPlan) -> Result<(), CommandError> {
     }
     for replica in plan.replicas.iter().filter(|it| it.state == Condition::OutOfService) {
         output::line(&out_of_service(&plan.topic, replica))?;
+    }
+    if let Some(remedy) = harmless_remedy(plan, is_moving) {
+        output::line(remedy)?;
     }
     output::line("")
 }
@@ -439,6 +518,32 @@ mod tests {
         assert_eq!(warning("orders", None).unwrap(), accept_loss::OPEN_TRANSACTIONS);
         assert_eq!(warning("orders", Some(5)), None);
         assert_eq!(warning(METADATA_TOPIC, None), None);
+    }
+
+    #[test]
+    fn plan_names_a_harmless_remedy_if_there_may_be_one() {
+        for (last_indexes, is_moving, expected) in [
+            ([Some(9), None, None], false, None),
+            ([Some(9), Some(0), Some(0)], false, None),
+            ([Some(9), Some(8), None], false, Some(MAY_ELECT)),
+            ([Some(9), None, None], true, Some(IS_MOVING)),
+        ] {
+            let facts = |last: Option<u64>| ReplicaFacts {
+                replica: ReplicaId(1),
+                node: NodeId(1),
+                state: last.map_or(Condition::NodeDown, |_| Condition::InService),
+                end: last.map(|index| IntactEnd {
+                    term: 1,
+                    index,
+                    offset: None,
+                    high_watermark: None,
+                    last_stable_offset: None,
+                }),
+            };
+            let key = (TopicId::ZERO, PartitionIndex(0));
+            let plan = PartitionPlan::new("t".to_owned(), key, last_indexes.map(facts).into());
+            assert_eq!(harmless_remedy(&plan, is_moving), expected, "{last_indexes:?}");
+        }
     }
 
     #[test]

@@ -32,14 +32,15 @@ use crate::accept_loss::{self, AcceptLoss};
 use crate::{CommandError, output};
 
 const REPLICATED: &str = "a log with other replicas is not truncated, because its offsets could be used \
-                          again. Start all nodes with their data: the other replicas repair it. If its \
-                          partition remains without a leader, run `vltava cluster recover`";
+                          again. Start all nodes with their data: the other replicas repair it. Only if \
+                          its partition then remains without a leader, run `vltava cluster recover`";
 const UNREPAIRABLE: &str = "some logs cannot be repaired: keep a copy of the data directory, from which \
                             `vltava log dump --records` prints the intact local records. Then restore a \
                             backup, or delete their topics unless they were ever tiered, which would also \
                             delete their objects in the store. For those, start the node and run `vltava \
-                            cluster recover`: it restarts only the damaged partitions empty. Only a backup \
-                            makes their earlier objects readable again. Damaged metadata needs a backup";
+                            cluster recover --topics NAMES`: it restarts only the damaged partitions empty. \
+                            Only a backup makes their earlier objects readable again. Damaged metadata needs \
+                            a backup";
 const NOTHING_FOUND: &str = "no damaged logs found among those checked: every log opens, but older records \
                              were verified only in the metadata, and in logs whose truncation would let a \
                              coordinator or the schema registry load. `vltava log dump` checks every record";

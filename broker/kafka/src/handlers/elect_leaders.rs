@@ -166,7 +166,18 @@ async fn recover(cx: &RequestContext, call: &[u8]) -> Result<Plan, Verdict> {
     }
     let metadata = cx.metadata();
     let image = metadata.image(Operation::Alter, Resource::Cluster).map_err(|code| (code, None))?;
-    let find = || leaderless(cx, image, |_, _| true);
+    if call.paused {
+        let paused = image.topics().filter(|topic| topic.is_unconfirmed);
+        return Ok(Plan {
+            paused: paused.map(|it| it.name.to_string()).collect(),
+            ..Plan::default()
+        });
+    }
+    if let Some(unknown) = call.topics.iter().find(|name| image.topic(name).is_none()) {
+        let reason = format!("topic {} does not exist", shortened(unknown));
+        return Err((ErrorCode::InvalidRequest, Some(reason)));
+    }
+    let find = || leaderless(cx, image, |topic, _| call.selects(topic.name.as_str()));
     if accepted.is_none() {
         await_leaders(cx, &find()).await;
         return cx.plan_recovery(&keys(&find())).await.map_err(|error| rejection(&error));

@@ -198,7 +198,8 @@ pub enum ControlError {
     #[error(
         "nothing was recovered, because node {node} is running, and its replica of {partition} is not in \
          service, but may have more records than the others: wait until that node is ready. If the replica \
-         is damaged, `vltava cluster recover` shows what can be recovered"
+         is damaged, start all nodes with their disks, so that they repair it. Only if the partition still \
+         has no leader, `vltava cluster recover` shows what can be recovered"
     )]
     ReplicaUnreported { node: NodeId, partition: String },
     /// The plan that an operator has accepted is no longer the one that a recovery would execute.

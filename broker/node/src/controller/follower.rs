@@ -44,8 +44,8 @@ pub enum FollowError {
     #[error("metadata log at offset {0}: {1}")]
     Record(Offset, RecordError),
     #[error(
-        "metadata log at offset {0}: {1}. `vltava cluster recover --skip-metadata {0}` prints a plan \
-         to skip that record"
+        "metadata log at offset {0}: {1}. If that record has stopped all nodes, `vltava cluster \
+         recover --skip-metadata {0}` prints a plan to skip it"
     )]
     Contradiction(Offset, Contradiction),
     /// This node had already applied a record that the others have skipped.

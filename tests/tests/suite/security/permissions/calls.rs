@@ -101,6 +101,7 @@ pub(super) const ROWS: &[Row] = &[
     Row { key: 42, needs: &[DELETE_GROUP], call: delete_groups },
     Row { key: 43, needs: &[ALTER_CLUSTER], call: elect_leaders },
     Row { key: 43, needs: &[ALTER_CLUSTER], call: plan_recovery },
+    Row { key: 43, needs: &[ALTER_CLUSTER], call: list_paused_topics },
     Row { key: 44, needs: &[(TOPIC, ALTER_CONFIGS, 29)], call: incremental_alter_configs },
     Row { key: 45, needs: &[ALTER_CLUSTER], call: alter_partition_reassignments },
     Row { key: 46, needs: &[DESCRIBE_CLUSTER], call: list_partition_reassignments },
@@ -384,7 +385,14 @@ fn elect_leaders(client: &mut RawClient, name: &str) -> Tested<Vec<i16>> {
 }
 
 fn plan_recovery(client: &mut RawClient, _: &str) -> Tested<Vec<i16>> {
-    let call = r#"{"metadata":false,"accepted":null}"#;
+    call_recovery(client, r#"{"metadata":false,"accepted":null}"#)
+}
+
+fn list_paused_topics(client: &mut RawClient, _: &str) -> Tested<Vec<i16>> {
+    call_recovery(client, r#"{"metadata":false,"paused":true}"#)
+}
+
+fn call_recovery(client: &mut RawClient, call: &'static str) -> Tested<Vec<i16>> {
     let request =
         ElectLeadersRequest::default().with_unknown_tagged_field(RECOVERY_TAG, call.into());
     Ok(vec![client.call(2, &request)?.error_code])
