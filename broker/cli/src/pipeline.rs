@@ -19,6 +19,7 @@ mod event_time;
 mod fields;
 mod inboxes;
 mod reset;
+mod resume;
 mod why;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,7 +48,8 @@ pub enum PipelineCommand {
     #[command(after_help = "Example:
   vltava pipeline pause orders")]
     Pause(NameArgs),
-    /// Resume a paused or stopped pipeline at its committed offsets.
+    /// Resume a paused or stopped pipeline at its committed offsets, and wait until its tasks run on all
+    /// nodes. The exit status is 1 if a task stops again, and 3 if one does not run yet after 15 seconds.
     #[command(after_help = "Example:
   vltava pipeline resume orders")]
     Resume(NameArgs),
@@ -277,13 +279,19 @@ pub(crate) fn shown_lag(lag: i64, is_unknown: bool) -> String {
 
 async fn control(args: &NameArgs, action: &str) -> Result<(), CommandError> {
     let ListArgs { admin, json } = &args.list;
+    let status = request_state(admin, &args.name, action).await?;
     if *json {
-        let path = format!("/pipelines/{}/{action}", percent_encoded(&args.name));
-        let status: PipelineStatus = read(admin, &post(admin, &path, CHANGE_TIMEOUT).await?)?;
-        return output::json(&status);
+        output::json(&status)?;
     }
-    let status = change_state(admin, &args.name, action).await?;
-    output::line(&headline(&status))
+    check_not_stopped(&status, action)?;
+    if action == "resume" && status.state != "running" {
+        return Err(CommandError::Incomplete(format!(
+            "{}. It was resumed, and `vltava pipeline describe {}` shows its progress",
+            headline(&status),
+            shell::argument(&status.name)
+        )));
+    }
+    if *json { Ok(()) } else { output::line(&headline(&status)) }
 }
 
 /// Pauses or resumes a pipeline, and returns its new status. It is an error if it stops again at once.
@@ -292,15 +300,29 @@ async fn change_state(
     name: &str,
     action: &str,
 ) -> Result<PipelineStatus, CommandError> {
+    let status = request_state(admin, name, action).await?;
+    check_not_stopped(&status, action)?;
+    Ok(status)
+}
+
+async fn request_state(
+    admin: &str,
+    name: &str,
+    action: &str,
+) -> Result<PipelineStatus, CommandError> {
+    if action == "resume" {
+        return resume::run(admin, name).await;
+    }
     let path = format!("/pipelines/{}/{action}", percent_encoded(name));
-    let status: PipelineStatus = read(admin, &post(admin, &path, CHANGE_TIMEOUT).await?)?;
-    let reason = status.reason.as_ref().filter(|_| status.state == "stopped");
-    let reason = reason.or_else(|| status.tasks.iter().find_map(|task| task.stopped.as_ref()));
-    match (reason, action) {
+    read(admin, &post(admin, &path, CHANGE_TIMEOUT).await?)
+}
+
+fn check_not_stopped(status: &PipelineStatus, action: &str) -> Result<(), CommandError> {
+    match (resume::stop_reason(status), action) {
         (Some(reason), "resume") => {
             Err(CommandError::Failed(format!("{} stopped again: {reason}", status.name)))
         }
-        _ => Ok(status),
+        _ => Ok(()),
     }
 }
 
