@@ -15,6 +15,8 @@ pub const REPLICATED_LINE_END: &str = "; that partition has other replicas";
 
 /// How such a line ends if the only replica has no log, because lost metadata may have deleted it.
 pub const DELETED_LINE_END: &str = "run `vltava cluster recover`";
+/// The line of a [`ProblemKind::DiskFailed`] that free space does not end.
+pub const DISK_OFFLINE_LINE: &str = "the disk has failed, and is offline until the node restarts";
 /// The beginning of the line of a [`ProblemKind::WorkFailing`] about a shortage of memory, or long waits.
 pub const MEMORY_LINE_START: &str = "this node needs more memory";
 

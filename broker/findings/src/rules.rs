@@ -19,7 +19,9 @@ pub use self::rule::Rule;
 pub use self::statements::statement_warnings;
 pub(crate) use self::upgrade::not_finalized;
 use crate::action::Action;
-use crate::health::{DELETED_LINE_END, HealthProblem, MEMORY_LINE_START, ProblemKind};
+use crate::health::{
+    DELETED_LINE_END, DISK_OFFLINE_LINE, HealthProblem, MEMORY_LINE_START, ProblemKind,
+};
 use crate::overview::all_pipelines;
 use crate::stats::{GroupKind, NodeStats, all_clients};
 use crate::text::sentence;
@@ -236,7 +238,7 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
     found.extend(backups::all(nodes, commands));
     found.extend(tiering::all(nodes, commands));
     backups::remove_effects_of_restore(&mut found, nodes, down);
-    effects::demote(&mut found);
+    effects::demote(&mut found, nodes);
     found.sort_unstable_by(|a, b| {
         (a.level, a.rule, &a.title, &a.about, &a.cause)
             .cmp(&(b.level, b.rule, &b.title, &b.about, &b.cause))
@@ -258,9 +260,9 @@ fn step(text: impl Into<String>, command: String) -> Step {
 fn damage_step(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Step {
     if problem.exact_kind() == ProblemKind::ReplicatedDamage {
         return step(
-            "Keep all nodes running with their data: the other replicas repair it. If the partition \
-             remains without a leader, check what is intact:",
-            commands.plain("cluster recover"),
+            "Start all nodes with their data, and keep them running: the other replicas repair it. To see \
+             the progress:",
+            commands.plain("cluster explain"),
         );
     }
     if problem.line.ends_with(DELETED_LINE_END) {
@@ -272,13 +274,21 @@ fn damage_step(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -
     )
 }
 
+/// The last resort for a damaged replica. It is offered only while some partition has long had no leader.
+fn recovery_step(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Option<Step> {
+    let advice = "Only if the partition remains without a leader while all nodes that still have their \
+                  disks are ready, check what is intact:";
+    (problem.exact_kind() == ProblemKind::ReplicatedDamage && node.alerting.lasting_leaderless > 0)
+        .then(|| step(advice, commands.plain("cluster recover")))
+}
+
 /// The title and the remedy of a [`ProblemKind::CleanupPaused`]. Only the operator knows the right values, so
 /// the command changes nothing.
 fn cleanup_paused(commands: &Commands) -> (String, Step) {
-    let advice = "Correct the cluster's defaults first. Then set the retention and the cleanup policy of each \
-                  topic in one `vltava config alter topic NAME --set KEY=VALUE`: any change resumes both, \
-                  even to the same value. To see the topics:";
-    ("Retention and compaction are paused".to_owned(), step(advice, commands.plain("topic list")))
+    let advice = "Check the settings of these topics, and correct those that are outdated. To see them, and \
+                  the command that resumes all topics:";
+    let step = step(advice, commands.plain("cluster resume-retention"));
+    ("Retention and compaction are paused".to_owned(), step)
 }
 
 /// The rule under which a problem from `/health` is reported, and what the finding is about.
@@ -317,7 +327,7 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
         // One node cannot know that: see `nodes`.
         ProblemKind::NodesMissing => return None,
         // Writes fail because it is full.
-        ProblemKind::DiskFailed if is_full => return None,
+        ProblemKind::DiskFailed if is_full && problem.line != DISK_OFFLINE_LINE => return None,
         ProblemKind::DiskFailed => (
             format!("The disk of node {id} is failing"),
             step("Check the kernel log for disk errors:", kernel_log),
@@ -393,7 +403,8 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
         }
     };
     let level = if problem.kind.is_warning() { Level::Warning } else { Level::Critical };
-    Some(Finding { level, rule, title, cause: sentence(&problem.line), steps: vec![step], about })
+    let steps = [step].into_iter().chain(recovery_step(node, problem, commands)).collect();
+    Some(Finding { level, rule, title, cause: sentence(&problem.line), steps, about })
 }
 
 fn work_failing(id: i32, line: &str, commands: &Commands) -> (String, Step) {

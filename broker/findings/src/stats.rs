@@ -6,8 +6,10 @@
 //! [`NodeStats::measured_ms`].
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
+use vltava_metadata::config::mute::Mute;
 use vltava_protocol::format::Since;
 
 use self::backups::BackupStats;
@@ -109,6 +111,18 @@ pub struct Observed {
     pub two_replicas: usize,
     /// The nodes that run with an empty data directory, and wait for admission.
     pub waiting_nodes: Vec<i32>,
+    pub outage: Outage,
+}
+
+/// What decides whether the finding about missing leaders explains another one.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Outage {
+    /// The topics that have a partition without a leader.
+    pub topics: BTreeSet<String>,
+    /// The nodes that have a replica of such a partition.
+    pub nodes: BTreeSet<i32>,
+    /// The mutes that have not ended.
+    pub mutes: Vec<Mute>,
 }
 
 /// A node supports a newer version than its cluster has.
@@ -402,6 +416,18 @@ pub struct PipelineWait {
 impl PipelineWait {
     /// The most waits in the statistics of a pipeline.
     const MAX: usize = 10;
+    /// How the cause ends if a task waits for another task. Only this distinguishes it from the other waits
+    /// of the kind [`WaitKind::Other`], also in the statistics of older releases.
+    pub const FOR_TASK_END: &str = " holds back event time";
+
+    /// Whether no other wait of the pipeline can have caused it, and no other rule reports it.
+    pub(crate) fn is_own_problem(&self) -> bool {
+        match self.kind {
+            WaitKind::Partition => true,
+            WaitKind::Other => !self.cause.ends_with(Self::FOR_TASK_END),
+            WaitKind::Transaction | WaitKind::Worker | WaitKind::Restore => false,
+        }
+    }
 
     /// Keeps each cause once, and only the first ones: causes come before their possible effects.
     pub fn merge(waits: &mut Vec<Self>) {

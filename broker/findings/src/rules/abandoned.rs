@@ -27,6 +27,10 @@ pub(super) fn finding(node: &NodeStats, problem: &HealthProblem) -> Option<Findi
         steps: vec![
             step("To list them, run this on that node:", format!("du -h {dir}")),
             step("To print their records:", format!("vltava log dump --records {dir}/*/*")),
+            step(
+                "To count the committed records in one of them (--topic writes them to a topic):",
+                format!("vltava log salvage {dir}/DIRECTORY"),
+            ),
         ],
         about: About::Node(node.node),
     })

@@ -14,7 +14,6 @@ pub(super) fn cluster(nodes: &[NodeStats], down: &[i32], commands: &Commands) ->
     let cut = cut_links(nodes);
     let outage = no_election(nodes, down, commands).or_else(|| leaderless(nodes, down, commands));
     let mut found = replication(nodes, down, &cut, commands);
-    found.retain(|finding| outage.is_none() || finding.rule != Rule::NodeDown);
     found.extend(outage);
     found.extend(links(&cut, commands));
     found.extend(nodes.iter().filter_map(webhook));
@@ -171,11 +170,16 @@ fn no_election(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Option
             " If only the network has failed, the other side may still be serving clients.",
         );
     }
-    let mut steps = vec![step("To see what is affected:", commands.plain("cluster explain"))];
+    let advice = if down.is_empty() {
+        "To see what is affected:"
+    } else {
+        "Start the missing nodes with their disks, or repair the network. To see what is affected:"
+    };
+    let mut steps = vec![step(advice, commands.plain("cluster explain"))];
     if line.starts_with(METADATA_LINE_START) {
         steps.push(step(
-            "If most voters log that their metadata is damaged, they wait for each other. Keep their data \
-             directories, and recover the metadata from an intact node. To see the plan:",
+            "Only if most voters are running and log that their metadata is damaged, they need a recovery \
+             from an intact node. Keep their data directories. To see the plan:",
             commands.plain("cluster recover --metadata"),
         ));
     }
@@ -280,6 +284,7 @@ mod tests {
     use super::*;
     use crate::alerting::StoppedNode;
     use crate::health::HealthProblem;
+    use crate::stats::Outage;
 
     /// A node that does not reach these others, and so misses leaders.
     fn node(node: i32, unreachable: &[i32]) -> NodeStats {
@@ -287,8 +292,10 @@ mod tests {
             kind: ProblemKind::NodesMissing,
             line: format!("19 partitions have no leader while node {other} is unreachable"),
         };
+        let outage = Outage { nodes: unreachable.iter().copied().collect(), ..Outage::default() };
         NodeStats {
             node,
+            observed: Observed { outage, ..Observed::default() },
             unreachable: unreachable.to_vec(),
             leaderless: 19 * unreachable.len() as u64,
             behind: unreachable.iter().map(|other| (*other, 19)).collect(),
@@ -324,6 +331,7 @@ mod tests {
         nodes[0].observed.waiting_nodes = vec![3];
         assert_eq!(titles(&nodes, &[3]), ["Node 3 is waiting for admission"]);
         nodes[0].alerting.lasting_leaderless = 1;
+        nodes[0].observed.outage.nodes.extend([2, 3]);
         assert_eq!(
             titles(&nodes[..1], &[2, 3]),
             ["Node 2 is down, node 3 is waiting for admission, and 1 partition has no leader"]
@@ -354,6 +362,7 @@ mod tests {
             nodes[0].alerting.stopped.push(StoppedNode { node: 3, ago_ms, grace_ms: 300_000 });
             for node in &mut nodes {
                 node.alerting.lasting_leaderless = lasting_leaderless;
+                node.observed.outage.nodes.insert(3);
             }
             let found = findings(&nodes, &[3], &Commands::default());
             let found: Vec<_> = found.iter().map(|it| (it.level, it.title.as_str())).collect();

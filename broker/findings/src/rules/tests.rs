@@ -24,8 +24,8 @@ pub(super) fn of_node(node: NodeStats) -> Vec<Finding> {
 fn only_a_single_replica_gets_the_advice_to_truncate_it() {
     for (kind, end, command) in [
         (ProblemKind::Damage, "", "vltava log repair "),
-        (ProblemKind::Damage, REPLICATED_LINE_END, "vltava cluster recover"),
-        (ProblemKind::ReplicatedDamage, "", "vltava cluster recover"),
+        (ProblemKind::Damage, REPLICATED_LINE_END, "vltava cluster explain"),
+        (ProblemKind::ReplicatedDamage, "", "vltava cluster explain"),
         (ProblemKind::Damage, DELETED_LINE_END, "vltava cluster recover"),
         (ProblemKind::Coordinators, ": a.log is damaged", "journalctl "),
     ] {
@@ -33,6 +33,27 @@ fn only_a_single_replica_gets_the_advice_to_truncate_it() {
         let problems = vec![HealthProblem { kind, line }];
         let found = of_node(NodeStats { problems, ..NodeStats::default() });
         assert!(found[0].steps[0].command.starts_with(command), "{found:?}");
+    }
+}
+
+#[test]
+fn recovery_is_offered_for_a_damaged_replica_only_while_a_leader_is_missing() {
+    for (lasting_leaderless, is_offered) in [(0, false), (1, true)] {
+        let problem = HealthProblem { kind: ProblemKind::ReplicatedDamage, line: "t-0".into() };
+        let mut node = NodeStats { problems: vec![problem], ..NodeStats::default() };
+        node.alerting.lasting_leaderless = lasting_leaderless;
+        let mut steps = of_node(node).into_iter().flat_map(|it| it.steps);
+        assert_eq!(steps.any(|it| it.command == "vltava cluster recover"), is_offered);
+    }
+}
+
+#[test]
+fn full_disk_explains_failed_writes_but_not_an_offline_disk() {
+    for (line, is_reported) in [("writes cannot be synced", false), (DISK_OFFLINE_LINE, true)] {
+        let problem = |kind| HealthProblem { kind, line: line.to_owned() };
+        let problems = vec![problem(ProblemKind::DiskFull), problem(ProblemKind::DiskFailed)];
+        let found = of_node(NodeStats { problems, ..NodeStats::default() });
+        assert_eq!(found.iter().any(|it| it.rule == Rule::DiskFailing), is_reported, "{line}");
     }
 }
 

@@ -20,13 +20,12 @@ pub(super) fn waiting(pipeline: &PipelineStats, commands: &Commands) -> Option<F
         causes.push_str("; and more");
     }
     let has = |kind| waits.iter().any(|wait| wait.kind == kind);
-    // Tasks wait for each other, so these explain any other wait. They have their own rules, or need none.
+    // Tasks wait for each other, so these explain such waits. They have their own rules, or need none.
     let is_explained =
         [WaitKind::Transaction, WaitKind::Worker, WaitKind::Restore].into_iter().any(has)
             || matches!(pipeline.state, PipelineState::Stopped | PipelineState::Stuck);
-    let is_outage = |wait: &PipelineWait| {
-        wait.ms >= OUTAGE_MS && (wait.kind == WaitKind::Partition || !is_explained)
-    };
+    let is_outage =
+        |wait: &PipelineWait| wait.ms >= OUTAGE_MS && (wait.is_own_problem() || !is_explained);
     let mut steps = Vec::new();
     if has(WaitKind::Partition) {
         let text = "To see which nodes are down, unreachable or out of disk space:";
@@ -128,12 +127,33 @@ mod tests {
             (&[WaitKind::Transaction, WaitKind::Other], OUTAGE_MS, Level::Info),
             (&[WaitKind::Worker, WaitKind::Other], OUTAGE_MS, Level::Info),
         ] {
-            let wait =
-                |kind: &WaitKind| PipelineWait { kind: *kind, ms, ..PipelineWait::default() };
+            let cause = || format!("the task that reads in-1{}", PipelineWait::FOR_TASK_END);
+            let wait = |kind: &WaitKind| PipelineWait {
+                kind: *kind,
+                cause: cause(),
+                ms,
+                ..Default::default()
+            };
             let waits = kinds.iter().map(wait).collect();
             let pipeline = PipelineStats { waits, ..PipelineStats::default() };
             assert_eq!(waiting(&pipeline, &Commands::default()).unwrap().level, level, "{kinds:?}");
         }
+    }
+
+    #[test]
+    fn open_transaction_does_not_explain_a_failing_sink() {
+        let waits = [
+            (WaitKind::Transaction, "a transaction is open in in-0"),
+            (WaitKind::Other, "out-1 cannot be written to its sink"),
+        ];
+        let wait = |(kind, cause): (WaitKind, &str)| PipelineWait {
+            kind,
+            cause: cause.to_owned(),
+            ms: OUTAGE_MS,
+            ..Default::default()
+        };
+        let pipeline = PipelineStats { waits: waits.map(wait).into(), ..PipelineStats::default() };
+        assert_eq!(waiting(&pipeline, &Commands::default()).unwrap().level, Level::Warning);
     }
 
     #[test]

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use vltava_findings::health::{
-    ABANDONED_LINE_START, HealthProblem, MEMORY_LINE_START, METADATA_LINE_START, ProblemKind,
-    REPLICATED_LINE_END,
+    ABANDONED_LINE_START, DISK_OFFLINE_LINE, HealthProblem, MEMORY_LINE_START, METADATA_LINE_START,
+    ProblemKind, REPLICATED_LINE_END,
 };
 use vltava_findings::text::{bytes, plural};
 use vltava_metadata::{ClusterVersion, MetadataImage};
@@ -46,8 +46,7 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
         add(ProblemKind::DiskFailed, line);
     }
     if node.partitions.is_disk_failed() {
-        let line = "the disk has failed, and is offline until the node restarts";
-        add(ProblemKind::DiskFailed, line.to_owned());
+        add(ProblemKind::DiskFailed, DISK_OFFLINE_LINE.to_owned());
     }
     let (damaged, others): (Vec<_>, Vec<_>) =
         node.partitions.all().into_iter().partition(|it| it.damaged_from().is_some());
@@ -274,7 +273,8 @@ fn paused_cleanup(image: &MetadataImage) -> Option<HealthProblem> {
     let first = &paused.next()?.name;
     let line = format!(
         "lost metadata may have changed the settings of {}, first {first}: retention and compaction are \
-         paused until the settings are confirmed, so the disks may fill up",
+         paused until the settings are confirmed, so the disks may fill up; `vltava cluster \
+         resume-retention` lists them",
         plural(1 + paused.count(), "topic")
     );
     Some(HealthProblem { kind: ProblemKind::CleanupPaused, line })

@@ -307,6 +307,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn rules_recognize_the_wait_for_another_task() {
+        for reason in WaitReason::ALL {
+            let cause = Wait { reason, topic: "in".to_owned(), partition: 0, ms: 0 }.to_string();
+            assert_eq!(cause.ends_with(PipelineWait::FOR_TASK_END), reason == WaitReason::Writer);
+        }
+    }
+
+    #[test]
     fn internal_topic_is_read_unless_the_pipeline_itself_writes_it() {
         let node = |topic: &str, input: Option<&str>| {
             json!({

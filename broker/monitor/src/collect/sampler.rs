@@ -337,13 +337,19 @@ fn oversized_partition(
 
 /// Partitions of a topic that are led neither here, nor by another node that `is_up`.
 pub(super) fn leaderless(node: &Node, topic: &TopicImage, is_up: impl Fn(NodeId) -> bool) -> u64 {
-    let is_led = |index| {
-        let local = node.partitions.get_by_id(topic.id, index);
-        local.is_some_and(|local| local.leadership().is_leader)
-            || other_leader(node, topic.id, index).is_some_and(&is_up)
-    };
     let partitions = (0..topic.partitions.len() as i32).map(PartitionIndex);
-    partitions.filter(|index| !is_led(*index)).count() as u64
+    partitions.filter(|index| !is_led(node, topic.id, *index, &is_up)).count() as u64
+}
+
+/// Whether a partition is led here, or by another node that `is_up`.
+pub(super) fn is_led(
+    node: &Node,
+    topic: TopicId,
+    index: PartitionIndex,
+    is_up: impl Fn(NodeId) -> bool,
+) -> bool {
+    node.partitions.get_by_id(topic, index).is_some_and(|local| local.leadership().is_leader)
+        || other_leader(node, topic, index).is_some_and(is_up)
 }
 
 #[cfg(test)]

@@ -4,20 +4,21 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use vltava_findings::mutes::mute_of;
+use vltava_findings::mutes::{is_active, mute_of};
 use vltava_findings::overview::{Cluster, Overview, ShownFinding};
 use vltava_findings::rules::{Commands, Finding, Level};
-use vltava_findings::stats::{NodeStats, Observed};
+use vltava_findings::stats::{NodeStats, Observed, Outage};
 use vltava_findings::verdict::{Verdict, obstacles};
 use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_node::access::Access;
 use vltava_node::access::verdict::PendingVerdict;
 use vltava_node::resources::{Pool, PoolLimits};
-use vltava_protocol::ids::NodeId;
+use vltava_protocol::ids::{NodeId, PartitionIndex};
 
 use super::history::{Event, EventKind};
 use super::queries::Stats;
+use super::sampler::is_led;
 use super::{Collector, Responses, visible};
 
 /// Verdicts that a node computes at a time. Each holds the statistics of all nodes. Further ones wait.
@@ -35,13 +36,35 @@ impl Collector {
             if image.controllers.members.len() > replicas { count } else { 0 }
         };
         let (single_replicas, two_replicas) = (count(1), count(2));
+        let outage = self.outage(&responses.parts);
         for part in &mut responses.parts {
             let is_clock_wrong = wrong_clocks.contains(&NodeId(part.node));
             let waiting_nodes = node.peers.waiting_nodes().iter().map(|it| it.0).collect();
+            let outage = outage.clone();
             part.observed =
-                Observed { is_clock_wrong, single_replicas, two_replicas, waiting_nodes };
+                Observed { is_clock_wrong, single_replicas, two_replicas, waiting_nodes, outage };
         }
         responses
+    }
+
+    /// The topics and the nodes of the partitions for which this node knows no leader.
+    fn outage(&self, parts: &[NodeStats]) -> Outage {
+        let node = &self.shared.node;
+        let (image, now_ms) = (node.follower.image(), node.clock.now().0);
+        let mut outage = Outage { mutes: node.live_config.get().mutes(), ..Outage::default() };
+        outage.mutes.retain(|mute| is_active(mute, now_ms));
+        if parts.iter().all(|part| part.leaderless == 0) {
+            return outage;
+        }
+        for topic in image.topics() {
+            for (index, partition) in (0..).map(PartitionIndex).zip(&topic.partitions) {
+                if !is_led(node, topic.id, index, |it| node.peers.is_running(it)) {
+                    outage.topics.insert(topic.name.to_string());
+                    outage.nodes.extend(partition.replicas.iter().map(|(_, host)| host.0));
+                }
+            }
+        }
+        outage
     }
 
     /// The statistics and findings that the caller may see, and the ids of the nodes that did not respond.
