@@ -21,6 +21,7 @@ use crate::suite::{BINARY, vltava};
 mod addresses;
 mod compaction;
 mod damage;
+mod finishing;
 mod followers;
 mod formats;
 mod identity;
@@ -72,6 +73,8 @@ fn add_without_load(suite: &mut Suite) {
     suite.add(recovery::intact_part_of_a_fenced_leader_counts_after_a_restart).takes(20, 15);
     suite.add(recovery::offsets_and_ids_are_not_reused_after_a_loss).takes(8, 20);
     suite.add(recovery::transaction_open_at_a_loss_is_aborted).takes(8, 20);
+    suite.add(finishing::recovery_is_finished_topic_by_topic).takes(25, 20);
+    suite.add(finishing::resume_reports_a_stop_on_another_node).takes(8, 25);
     suite.add(identity::invalid_peer_requests_stop_no_node).takes(8, 20);
     suite.add(moves::node_can_be_stopped_as_soon_as_it_is_removed).takes(8, 20);
     suite.add(moves::check_ids_counts_a_node_that_is_down).takes(8, 20);

@@ -23,7 +23,7 @@ const AFTER_A_LOSS: i64 = 1_000_000_000;
 /// The same after a loss of metadata, which raises the offset bounds.
 const AFTER_LOST_METADATA: i64 = 5 * AFTER_A_LOSS;
 /// The number of records in each partition of a filled topic.
-const SOME: usize = 10;
+pub(super) const SOME: usize = 10;
 /// A part of the reason why a node is not admitted.
 const EMPTY_DIRECTORY: &str = "has an empty data directory";
 
@@ -497,7 +497,7 @@ fn write(bootstrap: &str, topic: &str, index: i32) -> Tested<i64> {
 }
 
 /// Restarts nodes that were declared lost: they stop when they learn about it, and join after another start.
-fn come_back(cluster: &mut Cluster, nodes: &[usize]) -> Tested {
+pub(super) fn come_back(cluster: &mut Cluster, nodes: &[usize]) -> Tested {
     // They may become ready before they learn about it.
     let _ = cluster.restart(nodes);
     for node in nodes {
@@ -507,7 +507,7 @@ fn come_back(cluster: &mut Cluster, nodes: &[usize]) -> Tested {
 }
 
 /// Creates a topic with some records in each partition, on all its nodes.
-fn filled_topic(cluster: &Cluster, partitions: usize) -> Tested<String> {
+pub(super) fn filled_topic(cluster: &Cluster, partitions: usize) -> Tested<String> {
     let mut client = RawClient::connect(&cluster.bootstrap())?;
     let topic = requests::create_topic(&mut client, "burnt", partitions as i32, &[])?;
     let leaders = requests::leaders(&cluster.bootstrap(), &topic, partitions as i32)?;
@@ -561,7 +561,7 @@ fn accept_loss_of(cluster: &mut Cluster, nodes: &[usize], left: usize) -> Tested
 }
 
 /// The output of `vltava cluster recover` on a node.
-fn recover(cluster: &mut Cluster, node: usize, words: &[&str]) -> Tested<String> {
+pub(super) fn recover(cluster: &mut Cluster, node: usize, words: &[&str]) -> Tested<String> {
     recover_at(cluster.node(node).bootstrap(), words)
 }
 
