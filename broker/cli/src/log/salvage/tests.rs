@@ -113,7 +113,9 @@ async fn only_committed_records_are_taken_and_all_others_are_reported() {
         ("0 r | 3 r", &[0, 3], "gap 1..3"),
         // The commit after the damage belongs to another transaction.
         ("0 t1 a1! t1 c1", &[2], "Open 1, gap 1..2"),
-        ("0 r r? r r# r# r", &[0, 2, 5], "gap 1..2, gap 3..5"),
+        ("0 r r? r r r# r# r", &[0, 2, 3, 6], "gap 1..2, gap 4..6"),
+        // Nothing confirms the offset of a batch between two damaged ones.
+        ("0 r r? r r# r", &[0, 4], "gap 1..4"),
         ("0 r n! r", &[0, 2], "gap 1..2"),
         ("0 r r! | 2", &[0], "gap 1..2"),
         ("0 r r! | 1 r", &[0, 1], ""),
