@@ -258,7 +258,7 @@ pub struct MetadataImage {
     pub resource_configs: Arc<BTreeMap<(ResourceKind, String), Overrides>>,
     /// The users that can log in. If the credentials of a user change, so does the `Arc`.
     pub users: Arc<BTreeMap<String, Arc<User>>>,
-    /// The secret from which the salts of unknown users are derived; empty before the first user.
+    /// Signs the console's tokens, and gives the salts of unknown users. Empty before the first user.
     pub login_secret: Secret,
     pub acls: Arc<AclRules>,
     pub quotas: Arc<Quotas>,

@@ -15,6 +15,7 @@ pub mod decide;
 pub mod image;
 pub mod limits;
 pub mod live_config;
+mod login_secret;
 pub mod quotas;
 pub mod records;
 pub mod recovery;

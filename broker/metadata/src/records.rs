@@ -135,8 +135,8 @@ pub enum MetadataRecord {
     },
     /// The complete credentials of a user. Without any, the user is deleted.
     User { name: String, credentials: BTreeMap<ScramMechanism, ScramCredential> },
-    /// The secret from which the salts of unknown users are derived, so that these cannot be distinguished
-    /// from real ones.
+    /// Replaces the secret that signs the console's tokens. The salts of unknown users are derived from it,
+    /// so that these cannot be distinguished from real ones.
     LoginSecret(Secret),
     /// Changes of the ACL rules. Each request is a single record, so it is atomic.
     Acls {

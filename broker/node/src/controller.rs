@@ -34,7 +34,6 @@ use vltava_metadata::image::{BrokerInfo, TopicKind};
 use vltava_metadata::records::MetadataRecord;
 use vltava_metadata::recovery::Plan;
 use vltava_metadata::security::acl::AclBinding;
-use vltava_metadata::security::credentials::Secret;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicId, TopicName};
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
@@ -289,13 +288,12 @@ impl Controller {
         &self,
         name: String,
         credentials: CredentialChanges,
-        secret: Secret,
     ) -> Result<(), ControlError> {
         let changes = [(name, credentials)];
         let decide = |image: &MetadataImage| {
             let is_first = image.users.is_empty();
             if is_first {
-                security::alter_users(image, &changes, &secret, &BTreeSet::new())
+                security::alter_users(image, &changes, &BTreeSet::new())
             } else {
                 Vec::new()
             }
@@ -308,33 +306,28 @@ impl Controller {
         &self,
         user: (String, CredentialChanges),
         is_new: bool,
-        secret: Secret,
     ) -> Result<(), ControlError> {
         let changes = [user];
         let decide = |image: &MetadataImage| {
             let (code, reason) = match (is_new, image.users.contains_key(&changes[0].0)) {
                 (true, true) => (ErrorCode::DuplicateResource, "the user exists already"),
                 (false, false) => (ErrorCode::ResourceNotFound, "the user does not exist"),
-                _ => return security::alter_users(image, &changes, &secret, &BTreeSet::new()),
+                _ => return security::alter_users(image, &changes, &BTreeSet::new()),
             };
             vec![Err(ControlError::User(code, reason.to_owned()))]
         };
         self.change(decide).await?.into_iter().collect()
     }
 
-    /// Changes the credentials of users, each on its own. If the cluster has no login secret yet,
-    /// `secret` is used.
+    /// Changes the credentials of users, each on its own.
     pub async fn alter_users(
         &self,
         changes: Vec<(String, CredentialChanges)>,
-        secret: Secret,
         super_users: &BTreeSet<String>,
     ) -> Vec<Result<(), ControlError>> {
-        let decide =
-            |image: &MetadataImage| security::alter_users(image, &changes, &secret, super_users);
+        let decide = |image: &MetadataImage| security::alter_users(image, &changes, super_users);
         match self.change(decide).await {
-            // If the login secret is new, the result for it comes first.
-            Ok(results) => last(results, changes.len()),
+            Ok(results) => results,
             Err(error) => changes.iter().map(|_| Err(error.clone())).collect(),
         }
     }

@@ -3,9 +3,8 @@
 
 use std::sync::Arc;
 
-use vltava_client::security::{ClientSecurity, random};
+use vltava_client::security::ClientSecurity;
 use vltava_metadata::security::Principal;
-use vltava_metadata::security::credentials::Secret;
 use vltava_node::Node;
 use vltava_node::security::login::credentials_of;
 
@@ -53,7 +52,6 @@ async fn create_if_missing(node: &Arc<Node>) -> Result<(), StartError> {
         tracing::warn!(user = name, "the first user has no permissions: it is not in super.users");
     }
     let credentials = credentials_of(password);
-    let secret = Secret(random::<32>().to_vec());
-    node.controller.create_first_user(name.to_owned(), credentials, secret).await?;
+    node.controller.create_first_user(name.to_owned(), credentials).await?;
     Ok(())
 }

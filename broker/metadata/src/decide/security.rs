@@ -9,7 +9,7 @@ use super::{ControlError, Decision};
 use crate::records::MetadataRecord;
 use crate::security::Operation;
 use crate::security::acl::{AclBinding, PatternType, Permission, ResourceType, WILDCARD};
-use crate::security::credentials::{ScramCredential, Secret, check_name};
+use crate::security::credentials::{ScramCredential, check_name};
 use crate::{ClusterVersion, MetadataImage};
 
 /// The maximum number of ACL rules. Kafka has no limit, but here every node keeps all of them in memory.
@@ -115,16 +115,12 @@ fn has_rules(record: &MetadataRecord) -> bool {
 /// would take a kilobyte for each user in a request.
 pub type CredentialChanges = Vec<(ScramMechanism, Option<ScramCredential>)>;
 
-/// Changes users, each on its own (`ScramControlManager`). If the cluster has no login secret yet, `secret`
-/// is stored first. The last of the super users cannot be deleted.
+/// Changes users, each on its own (`ScramControlManager`). The last of the super users cannot be deleted.
 pub fn alter_users(
     image: &MetadataImage,
     changes: &[(String, CredentialChanges)],
-    secret: &Secret,
     super_users: &BTreeSet<String>,
 ) -> Vec<Decision<()>> {
-    let has_secret = !image.login_secret.0.is_empty();
-    let first = (!has_secret).then(|| Ok((Some(MetadataRecord::LoginSecret(secret.clone())), ())));
     let is_last = |name: &str| {
         let mut others = super_users.iter().filter(|other| *other != name);
         super_users.contains(name) && !others.any(|other| image.users.contains_key(other))
@@ -142,7 +138,7 @@ pub fn alter_users(
             _ => decision,
         }
     });
-    first.into_iter().chain(altered).collect()
+    altered.collect()
 }
 
 fn alter_user(image: &MetadataImage, name: &str, changes: &CredentialChanges) -> Decision<()> {
@@ -236,33 +232,33 @@ mod tests {
     fn altering_a_user_keeps_other_credentials() {
         let mut image = MetadataImage::default();
         let credential = |mechanism| Some(ScramCredential::new(mechanism, b"s", vec![1], 4096));
-        let (secret, none) = (Secret(vec![7]), BTreeSet::new());
+        let none = BTreeSet::new();
         let both = ScramMechanism::ALL.map(|mechanism| (mechanism, credential(mechanism)));
         let set = [("ada".to_owned(), both.into())];
-        for decision in alter_users(&image.clone(), &set, &secret, &none) {
+        for decision in alter_users(&image.clone(), &set, &none) {
             apply(&mut image, decision);
         }
-        assert_eq!((image.users["ada"].credentials.len(), &image.login_secret), (2, &secret));
+        assert_eq!(image.users["ada"].credentials.len(), 2);
         let one: CredentialChanges = [(ScramMechanism::Sha256, None)].into();
-        let decisions = alter_users(&image, &[("ada".to_owned(), one.clone())], &secret, &none);
+        let decisions = alter_users(&image, &[("ada".to_owned(), one.clone())], &none);
         assert_eq!(decisions.len(), 1);
         for decision in decisions {
             apply(&mut image, decision);
         }
         assert_eq!(image.users["ada"].credentials.len(), 1);
-        let again = alter_users(&image, &[("ada".to_owned(), one)], &secret, &none);
+        let again = alter_users(&image, &[("ada".to_owned(), one)], &none);
         assert_eq!(again[0].as_ref().unwrap_err().code(), ErrorCode::ResourceNotFound);
         let last: CredentialChanges = [(ScramMechanism::Sha512, None)].into();
         let last = [("ada".to_owned(), last)];
-        let refused = alter_users(&image, &last, &secret, &["ada".to_owned()].into());
+        let refused = alter_users(&image, &last, &["ada".to_owned()].into());
         assert_eq!(refused[0].as_ref().unwrap_err().code(), ErrorCode::PolicyViolation);
         let another: CredentialChanges =
             [(ScramMechanism::Sha256, credential(ScramMechanism::Sha256))].into();
         let another = [("ada".to_owned(), another)];
-        let (record, ()) = alter_users(&image, &another, &secret, &none)[0].clone().unwrap();
+        let (record, ()) = alter_users(&image, &another, &none)[0].clone().unwrap();
         let Some(MetadataRecord::User { credentials, .. }) = record else { panic!() };
         assert_eq!(credentials.len(), 1, "the old password is void with the other mechanism, too");
-        for decision in alter_users(&image.clone(), &last, &secret, &none) {
+        for decision in alter_users(&image.clone(), &last, &none) {
             apply(&mut image, decision);
         }
         assert!(image.users.is_empty());

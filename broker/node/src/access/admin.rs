@@ -3,7 +3,6 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use vltava_client::security::random;
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::config::resource::{ISOLATION_LEVEL, ResourceKind};
 use vltava_metadata::config::topic::TABLE;
@@ -16,7 +15,6 @@ use vltava_metadata::decide::{
 use vltava_metadata::image::{AUDIT_TOPIC, SCHEMAS_TOPIC, TopicKind};
 use vltava_metadata::recovery::Plan;
 use vltava_metadata::security::acl::AclBinding;
-use vltava_metadata::security::credentials::Secret;
 use vltava_metadata::security::{Operation, Resource, TopicKey};
 use vltava_metadata::workers::Worker;
 use vltava_protocol::error_code::ErrorCode;
@@ -308,10 +306,8 @@ impl Access {
         changes: Vec<(String, CredentialChanges)>,
     ) -> Vec<Result<(), ControlError>> {
         let may = |access: &Self, _: &(String, CredentialChanges)| access.check_security();
-        let (secret, super_users) =
-            (Secret(random::<32>().to_vec()), &self.node.policy.super_users);
-        let alter =
-            async |it: Controller, changes| it.alter_users(changes, secret, super_users).await;
+        let super_users = &self.node.policy.super_users;
+        let alter = async |it: Controller, changes| it.alter_users(changes, super_users).await;
         self.change_each(changes, false, actions::alter_user, may, alter).await
     }
 
@@ -322,10 +318,9 @@ impl Access {
         user: (String, CredentialChanges),
         is_new: bool,
     ) -> Result<(), ControlError> {
-        let secret = Secret(random::<32>().to_vec());
         let mut change =
             self.begin(|| actions::alter_user(&user)).allowed_by(Self::check_security)?;
-        change.commit(async move |it| it.set_password(user, is_new, secret).await).await
+        change.commit(async move |it| it.set_password(user, is_new).await).await
     }
 
     /// Changes the quotas of users, client ids and addresses, each on its own.

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use serde_json::json;
+use vltava_client::security::random;
 use vltava_metadata::MetadataImage;
 use vltava_metadata::audit::{Event, Outcome};
 use vltava_metadata::decide::{ControlError, Decision, restore};
 use vltava_metadata::records::MetadataRecord;
 use vltava_metadata::security::acl::AclBinding;
+use vltava_metadata::security::credentials::Secret;
 
 use super::Controller;
 use crate::audit::details;
@@ -34,7 +36,8 @@ impl Controller {
     }
 
     /// Decides on a change, based on this image. The last decisions are those on its items, except for the
-    /// records of new owners. Fails if the change must wait for a restore.
+    /// records of new owners. It adds a new login secret if one is due. Fails if the change must wait for a
+    /// restore.
     pub(super) fn decided<T>(
         &self,
         image: &MetadataImage,
@@ -59,6 +62,9 @@ impl Controller {
         };
         let answers = decisions.into_iter().enumerate().map(answer).collect();
         restore::check_allowed(image, &records)?;
+        if image.needs_login_secret(&records) {
+            records.insert(0, MetadataRecord::LoginSecret(Secret(random::<32>().to_vec())));
+        }
         Ok((records, answers))
     }
 }

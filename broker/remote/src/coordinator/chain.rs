@@ -137,8 +137,7 @@ impl Chain {
             time: cut.time,
             is_complete: state.stale.is_empty(),
         };
-        let mut metadata: Vec<_> = cut.image.snapshot().collect();
-        metadata.retain(|record| !matches!(record, MetadataRecord::StoreTokens { .. }));
+        let metadata = cut.image.snapshot_for_backup();
         let changed = (metadata != self.metadata).then_some(&metadata[..]);
         let manifest = Manifest::encode(id, self.newest, &packs, &state, changed);
         let chain = Self { newest: Some(id), state, metadata };

@@ -2,8 +2,8 @@
 //! (`Authorization: Basic`), or with a token (`Bearer`), which the console gets in exchange for a password.
 //! There are no cookies, because browsers would send them with requests from other sites, too.
 //!
-//! A token contains its user and its expiry time. All nodes can check it, and a new
-//! password invalidates it. A token of the identity provider is accepted in its place.
+//! A token contains its user and its expiry time. All nodes can check it, and a new password or a new login
+//! secret invalidates it. A token of the identity provider is accepted in its place.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -30,8 +30,10 @@ use vltava_protocol::scram::are_equal;
 
 use super::requester::{Login, Requester};
 
-/// How long a token is valid.
-const TOKEN_LIFETIME: Duration = Duration::from_hours(12);
+/// A token that is valid for longer is rejected.
+const TOKEN_LIFETIME_MAX: Duration = Duration::from_hours(12);
+/// How long a new token is valid. It is less, so that a node whose clock is behind accepts the token too.
+const TOKEN_LIFETIME: Duration = TOKEN_LIFETIME_MAX.saturating_sub(Duration::from_mins(30));
 /// How long a correct password is cached: a check takes milliseconds, and some clients send the
 /// password with each request.
 const CACHE_LIFETIME: Duration = Duration::from_mins(1);
@@ -102,7 +104,8 @@ impl HttpLogin {
         from: &Requester,
     ) -> Result<Caller, LoginFailure> {
         let login = self.login(access, headers, from).await?.or_else(|| {
-            Some(Login { access: access.clone(), user: from.certified()?, expires: None })
+            let user = from.certified()?;
+            Some(Login { access: access.clone(), user, expires: None, signed_with: None })
         });
         let Some(login) = login else { return Ok(Caller::anonymous(from.ip())) };
         let principal = Principal::User(login.user.name.clone());
@@ -145,6 +148,7 @@ impl HttpLogin {
             LoginFailure::Invalid
         };
         let credentials = credentials.to_str().map_err(|_| malformed())?;
+        let mut signed_with = None;
         let (user, expires) = match credentials.split_once(' ').ok_or_else(malformed)? {
             (scheme, basic) if scheme.eq_ignore_ascii_case("basic") => {
                 let decoded = STANDARD.decode(basic.trim()).map_err(|_| malformed())?;
@@ -161,18 +165,20 @@ impl HttpLogin {
                 (user, Some(Instant::now() + left))
             }
             (scheme, token) if scheme.eq_ignore_ascii_case("bearer") => {
-                let read = read_token(token.trim(), &access.login_metadata(), access.clock().now());
+                let image = access.login_metadata();
+                let read = read_token(token.trim(), &image, access.clock().now());
                 let Some((user, left)) = read else {
                     let reason = "the token is invalid or has expired";
                     access.report_login(from.ip(), "console", None, Err(&reason));
                     return Err(LoginFailure::Invalid);
                 };
                 access.report_login(from.ip(), "console", Some(&user.name), Ok(()));
+                signed_with = Some(image.login_secret.clone());
                 (user, Some(Instant::now() + left))
             }
             _ => return Err(malformed()),
         };
-        Ok(Some(Login { access: access.clone(), user, expires }))
+        Ok(Some(Login { access: access.clone(), user, expires, signed_with }))
     }
 
     /// Checks a password, and reports the result. The response to a wrong one is delayed.
@@ -248,10 +254,8 @@ impl HttpLogin {
         password: &str,
     ) -> Result<String, LoginFailure> {
         let user = self.check(access, address, "console", name, password).await?;
-        let end = access.clock().now().0 + TOKEN_LIFETIME.as_millis() as i64;
-        let payload = format!("{end} {name}");
-        let signature = sign(&access.login_metadata(), &payload, &user);
-        Ok([payload.as_bytes(), signature.as_ref()].map(|it| URL_SAFE_NO_PAD.encode(it)).join("."))
+        let end = Timestamp(access.clock().now().0 + TOKEN_LIFETIME.as_millis() as i64);
+        write_token(&access.login_metadata(), name, &user, end).ok_or(LoginFailure::Unavailable)
     }
 }
 
@@ -283,9 +287,18 @@ fn keys_of(user: &User) -> Vec<u8> {
     user.credentials.values().flat_map(|credential| credential.stored_key.0.clone()).collect()
 }
 
-fn sign(image: &MetadataImage, payload: &str, user: &User) -> hmac::Tag {
-    let key = hmac::Key::new(hmac::HMAC_SHA256, &image.login_secret.0);
-    hmac::sign(&key, &[b"token", payload.as_bytes(), &keys_of(user)].join(&0))
+/// `None` if the cluster has no login secret, because anybody could compute that signature.
+fn sign(image: &MetadataImage, payload: &str, user: &User) -> Option<hmac::Tag> {
+    let secret = Some(&image.login_secret.0).filter(|secret| !secret.is_empty())?;
+    let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
+    Some(hmac::sign(&key, &[b"token", payload.as_bytes(), &keys_of(user)].join(&0)))
+}
+
+/// A token that expires at `end`.
+fn write_token(image: &MetadataImage, name: &str, user: &User, end: Timestamp) -> Option<String> {
+    let payload = format!("{} {name}", end.0);
+    let signature = sign(image, &payload, user)?;
+    Some([payload.as_bytes(), signature.as_ref()].map(|it| URL_SAFE_NO_PAD.encode(it)).join("."))
 }
 
 /// The user of a valid token, and the time until the token expires.
@@ -295,10 +308,48 @@ fn read_token(token: &str, image: &MetadataImage, now: Timestamp) -> Option<(Log
     let (end, name) = payload.split_once(' ')?;
     let user = image.users.get(name)?;
     let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
-    if !are_equal(sign(image, &payload, user).as_ref(), &signature) {
+    if !are_equal(sign(image, &payload, user)?.as_ref(), &signature) {
         return None;
     }
     let left_ms = end.parse::<i64>().ok()?.saturating_sub(now.0);
     let left = Duration::from_millis(left_ms.unsigned_abs());
-    (left_ms > 0).then(|| (LoggedIn::with_password(name, user.clone()), left))
+    let is_valid = left_ms > 0 && left <= TOKEN_LIFETIME_MAX;
+    is_valid.then(|| (LoggedIn::with_password(name, user.clone()), left))
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_metadata::security::credentials::Secret;
+
+    use super::*;
+
+    const NOW: Timestamp = Timestamp(1_000);
+
+    fn image(secret: &[u8]) -> MetadataImage {
+        let mut image = MetadataImage::default();
+        Arc::make_mut(&mut image.users).insert("ada".to_owned(), Arc::default());
+        image.login_secret = Secret(secret.to_vec());
+        image
+    }
+
+    #[test]
+    fn token_lasts_at_most_twelve_hours() {
+        let (image, hours) = (image(b"secret"), 12 * 3_600_000);
+        for (left_ms, is_valid) in [(-1, false), (0, false), (hours, true), (hours + 1, false)] {
+            let end = Timestamp(NOW.0 + left_ms);
+            let token = write_token(&image, "ada", &User::default(), end).unwrap();
+            assert_eq!(read_token(&token, &image, NOW).is_some(), is_valid, "{left_ms}");
+        }
+    }
+
+    #[test]
+    fn empty_secret_signs_and_accepts_no_token() {
+        // HMAC pads its key with zeros, so these two secrets give the same signatures.
+        let (empty, zero) = (image(&[]), image(&[0]));
+        let end = Timestamp(NOW.0 + 1);
+        assert_eq!(write_token(&empty, "ada", &User::default(), end), None);
+        let forged = write_token(&zero, "ada", &User::default(), end).unwrap();
+        assert!(read_token(&forged, &zero, NOW).is_some());
+        assert!(read_token(&forged, &empty, NOW).is_none());
+    }
 }

@@ -15,6 +15,7 @@ use std::sync::{Arc, OnceLock};
 use axum::http::Extensions;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
+use vltava_metadata::security::credentials::Secret;
 use vltava_node::access::Access;
 use vltava_node::limits::connections::{ActiveRequest, Slot};
 use vltava_node::resources::Held;
@@ -46,12 +47,14 @@ struct Inner {
 pub(super) struct CurrentLogin(watch::Sender<Option<Login>>);
 
 /// A login, which ends when its user is deleted or gets another password, or when its token expires or its
-/// key is withdrawn.
+/// key is withdrawn or replaced.
 #[derive(Clone, Debug)]
 pub(super) struct Login {
     pub(super) access: Access,
     pub(super) user: LoggedIn,
     pub(super) expires: Option<Instant>,
+    /// The login secret that has signed its token, if that is one of the console.
+    pub(super) signed_with: Option<Secret>,
 }
 
 impl Requester {
@@ -140,11 +143,16 @@ impl CurrentLogin {
 
 impl Login {
     async fn ended(login: Option<Self>) {
-        let Some(Self { access, user, expires }) = login else { return pending().await };
+        let Some(Self { access, user, expires, signed_with }) = login else {
+            return pending().await;
+        };
         let revoked = access.login_ended(&user);
         let Some(expires) = expires else { return revoked.await };
+        let is_replaced =
+            || signed_with.as_ref().is_some_and(|it| *it != access.login_metadata().login_secret);
         tokio::select! {
             () = revoked => {}
+            () = access.until(is_replaced), if signed_with.is_some() => {}
             () = sleep_until(expires) => {}
         }
     }

@@ -153,7 +153,6 @@ impl Merger<'_> {
                 let config = self.overlay(config, own.unwrap_or_default(), &name);
                 Some(Record::ResourceConfig { kind, name, config })
             }
-            Record::LoginSecret(_) => target.login_secret.0.is_empty().then_some(record),
             Record::User { ref name, .. } => {
                 let exists = target.users.contains_key(name);
                 self.note_if(exists, KEPT, &format!("user {name}"));
@@ -188,8 +187,10 @@ impl Merger<'_> {
             Record::Restore { .. } => return Err(unusable("it was taken during a restore")),
             // The target keeps its identity, nodes and tokens. Leaders raise the offset bounds themselves,
             // `merge` adds the events and the sources, and segments from before a restart are not copied. No
-            // snapshot has the other kinds.
+            // snapshot has the other kinds. Every reader of the store knows its login secret, so the
+            // controller generates another one.
             Record::Cluster { .. }
+            | Record::LoginSecret(_)
             | Record::Version { .. }
             | Record::Broker { .. }
             | Record::Sources { .. }

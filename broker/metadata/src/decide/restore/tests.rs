@@ -237,10 +237,8 @@ fn interrupted_restores_of_random_images_keep_everything() {
             assert_eq!(image.users["admin"], target.users["admin"]);
             assert_eq!(image.users["ada"], source.users["ada"]);
             assert_eq!((&image.acls, &image.quotas), (&source.acls, &source.quotas));
-            assert_eq!(
-                (&image.workers, &image.login_secret),
-                (&source.workers, &source.login_secret)
-            );
+            assert_eq!(image.workers, source.workers);
+            assert_eq!(image.login_secret, target.login_secret);
             assert_eq!(image.resource_configs, source.resource_configs);
             assert_eq!(image.owner_records(), source.owner_records());
             assert!(image.statements["p"].revision < image.applied);

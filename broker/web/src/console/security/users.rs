@@ -14,7 +14,7 @@ use vltava_metadata::MetadataImage;
 use vltava_metadata::decide::security::{CredentialChanges, alter_users};
 use vltava_metadata::quotas::Name;
 use vltava_metadata::security::acl::{USER, WILDCARD};
-use vltava_metadata::security::credentials::{PASSWORD_BYTES_MAX, Secret, User, check_name};
+use vltava_metadata::security::credentials::{PASSWORD_BYTES_MAX, User, check_name};
 use vltava_metadata::security::{Operation, Principal, Resource};
 use vltava_metadata::statements::{Phase, REBUILD_INFIX};
 use vltava_node::access::Access;
@@ -227,7 +227,7 @@ impl Change for DeleteUser {
         let image = rights::users_and_acls_to_change(cx.access())?;
         let changes = [(self.name.clone(), deletion(existing(&image, &self.name)?))];
         let super_users = strict_policy(cx.access()).super_users;
-        for decision in alter_users(&image, &changes, &Secret::default(), &super_users) {
+        for decision in alter_users(&image, &changes, &super_users) {
             decision?;
         }
         let user = self.name.clone();
