@@ -14,7 +14,7 @@ use vltava_monitor::collect::visible::is_protected;
 use vltava_node::statements::{Created, StatementError};
 use vltava_protocol::ids::Offset;
 use vltava_sql::answer::{Confirmation, Line, ROWS_DEFAULT, ROWS_MAX, Request, Summary};
-use vltava_sql::ast::{self, CreatePipeline, CreateTable, Name, Statement};
+use vltava_sql::ast::{self, CreatePipeline, CreateTable, Name, Statement, TableName};
 use vltava_sql::run::{Describer, FieldCheck, Mode, Row, Sampler};
 use vltava_sql::{Catalog, Declaration, Input, Plan, Span, SqlError, SqlState};
 use vltava_streams::{PipelineReport, PipelineStatus};
@@ -83,23 +83,22 @@ impl<'a> Runner<'a> {
             Statement::CreatePipeline(create) if self.request.dry_run => self.try_pipeline(create),
             Statement::CreateTable(create) if self.request.dry_run => {
                 let mut create = CreateTable::clone(create);
-                create.name.text =
-                    vltava_sql::without_schema(&create.name.text, &self.topics).to_owned();
+                create.name = vltava_sql::without_schema(&create.name, &self.topics)?.into();
                 self.topics.declare(Declaration::new(&create)?);
                 self.say(format!(
                     "{} is declared for this dry run",
                     text::excerpt(&create.name.text)
                 ))
             }
-            Statement::DropPipeline { name, .. }
-            | Statement::DropTable { name, .. }
-            | Statement::CreateIndex { table: name, .. }
-            | Statement::DropIndex { table: name, .. }
-            | Statement::PausePipeline(name)
-            | Statement::ResumePipeline(name)
+            Statement::DropPipeline { name: Name { text, .. }, .. }
+            | Statement::DropTable { name: TableName { text, .. }, .. }
+            | Statement::CreateIndex { table: TableName { text, .. }, .. }
+            | Statement::DropIndex { table: TableName { text, .. }, .. }
+            | Statement::PausePipeline(Name { text, .. })
+            | Statement::ResumePipeline(Name { text, .. })
                 if self.request.dry_run =>
             {
-                self.say(format!("{} is not changed in a dry run", text::excerpt(&name.text)))
+                self.say(format!("{} is not changed in a dry run", text::excerpt(text)))
             }
             Statement::Insert(_) | Statement::Delete(_) if self.request.dry_run => {
                 self.try_write(statement)
@@ -291,7 +290,7 @@ impl<'a> Runner<'a> {
         self.send_plan(text)
     }
 
-    fn describe(&mut self, topic: &Name) -> Result<(), Stop> {
+    fn describe(&mut self, topic: &TableName) -> Result<(), Stop> {
         #[derive(Serialize)]
         struct Described<'a> {
             field: &'a str,
@@ -301,9 +300,9 @@ impl<'a> Runner<'a> {
         }
         let invalid =
             |reason| SqlError::new(topic.span, reason, "DROP TABLE removes a declaration");
-        let name = vltava_sql::without_schema(&topic.text, &self.topics);
-        let table = self.topics.declaration(name).map_err(invalid)?;
-        let text = table.as_ref().map_or(name, |table| table.topic.as_str()).to_owned();
+        let name = vltava_sql::without_schema(topic, &self.topics)?.text;
+        let table = self.topics.declaration(&name).map_err(invalid)?;
+        let text = table.as_ref().map_or(name, |table| table.topic.clone());
         let topic = &Name { text, span: topic.span };
         table.iter().try_for_each(|table| self.say(table.to_string()))?;
         if self.topics.topic(&topic.text).is_none() {
@@ -535,7 +534,7 @@ impl<'a> Runner<'a> {
     }
 
     fn create_table(&mut self, create: &CreateTable) -> Result<(), Stop> {
-        let create = &CreateTable { name: self.table_name(&create.name)?, ..create.clone() };
+        let create = &CreateTable { name: self.table_name(&create.name)?.into(), ..create.clone() };
         let checks_keys = Declaration::new(create).is_ok_and(|it| {
             !it.primary_key.is_empty()
                 && !it.has_envelope()
@@ -550,7 +549,7 @@ impl<'a> Runner<'a> {
         notes.into_iter().flatten().try_for_each(|note| self.say(note))
     }
 
-    fn drop_table(&mut self, name: &Name, if_exists: bool) -> Result<(), Stop> {
+    fn drop_table(&mut self, name: &TableName, if_exists: bool) -> Result<(), Stop> {
         let name = &self.table_name(name)?;
         let topic = self.session.complete(self.session.access().drop_table(name, if_exists))??;
         let name = text::excerpt(&name.text);

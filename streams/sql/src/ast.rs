@@ -11,6 +11,58 @@ pub struct Name {
     pub span: Span,
 }
 
+impl Name {
+    /// Whether a single identifier is in double quotes.
+    pub(crate) fn is_quoted(&self) -> bool {
+        self.span.length as usize > self.text.chars().count()
+    }
+}
+
+/// The name of a table or a topic. Topics have dots in their names, so a first part may or may not be a
+/// schema: see [`without_schema`](crate::without_schema).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TableName {
+    /// All its identifiers, with dots between them.
+    pub text: String,
+    pub span: Span,
+    pub(crate) spelling: Spelling,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Spelling {
+    /// It has no schema: `x` or `"public.x"`.
+    Whole,
+    /// Several identifiers without quotes: `public.x`.
+    Dotted,
+    /// Several identifiers, at least one of them in quotes: `"public"."x"`.
+    Quoted,
+}
+
+impl TableName {
+    pub(crate) fn of_path(path: &[Name], span: Span) -> Self {
+        let spelling = match path {
+            [first, _, ..] if first.text.contains('.') => Spelling::Whole,
+            [_, _, ..] if path.iter().any(Name::is_quoted) => Spelling::Quoted,
+            [_, _, ..] => Spelling::Dotted,
+            _ => Spelling::Whole,
+        };
+        let parts: Vec<_> = path.iter().map(|name| name.text.as_str()).collect();
+        Self { text: parts.join("."), span, spelling }
+    }
+
+    /// The identifier that may be a schema, and the rest.
+    pub(crate) fn split_schema(&self) -> Option<(&str, &str)> {
+        self.text.split_once('.').filter(|_| self.spelling != Spelling::Whole)
+    }
+}
+
+/// The table or the topic with exactly this name.
+impl From<Name> for TableName {
+    fn from(Name { text, span }: Name) -> Self {
+        Self { text, span, spelling: Spelling::Whole }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq)]
 #[allow(clippy::large_enum_variant, reason = "a text has few statements")]
 pub enum Statement {
@@ -22,17 +74,17 @@ pub enum Statement {
     CreateTable(CreateTable),
     /// Removes a declaration. The topic stays.
     DropTable {
-        name: Name,
+        name: TableName,
         if_exists: bool,
     },
     /// `CREATE INDEX ON table [(columns)]`. A table has at most one index, so a name is ignored.
     CreateIndex {
-        table: Name,
+        table: TableName,
         columns: Vec<Name>,
     },
     /// `DROP INDEX [IF EXISTS] ON table`
     DropIndex {
-        table: Name,
+        table: TableName,
         if_exists: bool,
     },
     PausePipeline(Name),
@@ -40,7 +92,7 @@ pub enum Statement {
     Session(SessionStatement),
     ShowPipelines,
     ShowTopics,
-    Describe(Name),
+    Describe(TableName),
     Insert(Insert),
     Delete(Delete),
     /// Of a `CREATE PIPELINE` or a `SELECT`.
@@ -71,7 +123,7 @@ pub struct CreatePipeline {
 /// `INSERT INTO table [(columns)] VALUES (…), …`
 #[derive(Clone, Debug, PartialEq)]
 pub struct Insert {
-    pub table: Name,
+    pub table: TableName,
     pub columns: Vec<Name>,
     /// There is at least one row, and each has at least one value.
     pub rows: Vec<Vec<Expr>>,
@@ -80,7 +132,7 @@ pub struct Insert {
 /// `DELETE FROM table [alias] [WHERE filter]`
 #[derive(Clone, Debug, PartialEq)]
 pub struct Delete {
-    pub table: Name,
+    pub table: TableName,
     pub alias: Option<Name>,
     pub filter: Option<Expr>,
 }
@@ -88,7 +140,7 @@ pub struct Delete {
 /// `CREATE [OR REPLACE] TABLE [IF NOT EXISTS] name [(columns)] [WITH (…)]`
 #[derive(Clone, Debug, PartialEq)]
 pub struct CreateTable {
-    pub name: Name,
+    pub name: TableName,
     pub or_replace: bool,
     pub if_not_exists: bool,
     pub columns: Vec<(Name, TypeName)>,
@@ -99,7 +151,7 @@ pub struct CreateTable {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Target {
-    Topic(Name),
+    Topic(TableName),
     /// `INSERT INTO DATABASE secret.table`
     Database {
         secret: Name,
@@ -220,7 +272,7 @@ pub struct Relation {
 #[derive(Clone, Debug, PartialEq)]
 pub enum RelationKind {
     /// A topic, or a query of `WITH`.
-    Named(Name),
+    Named(TableName),
     Query(Box<Query>),
     /// `LATERAL (…)`: a query that sees the relations before it.
     Lateral(Box<Query>),

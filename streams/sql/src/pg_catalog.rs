@@ -4,6 +4,7 @@
 //! its own. Only queries can read it.
 
 pub(crate) mod functions;
+pub(crate) mod names;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -178,18 +179,6 @@ impl Relation {
 /// needs no permission for them.
 pub fn is_catalog_topic(topic: &str) -> bool {
     Relation::of_topic(topic).is_some()
-}
-
-/// Removes `public.` from the name of a table, unless a table or a topic has the whole name.
-pub fn without_schema<'n>(name: &'n str, catalog: &dyn Catalog) -> &'n str {
-    match name.split_once('.') {
-        Some((SCHEMA, own))
-            if catalog.topic(name).is_none() && matches!(catalog.declaration(name), Ok(None)) =>
-        {
-            own
-        }
-        _ => name,
-    }
 }
 
 /// Turns the error for an unknown name into one for a part of the catalog that is not supported.

@@ -99,6 +99,7 @@ pub(crate) fn bind_pipeline(
     if let Some(span) = create.new_syntax {
         binder.check_dialect("this syntax", span)?;
     }
+    binder.check_written_names(create)?;
     binder.check_declared_target(create)?;
     if let Some((_, span)) = binder.options.emit {
         binder.check_dialect("the option emit", span)?;

@@ -10,7 +10,7 @@ use vltava_streams::Timestamp;
 
 use self::keys::Choices;
 use self::target::{KEY, TIME, Target, TargetColumn};
-use crate::ast::{Delete, Expr, ExprKind, Insert, Name, Statement};
+use crate::ast::{Delete, Expr, ExprKind, Insert, Name, Statement, TableName};
 use crate::catalog::Catalog;
 use crate::column::{Argument, ColumnType};
 use crate::error::{Span, SqlError, SqlState};
@@ -75,7 +75,7 @@ impl<'s> Write<'s> {
     }
 
     /// A write of no rows, to find the records that any write to a table [misses](Self::misses).
-    pub fn empty(table: &Name, catalog: &dyn Catalog) -> Result<Self, SqlError> {
+    pub fn empty(table: &TableName, catalog: &dyn Catalog) -> Result<Self, SqlError> {
         let target = Target::new(table, catalog)?;
         Ok(Self { span: table.span, target, columns: Vec::new(), rows: Rows::Inserted(&[]) })
     }

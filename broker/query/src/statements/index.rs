@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use vltava_findings::text::excerpt;
-use vltava_sql::ast::{self, Name, Statement};
+use vltava_sql::ast::{self, Name, Statement, TableName};
 use vltava_sql::run::{Lookup, Mode, Rejected};
 use vltava_sql::{Catalog, Declaration, Plan, SqlError, SqlState, without_schema};
 
@@ -37,7 +37,7 @@ impl Runner<'_> {
         Ok(true)
     }
 
-    pub(super) fn create_index(&mut self, name: &Name, columns: &[Name]) -> Result<(), Stop> {
+    pub(super) fn create_index(&mut self, name: &TableName, columns: &[Name]) -> Result<(), Stop> {
         let name = &self.table_name(name)?;
         let Declaration { topic, primary_key, .. } = self.indexable_table(name)?;
         let named: Vec<_> = columns.iter().map(|column| column.text.clone()).collect();
@@ -109,7 +109,7 @@ impl Runner<'_> {
 
     /// Scans a table as if it had its index, and fails if a row does.
     fn check_keys(&mut self, topic: &str, name: &Name) -> Result<(), Stop> {
-        let parsed = vltava_sql::parse(&format!("SELECT 1 FROM \"{topic}\" WHERE false"))?;
+        let parsed = vltava_sql::parse(&format!("SELECT 1 FROM public.\"{topic}\" WHERE false"))?;
         let [Statement::Select { query, .. }] = &parsed[..] else {
             unreachable!("the name of a topic has no quotes")
         };
@@ -133,7 +133,7 @@ impl Runner<'_> {
         Err(SqlError::new(name.span, message, REKEY).with_state(SqlState::DataException).into())
     }
 
-    pub(super) fn drop_index(&mut self, name: &Name, if_exists: bool) -> Result<(), Stop> {
+    pub(super) fn drop_index(&mut self, name: &TableName, if_exists: bool) -> Result<(), Stop> {
         let name = &self.table_name(name)?;
         let topic = self.declared(name)?.map_or_else(|| name.text.clone(), |table| table.topic);
         if self.topics.index(&topic).is_some() {
@@ -147,10 +147,9 @@ impl Runner<'_> {
     }
 
     /// A name without `public.`. It first waits for a table that another node may have just created.
-    pub(super) fn table_name(&self, written: &Name) -> Result<Name, Stop> {
+    pub(super) fn table_name(&self, written: &TableName) -> Result<Name, Stop> {
         self.session.wait(self.session.access().await_declarations())??;
-        let text = without_schema(&written.text, &self.topics).to_owned();
-        Ok(Name { text, span: written.span })
+        Ok(without_schema(written, &self.topics)?)
     }
 
     fn declared(&self, name: &Name) -> Result<Option<Declaration>, Stop> {

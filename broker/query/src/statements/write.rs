@@ -14,7 +14,7 @@ use vltava_node::access::append::RECORD_OVERHEAD_BYTES;
 use vltava_node::resources::Use;
 use vltava_protocol::ids::TopicId;
 use vltava_sql::answer::{Line, Request};
-use vltava_sql::ast::{Delete, Insert, Name, Statement};
+use vltava_sql::ast::{Delete, Insert, Statement, TableName};
 use vltava_sql::run::Describer;
 use vltava_sql::write::{Record, Write};
 use vltava_sql::{Argument, Catalog, Span, SqlError, SqlState};
@@ -156,7 +156,7 @@ impl Runner<'_> {
     }
 
     /// Warns if the primary key that was just declared does not give the keys of the newest records.
-    pub(super) fn warn_of_other_keys(&mut self, table: &Name) -> Result<(), Stop> {
+    pub(super) fn warn_of_other_keys(&mut self, table: &TableName) -> Result<(), Stop> {
         let warning = match self.has_other_keys(table) {
             Ok(true) => format!(
                 "{} has records whose keys are not made from its primary key. A table shows only the \
@@ -170,7 +170,7 @@ impl Runner<'_> {
         self.session.send(&Line::Warning(warning))
     }
 
-    fn has_other_keys(&mut self, table: &Name) -> Result<bool, Stop> {
+    fn has_other_keys(&mut self, table: &TableName) -> Result<bool, Stop> {
         self.session.wait(self.session.access().await_declarations())??;
         let write = self.bind(&|topics| Write::empty(table, topics))?;
         self.session.begin_reading(write.topic(), table.span)?;

@@ -8,7 +8,7 @@ use super::scope::Names;
 use super::tree::{Member, Op, Output, Reading, Slot, ValueOf};
 use super::types::field_of;
 use super::{Binder, Relation, Rows, hash};
-use crate::ast::{CreatePipeline, Expr, ExprKind, Name, Target};
+use crate::ast::{CreatePipeline, Expr, ExprKind, Name, TableName, Target};
 use crate::debezium::{Logical, Logicals};
 use crate::declaration::{Declaration, cast_to};
 use crate::error::{Span, SqlError};
@@ -45,7 +45,7 @@ impl Binder<'_> {
 
     /// Rejects a target whose declaration could not read the results.
     pub(super) fn check_declared_target(&self, create: &CreatePipeline) -> Result<(), SqlError> {
-        let Target::Topic(Name { text, span }) = &create.target else { return Ok(()) };
+        let Target::Topic(TableName { text, span, .. }) = &create.target else { return Ok(()) };
         let message = match self.find_declaration(text, *span)? {
             Some(table) if table.decoding().is_some() => {
                 format!("a pipeline cannot write the envelope or the key format of {text}")
@@ -60,7 +60,7 @@ impl Binder<'_> {
 
     /// A warning, unless the columns of the target's primary key are those of the result's key.
     pub(super) fn other_key(&self, create: &CreatePipeline, output: &Output) -> Option<String> {
-        let Target::Topic(Name { text, .. }) = &create.target else { return None };
+        let Target::Topic(TableName { text, .. }) = &create.target else { return None };
         let names = self.catalog.declaration(text).ok()??.primary_key;
         let is_named = |slot: Slot, name: &String| {
             output.fields.iter().any(|(own, field)| match own {

@@ -39,8 +39,7 @@ impl Binder<'_> {
         let rest = path[taken..].iter().map(|name| name.text.as_str());
         let names = [first].into_iter().chain(rest).take(PATH_MAX).map(str::to_owned).collect();
         let field = self.fields.entry((topics, names)).or_default();
-        field.is_quoted |=
-            matches!(path, [Name { text, span }] if span.length as usize > text.chars().count());
+        field.is_quoted |= matches!(path, [name] if name.is_quoted());
         Some(field)
     }
 

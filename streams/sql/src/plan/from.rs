@@ -8,9 +8,10 @@ use super::options::{boolean, dotted, length};
 use super::scope::Names;
 use super::tree::{Key, KeyForm, Member, Node, Op, Reading, Source, ValueOf, Window};
 use super::{Binder, Input, Placed, Relation, Rows, TEXT_BYTES_MAX, shorten};
-use crate::ast::{self, Argument, Expr, ExprKind, Name, RelationKind};
+use crate::ast::{self, Argument, Expr, ExprKind, Name, RelationKind, TableName};
 use crate::error::{Span, SqlError, SqlState, closest};
-use crate::pg_catalog::{self, is_catalog_topic, without_schema};
+use crate::pg_catalog::names::{catalog_relation, check_in_pipeline, without_schema};
+use crate::pg_catalog::{self, is_catalog_topic};
 
 /// Each function, with its use.
 const FUNCTIONS: [(&str, &str); 15] = [
@@ -99,7 +100,7 @@ impl<'a> Binder<'a> {
         self.relations += 1;
         self.check_size(relation.span, 0)?;
         let mut joined = match &relation.kind {
-            RelationKind::Named(name) => self.named(&name.text, name.span)?,
+            RelationKind::Named(name) => self.named(name)?,
             RelationKind::Query(query) | RelationKind::Lateral(query) => self.subquery(query)?,
             RelationKind::Joined(first, joins) => {
                 let all = self.sources(first, joins)?;
@@ -134,7 +135,7 @@ impl<'a> Binder<'a> {
         self.relations += 1;
         self.check_size(expr.span, 0)?;
         let joined = match &expr.kind {
-            ExprKind::Path(path) => self.named(&dotted(path), expr.span)?,
+            ExprKind::Path(path) => self.named(&TableName::of_path(path, expr.span))?,
             ExprKind::Query(query) => self.subquery(query)?,
             ExprKind::Call(call) => {
                 self.function(&call.name, call.args.iter().map(|arg| (None, arg)).collect())?
@@ -160,9 +161,9 @@ impl<'a> Binder<'a> {
     }
 
     /// A query of `WITH`, or a topic.
-    fn named(&mut self, name: &str, span: Span) -> Result<Joined, SqlError> {
-        let Some(at) = self.with.iter().rposition(|(own, _)| own.text == name) else {
-            return self.scan(name, span, Reading::Records, None);
+    fn named(&mut self, name: &TableName) -> Result<Joined, SqlError> {
+        let Some(at) = self.with.iter().rposition(|(own, _)| own.text == name.text) else {
+            return self.scan(name, Reading::Records, None);
         };
         // It sees only the queries before it.
         let later = self.with.split_off(at);
@@ -171,30 +172,35 @@ impl<'a> Binder<'a> {
         let mut joined = self.subquery(query)?;
         self.enclosing.extend(inner);
         self.with.extend(later);
-        joined.relations[0].alias = Some(name.to_owned());
+        joined.relations[0].alias = Some(name.text.clone());
         Ok(joined)
     }
 
     /// A topic, a declared table, or a relation of PostgreSQL's catalog.
     fn scan(
         &mut self,
-        written: &str,
-        span: Span,
+        written: &TableName,
         reading: Reading,
         selected: Option<&Expr>,
     ) -> Result<Joined, SqlError> {
-        let is_query = self.now.is_some();
-        let (name, table) = if is_query && let Some(found) = pg_catalog::Relation::named(written) {
-            (written.rsplit('.').next().unwrap_or(written), Some(found.declaration()))
+        let span = written.span;
+        let (name, table) = if self.now.is_none() {
+            check_in_pipeline(written, self.catalog)?;
+            (written.text.clone(), self.declaration(&written.text, reading, span)?)
+        } else if let Some(found) = catalog_relation(written, self.catalog)? {
+            let name = written.text.rsplit('.').next().unwrap_or(&written.text);
+            self.qualified.insert(format!("pg_catalog.{name}"));
+            (name.to_owned(), Some(found.declaration()))
         } else {
-            let name = if is_query { without_schema(written, self.catalog) } else { written };
-            (name, self.declaration(name, reading, span)?)
+            let name = without_schema(written, self.catalog)?.text;
+            let table = self.declaration(&name, reading, span)?;
+            (name, table)
         };
-        if name != written {
-            self.qualified.insert(written.to_owned());
+        if name != written.text {
+            self.qualified.insert(written.text.clone());
         }
         let Some(table) = table else {
-            let mut joined = self.scan_topic(name, span, reading, selected)?;
+            let mut joined = self.scan_topic(&name, span, reading, selected)?;
             self.apply_index(&mut joined.rows.node, &joined.relations[0])?;
             return Ok(joined);
         };
@@ -213,7 +219,7 @@ impl<'a> Binder<'a> {
             self.note_table_slot(&table.topic, &joined.relations[0]);
             self.apply_index(&mut joined.rows.node, &joined.relations[0])?;
         }
-        joined.relations[0].alias = Some(name.to_owned());
+        joined.relations[0].alias = Some(name);
         Ok(joined)
     }
 
@@ -350,7 +356,7 @@ impl<'a> Binder<'a> {
     ) -> Result<Joined, SqlError> {
         match &expr.kind {
             ExprKind::Path(path) if self.with.iter().all(|(own, _)| own.text != dotted(path)) => {
-                self.scan(&dotted(path), expr.span, reading, message)
+                self.scan(&TableName::of_path(path, expr.span), reading, message)
             }
             _ => {
                 let help = "use a subquery by itself: with GROUP BY, it is a table";

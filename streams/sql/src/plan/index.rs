@@ -10,9 +10,10 @@ use bytes::Bytes;
 use super::scope::Names;
 use super::tree::{Column, Member, Node, Op, Output, Reading, Slot, Source, Tree};
 use super::{Binder, Relation};
-use crate::ast::{BinaryOperator, Expr, ExprKind, Name, Target};
+use crate::ast::{BinaryOperator, Expr, ExprKind, TableName, Target};
 use crate::error::SqlError;
 use crate::expr::{OneOf, Program, Run, to_bool};
+use crate::pg_catalog::is_catalog_topic;
 use crate::value::{Arena, Decimal, Failure, Value, record_key};
 
 /// With more keys, a query scans.
@@ -44,7 +45,9 @@ impl Binder<'_> {
         let Source::Scan { topic, reading: Reading::Table { .. }, record } = &*scan.source else {
             return Ok(());
         };
-        let Some(names) = self.catalog.index(topic).filter(|_| self.ends) else { return Ok(()) };
+        // A user's topic with the internal name of a catalog's relation must not provide its rows.
+        let is_indexable = self.ends && !is_catalog_topic(topic);
+        let Some(names) = self.catalog.index(topic).filter(|_| is_indexable) else { return Ok(()) };
         self.check_size(scan.span, names.len())?;
         let reason = format!(
             "its key is not the value of ({}), as the index on {topic} requires",
@@ -78,7 +81,8 @@ impl Binder<'_> {
         target: &Target,
         output: &Output,
     ) -> Result<(), SqlError> {
-        let (Target::Topic(Name { text, span }), Some(key)) = (target, &output.table) else {
+        let (Target::Topic(TableName { text, span, .. }), Some(key)) = (target, &output.table)
+        else {
             return Ok(());
         };
         let indexed = self.catalog.index(text).unwrap_or_default();

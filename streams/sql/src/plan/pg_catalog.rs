@@ -1,12 +1,30 @@
-//! The functions of PostgreSQL's catalog, and columns whose names have a schema. Only queries have them.
+//! The functions of PostgreSQL's catalog, and names with a schema. Only queries have them.
 
+use super::Binder;
 use super::prepared::Purpose;
 use super::scope::Names;
-use crate::ast::{Expr, ExprKind, Name};
+use crate::ast::{CreatePipeline, Expr, ExprKind, Name, TableName, Target};
 use crate::error::{SqlError, SqlState};
 use crate::expr::{Program, compile};
 use crate::pg_catalog::functions;
+use crate::pg_catalog::names::check_in_pipeline;
 use crate::value::Value;
+
+impl Binder<'_> {
+    /// Rejects a schema in the target of a new pipeline, and in the topics of its options.
+    pub(super) fn check_written_names(&self, create: &CreatePipeline) -> Result<(), SqlError> {
+        if let Target::Topic(target) = &create.target {
+            check_in_pipeline(target, self.catalog)?;
+        }
+        create.options.iter().try_for_each(|(_, value)| self.check_written_name(value))
+    }
+
+    /// The same for one value, if it is a name.
+    pub(super) fn check_written_name(&self, value: &Expr) -> Result<(), SqlError> {
+        let ExprKind::Path(path) = &value.kind else { return Ok(()) };
+        check_in_pipeline(&TableName::of_path(path, value.span), self.catalog)
+    }
+}
 
 impl Names<'_, '_> {
     /// Compiles an expression if it calls a function of the catalog.

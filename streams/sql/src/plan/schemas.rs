@@ -12,7 +12,7 @@ use super::scope::{Names, unknown_among};
 use super::tree::{Node, Output, Slot, Source};
 use super::types::{field_of, heap_bytes, scalar_name, type_of};
 use super::{Binder, TYPE_BYTES_PER_WORK};
-use crate::ast::{BinaryOperator, CreatePipeline, Expr, ExprKind, Name, Target};
+use crate::ast::{BinaryOperator, CreatePipeline, Expr, ExprKind, Name, TableName, Target};
 use crate::error::{Span, SqlError, SqlState};
 
 /// A column of the result.
@@ -87,7 +87,7 @@ impl Binder<'_> {
         root: &Node,
         spans: &[Span],
     ) -> Result<(), SqlError> {
-        let (Target::Topic(Name { text: topic, span }), format) =
+        let (Target::Topic(TableName { text: topic, span, .. }), format) =
             (&create.target, self.options.format)
         else {
             return self.options.format.map_or(Ok(()), |_| {

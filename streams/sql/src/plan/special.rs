@@ -201,6 +201,7 @@ impl<'a> Binder<'a> {
 
     /// A further topic that the statement writes. A query reports those records as rejected.
     fn side_topic(&mut self, expr: &Expr) -> Result<String, SqlError> {
+        self.check_written_name(expr)?;
         let topic = topic(expr)?;
         if self.now.is_some() {
             return Ok(self.options.errors.clone());

@@ -93,8 +93,7 @@ fn describe(
     now: Timestamp,
     catalog: &dyn Catalog,
 ) -> Result<Vec<Column>, SqlError> {
-    let schema = if pg_catalog::Relation::named(topic).is_some() { "public." } else { "" };
-    let parsed = parse(&format!("SELECT * FROM \"{schema}{}\"", topic.replace('"', "\"\"")))?;
+    let parsed = parse(&format!("SELECT * FROM public.\"{}\"", topic.replace('"', "\"\"")))?;
     let [Statement::Select { query, .. }] = &parsed[..] else { unreachable!("the name is quoted") };
     let purpose = Purpose::Describe(Inferred::new(&[]));
     let (_, signature) = bind_query(query, tree.options.clone(), (now, true), catalog, purpose)?;

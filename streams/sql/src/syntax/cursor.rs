@@ -12,7 +12,7 @@ use super::tokens::{
     AFTER_QUERY, NESTING_MAX, is_bare_alias, is_one_of, is_reserved, offset_of, same_level,
     span_of, starts_query, starts_with,
 };
-use crate::ast::{Expr, Name, OrderBy, Subquery, SubqueryKind};
+use crate::ast::{Expr, Name, OrderBy, Subquery, SubqueryKind, TableName};
 use crate::error::{Span, SqlError, SqlState};
 
 /// How deep `sqlparser` may recurse: a level for each pair of parentheses, and each right operand. A
@@ -183,15 +183,20 @@ impl<'a> Cursor<'a> {
         if is_reserved(self.peek(0)) { Err(self.unexpected("a name")) } else { self.label() }
     }
 
-    /// Parses the name of a topic or a pipeline, which may contain dots.
+    /// Parses a name that may contain dots, such as that of a pipeline.
     pub(super) fn dotted_name(&mut self) -> Parsed<Name> {
+        self.table_name().map(|TableName { text, span, .. }| Name { text, span })
+    }
+
+    /// Parses the name of a table or a topic.
+    pub(super) fn table_name(&mut self) -> Parsed<TableName> {
         let start = self.parser.index();
-        let mut name = self.name()?;
+        let mut path = vec![self.name()?];
         while self.eat(".") {
-            let Name { text, span } = self.label()?;
-            name.text.extend([".", &text]);
-            name.span = extend(name.span, span);
+            path.push(self.label()?);
         }
+        let span = path.iter().map(|name| name.span).reduce(extend).unwrap_or_default();
+        let name = TableName::of_path(&path, span);
         if !self.sees("-") {
             return Ok(name);
         }

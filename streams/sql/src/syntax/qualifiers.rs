@@ -6,8 +6,9 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::tokens::{is, is_one_of, starts_with};
 
-/// The tokens without `pg_catalog.`, the `OPERATOR(…)` around an operator, `::regproc` after a name, and a
-/// `COLLATE` that orders by bytes.
+/// The tokens without the `pg_catalog.` of a function or a type, the `OPERATOR(…)` around an operator,
+/// `::regproc` after a name, and a `COLLATE` that orders by bytes. A relation keeps its schema, or it could
+/// be mistaken for a topic.
 pub(super) fn remove(tokens: &[TokenWithSpan]) -> Vec<TokenWithSpan> {
     let mut kept = Vec::with_capacity(tokens.len());
     for mut rest in tokens.split_inclusive(|it| it.token == Token::SemiColon) {
@@ -35,7 +36,9 @@ fn reduce(last: Option<&TokenWithSpan>, rest: &[TokenWithSpan]) -> (Option<Token
             return (Some(TokenWithSpan::new(name, rest[0].span)), 3);
         }
         _ if is_field => {}
-        _ if sees(0, "pg_catalog .") && !sees(2, "*") => return (None, 2),
+        _ if sees(0, "pg_catalog .") && !sees(2, "*") && !may_be_relation(last, rest) => {
+            return (None, 2);
+        }
         _ if sees(0, "operator (") => {
             // Only comparisons are accepted, because `OPERATOR` changes the precedence of arithmetic.
             let at = after_schema(2);
@@ -54,4 +57,14 @@ fn reduce(last: Option<&TokenWithSpan>, rest: &[TokenWithSpan]) -> (Option<Token
         _ => {}
     }
     (Some(rest[0].clone()), 1)
+}
+
+/// Whether `pg_catalog.x` at the start of `rest` may be the name of a relation, or its start.
+fn may_be_relation(last: Option<&TokenWithSpan>, rest: &[TokenWithSpan]) -> bool {
+    let follows = |words: &str| last.is_some_and(|it| is_one_of(&it.token, words));
+    let next = rest.get(3).map(|it| &it.token);
+    let is_call = matches!(next, Some(Token::LParen)) && !follows("into");
+    let is_type = follows(":: as") || matches!(next, Some(Token::SingleQuotedString(_)));
+    let is_star = starts_with(rest.iter().skip(3), ". *");
+    !(is_call || is_type || is_star)
 }

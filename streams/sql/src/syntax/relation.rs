@@ -6,7 +6,9 @@ use sqlparser::tokenizer::Token;
 
 use super::cursor::{Cursor, Parsed};
 use super::tokens::{is, is_one_of};
-use crate::ast::{Argument, Expr, ExprKind, Join, JoinKind, Name, Relation, RelationKind};
+use crate::ast::{
+    Argument, Expr, ExprKind, Join, JoinKind, Name, Relation, RelationKind, TableName,
+};
 use crate::error::SqlError;
 
 const JOINS: [(&str, JoinKind); 10] = [
@@ -60,7 +62,7 @@ impl Cursor<'_> {
             return Ok(Relation { kind, alias: None, columns: Vec::new(), span });
         } else {
             let is_wrapped = is_window && self.eat_new("TABLE (");
-            let name = self.dotted_name()?;
+            let name = self.table_name()?;
             span = name.span;
             let kind = if self.eat("(") { self.function(name)? } else { RelationKind::Named(name) };
             if is_wrapped {
@@ -102,7 +104,7 @@ impl Cursor<'_> {
     }
 
     /// Parses a function in `FROM`, after its opening parenthesis.
-    fn function(&mut self, Name { text, span }: Name) -> Parsed<RelationKind> {
+    fn function(&mut self, TableName { text, span, .. }: TableName) -> Parsed<RelationKind> {
         let name = Name { text: text.to_lowercase(), span };
         let is_flinks = self.sees("DATA => TABLE")
             || self.sees("TABLE") && matches!(self.peek(1), Token::Word(_));

@@ -39,7 +39,7 @@ impl Cursor<'_> {
             Ok(Statement::DropPipeline { name: self.dotted_name()?, if_exists })
         } else if self.eat("DROP TABLE") {
             let if_exists = self.eat("IF EXISTS");
-            Ok(Statement::DropTable { name: self.dotted_name()?, if_exists })
+            Ok(Statement::DropTable { name: self.table_name()?, if_exists })
         } else if self.eat("CREATE TABLE") {
             self.create_table(false)
         } else if self.eat("CREATE OR REPLACE TABLE") {
@@ -51,7 +51,7 @@ impl Cursor<'_> {
             if !self.eat("ON") {
                 return Err(self.unexpected("ON and the table, because an index has no name"));
             }
-            Ok(Statement::DropIndex { table: self.dotted_name()?, if_exists })
+            Ok(Statement::DropIndex { table: self.table_name()?, if_exists })
         } else if self.eat("PAUSE PIPELINE") {
             self.dotted_name().map(Statement::PausePipeline)
         } else if self.eat("RESUME PIPELINE") {
@@ -65,7 +65,7 @@ impl Cursor<'_> {
         } else if self.eat("SHOW TOPICS") {
             Ok(Statement::ShowTopics)
         } else if self.eat("DESCRIBE") {
-            self.dotted_name().map(Statement::Describe)
+            self.table_name().map(Statement::Describe)
         } else if self.eat("EXPLAIN") {
             Ok(Statement::Explain(Box::new(self.with_plan("SELECT or CREATE PIPELINE")?)))
         } else if let Some(statement) = self.session_statement()? {
@@ -131,13 +131,13 @@ impl Cursor<'_> {
             self.name()?;
             self.expect("ON")?;
         }
-        Ok(Statement::CreateIndex { table: self.dotted_name()?, columns: self.columns()? })
+        Ok(Statement::CreateIndex { table: self.table_name()?, columns: self.columns()? })
     }
 
     fn create_table(&mut self, or_replace: bool) -> Parsed<Statement> {
         self.begin_statement();
         let if_not_exists = !or_replace && self.eat("IF NOT EXISTS");
-        let name = self.dotted_name()?;
+        let name = self.table_name()?;
         let (columns, not_null, primary_key, options) = Default::default();
         let mut table = CreateTable {
             name,
@@ -206,7 +206,7 @@ impl Cursor<'_> {
         } else if !is_topic && self.eat("WORKER") {
             Target::Worker(self.dotted_name()?)
         } else {
-            Target::Topic(self.dotted_name()?)
+            Target::Topic(self.table_name()?)
         };
         if self.sees("(") && !self.sees("( SELECT") {
             if !self.sees_subquery(0) {

@@ -8,7 +8,7 @@ const NO_RETURNING: &str = "leave it out, and query the rows afterwards";
 impl Cursor<'_> {
     /// Parses what follows `INSERT INTO`.
     pub(super) fn insert(&mut self) -> Parsed<Statement> {
-        let table = self.dotted_name()?;
+        let table = self.table_name()?;
         let columns = self.columns()?;
         self.reject(
             &["SELECT", "WITH", "( SELECT"],
@@ -37,7 +37,7 @@ impl Cursor<'_> {
     /// Parses what follows `DELETE FROM`.
     pub(super) fn delete(&mut self) -> Parsed<Statement> {
         self.begin_statement();
-        let table = self.dotted_name()?;
+        let table = self.table_name()?;
         self.reject(&["RETURNING"], NO_RETURNING)?;
         let alias = self.alias()?;
         self.reject(&["USING", "WHERE CURRENT OF"], "list the keys, as in WHERE id IN (1, 2)")?;

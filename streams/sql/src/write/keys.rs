@@ -41,7 +41,7 @@ pub(super) fn alternatives<'s>(
     delete: &'s Delete,
     key: &[String],
 ) -> Option<Vec<Vec<Choices<'s>>>> {
-    let table = &delete.alias.as_ref().unwrap_or(&delete.table).text;
+    let table = delete.alias.as_ref().map_or(&delete.table.text, |alias| &alias.text);
     let position = |expr: &Expr| {
         let ExprKind::Path(path) = &expr.kind else { return None };
         let (column, of) = path.split_last()?;

@@ -3,14 +3,14 @@
 use vltava_schemas::{Branches, MessageId, SchemaType, Type};
 use vltava_streams::Encoder;
 
-use crate::ast::Name;
+use crate::ast::{Name, TableName};
 use crate::catalog::Catalog;
 use crate::column::ColumnType;
 use crate::declaration::{Declaration, cast_to};
 use crate::error::{SqlError, SqlState};
 use crate::expr::CastType;
 use crate::lower::{limit_key, topic_key};
-use crate::pg_catalog::without_schema;
+use crate::pg_catalog::names::without_schema;
 use crate::value::{Arena, Failure, RowWriter, Value};
 
 pub(super) const KEY: &str = "_key";
@@ -44,8 +44,8 @@ pub(super) struct Target {
 }
 
 impl Target {
-    pub(super) fn new(Name { text, span }: &Name, catalog: &dyn Catalog) -> Result<Self, SqlError> {
-        let text = without_schema(text, catalog);
+    pub(super) fn new(name: &TableName, catalog: &dyn Catalog) -> Result<Self, SqlError> {
+        let Name { text, span } = &without_schema(name, catalog)?;
         let invalid = |reason| SqlError::new(*span, reason, "DROP TABLE removes a declaration");
         let declared = catalog.declaration(text).map_err(invalid)?;
         let is_declared = declared.is_some();

@@ -3,6 +3,7 @@
 use vltava_schemas::SchemaType;
 use vltava_sql::ast::Statement;
 use vltava_sql::run::Mode;
+use vltava_sql::write::Write;
 use vltava_sql::{Argument, ColumnType, Plan, Signature, SqlError, parse};
 use vltava_streams::testing::TestRecord;
 
@@ -78,4 +79,108 @@ fn long_names_count_as_many_columns() {
     }
     let error = outcome(&cluster, "SELECT attnum FROM pg_attribute").unwrap_err();
     assert_eq!(error.state.code(), "54000");
+}
+
+/// The topic that a statement writes rows to or else reads, or the SQLSTATE of its error.
+fn topic_in(cluster: &Cluster, text: &str) -> String {
+    let statement = parse(text).unwrap().remove(0);
+    let topic = match &statement {
+        Statement::Insert(_) | Statement::Delete(_) => {
+            Write::new(&statement, cluster).map(|write| write.topic().to_owned())
+        }
+        other => cluster.plan(other).map(|plan| plan.unwrap().reads.remove(0).topic),
+    };
+    topic.unwrap_or_else(|error| error.state.code().to_owned())
+}
+
+fn cluster_with_misleading_topics() -> Cluster {
+    let mut cluster = Cluster::default();
+    for topic in [
+        "pay",
+        "public.pay",
+        "own",
+        "public.lone",
+        "pg_settings",
+        "pg_orders",
+        "pg_catalog.pg_class",
+        "pg_catalog.pay",
+        "information_schema.views",
+    ] {
+        cluster.create(topic).is_table = true;
+    }
+    cluster.declare("CREATE TABLE same WITH (topic = 'public.same')");
+    cluster
+}
+
+#[test]
+fn topic_captures_neither_a_table_nor_the_catalog() {
+    let cluster = cluster_with_misleading_topics();
+    // The name, and what it means to a query and to a write.
+    for (name, read, written) in [
+        (r#""public"."pay""#, "pay", "pay"),
+        (r#"public."pay""#, "pay", "pay"),
+        (r#""public".pay"#, "pay", "pay"),
+        (r#""public"."lone""#, "42P01", "42P01"),
+        (r#""public.pay""#, "public.pay", "public.pay"),
+        (r#""public"."public.pay""#, "public.pay", "public.pay"),
+        (r#""public.own""#, "42P01", "42P01"),
+        ("public.pay", "42P09", "42P09"),
+        ("public . pay", "42P09", "42P09"),
+        ("public.own", "own", "own"),
+        ("public.lone", "public.lone", "public.lone"),
+        ("public.same", "public.same", "public.same"),
+        ("pg_catalog.pay", "0A000", "0A000"),
+        ("pg_catalog.pg_settings", "0A000", "0A000"),
+        (r#""pg_catalog"."pg_class""#, "__pg_catalog.pg_class", "0A000"),
+        (r#""pg_catalog.pay""#, "pg_catalog.pay", "pg_catalog.pay"),
+        ("information_schema.views", "0A000", "0A000"),
+        ("pg_settings", "0A000", "pg_settings"),
+        ("public.pg_settings", "pg_settings", "pg_settings"),
+        ("pg_orders", "pg_orders", "pg_orders"),
+    ] {
+        for (text, expected) in [
+            (format!("SELECT 1 FROM {name}"), read),
+            (format!("SELECT 1 FROM TABLE({name})"), read),
+            (format!("INSERT INTO {name} (_key, a) VALUES ('1', 1)"), written),
+            (format!("DELETE FROM {name} WHERE _key = '1'"), written),
+        ] {
+            assert_eq!(topic_in(&cluster, &text), expected, "{text}");
+        }
+    }
+}
+
+#[test]
+fn new_pipeline_rejects_a_schema_and_a_stored_one_keeps_its_topics() {
+    let mut new = cluster_with_misleading_topics();
+    // A table cannot take failing records.
+    new.topics.values_mut().for_each(|topic| topic.is_table = false);
+    let stored = Cluster { is_stored: true, ..new.clone() };
+    for (name, topic, error) in [
+        (r#""public"."pay""#, "public.pay", Some("0A000")),
+        ("public.pay", "public.pay", Some("42P09")),
+        ("pg_catalog.pay", "pg_catalog.pay", Some("0A000")),
+        (r#""public.pay""#, "public.pay", None),
+        ("public.lone", "public.lone", None),
+        ("pg_settings", "pg_settings", None),
+    ] {
+        let copy = "SELECT a FROM TABLE(own)";
+        for (rest, read) in [
+            (format!("AS INSERT INTO r SELECT a FROM TABLE({name})"), topic),
+            (format!("AS INSERT INTO {name} {copy}"), "own"),
+            (format!("WITH (errors = {name}) AS INSERT INTO r {copy}"), "own"),
+        ] {
+            let text = format!("CREATE PIPELINE p {rest}");
+            assert_eq!(topic_in(&new, &text), error.unwrap_or(read), "{text}");
+            assert_eq!(topic_in(&stored, &text), read, "{text}");
+        }
+    }
+}
+
+#[test]
+fn index_of_a_topic_with_an_internal_name_does_not_serve_the_catalog() {
+    let mut cluster = Cluster::default();
+    cluster.indexes.push(("__pg_catalog.pg_database", "datname"));
+    let text = "SELECT oid FROM pg_database WHERE datname = 'vltava'";
+    let plan = cluster.plan(&parse(text).unwrap()[0]).unwrap().unwrap();
+    assert!(plan.lookup_keys("__pg_catalog.pg_database").is_none());
 }
