@@ -35,6 +35,7 @@ pub const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 pub const SCHEMAS_TOPIC: &str = "_schemas";
 
 mod contradiction;
+mod floors;
 mod ids;
 mod kind;
 mod losses;
@@ -44,7 +45,8 @@ mod tiering;
 
 pub use crate::security::acl::AUDIT_TOPIC;
 pub use contradiction::Contradiction;
-pub use ids::{FIRST_REPLICA_ID, IDS_SKIPPED, is_loss_between, keeps_metadata};
+pub(crate) use floors::floor_at;
+pub use ids::{FIRST_REPLICA_ID, IDS_SKIPPED, is_loss_between, keeps_metadata, skip_schema_ids};
 pub use kind::TopicKind;
 pub(crate) use losses::losses_before;
 pub(crate) use placement::followed_in;
@@ -129,6 +131,11 @@ const EPOCHS_AHEAD: i32 = 100_000;
 /// Keeps epochs within their range.
 const LOSSES_MAX: u16 = 20_000;
 
+/// The first epoch of a group that has restarted this many times.
+fn epoch_after(losses: u16) -> LeaderEpoch {
+    LeaderEpoch(VIRTUAL_EPOCH.0 + EPOCHS_AHEAD * i32::from(losses.min(LOSSES_MAX)))
+}
+
 impl PartitionImage {
     /// A new partition with these replicas.
     pub fn new(replicas: Vec<(ReplicaId, NodeId)>) -> Self {
@@ -167,8 +174,7 @@ impl PartitionImage {
         }
         let voters = if planted(Bug::FounderForgotten) { &self.target } else { &self.founders };
         let membership = Membership { voters: voters.clone(), ..Membership::default() };
-        let losses = self.losses.saturating_add(self.forgotten_losses(replica)).min(LOSSES_MAX);
-        let epoch = LeaderEpoch(VIRTUAL_EPOCH.0 + EPOCHS_AHEAD * i32::from(losses));
+        let epoch = epoch_after(self.losses.saturating_add(self.forgotten_losses(replica)));
         ReplicaState {
             vote: VoteState { term: epoch.0 as u64, vote: 0, commit: VIRTUAL_INDEX },
             log_start: LogStart {
@@ -279,6 +285,8 @@ pub struct MetadataImage {
     pub applied: Offset,
     /// Replica ids that were skipped after a loss. It is unknown whether they were assigned.
     pub(super) unknown_ids: Arc<Vec<Range<u64>>>,
+    /// The topics whose added partitions do not begin at zero, each with its [floor](Self::floor).
+    pub(super) floors: Arc<BTreeMap<TopicId, u16>>,
     topics: ShardedMap<TopicName, Arc<TopicImage>>,
     ids: ShardedMap<TopicId, TopicName>,
     /// Topics with `.` or `_` in their names, by the name with `_` for both.
@@ -320,6 +328,7 @@ impl Default for MetadataImage {
             restart_epochs: Arc::default(),
             applied: Offset::ZERO,
             unknown_ids: Arc::default(),
+            floors: Arc::default(),
             topics: ShardedMap::default(),
             ids: ShardedMap::default(),
             folded: ShardedMap::default(),
@@ -464,6 +473,7 @@ impl MetadataImage {
             MetadataRecord::OffsetsUsed { id, partition, extra_billions } => {
                 self.raise_extra_billions(id, partition, extra_billions)?;
             }
+            MetadataRecord::Floor { id, floor } => self.raise_floor(id, floor)?,
             MetadataRecord::Unconfirmed { id } => self.set_unconfirmed(id)?,
             MetadataRecord::WasTiered { id } => self.set_was_tiered(id),
             MetadataRecord::Restarted { id, partition, epoch } => {
@@ -559,6 +569,7 @@ impl MetadataImage {
         let wanted = topic.partitions.first().map_or(1, |first| first.replication_factor);
         for added in &mut topic.partitions[had..] {
             added.replication_factor = wanted.max(added.replication_factor);
+            added.losses = self.floor(id);
         }
         self.take_replica_ids(&topic.partitions[had..]);
         self.partitions += topic.partitions.len() - had;

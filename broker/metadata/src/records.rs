@@ -105,6 +105,8 @@ pub enum MetadataRecord {
     },
     /// Raises the [upper bound](super::image::PartitionImage::offset_bound) of a partition's offsets.
     OffsetsUsed { id: TopicId, partition: i32, extra_billions: u32 },
+    /// Follows the `TopicState` of a topic that has a [floor](super::MetadataImage::floor).
+    Floor { id: TopicId, floor: u16 },
     /// Follows the `TopicState` of an [unconfirmed](super::image::TopicImage::is_unconfirmed) topic.
     Unconfirmed { id: TopicId },
     /// In a snapshot: a topic that is no longer tiered. If it does not exist, it is
@@ -303,6 +305,7 @@ impl MetadataRecord {
             | Self::Restarted { id: _, partition: _, epoch: _ }
             | Self::Purged { ids: _ }
             | Self::Unconfirmed { id: _ } => ClusterVersion::V6,
+            Self::Floor { id: _, floor: _ } => ClusterVersion::V7,
             Self::Started { node: _ } => ClusterVersion::NEXT,
         };
         self.settings().map_or(of_fields, |settings| settings.since().max(of_fields))
@@ -425,6 +428,7 @@ mod tests {
             MetadataRecord::Partitions { id, added: vec![vec![(1003, 1)]] },
             MetadataRecord::TopicConfig { id, config: one("retention.ms") },
             MetadataRecord::OffsetsUsed { id, partition: 0, extra_billions: 3 },
+            MetadataRecord::Floor { id, floor: 5 },
             MetadataRecord::Apart { id, partitions: [0, 2].into() },
             MetadataRecord::TopicDeleted { id },
             MetadataRecord::BrokerConfig { node: None, config: one("plug.in") },

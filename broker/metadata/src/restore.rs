@@ -11,6 +11,10 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use vltava_protocol::ids::Timestamp;
 
+/// A restore skips as many offsets, epochs and ids as this many recoveries. After its last restore point,
+/// the source may have skipped them in recoveries too, which takes five such steps if metadata was lost.
+pub const SKIPS_PER_RESTORE: u16 = 10;
+
 /// A restore that has started and is not finished.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -18,6 +18,8 @@ use bytes::{Buf, BufMut, Bytes};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use vltava_metadata::ClusterVersion;
+use vltava_metadata::decide::ControlError;
+use vltava_metadata::decide::restore::Source;
 use vltava_metadata::records::MetadataRecord;
 use vltava_protocol::format::{Newer, from_json};
 use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp};
@@ -110,7 +112,8 @@ pub struct Totals {
 /// The highest numbers that a cluster is known to have used. A restored cluster continues above them.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Highest {
-    /// The end offset and the epoch of each partition.
+    /// The end offset and the epoch of each partition. For a topic with a floor, it also has those with which
+    /// the next partition would begin.
     #[serde(with = "pairs")]
     pub partitions: BTreeMap<PartitionKey, (Offset, LeaderEpoch)>,
     pub next_producer_id: i64,
@@ -118,6 +121,12 @@ pub struct Highest {
 }
 
 impl Highest {
+    /// The `metadata` of a point, changed so that it continues above these numbers.
+    pub fn source(&self, metadata: &[MetadataRecord]) -> Result<Source, ControlError> {
+        let ends = self.partitions.iter().map(|(key, end)| ((key.topic, key.partition), *end));
+        Source::new(metadata, self.next_producer_id, self.schema_id, &ends.collect())
+    }
+
     pub(crate) fn raise(&mut self, key: PartitionKey, end: Offset, epoch: LeaderEpoch) {
         let known = self.partitions.entry(key).or_insert((end, epoch));
         *known = (known.0.max(end), known.1.max(epoch));

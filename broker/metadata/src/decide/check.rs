@@ -82,6 +82,7 @@ pub(super) fn check_one(
         }
         MetadataRecord::Unconfirmed { .. }
         | MetadataRecord::WasTiered { .. }
+        | MetadataRecord::Floor { .. }
         | MetadataRecord::ProducerIds { .. }
             if is_importing =>
         {
@@ -109,6 +110,7 @@ pub(super) fn check_one(
         MetadataRecord::TopicState { .. }
         | MetadataRecord::Unconfirmed { .. }
         | MetadataRecord::WasTiered { .. }
+        | MetadataRecord::Floor { .. }
         | MetadataRecord::Restarted { .. }
         | MetadataRecord::Counters(_) => Err(InvalidRecord::Snapshot),
         _ => Ok(()),

@@ -2,7 +2,7 @@
 //!
 //! A log that has lost its end skips offsets ([`next_after_loss`]), and so passes a multiple of
 //! [`OFFSETS_SKIPPED`]. Every node that reads it sees the loss at that place, and skips ids of all kinds
-//! there. The lost records may have assigned them to replicas and producers that still exist.
+//! there. The lost records may have assigned them to replicas, producers and schemas that are still in use.
 //!
 //! [`next_after_loss`]: vltava_storage::log::next_after_loss
 
@@ -35,6 +35,12 @@ pub fn is_loss_between(older: ReplicaId, newer: ReplicaId) -> bool {
     older.0.abs_diff(newer.0) > u64::from(IDS_SKIPPED / 2)
 }
 
+/// The highest schema id once `count` more are skipped. Clients read an id as a signed integer.
+pub fn skip_schema_ids(highest: u32, count: u64) -> u32 {
+    let highest = u64::from(highest).saturating_add(count);
+    i32::try_from(highest).unwrap_or(i32::MAX).unsigned_abs()
+}
+
 impl MetadataImage {
     /// Moves [`applied`](Self::applied) to `offset`, which must not be lower.
     pub fn reach(&mut self, offset: Offset) {
@@ -49,9 +55,12 @@ impl MetadataImage {
         self.next_replica_id = known.saturating_add(skipped);
         Arc::make_mut(&mut self.unknown_ids).push(known..self.next_replica_id);
         self.next_producer_id = self.next_producer_id.saturating_add_unsigned(skipped);
+        self.highest_schema_id = skip_schema_ids(self.highest_schema_id, skipped);
         let controllers = self.next_controller_id.max(MORE_CONTROLLER_IDS);
         self.next_controller_id = controllers.saturating_add(skipped);
-        self.widen_offset_bounds(u32::try_from(losses).unwrap_or(u32::MAX));
+        let losses = u32::try_from(losses).unwrap_or(u32::MAX);
+        self.widen_offset_bounds(losses);
+        self.raise_floors(losses);
         self.doubt_settings();
     }
 
@@ -139,6 +148,7 @@ mod tests {
         assert_eq!(image, by_parts);
         assert_eq!(image.next_replica_id, replica + 1_000_000);
         assert_eq!(image.next_producer_id, producer + 1_000_000);
+        assert_eq!(image.highest_schema_id, 1_000_000);
         assert!(keeps_metadata(ReplicaId(image.next_controller_id)));
         assert!(is_loss_between(ReplicaId(3), ReplicaId(image.next_controller_id)));
         let lost = ReplicaId(replica + 5);

@@ -20,7 +20,7 @@ use crate::records::MetadataRecord;
 
 /// How far a loss of metadata raises the bound of every partition. The lost records may have raised it, or
 /// restarted the partition. Each billion costs an empty batch when the partition is recovered.
-const BILLIONS_PER_METADATA_LOSS: u32 = 4;
+pub(super) const BILLIONS_PER_METADATA_LOSS: u32 = 4;
 
 impl PartitionImage {
     /// No record of the partition has this offset or a higher one, if its leaders have
@@ -35,7 +35,8 @@ impl PartitionImage {
         if self.founders == [replica] {
             billions(losses + i64::from(self.extra_billions))
         } else if self.founders.contains(&replica) {
-            // Version 1.0 restarts a partition with several founders, whose logs must be the same.
+            // The logs of several founders must be the same. That applies to a partition that is added above
+            // a floor, and to one that version 1.0 has restarted.
             billions(losses)
         } else {
             Offset::ZERO
@@ -186,6 +187,6 @@ pub(crate) fn losses_before(epoch: LeaderEpoch) -> u16 {
     (epoch.0.max(0).saturating_add(EPOCHS_AHEAD / 2) / EPOCHS_AHEAD) as u16
 }
 
-fn billions(count: i64) -> Offset {
+pub(super) fn billions(count: i64) -> Offset {
     Offset(count * OFFSETS_SKIPPED)
 }

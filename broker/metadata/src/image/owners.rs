@@ -100,6 +100,9 @@ impl MetadataImage {
             Arc::make_mut(&mut self.purging).insert(id);
             Arc::make_mut(&mut self.restart_epochs).retain(|(topic, _), _| *topic != id);
         }
+        if self.floor(id) > 0 {
+            Arc::make_mut(&mut self.floors).remove(&id);
+        }
         self.remove_topic(id)
     }
 

@@ -98,10 +98,7 @@ impl Backup {
 
     /// The metadata to import.
     pub(super) fn source(&self) -> Result<Source, ControlError> {
-        let Highest { partitions, next_producer_id, schema_id } = &self.highest;
-        Source::new(&self.point.metadata, *next_producer_id, *schema_id, |topic, partition| {
-            partitions.get(&PartitionKey { topic, partition }).map(|(_, epoch)| *epoch)
-        })
+        self.highest.source(&self.point.metadata)
     }
 
     /// What to load into the log of a partition.

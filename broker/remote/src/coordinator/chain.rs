@@ -62,6 +62,22 @@ impl Cut {
         self.wanted().into_iter().filter(|key| !self.positions.contains_key(key)).collect()
     }
 
+    /// Includes the numbers of the partitions that have no proven position, or are not added yet.
+    fn raise_to_metadata(&self, highest: &mut Highest) {
+        for topic in self.image.topics() {
+            for (partition, image) in (0..).map(PartitionIndex).zip(&topic.partitions) {
+                let (key, (offset, epoch)) =
+                    (PartitionKey { topic: topic.id, partition }, image.reached());
+                if offset.0 > 0 && !self.positions.contains_key(&key) {
+                    highest.raise(key, offset, epoch);
+                }
+            }
+        }
+        for (topic, partition, (offset, epoch)) in self.image.next_partitions() {
+            highest.raise(PartitionKey { topic, partition }, offset, epoch);
+        }
+    }
+
     /// The name of a partition, for messages.
     pub(super) fn name(&self, key: PartitionKey) -> String {
         let topic = self.image.topic_by_id(key.topic);
@@ -165,6 +181,7 @@ impl Chain {
         for (key, (_, position)) in &cut.positions {
             highest.raise(*key, position.end_offset, position.epoch);
         }
+        cut.raise_to_metadata(&mut highest);
         highest.partitions.retain(|key, numbers| {
             positions.get(key).is_none_or(|it| (it.end_offset, it.epoch) != *numbers)
         });
@@ -230,6 +247,24 @@ mod tests {
             let (Offset(highest), _) = highest.partitions[&key];
             assert_eq!((saved, point.id.is_complete, highest), expected, "{case}");
         }
+    }
+
+    #[test]
+    fn highest_offsets_include_partitions_without_a_leader_and_the_next_one_to_add() {
+        let (id, mut cut) = (TopicId::from_bits(1), Cut::default());
+        let (partitions, config) = (vec![vec![(1000, 1)]], BTreeMap::new());
+        for record in [
+            MetadataRecord::Topic { name: "rivers".into(), id, partitions, config },
+            MetadataRecord::Floor { id, floor: 3 },
+            MetadataRecord::Partitions { id, added: vec![vec![(1001, 1)]] },
+        ] {
+            let image = Arc::make_mut(&mut cut.image);
+            image.apply(image.applied, record).unwrap();
+        }
+        let highest = Chain::default().state_at(&cut, &BTreeSet::new()).highest.partitions;
+        let highest: Vec<_> =
+            highest.iter().map(|(key, (end, epoch))| (key.partition.0, end.0, epoch.0)).collect();
+        assert_eq!(highest, [(1, 3_000_000_000, 300_001), (2, 3_000_000_000, 300_001)]);
     }
 
     #[test]

@@ -1,13 +1,12 @@
 //! Writes the pieces of one partition to its log. Each step can be repeated after an error.
 
 use bytes::Bytes;
+use vltava_metadata::restore::SKIPS_PER_RESTORE;
 use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use vltava_protocol::record::batch::split_batches;
-use vltava_replication::replica::unclean_recovery::become_only_voter;
+use vltava_replication::replica::unclean_recovery::{EPOCHS_AHEAD, become_only_voter};
 use vltava_storage::ids::LogIndex;
-use vltava_storage::log::{
-    AppendError, Durability, OFFSETS_SKIPPED, PartitionLog, ReadError, next_after_loss,
-};
+use vltava_storage::log::{AppendError, Durability, OFFSETS_SKIPPED, PartitionLog, ReadError};
 use vltava_storage::snapshot::{InstallError, ManifestError, SnapshotInstall, SnapshotManifest};
 
 use crate::pack::{PartitionKey, PieceKind, Position};
@@ -27,9 +26,9 @@ pub struct Target {
     pub log: PartitionLog,
     /// The position in the point; `None` if the point has no records of the partition.
     pub position: Option<Position>,
-    /// The highest end offset in any point. The log continues at least a billion offsets later.
+    /// The highest end offset in any point. The log continues [far above](SKIPS_PER_RESTORE) it.
     pub highest_offset: Offset,
-    /// The highest epoch in any point. The log skips as many more as after a loss.
+    /// The highest epoch in any point. The log continues far above that too.
     pub highest_epoch: LeaderEpoch,
 }
 
@@ -209,10 +208,11 @@ impl Loading {
             && used.0 <= i64::MAX - SKIPPED_MAX
             && (0..=EPOCH_MAX).contains(&epoch.0);
         require(has_room, "the highest offset or epoch is out of range")?;
-        log.skip_offsets_to(next_after_loss(used))?;
+        log.skip_offsets_to(used + i64::from(SKIPS_PER_RESTORE) * OFFSETS_SKIPPED)?;
         // After a crash, the term may already be saved, and the highest epoch may have expired since.
         log.forget_terms();
-        become_only_voter(log, epoch.0 as u64);
+        // The last skip of epochs is made by the call.
+        become_only_voter(log, epoch.0 as u64 + u64::from(SKIPS_PER_RESTORE - 1) * EPOCHS_AHEAD);
         Ok(())
     }
 }

@@ -398,8 +398,8 @@ impl Backup {
         node.start(logs);
         for at in 0..=PARTITIONS {
             let end = self.saved.get(at).map_or(Offset::ZERO, |it| it.1.end_offset);
-            assert_eq!(node.view(at).high_watermark, end + 2 * OFFSETS_SKIPPED);
-            assert_eq!(node.drive(at, |replica, _| replica.leading()), Some(LeaderEpoch(1008)));
+            assert_eq!(node.view(at).high_watermark, end + 11 * OFFSETS_SKIPPED);
+            assert_eq!(node.drive(at, |replica, _| replica.leading()), Some(LeaderEpoch(10_008)));
         }
     }
 }

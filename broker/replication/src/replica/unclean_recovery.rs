@@ -15,7 +15,7 @@ use super::{Output, Replica};
 /// How many epochs an unclean recovery skips. The replicas that were abandoned may still run, and may
 /// elect a leader of their own before they learn of the recovery. Clients must consider the leader
 /// here to be the newer one. Transactions and pipelines recognize a loss by this step.
-const EPOCHS_AHEAD: u64 = 1000;
+pub const EPOCHS_AHEAD: u64 = 1000;
 
 /// Whether the log may have lost its end since the record at `offset` was written.
 pub(super) fn is_before_loss(log: &PartitionLog, offset: Offset) -> bool {

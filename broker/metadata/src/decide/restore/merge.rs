@@ -37,6 +37,8 @@ const SOURCES: &str = "Remote records are copied only after `vltava restore fini
     nodes need";
 const NO_STORE: &str = "Until store.url is set, these tiered topics keep all new records on the disks, and \
     depend on the store of the source";
+const NO_FLOOR: &str = "The upgrade of this cluster is not finalized, so a partition that you add to one of \
+    these topics can repeat the offsets and event ids of one that the source has added";
 const LOWER_LIMITS: &str = "Unlike in the source, nodes with little memory have lower defaults for";
 
 pub(super) struct Merged {
@@ -135,6 +137,14 @@ impl Merger<'_> {
             }
             Record::Unconfirmed { id } | Record::WasTiered { id } => {
                 target.topic_by_id(id).is_some().then_some(record)
+            }
+            Record::Floor { id, .. } => {
+                let name = target.topic_by_id(id).map(|topic| topic.name.clone());
+                let is_finalized = record.since() <= target.version;
+                name.and_then(|name| {
+                    self.note_if(!is_finalized, NO_FLOOR, &name);
+                    is_finalized.then_some(record)
+                })
             }
             Record::BrokerConfig { node: None, config } => {
                 let own = Overrides::clone(&target.cluster_config);

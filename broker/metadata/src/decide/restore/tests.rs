@@ -117,7 +117,14 @@ fn request(topic: Option<&str>) -> Restore {
 
 fn source_of(image: &MetadataImage) -> Source {
     let records: Vec<_> = image.snapshot().collect();
-    Source::new(&records, 5_000, 7, |_, _| Some(LeaderEpoch(200_003))).unwrap()
+    let keys = image.topics().flat_map(|topic| {
+        (0..topic.partitions.len() as i32).map(|index| (topic.id, PartitionIndex(index)))
+    });
+    let mut ends: BTreeMap<_, _> =
+        keys.map(|key| (key, (Offset(9), LeaderEpoch(200_003)))).collect();
+    // Only a newer point has this partition.
+    ends.insert((id(1), PartitionIndex(20)), (Offset(30_000_000_009), LeaderEpoch(2)));
+    Source::new(&records, 5_000, 7, &ends).unwrap()
 }
 
 fn random_source(rng: &mut ChaCha8Rng) -> MetadataImage {
@@ -216,7 +223,7 @@ fn interrupted_restores_of_random_images_keep_everything() {
         let mut source = random_source(&mut rng);
         let mut events = vec!["first", "second"];
         // The second source is itself restored.
-        for (name, skipped) in [("one", 1_000_000), ("two", 2_000_000_u32)] {
+        for (name, skipped) in [("one", 10_000_000), ("two", 20_000_000_u32)] {
             let own = [topic(AUDIT_TOPIC, 200, 1, 1), user("admin", 2), event(0, name)];
             let target = with(cluster(name, rng.random_range(1..=5)), own);
             let image = restored(target.clone(), &source, None, &mut rng);
@@ -257,6 +264,24 @@ fn interrupted_restores_of_random_images_keep_everything() {
 }
 
 #[test]
+fn added_partition_begins_after_those_of_all_sources() {
+    let mut rng = ChaCha8Rng::seed_from_u64(0);
+    let mut source = random_source(&mut rng);
+    for (name, floors) in [("one", [40, 10]), ("two", [50, 20])] {
+        let target = with(cluster(name, 1), [Record::Version { version: ClusterVersion::V7 }]);
+        source = restored(target, &source, None, &mut rng);
+        for (id, floor) in [id(1), id(2)].into_iter().zip(floors) {
+            let added = vec![vec![(source.next_replica_id, 1)]];
+            let image = with(source.clone(), [Record::Partitions { id, added }]);
+            let added = image.topic_by_id(id).unwrap().partitions.last().unwrap();
+            let founder = added.founders[0];
+            assert_eq!(added.first_offset(founder), Offset(floor * 1_000_000_000), "{name}");
+            assert_eq!(added.first_state(founder).vote.term as i64, floor * 100_000 + 1, "{name}");
+        }
+    }
+}
+
+#[test]
 fn restore_of_one_topic_omits_the_others_and_all_pipelines() {
     let mut rng = ChaCha8Rng::seed_from_u64(0);
     let source = random_source(&mut rng);
@@ -292,6 +317,7 @@ fn founders_are_spread_evenly_and_differences_are_noted() {
         "not restored: cluster.drain.nodes, log.retention.ms of node 2, the mutes of nodes.",
         "min.insync.replicas: a.",
         "one replica: b.",
+        "that the source has added: a, b.",
         "those of the source: log.cleanup.policy=delete.",
     ] {
         assert!(notes.contains(expected), "{notes}");
@@ -321,7 +347,7 @@ fn used_target_or_invalid_source_is_rejected() {
     ] {
         let image = with(cluster("target", 1), in_target);
         let records: Vec<_> = cluster("source", 1).snapshot().chain(in_source).collect();
-        let started = Source::new(&records, 0, 0, |_, _| None)
+        let started = Source::new(&records, 0, 0, &BTreeMap::new())
             .and_then(|source| start(&image, request(only), &source, &config, &balance(&image)));
         let error = started.unwrap_err().to_string();
         assert!(error.contains(expected), "{expected}: {error}");
