@@ -4,7 +4,7 @@
 //! ```text
 //! replay::visit(&view, image.applied, |offset, replayed| match replayed {
 //!     Replayed::Record { value, .. } => apply(&mut image, offset, value),
-//!     Replayed::Marker { .. } => Ok(()),
+//!     Replayed::Marker { .. } | Replayed::Loss => Ok(()),
 //! })?;
 //! ```
 //!
@@ -18,14 +18,14 @@ use vltava_protocol::record::batch::{BatchError, BatchHeader};
 use vltava_protocol::record::compression::CompressionError;
 use vltava_protocol::record::control::{ControlError, EndTxnMarker, TransactionResult};
 use vltava_protocol::record::record::RecordError;
-use vltava_storage::log::ReadError;
+use vltava_storage::log::{OFFSETS_SKIPPED, ReadError};
 use vltava_storage::read_view::ReadView;
 use vltava_storage::scan::PageCache;
 
 /// How many bytes of a log are read at a time.
 const READ_BYTES: usize = 1 << 20;
 
-/// A committed record, or the end of a producer's transaction.
+/// A committed record, the end of a producer's transaction, or the place of lost records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Replayed<'a> {
     /// A record. If it belongs to a transaction, it takes effect only with the producer's commit marker.
@@ -46,6 +46,8 @@ pub enum Replayed<'a> {
         /// Committed or aborted.
         result: TransactionResult,
     },
+    /// The log skips offsets here, because it was recovered or restored, and may have had more records.
+    Loss,
 }
 
 /// Why a log cannot be replayed.
@@ -119,6 +121,10 @@ fn visit_batch<E: From<ReplayError>>(
             visitor(offset, Replayed::Record { producer, key: record.key, value: record.value })?;
         }
     }
+    // After a compaction, the skipped offsets are the end of a batch with records.
+    if header.end_offset() - base_offset >= OFFSETS_SKIPPED {
+        visitor(header.last_offset(), Replayed::Loss)?;
+    }
     Ok(())
 }
 
@@ -147,6 +153,7 @@ mod tests {
                 Replayed::Marker { producer, epoch, result } => {
                     format!("{offset} {result:?} by {producer}/{epoch}")
                 }
+                Replayed::Loss => format!("{offset} loss"),
             });
             Ok::<_, ReplayError>(())
         };

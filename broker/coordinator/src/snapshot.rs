@@ -34,7 +34,7 @@ use vltava_protocol::ids::Offset;
 use vltava_storage::disk::Disk;
 use vltava_storage::flush::FlushItem;
 use vltava_storage::flusher::FlushQueue;
-use vltava_storage::ids::ReplicaId;
+use vltava_storage::ids::{OFFSETS_SKIPPED, ReplicaId};
 use vltava_storage::paths::replica_dir;
 use vltava_storage::read_view::ReadView;
 
@@ -129,12 +129,13 @@ impl Snapshots {
     /// one. Returns its offset.
     pub fn renew(&self, view: &ReadView) -> Result<Option<Offset>, SnapshotError> {
         let since = view.high_watermark.0 - self.newest.load(Ordering::Relaxed);
-        if since < SNAPSHOT_RECORDS {
+        // Skipped offsets do not count: a snapshot would hide the loss before a leader has reacted to it.
+        if since % OFFSETS_SKIPPED < SNAPSHOT_RECORDS {
             return Ok(None);
         }
         let former = self.newest(view);
         let from = former.as_ref().map_or(Offset::ZERO, |former| former.offset);
-        if view.high_watermark.0 - from.0 < SNAPSHOT_RECORDS {
+        if (view.high_watermark.0 - from.0) % OFFSETS_SKIPPED < SNAPSHOT_RECORDS {
             return Ok(None);
         }
         let snapshot = Snapshot::compact(view, former)?;

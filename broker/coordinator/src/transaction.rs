@@ -67,6 +67,8 @@ enum Timer {
     /// A transaction times out, or a change that the log has refused is due again.
     Transaction(TransactionalId),
     Expiry,
+    /// The log has refused the records of retired producer ids.
+    Retired,
 }
 
 /// What follows the commit of an append.
@@ -316,6 +318,25 @@ impl TransactionShard {
         }
     }
 
+    /// Retires all producer ids, at the place of a loss in the log.
+    fn retire_all(&mut self) {
+        let in_use = self.iter_committed().filter(|(_, metadata)| !metadata.is_settled());
+        let retired: Vec<_> = in_use.map(|(id, it)| (id.clone(), Arc::new(it.retired()))).collect();
+        for (id, metadata) in retired {
+            self.ids.apply_committed(id, Some(metadata));
+        }
+    }
+
+    /// Appends the states with retired producer ids, because the next sweep removes the place of the loss.
+    fn store_retired(&mut self, now: Timestamp, out: &mut Vec<Effect>) {
+        let ids = self.ids.range(&TransactionalId::default());
+        let retired = ids.filter(|(_, metadata)| metadata.is_retired() && !metadata.is_settled());
+        let retired: Vec<_> = retired.map(|(id, it)| (id.clone(), (**it).clone())).collect();
+        for (id, metadata) in retired {
+            self.append(id, Some(metadata), now, out);
+        }
+    }
+
     /// Counts the usage of all owners from the appended state.
     fn recount(&mut self) {
         self.accounts.recount(self.ids.range(&TransactionalId::default()).map(|(_, it)| &**it));
@@ -337,6 +358,9 @@ impl CoordinatorShard for TransactionShard {
     }
 
     fn replay(&mut self, replayed: Replayed<'_>) -> Result<(), Newer> {
+        if replayed == Replayed::Loss {
+            self.retire_all();
+        }
         let Replayed::Record { key: Some(key), value, .. } = replayed else { return Ok(()) };
         let TransactionRecord { id, value } = TransactionRecord::decode(key, value)?;
         self.ids.apply_committed(id, value);
@@ -361,6 +385,7 @@ impl CoordinatorShard for TransactionShard {
                 self.write_markers(&id, out);
             }
         }
+        self.store_retired(now, out);
     }
 
     fn on_lost(&mut self, out: &mut Vec<Effect>) {
@@ -419,6 +444,9 @@ impl CoordinatorShard for TransactionShard {
 
     fn on_refused(&mut self, seq: Seq, code: ErrorCode, now: Timestamp, out: &mut Vec<Effect>) {
         for id in self.ids.refuse(seq) {
+            if self.ids.get(&id).is_some_and(|current| current.is_retired()) {
+                self.timers.set(Timer::Retired, Timestamp(now.0.saturating_add(RETRY_MS)));
+            }
             match self.ids.get(&id).cloned() {
                 // Unless a request waits for its end, the transaction continues.
                 Some(current)
@@ -461,6 +489,7 @@ impl CoordinatorShard for TransactionShard {
         while let Some(timer) = self.timers.take_due(now) {
             match timer {
                 Timer::Transaction(id) => self.on_timer(id, now, out),
+                Timer::Retired => self.store_retired(now, out),
                 Timer::Expiry => {
                     self.schedule_expiry(now);
                     if !self.is_clock_doubted {

@@ -11,7 +11,8 @@
 //! ```
 //!
 //! **Invariant:** a new id is higher than all in the log and than the one in the metadata. The metadata gets
-//! the highest id before a record is deleted permanently, so compaction cannot make an id return.
+//! the highest id before a record is deleted permanently, so compaction cannot make an id return. It may
+//! lack the ids of lost records, so ids are skipped there before the first record follows a loss.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use vltava_coordinator::registry::{
     Response, Source,
 };
 use vltava_metadata::decide::limits::Limited;
+use vltava_metadata::image::{IDS_SKIPPED, skip_schema_ids};
 use vltava_metadata::live_config::LiveConfig;
 use vltava_protocol::ids::LeaderEpoch;
 use vltava_protocol::version::ClusterVersion;
@@ -83,8 +85,17 @@ pub struct RegistryRuntime {
     parsers: Pool,
     /// Without these, concurrent registrations would invalidate each other's comparisons.
     subjects: (RandomState, [Mutex<()>; SUBJECT_LOCKS]),
-    /// Locked during a write. It has the last leadership for which the metadata was known to be new enough.
-    writing: Mutex<Option<(ReplicaId, LeaderEpoch)>>,
+    /// Locked during a write.
+    writing: Mutex<Writing>,
+}
+
+/// What a write knows from the earlier ones.
+#[derive(Debug, Default)]
+struct Writing {
+    /// The last leadership for which the metadata was known to be new enough.
+    term: Option<(ReplicaId, LeaderEpoch)>,
+    /// Whether it has skipped ids for a loss. Otherwise, each append that fails would skip more.
+    has_skipped_ids: bool,
 }
 
 /// Decides on the state and the highest id that was ever given. It runs under the lock of the copy.
@@ -313,21 +324,27 @@ impl RegistryRuntime {
         decide: Decide<'_>,
     ) -> Result<Option<Response>, Failure> {
         let write = async {
-            let mut synced = self.writing.lock().await;
+            let mut writing = self.writing.lock().await;
             // An earlier leader may have stored an id that this node's metadata does not have yet.
-            if *synced != Some(leader.term()) {
+            if writing.term != Some(leader.term()) {
                 let image = self.controller.newest_image().await;
                 image.map_err(|error| {
                     Failure::NotDone(format!("cannot read the metadata: {error}"))
                 })?;
-                *synced = Some(leader.term());
+                *writing = Writing { term: Some(leader.term()), has_skipped_ids: false };
             }
             leader.settle().await?;
-            let highest_id = self.controller.image().highest_schema_id.max(self.copy.highest_id());
+            let mut highest_id =
+                self.controller.image().highest_schema_id.max(self.copy.highest_id());
+            let follows_loss = self.copy.ends_with_loss();
+            if follows_loss && !writing.has_skipped_ids {
+                highest_id = skip_schema_ids(highest_id, IDS_SKIPPED.into());
+            }
             let (decision, at) = self.copy.read(|it, applied| (decide(it, highest_id), applied));
             let Some(Decision { records, response }) = decision? else { return Ok(None) };
-            if removes_ids {
+            if removes_ids || follows_loss {
                 self.store_highest_id(highest_id).await?;
+                writing.has_skipped_ids = follows_loss;
             }
             leader.append(at, &records).await?;
             // A single replica may be truncated. With more, a registration needs no leader of the metadata.

@@ -14,6 +14,9 @@
 //!
 //! A producer whose epochs are exhausted gets its next id in the response to EndTxn, but the state has that
 //! id only once the markers are written. Until then, every request with that id waits, too.
+//!
+//! After a loss of records, any later epoch may have been assigned. So the producer id is *retired*: its
+//! producer continues in its current epoch, and then gets a new id as if the epochs were exhausted.
 
 use std::collections::BTreeSet;
 
@@ -99,7 +102,7 @@ pub(super) fn init(
                     return fail(ErrorCode::ProducerFenced);
                 }
                 // A retry of a request that succeeded, or the producer of a transaction that timed out.
-                if current.producer_epoch <= EPOCH_MAX {
+                if current.may_assign(current.producer_epoch) {
                     return Decision::Reply(TransactionResponse::Producer(current.producer()));
                 }
             }
@@ -110,7 +113,7 @@ pub(super) fn init(
                 timeout_ms,
                 ..current.at(now)
             };
-            if current.producer_epoch < EPOCH_MAX {
+            if current.may_assign(next_epoch(current.producer_epoch)) {
                 next.producer_epoch = next_epoch(current.producer_epoch);
             } else if let Some(fresh) = request.fresh {
                 next.previous_producer_id = current.producer_id;
@@ -134,7 +137,12 @@ pub(super) fn abort(
         it.started == started && matches!(it.state, Ongoing | PrepareAbort | CompleteAbort)
     });
     let Some(named) = named else { return fail(ErrorCode::InvalidTxnState) };
-    init(current, &InitRequest { timeout_ms: named.timeout_ms, expected: None, fresh: None }, now)
+    let request = InitRequest { timeout_ms: named.timeout_ms, expected: None, fresh: None };
+    match init(current, &request, now) {
+        // There is no next epoch with which the producer could be fenced.
+        Decision::Reply(TransactionResponse::NeedsProducerId) => settle(current, now),
+        decision => decision,
+    }
 }
 
 /// The next step for a restored id. A prepared transaction completes by itself, as after a failover.
@@ -246,8 +254,8 @@ pub(super) fn end(
     // The first response was lost, and the producer already has its next epoch, or its next id.
     let is_retry = request.starts_epoch
         && (current.producer_id == id && current.producer_epoch == next_epoch(epoch)
-            || current.previous_producer_id == id
-                && epoch == EPOCH_MAX
+            || current.has_replaced(id, epoch)
+                && epoch <= EPOCH_MAX
                 && current.producer_epoch == ProducerEpoch(0));
     if !is_retry && current.producer_id != id {
         return fail(ErrorCode::InvalidProducerIdMapping);
@@ -273,7 +281,7 @@ pub(super) fn end(
             fail(ErrorCode::ProducerFenced)
         } else if ended != Some(request.result) {
             fail(ErrorCode::InvalidTxnState)
-        } else if is_retry && current.producer_epoch > EPOCH_MAX {
+        } else if is_retry && !current.may_assign(current.producer_epoch) {
             // The coordinator has aborted the transaction with the last epoch.
             renewed(current, request.fresh, now)
         } else {
@@ -301,7 +309,7 @@ pub(super) fn end(
     next.client_version = 2;
     next.previous_epoch = current.producer_epoch;
     next.producer_epoch = next_epoch(current.producer_epoch);
-    if current.producer_epoch >= EPOCH_MAX {
+    if !current.may_assign(next.producer_epoch) {
         let Some(fresh) = request.fresh else {
             return Decision::Reply(TransactionResponse::NeedsProducerId);
         };
@@ -352,7 +360,39 @@ impl TransactionMetadata {
 
     /// Whether this producer id is, or was, the id's.
     fn was(&self, id: ProducerId, epoch: ProducerEpoch) -> bool {
-        id == self.producer_id || id == self.previous_producer_id && epoch >= EPOCH_MAX
+        id == self.producer_id || self.has_replaced(id, epoch)
+    }
+
+    /// Whether the current producer id was given to this producer, whose id was exhausted or retired.
+    fn has_replaced(&self, id: ProducerId, epoch: ProducerEpoch) -> bool {
+        let was_retired = epoch == self.previous_epoch
+            && epoch != ProducerEpoch::NONE
+            && self.producer_epoch == ProducerEpoch(0);
+        id == self.previous_producer_id && !self.is_retired() && (epoch >= EPOCH_MAX || was_retired)
+    }
+
+    /// Whether a producer may get this epoch of the current producer id.
+    fn may_assign(&self, epoch: ProducerEpoch) -> bool {
+        epoch <= EPOCH_MAX && !self.is_retired()
+    }
+
+    /// The producer id that it has once the markers are written.
+    fn newest_id(&self) -> ProducerId {
+        if self.next_producer_id == ProducerId::NONE {
+            self.producer_id
+        } else {
+            self.next_producer_id
+        }
+    }
+
+    /// Whether lost records may have assigned later epochs of its producer id.
+    pub(super) fn is_retired(&self) -> bool {
+        self.previous_producer_id == self.newest_id()
+    }
+
+    /// The state after a loss of records.
+    pub(super) fn retired(&self) -> Self {
+        Self { previous_producer_id: self.newest_id(), ..self.clone() }
     }
 
     /// Whether the producer gets this id once the markers are written.
@@ -409,7 +449,9 @@ impl TransactionMetadata {
         };
         let mut next = Self { state, partitions: BTreeSet::new(), ..self.at(now) };
         if self.next_producer_id != ProducerId::NONE {
-            next.previous_producer_id = self.producer_id;
+            if !self.is_retired() {
+                next.previous_producer_id = self.producer_id;
+            }
             next.producer_id = self.next_producer_id;
             next.next_producer_id = ProducerId::NONE;
             next.producer_epoch = ProducerEpoch(0);

@@ -67,7 +67,8 @@ pub struct TransactionPartition {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TransactionMetadata {
     pub producer_id: ProducerId,
-    /// The producer id before the epochs were exhausted, or `NONE`.
+    /// The producer id before the epochs were exhausted, or `NONE`. It equals the newest id if that must get
+    /// no further epoch, because lost records may have assigned them.
     pub previous_producer_id: ProducerId,
     /// The producer id that follows this transaction, because the epochs are exhausted, or `NONE`.
     pub next_producer_id: ProducerId,

@@ -8,6 +8,8 @@ use super::records::TransactionPartition;
 use super::request::{EndRequest, InitRequest, Producer};
 use super::*;
 
+mod losses;
+
 const TIMEOUT_MS: i32 = 60_000;
 /// The last epoch of a producer id.
 const LAST: i16 = i16::MAX - 1;
@@ -226,7 +228,7 @@ fn abort_ends_only_the_named_transaction_unless_it_commits() {
     scene.write_markers();
     scene.ask(verify(producer(7, 1), true));
     let last = Scene::in_last_epoch();
-    for (mut scene, expected) in [(scene, is(7, 3)), (last, TransactionResponse::NeedsProducerId)] {
+    for (mut scene, expected) in [(scene, is(7, 3)), (last, TransactionResponse::Done)] {
         let token = scene.send(abort(&scene, 0));
         scene.commit();
         assert_eq!(scene.work[0].result, ABORT);

@@ -145,8 +145,8 @@ impl Access {
         let response = transaction.submit(TransactionRequest::Abort { started: abort.started })?;
         let response = timeout(VERIFICATION_MAX, response.wait()).await;
         match response.map_err(|_| ErrorCode::RequestTimedOut)?? {
-            // If the epochs are exhausted, the next producer gets a new id.
-            TransactionResponse::Producer(_) | TransactionResponse::NeedsProducerId => Ok(()),
+            // If the producer id has no further epoch, the next producer gets a new one.
+            TransactionResponse::Producer(_) | TransactionResponse::Done => Ok(()),
             TransactionResponse::Failed(code) => Err(code),
             _ => Err(ErrorCode::UnknownServerError),
         }

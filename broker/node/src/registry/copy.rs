@@ -32,6 +32,8 @@ struct State {
     /// The offset after the last record in `registry`.
     applied: Offset,
     registry: Registry,
+    /// Whether no record follows the last loss of records.
+    ends_with_loss: bool,
     failure: Option<String>,
 }
 
@@ -75,6 +77,11 @@ impl LocalCopy {
         // The state comes first, because its id moves to the atomic just before it is replaced.
         let of_state = self.state.read().registry.highest_id();
         of_state.max(self.highest_id.load(Ordering::Relaxed))
+    }
+
+    /// Whether the log was recovered or restored, and has got no record since.
+    pub(super) fn ends_with_loss(&self) -> bool {
+        self.state.read().ends_with_loss
     }
 
     /// `None` if this node has no replica, or has not tried to load it yet.
@@ -159,6 +166,7 @@ impl LocalCopy {
             if let Replayed::Record { key, value, .. } = replayed {
                 state.registry.apply(key, value);
             }
+            state.ends_with_loss = replayed == Replayed::Loss;
             state.applied = offset.next();
             Ok::<_, ReplayError>(())
         };
