@@ -272,6 +272,16 @@ fn damage_step(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -
     )
 }
 
+/// Part of the findings after a loss of metadata and after a restore.
+const OLD_ACCESS: &str = "Deleted users, old passwords and revoked permissions may have returned: check \
+                          `vltava user list` and `vltava acl list`, and repeat recent changes.";
+
+/// The cause of the finding about a problem from `/health`.
+fn cause_of(problem: &HealthProblem) -> String {
+    let cause = sentence(&problem.line);
+    if problem.kind == ProblemKind::CleanupPaused { format!("{cause} {OLD_ACCESS}") } else { cause }
+}
+
 /// The title and the remedy of a [`ProblemKind::CleanupPaused`]. Only the operator knows the right values, so
 /// the command changes nothing.
 fn cleanup_paused(commands: &Commands) -> (String, Step) {
@@ -393,7 +403,7 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
         }
     };
     let level = if problem.kind.is_warning() { Level::Warning } else { Level::Critical };
-    Some(Finding { level, rule, title, cause: sentence(&problem.line), steps: vec![step], about })
+    Some(Finding { level, rule, title, cause: cause_of(problem), steps: vec![step], about })
 }
 
 fn work_failing(id: i32, line: &str, commands: &Commands) -> (String, Step) {

@@ -37,6 +37,8 @@ const OLD_SETTINGS: &str = "Older settings may return, such as a shorter retenti
                             pause until you confirm their settings, as `vltava doctor` explains. Before \
                             that version, the older settings apply at once and may delete records: copy \
                             the data directories first.";
+const OLD_ACCESS: &str = "Deleted users, old passwords and revoked permissions may return. After the recovery, \
+                          check `vltava user list` and `vltava acl list`, and repeat recent changes.";
 const METADATA_HAS_LEADER: &str = "Nothing was changed: the cluster's metadata has a leader. `vltava \
                                    cluster recover` lists the partitions that have none.";
 const NOTHING_TO_RECOVER: &str = "Nothing to recover: every partition has a leader, and no node reports \
@@ -111,6 +113,7 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), CommandError> {
     let has_effect = plan.partitions.iter().any(PartitionPlan::is_recovered);
     if args.metadata && has_effect {
         args.report(OLD_SETTINGS)?;
+        args.report(OLD_ACCESS)?;
     }
     let is_accepted = args.loss.accepts(&plan.id())?;
     let is_executed = has_effect && is_accepted;

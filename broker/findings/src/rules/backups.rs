@@ -168,13 +168,15 @@ fn restore(nodes: &[NodeStats], commands: &Commands) -> Option<Finding> {
         return Some(finding(Rule::RestoreUnfinished, "The restore is failing", cause, step));
     }
     let cause = if restore.is_ready {
-        "The data is restored. Until `vltava restore finish`, the cluster rejects records, and pipelines, \
-         retention and backups are suspended."
+        format!(
+            "The data is restored. Until `vltava restore finish`, the cluster rejects records, and \
+             pipelines, retention and backups are suspended. {}",
+            super::OLD_ACCESS
+        )
     } else {
-        "The nodes are still restoring the data. Clients can neither read nor write."
+        "The nodes are still restoring the data. Clients can neither read nor write.".to_owned()
     };
-    let found =
-        finding(Rule::RestoreUnfinished, "The restore is not finished", cause.to_owned(), step);
+    let found = finding(Rule::RestoreUnfinished, "The restore is not finished", cause, step);
     Some(Finding { level: Level::Warning, ..found })
 }
 
@@ -300,6 +302,12 @@ mod tests {
         ] {
             assert!(of_node(stats).iter().map(|it| it.rule).eq(expected), "{expected:?}");
         }
+    }
+
+    #[test]
+    fn restored_cluster_warns_of_old_users_and_permissions() {
+        let stats = node(|it| it.restore = Some(RestoreStats { is_ready: true, error: None }));
+        assert!(of_node(stats)[0].cause.contains("revoked permissions may have returned"));
     }
 
     #[test]
