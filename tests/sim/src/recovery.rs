@@ -26,6 +26,7 @@ use vltava_storage::log::{Durability, LogConfig, OFFSETS_SKIPPED};
 use vltava_storage::wal::WalConfig;
 
 use self::checker::{Checker, Record};
+use self::ids::Ids;
 use self::metadata::{Metadata, NODES, partition_of};
 use self::node::{Broker, Machine, Settings};
 use crate::checker::Violation;
@@ -34,6 +35,7 @@ use crate::coverage::Coverage;
 
 mod checker;
 mod controller;
+mod ids;
 mod metadata;
 mod node;
 
@@ -77,6 +79,7 @@ struct Simulation {
     kept_disks: Vec<SimDisk>,
     metadata: Metadata,
     checker: Checker,
+    ids: Ids,
     /// The last plan that was printed, and the number of records that had been written by then.
     printed: Option<(Plan, u32)>,
     written: u32,
@@ -118,7 +121,8 @@ impl Simulation {
             salt: seed,
             ..WalConfig::default()
         };
-        let version = if rng.random_bool(0.3) { ClusterVersion::FIRST } else { ClusterVersion::V6 };
+        let later = if seed.is_multiple_of(3) { ClusterVersion::V6 } else { ClusterVersion::V7 };
+        let version = if rng.random_bool(0.3) { ClusterVersion::FIRST } else { later };
         let replicas = rng.random_range(1..=5_usize).min(replicas_max);
         Self {
             settings: Settings { log, wal, seed },
@@ -126,6 +130,7 @@ impl Simulation {
             kept_disks: Vec::new(),
             metadata: Metadata::new(version, replicas),
             checker: Checker::default(),
+            ids: Ids::default(),
             printed: None,
             written: 0,
             last_leader_epoch: None,
@@ -151,6 +156,7 @@ impl Simulation {
         for action in [Action::Repair, Action::PrintAndAcceptPlan, Action::Write] {
             self.step(action)?;
         }
+        self.ids.assign(&self.metadata.image)?;
         let is_led = self.leader().is_some();
         self.coverage.hit(if is_led { "ends with a leader" } else { "ends without a leader" });
         self.check_leader()
@@ -214,7 +220,10 @@ impl Simulation {
             Action::FlipBit(at) => self.flip_bit(at),
             Action::LoseDisk(at) => self.lose_disk(at),
             Action::SwapVolume(at) => self.swap_volume(at),
-            Action::LoseMetadata => self.lose_metadata(),
+            Action::LoseMetadata => {
+                self.ids.assign(&self.metadata.image)?;
+                self.lose_metadata();
+            }
             Action::Repair => (0..NODES.len()).for_each(|at| self.repair(at)),
             Action::Move(last) => self.reassign(Some(NODES[..=last].to_vec())),
             Action::CancelMove => self.reassign(None),
@@ -396,6 +405,11 @@ impl Simulation {
                     if answer == Answer::Committed {
                         self.coverage.hit("record acknowledged");
                         self.checker.on_acknowledged(record)?;
+                        if let Some(replica) = &broker.replica
+                            && self.ids.initialize(record, &replica.view().read())?
+                        {
+                            self.coverage.hit("producer id retired");
+                        }
                     }
                 }
             }

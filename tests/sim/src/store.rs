@@ -10,7 +10,8 @@
 //! coordinators of groups and transactions.
 //!
 //! **Modeled:** the controller, and the order of the steps of a restore. The metadata is never lost, and a
-//! restore compares it but does not import it. A node restarts between loading its logs and using them.
+//! restore computes its identifiers but does not import it. A node restarts between loading its logs and
+//! using them.
 //!
 //! The histories of [`tiered`] have a tiered topic instead of these workloads.
 
@@ -36,6 +37,7 @@ mod checker;
 mod ending;
 mod executor;
 mod faults;
+mod ids;
 mod metadata;
 mod node;
 mod restore;

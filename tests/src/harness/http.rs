@@ -152,13 +152,20 @@ pub fn server_with(answer: fn(&[u8]) -> (u16, String)) -> Tested<(String, Receiv
 pub fn serve(
     mut answer: impl FnMut(Message) -> Option<(u16, String)> + Send + 'static,
 ) -> Tested<String> {
+    serve_with_headers(move |message, _| answer(message))
+}
+
+/// Like [`serve`], and `answer` also gets the lines of the headers.
+pub fn serve_with_headers(
+    mut answer: impl FnMut(Message, &str) -> Option<(u16, String)> + Send + 'static,
+) -> Tested<String> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let url = format!("http://{}", listener.local_addr()?);
     std::thread::spawn(move || {
         for mut socket in listener.incoming().flatten() {
             // A client may be killed at any time.
-            let Ok(message) = receive(&socket) else { continue };
-            let Some((status, body)) = answer(message) else { return };
+            let Ok((message, headers)) = receive(&socket) else { continue };
+            let Some((status, body)) = answer(message, &headers) else { return };
             let head = format!("HTTP/1.1 {status} Status\r\ncontent-length: {}", body.len());
             let _ =
                 socket.write_all(format!("{head}\r\nconnection: close\r\n\r\n{body}").as_bytes());
@@ -167,10 +174,11 @@ pub fn serve(
     Ok(url)
 }
 
-fn receive(socket: &TcpStream) -> Tested<Message> {
+fn receive(socket: &TcpStream) -> Tested<(Message, String)> {
     socket.set_read_timeout(Some(REQUEST_DEADLINE))?;
     let mut reader = BufReader::new(socket);
     let (mut length, mut first, mut line) = (0, String::new(), String::new());
+    let mut headers = String::new();
     reader.read_line(&mut first)?;
     while line != "\r\n" {
         line.clear();
@@ -180,8 +188,9 @@ fn receive(socket: &TcpStream) -> Tested<Message> {
         if let Some(value) = line.to_ascii_lowercase().strip_prefix("content-length:") {
             length = value.trim().parse()?;
         }
+        headers.push_str(&line);
     }
     let mut body = vec![0; length];
     reader.read_exact(&mut body)?;
-    Ok((first, body))
+    Ok(((first, body), headers))
 }

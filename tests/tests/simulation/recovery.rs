@@ -32,6 +32,7 @@ const MUST_HAPPEN: &[&str] = &[
     "fault: bit in a write-ahead file",
     "fault: bit in an index or another side file",
     "volume returns",
+    "producer id retired",
     "offsets near a multiple of a billion",
     "empty directory waits",
     "empty directory admitted",

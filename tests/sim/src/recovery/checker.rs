@@ -5,13 +5,15 @@
 //! 3. A plan gives up no record that a running node has before the first damage of its log, unless it
 //!    advises restarting that node.
 //! 4. The offsets of acknowledged records only rise, so none is assigned twice.
+//! 5. Their epochs never fall, and rise after a recovery. The event ids of workers and the epochs of tasks'
+//!    producers are derived from them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use vltava_metadata::recovery::PartitionPlan;
-use vltava_protocol::ids::{Offset, Timestamp};
+use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::compression::Codec;
 use vltava_replication::replica::{AppendInfo, Replica};
@@ -56,6 +58,8 @@ pub(super) struct Checker {
     /// The numbers of the records that must be intact on some disk.
     intact: BTreeSet<u32>,
     last_offset: Option<Offset>,
+    /// The lowest epoch that the next record may have.
+    epoch_min: LeaderEpoch,
     /// The highest high watermark of each replica.
     committed: BTreeMap<ReplicaId, Offset>,
     /// All bits that were ever flipped in segments.
@@ -68,6 +72,9 @@ impl Checker {
         if let Some(last) = self.last_offset.replace(base_offset).filter(|it| *it >= base_offset) {
             return Err(Violation(format!("offset {base_offset} is assigned after offset {last}")));
         }
+        if std::mem::replace(&mut self.epoch_min, epoch) > epoch {
+            return Err(Violation(format!("epoch {epoch} is used again at offset {base_offset}")));
+        }
         let fields = BatchFields { base_offset, leader_epoch: epoch, ..BatchFields::default() };
         self.acknowledged.insert(batch(record.number, &fields), record);
         self.intact.insert(record.number);
@@ -76,7 +83,7 @@ impl Checker {
 
     /// Before cluster version 6, a partition that restarts empty may assign its offsets again.
     pub(super) fn forget_offsets(&mut self) {
-        self.last_offset = None;
+        (self.last_offset, self.epoch_min) = (None, LeaderEpoch(0));
     }
 
     pub(super) fn on_flip(&mut self, path: &Path, position: u64) {
@@ -187,6 +194,7 @@ impl Checker {
     pub(super) fn on_accepted(&mut self, plan: &PartitionPlan, written: u32) -> usize {
         let chosen = plan.replicas.iter().find(|it| Some(it.node) == plan.chosen_node);
         let last_term = chosen.and_then(|it| it.end).map(|end| end.term);
+        self.epoch_min = LeaderEpoch(self.epoch_min.0 + 1);
         let mut replaced = 0;
         for Record { number, info } in self.acknowledged.values().filter(|it| it.number < written) {
             if plan.lost_from.is_some_and(|from| info.base_offset >= from) {

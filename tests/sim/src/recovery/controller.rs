@@ -212,6 +212,7 @@ impl Simulation {
         self.coverage.hit("plan restarts the partition empty");
         if self.metadata.image.version < ClusterVersion::V6 {
             self.checker.forget_offsets();
+            self.ids.forget_offsets();
         }
         let alive: Vec<_> = self.members().map(|it| it.id).collect();
         self.metadata.change(|it| decide::restart_empty(it, &[KEY], |node| alive.contains(&node)));

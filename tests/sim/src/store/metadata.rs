@@ -24,6 +24,9 @@ use crate::world::World;
 
 /// The key that is set, to `false`, for the topics that are not saved.
 pub(super) const BACKUP_ENABLE: &str = "backup.enable";
+/// The producer and schema ids that are assigned with each change of a topic. They are more than a restore
+/// skips, so it needs the numbers of later points.
+const IDS_ASSIGNED: u32 = 12_000_000;
 
 pub(super) fn key_of(group: GroupId) -> PartitionKey {
     PartitionKey { topic: TopicId::from_bits(group as u128 + 1), partition: PartitionIndex(0) }
@@ -148,6 +151,10 @@ impl Metadata {
             replica.append(Conditions::default(), &batch, &header, Timestamp(0), output).ok()
         })??;
         let mut image = image.clone();
+        if matches!(record, MetadataRecord::Topic { .. } | MetadataRecord::TopicConfig { .. }) {
+            image.next_producer_id += i64::from(IDS_ASSIGNED);
+            image.highest_schema_id += IDS_ASSIGNED;
+        }
         image.apply(info.base_offset, record).expect("a change fits its image");
         self.proposed.push((info, Arc::new(image)));
         Some(())

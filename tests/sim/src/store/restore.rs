@@ -11,6 +11,7 @@ use vltava_storage::log::PartitionLog;
 
 use super::bucket::Bucket;
 use super::faults::empty_world;
+use super::ids::{self, EPOCHS_AHEAD, OFFSETS_AHEAD};
 use super::metadata::{group_of, key_of};
 use super::selection::Selected;
 use crate::checker::{Model, Violation, violated};
@@ -20,12 +21,9 @@ use crate::coordinators::faults::REPLICAS;
 use crate::network::NodeId;
 use crate::world::World;
 
-/// How many offsets and epochs a restored log must skip, beyond those in any point.
-const OFFSETS_AHEAD: i64 = 1_000_000_000;
-const EPOCHS_AHEAD: u64 = 1_000;
-
 pub(super) async fn run(bucket: &Bucket, selected: &Selected) -> Result<(), Violation> {
     let (executor, known) = (&bucket.executor, &selected.known);
+    ids::check(bucket, selected)?;
     let nodes: usize = executor.one_of(&[1, 2, 3, 5]);
     let Some(world) = load_cluster(bucket, selected, nodes).await? else { return Ok(()) };
     let is_older = bucket.with(|state| state.checker.listed().any(|it| it.id > known.id));

@@ -16,6 +16,7 @@ use crate::suite::cli::COMMAND_DEADLINE;
 use crate::suite::{BINARY, vltava};
 
 mod faults;
+mod identifiers;
 mod restores;
 mod s3;
 
@@ -28,6 +29,7 @@ const FREEZE_MS_MAX: i64 = 10_000;
 
 pub(super) fn add(suite: &mut Suite) {
     faults::add(suite);
+    identifiers::add(suite);
     restores::add(suite);
     s3::add(suite);
 }

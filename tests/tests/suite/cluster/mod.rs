@@ -117,6 +117,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(slow_and_lossy_links_lose_nothing).needs(&[Need::Namespaces]).takes(15, 50);
     suite.add(moves::node_with_a_full_disk_leads_nothing).needs(&[Need::Mounts]).takes(15, 50);
     suite.add(compaction::compacted_topic_survives_sigkill_and_stays_small).takes(20, 60);
+    suite.add(registry::schema_id_is_not_assigned_again_after_a_recovery).takes(8, 20);
     suite.add(registry::schema_id_is_never_assigned_twice).takes(15, 80);
     suite.add(compaction::idle_topic_is_compacted_after_its_maximum_lag).takes(1, 30);
     suite

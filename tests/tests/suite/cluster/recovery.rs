@@ -206,12 +206,14 @@ pub(crate) fn recovery_of_the_metadata_loses_no_record_of_a_topic() -> Tested {
     let next = cluster.await_that(|it| write(&it.bootstrap(), &topic, 0).map(Some))?;
     assert!((last + 1..AFTER_A_LOSS).contains(&next), "{next} after {last}");
     assert!(reported.contains("pause until you confirm their settings"), "{reported}");
+    assert!(reported.contains("revoked permissions may return"), "{reported}");
     let admin = cluster.node(3).admin().to_owned();
     cluster.await_that(|_| {
         let mut doctor = vltava();
         doctor.args(["doctor", "--all", "--admin", &admin]);
         let found = process::run(&mut doctor, b"", TIMEOUT)?.stdout;
-        Ok(found.contains("Retention and compaction are paused").then_some(()))
+        let parts = ["Retention and compaction are paused", "passwords"];
+        Ok(parts.iter().all(|part| found.contains(part)).then_some(()))
     })
 }
 
@@ -534,7 +536,7 @@ fn is_whole(cluster: &Cluster, topic: &str, partitions: usize) -> Tested<Option<
 }
 
 /// Recovers the metadata from a node, and then the partitions.
-fn recover_everything(cluster: &mut Cluster, node: usize) -> Tested {
+pub(super) fn recover_everything(cluster: &mut Cluster, node: usize) -> Tested {
     recover(cluster, node, &["--accept-loss", "--metadata"])?;
     recover(cluster, node, &["--accept-loss"]).map(drop)
 }

@@ -126,3 +126,26 @@ pub(super) fn schema_id_is_never_assigned_twice() -> Tested {
     }
     Ok(())
 }
+
+/// The node that continues may lack the newest id, both in its metadata and in its replica of `_schemas`.
+pub(super) fn schema_id_is_not_assigned_again_after_a_recovery() -> Tested {
+    const SKIPPED: u64 = 1_000_000;
+    let options = |options: BrokerOptions, _| options.argument("--http").argument("127.0.0.1:0");
+    let mut cluster = Cluster::start_with(BINARY, 3, options)?;
+    let first = cluster.node(1).http()?.to_owned();
+    register(&first, 0)?;
+    cluster.await_in_sync(TOPIC, 3)?;
+    cluster.node(3).freeze()?;
+    let lost = register(&first, 1)?;
+    for node in [1, 2] {
+        cluster.node(node).kill9()?;
+    }
+    cluster.node(3).thaw()?;
+    super::recovery::recover_everything(&mut cluster, 3)?;
+
+    let left = cluster.node(3).http()?.to_owned();
+    let next = register(&left, 2)?;
+    assert!(next > 2 * SKIPPED, "each of the two losses skips ids: {next} after {lost}");
+    assert_eq!(register(&left, 3)?, next + 1);
+    Ok(())
+}
