@@ -91,6 +91,14 @@ pub enum Bug {
     OffsetsGivenTwice,
     /// After a loss, the metadata continues with the ids that it believes to be free.
     IdsGivenTwice,
+    /// After a loss, the metadata skips no schema ids.
+    SchemaIdsGivenTwice,
+    /// A partition that is added after a loss of metadata or a restore begins at offset zero.
+    FloorIgnored,
+    /// After a loss, a transactional id continues with the next epoch of its producer id.
+    ProducerEpochsGivenTwice,
+    /// A restore skips no more offsets and epochs than a recovery that has followed its point.
+    RestoreSkipsLikeRecovery,
     /// An unclean election ignores a running node that has not opened its replica.
     UnopenedReplicaIgnored,
     /// A replica that a recovery abandons is deleted instead of moved aside.

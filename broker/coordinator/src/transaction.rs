@@ -358,7 +358,7 @@ impl CoordinatorShard for TransactionShard {
     }
 
     fn replay(&mut self, replayed: Replayed<'_>) -> Result<(), Newer> {
-        if replayed == Replayed::Loss {
+        if replayed == Replayed::Loss && !planted(Bug::ProducerEpochsGivenTwice) {
             self.retire_all();
         }
         let Replayed::Record { key: Some(key), value, .. } = replayed else { return Ok(()) };

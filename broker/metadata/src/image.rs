@@ -569,7 +569,7 @@ impl MetadataImage {
         let wanted = topic.partitions.first().map_or(1, |first| first.replication_factor);
         for added in &mut topic.partitions[had..] {
             added.replication_factor = wanted.max(added.replication_factor);
-            added.losses = self.floor(id);
+            added.losses = if planted(Bug::FloorIgnored) { 0 } else { self.floor(id) };
         }
         self.take_replica_ids(&topic.partitions[had..]);
         self.partitions += topic.partitions.len() - had;

@@ -10,7 +10,7 @@ use crate::simulate::run;
 use crate::{expiry, groups, recovery, store, transactions};
 
 /// All planted bugs, with their names.
-pub const BUGS: [(&str, Bug); 70] = [
+pub const BUGS: [(&str, Bug); 74] = [
     ("creation-missing-from-wal", Bug::CreationMissingFromWal),
     ("stale-round-resurrected", Bug::StaleRoundResurrected),
     ("cut-recovered-from-older-segment", Bug::CutRecoveredFromOlderSegment),
@@ -49,6 +49,10 @@ pub const BUGS: [(&str, Bug); 70] = [
     ("clock-never-corrected", Bug::ClockNeverCorrected),
     ("offsets-given-twice", Bug::OffsetsGivenTwice),
     ("ids-given-twice", Bug::IdsGivenTwice),
+    ("schema-ids-given-twice", Bug::SchemaIdsGivenTwice),
+    ("floor-ignored", Bug::FloorIgnored),
+    ("producer-epochs-given-twice", Bug::ProducerEpochsGivenTwice),
+    ("restore-skips-like-recovery", Bug::RestoreSkipsLikeRecovery),
     ("unopened-replica-ignored", Bug::UnopenedReplicaIgnored),
     ("abandoned-replica-deleted", Bug::AbandonedReplicaDeleted),
     ("empty-directory-admitted", Bug::EmptyDirectoryAdmitted),
@@ -124,6 +128,9 @@ pub fn hunt(bug: Bug, first: u64, seeds_max: u64) -> Option<Caught> {
             | Bug::EmptyDirectoryAdmitted
             | Bug::DamagedLogIgnored
             | Bug::SkipEndsAtBillion
+            | Bug::SchemaIdsGivenTwice
+            | Bug::FloorIgnored
+            | Bug::ProducerEpochsGivenTwice
             | Bug::OffsetBoundNotRaised => recovery::run(seed).violation,
             Bug::OwnerNotChecked
             | Bug::CutWithoutFreeze
@@ -131,6 +138,7 @@ pub fn hunt(bug: Bug, first: u64, seeds_max: u64) -> Option<Caught> {
             | Bug::ManifestBeforePacks
             | Bug::EntriesContinuedAfterTruncation
             | Bug::OpenTransactionRestored
+            | Bug::RestoreSkipsLikeRecovery
             | Bug::OffsetsSkippedFromOlderPoint => store::run(seed).violation,
             Bug::UploadAboveStableOffset
             | Bug::ObjectNameReused

@@ -55,7 +55,9 @@ impl MetadataImage {
         self.next_replica_id = known.saturating_add(skipped);
         Arc::make_mut(&mut self.unknown_ids).push(known..self.next_replica_id);
         self.next_producer_id = self.next_producer_id.saturating_add_unsigned(skipped);
-        self.highest_schema_id = skip_schema_ids(self.highest_schema_id, skipped);
+        if !planted(Bug::SchemaIdsGivenTwice) {
+            self.highest_schema_id = skip_schema_ids(self.highest_schema_id, skipped);
+        }
         let controllers = self.next_controller_id.max(MORE_CONTROLLER_IDS);
         self.next_controller_id = controllers.saturating_add(skipped);
         let losses = u32::try_from(losses).unwrap_or(u32::MAX);

@@ -5,6 +5,7 @@ use vltava_metadata::restore::SKIPS_PER_RESTORE;
 use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use vltava_protocol::record::batch::split_batches;
 use vltava_replication::replica::unclean_recovery::{EPOCHS_AHEAD, become_only_voter};
+use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::ids::LogIndex;
 use vltava_storage::log::{AppendError, Durability, OFFSETS_SKIPPED, PartitionLog, ReadError};
 use vltava_storage::snapshot::{InstallError, ManifestError, SnapshotInstall, SnapshotManifest};
@@ -208,11 +209,12 @@ impl Loading {
             && used.0 <= i64::MAX - SKIPPED_MAX
             && (0..=EPOCH_MAX).contains(&epoch.0);
         require(has_room, "the highest offset or epoch is out of range")?;
-        log.skip_offsets_to(used + i64::from(SKIPS_PER_RESTORE) * OFFSETS_SKIPPED)?;
+        let skips = if planted(Bug::RestoreSkipsLikeRecovery) { 1 } else { SKIPS_PER_RESTORE };
+        log.skip_offsets_to(used + i64::from(skips) * OFFSETS_SKIPPED)?;
         // After a crash, the term may already be saved, and the highest epoch may have expired since.
         log.forget_terms();
         // The last skip of epochs is made by the call.
-        become_only_voter(log, epoch.0 as u64 + u64::from(SKIPS_PER_RESTORE - 1) * EPOCHS_AHEAD);
+        become_only_voter(log, epoch.0 as u64 + u64::from(skips - 1) * EPOCHS_AHEAD);
         Ok(())
     }
 }
