@@ -57,10 +57,18 @@ impl Bucket {
             Provider::S3 => {
                 // Not every compatible server can delete in bulk.
                 let mut builder = AmazonS3Builder::new().with_disable_bulk_delete(true);
+                // AWS requires a checksum in a bucket with Object Lock. The signature has this digest anyway.
+                let mut checksum = "sha256";
                 for (key, value) in
                     options(variables, &["AWS_"], AmazonS3ConfigKey::S3Endpoint, endpoint)
                 {
-                    builder = builder.with_config(key, value);
+                    match key {
+                        AmazonS3ConfigKey::Checksum => checksum = value,
+                        _ => builder = builder.with_config(key, value),
+                    }
+                }
+                if checksum != "none" {
+                    builder = builder.with_config(AmazonS3ConfigKey::Checksum, checksum);
                 }
                 builder = builder.with_bucket_name(name).with_retry(retry);
                 Box::new(builder.with_http_connector(http).build().map_err(invalid)?)

@@ -202,6 +202,18 @@ async fn transient_failure_is_retried() {
     assert_eq!(bucket.put(CLUSTER, Bytes::from("id")).await, Ok(()));
 }
 
+#[tokio::test]
+async fn put_has_the_checksum_that_object_lock_requires() {
+    let server = serve(|head, _| match head.headers.get("x-amz-checksum-sha256") {
+        Some(_) => response(200, ""),
+        None => error(400, "InvalidRequest"),
+    });
+    let (server, without) = (server.await, format!("{KEYS},AWS_CHECKSUM_ALGORITHM=none"));
+    assert_eq!(bucket(Provider::S3, KEYS, &server).put(CLUSTER, Bytes::new()).await, Ok(()));
+    let put = bucket(Provider::S3, &without, &server).put(CLUSTER, Bytes::new()).await;
+    assert_fails(put, "InvalidRequest");
+}
+
 #[tokio::test(start_paused = true)]
 async fn silent_server_times_out() {
     let (_listener, server) = listen().await;
