@@ -31,6 +31,7 @@ mod certificates;
 mod clients;
 mod disks;
 mod effects;
+mod exposure;
 mod groups;
 mod jumps;
 mod limits;
@@ -235,6 +236,8 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
     found.extend(nodes::cluster(nodes, down, commands));
     found.extend(backups::all(nodes, commands));
     found.extend(tiering::all(nodes, commands));
+    found
+        .extend(nodes.iter().take(1).flat_map(|it| exposure::all(&it.observed.exposure, commands)));
     backups::remove_effects_of_restore(&mut found, nodes, down);
     effects::demote(&mut found);
     found.sort_unstable_by(|a, b| {

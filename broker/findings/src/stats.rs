@@ -109,6 +109,18 @@ pub struct Observed {
     pub two_replicas: usize,
     /// The nodes that run with an empty data directory, and wait for admission.
     pub waiting_nodes: Vec<i32>,
+    /// It is set only for a caller, so its findings open no alert, and no other node gets them.
+    pub exposure: Exposure,
+}
+
+/// The data that the cluster's settings leave unprotected.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Exposure {
+    /// The tiered topics that backups would include, if periodic backups are off.
+    pub tiered_without_backups: Vec<String>,
+    /// The topics with `backup.enable=false`.
+    pub excluded_from_backups: Vec<String>,
+    pub has_unenforced_acls: bool,
 }
 
 /// A node supports a newer version than its cluster has.

@@ -16,6 +16,7 @@ use vltava_metadata::ClusterVersion;
 use vltava_protocol::ids::{LeaderEpoch, Timestamp};
 use vltava_remote::agent::{Agent, Response};
 use vltava_remote::cluster::BackupError;
+pub use vltava_remote::coordinator::is_saved;
 use vltava_remote::coordinator::{self, Command, Handle, Status, Ticket};
 use vltava_remote::pack::PACK_BYTES;
 use vltava_remote::store::{Store, StoreError};

@@ -127,8 +127,8 @@ rules! {
         "The downloads of remote records have failed on a node for two minutes. Before that, the finding is \
          a remark.",
     RemoteDeletionFailing [Warning, Info]:
-        "Expired records of tiered topics cannot be deleted from the store. The finding is a remark until \
-         retries have failed too.",
+        "Expired records of tiered topics cannot be deleted from the store, or the store is unavailable. The \
+         finding is a remark until retries have failed too, unless the metadata leader has never reached it.",
     RemoteRecordsStranded [Info]:
         "The store has objects from before a partition restarted empty. Only a restore can read them.",
     StorePrefixesUnknown [Info]:
@@ -142,6 +142,12 @@ rules! {
          attempts, or when its point is 10 minutes late.",
     BackupsNotExpiring [Warning]:
         "Restore points that are older than `backup.retention.ms` cannot be deleted from the store.",
+    TopicsNotBackedUp [Info]:
+        "Topics have `backup.enable=false`, or are tiered while periodic backups are off. The finding opens \
+         no alert.",
+    AclsNotEnforced [Info]:
+        "The cluster has ACLs, for example from a restore, but the node has no authorizer. The finding opens \
+         no alert.",
     AuditEventsDropped [Warning]:
         "Events are missing from the audit log, because a node had more events than it could queue \
          or count. The finding stays for a day, or until that node restarts.",

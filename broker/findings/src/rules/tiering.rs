@@ -99,7 +99,8 @@ fn failing_downloads(nodes: &[NodeStats]) -> Option<Finding> {
 
 fn failing_deletion(deletion: &DeletionStats) -> Option<Finding> {
     let cause = format!(
-        "A check of the store or a deletion has failed: {}. Records that expire stay in the store.",
+        "A check of the store or a deletion has failed: {}. While the store is unavailable, tiered topics \
+         keep all new records on the disks. Records that expire are not deleted from the store.",
         printable(deletion.error.as_ref()?)
     );
     let advice = "Check store.url, the credentials, the permissions to write, list and delete objects, and any \

@@ -2,9 +2,11 @@
 
 use std::fmt;
 
+use vltava_findings::stats::Exposure;
 use vltava_findings::stats::backups::{BackupStats, CoordinatorStats, NewestPoint, RestoreStats};
 use vltava_metadata::restore::Phase;
 use vltava_node::Node;
+use vltava_node::backups::is_saved;
 use vltava_node::clock::DIFFERENCE_MS_MAX;
 use vltava_node::telemetry::metrics::Page;
 use vltava_protocol::format::Since;
@@ -22,6 +24,22 @@ pub(super) fn stats(node: &Node) -> Since<6, BackupStats> {
         }),
     };
     Since::new(image.version, stats)
+}
+
+/// What the metadata and the settings of this node leave unprotected.
+pub(super) fn exposure(node: &Node) -> Exposure {
+    let image = node.follower.image();
+    let has_unenforced_acls = !node.policy.is_enforced && !image.acls.is_empty();
+    let mut exposure = Exposure { has_unenforced_acls, ..Exposure::default() };
+    let is_off = node.live_config.get().backup_interval_ms == 0 && !image.is_restoring();
+    for topic in image.topics() {
+        if !is_saved(topic) {
+            exposure.excluded_from_backups.push(topic.name.to_string());
+        } else if is_off && topic.was_tiered {
+            exposure.tiered_without_backups.push(topic.name.to_string());
+        }
+    }
+    exposure
 }
 
 pub(super) fn write_metrics(node: &Node, page: &mut Page<'_>) -> fmt::Result {

@@ -122,10 +122,14 @@ pub(super) fn deletion(node: &Node) -> Option<DeletionStats> {
     let stranded = status.stranded_bytes.keys().filter_map(|key| {
         Some(format!("{}-{}", image.topic_by_id(key.topic)?.name, key.partition))
     });
+    // A wrong bucket or wrong credentials do not end by themselves.
+    let is_unreached = status.passes == 0 && status.is_store_failing();
     Some(DeletionStats {
         passes: status.passes,
         error: status.owner_error.or(status.error).map(|error| error.to_string()),
-        is_lasting: status.failures > 1 || status.owner_failures >= LASTING_OWNER_FAILURES,
+        is_lasting: is_unreached
+            || status.failures > 1
+            || status.owner_failures >= LASTING_OWNER_FAILURES,
         unknown_prefixes: status.unknown_prefixes,
         stranded_partitions: stranded.take(STRANDED_MAX).collect(),
         stranded_bytes: status.stranded_bytes.values().copied().fold(0, u64::saturating_add),

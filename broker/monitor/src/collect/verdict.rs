@@ -18,7 +18,7 @@ use vltava_protocol::ids::NodeId;
 
 use super::history::{Event, EventKind};
 use super::queries::Stats;
-use super::{Collector, Responses, visible};
+use super::{Collector, Responses, backups, visible};
 
 /// Verdicts that a node computes at a time. Each holds the statistics of all nodes. Further ones wait.
 const VERDICTS: PoolLimits = PoolLimits { total: 4, per_user: 2, reserve: 1 };
@@ -38,15 +38,25 @@ impl Collector {
         for part in &mut responses.parts {
             let is_clock_wrong = wrong_clocks.contains(&NodeId(part.node));
             let waiting_nodes = node.peers.waiting_nodes().iter().map(|it| it.0).collect();
-            part.observed =
-                Observed { is_clock_wrong, single_replicas, two_replicas, waiting_nodes };
+            part.observed = Observed {
+                is_clock_wrong,
+                single_replicas,
+                two_replicas,
+                waiting_nodes,
+                ..Observed::default()
+            };
         }
         responses
     }
 
     /// The statistics and findings that the caller may see, and the ids of the nodes that did not respond.
     pub async fn cluster(&self, commands: &Commands) -> (Cluster, Vec<i32>) {
-        let Responses { parts, unresponsive, down } = self.visible_stats().await;
+        let Responses { mut parts, unresponsive, down } = self.visible_stats().await;
+        if let Some(part) = parts.first_mut()
+            && self.access.metadata().may(Operation::Describe, Resource::Cluster)
+        {
+            part.observed.exposure = backups::exposure(&self.shared.node);
+        }
         let mut cluster = Cluster::new(parts, down, commands);
         if self.shared.node.live_config.get().backup_interval_ms > 0 {
             cluster.expect_backups(commands);

@@ -80,6 +80,13 @@ pub struct DeletionStatus {
     pub stranded_bytes: BTreeMap<PartitionKey, u64>,
 }
 
+impl DeletionStatus {
+    /// Whether the last check of the owner has failed because of the store.
+    pub fn is_store_failing(&self) -> bool {
+        matches!(self.owner_error, Some(BackupError::Store(_) | BackupError::Unmarked))
+    }
+}
+
 /// The state of one generation.
 #[derive(Clone, Debug, Default)]
 pub struct LaneStatus {
