@@ -7,7 +7,6 @@ use serde::Serialize;
 use serde_json::json;
 use vltava_client::waiting::Wait;
 use vltava_findings::rules::Rule;
-use vltava_metadata::time;
 use vltava_node::access::backups::{BackupCall, BackupProgress};
 use vltava_protocol::ids::Timestamp;
 use vltava_remote::coordinator::Command;
@@ -53,7 +52,13 @@ pub enum BackupCommand {
 Example:
   vltava backup verify --from s3://backups/vltava --endpoint https://minio.example:9000"
     )]
-    Verify(points::SourceArgs),
+    Verify {
+        #[command(flatten)]
+        source: points::SourceArgs,
+        /// Also download the remote records of tiered topics, instead of checking only their sizes.
+        #[arg(long)]
+        remote: bool,
+    },
 }
 
 /// `vltava store`.
@@ -99,18 +104,14 @@ pub async fn run(command: BackupCommand) -> Result<(), CommandError> {
             if list.json {
                 return output::json(&PointJson::of(id));
             }
-            output::line(&format!(
-                "restore point {} of {} is complete",
-                id.serial,
-                time::show(id.time)
-            ))
+            output::line(&format!("restore point {id} is complete"))
         }
         BackupCommand::List(args) => points::list(&args).await,
-        BackupCommand::Verify(args) => points::verify(&args).await,
+        BackupCommand::Verify { source, remote } => points::verify(&source, remote).await,
     }
 }
 
-/// A point references remote segments without checking them, but a node may have found a bad one. That is
+/// Only the sizes of a point's remote segments are checked, but a node may have found a corrupt one. That is
 /// not an error, because its topic may be excluded from backups.
 async fn warn_of_unreadable_objects(admin: &str) {
     match fetch_overview(admin, true).await {

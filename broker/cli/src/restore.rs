@@ -7,11 +7,10 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use serde_json::json;
 use vltava_client::waiting::Wait;
-use vltava_findings::text::{bytes, plural};
-use vltava_metadata::restore::Phase;
+use vltava_findings::text::{self, bytes, plural};
+use vltava_metadata::restore::{Phase, Restore};
 use vltava_metadata::time;
-use vltava_node::access::backups::StartRestore;
-use vltava_node::restores::{CopyStatus, Status};
+use vltava_node::restores::{CopyStatus, Plan, StartRestore, Status};
 use vltava_remote::catalog::Wanted;
 use vltava_remote::names::{PointId, Serial};
 
@@ -29,8 +28,10 @@ const NO_RESTORE: &str = "no restore is in progress";
 /// `vltava restore`.
 #[derive(Debug, Subcommand)]
 pub enum RestoreCommand {
-    /// Fill a new cluster from a restore point, and wait until it can be read.
+    /// Print a plan, fill a new cluster from its restore point, and wait until it can be read. If that point
+    /// is not complete, the command fails, and names an older one.
     #[command(after_help = "Examples:
+  vltava restore start --from /mnt/nfs/vltava --dry-run
   vltava restore start --from /mnt/nfs/vltava
   vltava restore start --from s3://backups/vltava --at 2026-11-24T18:30:00Z --topics orders")]
     Start(StartArgs),
@@ -65,9 +66,13 @@ pub struct StartArgs {
     /// Restore only these data topics, separated by commas, and no pipelines.
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     topics: Option<Vec<String>>,
-    /// Also accept a point in which some partitions are older than the others, or empty.
+    /// Also accept a point in which some partitions are older than the others, are empty, or lack remote
+    /// records.
     #[arg(long)]
     accept_incomplete: bool,
+    /// Only print the plan. A restore that has started cannot be canceled.
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     list: ListArgs,
 }
@@ -107,12 +112,31 @@ pub async fn run(command: RestoreCommand) -> Result<(), CommandError> {
 
 async fn start(args: StartArgs) -> Result<(), CommandError> {
     let ListArgs { admin, json } = args.list;
-    let request = StartRestore {
+    let mut request = StartRestore {
         url: parse_url(&args.from)?.to_string(),
         at: args.at.unwrap_or(Wanted::Newest),
         topics: args.topics.map(|topics| topics.into_iter().collect()),
         accepts_incomplete: args.accept_incomplete,
     };
+    let plan: Plan =
+        read(&admin, &post_json(&admin, "/restore/plan", &request, START_TIMEOUT).await?)?;
+    if args.dry_run && json {
+        return output::json(&plan);
+    }
+    for line in plan_lines(&plan) {
+        if json {
+            output::warn(&line);
+        } else {
+            output::line(&line)?;
+        }
+    }
+    if args.dry_run {
+        return output::line(
+            "nothing was changed; without --dry-run, the command executes this plan",
+        );
+    }
+    // A source that still runs may have written a newer point by now.
+    request.at = wanted(&plan.restore.point).map_err(CommandError::Failed)?;
     let response =
         post_json(&admin, "/restore/start", &request, START_TIMEOUT).await.map_err(|error| {
             CommandError::Failed(format!(
@@ -120,8 +144,25 @@ async fn start(args: StartArgs) -> Result<(), CommandError> {
             ))
         })?;
     let point: PointId = read(&admin, &response)?;
-    output::warn(&format!("restoring point {} of {}", point.serial, time::show(point.time)));
-    print(&follow(&admin).await?, json)
+    output::warn(&format!("restoring point {point}"));
+    let mut status = follow(&admin).await?;
+    if json {
+        return output::json(&status);
+    }
+    status.restore.notes.retain(|note| !plan.restore.notes.contains(note));
+    print_state(&status)
+}
+
+fn plan_lines(plan: &Plan) -> Vec<String> {
+    let Plan { restore, topics, bytes: size } = plan;
+    let content = format!("{} to load, with the data of {}", bytes(*size), text::list(topics));
+    let mut lines = vec![format!("plan: restore {}", origin(restore)), content];
+    lines.extend(restore.notes.iter().map(|note| format!("note: {note}")));
+    lines
+}
+
+fn origin(restore: &Restore) -> String {
+    format!("point {} of {} from {}", restore.point, time::show(restore.time), restore.url)
 }
 
 /// Waits until the restore is ready. Fails if a problem lasts, and nothing progresses meanwhile.
@@ -204,17 +245,15 @@ fn print(status: &Status, as_json: bool) -> Result<(), CommandError> {
     if as_json {
         return output::json(status);
     }
-    let restore = &status.restore;
-    output::line(&format!(
-        "point {} of {} from {}",
-        restore.point,
-        time::show(restore.time),
-        restore.url
-    ))?;
-    if let Some(topics) = &restore.topics {
+    output::line(&origin(&status.restore))?;
+    if let Some(topics) = &status.restore.topics {
         output::line(&format!("topics: {}", output::list(topics)))?;
     }
-    restore.notes.iter().try_for_each(|note| output::line(&format!("note: {note}")))?;
+    print_state(status)
+}
+
+fn print_state(status: &Status) -> Result<(), CommandError> {
+    status.restore.notes.iter().try_for_each(|note| output::line(&format!("note: {note}")))?;
     problems(status).iter().try_for_each(|it| output::line(&format!("problem: {it}")))?;
     output::line(&activity(status))
 }

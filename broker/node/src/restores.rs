@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::restore::{Phase, Restore};
 use vltava_remote::catalog::Wanted;
@@ -41,33 +42,58 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a command waits for a node to apply the newest metadata.
 const APPLY_WAIT: Duration = Duration::from_secs(5);
 
+/// The options of `vltava restore start`.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct StartRestore {
+    pub url: String,
+    pub at: Wanted,
+    pub topics: Option<BTreeSet<String>>,
+    pub accepts_incomplete: bool,
+}
+
+/// What a restore would do.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Plan {
+    pub restore: Restore,
+    /// The data topics that it restores.
+    pub topics: Vec<String>,
+    /// The size of the logs that it loads, without their remote segments.
+    pub bytes: u64,
+}
+
+/// Selects a point, and checks that this cluster can restore it. It changes nothing.
+pub async fn plan(node: &Node, request: &StartRestore) -> Result<Plan, ControlError> {
+    let (backup, restore) = choose(node, request).await?;
+    let restore = node.controller.plan_restore(restore, &backup.source()?).await?;
+    let (topics, bytes) = backup.content(request.topics.as_ref());
+    Ok(Plan { restore, topics, bytes })
+}
+
 /// Selects a point, and starts to restore it. `controller` may have an audit event for that change.
 pub async fn start(
     node: &Node,
     controller: &Controller,
-    url: &str,
-    at: Wanted,
-    topics: Option<BTreeSet<String>>,
-    accepts_incomplete: bool,
+    request: &StartRestore,
 ) -> Result<PointId, ControlError> {
-    let backup = Backup::choose(&node.stores, url, at, accepts_incomplete).await;
+    let (backup, restore) = choose(node, request).await?;
+    controller.start_restore(&restore, &backup.source()?).await?;
+    tracing::info!(url = %restore.url, point = %restore.point, "started a restore");
+    Ok(backup.point.id)
+}
+
+async fn choose(node: &Node, request: &StartRestore) -> Result<(Backup, Restore), ControlError> {
+    let backup = Backup::choose(&node.stores, request).await;
     let backup = backup.map_err(|error| ControlError::Request(error.to_string()))?;
-    let point = backup.point.id;
-    let mut notes = backup.notes(topics.as_ref());
-    if accepts_incomplete {
-        notes.extend(backup.note_on_segments(&node.stores).await);
-    }
     let restore = Restore {
         url: backup.url.to_string(),
-        point: point.serial.to_string(),
-        time: point.time,
-        notes,
-        topics,
+        point: backup.point.id.serial.to_string(),
+        time: backup.point.id.time,
+        notes: backup.notes(request.topics.as_ref(), node.policy.is_enforced),
+        topics: request.topics.clone(),
         phase: Phase::Importing,
     };
-    controller.start_restore(&restore, &backup.source()?).await?;
-    tracing::info!(url = %backup.url, point = %point.serial, "started a restore");
-    Ok(point)
+    Ok((backup, restore))
 }
 
 /// Asks all nodes for their progress. Returns `None` if no restore is in progress.

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
 pub use vltava_metadata::config::store::{StoreConfig, StoreUrl, parse_endpoint};
+use vltava_remote::names::{BACKUP, Serial};
 use vltava_remote::store::{CLUSTER, OBJECT_BYTES_MAX, Page, Store, StoreError};
 
 use self::bucket::Bucket;
@@ -107,7 +108,7 @@ impl Stores {
     /// Returns `url` if it is the prefix of a cluster, and otherwise the prefix of the only cluster in it.
     pub async fn resolve(self: &Arc<Self>, url: &StoreUrl) -> Result<StoreUrl, StoreError> {
         let prefix = Prefix::new(self, url);
-        if prefix.has(CLUSTER).await? {
+        if prefix.has_cluster("").await? {
             return Ok(url.clone());
         }
         let children = prefix.children("").await?;
@@ -118,7 +119,7 @@ impl Stores {
         }
         let mut clusters = Vec::new();
         for child in children {
-            if prefix.has(&format!("{child}/{CLUSTER}")).await? {
+            if prefix.has_cluster(&format!("{child}/")).await? {
                 clusters.push(child);
             }
         }
@@ -179,10 +180,16 @@ impl Prefix {
         Self { stores: stores.clone(), url: url.clone(), backend: Arc::default() }
     }
 
-    /// It reads the object, because the response to a HEAD request does not say why it has failed.
-    async fn has(&self, name: &str) -> Result<bool, StoreError> {
-        match self.get(name, None).await {
-            Err(StoreError::NotFound(_)) => Ok(false),
+    /// Whether `path`, which is empty or ends in a slash, is the prefix of a cluster. A generation suffices,
+    /// so a backup stays usable if the object `cluster` is lost or archived.
+    async fn has_cluster(&self, path: &str) -> Result<bool, StoreError> {
+        let generations = self.children(&format!("{path}{BACKUP}")).await;
+        if generations.as_ref().is_ok_and(|all| all.iter().any(|it| Serial::parse(it).is_some())) {
+            return Ok(true);
+        }
+        // The response to a HEAD request does not say why it has failed.
+        match self.get(&format!("{path}{CLUSTER}"), None).await {
+            Err(StoreError::NotFound(_)) => generations.map(|_| false),
             result => result.map(|_| true),
         }
     }

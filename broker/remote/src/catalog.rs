@@ -3,26 +3,30 @@
 //! A listing may be stale, so an object counts as missing only if a request for it says so. The points of a
 //! generation form a tree, because a deposed coordinator may add one that its successor has not seen. Each
 //! point is valid with its own chain.
+//!
+//! [`Catalog::defect`] alone decides whether a point is complete, for all commands and for the coordinator.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::iter::successors;
 
+use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use serde::{Deserialize, Serialize};
 use vltava_metadata::records::MetadataRecord;
-use vltava_metadata::time;
-use vltava_protocol::ids::Timestamp;
+use vltava_protocol::ids::TopicId;
 use vltava_storage::bugs::{Bug, planted};
 
-use self::references::Unlisted;
+pub use self::choice::{Choice, ChoiceError, Inversion, Rejection, Wanted};
+use self::references::{Unlisted, source_urls};
+pub use self::segments::Segments;
 use crate::lineage::Opened;
 use crate::manifest::{Header, Highest, Manifest, ReadError, State};
 use crate::names::{BACKUP, PointId, Serial};
 use crate::pack::{Pack, PartitionKey, PieceKind};
 use crate::store::{Store, StoreError};
 
+mod choice;
 mod references;
+mod segments;
 
 /// How many small requests run at once.
 pub(crate) const REQUESTS_MAX: usize = 16;
@@ -32,7 +36,7 @@ const DOWNLOADS_MAX: usize = 4;
 const HEADER_BYTES: u64 = 4096;
 
 /// Opens the store of a source of the cluster by its URL.
-pub type OpenSource = Box<dyn Fn(&str) -> Opened + Send + Sync>;
+pub type OpenSource<'a> = Box<dyn Fn(&str) -> Opened + Send + Sync + 'a>;
 
 /// One listing of a cluster's backups, and what has been read of them.
 pub struct Catalog<'a> {
@@ -44,15 +48,64 @@ pub struct Catalog<'a> {
     /// The points whose headers were read, and all their predecessors.
     links: BTreeMap<PointId, Link>,
     /// It fails unless the caller replaces it. Only the check of remote segments uses it.
-    pub open_source: OpenSource,
+    pub open_source: OpenSource<'a>,
     unlisted: BTreeMap<Serial, Unlisted>,
+    /// The remote segments whose content is corrupt, or could not be read.
+    bad_segments: BTreeMap<String, ReadError>,
 }
 
 #[derive(Debug, Default)]
 struct Link {
     predecessor: Option<PointId>,
+    /// The damage of the point's manifest and of its new packs.
+    own: Vec<Damage>,
     /// A missing or corrupt object in the chain.
     damage: Option<ReadError>,
+}
+
+/// A missing or corrupt object.
+#[derive(Debug)]
+struct Damage {
+    error: ReadError,
+    /// The topics that need it. `None` stands for all.
+    topics: Option<BTreeSet<TopicId>>,
+}
+
+impl Damage {
+    fn of_all(error: ReadError) -> Self {
+        Self { error, topics: None }
+    }
+
+    fn of_pack(error: ReadError, pack: &Pack) -> Self {
+        Self { error, topics: Some(pack.pieces.iter().map(|piece| piece.key.topic).collect()) }
+    }
+}
+
+/// Why a point is not complete.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Defect {
+    /// A manifest or a pack is missing or corrupt.
+    #[error("damaged: {0}")]
+    Damaged(ReadError),
+    /// A partition is as in an earlier point, or empty.
+    #[error("incomplete")]
+    Stale,
+    /// A remote segment is missing or corrupt.
+    #[error("incomplete: {0}")]
+    Segment(ReadError),
+    /// A remote segment is not in the cluster's own store, and that of a source cannot be read.
+    #[error("not known to be complete: {0}")]
+    Unchecked(ReadError),
+}
+
+impl Defect {
+    /// The error of the object that causes it.
+    pub fn error(&self) -> Option<&ReadError> {
+        match self {
+            Self::Damaged(error) | Self::Segment(error) | Self::Unchecked(error) => Some(error),
+            Self::Stale => None,
+        }
+    }
 }
 
 /// All that a restore reads from the manifests of a chain.
@@ -66,45 +119,65 @@ pub struct Point {
     pub packs: Vec<Pack>,
 }
 
-/// Which point to restore.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Wanted {
-    Newest,
-    AtOrBefore(Timestamp),
-    Point(Serial),
-}
-
-impl fmt::Display for Wanted {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Newest => f.write_str("newest"),
-            Self::AtOrBefore(at) => f.write_str(&time::show(*at)),
-            Self::Point(serial) => write!(f, "{serial}"),
-        }
-    }
-}
-
-/// The result of [`Catalog::choose`].
-#[derive(Debug)]
-pub struct Choice {
-    pub point: Option<Point>,
-    /// The newer points that match but cannot be used, with the reasons, newest first.
-    pub passed_over: Vec<(PointId, String)>,
-}
-
 impl<'a> Catalog<'a> {
     pub async fn list(store: &'a dyn Store) -> Result<Self, StoreError> {
         let objects = store.list(BACKUP).await?;
         let mut points: Vec<_> = objects.keys().filter_map(|it| PointId::of_object(it)).collect();
         points.sort_unstable();
-        let open_source: OpenSource =
+        let open_source: OpenSource<'a> =
             Box::new(|_| Err(StoreError::Failed("the source of the cluster is not open".into())));
-        let (links, unlisted) = (BTreeMap::new(), BTreeMap::new());
-        Ok(Self { store, objects, points, links, open_source, unlisted })
+        let (links, unlisted, bad_segments) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        Ok(Self { store, objects, points, links, open_source, unlisted, bad_segments })
     }
 
-    /// Returns why a point cannot be restored: an object of its chain is missing or has the wrong size, or
-    /// was found to be corrupt. The first call for a generation reads the headers of all its points.
+    /// Returns why a point is not complete for these topics, or for all. It checks the names and sizes of the
+    /// objects, and their content only as far as this catalog has verified it. The point need not be listed.
+    pub async fn defect(
+        &mut self,
+        id: PointId,
+        topics: Option<&BTreeSet<TopicId>>,
+    ) -> Result<Option<Defect>, ReadError> {
+        if let Some(damage) = self.damage_for(id, topics).await? {
+            return Ok(Some(Defect::Damaged(damage)));
+        }
+        let mut defect = None;
+        // Most points need no request here, once the references of their generation are known.
+        let is_all_listed = self.unlisted.get(&id.generation).is_some_and(Unlisted::is_empty);
+        if !is_all_listed || (!id.is_complete && topics.is_some()) {
+            let mut state = match separate_damage(read_state(self.store, id).await)? {
+                Ok(state) => state,
+                Err(damage) => return Ok(Some(Defect::Damaged(damage))),
+            };
+            let is_selected = |key: &PartitionKey| topics.is_none_or(|it| it.contains(&key.topic));
+            state.positions.retain(|key, it| is_selected(key) && it.last_segment.is_some());
+            defect = self.check_segments(id, &state.positions).await?;
+            // That check reads more of the chain, and may have found damage.
+            if let Some(damage) = self.damage_for(id, topics).await? {
+                return Ok(Some(Defect::Damaged(damage)));
+            }
+            if !state.stale.iter().any(is_selected) {
+                return Ok(defect);
+            }
+        }
+        Ok(defect.or((!id.is_complete).then_some(Defect::Stale)))
+    }
+
+    /// Like [`Self::damage`], but it ignores the packs that have nothing of these topics.
+    async fn damage_for(
+        &mut self,
+        id: PointId,
+        topics: Option<&BTreeSet<TopicId>>,
+    ) -> Result<Option<ReadError>, ReadError> {
+        let any = self.damage(id).await?;
+        let Some(topics) = topics.filter(|_| any.is_some()) else { return Ok(any) };
+        let chain = successors(self.links.get(&id), |it| self.links.get(&it.predecessor?));
+        let mut all = chain.flat_map(|link| &link.own);
+        let needed = all.find(|it| it.topics.as_ref().is_none_or(|it| !it.is_disjoint(topics)));
+        Ok(needed.map(|damage| damage.error.clone()))
+    }
+
+    /// Returns a manifest or a pack in a point's chain that is missing or has the wrong size, or was found to
+    /// be corrupt. The first call for a generation reads the headers of all its points.
     pub async fn damage(&mut self, id: PointId) -> Result<Option<ReadError>, ReadError> {
         if !self.links.contains_key(&id) {
             let related = self.points.iter().filter(|it| it.generation == id.generation);
@@ -127,13 +200,23 @@ impl<'a> Catalog<'a> {
         let check = async {
             let header = self.header(id).await?;
             predecessor = header.predecessor;
+            let mut errors = BTreeMap::new();
             for (name, expected) in header.packs {
-                check_size(&name, self.size(&name).await?, expected)?;
+                let size = self.size(&name).await.map_err(ReadError::from);
+                let checked = size.and_then(|bytes| check_size(&name, bytes, expected));
+                errors.extend(separate_damage(checked)?.err().map(|error| (name, error)));
             }
-            Ok::<(), ReadError>(())
+            let mut own = Vec::new();
+            if !errors.is_empty() {
+                for pack in read_manifest(self.store, id).await?.packs()? {
+                    own.extend(errors.remove(&pack.name).map(|it| Damage::of_pack(it, &pack)));
+                }
+                own.extend(errors.into_values().map(Damage::of_all));
+            }
+            Ok::<_, ReadError>(own)
         };
-        let damage = separate_damage(check.await)?.err();
-        Ok((id, Link { predecessor, damage }))
+        let own = separate_damage(check.await)?.unwrap_or_else(|error| vec![Damage::of_all(error)]);
+        Ok((id, Link { predecessor, own, damage: None }))
     }
 
     async fn header(&self, id: PointId) -> Result<Header, ReadError> {
@@ -157,47 +240,15 @@ impl<'a> Catalog<'a> {
     fn inherit_damage(&mut self) {
         let mut damaged = BTreeMap::<PointId, ReadError>::new();
         for (id, link) in &mut self.links {
-            if link.damage.is_none() {
-                link.damage = link.predecessor.and_then(|it| damaged.get(&it).cloned());
-            }
+            let own = link.own.first().map(|damage| damage.error.clone());
+            link.damage = own.or_else(|| damaged.get(&link.predecessor?).cloned());
             damaged.extend(link.damage.clone().map(|damage| (*id, damage)));
         }
     }
 
-    /// Selects and reads the newest matching point whose objects all exist. One that lacks only remote
-    /// segments counts as incomplete, because a single old segment can be missing in all points.
-    pub async fn choose(
-        &mut self,
-        wanted: Wanted,
-        accepts_incomplete: bool,
-    ) -> Result<Choice, ReadError> {
-        let mut candidates = self.points.clone();
-        candidates.retain(|id| match wanted {
-            Wanted::Newest => true,
-            Wanted::AtOrBefore(time) => id.time <= time,
-            Wanted::Point(serial) => id.serial == serial,
-        });
-        let mut passed_over = Vec::new();
-        while let Some(id) = candidates.pop() {
-            if !id.is_complete && !accepts_incomplete {
-                passed_over.push((id, "it is incomplete".to_owned()));
-                continue;
-            }
-            if !accepts_incomplete && let Some(error) = self.missing_segment(id).await? {
-                passed_over.push((id, format!("it is incomplete: {error}")));
-                continue;
-            }
-            match separate_damage(self.read(id).await)? {
-                Ok(point) => return Ok(Choice { point: Some(point), passed_over }),
-                Err(damage) => passed_over.push((id, damage.to_string())),
-            }
-        }
-        Ok(Choice { point: None, passed_over })
-    }
-
-    /// Reads the manifests of a point's chain. The point need not be listed.
+    /// Reads the manifests of a point's chain, whatever the state of its packs. The point need not be listed.
     pub async fn read(&mut self, id: PointId) -> Result<Point, ReadError> {
-        if let Some(damage) = self.damage(id).await? {
+        if let Some(damage) = self.damage_for(id, Some(&BTreeSet::new())).await? {
             return Err(damage);
         }
         let store = self.store;
@@ -211,7 +262,7 @@ impl<'a> Catalog<'a> {
         while let Some((member, manifest)) = reads.next().await {
             let manifest = separate_damage(manifest)?.inspect_err(|damage| {
                 // Otherwise `choose` would read the chain again for each of its successors.
-                self.links.entry(member).or_default().damage = Some(damage.clone());
+                self.links.entry(member).or_default().own.push(Damage::of_all(damage.clone()));
                 self.inherit_damage();
             })?;
             if metadata.is_none() {
@@ -277,8 +328,10 @@ impl<'a> Catalog<'a> {
 
     /// Reads all manifests and packs, and returns an error for each that is missing or corrupt. Afterwards,
     /// [`Self::damage`] includes them. `progress` is called with the size of each object that was read.
+    /// `segments` gets the remote segments that the logs refer to.
     pub async fn verify(
         &mut self,
+        mut segments: Option<&mut Segments>,
         progress: &(dyn Fn(u64) + Sync),
     ) -> Result<Vec<ReadError>, ReadError> {
         let (store, mut found) = (self.store, Vec::new());
@@ -287,7 +340,10 @@ impl<'a> Catalog<'a> {
         for id in self.all_points().await?.into_iter().rev() {
             let packs = read_manifest(store, id).await.and_then(|manifest| {
                 manifest.state()?;
-                manifest.metadata()?;
+                let metadata = manifest.metadata()?;
+                if let (Some(segments), Some(metadata)) = (&mut segments, metadata) {
+                    segments.sources.extend(source_urls(metadata));
+                }
                 manifest.packs()
             });
             progress(self.objects.get(&id.object()).copied().unwrap_or(0));
@@ -295,20 +351,26 @@ impl<'a> Catalog<'a> {
                 Ok(packs) => {
                     let mut unread = packs.clone();
                     unread.retain(|pack| !checked.contains_key(&pack.name));
-                    let checks = stream::iter(unread).map(|pack| verify_pack(store, pack));
-                    let mut checks = checks.buffered(DOWNLOADS_MAX).boxed();
-                    while let Some((pack, result)) = checks.next().await {
+                    let reads = stream::iter(unread)
+                        .map(|pack| async move { (store.get(&pack.name, None).await, pack) });
+                    let mut reads = reads.buffered(DOWNLOADS_MAX).boxed();
+                    while let Some((data, pack)) = reads.next().await {
                         progress(pack.bytes);
+                        let data = data.map_err(ReadError::from);
+                        let result = data
+                            .and_then(|data| verify_pack(&pack, &data, segments.as_deref_mut()));
                         checked.insert(pack.name, separate_damage(result)?.err());
                     }
-                    packs.iter().find_map(|pack| checked[&pack.name].clone())
+                    let damage =
+                        |pack: &Pack| Some(Damage::of_pack(checked[&pack.name].clone()?, pack));
+                    packs.iter().filter_map(damage).collect()
                 }
                 Err(damage) => {
                     found.push(damage.clone());
-                    Some(damage)
+                    vec![Damage::of_all(damage)]
                 }
             };
-            self.links.entry(id).or_default().damage = damage;
+            self.links.entry(id).or_default().own = damage;
         }
         self.inherit_damage();
         found.extend(checked.into_values().flatten());
@@ -333,17 +395,21 @@ pub(crate) async fn read_manifest(store: &dyn Store, id: PointId) -> Result<Mani
     Manifest::decode(id, store.get(&id.object(), None).await?)
 }
 
-async fn verify_pack(store: &dyn Store, pack: Pack) -> (Pack, Result<(), ReadError>) {
-    let result = store.get(&pack.name, None).await.map_err(ReadError::from).and_then(|data| {
-        check_size(&pack.name, data.len() as u64, pack.bytes)?;
-        match pack.pieces.iter().find(|piece| piece.content(&data, 0).is_none()) {
-            Some(piece) => {
-                Err(ReadError::damaged(&pack.name, format!("{} has a wrong checksum", piece.key)))
-            }
-            None => Ok(()),
+fn verify_pack(
+    pack: &Pack,
+    data: &Bytes,
+    mut segments: Option<&mut Segments>,
+) -> Result<(), ReadError> {
+    check_size(&pack.name, data.len() as u64, pack.bytes)?;
+    for piece in &pack.pieces {
+        let damaged =
+            |reason: &str| ReadError::damaged(&pack.name, format!("{} {reason}", piece.key));
+        let content = piece.content(data, 0).ok_or_else(|| damaged("has a wrong checksum"))?;
+        if let Some(segments) = &mut segments {
+            segments.add(piece, &content).map_err(|it| damaged(&format!("is invalid: {it}")))?;
         }
-    });
-    (pack, result)
+    }
+    Ok(())
 }
 
 fn check_size(name: &str, bytes: u64, expected: u64) -> Result<(), ReadError> {

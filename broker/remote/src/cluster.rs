@@ -10,6 +10,7 @@ use vltava_metadata::records::MetadataRecord;
 use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, Timestamp};
 
 use crate::agent::{Request, Response};
+use crate::lineage::Opened;
 use crate::manifest::ReadError;
 use crate::names::Serial;
 use crate::pack::PartitionKey;
@@ -38,6 +39,9 @@ pub trait Cluster: Send + Sync {
 
     /// The newest bound that a leader of the partition has announced. It sends no request.
     fn bound(&self, key: PartitionKey) -> Option<Bound>;
+
+    /// The store of a source from which the cluster was restored. It sends no request.
+    fn open_source(&self, url: &str) -> Opened;
 
     /// Stops appends to group 0, and waits until its log is committed and applied. Fails after the epoch.
     async fn turn(&self) -> Result<Turn, String>;

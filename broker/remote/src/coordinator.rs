@@ -19,13 +19,13 @@ use vltava_metadata::ClusterVersion;
 
 use self::chain::{Chain, Unwritten, lacks_all_topics};
 use self::needed::RecentCuts;
-use crate::catalog::{Catalog, read_state, separate_damage};
+use crate::catalog::{Catalog, Defect, read_state, separate_damage};
 use crate::cluster::{BackupError, Cluster};
 use crate::expiry;
 use crate::manifest::ReadError;
 use crate::names::{PointId, Serial, Token};
 use crate::owner::Owner;
-use crate::store::Store;
+use crate::store::{CLUSTER, Store, StoreError};
 
 mod attempt;
 mod chain;
@@ -56,6 +56,7 @@ pub async fn run(cluster: &dyn Cluster, store: &dyn Store, handle: &Handle) {
         cuts: AsyncMutex::default(),
         recent_cuts: Mutex::default(),
         in_use: Mutex::default(),
+        checks_segments: AtomicBool::new(true),
     };
     loop {
         let work = Box::pin(join3(
@@ -84,6 +85,8 @@ struct Coordinator<'a> {
     recent_cuts: Mutex<RecentCuts>,
     /// The generation of the last point, if one was written or attempted since the last expiry pass.
     in_use: Mutex<Option<Serial>>,
+    /// Whether the remote segments of the next point are checked. It stays set until a point has them all.
+    checks_segments: AtomicBool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -231,6 +234,8 @@ impl Coordinator<'_> {
         if let Some(newest) = lane.chain.newest {
             // A full store accepts no point, but a shorter retention must still make room there.
             *self.in_use.lock() = Some(newest.generation);
+        } else {
+            self.rewrite_marker().await;
         }
         self.flush(lane).await?;
         // An operator may destroy the cluster after a requested point, so its chain is always checked.
@@ -240,48 +245,95 @@ impl Coordinator<'_> {
                 return Ok(None);
             }
             lane.checked_ms = Some(self.cluster.steady_ms());
+            self.checks_segments.store(true, Ordering::Relaxed);
         }
         let taken = attempt::take(self, &lane.chain, role).await?;
         let id = taken.point.id;
         lane.unwritten = Some(taken.point);
-        self.flush(lane).await?;
+        let bad_segment = self.flush(lane).await?;
         lane.is_uploaded = taken.is_uploaded;
-        match taken.problem {
+        match taken.problem.or(bad_segment) {
             Some(reason) => Err(BackupError::Incomplete { point: id.serial, reason }),
             None => Ok(Some(id)),
         }
     }
 
-    async fn flush(&self, lane: &mut Lane) -> Result<(), BackupError> {
-        if let Some(point) = &mut lane.unwritten {
-            self.write(point).await?;
-            lane.chain = std::mem::take(&mut point.chain);
-            lane.unwritten = None;
+    /// Writes the object `cluster` again. A replication of the bucket that was set up later would never copy
+    /// it, and a rule that archives old objects would affect it first.
+    async fn rewrite_marker(&self) {
+        let id = self.cluster.image().cluster_id.clone();
+        if let Err(error) = self.store.put(CLUSTER, id.into()).await {
+            tracing::warn!(%error, "cannot write the object `cluster` again");
         }
-        Ok(())
     }
 
-    async fn write(&self, point: &Unwritten) -> Result<(), BackupError> {
+    /// Writes the unwritten point of a lane, if there is one, and returns the result of [`Self::write`].
+    async fn flush(&self, lane: &mut Lane) -> Result<Option<String>, BackupError> {
+        let Some(point) = &mut lane.unwritten else { return Ok(None) };
+        let problem = self.write(point).await?;
+        lane.chain = std::mem::take(&mut point.chain);
+        lane.unwritten = None;
+        Ok(problem)
+    }
+
+    /// Writes a manifest. Returns why its remote segments make the point incomplete.
+    async fn write(&self, point: &Unwritten) -> Result<Option<String>, BackupError> {
         let id = point.id;
         self.check_owner().await?;
         self.store.put(&id.object(), point.manifest.clone()).await?;
         tracing::debug!(point = %id.serial, is_complete = id.is_complete, "wrote a restore point");
         *self.in_use.lock() = Some(id.generation);
+        if !id.is_complete {
+            return Ok(None);
+        }
+        let is_tiered = point.chain.state.positions.values().any(|it| it.last_segment.is_some());
+        let is_requested =
+            [Command::Point, Command::Full].iter().any(|it| self.handle.is_waiting(*it));
+        if is_tiered && (is_requested || self.checks_segments.load(Ordering::Relaxed)) {
+            if let Some(problem) = self.check_segments(id).await {
+                return Ok(Some(problem));
+            }
+            self.checks_segments.store(false, Ordering::Relaxed);
+        }
         let mut status = self.handle.status.lock();
-        status.newest_complete = status.newest_complete.max(id.is_complete.then_some(id));
-        Ok(())
+        status.newest_complete = status.newest_complete.max(Some(id));
+        Ok(None)
+    }
+
+    /// Returns why a new point is not complete, and the remedy. A new generation would need the same objects.
+    async fn check_segments(&self, id: PointId) -> Option<String> {
+        let defect = async { self.catalog().await?.defect(id, None).await };
+        match defect.await {
+            Ok(None) => None,
+            Ok(Some(Defect::Segment(error))) => Some(format!(
+                "{error}; put it back from a copy of the store, or see which records it had with \
+                 `vltava store accept-loss`"
+            )),
+            Ok(Some(Defect::Unchecked(error))) | Err(error) => {
+                Some(format!("its remote segments cannot be checked: {error}"))
+            }
+            Ok(Some(defect)) => Some(format!("it is {defect}; run `vltava backup now --full`")),
+        }
+    }
+
+    /// Lists the backups, with access to the remote segments that are still in a source.
+    async fn catalog(&self) -> Result<Catalog<'_>, StoreError> {
+        let mut catalog = Catalog::list(self.store).await?;
+        catalog.open_source = Box::new(|url: &str| self.cluster.open_source(url));
+        Ok(catalog)
     }
 
     /// Finds the newest usable point for the status, and returns the damage in the chain of `newest`.
     async fn check_points(&self, newest: Option<PointId>) -> Result<Option<ReadError>, ReadError> {
-        let known = self.handle.status.lock().newest_complete;
-        let mut catalog = Catalog::list(self.store).await?;
+        let Status { is_known, newest_complete: known, .. } = self.handle.status();
+        let mut catalog = self.catalog().await?;
         let mut usable = catalog.points.clone();
         usable.extend(known);
-        usable.retain(|id| id.is_complete);
+        // A missing segment can be in thousands of points, which are not checked again.
+        usable.retain(|id| id.is_complete && (!is_known || Some(*id) <= known));
         usable.sort_unstable();
         while let Some(id) = usable.last().copied()
-            && catalog.damage(id).await?.is_some()
+            && catalog.defect(id, None).await?.is_some()
         {
             usable.pop();
         }

@@ -93,7 +93,8 @@ async fn missing(stores: &Lineage, name: String) -> DownloadError {
     DownloadError::Missing(name)
 }
 
-async fn fetch_from(
+/// Reads an object from one store, and verifies its checksum.
+pub(crate) async fn fetch_from(
     store: &Opened,
     name: &str,
     segment: &RemoteSegment,

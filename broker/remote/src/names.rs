@@ -12,6 +12,7 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use vltava_metadata::time;
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp};
 use vltava_storage::remote_index::RemoteSegment;
 
@@ -105,6 +106,12 @@ impl PointId {
             is_complete: parts.next()? == "complete",
         };
         (id.object() == name).then_some(id)
+    }
+}
+
+impl fmt::Display for PointId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} of {}", self.serial, time::show(self.time))
     }
 }
 

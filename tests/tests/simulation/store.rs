@@ -47,7 +47,7 @@ const MUST_HAPPEN: &[&str] = &[
     "object removed from the current chain",
     "both copies stopped",
     "pack corrupted",
-    "point passed over",
+    "point rejected",
     "crash while loading",
     "loading continued",
     "older point restored",

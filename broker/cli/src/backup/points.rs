@@ -1,7 +1,7 @@
 //! `vltava backup list` and `verify`. They read the store directly, and never write to it.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
@@ -14,8 +14,9 @@ use vltava_metadata::time;
 use vltava_node::store::{StoreConfig, StoreUrl, Stores, parse_endpoint};
 use vltava_node::telemetry::metrics::StoreMetrics;
 use vltava_protocol::ids::TopicId;
-use vltava_remote::catalog::{Catalog, read_state};
+use vltava_remote::catalog::{Catalog, Defect, Segments, read_state};
 use vltava_remote::manifest::ReadError;
+use vltava_remote::names::PointId;
 use vltava_remote::store::{Store, StoreError};
 
 use super::PointJson;
@@ -30,11 +31,11 @@ pub struct SourceArgs {
     #[arg(long, value_name = "URL")]
     from: String,
     /// The server of the store, as in `store.endpoint`.
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", env = "VLTAVA_STORE_ENDPOINT", hide_env_values = true)]
     endpoint: Option<String>,
     /// The certificate authorities of that server, as in `store.ca.file`.
-    #[arg(long, value_name = "FILE")]
-    ca_file: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", env = "VLTAVA_STORE_CA_FILE")]
+    ca_file: Option<String>,
     /// Print JSON instead of tables.
     #[arg(long)]
     json: bool,
@@ -45,15 +46,26 @@ pub struct SourceArgs {
 struct Row {
     #[serde(flatten)]
     id: PointJson,
+    /// The object that is missing, is corrupt, or cannot be checked.
     damage: Option<String>,
+    #[serde(skip)]
+    defect: Option<Defect>,
     /// The partitions that make it incomplete. Only `verify` reads them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     stale: Vec<String>,
 }
 
+impl Row {
+    fn new(id: PointId, defect: Option<Defect>) -> Self {
+        let damage = defect.as_ref().and_then(Defect::error).map(ToString::to_string);
+        let id = PointJson { complete: defect.is_none(), ..PointJson::of(id) };
+        Self { id, damage, defect, stale: Vec::new() }
+    }
+}
+
 pub(super) async fn list(args: &SourceArgs) -> Result<(), CommandError> {
-    let (url, store, _) = open(args).await?;
-    let mut catalog = Catalog::list(&*store).await.map_err(CommandError::failed)?;
+    let (url, store, stores) = open(args).await?;
+    let mut catalog = catalog(&*store, stores).await.map_err(CommandError::failed)?;
     let rows = check_points(&mut catalog).await.map_err(CommandError::failed)?;
     if args.json {
         return output::json(&json!({ "url": url, "points": rows }));
@@ -61,15 +73,15 @@ pub(super) async fn list(args: &SourceArgs) -> Result<(), CommandError> {
     print(&format!("{url}: {}", plural(rows.len(), "restore point")), &rows)
 }
 
-pub(super) async fn verify(args: &SourceArgs) -> Result<(), CommandError> {
+pub(super) async fn verify(args: &SourceArgs, reads_remote: bool) -> Result<(), CommandError> {
     let (url, store, stores) = open(args).await?;
-    let (mut rows, damaged) = read_all(&*store, stores).await.map_err(CommandError::failed)?;
-    let is_usable = |row: &Row| row.id.complete && row.damage.is_none();
-    let (all, usable) = (rows.len(), rows.iter().filter(|row| is_usable(row)).count());
+    let (mut rows, damaged) =
+        read_all(&store, stores, reads_remote).await.map_err(CommandError::failed)?;
+    let (all, usable) = (rows.len(), rows.iter().filter(|row| row.id.complete).count());
     let printed = if args.json {
         output::json(&json!({ "url": url, "points": rows, "damaged_objects": damaged }))
     } else {
-        rows.retain(|row| !is_usable(row));
+        rows.retain(|row| !row.id.complete);
         let title =
             format!("{url}: {}, {usable} complete and intact", plural(all, "restore point"));
         print(&title, &rows).and_then(|()| damaged.iter().try_for_each(|it| output::line(it)))
@@ -95,46 +107,75 @@ pub(crate) fn parse_url(text: &str) -> Result<StoreUrl, CommandError> {
         .map_err(|reason| CommandError::Usage(format!("invalid --from: {reason}")))
 }
 
+/// Like [`parse_url`], but a directory may be relative to the working directory.
+fn parse_local_url(text: &str) -> Result<StoreUrl, CommandError> {
+    if text.contains("://") || Path::new(text).is_absolute() {
+        return parse_url(text);
+    }
+    let path = Path::new(text).canonicalize();
+    let path = path.map_err(|error| CommandError::Usage(format!("invalid --from: {error}")))?;
+    parse_url(&path.to_string_lossy())
+}
+
 /// Returns the URL of one cluster's backup, its store, and what opens those of its sources.
 async fn open(args: &SourceArgs) -> Result<(String, Arc<dyn Store>, Arc<Stores>), CommandError> {
-    let endpoint = args.endpoint.as_deref().map(parse_endpoint).transpose();
+    // As in the settings of a node, an empty value counts as not set.
+    let [endpoint, ca_file] =
+        [&args.endpoint, &args.ca_file].map(|value| value.as_deref().filter(|it| !it.is_empty()));
+    let endpoint = endpoint.map(parse_endpoint).transpose();
     let endpoint =
         endpoint.map_err(|reason| CommandError::Usage(format!("invalid --endpoint: {reason}")))?;
-    let config = StoreConfig { endpoint, ca_file: args.ca_file.clone(), ..StoreConfig::default() };
+    let config =
+        StoreConfig { endpoint, ca_file: ca_file.map(PathBuf::from), ..StoreConfig::default() };
     let stores = Stores::new(config, StoreMetrics::default());
-    let url = stores.resolve(&parse_url(&args.from)?).await.map_err(CommandError::failed)?;
+    let url = stores.resolve(&parse_local_url(&args.from)?).await.map_err(CommandError::failed)?;
     Ok((url.to_string(), stores.open(&url), stores))
+}
+
+async fn catalog(store: &dyn Store, stores: Arc<Stores>) -> Result<Catalog<'_>, ReadError> {
+    let mut catalog = Catalog::list(store).await?;
+    catalog.open_source = Box::new(move |url: &str| {
+        Ok(stores.open(&url.parse::<StoreUrl>().map_err(|it| StoreError::Failed(it.into()))?))
+    });
+    Ok(catalog)
 }
 
 /// Returns one row for each point of the catalog, in its order.
 async fn check_points(catalog: &mut Catalog<'_>) -> Result<Vec<Row>, ReadError> {
     let (mut rows, mut bar) = (Vec::new(), Progress::items(catalog.points.len() as u64, "points"));
+    catalog.read_all_references().await?;
     for id in catalog.points.clone() {
-        let damage = catalog.damage(id).await?.map(|damage| damage.to_string());
-        rows.push(Row { id: PointJson::of(id), damage, stale: Vec::new() });
+        rows.push(Row::new(id, catalog.defect(id, None).await?));
         bar.add(1);
     }
     Ok(rows)
 }
 
-/// Reads all manifests and packs. Returns the points, and a message for each missing or damaged object.
+/// Reads all manifests and packs, and the remote segments if `reads_remote` is set. Returns the points, and a
+/// message for each missing or damaged object.
 async fn read_all(
-    store: &dyn Store,
+    store: &Arc<dyn Store>,
     stores: Arc<Stores>,
+    reads_remote: bool,
 ) -> Result<(Vec<Row>, Vec<String>), ReadError> {
-    let mut catalog = Catalog::list(store).await?;
-    catalog.open_source = Box::new(move |url: &str| {
-        Ok(stores.open(&url.parse::<StoreUrl>().map_err(|it| StoreError::Failed(it.into()))?))
-    });
+    let mut catalog = catalog(&**store, stores).await?;
+    let mut segments = reads_remote.then(Segments::default);
     let total = catalog.objects.values().copied().fold(0, u64::saturating_add);
     let bar = Mutex::new(Progress::bytes(total));
-    let mut damaged = catalog.verify(&|bytes| bar.lock().add(bytes)).await?;
+    let mut damaged = catalog.verify(segments.as_mut(), &|bytes| bar.lock().add(bytes)).await?;
     drop(bar);
+    if let Some(segments) = segments {
+        let bar = Mutex::new(Progress::bytes(segments.bytes()));
+        let progress = |bytes| bar.lock().add(bytes);
+        damaged.extend(catalog.verify_segments(store.clone(), segments, &progress).await?);
+    }
     let mut rows = check_points(&mut catalog).await?;
     let mut names = BTreeMap::<TopicId, String>::new();
     let points = catalog.points.clone().into_iter().zip(&mut rows);
-    for (id, row) in points.filter(|(id, row)| !id.is_complete && row.damage.is_none()) {
-        let stale = read_state(store, id).await?.stale;
+    for (id, row) in points
+        .filter(|(id, row)| !id.is_complete && !matches!(row.defect, Some(Defect::Damaged(_))))
+    {
+        let stale = read_state(&**store, id).await?.stale;
         // Only the whole chain has the names.
         if stale.iter().any(|key| !names.contains_key(&key.topic)) {
             for record in catalog.read(id).await?.metadata {
@@ -148,13 +189,9 @@ async fn read_all(
             None => key.to_string(),
         }));
     }
-    for (id, row) in catalog.points.clone().into_iter().zip(&mut rows) {
-        // A source that only old points need may be gone, which must not hide the result of the others.
-        if let Some(error) = catalog.missing_segment(id).await.unwrap_or_else(Some) {
-            row.damage = Some(error.to_string());
-            if !damaged.contains(&error) {
-                damaged.push(error);
-            }
+    for error in rows.iter().filter_map(|row| row.defect.as_ref()?.error()) {
+        if !damaged.contains(error) {
+            damaged.push(error.clone());
         }
     }
     Ok((rows, damaged.iter().map(ToString::to_string).collect()))
@@ -165,12 +202,13 @@ fn print(title: &str, rows: &[Row]) -> Result<(), CommandError> {
     if rows.is_empty() {
         return Ok(());
     }
-    let cells = rows.iter().map(|Row { id, damage, stale }| {
-        let state = match damage {
-            Some(damage) => format!("damaged: {damage}"),
-            None if id.complete => "complete".to_owned(),
-            None if stale.is_empty() => "incomplete".to_owned(),
-            None => format!("incomplete: {}", plain_list(stale)),
+    let cells = rows.iter().map(|Row { id, defect, stale, .. }| {
+        let state = match defect {
+            None => "complete".to_owned(),
+            Some(Defect::Stale) if !stale.is_empty() => {
+                format!("incomplete: {}", plain_list(stale))
+            }
+            Some(defect) => defect.to_string(),
         };
         vec![id.point.clone(), time::show(id.time), id.generation.clone(), state]
     });

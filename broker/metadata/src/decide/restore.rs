@@ -18,7 +18,7 @@ pub use super::balance::unfilled_partitions;
 pub use merge::{is_selected, sentence};
 pub use source::Source;
 
-/// Starts a restore, sets its phase, and adds to its notes. Rejects it if its [`import`] would fail.
+/// Starts a restore with its [`plan`].
 pub fn start(
     image: &MetadataImage,
     restore: Restore,
@@ -26,6 +26,18 @@ pub fn start(
     config: &BrokerConfig,
     balance: &Balance,
 ) -> Decision<()> {
+    let restore = plan(image, restore, source, config, balance)?;
+    Ok((Some(MetadataRecord::Restore { state: Some(restore) }), ()))
+}
+
+/// Sets the first phase of a restore, and adds to its notes. Rejects it if its [`import`] would fail.
+pub fn plan(
+    image: &MetadataImage,
+    restore: Restore,
+    source: &Source,
+    config: &BrokerConfig,
+    balance: &Balance,
+) -> Result<Restore, ControlError> {
     check_target(image, &source.image)?;
     for name in restore.topics.iter().flatten() {
         if source.image.topic(name).is_none_or(|topic| topic.kind().belongs_to_pipeline()) {
@@ -38,7 +50,7 @@ pub fn start(
     let mut restore = Restore { phase: Phase::Importing, ..restore };
     let notes = merge::merge(image, &restore, source, config, balance)?.notes;
     restore.notes.extend(notes);
-    Ok((Some(MetadataRecord::Restore { state: Some(restore) }), ()))
+    Ok(restore)
 }
 
 /// Imports the metadata of the source, and enters [`Phase::Loading`] with the last record. If only some of

@@ -3,7 +3,6 @@
 //! A restore point needs the Alter permission on the cluster. A restore imports users and ACLs, and an
 //! adoption lets this cluster delete the points of a copy, so those need a super user.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -12,7 +11,6 @@ use vltava_metadata::ClusterVersion;
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_protocol::error_code::ErrorCode;
-use vltava_remote::catalog::Wanted;
 use vltava_remote::cluster::BackupError;
 use vltava_remote::coordinator::{Command, Ticket};
 use vltava_remote::names::PointId;
@@ -20,7 +18,7 @@ use vltava_remote::names::PointId;
 use super::{Access, Action};
 use crate::controller::Controller;
 use crate::peer_request;
-use crate::restores::{self, CopyStatus, Status};
+use crate::restores::{self, CopyStatus, Plan, StartRestore, Status};
 use crate::store::StoreUrl;
 
 peer_request!(59, BackupCall -> BackupProgress, Duration::from_secs(3));
@@ -53,16 +51,6 @@ pub enum BackupProgress {
     Unavailable,
     /// The coordinator has changed, so the command must be submitted again.
     Interrupted,
-}
-
-/// The options of `vltava restore start`.
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct StartRestore {
-    pub url: String,
-    pub at: Wanted,
-    pub topics: Option<BTreeSet<String>>,
-    pub accepts_incomplete: bool,
 }
 
 impl Access {
@@ -125,22 +113,19 @@ impl Access {
         })
     }
 
+    /// Returns what [`Self::start_restore`] would do, which can take minutes. A command ends if this is
+    /// denied, so that is audited as a denied start.
+    pub async fn plan_restore(&self, request: StartRestore) -> Result<Plan, ControlError> {
+        let attempt = self.begin_if(!self.is_unlimited(), || restore_action(&request));
+        attempt.allowed_by(Self::check_super_user)?.finish(Ok(()));
+        restores::plan(&self.node, &request).await
+    }
+
     /// Selects a restore point, which can take minutes, and starts to restore it.
     pub async fn start_restore(&self, request: StartRestore) -> Result<PointId, ControlError> {
-        let StartRestore { url, at, topics, accepts_incomplete } = request;
-        let change = self.begin(|| {
-            // An invalid URL may contain credentials.
-            let url = url.parse::<StoreUrl>().ok().map(|url| url.to_string());
-            let topics = Action::list(topics.iter().flatten().map(String::as_str));
-            Action::of_cluster("restore.start").with(json!({
-                "from": url, "at": at.to_string(), "topics": topics, "accept_incomplete": accepts_incomplete,
-            }))
-        });
+        let change = self.begin(|| restore_action(&request));
         let mut change = change.allowed_by(Self::check_super_user)?;
-        let start = async |it: Controller| {
-            restores::start(&self.node, &it, &url, at, topics, accepts_incomplete).await
-        };
-        change.commit(start).await
+        change.commit(async |it: Controller| restores::start(&self.node, &it, &request).await).await
     }
 
     /// Returns `None` if no restore is in progress. A status can name any user and topic.
@@ -182,4 +167,14 @@ impl Access {
         }
         Err(ErrorCode::ClusterAuthorizationFailed)
     }
+}
+
+fn restore_action(request: &StartRestore) -> Action {
+    let StartRestore { url, at, topics, accepts_incomplete } = request;
+    // An invalid URL may contain credentials.
+    let url = url.parse::<StoreUrl>().ok().map(|url| url.to_string());
+    let topics = Action::list(topics.iter().flatten().map(String::as_str));
+    Action::of_cluster("restore.start").with(json!({
+        "from": url, "at": at.to_string(), "topics": topics, "accept_incomplete": accepts_incomplete,
+    }))
 }

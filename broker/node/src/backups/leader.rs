@@ -10,6 +10,7 @@ use vltava_metadata::records::MetadataRecord;
 use vltava_protocol::ids::{LeaderEpoch, NodeId, Timestamp};
 use vltava_remote::agent::{POLL_WAIT, Request, Response};
 use vltava_remote::cluster::{Bound, Cluster, Settings, Turn};
+use vltava_remote::lineage::Opened;
 use vltava_remote::pack::PartitionKey;
 use vltava_remote::store::StoreError;
 
@@ -105,6 +106,10 @@ impl Cluster for Leader {
     fn bound(&self, key: PartitionKey) -> Option<Bound> {
         let leader = self.node.peers.leaders.get(key.topic, key.partition)?;
         Some(Bound { log_start: leader.log_start_offset, epoch: leader.epoch })
+    }
+
+    fn open_source(&self, url: &str) -> Opened {
+        self.node.stores.open_source(url)
     }
 
     async fn turn(&self) -> Result<Turn, String> {

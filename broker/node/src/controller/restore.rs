@@ -9,6 +9,16 @@ use vltava_metadata::restore::{Phase, Restore};
 use super::Controller;
 
 impl Controller {
+    /// Returns what [`Self::start_restore`] would record, or its error. It changes nothing.
+    pub(crate) async fn plan_restore(
+        &self,
+        wanted: Restore,
+        source: &Source,
+    ) -> Result<Restore, ControlError> {
+        let image = self.newest_image().await?;
+        restore::plan(&image, wanted, source, &self.config, &self.balance(&image))
+    }
+
     pub(crate) async fn start_restore(
         &self,
         wanted: &Restore,

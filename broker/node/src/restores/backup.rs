@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::decide::restore::{Source, is_selected, sentence};
+use vltava_metadata::image::TopicKind;
 use vltava_metadata::records::MetadataRecord;
 use vltava_metadata::restore::Restore;
 use vltava_protocol::ids::PartitionIndex;
-use vltava_remote::catalog::{Catalog, Choice, Point, Wanted};
+use vltava_remote::catalog::{Catalog, Choice, ChoiceError, Defect, Point, Wanted};
 use vltava_remote::load::Target;
 use vltava_remote::manifest::{Highest, ReadError};
 use vltava_remote::names::{PointId, Serial};
@@ -16,13 +17,17 @@ use vltava_remote::pack::PartitionKey;
 use vltava_remote::store::Store;
 use vltava_storage::log::PartitionLog;
 
+use super::StartRestore;
 use super::error::RestoreError;
 use crate::store::{StoreUrl, Stores};
 
 /// The most characters of an item in a note. Its text comes from the store.
 const ITEM_CHARS_MAX: usize = 300;
 
-const PASSED_OVER: &str = "These newer points were passed over";
+const ACCESS: &str = "Users, passwords and ACLs are restored as they were at the point, so deleted users, old \
+    passwords and revoked permissions may return. Repeat those changes.";
+const NO_LOGINS: &str = "The point has ACLs, but this cluster has no authorizer. Every client can read all \
+    restored records.";
 const DAMAGED: &str =
     "Offsets and ids may be assigned again if they are far higher in these manifests";
 const UNREADABLE: &str =
@@ -37,46 +42,69 @@ pub(super) struct Backup {
     pub(super) url: StoreUrl,
     pub(super) store: Arc<dyn Store>,
     pub(super) point: Point,
-    passed_over: Vec<(PointId, String)>,
+    /// The defect that the operator has accepted.
+    defect: Option<Defect>,
+    /// The newer points in the store, oldest first.
+    newer: Vec<PointId>,
     highest: Highest,
     /// The errors of the manifests whose numbers `highest` lacks.
     unreadable: Vec<ReadError>,
 }
 
 impl Backup {
-    /// Reads the newest usable point that matches.
+    /// Reads and checks the point that matches a request.
     pub(super) async fn choose(
+        stores: &Arc<Stores>,
+        request: &StartRestore,
+    ) -> Result<Self, RestoreError> {
+        let check = (request.topics.clone(), request.accepts_incomplete);
+        Self::open(stores, &request.url, request.at, Some(check)).await
+    }
+
+    /// Reads the point that matches. `check` has the topics for which it must be complete, and whether an
+    /// incomplete one is accepted.
+    async fn open(
         stores: &Arc<Stores>,
         url: &str,
         wanted: Wanted,
-        accepts_incomplete: bool,
+        check: Option<(Option<BTreeSet<String>>, bool)>,
     ) -> Result<Self, RestoreError> {
         let url = stores.resolve(&stores.restore_url(url)?).await?;
         let (store, all_stores) = (stores.open(&url), stores.clone());
         let read = async move {
             let mut catalog = list(&*store, all_stores.clone()).await?;
-            let Choice { point, passed_over } = catalog.choose(wanted, accepts_incomplete).await?;
-            let Some(point) = point else {
-                let newest = passed_over.first().map(with_reason);
-                return Err(newest.map_or(RestoreError::NoPoint, RestoreError::Unusable));
+            let Choice { point, defect } = if let Some((topics, accepts_incomplete)) = check {
+                catalog.choose(wanted, topics.as_ref(), accepts_incomplete).await?
+            } else {
+                let id = catalog.find(wanted)?;
+                Choice { point: catalog.read(id).await?, defect: None }
             };
+            let newer = catalog.points.iter().copied().filter(|id| *id > point.id).collect();
             let (mut highest, mut unreadable) = catalog.highest(&point).await?;
             unreadable.extend(raise_to_other_restores(&all_stores, &url, &mut highest).await);
             for error in &unreadable {
                 tracing::warn!(%error, "cannot read the highest offsets and ids of another restore point");
             }
-            Ok(Self { url, store: store.clone(), point, passed_over, highest, unreadable })
+            Ok::<_, RestoreError>(Self {
+                url,
+                store: store.clone(),
+                point,
+                defect,
+                newer,
+                highest,
+                unreadable,
+            })
         };
         stores.threads.run(Box::pin(read)).await?
     }
 
-    /// Reads the point of a running restore.
+    /// Reads the point of a running restore. The loader reports a pack that is missing by now.
     pub(super) async fn read(
         stores: &Arc<Stores>,
         restore: &Restore,
     ) -> Result<Self, RestoreError> {
-        let serial = Serial::parse(&restore.point).ok_or(RestoreError::NoPoint)?;
-        let mut backup = Self::choose(stores, &restore.url, Wanted::Point(serial), true).await?;
+        let serial = Serial::parse(&restore.point).ok_or(ChoiceError::NoPoint)?;
+        let mut backup = Self::open(stores, &restore.url, Wanted::Point(serial), None).await?;
         // Unless the operator was warned at the start, a failed request must not lower the skipped numbers.
         let is_noted = restore.notes.iter().any(|note| note.starts_with(UNREADABLE));
         match backup.unreadable.iter().position(|error| !error.is_damage()) {
@@ -85,15 +113,20 @@ impl Backup {
         }
     }
 
-    /// The note on remote segments, if the point was chosen without checking them.
-    pub(super) async fn note_on_segments(&self, stores: &Arc<Stores>) -> Option<String> {
-        let (store, owned, id) = (self.store.clone(), stores.clone(), self.point.id);
-        let check = async move {
-            let mut catalog = list(&*store, owned).await?;
-            catalog.missing_segment(id).await
-        };
-        let checked = stores.threads.run(Box::pin(check)).await.map_err(ReadError::from).flatten();
-        note(SEGMENTS, checked.unwrap_or_else(Some).map(|error| error.to_string()))
+    /// The data topics that a restore of these `topics` has, and the size of all logs that it loads.
+    pub(super) fn content(&self, topics: Option<&BTreeSet<String>>) -> (Vec<String>, u64) {
+        let (mut names, mut ids) = (Vec::new(), BTreeSet::new());
+        for record in &self.point.metadata {
+            if let MetadataRecord::TopicState { name, id, .. } = record
+                && is_selected(topics, name)
+            {
+                ids.insert(*id);
+                names.extend((TopicKind::of(name) == TopicKind::Data).then(|| name.clone()));
+            }
+        }
+        let pieces = self.point.packs.iter().flat_map(|pack| &pack.pieces);
+        let loaded = pieces.filter(|piece| ids.contains(&piece.key.topic));
+        (names, loaded.map(|piece| piece.bytes).fold(0, u64::saturating_add))
     }
 
     /// The metadata to import.
@@ -113,7 +146,11 @@ impl Backup {
     }
 
     /// The [notes](Restore::notes) on what a restore of these topics will lack.
-    pub(super) fn notes(&self, topics: Option<&BTreeSet<String>>) -> Vec<String> {
+    pub(super) fn notes(
+        &self,
+        topics: Option<&BTreeSet<String>>,
+        has_authorizer: bool,
+    ) -> Vec<String> {
         let state = &self.point.state;
         let (mut older, mut missing, mut excluded) = (Vec::new(), Vec::new(), Vec::new());
         for record in &self.point.metadata {
@@ -136,13 +173,26 @@ impl Backup {
             let errors = self.unreadable.iter().filter(move |it| it.is_damage() == is_damage);
             errors.map(ToString::to_string)
         };
+        let newer = self.newer.last().map(|newest| {
+            let count = self.newer.len();
+            format!("The changes in newer points are not restored. The store has {count}, up to {newest}.")
+        });
+        let segment = self.defect.as_ref().and_then(Defect::error).map(ToString::to_string);
+        let is_acl = |record: &MetadataRecord| match record {
+            MetadataRecord::Acls { added, .. } => !added.is_empty(),
+            _ => false,
+        };
+        let is_exposed = !has_authorizer && self.point.metadata.iter().any(is_acl);
         let notes = [
-            note(PASSED_OVER, self.passed_over.iter().map(with_reason)),
+            newer,
             note(DAMAGED, errors(true)),
             note(UNREADABLE, errors(false)),
             note(OLDER, older),
             note(MISSING, missing),
+            note(SEGMENTS, segment),
             note(EXCLUDED, excluded),
+            Some(ACCESS.to_owned()),
+            is_exposed.then(|| NO_LOGINS.to_owned()),
         ];
         notes.into_iter().flatten().collect()
     }
@@ -179,10 +229,6 @@ async fn raise_to_other_restores(
         errors.extend(unreadable.unwrap_or_else(|error| vec![error]));
     }
     errors
-}
-
-fn with_reason((point, reason): &(PointId, String)) -> String {
-    format!("{} ({reason})", point.serial)
 }
 
 fn note(text: &str, items: impl IntoIterator<Item = String>) -> Option<String> {

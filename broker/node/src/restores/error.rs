@@ -2,6 +2,7 @@
 
 use vltava_metadata::decide::ControlError;
 use vltava_protocol::ids::TopicPartition;
+use vltava_remote::catalog::ChoiceError;
 use vltava_remote::load::{LoadError, TargetError};
 use vltava_remote::manifest::ReadError;
 use vltava_remote::runtime::Interrupted;
@@ -15,10 +16,8 @@ pub(super) enum RestoreError {
     Store(#[from] StoreError),
     #[error(transparent)]
     Read(#[from] ReadError),
-    #[error("no restore point matches: see `vltava backup list`")]
-    NoPoint,
-    #[error("no matching restore point is usable, and the newest is {0}: see `vltava backup list`")]
-    Unusable(String),
+    #[error(transparent)]
+    Choice(#[from] ChoiceError),
     #[error("cannot read or change the cluster's metadata: {0}")]
     Control(#[from] ControlError),
     #[error("cannot open the log of {0}: {1}")]
@@ -41,8 +40,8 @@ impl RestoreError {
             none, find another point with `vltava backup verify`, and restore it into a new cluster";
         let remedy = match self {
             _ if self.is_final() => "restart this node",
-            Self::NoPoint
-            | Self::Unusable(_)
+            Self::Read(error) if error.is_damage() => OBJECT,
+            Self::Choice(ChoiceError::NoPoint)
             | Self::Load(LoadError::Damaged(_) | LoadError::Store(StoreError::NotFound(_))) => {
                 OBJECT
             }

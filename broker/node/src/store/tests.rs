@@ -109,6 +109,18 @@ async fn url_resolves_to_its_only_cluster() {
     assert_eq!(stores.resolve(&two).await.unwrap(), two);
 }
 
+#[tokio::test]
+async fn generation_identifies_a_cluster_without_its_marker() {
+    let (root, stores) = (tempfile::tempdir().unwrap(), stores());
+    // A store may itself be named like the prefix of the generations.
+    fs::create_dir_all(root.path().join("backup/id/backup/1-00000000-0")).unwrap();
+    let (url, cluster) =
+        (url_of(&root.path().join("backup")), url_of(&root.path().join("backup/id")));
+    assert_eq!(stores.resolve(&url).await.unwrap(), cluster);
+    assert_eq!(stores.resolve(&cluster).await.unwrap(), cluster);
+    assert_fails(stores.resolve(&url_of(root.path())).await, "has no backup");
+}
+
 #[test]
 fn restore_needs_a_listed_url() {
     assert_fails(stores().restore_url("/a"), "store.restore.urls");

@@ -1,19 +1,19 @@
 //! Finds the remote segments that a restore point needs and no store has. It checks only names and sizes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use vltava_metadata::records::MetadataRecord;
 use vltava_protocol::format::from_json;
 
-use super::{Catalog, DOWNLOADS_MAX, check_size, read_manifest, read_state, separate_damage};
+use super::{Catalog, DOWNLOADS_MAX, Damage, Defect, check_size, read_manifest, separate_damage};
 use crate::lineage::Lineage;
-use crate::manifest::{ReadError, State};
+use crate::manifest::ReadError;
 use crate::names::{self, PointId, Serial};
-use crate::pack::{PartitionKey, PieceKind, Reference};
+use crate::pack::{Pack, PartitionKey, PieceKind, Position, Reference};
 use crate::store::{Store, StoreError};
 
-/// The references of a generation whose objects are not listed in the cluster's own store.
+/// The references of a generation whose objects are not listed in the cluster's own store, or are corrupt.
 #[derive(Debug, Default)]
 pub(super) struct Unlisted {
     partitions: BTreeMap<PartitionKey, BTreeMap<String, Object>>,
@@ -32,46 +32,104 @@ struct Object {
 /// What one point adds to its generation.
 struct Added {
     references: Vec<(PartitionKey, Reference)>,
+    /// The packs whose references cannot be read.
+    damage: Vec<Damage>,
     /// `None` if the metadata is unchanged.
     sources: Option<Vec<String>>,
 }
 
 impl Catalog<'_> {
-    /// Returns the error of the first remote segment of a point that is missing or has a wrong size. Other
-    /// damage is left to [`Self::read`]. The first call for a generation with remote segments reads all its
-    /// manifests, and lists its tiered partitions.
-    pub async fn missing_segment(&mut self, id: PointId) -> Result<Option<ReadError>, ReadError> {
-        let is_all_listed = self.unlisted.get(&id.generation).map(|it| it.partitions.is_empty());
-        if self.damage(id).await?.is_some() || is_all_listed == Some(true) {
+    /// Reads the references of all generations. That is faster than to let [`Self::defect`] find out for each
+    /// point that it has none.
+    pub async fn read_all_references(&mut self) -> Result<(), ReadError> {
+        let generations: BTreeSet<_> =
+            self.all_points().await?.into_iter().map(|id| id.generation).collect();
+        for generation in generations {
+            self.find_unlisted(generation).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the defect of the first bad remote segment in these partitions of a point.
+    pub(super) async fn check_segments(
+        &mut self,
+        id: PointId,
+        positions: &BTreeMap<PartitionKey, Position>,
+    ) -> Result<Option<Defect>, ReadError> {
+        if positions.is_empty() {
             return Ok(None);
         }
-        let Ok(mut state) = separate_damage(read_state(self.store, id).await)? else {
-            return Ok(None);
+        self.find_unlisted(id.generation).await?;
+        let unlisted = &self.unlisted[&id.generation];
+        let sources = unlisted.sources.range(..=id).next_back();
+        let sources = sources.map(|(_, stores)| stores.clone()).unwrap_or_default();
+        for (key, position) in positions {
+            let Some(objects) = unlisted.partitions.get(key) else { continue };
+            for (name, object) in objects {
+                if id < object.since
+                    || object.lost_since.is_some_and(|since| since <= id)
+                    || names::parse_segment(name).is_some_and(|it| it.1 <= position.log_start)
+                {
+                    continue;
+                }
+                if let Err(error) = self.check_segment(name, object, &sources).await? {
+                    let defect =
+                        if error.is_damage() { Defect::Segment } else { Defect::Unchecked };
+                    return Ok(Some(defect(error)));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// The outer error is a failure of the cluster's own store.
+    async fn check_segment(
+        &self,
+        name: &str,
+        object: &Object,
+        sources: &Lineage,
+    ) -> Result<Result<(), ReadError>, StoreError> {
+        if let Some(error) = self.bad_segments.get(name) {
+            return Ok(Err(error.clone()));
+        }
+        if object.is_in_source && !sources.0.is_empty() {
+            return Ok(Ok(()));
+        }
+        let bytes = match self.store.head(name).await {
+            Err(StoreError::NotFound(_)) => sources.head(name).await,
+            result => Ok(result?),
         };
-        state.positions.retain(|_, position| position.last_segment.is_some());
-        if state.positions.is_empty() {
-            return Ok(None);
+        Ok(bytes.map_err(ReadError::from).and_then(|bytes| check_size(name, bytes, object.bytes)))
+    }
+
+    /// The first call for a generation reads all its manifests, and lists its tiered partitions.
+    async fn find_unlisted(&mut self, generation: Serial) -> Result<(), ReadError> {
+        if !self.unlisted.contains_key(&generation) {
+            let mut unlisted = self.read_references(generation).await?;
+            unlisted.remove_listed(self.store, &self.bad_segments).await?;
+            self.unlisted.insert(generation, unlisted);
         }
-        if is_all_listed.is_none() {
-            let mut unlisted = self.read_references(id.generation).await?;
-            unlisted.remove_listed(self.store).await?;
-            self.unlisted.insert(id.generation, unlisted);
-        }
-        let checked = self.unlisted[&id.generation].check(self.store, id, state).await;
-        Ok(separate_damage(checked)?.err())
+        Ok(())
     }
 
     async fn read_references(&mut self, generation: Serial) -> Result<Unlisted, ReadError> {
         let (store, mut all) = (self.store, Unlisted::default());
         let mut ids: Vec<_> = self.links.keys().copied().collect();
-        ids.retain(|id| id.generation == generation && self.links[id].damage.is_none());
+        ids.retain(|id| id.generation == generation);
         let reads = stream::iter(ids).map(|id| async move {
             separate_damage(read_added(store, id).await).map(|added| (id, added))
         });
         let mut reads = reads.buffered(DOWNLOADS_MAX).boxed();
         while let Some((id, added)) = reads.try_next().await? {
-            self.links.entry(id).or_default().damage = added.as_ref().err().cloned();
-            let Ok(Added { references, sources }) = added else { continue };
+            let own = &mut self.links.entry(id).or_default().own;
+            let Added { references, damage, sources } = match added {
+                Ok(added) => added,
+                Err(error) => {
+                    own.push(Damage::of_all(error));
+                    continue;
+                }
+            };
+            own.extend(damage);
             if let Some(urls) = sources {
                 let stores = urls.iter().map(|url| (self.open_source)(url.as_str())).collect();
                 all.sources.insert(id, Lineage(stores));
@@ -88,17 +146,27 @@ impl Catalog<'_> {
 }
 
 impl Unlisted {
-    async fn remove_listed(&mut self, store: &dyn Store) -> Result<(), StoreError> {
+    pub(super) fn is_empty(&self) -> bool {
+        self.partitions.is_empty()
+    }
+
+    async fn remove_listed(
+        &mut self,
+        store: &dyn Store,
+        bad_segments: &BTreeMap<String, ReadError>,
+    ) -> Result<(), StoreError> {
         // A cluster is restored at most once, so all its points with sources have the same ones.
         let lineage = self.sources.values().find(|it| !it.0.is_empty());
         let mut sources = lineage.cloned().unwrap_or_default().0;
         for (key, objects) in &mut self.partitions {
             let prefix = names::partition(*key);
             let listed = store.list(&prefix).await?;
-            objects.retain(|name, object| listed.get(name) != Some(&object.bytes));
+            objects.retain(|name, object| {
+                listed.get(name) != Some(&object.bytes) || bad_segments.contains_key(name)
+            });
             for source in &mut sources {
                 let (Ok(opened), false) = (source.clone(), objects.is_empty()) else { continue };
-                // Later points may not need this source. `check` reports its error for those that do.
+                // Later points may not need this source. Those that do get its error when they are checked.
                 let listed = opened.list(&prefix).await.unwrap_or_else(|error| {
                     *source = Err(error);
                     BTreeMap::new()
@@ -111,47 +179,50 @@ impl Unlisted {
         self.partitions.retain(|_, objects| !objects.is_empty());
         Ok(())
     }
-
-    async fn check(&self, store: &dyn Store, id: PointId, state: State) -> Result<(), ReadError> {
-        let sources = self.sources.range(..=id).next_back();
-        let sources = sources.map(|(_, stores)| stores.clone()).unwrap_or_default();
-        for (key, position) in state.positions {
-            let Some(objects) = self.partitions.get(&key) else { continue };
-            for (name, object) in objects {
-                if (object.is_in_source && !sources.0.is_empty())
-                    || id < object.since
-                    || object.lost_since.is_some_and(|since| since <= id)
-                    || names::parse_segment(name).is_some_and(|it| it.1 <= position.log_start)
-                {
-                    continue;
-                }
-                let bytes = match store.head(name).await {
-                    Err(StoreError::NotFound(_)) => sources.head(name).await,
-                    result => result,
-                };
-                check_size(name, bytes?, object.bytes)?;
-            }
-        }
-        Ok(())
-    }
 }
 
 async fn read_added(store: &dyn Store, id: PointId) -> Result<Added, ReadError> {
     let manifest = read_manifest(store, id).await?;
-    let mut references = Vec::new();
+    let (mut references, mut damage) = (Vec::new(), Vec::new());
     for mut pack in manifest.packs()? {
         pack.pieces.retain(|piece| piece.kind == PieceKind::References);
-        let (Some(first), Some(last)) = (pack.pieces.first(), pack.pieces.last()) else { continue };
-        let range = first.start..last.start.saturating_add(last.bytes);
-        let data = store.get(&pack.name, Some(range)).await?;
-        for piece in &pack.pieces {
-            let content = piece.content(&data, first.start);
-            let list = content.and_then(|json| from_json::<Vec<Reference>>(&json).ok());
-            let list = list.ok_or_else(|| ReadError::damaged(&pack.name, "a piece is invalid"))?;
-            references.extend(list.into_iter().map(|reference| (piece.key, reference)));
+        match separate_damage(read_pieces(store, &pack).await)? {
+            Ok(found) => references.extend(found),
+            Err(error) => damage.push(Damage::of_pack(error, &pack)),
         }
     }
+    Ok(Added { references, damage, sources: manifest.metadata()?.map(source_urls) })
+}
+
+/// Reads the references in all pieces of `pack`.
+async fn read_pieces(
+    store: &dyn Store,
+    pack: &Pack,
+) -> Result<Vec<(PartitionKey, Reference)>, ReadError> {
+    let mut references = Vec::new();
+    let (Some(first), Some(last)) = (pack.pieces.first(), pack.pieces.last()) else {
+        return Ok(references);
+    };
+    let range = first.start..last.start.saturating_add(last.bytes);
+    let data = match store.get(&pack.name, Some(range)).await {
+        Ok(data) => data,
+        Err(error) => {
+            // A range fails in the same way if the pack is truncated, and if the store is down.
+            check_size(&pack.name, store.head(&pack.name).await?, pack.bytes)?;
+            return Err(error.into());
+        }
+    };
+    for piece in &pack.pieces {
+        let content = piece.content(&data, first.start);
+        let list = content.and_then(|json| from_json::<Vec<Reference>>(&json).ok());
+        let list = list.ok_or_else(|| ReadError::damaged(&pack.name, "a piece is invalid"))?;
+        references.extend(list.into_iter().map(|reference| (piece.key, reference)));
+    }
+    Ok(references)
+}
+
+/// The URLs of a cluster's sources in a snapshot of its metadata.
+pub(super) fn source_urls(metadata: Vec<MetadataRecord>) -> Vec<String> {
     let urls = |record| if let MetadataRecord::Sources { urls } = record { urls } else { vec![] };
-    let sources = manifest.metadata()?.map(|all| all.into_iter().flat_map(urls).collect());
-    Ok(Added { references, sources })
+    metadata.into_iter().flat_map(urls).collect()
 }

@@ -291,7 +291,7 @@ impl Attempt<'_> {
                 let point = self.chain.extended(cut, &self.uploads.lock(), *number);
                 *number += 1;
                 match self.cx.write(&point).await {
-                    Ok(()) => recorded = saved,
+                    Ok(_) => recorded = saved,
                     Err(error) => tracing::warn!(%error, "cannot record the progress of a backup"),
                 }
             }

@@ -27,6 +27,7 @@ pub(super) fn routes() -> Router {
         .route("/backup", post(backup))
         .route("/restore", get(status))
         .route("/restore/copy", get(copy_status))
+        .route("/restore/plan", post(plan))
         .route("/restore/start", post(start))
         .route("/restore/finish", post(finish))
         .route("/store/loss", post(loss))
@@ -69,6 +70,11 @@ async fn status(Extension(access): Extension<Access>) -> Response {
 
 async fn copy_status(Extension(access): Extension<Access>) -> Response {
     respond(access.copy_status().await)
+}
+
+async fn plan(Operator(access): Operator, body: Bytes) -> Response {
+    let Ok(request) = serde_json::from_slice(&body) else { return invalid_body() };
+    respond(Box::pin(access.plan_restore(request)).await)
 }
 
 async fn start(Operator(access): Operator, body: Bytes) -> Response {

@@ -17,6 +17,7 @@ use vltava_protocol::ids::{self, LeaderEpoch, Timestamp};
 use vltava_remote::agent::{Agent, Host, Request, Response};
 use vltava_remote::cluster::{Bound, Cluster, Settings, Turn};
 use vltava_remote::coordinator::{self, Handle};
+use vltava_remote::lineage::Opened;
 use vltava_remote::pack::PartitionKey;
 use vltava_remote::runtime::Runtime;
 use vltava_remote::store::{Store, StoreError};
@@ -260,6 +261,10 @@ impl Cluster for Leader {
 
     fn bound(&self, key: PartitionKey) -> Option<Bound> {
         self.site.with(|it| it.tiers.bounds.get(&key).copied())
+    }
+
+    fn open_source(&self, url: &str) -> Opened {
+        unreachable!("a restored cluster takes no points here, so none has the source {url}")
     }
 
     async fn turn(&self) -> Result<Turn, String> {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use vltava_remote::catalog::{Catalog, Point, Wanted};
+use vltava_remote::catalog::{Catalog, Choice, ChoiceError, Point, Wanted};
 use vltava_remote::manifest::{Highest, ReadError};
 use vltava_remote::names::PointId;
 use vltava_remote::store::StoreError;
@@ -37,7 +37,7 @@ pub(super) async fn select(bucket: &Bucket) -> Result<Option<Selected>, Violatio
         verify(bucket).await?;
     }
     let mut matching = listed_in(bucket);
-    let wanted = match executor.below(4) {
+    let mut wanted = match executor.below(4) {
         0 => Wanted::Newest,
         1 => {
             matching.retain(|id, _| *id == aim.id);
@@ -50,31 +50,76 @@ pub(super) async fn select(bucket: &Bucket) -> Result<Option<Selected>, Violatio
     };
     let accepts_incomplete = executor.one_in(2);
     let mut catalog = Catalog::list(bucket).await?;
-    let mut choice = catalog.choose(wanted, accepts_incomplete).await?;
-    while let Some((id, known)) = matching.pop_last() {
-        let is_allowed = id.is_complete || accepts_incomplete;
-        if let Some(point) = choice.point.take_if(|point| point.id == id) {
-            let exists = bucket
-                .with(|it| known.needs.iter().all(|name| it.checker.objects.contains_key(name)));
-            if !is_allowed || !exists || point.metadata != known.metadata {
-                violated!("{} is chosen, but is incomplete, damaged or misread", id.object());
+    // The operator follows the advice of each error.
+    loop {
+        let newest = matching.pop_last();
+        let (point, known) = match (catalog.choose(wanted, None, accepts_incomplete).await, newest)
+        {
+            (Err(ChoiceError::NoPoint), None) => return Ok(None),
+            (Err(ChoiceError::Read(error)), _) => return Err(error.into()),
+            (Err(ChoiceError::WrongClock(inversion)), Some((id, known)))
+                if inversion.later == id && has_wrong_time(bucket, id) =>
+            {
+                executor.hit("time rejected after a wrong clock");
+                wanted = Wanted::Point(id.serial);
+                matching = [(id, known)].into();
+                continue;
             }
-            let (highest, _) = catalog.highest(&point).await?;
-            return Ok(Some(Selected { point, highest, known }));
+            (Err(ChoiceError::Rejected(rejection)), Some((id, known))) if rejection.id == id => {
+                executor.hit("point rejected");
+                check_rejection(bucket, &known, rejection.older, accepts_incomplete)?;
+                let Some(older) = rejection.older else { return Ok(None) };
+                wanted = Wanted::Point(older.serial);
+                matching = listed_in(bucket);
+                matching.retain(|id, _| *id == older);
+                continue;
+            }
+            (Ok(Choice { point, .. }), Some((id, known))) if point.id == id => (point, known),
+            (result, newest) => violated!(
+                "{wanted:?} matches {:?}, but results in {:?}",
+                newest.map(|(id, _)| id),
+                result.map(|choice| choice.point.id)
+            ),
+        };
+        let exists =
+            bucket.with(|it| known.needs.iter().all(|name| it.checker.objects.contains_key(name)));
+        let is_allowed = point.id.is_complete || accepts_incomplete;
+        if !is_allowed || !exists || point.metadata != known.metadata {
+            violated!("{} is chosen, but is incomplete, damaged or misread", point.id.object());
         }
-        executor.hit("point passed over");
-        let has_segments =
-            accepts_incomplete || bucket.with(|it| it.checker.has_segments_of(&known));
-        let is_usable =
-            is_allowed && has_segments && bucket.with(|it| it.checker.is_intact(&known));
-        if is_usable || choice.passed_over.iter().all(|(named, _)| *named != id) {
-            violated!("{} is passed over without a reason: {:?}", id.object(), choice.passed_over);
+        if matches!(wanted, Wanted::AtOrBefore(_)) && has_wrong_time(bucket, point.id) {
+            violated!("{} is chosen by a time that may be wrong", point.id.object());
+        }
+        let (highest, _) = catalog.highest(&point).await?;
+        return Ok(Some(Selected { point, highest, known }));
+    }
+}
+
+/// Whether an older point has a later time.
+fn has_wrong_time(bucket: &Bucket, id: PointId) -> bool {
+    listed_in(bucket).range(..id).any(|(older, _)| older.time > id.time)
+}
+
+/// Checks that a point is rejected for a reason, and that the advice skips no complete point.
+fn check_rejection(
+    bucket: &Bucket,
+    rejected: &KnownPoint,
+    advised: Option<PointId>,
+    accepts_incomplete: bool,
+) -> Result<(), Violation> {
+    let is_intact = |point: &KnownPoint| bucket.with(|it| it.checker.is_intact(point));
+    let is_complete = |point: &KnownPoint| {
+        point.id.is_complete && bucket.with(|it| it.checker.has_segments_of(point))
+    };
+    if is_intact(rejected) && (accepts_incomplete || is_complete(rejected)) {
+        violated!("{} is rejected without a reason", rejected.id.object());
+    }
+    for (id, point) in listed_in(bucket).range(..rejected.id) {
+        if Some(*id) > advised && is_intact(point) && is_complete(point) {
+            violated!("{advised:?} is advised, although {} is complete", id.object());
         }
     }
-    if let Some(point) = choice.point {
-        violated!("{} is chosen for {wanted:?}", point.id.object());
-    }
-    Ok(None)
+    Ok(())
 }
 
 /// Removes or truncates the manifest or a new pack of a point, or flips a bit in it.
@@ -104,7 +149,7 @@ async fn verify(bucket: &Bucket) -> Result<(), Violation> {
     let is_intact = |name: &str| bucket.with(|it| it.checker.has_intact(name));
     let mut catalog = Catalog::list(bucket).await?;
     let mut named = BTreeSet::new();
-    for error in catalog.verify(&|_| {}).await? {
+    for error in catalog.verify(None, &|_| {}).await? {
         match error {
             ReadError::Damaged { name, .. } | ReadError::Store(StoreError::NotFound(name))
                 if !is_intact(&name) =>

@@ -17,7 +17,9 @@ use crate::suite::cli::COMMAND_DEADLINE;
 
 pub(super) fn add(suite: &mut Suite) {
     suite.add(corrupt_pack_is_named_and_stops_a_restore_until_it_is_repaired).takes(8, 30);
-    suite.add(missing_pack_is_named_and_its_point_is_passed_over).takes(6, 30);
+    suite.add(missing_pack_is_named_and_an_older_point_needs_a_request).takes(6, 30);
+    suite.add(missing_pack_affects_only_its_topics).takes(4, 30);
+    suite.add(backup_is_usable_without_its_marker).takes(4, 30);
     suite.add(incomplete_point_is_restored_only_on_request).takes(20, 30);
     suite.add(copied_data_directory_stops_backups_until_the_store_is_adopted).takes(6, 30);
     suite.add(upload_to_a_copy_of_the_store_makes_the_point_incomplete).takes(20, 30);
@@ -63,7 +65,7 @@ fn corrupt_pack_is_named_and_stops_a_restore_until_it_is_repaired() -> Tested {
     Ok(())
 }
 
-fn missing_pack_is_named_and_its_point_is_passed_over() -> Tested {
+fn missing_pack_is_named_and_an_older_point_needs_a_request() -> Tested {
     let (store, url) = directory()?;
     let (_source_nodes, source) = start(1, &url)?;
     let ([older, newer], pack) = two_points(&source, store.path())?;
@@ -73,9 +75,14 @@ fn missing_pack_is_named_and_its_point_is_passed_over() -> Tested {
 
     let (_target_nodes, target) = start(1, &url)?;
     target.fail(&format!("restore start --from URL --at {newer}"), &name)?;
-    let status = target.json("restore start --from URL")?;
-    assert_eq!(point_id(&status["restore"])?, older);
-    assert!(status["restore"]["notes"].to_string().contains(&name), "{status}");
+    target.fail("restore start --from URL --accept-incomplete", &format!("--at {older}"))?;
+    let start = format!("restore start --from URL --at {older}");
+    let plan = target.run(&format!("{start} --dry-run"))?;
+    for part in [&older, &newer, "orders", "old passwords"] {
+        assert!(plan.contains(part), "{part}: {plan}");
+    }
+    assert!(target.json("restore status")?["restore"].is_null());
+    assert_eq!(target.run(&start)?.lines().next(), plan.lines().next());
     assert_eq!(target.values("orders")?, ["first"]);
 
     // The next point does not depend on the missing pack.
@@ -84,6 +91,41 @@ fn missing_pack_is_named_and_its_point_is_passed_over() -> Tested {
     let points = list["points"].as_array().ok_or("no points")?;
     let are_intact: Vec<_> = points.iter().map(|it| it["damage"].is_null()).collect();
     assert_eq!(are_intact, [true, false, true], "{list}");
+    Ok(())
+}
+
+fn missing_pack_affects_only_its_topics() -> Tested {
+    let (store, url) = directory()?;
+    let (_source_nodes, source) = start(1, &url)?;
+    source.run("topic create payments")?;
+    let (_, pack) = two_points(&source, store.path())?;
+    source.run("produce payments --value third")?;
+    source.back_up()?;
+    std::fs::remove_file(&pack)?;
+
+    let (_target_nodes, target) = start(1, &url)?;
+    target.fail("restore start --from URL --topics orders", &file_name(&pack)?)?;
+    target.run("restore start --from URL --topics payments")?;
+    assert_eq!(target.values("payments")?, ["third"]);
+    Ok(())
+}
+
+fn backup_is_usable_without_its_marker() -> Tested {
+    let (store, url) = directory()?;
+    let (source_nodes, source) = start(1, &url)?;
+    two_points(&source, store.path())?;
+    let (marker, id) = objects(store.path(), "cluster")?.pop_first().ok_or("no marker")?;
+    std::fs::write(&marker, "")?;
+    source.run("backup now --full")?;
+    assert_eq!(std::fs::read(&marker)?, id, "a new generation writes the marker again");
+    drop(source_nodes);
+    std::fs::remove_file(&marker)?;
+
+    let mut verify = source.command("backup verify --from .");
+    process::succeed(verify.current_dir(store.path()), b"", COMMAND_DEADLINE)?;
+    let (_target_nodes, target) = start(1, &url)?;
+    target.run("restore start --from URL")?;
+    assert_eq!(target.values("orders")?, ["first", "second"]);
     Ok(())
 }
 
@@ -108,6 +150,7 @@ fn incomplete_point_is_restored_only_on_request() -> Tested {
     let point = &verified["points"][1];
     assert!(point["stale"].to_string().contains("unreplicated"), "{verified}");
     target.fail(&format!("restore start --from URL --at {}", point_id(point)?), "incomplete")?;
+    target.fail("restore start --from URL", "--accept-incomplete")?;
     let status = target.json("restore start --from URL --accept-incomplete")?;
     assert!(status["restore"]["notes"].to_string().contains("unreplicated"), "{status}");
     assert_eq!(target.values("unreplicated")?, ["first"]);

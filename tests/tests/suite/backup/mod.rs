@@ -76,7 +76,7 @@ impl Cli {
     }
 
     /// The values in the first partition of a topic, as librdkafka reads them.
-    fn values(&self, topic: &str) -> Tested<Vec<String>> {
+    pub(super) fn values(&self, topic: &str) -> Tested<Vec<String>> {
         let records = read_topic(&self.bootstrap, topic, 1)?.into_iter().flatten();
         records.map(|record| Ok(String::from_utf8(record.value.unwrap_or_default())?)).collect()
     }

@@ -24,6 +24,10 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add_with(&server, outage_delays_no_record_and_is_a_finding).needs(needs).takes(25, 70);
     suite.add_with(&server, idle_cluster_costs_one_put_per_point).needs(needs).takes(4, 30);
     suite.add_with(&server, wrong_url_or_credentials_are_named).needs(needs).takes(6, 30);
+    suite
+        .add_with(&server, missing_bucket_and_missing_backups_are_findings)
+        .needs(needs)
+        .takes(3, 30);
 }
 
 fn bucket_behaves_like_every_store(server: &Server) -> Tested {
@@ -126,12 +130,24 @@ fn wrong_url_or_credentials_are_named(server: &Server) -> Tested {
         expect_failure(&mut list(from), cause)?;
     }
     cli.fail(&format!("backup list --from URL --endpoint {NOWHERE}"), UNREACHABLE)?;
+    let mut from_environment = cli.command("backup list --from URL");
+    expect_failure(from_environment.env("VLTAVA_STORE_ENDPOINT", &endpoint), "has no backup")?;
     expect_failure(list("URL").env("AWS_SECRET_ACCESS_KEY", &wrong_key), INVALID)?;
     // A machine in a cloud would otherwise use the credentials of its own role.
     expect_failure(
         list("URL").env_clear().env("AWS_METADATA_ENDPOINT", NOWHERE),
         "there are no credentials (set AWS_ACCESS_KEY_ID",
     )
+}
+
+fn missing_bucket_and_missing_backups_are_findings(server: &Server) -> Tested {
+    let set = |options: BrokerOptions| options.set("store.endpoint", &server.endpoint());
+    let (_nodes, cli) = start_with(1, "s3://no-such-bucket", set)?;
+    cli.run("topic create clicks --config remote.storage.enable=true")?;
+    cli.run("topic create scratch --config backup.enable=false")?;
+    eventually("the bucket is a problem", || cli.has_finding("bucket in the URL does not exist"))?;
+    cli.fail("doctor --all", "clicks")?;
+    cli.fail("doctor --all", "backup.enable=false")
 }
 
 fn check_secret_is_hidden(cluster: &Cluster) -> Tested {

@@ -69,6 +69,7 @@ const ROUTES: &[Route] = &[
     (Admin, "POST /backup", "", r#"{"Poll":{"handle":1,"number":1,?:1}}"#),
     (Admin, "GET /restore", "", ""),
     (Admin, "GET /restore/copy", "", ""),
+    (Admin, "POST /restore/plan", "", RESTORE),
     (Admin, "POST /restore/start", "", RESTORE),
     (Admin, "POST /restore/finish", "", "?"),
     (Admin, "POST /store/loss", "", r#"{"topic":?,"partition":0,"step":{"Accept":[0,9]}}"#),

@@ -152,8 +152,7 @@ fn missing_object_stops_readers_until_it_returns() -> Tested {
     let aside = site.store.path().join("aside");
     std::fs::rename(&path, &aside)?;
     let reader = expect_stop(&site, topic, offsets.start)?;
-    let backup = process::succeed(&mut site.cli.command("backup now"), b"", COMMAND_DEADLINE)?;
-    assert!(backup.stderr.contains("missing or corrupt"), "{backup:?}");
+    site.cli.fail("backup now", "is incomplete: the store has no object data/")?;
     std::fs::rename(&aside, &path)?;
     expect_progress(&reader, 0..END)?;
     eventually("the finding ends", || Ok(!site.cli.has_finding(UNREADABLE)?))
@@ -170,11 +169,14 @@ fn corrupt_object_stops_readers_until_its_loss_is_accepted() -> Tested {
     eventually("the topic reports the object", || {
         Ok(site.cli.run("topic explain orders")?.contains("missing or corrupt"))
     })?;
+    let backup = process::succeed(&mut site.cli.command("backup now"), b"", COMMAND_DEADLINE)?;
+    assert!(backup.stderr.contains("missing or corrupt"), "{backup:?}");
     site.cli.fail("store accept-loss orders 0 --offset 999999", "no object has the offset")?;
     let plan = site.cli.run("store accept-loss orders 0")?;
     assert!(plan.contains(&format!("offsets {} to {}", lost.start, lost.end - 1)), "{plan}");
     topic.expect_storage_error(lost.start)?;
     topic.accept_loss()?;
+    site.cli.back_up()?;
     let remaining = (0..lost.start).chain(lost.end..END);
     expect_progress(&reader, remaining.clone())?;
     eventually("the finding ends", || Ok(!site.cli.has_finding(UNREADABLE)?))?;

@@ -17,6 +17,7 @@ use crate::suite::backup::{Cli, directory, file_name, objects, start_with};
 mod faults;
 mod lifecycle;
 mod readers;
+mod restores;
 pub(super) mod topic;
 
 pub(super) fn add(suite: &mut Suite) {
@@ -24,6 +25,7 @@ pub(super) fn add(suite: &mut Suite) {
     faults::add(suite);
     lifecycle::add(suite, &site);
     readers::add(suite, &site);
+    restores::add(suite);
 }
 
 /// A cluster whose store is a directory.
