@@ -155,7 +155,7 @@ async fn start(args: StartArgs) -> Result<(), CommandError> {
 
 fn plan_lines(plan: &Plan) -> Vec<String> {
     let Plan { restore, topics, bytes: size } = plan;
-    let content = format!("{} to load, with the data of {}", bytes(*size), text::list(topics));
+    let content = format!("size: {}; data topics: {}", bytes(*size), text::list(topics));
     let mut lines = vec![format!("plan: restore {}", origin(restore)), content];
     lines.extend(restore.notes.iter().map(|note| format!("note: {note}")));
     lines

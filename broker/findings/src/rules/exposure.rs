@@ -44,3 +44,25 @@ fn unenforced_acls(commands: &Commands) -> Finding {
     let step = Step::new(advice, commands.plain("cluster status"));
     finding(Rule::AclsNotEnforced, "The ACLs are not enforced", cause.to_owned(), step)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_exposure_has_its_remark() {
+        let (none, topics) = (Exposure::default, || vec!["clicks".to_owned()]);
+        for (exposure, expected) in [
+            (none(), None),
+            (
+                Exposure { tiered_without_backups: topics(), ..none() },
+                Some(Rule::TopicsNotBackedUp),
+            ),
+            (Exposure { excluded_from_backups: topics(), ..none() }, Some(Rule::TopicsNotBackedUp)),
+            (Exposure { has_unenforced_acls: true, ..none() }, Some(Rule::AclsNotEnforced)),
+        ] {
+            let found = all(&exposure, &Commands::default());
+            assert!(found.iter().map(|it| it.rule).eq(expected), "{exposure:?}");
+        }
+    }
+}

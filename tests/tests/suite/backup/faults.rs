@@ -151,6 +151,8 @@ fn incomplete_point_is_restored_only_on_request() -> Tested {
     assert!(point["stale"].to_string().contains("unreplicated"), "{verified}");
     target.fail(&format!("restore start --from URL --at {}", point_id(point)?), "incomplete")?;
     target.fail("restore start --from URL", "--accept-incomplete")?;
+    let plan = target.json("restore start --from URL --topics orders --dry-run")?;
+    assert_eq!(point_id(&plan["restore"])?, point_id(point)?, "it is complete for this topic");
     let status = target.json("restore start --from URL --accept-incomplete")?;
     assert!(status["restore"]["notes"].to_string().contains("unreplicated"), "{status}");
     assert_eq!(target.values("unreplicated")?, ["first"]);
