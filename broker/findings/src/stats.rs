@@ -112,6 +112,8 @@ pub struct Observed {
     /// The nodes that run with an empty data directory, and wait for admission.
     pub waiting_nodes: Vec<i32>,
     pub outage: Outage,
+    /// It is set only for a caller, so its findings open no alert, and no other node gets them.
+    pub exposure: Exposure,
 }
 
 /// What decides whether the finding about missing leaders explains another one.
@@ -123,6 +125,16 @@ pub struct Outage {
     pub nodes: BTreeSet<i32>,
     /// The mutes that have not ended.
     pub mutes: Vec<Mute>,
+}
+
+/// The data that the cluster's settings leave unprotected.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Exposure {
+    /// The tiered topics that backups would include, if periodic backups are off.
+    pub tiered_without_backups: Vec<String>,
+    /// The topics with `backup.enable=false`.
+    pub excluded_from_backups: Vec<String>,
+    pub has_unenforced_acls: bool,
 }
 
 /// A node supports a newer version than its cluster has.
