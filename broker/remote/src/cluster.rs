@@ -70,7 +70,10 @@ pub struct Turn {
 pub struct Settings {
     /// Zero if points are taken only on request.
     pub interval_ms: i64,
+    /// The current retention, which a request can change.
     pub retention_ms: i64,
+    /// The retention in the node's own settings, which no request can change.
+    pub own_retention_ms: i64,
     pub freeze_max_ms: u64,
     /// Smaller increments do not end a generation, however small its bases are.
     pub increment_bytes_min: u64,
@@ -78,22 +81,30 @@ pub struct Settings {
     pub interim_interval: Duration,
     /// The pause between two passes that delete remote segments.
     pub deletion_interval_ms: i64,
-    /// The time within which a write, even a failed one, appears in the store's listings or never does.
+    /// The time within which a write, even a failed one, appears in the store's listings or never does. It
+    /// is also the time that a copy of the cluster leaves the original to respond to its token.
     pub settle_ms: i64,
 }
 
 impl Settings {
-    pub fn of(config: &BrokerConfig) -> Self {
+    /// `own` is the configuration with which the node has started, and `config` includes later changes.
+    pub fn of(own: &BrokerConfig, config: &BrokerConfig) -> Self {
         Self {
             interval_ms: config.backup_interval_ms,
             retention_ms: config.backup_retention_ms,
+            own_retention_ms: own.backup_retention_ms,
             freeze_max_ms: config.backup_freeze_max_ms as u64,
             increment_bytes_min: 256 << 20,
             interim_interval: Duration::from_mins(10),
             deletion_interval_ms: config.log_retention_check_interval_ms.saturating_mul(12),
             // A point that appears after its retention has ended need not be protected.
-            settle_ms: config.backup_retention_ms.min(600_000),
+            settle_ms: config.backup_retention_ms.max(own.backup_retention_ms).min(600_000),
         }
+    }
+
+    /// How long a point is kept that has `recorded` this retention.
+    pub(crate) fn retention_ms_of(self, recorded: Option<i64>) -> i64 {
+        self.retention_ms.max(recorded.unwrap_or(self.own_retention_ms))
     }
 }
 
@@ -128,4 +139,9 @@ pub enum BackupError {
     Incomplete { point: Serial, reason: String },
     #[error("the metadata leader has changed, or has too many backup requests: repeat the command")]
     UnknownTicket,
+    #[error(
+        "nothing was deleted, because the restore points have changed since the plan was made: run the \
+         command without --accept-loss to see the current plan"
+    )]
+    PlanChanged,
 }

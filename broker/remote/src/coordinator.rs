@@ -8,11 +8,12 @@
 //! node is frozen while the store is down. Nothing is kept on this node: a new coordinator continues from the
 //! newest manifest that it finds, and a deposed one can only add valid points.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::future::{join, join3, select};
+use futures_util::future::{join, select};
 use futures_util::lock::Mutex as AsyncMutex;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use vltava_metadata::ClusterVersion;
@@ -21,19 +22,20 @@ use self::chain::{Chain, Unwritten, lacks_all_topics};
 use self::needed::RecentCuts;
 use crate::catalog::{Catalog, read_state, separate_damage};
 use crate::cluster::{BackupError, Cluster};
-use crate::expiry;
 use crate::manifest::ReadError;
 use crate::names::{PointId, Serial, Token};
 use crate::owner::Owner;
-use crate::store::Store;
+use crate::store::{Store, StoreError};
 
 mod attempt;
 mod chain;
 mod deletion;
+mod expiration;
 mod handle;
 mod needed;
 
 pub use chain::is_saved;
+pub use expiration::{ExpiryPlan, ExpiryRequest, Points};
 pub use handle::{Command, DeletionStatus, Handle, LaneStatus, Outcome, Status, Ticket};
 
 /// How often commands, settings and the time are checked.
@@ -56,13 +58,11 @@ pub async fn run(cluster: &dyn Cluster, store: &dyn Store, handle: &Handle) {
         cuts: AsyncMutex::default(),
         recent_cuts: Mutex::default(),
         in_use: Mutex::default(),
+        written: Mutex::default(),
     };
     loop {
-        let work = Box::pin(join3(
-            coordinator.take_points(),
-            coordinator.expire_regularly(),
-            deletion::run(&coordinator),
-        ));
+        let work =
+            Box::pin(join(coordinator.take_and_expire_points(), deletion::run(&coordinator)));
         select(work, pin!(coordinator.until(|| handle.is_waiting(Command::Adopt)))).await;
         *coordinator.status_of(Role::Current) = LaneStatus::default();
         *coordinator.status_of(Role::Next) = LaneStatus::default();
@@ -84,6 +84,8 @@ struct Coordinator<'a> {
     recent_cuts: Mutex<RecentCuts>,
     /// The generation of the last point, if one was written or attempted since the last expiry pass.
     in_use: Mutex<Option<Serial>>,
+    /// The last point that this coordinator has written to each generation, and the steady time of that.
+    written: Mutex<BTreeMap<Serial, (PointId, i64)>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -110,6 +112,17 @@ struct Lane {
 }
 
 impl Coordinator<'_> {
+    /// An early expiry may delete the generations of the lanes, so they stop for it, and then resume.
+    async fn take_and_expire_points(&self) {
+        loop {
+            let work = Box::pin(join(self.take_points(), expiration::run(self)));
+            select(work, pin!(expiration::serve_plans(self))).await;
+            *self.status_of(Role::Current) = LaneStatus::default();
+            *self.status_of(Role::Next) = LaneStatus::default();
+            expiration::execute_plan(self).await;
+        }
+    }
+
     async fn take_points(&self) {
         let (mut current, mut next) = self.resume().await;
         loop {
@@ -148,7 +161,7 @@ impl Coordinator<'_> {
 
     /// The current generation is the newest one with a complete point. A newer one is still being uploaded.
     async fn read_lanes(&self) -> Result<(Lane, Lane), BackupError> {
-        self.check_owner().await?;
+        let _ = self.check_no_copy().await?;
         let mut points = Catalog::list(self.store).await?.points;
         let owner = self.owner.lock().await;
         points.retain(|id| owner.owns(id.serial.token));
@@ -227,11 +240,12 @@ impl Coordinator<'_> {
 
     /// Returns a new complete point, or `None` if the chain is damaged.
     async fn add_point(&self, lane: &mut Lane, role: Role) -> Outcome {
-        self.check_owner().await?;
+        let token_written = self.check_no_copy().await?;
         if let Some(newest) = lane.chain.newest {
-            // A full store accepts no point, but a shorter retention must still make room there.
+            // A full store accepts no point, but expired generations must still make room there.
             *self.in_use.lock() = Some(newest.generation);
         }
+        token_written?;
         self.flush(lane).await?;
         // An operator may destroy the cluster after a requested point, so its chain is always checked.
         if self.is_pass_due(lane.checked_ms) || self.handle.is_waiting(Command::Point) {
@@ -264,6 +278,7 @@ impl Coordinator<'_> {
     async fn write(&self, point: &Unwritten) -> Result<(), BackupError> {
         let id = point.id;
         self.check_owner().await?;
+        self.written.lock().insert(id.generation, (id, self.cluster.steady_ms()));
         self.store.put(&id.object(), point.manifest.clone()).await?;
         tracing::debug!(point = %id.serial, is_complete = id.is_complete, "wrote a restore point");
         *self.in_use.lock() = Some(id.generation);
@@ -304,48 +319,26 @@ impl Coordinator<'_> {
         Ok(damage)
     }
 
-    /// A pass follows an attempt at a point, so there is none while backups are off or the store is down.
-    async fn expire_regularly(&self) {
-        let mut passed_ms = None;
-        loop {
-            self.until(|| self.is_pass_due(passed_ms)).await;
-            let Some(in_use) = self.in_use.lock().take() else { continue };
-            let error = self.expire(in_use).await.err();
-            if let Some(error) = &error {
-                tracing::warn!(%error, "cannot delete expired objects from the store");
-            }
-            self.handle.status.lock().expiry_error = error;
-            passed_ms = Some(self.cluster.steady_ms());
-        }
-    }
-
-    async fn expire(&self, in_use: Serial) -> Result<(), BackupError> {
-        let mut catalog = Catalog::list(self.store).await?;
-        let (settings, now) = (self.cluster.settings(), self.cluster.now());
-        let mut names = expiry::expired_objects(&mut catalog, in_use, settings, now).await?;
-        self.check_owner().await?;
-        if !names.is_empty() {
-            tracing::info!(objects = names.len(), "deleting expired backups");
-        }
-        names.extend(self.owner.lock().await.obsolete());
-        Ok(expiry::delete(self.store, names).await?)
-    }
-
     async fn adopt(&self) -> Outcome {
         self.check_allowed()?;
         self.owner.lock().await.adopt(self.cluster, self.store).await?;
         tracing::info!("adopted the store");
         *self.handle.status.lock() = Status::default();
-        self.check_owner().await.map(|()| None)
+        self.check_no_copy().await.map(|_| None)
     }
 
+    /// The check before a write.
     async fn check_owner(&self) -> Result<(), BackupError> {
+        Ok(self.check_no_copy().await??)
+    }
+
+    /// The check before a deletion. The inner result says whether the store has accepted the token.
+    async fn check_no_copy(&self) -> Result<Result<(), StoreError>, BackupError> {
         self.check_allowed()?;
         let mut owner = self.owner.lock().await;
         let token = owner.check(self.cluster, self.store).await;
         self.handle.status.lock().has_foreign_owner = owner.foreign.is_some();
-        *self.token.lock() = token?;
-        Ok(())
+        Ok(token?.map(|token| *self.token.lock() = token))
     }
 
     fn check_allowed(&self) -> Result<(), BackupError> {

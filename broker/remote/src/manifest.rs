@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::records::MetadataRecord;
-use vltava_protocol::format::{Newer, from_json};
+use vltava_protocol::format::{Newer, Since, from_json};
 use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 
 use crate::names::PointId;
@@ -92,6 +92,9 @@ pub struct State {
     /// that are deleted or not saved, and group 0.
     pub highest: Highest,
     pub totals: Totals,
+    /// The retention at the cut. A lower one does not apply to the point.
+    #[serde(default, skip_serializing_if = "Since::is_absent")]
+    pub retention_ms: Since<7, i64>,
 }
 
 /// The size of a chain.

@@ -7,6 +7,9 @@
 //! A new token is higher than all in the store, and tokens below the oldest one in the metadata are ignored.
 //! So a late PUT or a stale listing causes no false alarm, although the metadata has only recent tokens. To
 //! *adopt* the store, the cluster replaces its tokens with a single one, far above all others.
+//!
+//! A full store accepts no token, and only a deletion makes room for one. So a deletion needs only a listing
+//! without a foreign token, while a point also needs its token in the store.
 
 use bytes::Bytes;
 use vltava_metadata::records::MetadataRecord;
@@ -42,12 +45,13 @@ pub(crate) struct Owner {
 }
 
 impl Owner {
-    /// Checks that the store is reachable and has no foreign token. Returns this coordinator's newest token.
+    /// Checks that the store is reachable and has no foreign token. Returns this coordinator's newest token,
+    /// or in the inner result why that cannot be written.
     pub(crate) async fn check(
         &mut self,
         cluster: &dyn Cluster,
         store: &dyn Store,
-    ) -> Result<Token, BackupError> {
+    ) -> Result<Result<Token, StoreError>, BackupError> {
         if self.rotated_ms.is_none() {
             self.load(cluster).await?;
         }
@@ -59,12 +63,13 @@ impl Owner {
         }
         let is_old = self.rotated_ms.is_none_or(|at| cluster.steady_ms() - at >= ROTATION_MS);
         let mut is_due = is_old && !self.is_unwritten;
+        if is_old && self.is_unwritten {
+            // A deposed coordinator fails here. The token of its successor may be unwritten too.
+            self.commit(cluster, self.tokens.clone()).await?;
+        }
         // The last step is always a listing, so that one of two copies that start together sees the other.
         loop {
-            if self.is_unwritten {
-                store.put(&format!("{OWNER}{}", self.newest()), Bytes::new()).await?;
-                self.is_unwritten = false;
-            }
+            let written = self.write(store).await;
             self.list(store).await?;
             let foreign =
                 self.foreign.or(self.listed.iter().copied().find(|it| self.is_foreign(*it)));
@@ -72,7 +77,7 @@ impl Owner {
                 return if foreign.is_some() {
                     Err(BackupError::Foreign)
                 } else {
-                    Ok(self.newest())
+                    Ok(written.map(|()| self.newest()))
                 };
             }
             // A deposed coordinator fails here, and does not report the token of its successor.
@@ -92,7 +97,10 @@ impl Owner {
         self.load(cluster).await?;
         // The other owner may still be writing a point.
         self.is_first = false;
-        mark(cluster, store).await?;
+        // A full store would reject the object.
+        if store.head(CLUSTER).await.is_err() {
+            mark(cluster, store).await?;
+        }
         self.list(store).await?;
         let sequence = self.next_sequence().div_ceil(SEQUENCES_PER_ADOPTION);
         let sequence = sequence.saturating_mul(SEQUENCES_PER_ADOPTION);
@@ -103,6 +111,10 @@ impl Owner {
 
     /// The listed objects that are no longer needed. The previous token stays, for stale listings.
     pub(crate) fn obsolete(&self) -> Vec<String> {
+        // A copy of the cluster would otherwise find no token at all.
+        if self.is_unwritten {
+            return Vec::new();
+        }
         let Some(kept) = self.tokens.iter().rev().take(2).min() else { return Vec::new() };
         let obsolete = self.listed.iter().filter(|it| *it < kept && !self.is_foreign(**it));
         obsolete.map(|token| format!("{OWNER}{token}")).collect()
@@ -149,6 +161,14 @@ impl Owner {
         Ok(())
     }
 
+    async fn write(&mut self, store: &dyn Store) -> Result<(), StoreError> {
+        if self.is_unwritten {
+            store.put(&format!("{OWNER}{}", self.newest()), Bytes::new()).await?;
+            self.is_unwritten = false;
+        }
+        Ok(())
+    }
+
     async fn list(&mut self, store: &dyn Store) -> Result<(), StoreError> {
         let objects = store.list(OWNER).await?;
         self.listed =
@@ -188,6 +208,8 @@ mod tests {
             assert!(owner.listed.iter().all(|token| owner.owns(*token)));
         }
         assert_eq!((owner.tokens.len(), owner.obsolete().len()), (TOKENS_MAX, 48));
+        owner.is_unwritten = true;
+        assert!(owner.obsolete().is_empty(), "the listed tokens may be the only ones");
     }
 
     #[test]

@@ -71,7 +71,8 @@ config_table! {
     /// The time between two restore points in store.url; 0 disables periodic backups. Not a Kafka setting.
     backup_interval_ms: i64 =
         key("backup.interval.ms", "0").at_least(0).cluster_wide().since(ClusterVersion::V6);
-    /// The minimum time for which restore points are kept. Not a Kafka setting.
+    /// The minimum time for which restore points are kept. A lower value applies only to new points. Set the
+    /// same value on all nodes. Not a Kafka setting.
     backup_retention_ms: i64 =
         key("backup.retention.ms", "604800000").at_least(1).cluster_wide().since(ClusterVersion::V6);
     /// The id of this node. Set by --node-id.

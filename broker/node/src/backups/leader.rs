@@ -86,7 +86,7 @@ impl Cluster for Leader {
     }
 
     fn settings(&self) -> Settings {
-        Settings::of(&self.node.live_config.get())
+        Settings::of(&self.node.config, &self.node.live_config.get())
     }
 
     fn image(&self) -> Arc<MetadataImage> {

@@ -146,7 +146,7 @@ impl Attempt<'_> {
             return Err(BackupError::Restoring);
         }
         let frozen = self.freeze(&prepared).await;
-        let time = cluster.now();
+        let (time, retention_ms) = (cluster.now(), cluster.settings().retention_ms);
         let serial = Serial { token: *self.cx.token.lock(), counter: *cuts * POINTS_PER_CUT_MAX };
         *cuts += 1;
         // Group 0 is frozen too, so changes of the metadata need not wait for the slowest node to thaw.
@@ -170,7 +170,7 @@ impl Attempt<'_> {
         match positions.get(&PartitionKey::METADATA) {
             Some((_, at)) if at.epoch == epoch && at.end_offset == image.applied => {
                 let needed = self.protect_segments(&image, &positions);
-                Ok(Cut { serial, time, image, positions, needed })
+                Ok(Cut { serial, time, retention_ms, image, positions, needed })
             }
             _ => {
                 Err(BackupError::NoCut(self.explain("the metadata log has no confirmed position")))

@@ -10,6 +10,7 @@ use vltava_metadata::config::layers::Layers;
 use vltava_metadata::config::settings::Settings as NodeSettings;
 use vltava_metadata::image::{TopicImage, TopicKind};
 use vltava_metadata::records::MetadataRecord;
+use vltava_protocol::format::Since;
 use vltava_protocol::ids::{NodeId, PartitionIndex, Timestamp};
 
 use super::needed::Needed;
@@ -38,6 +39,7 @@ pub(super) struct Cut {
     /// The points of this cut have this serial and the following ones.
     pub(super) serial: Serial,
     pub(super) time: Timestamp,
+    pub(super) retention_ms: i64,
     pub(super) image: Arc<MetadataImage>,
     /// The proven positions, each with its leader.
     pub(super) positions: BTreeMap<PartitionKey, (NodeId, Position)>,
@@ -100,7 +102,9 @@ impl Chain {
     pub(super) fn is_exhausted(&self, settings: Settings, now: Timestamp) -> bool {
         let totals = self.state.totals;
         let is_large = totals.increment_bytes > totals.base_bytes.max(settings.increment_bytes_min);
-        let is_old = now.0.saturating_sub(totals.since.0) >= settings.retention_ms;
+        // Generations that end long before they may expire would multiply the size of the store.
+        let retention_ms = settings.retention_ms_of(self.state.retention_ms.get().copied());
+        let is_old = now.0.saturating_sub(totals.since.0) >= retention_ms;
         // A new generation would have nothing of a partition that is offline.
         ((is_large || is_old) && self.state.stale.is_empty())
             || totals.points >= POINTS_MAX
@@ -169,7 +173,8 @@ impl Chain {
             positions.get(key).is_none_or(|it| (it.end_offset, it.epoch) != *numbers)
         });
         let (cluster_id, version) = (cut.image.cluster_id.clone(), cut.image.version);
-        State { cluster_id, version, positions, stale, highest, totals: self.state.totals }
+        let (totals, retention_ms) = (self.state.totals, Since::new(version, cut.retention_ms));
+        State { cluster_id, version, positions, stale, highest, totals, retention_ms }
     }
 }
 

@@ -54,6 +54,7 @@ pub(super) async fn run(cx: &Coordinator<'_>) {
     let mut deleter = Deleter {
         cx,
         owned_since_ms: None,
+        has_written_token: false,
         checked_ms: None,
         next: Expired::default(),
         generations: BTreeMap::new(),
@@ -84,8 +85,10 @@ pub(super) async fn run(cx: &Coordinator<'_>) {
 /// The state between passes. All times are steady ones.
 struct Deleter<'a> {
     cx: &'a Coordinator<'a>,
-    /// The first successful check of the owner. Its token stops earlier coordinators.
+    /// The first check of the owner that has written a token, which stops earlier coordinators and copies of
+    /// the cluster. While a full store rejects the token, it is the first check without a foreign one.
     owned_since_ms: Option<i64>,
+    has_written_token: bool,
     /// The last successful check.
     checked_ms: Option<i64>,
     /// What the next pass may delete.
@@ -108,6 +111,8 @@ struct Pass {
     image: Arc<MetadataImage>,
     expired: Expired,
     cuts: Vec<Arc<Needed>>,
+    /// The start of the wait after which this pass may delete.
+    owned_since_ms: Option<i64>,
     /// The topics that have segments, or whose listing has failed.
     occupied: BTreeSet<TopicId>,
     unknown_prefixes: Vec<String>,
@@ -163,13 +168,14 @@ impl Deleter<'_> {
         // A restore can bring back the id of a topic that the previous pass has purged.
         expired.topics.retain(|topic| image.purging.contains(topic));
         let is_first = cx.owner.lock().await.is_first;
-        if !is_first && !cx.has_elapsed(self.owned_since_ms, cx.cluster.settings().settle_ms) {
+        let owned_since_ms = self.owned_since_ms;
+        if !is_first && !cx.has_elapsed(owned_since_ms, cx.cluster.settings().settle_ms) {
             return Ok(Pass { image, ..Pass::default() });
         }
         cx.wait_for_cut().await;
         let cuts = cx.recent_cuts().all();
         self.read_points().await?;
-        Ok(Pass { image, expired, cuts, ..Pass::default() })
+        Ok(Pass { image, expired, cuts, owned_since_ms, ..Pass::default() })
     }
 
     /// Reads the manifests that are new in the listing. A damaged one fails the pass, because it is unknown
@@ -262,6 +268,10 @@ impl Deleter<'_> {
             }
             for names in unused.chunks(BATCH_MAX) {
                 self.check_owner(BUSY_CHECK_MS).await?;
+                if self.owned_since_ms != pass.owned_since_ms {
+                    // The deletions have made room for the first token, and a copy needs time to respond.
+                    return Ok(());
+                }
                 expiry::delete(self.cx.store, names.to_vec()).await?;
                 self.status().deleted_objects += names.len() as u64;
             }
@@ -315,8 +325,12 @@ impl Deleter<'_> {
         if !self.cx.has_elapsed(self.checked_ms, age_ms) {
             return Ok(());
         }
-        let result = self.cx.check_owner().await;
+        let result = self.cx.check_no_copy().await;
         self.checked_ms = result.is_ok().then(|| self.cx.cluster.steady_ms());
+        if matches!(result, Ok(Ok(()))) && !self.has_written_token {
+            (self.owned_since_ms, self.has_written_token) = (None, true);
+        }
+        let result = result.map(drop);
         self.owned_since_ms = self.owned_since_ms.or(self.checked_ms);
         let failures = self.status().owner_failures.saturating_add(1);
         self.status().owner_failures = if result.is_ok() { 0 } else { failures };

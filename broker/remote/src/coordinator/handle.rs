@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use futures_channel::oneshot;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use vltava_protocol::ids::Timestamp;
 
+use super::expiration::{ExpiryPlan, ExpiryRequest, Waiting};
 use crate::cluster::BackupError;
 use crate::names::PointId;
 use crate::pack::PartitionKey;
@@ -18,6 +20,7 @@ const COMMANDS_MAX: usize = 1_000;
 pub struct Handle {
     id: u64,
     commands: Mutex<BTreeMap<u64, (Command, Option<Outcome>)>>,
+    pub(super) expiry: Mutex<Option<Waiting>>,
     pub(super) status: Mutex<Status>,
 }
 
@@ -96,7 +99,7 @@ pub struct LaneStatus {
 impl Handle {
     /// `id` must be random, so that the tickets of other coordinators are rejected.
     pub fn new(id: u64) -> Self {
-        Self { id, commands: Mutex::default(), status: Mutex::default() }
+        Self { id, commands: Mutex::default(), expiry: Mutex::default(), status: Mutex::default() }
     }
 
     /// Queues a command. Equal commands that wait together are executed once.
@@ -116,6 +119,17 @@ impl Handle {
             Some((_, outcome)) if ticket.handle == self.id => outcome.clone(),
             _ => Some(Err(BackupError::UnknownTicket)),
         }
+    }
+
+    /// Submits a request for an early expiry, which replaces one that still waits. The result does not keep
+    /// the handle alive. Dropping it withdraws the request, unless the coordinator has begun to execute it.
+    pub fn expire(
+        &self,
+        request: ExpiryRequest,
+    ) -> impl Future<Output = Result<ExpiryPlan, BackupError>> + use<> {
+        let (reply, response) = oneshot::channel();
+        *self.expiry.lock() = Some(Waiting { request, reply });
+        async move { response.await.unwrap_or(Err(BackupError::UnknownTicket)) }
     }
 
     pub fn status(&self) -> Status {
