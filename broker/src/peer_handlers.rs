@@ -25,6 +25,7 @@ use vltava_node::access::Access;
 use vltava_node::access::append::append_request;
 use vltava_node::access::backups::BackupCall;
 use vltava_node::access::commit::StepTransaction;
+use vltava_node::access::expiry::ExpirePoints;
 use vltava_node::access::find_offset::FindOffset;
 use vltava_node::access::group_changes::ChangeGroup;
 use vltava_node::access::lag::lags_here;
@@ -285,6 +286,7 @@ static HANDLERS: &[Handler] = &[
     handler!(|cx, it: LossCall| cx.access()?.call_loss_here(it).await?),
     handler!(|cx, _: IsDiskLow| is_disk_low(cx.node()?).await),
     handler!(|cx, _: DescribeQuorum| cx.access()?.describe_quorum_here()?),
+    handler!(|cx, it: ExpirePoints| cx.access()?.expire_points_here(it).await?),
 ];
 
 /// Reports whether a pipeline runs on this node.

@@ -19,6 +19,7 @@ use crate::pipeline::ListArgs;
 use crate::progress::Progress;
 use crate::{CommandError, output};
 
+mod expire;
 mod loss;
 pub(crate) mod points;
 
@@ -54,6 +55,12 @@ Example:
   vltava backup verify --from s3://backups/vltava --endpoint https://minio.example:9000"
     )]
     Verify(points::SourceArgs),
+    /// List the restore points before a time, and delete them before their retention ends (--accept-loss).
+    /// Needs a super user on the machine of a node.
+    #[command(after_help = "Examples:
+  vltava backup expire --before 2026-11-24T18:30:00Z
+  vltava backup expire --before 2026-11-24T18:30:00Z --accept-loss PLAN")]
+    Expire(expire::ExpireArgs),
 }
 
 /// `vltava store`.
@@ -107,6 +114,7 @@ pub async fn run(command: BackupCommand) -> Result<(), CommandError> {
         }
         BackupCommand::List(args) => points::list(&args).await,
         BackupCommand::Verify(args) => points::verify(&args).await,
+        BackupCommand::Expire(args) => expire::run(&args).await,
     }
 }
 

@@ -50,6 +50,7 @@ pub mod backups;
 mod changes;
 pub mod commit;
 pub mod dead_letters;
+pub mod expiry;
 pub mod find_offset;
 pub mod group_changes;
 pub mod handshakes;

@@ -16,7 +16,9 @@ use vltava_metadata::ClusterVersion;
 use vltava_protocol::ids::{LeaderEpoch, Timestamp};
 use vltava_remote::agent::{Agent, Response};
 use vltava_remote::cluster::BackupError;
-use vltava_remote::coordinator::{self, Command, Handle, Status, Ticket};
+use vltava_remote::coordinator::{
+    self, Command, ExpiryPlan, ExpiryRequest, Handle, Status, Ticket,
+};
 use vltava_remote::pack::PACK_BYTES;
 use vltava_remote::store::{Store, StoreError};
 
@@ -93,6 +95,16 @@ impl Backups {
     pub fn submit(&self, command: Command) -> Result<Option<Ticket>, BackupError> {
         self.store.as_ref().map_err(StoreError::clone)?;
         Ok(self.coordinator().map(|handle| handle.submit(command)))
+    }
+
+    /// Plans or executes an early expiry. Returns `None` unless this node leads group 0.
+    pub async fn expire(&self, request: ExpiryRequest) -> Option<Result<ExpiryPlan, BackupError>> {
+        if let Err(error) = &self.store {
+            return Some(Err(error.clone().into()));
+        }
+        // The handle is dropped first, so that the wait ends with the coordinator.
+        let response = self.coordinator()?.expire(request);
+        Some(response.await)
     }
 
     /// On the leader of group 0: its epoch, for how long backups have run, and the status of the coordinator.

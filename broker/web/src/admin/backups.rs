@@ -21,10 +21,14 @@ use crate::http::routing::{get, post};
 const NEEDS_SUPER_USER: &str = "not authorized: this needs a user in super.users";
 const UNPROTECTED: &str = "this command needs a login; without console.url, it can also run on the node's \
                            machine with --admin 127.0.0.1:PORT";
+const NOT_LOCAL: &str = "not authorized: run this as a user in super.users on the machine of a node, with \
+                         --admin 127.0.0.1:PORT; that node must not have console.url, because it cannot \
+                         tell a proxy from a command";
 
 pub(super) fn routes() -> Router {
     Router::new()
         .route("/backup", post(backup))
+        .route("/backup/expire", post(expire))
         .route("/restore", get(status))
         .route("/restore/copy", get(copy_status))
         .route("/restore/start", post(start))
@@ -59,6 +63,22 @@ async fn backup(Operator(access): Operator, body: Bytes) -> Response {
         Err(ControlError::Denied(_)) if !call.needs_super_user() => {
             failed(StatusCode::FORBIDDEN, &missing_right(Operation::Alter, Resource::Cluster))
         }
+        result => respond(result),
+    }
+}
+
+async fn expire(
+    Operator(access): Operator,
+    Extension(from): Extension<Requester>,
+    body: Bytes,
+) -> Response {
+    let Ok(request) = serde_json::from_slice(&body) else { return invalid_body() };
+    let (config, ip) = (access.config(), from.ip().to_canonical());
+    // A listener that is bound to one address sees the commands of its machine come from that address.
+    let is_own = ip.is_loopback() || config.flags.admin.is_some_and(|it| it.ip() == ip);
+    let is_local = is_own && config.console_url.is_empty();
+    match Box::pin(access.expire_points(request, is_local)).await {
+        Err(ControlError::Denied(_)) if !is_local => failed(StatusCode::FORBIDDEN, NOT_LOCAL),
         result => respond(result),
     }
 }
