@@ -35,6 +35,7 @@ mod bucket;
 mod checker;
 mod ending;
 mod executor;
+mod expiry;
 mod faults;
 mod metadata;
 mod node;

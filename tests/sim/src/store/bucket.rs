@@ -44,6 +44,8 @@ pub(super) struct State {
     pub(super) fault_permille: u64,
     /// The end of the last outage.
     pub(super) down_until: Time,
+    /// Whether it rejects every PUT.
+    pub(super) is_full: bool,
     /// Each change, with the previous content of its object.
     changes: Vec<(Time, String, Option<Bytes>)>,
 }
@@ -149,6 +151,9 @@ impl Bucket {
 impl Store for Bucket {
     async fn put(&self, name: &str, data: Bytes) -> Result<(), StoreError> {
         self.connect()?;
+        if self.with(|it| it.is_full) {
+            return self.respond(Err(StoreError::Failed("the store is full".to_owned()))).await;
+        }
         self.executor.check(self.with(|it| it.checker.check_put(name, &data)));
         self.change(name, Some(data)).await
     }

@@ -5,6 +5,8 @@
 //!    step of the history. Its packs exist before its manifest.
 //! 3. No object is deleted that a listed point needs.
 //! 4. No point is deleted unless newer, intact and complete ones cover the retention in number and in time.
+//! 5. No point is deleted before its retention ends, whatever the settings and the clocks do, unless an
+//!    operator has accepted a plan with it.
 //!
 //! A *late* manifest arrives when its generation may already have expired. No rule can protect its objects,
 //! so it only must not be restored without them.
@@ -23,6 +25,7 @@ use vltava_remote::pack::{Pack, PartitionKey, PieceKind, Position};
 use vltava_storage::log::Durability;
 use vltava_storage::snapshot::SnapshotManifest;
 
+use self::retention::Requests;
 use self::segments::{Segments, segments_of};
 use super::metadata::{BACKUP_ENABLE, group_of, key_of};
 use crate::checker::{Model, Violation, violated};
@@ -30,6 +33,7 @@ use crate::coordinators::Continuation;
 use crate::coverage::Coverage;
 use crate::network::Time;
 
+mod retention;
 mod segments;
 
 /// The fewest complete points that expiry must leave.
@@ -40,6 +44,10 @@ pub(super) struct Step {
     pub(super) at: Time,
     /// The wall clock of the coordinator whose cut was at this step.
     pub(super) time: Timestamp,
+    /// How far that clock was ahead.
+    pub(super) clock_error_ms: i64,
+    /// The retention that no later request may lower for the points of this step.
+    pub(super) retention: Time,
     pub(super) image: Arc<MetadataImage>,
     pub(super) groups: Vec<(Durability, Arc<Model>)>,
     pub(super) continuation: Continuation,
@@ -68,6 +76,7 @@ pub(super) struct Checker {
     pub(super) retention: Time,
     pub(super) has_wrong_clocks: bool,
     pub(super) is_cloned: bool,
+    pub(super) requests: Requests,
     pub(super) steps: Vec<Arc<Step>>,
     /// The current content of the store.
     pub(super) objects: BTreeMap<String, Bytes>,
@@ -223,7 +232,7 @@ impl Checker {
         Ok(())
     }
 
-    /// Invariants 3 and 4.
+    /// Invariants 3 to 5.
     pub(super) fn check_delete(&mut self, name: &str, now: Time) -> Result<(), Violation> {
         self.check_segment_deletion(name)?;
         let deleted = self.points.get(name).map(|it| it.id);
@@ -237,12 +246,18 @@ impl Checker {
             violated!("{name} is deleted, although {} needs it", point.id.object());
         }
         let Some(deleted) = deleted.filter(|id| !self.late.contains(id)) else { return Ok(()) };
+        if self.requests.accepted_before.is_some_and(|time| deleted.time < time) {
+            self.coverage.hit("point expired early");
+            return Ok(());
+        }
         self.coverage.hit("point expired");
+        self.check_age(deleted, now)?;
         let newer =
             self.listed().filter(|it| it.id > deleted && it.id.is_complete && self.is_intact(it));
         let ages: Vec<_> = newer.map(|point| now - point.step.at).collect();
-        let covers_time = self.has_wrong_clocks || ages.iter().any(|age| *age >= self.retention);
-        if !covers_time || ages.len() < POINTS_MIN.max((self.retention / self.interval) as usize) {
+        let retention = if self.requests.changed.is_some() { 0 } else { self.retention };
+        let covers_time = self.has_wrong_clocks || ages.iter().any(|age| *age >= retention);
+        if !covers_time || ages.len() < POINTS_MIN.max((retention / self.interval) as usize) {
             violated!(
                 "{name} is deleted, and leaves the ages {ages:?} for a retention of {}",
                 self.retention

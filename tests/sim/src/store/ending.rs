@@ -7,6 +7,7 @@ use vltava_remote::coordinator::Command;
 use vltava_remote::names::{PointId, generation_of};
 
 use super::bucket::SLOW;
+use super::expiry::{change_settings, expire_in_full_store};
 use super::node::serve;
 use super::site::Site;
 use crate::checker::{Violation, violated};
@@ -23,6 +24,8 @@ pub(super) async fn run(site: &Arc<Site>) -> Result<(), Violation> {
             expire_all(site).await
         }
         4 => expire_all(site).await,
+        5 => change_settings(site).await,
+        6 => expire_in_full_store(site).await,
         _ => Ok(()),
     }
 }
@@ -39,7 +42,7 @@ pub(super) async fn end_faults(site: &Site) -> Result<(), Violation> {
 }
 
 /// Waits until all groups are healthy, and then for a scheduled point if backups are enabled.
-async fn recover(site: &Site) -> Result<(), Violation> {
+pub(super) async fn recover(site: &Site) -> Result<(), Violation> {
     let unwell = || site.world(|world| (0..world.models.len()).find_map(|it| world.unwell(it)));
     site.executor.until(|| unwell().map_or(Ok(()), Err)).await?;
     if !site.config.has_backups() {
@@ -59,7 +62,7 @@ fn good_points(site: &Site, since: Time) -> Vec<PointId> {
 }
 
 /// Repeats a command until it succeeds. Its point must be from after the command.
-async fn execute(site: &Site, command: Command) -> Result<Option<PointId>, Violation> {
+pub(super) async fn execute(site: &Site, command: Command) -> Result<Option<PointId>, Violation> {
     let submit = || (site.executor.now(), site.with(|it| it.handle.submit(command)));
     let (mut since, mut ticket) = submit();
     let mut problem = format!("{command:?} does not end");

@@ -39,6 +39,8 @@ pub(super) struct Metadata {
     pub(super) group: GroupId,
     /// Whether the operator wants backups of `scratch`.
     pub(super) saves_scratch: bool,
+    /// Whether the operator has finalized the upgrade to cluster version 7.
+    pub(super) is_finalized: bool,
     is_scratch_tiered: bool,
     first: Arc<MetadataImage>,
     /// All entries that were proposed, each with its resulting image.
@@ -90,6 +92,9 @@ impl Metadata {
         world: &World,
         image: &MetadataImage,
     ) -> Option<MetadataRecord> {
+        if self.is_finalized && image.version < ClusterVersion::V7 {
+            return Some(MetadataRecord::Version { version: ClusterVersion::V7 });
+        }
         let scratch = world.cluster.groups.len() - 1;
         if let Some(old) = image.topic("scratch").filter(|it| group_of(it.id) != scratch) {
             return Some(MetadataRecord::TopicDeleted { id: old.id });

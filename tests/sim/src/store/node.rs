@@ -246,7 +246,7 @@ impl Cluster for Leader {
     }
 
     fn settings(&self) -> Settings {
-        self.site.config.settings
+        self.site.settings()
     }
 
     fn image(&self) -> Arc<MetadataImage> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use vltava_metadata::MetadataImage;
+use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_protocol::ids::Timestamp;
 use vltava_remote::cluster::Settings;
 use vltava_remote::coordinator::Handle;
@@ -47,6 +47,7 @@ impl Config {
         let settings = Settings {
             interval_ms: interval as i64 * pace,
             retention_ms: retention as i64 * pace,
+            own_retention_ms: retention as i64 * pace,
             freeze_max_ms: executor.within(TICK..3 * TICK),
             increment_bytes_min: executor.one_of(&[0, u64::MAX]),
             interim_interval: Duration::from_secs(3),
@@ -80,6 +81,8 @@ pub(super) struct Site {
 pub(super) struct State {
     pub(super) workload: Box<dyn Workload>,
     pub(super) metadata: Metadata,
+    /// Those of [`Config`], with the changes that requests have made.
+    pub(super) settings: Settings,
     /// How far the wall clock of each node is ahead.
     pub(super) clock_errors_ms: [i64; NODES],
     /// The handle of the newest coordinator.
@@ -109,6 +112,7 @@ impl Site {
         let state = Mutex::new(State {
             workload,
             metadata,
+            settings: config.settings,
             clock_errors_ms: [0; NODES],
             handle: Arc::new(Handle::new(0)),
             is_idle: false,
@@ -137,6 +141,10 @@ impl Site {
         self.config.tiering.expect("only tiered histories ask")
     }
 
+    pub(super) fn settings(&self) -> Settings {
+        self.state.lock().settings
+    }
+
     pub(super) fn steady_ms(&self) -> i64 {
         self.executor.now() as i64 * self.config.pace
     }
@@ -150,11 +158,17 @@ impl Site {
         let time = self.wall_clock(node);
         let step = self.with(|state| {
             let (continuation, image) = (state.workload.continuation(), state.committed_image());
+            let clock_error_ms = state.clock_errors_ms[node];
+            let retention = if image.version >= ClusterVersion::V7 {
+                (state.settings.retention_ms / self.config.pace) as Time
+            } else {
+                self.config.retention
+            };
             let world = state.workload.world();
             let groups = world.cluster.groups.iter().zip(&world.models);
             let groups =
                 groups.map(|(group, model)| (group.durability, Arc::new(model.saved()))).collect();
-            Step { at: world.now(), time, image, groups, continuation }
+            Step { at: world.now(), time, clock_error_ms, retention, image, groups, continuation }
         });
         self.bucket.with(|it| it.checker.steps.push(Arc::new(step)));
     }

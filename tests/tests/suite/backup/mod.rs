@@ -15,6 +15,7 @@ use vltava_tests::harness::{BrokerOptions, Cluster, Suite, Tested, paths, proces
 use crate::suite::cli::COMMAND_DEADLINE;
 use crate::suite::{BINARY, vltava};
 
+mod expiry;
 mod faults;
 mod restores;
 mod s3;
@@ -27,6 +28,7 @@ pub(super) const UNREACHABLE: &str = "network connection";
 const FREEZE_MS_MAX: i64 = 10_000;
 
 pub(super) fn add(suite: &mut Suite) {
+    expiry::add(suite);
     faults::add(suite);
     restores::add(suite);
     s3::add(suite);

@@ -13,8 +13,12 @@ const POINT: &str = r#"{"Submit":"Point"}"#;
 const START: &str = r#"{"url":"s3://key:hunter2@a","at":"Newest","accepts_incomplete":false}"#;
 const PLAN: &str = r#"{"topic":"a","partition":0,"step":{"Plan":null}}"#;
 const LOSS: &str = r#"{"topic":"a","partition":0,"step":{"Accept":[0,9]}}"#;
+const EXPIRY_PLAN: &str = r#"{"before":0,"accepted":null}"#;
+const EXPIRY: &str = r#"{"before":0,"accepted":"1"}"#;
 /// A request that needs a super user, its body, and a part of the response to a super user.
-const RESTRICTED: [(&str, &str, &str); 7] = [
+const RESTRICTED: [(&str, &str, &str); 9] = [
+    ("POST /backup/expire", EXPIRY_PLAN, "store.url is not set"),
+    ("POST /backup/expire", EXPIRY, "store.url is not set"),
     ("POST /backup", r#"{"Submit":"Adopt"}"#, "store.url is not set"),
     ("POST /restore/start", START, "credentials come from the environment"),
     ("POST /restore/finish", "{}", "no restore is in progress"),
@@ -50,10 +54,23 @@ pub(super) fn backup_needs_alter_and_restore_needs_a_super_user() -> Tested {
     let events = await_events(&broker, &format!("--kind change --user {user}"), |events| {
         ["backup.create", "store.adopt", "store.accept-loss", "restore.start", "restore.finish"]
             .into_iter()
+            .chain(["backup.expire"])
             .all(|action| {
                 events.iter().any(|it| it.action == action && it.result == Outcome::Denied)
             })
     })?;
     assert!(!format!("{events:?}").contains("hunter2"), "{events:?}");
     Ok(())
+}
+
+/// Through the proxy that `console.url` implies, every request comes from the node's machine.
+pub(super) fn early_expiry_is_denied_to_a_super_user_on_another_machine() -> Tested {
+    let options = BrokerOptions::new(BINARY).secured().set("console.url", "https://ops.example");
+    let broker = Broker::start(options.set("audit.interval.ms", "200"))?;
+    let denied = Sql::at(broker.admin()).request("POST /backup/expire", EXPIRY)?;
+    assert!(denied.status == 403 && denied.body.contains("machine of a node"), "{denied:?}");
+    await_events(&broker, "--kind change", |events| {
+        events.iter().any(|it| it.action == "backup.expire" && it.result == Outcome::Denied)
+    })
+    .map(drop)
 }

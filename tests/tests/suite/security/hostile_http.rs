@@ -67,6 +67,8 @@ const ROUTES: &[Route] = &[
     (Admin, "POST /workers/{name}/delete", "force=true", "?"),
     (Admin, "POST /backup", "", r#"{"Submit":?}"#),
     (Admin, "POST /backup", "", r#"{"Poll":{"handle":1,"number":1,?:1}}"#),
+    (Admin, "POST /backup/expire", "", r#"{"before":?,"accepted":null}"#),
+    (Admin, "POST /backup/expire", "", r#"{"before":0,"accepted":?}"#),
     (Admin, "GET /restore", "", ""),
     (Admin, "GET /restore/copy", "", ""),
     (Admin, "POST /restore/start", "", RESTORE),

@@ -75,6 +75,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(statements::internal_topics_of_a_statement_count_for_its_owner).takes(2, 40);
     suite.add(statements::statement_needs_permissions_on_its_routes_and_secrets).takes(1, 40);
     suite.add(backups::backup_needs_alter_and_restore_needs_a_super_user).takes(2, 40);
+    suite.add(backups::early_expiry_is_denied_to_a_super_user_on_another_machine).takes(2, 40);
     suite.add(workers::worker_needs_an_allowed_url_and_is_called_only_for_its_users).takes(2, 40);
     suite.add(address_ranges::ranges_apply_after_finalizing).takes(3, 40);
     streams_groups::add(suite);

@@ -19,6 +19,7 @@ use crate::network::Time;
 use crate::plan::Action;
 use crate::store::bucket::Bucket;
 use crate::store::ending::{elect_unclean, end_faults, expire_all, run_copy};
+use crate::store::expiry::fill_store;
 use crate::store::faults::create_scratch;
 use crate::store::metadata::{Metadata, group_of, key_of};
 use crate::store::restore::load_cluster;
@@ -227,6 +228,9 @@ async fn delete_topic(site: &Arc<Site>, group: GroupId) -> Result<(), Violation>
     if site.config.has_backups() {
         expire_all(site).await?;
     }
+    if executor.one_in(2) {
+        fill_store(site).await?;
+    }
     let purged = executor.until(|| {
         find_none(site, |name| name.starts_with(names::DATA))?;
         let purging = site.with(|it| it.committed_image().purging.first().copied());
@@ -234,6 +238,7 @@ async fn delete_topic(site: &Arc<Site>, group: GroupId) -> Result<(), Violation>
     });
     purged.await?;
     executor.hit("all objects deleted");
+    site.bucket.with(|it| it.is_full = false);
     Ok(())
 }
 
