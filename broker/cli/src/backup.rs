@@ -18,6 +18,7 @@ use crate::pipeline::ListArgs;
 use crate::progress::Progress;
 use crate::{CommandError, output};
 
+mod expire;
 mod loss;
 pub(crate) mod points;
 
@@ -59,6 +60,12 @@ Example:
         #[arg(long)]
         remote: bool,
     },
+    /// List the restore points before a time, and delete them before their retention ends (--accept-loss).
+    /// Needs a super user on the machine of a node.
+    #[command(after_help = "Examples:
+  vltava backup expire --before 2026-11-24T18:30:00Z
+  vltava backup expire --before 2026-11-24T18:30:00Z --accept-loss PLAN")]
+    Expire(expire::ExpireArgs),
 }
 
 /// `vltava store`.
@@ -108,6 +115,7 @@ pub async fn run(command: BackupCommand) -> Result<(), CommandError> {
         }
         BackupCommand::List(args) => points::list(&args).await,
         BackupCommand::Verify { source, remote } => points::verify(&source, remote).await,
+        BackupCommand::Expire(args) => expire::run(&args).await,
     }
 }
 

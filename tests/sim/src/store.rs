@@ -36,6 +36,7 @@ mod bucket;
 mod checker;
 mod ending;
 mod executor;
+mod expiry;
 mod faults;
 mod ids;
 mod metadata;
