@@ -127,6 +127,8 @@ pub enum Bug {
     UploadAcceptedAnywhere,
     /// A local segment is deleted before the applied remote index covers it.
     LocalDeletionBeforeIndex,
+    /// Local segments are deleted although an object with their records is known to be bad.
+    SuspectsIgnored,
     /// Local segments are deleted although the file of the remote index is not synced.
     RemoteIndexNotSynced,
     /// Retention by size counts the records twice that are both remote and local.

@@ -11,10 +11,23 @@ impl PartitionLog {
     /// Deletes the oldest uploaded segments: those that are older than `local_ms`, those that are not needed
     /// to keep `local_bytes`, and all of them if the disk is tight. A negative value means no limit.
     pub fn apply_local_retention(&mut self, now: Timestamp, local_ms: i64, local_bytes: i64) {
+        self.apply_local_retention_before(Offset(i64::MAX), now, local_ms, local_bytes);
+    }
+
+    /// Like [`Self::apply_local_retention`], but keeps the records from `kept_from` on, even if an earlier
+    /// call has released them. Returns the end of the segments that are due, whether they are kept or not.
+    pub fn apply_local_retention_before(
+        &mut self,
+        kept_from: Offset,
+        now: Timestamp,
+        local_ms: i64,
+        local_bytes: i64,
+    ) -> Offset {
         self.save_remote_if_due();
-        let view = self.view.read();
+        let (view, mut due) = (self.view.read(), Offset::ZERO);
+        self.remote.released = self.remote.released.min(kept_from.max(view.local_start()));
         let uploaded = view.remote.end().filter(|_| !self.config.keeps_uploaded);
-        let Some(mut uploaded) = uploaded else { return };
+        let Some(mut uploaded) = uploaded else { return due };
         if planted(Bug::LocalDeletionBeforeIndex) {
             uploaded = view.last_stable_offset;
         }
@@ -31,7 +44,10 @@ impl PartitionLog {
             if left < kept_bytes && !is_old(piece.end_offset.previous(), piece.max_timestamp) {
                 break;
             }
-            self.remote.released = self.remote.released.max(piece.end_offset);
+            due = piece.end_offset;
+            if due <= kept_from {
+                self.remote.released = self.remote.released.max(due);
+            }
         }
         // Each roll needs an upload, so that an outage of the store does not cause many small segments.
         if let Some(last) = view.pieces().next_back()
@@ -41,6 +57,7 @@ impl PartitionLog {
             self.roll("roll a segment that is due for local retention");
         }
         self.advance_floor();
+        due
     }
 
     /// Whether local retention is due for a segment with committed records that are not uploaded. A timestamp
