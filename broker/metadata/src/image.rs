@@ -48,6 +48,7 @@ pub use ids::{FIRST_REPLICA_ID, IDS_SKIPPED, is_loss_between, keeps_metadata};
 pub use kind::TopicKind;
 pub(crate) use losses::losses_before;
 pub(crate) use placement::followed_in;
+pub use tiering::Suspects;
 pub(crate) use tiering::is_tiered;
 
 /// A node of the cluster.
@@ -275,6 +276,8 @@ pub struct MetadataImage {
     pub purging: Arc<BTreeSet<TopicId>>,
     /// The tiered partitions that have restarted empty. Their segments up to this epoch are in no index.
     pub restart_epochs: Arc<BTreeMap<(TopicId, PartitionIndex), LeaderEpoch>>,
+    /// The tiered partitions in which a node has found missing or corrupt objects.
+    pub suspects: Arc<BTreeMap<(TopicId, PartitionIndex), Suspects>>,
     /// The offset after the last record that was applied.
     pub applied: Offset,
     /// Replica ids that were skipped after a loss. It is unknown whether they were assigned.
@@ -318,6 +321,7 @@ impl Default for MetadataImage {
             store_tokens: Arc::default(),
             purging: Arc::default(),
             restart_epochs: Arc::default(),
+            suspects: Arc::default(),
             applied: Offset::ZERO,
             unknown_ids: Arc::default(),
             topics: ShardedMap::default(),
@@ -468,6 +472,9 @@ impl MetadataImage {
             MetadataRecord::WasTiered { id } => self.set_was_tiered(id),
             MetadataRecord::Restarted { id, partition, epoch } => {
                 self.set_restart_epoch(id, partition, epoch);
+            }
+            MetadataRecord::Suspects { id, partition, suspects } => {
+                self.set_suspects(id, PartitionIndex(partition), suspects);
             }
             MetadataRecord::Purged { ids } => self.forget_purged(&ids),
             MetadataRecord::Apart { id, partitions } => self.set_apart(id, &partitions)?,

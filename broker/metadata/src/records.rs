@@ -20,6 +20,7 @@ use crate::audit::Event;
 use crate::config::broker::HostPort;
 use crate::config::resource::ResourceKind;
 use crate::config::stored::Stored;
+use crate::image::Suspects;
 use crate::quotas::{QuotaEntity, QuotaValues};
 use crate::restore::Restore;
 use crate::security::acl::AclBinding;
@@ -112,6 +113,8 @@ pub enum MetadataRecord {
     WasTiered { id: TopicId },
     /// In a snapshot: one of the [`restart_epochs`](super::MetadataImage::restart_epochs).
     Restarted { id: TopicId, partition: i32, epoch: LeaderEpoch },
+    /// A node has found missing or corrupt objects of a partition. It replaces the earlier record.
+    Suspects { id: TopicId, partition: i32, suspects: Suspects },
     /// The store has no more objects of these deleted topics.
     Purged { ids: Vec<TopicId> },
     /// All partitions of a topic that ignore its `placement.follows`, because a user has moved them.
@@ -303,6 +306,7 @@ impl MetadataRecord {
             | Self::Restarted { id: _, partition: _, epoch: _ }
             | Self::Purged { ids: _ }
             | Self::Unconfirmed { id: _ } => ClusterVersion::V6,
+            Self::Suspects { id: _, partition: _, suspects: _ } => ClusterVersion::V7,
             Self::Started { node: _ } => ClusterVersion::NEXT,
         };
         self.settings().map_or(of_fields, |settings| settings.since().max(of_fields))

@@ -22,7 +22,7 @@ impl MetadataImage {
     pub fn snapshot_len(&self) -> usize {
         let others = self.brokers.len() + self.resource_configs.len() + self.users.len();
         let others = others + self.audit.len() + self.quotas.len();
-        let others = others + self.purging.len() + self.restart_epochs.len();
+        let others = others + self.purging.len() + self.restart_epochs.len() + self.suspects.len();
         let partitions = self.topics().flat_map(|topic| &topic.partitions);
         let bounds = partitions.filter(|partition| partition.extra_billions > 0).count();
         self.topic_count() + bounds + self.statements.len() + self.workers.len() + others
@@ -63,6 +63,9 @@ impl MetadataImage {
         });
         let topics =
             self.topics().flat_map(|topic| topic_records(topic)).chain(purging).chain(restarts);
+        let topics = topics.chain(self.suspects.iter().map(|(&(id, index), &suspects)| {
+            MetadataRecord::Suspects { id, partition: index.0, suspects }
+        }));
         let cluster = (!self.cluster_config.is_empty()).then_some((None, &*self.cluster_config));
         let brokers_set = self.broker_configs.iter().map(|(node, config)| (Some(node.0), config));
         let configs = cluster.into_iter().chain(brokers_set);

@@ -99,6 +99,7 @@ impl MetadataImage {
         if self.topic_by_id(id).is_some_and(|topic| topic.was_tiered) {
             Arc::make_mut(&mut self.purging).insert(id);
             Arc::make_mut(&mut self.restart_epochs).retain(|(topic, _), _| *topic != id);
+            Arc::make_mut(&mut self.suspects).retain(|(topic, _), _| *topic != id);
         }
         self.remove_topic(id)
     }

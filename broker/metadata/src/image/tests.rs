@@ -166,6 +166,21 @@ fn restart_protects_the_objects_of_epochs_that_repairs_have_skipped() {
 }
 
 #[test]
+fn suspects_are_in_snapshots_until_their_topic_is_deleted() {
+    let mut image = MetadataImage::default();
+    apply(&mut image, topic("a", 1, &[1000])).unwrap();
+    image.set_was_tiered(id(1));
+    let found_at = vltava_protocol::ids::Timestamp(1);
+    let suspects = Suspects { base_offset: Offset(5), end_offset: Offset(9), found_at };
+    let record = MetadataRecord::Suspects { id: id(1), partition: 0, suspects };
+    apply(&mut image, record.clone()).unwrap();
+    assert!(image.snapshot().any(|it| it == record));
+    apply(&mut image, MetadataRecord::TopicDeleted { id: id(1) }).unwrap();
+    apply(&mut image, record).unwrap();
+    assert!(image.suspects.is_empty());
+}
+
+#[test]
 fn a_log_that_contradicts_itself_is_refused() {
     let mut image = MetadataImage::default();
     apply(&mut image, topic("a", 1, &[1000])).unwrap();

@@ -2,11 +2,35 @@
 
 use std::sync::Arc;
 
-use vltava_protocol::ids::{LeaderEpoch, PartitionIndex, TopicId};
+use serde::{Deserialize, Serialize};
+use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
 
 use super::{MetadataImage, PartitionImage, TopicImage};
 use crate::config::layers::Overrides;
 use crate::config::topic::TIERED;
+
+/// The offsets of a partition among which missing or corrupt objects were found. A replica reads their
+/// objects back before it deletes its own records. A repair does not change them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Suspects {
+    pub base_offset: Offset,
+    pub end_offset: Offset,
+    /// Distinguishes a new report of the same offsets. It is only compared for equality.
+    pub found_at: Timestamp,
+}
+
+impl Suspects {
+    /// Also spans the `earlier` offsets, unless they are before the log start.
+    #[must_use]
+    pub fn including(self, earlier: Option<Self>, log_start: Offset) -> Self {
+        let earlier = earlier.filter(|it| it.end_offset > log_start).unwrap_or(self);
+        Self {
+            base_offset: self.base_offset.min(earlier.base_offset),
+            end_offset: self.end_offset.max(earlier.end_offset),
+            found_at: self.found_at,
+        }
+    }
+}
 
 impl MetadataImage {
     /// Whether the store may have remote segments of this cluster.
@@ -41,6 +65,12 @@ impl MetadataImage {
 
     pub(super) fn set_restart_epoch(&mut self, id: TopicId, index: i32, epoch: LeaderEpoch) {
         Arc::make_mut(&mut self.restart_epochs).insert((id, PartitionIndex(index)), epoch);
+    }
+
+    pub(super) fn set_suspects(&mut self, id: TopicId, index: PartitionIndex, suspects: Suspects) {
+        if self.topic_by_id(id).is_some_and(|it| it.was_tiered && it.partition(index).is_some()) {
+            Arc::make_mut(&mut self.suspects).insert((id, index), suspects);
+        }
     }
 
     pub(super) fn forget_purged(&mut self, ids: &[TopicId]) {

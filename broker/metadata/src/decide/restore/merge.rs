@@ -133,7 +133,7 @@ impl Merger<'_> {
                     Record::TopicState { name, id, partitions, config }
                 })
             }
-            Record::Unconfirmed { id } | Record::WasTiered { id } => {
+            Record::Unconfirmed { id } | Record::WasTiered { id } | Record::Suspects { id, .. } => {
                 target.topic_by_id(id).is_some().then_some(record)
             }
             Record::BrokerConfig { node: None, config } => {
