@@ -65,7 +65,7 @@ use vltava_node::restores::{self, ReportRestore};
 use vltava_node::stream_port::offsets;
 use vltava_node::stream_port::partition_access::append_for;
 use vltava_node::stream_port::remote::open_for;
-use vltava_node::tiering::{IsDiskLow, is_disk_low};
+use vltava_node::tiering::{IsDiskLow, RejectRecords, is_disk_low, reject_records};
 use vltava_node::{Node, statements, tasks};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::format::from_json;
@@ -285,6 +285,7 @@ static HANDLERS: &[Handler] = &[
     handler!(|cx, it: LossCall| cx.access()?.call_loss_here(it).await?),
     handler!(|cx, _: IsDiskLow| is_disk_low(cx.node()?).await),
     handler!(|cx, _: DescribeQuorum| cx.access()?.describe_quorum_here()?),
+    handler!(|cx, it: RejectRecords| reject_records(cx.node()?, &it)).up_to(LIST_BYTES_MAX),
 ];
 
 /// Reports whether a pipeline runs on this node.

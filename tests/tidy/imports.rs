@@ -60,6 +60,7 @@ const REMOTE_LAYERS: &[&str] = &[
     "coordinator",
     "upload",
     "upkeep",
+    "keeper",
 ];
 
 const STREAMS_LAYERS: &[&str] = &[

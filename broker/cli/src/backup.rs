@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use serde::Serialize;
-use serde_json::json;
 use vltava_client::waiting::Wait;
 use vltava_findings::rules::Rule;
 use vltava_metadata::time;
 use vltava_node::access::backups::{BackupCall, BackupProgress};
+use vltava_node::access::remote_loss::LOSS_TIMEOUT;
 use vltava_protocol::ids::Timestamp;
 use vltava_remote::coordinator::Command;
 use vltava_remote::names::PointId;
@@ -19,6 +19,7 @@ use crate::pipeline::ListArgs;
 use crate::progress::Progress;
 use crate::{CommandError, output};
 
+mod adopt;
 mod loss;
 pub(crate) mod points;
 
@@ -61,10 +62,11 @@ Example:
 pub enum StoreCommand {
     /// Continue in a new store, or in one that a copy of this cluster has used. Stop that copy first: its
     /// restore points and remote records may be deleted. With tiered topics, first copy `data/` to a new
-    /// store. The next restore point is a full backup.
+    /// store: the command is rejected while their objects are missing, unless you accept that. The next
+    /// restore point is a full backup.
     #[command(after_help = "Example:
   vltava store adopt")]
-    Adopt(ListArgs),
+    Adopt(adopt::AdoptArgs),
     /// List the missing and corrupt objects of a tiered partition, and let readers skip them (--accept-loss).
     #[command(after_help = "Examples:
   vltava store accept-loss orders 0
@@ -92,7 +94,8 @@ pub async fn run(command: BackupCommand) -> Result<(), CommandError> {
     match command {
         BackupCommand::Now { full, list } => {
             let point =
-                execute(&list.admin, if full { Command::Full } else { Command::Point }).await?;
+                execute(&list.admin, "/backup", if full { Command::Full } else { Command::Point })
+                    .await?;
             let id =
                 point.ok_or_else(|| CommandError::failed("the response has no restore point"))?;
             warn_of_unreadable_objects(&list.admin).await;
@@ -128,27 +131,24 @@ async fn warn_of_unreadable_objects(admin: &str) {
 
 pub async fn run_store(command: StoreCommand) -> Result<(), CommandError> {
     match command {
-        StoreCommand::Adopt(args) => adopt(&args).await,
+        StoreCommand::Adopt(args) => adopt::run(&args).await,
         StoreCommand::AcceptLoss(args) => loss::run(&args).await,
     }
 }
 
-async fn adopt(args: &ListArgs) -> Result<(), CommandError> {
-    execute(&args.admin, Command::Adopt).await?;
-    if args.json {
-        return output::json(&json!({ "adopted": true }));
-    }
-    output::line(
-        "this cluster owns the store; `vltava backup now` waits for its next restore point",
-    )
-}
-
 /// Submits a command, again if the coordinator changes, and waits for its result.
-async fn execute(admin: &str, command: Command) -> Result<Option<PointId>, CommandError> {
+async fn execute(
+    admin: &str,
+    path: &str,
+    command: Command,
+) -> Result<Option<PointId>, CommandError> {
     let (mut call, mut has_responded) = (BackupCall::Submit(command), false);
     let (mut bar, mut outage, mut running) = (Progress::bytes(0), Wait::begin(), Wait::begin());
     loop {
-        let response = read_unless_down(admin, post_json(admin, "/backup", &call, TIMEOUT).await)?;
+        // An adoption first lists the objects of all tiered partitions.
+        let timeout =
+            if call == BackupCall::Submit(Command::Adopt) { LOSS_TIMEOUT } else { TIMEOUT };
+        let response = read_unless_down(admin, post_json(admin, path, &call, timeout).await)?;
         has_responded |= response.is_ok();
         let error = match response {
             Ok(BackupProgress::Done(point)) => return Ok(point),

@@ -63,6 +63,7 @@ pub mod repair;
 mod restore;
 mod schemas;
 mod statements;
+mod suspects;
 pub mod unclean;
 mod version;
 mod workers;

@@ -2,23 +2,26 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use vltava_remote::cache::Cache;
 pub use vltava_remote::cache::{Download, DownloadError};
+pub use vltava_remote::keeper::BadObject;
 use vltava_remote::lineage::{Lineage, Opened};
-use vltava_remote::pack::PartitionKey;
+pub use vltava_remote::pack::PartitionKey;
 pub use vltava_remote::upload::Cause;
 use vltava_storage::remote_index::RemoteSegment;
 
-pub use self::backpressure::{IsDiskLow, is_disk_low};
+pub use self::backpressure::{IsDiskLow, RejectRecords, is_disk_low, reject_records};
 pub use self::cache::spawn_cache;
 pub use self::checks::accept_loss;
 pub(crate) use self::leader::Led;
 use self::leader::Limits;
 pub use self::losses::bad_objects;
-pub(crate) use self::losses::unreadable;
+pub(crate) use self::losses::{unlisted, unreadable};
+pub use self::retention::Retention;
 pub use self::uploads::Uploads;
 use crate::Node;
 use crate::controller::follower::Follower;
@@ -31,6 +34,7 @@ mod cache;
 mod checks;
 mod leader;
 mod losses;
+mod retention;
 mod uploads;
 
 /// The user of the downloads that the node needs for itself. No quota of a user applies to them.
@@ -47,6 +51,9 @@ pub struct Tiering {
     /// The stores of the sources by their URLs. They are kept because they cache credentials.
     sources: Mutex<HashMap<String, Opened>>,
     pub uploads: Uploads,
+    pub retention: Retention,
+    /// The partitions of which a replica keeps records on a nearly full disk, and when it last said so.
+    rejecting: Mutex<HashMap<PartitionKey, Instant>>,
     limits: Limits,
     /// For each partition that this node leads, a bad object that the daily check has found.
     pub failed_checks: Mutex<HashMap<PartitionKey, (RemoteSegment, DownloadError)>>,
@@ -68,6 +75,8 @@ impl Tiering {
             own: stores.own_url(cluster_id).map(|url| stores.open(&url)),
             sources: Mutex::default(),
             uploads: Uploads::default(),
+            retention: Retention::default(),
+            rejecting: Mutex::default(),
             limits: Limits::default(),
             failed_checks: Mutex::default(),
         }
@@ -94,7 +103,12 @@ pub fn spawn(node: &Arc<Node>) -> Task {
     let node = Arc::clone(node);
     Task(tasks::spawn(async move {
         until_active(&node).await;
-        tokio::join!(uploads::run(&node), checks::run(&node), backpressure::run(&node));
+        tokio::join!(
+            uploads::run(&node),
+            checks::run(&node),
+            backpressure::run(&node),
+            retention::commit_reports(&node)
+        );
     }))
 }
 

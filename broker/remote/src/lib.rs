@@ -23,6 +23,7 @@ pub mod coordinator;
 pub mod cut;
 pub mod download;
 mod expiry;
+pub mod keeper;
 pub mod lineage;
 pub mod load;
 pub mod manifest;

@@ -1,12 +1,15 @@
 //! What a leader does with existing remote segments: it checks them, copies them from the source of a
-//! restore, and accepts their loss.
+//! restore, and accepts their loss. Any replica can build an object again from its own records.
 
+use bytes::Bytes;
 use vltava_protocol::ids::Offset;
-use vltava_storage::remote_index::RemoteSegment;
+use vltava_storage::remote_index::{RemoteIndex, RemoteSegment};
+use vltava_storage::remote_segment::REMOTE_SEGMENT_BYTES;
 
 use crate::download::{self, DownloadError, fetch};
 use crate::lineage::{Lineage, marked};
 use crate::names;
+use crate::runtime::unblock;
 use crate::store::StoreError;
 use crate::upload::Leader;
 
@@ -19,12 +22,29 @@ pub enum UpkeepError {
     NotRemote(Offset),
     #[error("a store has an intact copy of {0}, so its records are not lost")]
     Intact(String),
+    #[error("the leader still has the records of {0}, and uploads them again")]
+    Local(String),
     #[error("cannot commit the loss: {0}")]
     Commit(String),
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
     Download(#[from] DownloadError),
+}
+
+/// Why a replica has not replaced a missing or corrupt object.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum RepairError {
+    #[error("it has only a part of the object's records")]
+    Incomplete,
+    #[error("its records do not give an object with the same size and checksum")]
+    Different,
+    #[error("it cannot read its log: {0}")]
+    Read(String),
+    #[error("it cannot confirm that the topic exists: {0}")]
+    Unconfirmed(String),
+    #[error("the upload has failed: {0}")]
+    Upload(String),
 }
 
 /// Looks for the oldest object, which a lifecycle rule deletes first, for a random one, and for the `suspect`
@@ -102,13 +122,46 @@ pub async fn accept_loss(
             return Err(UpkeepError::Intact(names::segment(leader.key(), &segment)));
         }
     }
+    let turn = leader.reserve(segment.bytes.into()).await;
+    if rebuild(leader, segment).await.is_ok() {
+        return Err(UpkeepError::Local(names::segment(leader.key(), &segment)));
+    }
+    drop(turn);
     let lost = RemoteSegment { is_lost: true, ..segment };
     leader.commit(lost).await.map_err(UpkeepError::Commit)?;
     Ok(lost)
 }
 
+/// Builds the object of a segment from the log of any replica. Different bytes never get the same name, so it
+/// fails unless the size and the checksum equal those in the index.
+pub(crate) async fn rebuild(
+    replica: &dyn Leader,
+    segment: RemoteSegment,
+) -> Result<Bytes, RepairError> {
+    let (mut view, start) = (replica.view(), segment.base_offset);
+    // A local segment keeps its records before the log start, but a compacted part may not.
+    let is_deleted = start < view.log_start_offset.min(view.compacted_end);
+    view.log_start_offset = start;
+    if is_deleted || view.local_start() > start {
+        return Err(RepairError::Incomplete);
+    }
+    // In this view, exactly the offsets of the segment wait for their upload.
+    (view.remote, view.last_stable_offset) = (RemoteIndex::default(), segment.end_offset);
+    let built = unblock(replica, move || view.build_remote(REMOTE_SEGMENT_BYTES)).await;
+    let built = built.map_err(|error| RepairError::Read(error.to_string()))?;
+    let object = built.map_err(|error| {
+        if error.is_damage() && replica.view().local_start() <= start {
+            replica.on_damage(&error.to_string());
+        }
+        RepairError::Read(error.to_string())
+    })?;
+    let expected = (segment.end_offset, segment.bytes as usize, segment.crc);
+    let object = object.filter(|it| (it.end_offset, it.data.len(), it.crc) == expected);
+    object.map(|it| it.data).ok_or(RepairError::Different)
+}
+
 /// Moves a missing or corrupt object to the inner result. The outer error says nothing about the object.
-fn separate_damage<T>(
+pub(crate) fn separate_damage<T>(
     result: Result<T, DownloadError>,
 ) -> Result<Result<T, DownloadError>, DownloadError> {
     match result {

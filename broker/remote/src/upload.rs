@@ -33,6 +33,12 @@ pub const UPLOADS_MAX: usize = 4;
 const SMALL_INTERVAL_MS: i64 = 3_600_000;
 /// The same on a tight disk.
 const TIGHT_INTERVAL_MS: i64 = 60_000;
+/// Each request costs money. Whatever its settings, a partition therefore writes one tiny object per interval
+/// on average, after a burst of this many.
+const TINY_INTERVAL_MS: i64 = 60_000;
+const TINY_BURST: i64 = 64;
+/// The value of [`Conditions::segment_bytes_min`] on a node. It is the lowest `segment.bytes`.
+pub const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 /// The pause after a failure is a quarter of the wait so far, and at most this.
 const RETRY_MS_MAX: i64 = 30_000;
 
@@ -104,16 +110,13 @@ pub struct Wait {
 #[derive(Clone, Copy, Debug)]
 pub struct Conditions {
     pub segment_bytes: u64,
+    /// An object is *tiny* if it has less than half of this size. After too many of those, it replaces a
+    /// lower `segment_bytes`.
+    pub segment_bytes_min: u64,
     pub segment_ms: i64,
     /// Local retention would delete records that are not uploaded.
     pub is_retention_due: bool,
     pub is_disk_tight: bool,
-}
-
-impl Conditions {
-    fn object_bytes(self) -> u64 {
-        self.segment_bytes.min(REMOTE_SEGMENT_BYTES)
-    }
 }
 
 /// The uploads of one partition on its leader. Calls of [`Self::upload`] must not overlap.
@@ -128,6 +131,28 @@ struct State {
     retry_ms: Option<i64>,
     /// Objects that are written but not committed. Otherwise each retry would leave more copies.
     written: Vec<RemoteSegment>,
+    /// The steady time at which the intervals of all tiny objects will have passed.
+    tiny_until_ms: Option<i64>,
+}
+
+impl State {
+    /// How many tiny objects may be written now.
+    fn tiny_allowed(&self, now_ms: i64) -> i64 {
+        let ahead_ms = self.tiny_until_ms.map_or(0, |until| (until - now_ms).max(0));
+        (TINY_BURST * TINY_INTERVAL_MS - ahead_ms) / TINY_INTERVAL_MS
+    }
+
+    fn count_tiny(&mut self, now_ms: i64) {
+        let until = self.tiny_until_ms.unwrap_or(now_ms).max(now_ms) + TINY_INTERVAL_MS;
+        self.tiny_until_ms = Some(until.min(now_ms + TINY_BURST * TINY_INTERVAL_MS));
+    }
+
+    /// The size of a full object.
+    fn object_bytes(&self, conditions: Conditions, now_ms: i64) -> u64 {
+        let is_limited = self.tiny_allowed(now_ms) <= UPLOADS_MAX as i64;
+        let bytes_min = if is_limited { conditions.segment_bytes_min } else { 1 };
+        conditions.segment_bytes.clamp(bytes_min, REMOTE_SEGMENT_BYTES)
+    }
 }
 
 impl Uploader {
@@ -141,8 +166,9 @@ impl Uploader {
         let mut state = self.0.lock();
         let interval_ms = if is_disk_tight { TIGHT_INTERVAL_MS } else { SMALL_INTERVAL_MS };
         let may_be_small = (is_retention_due || is_disk_tight)
-            && state.small_ms.is_none_or(|at| steady_ms - at >= interval_ms.min(segment_ms));
-        let bytes_min = if may_be_small { 1 } else { conditions.object_bytes() };
+            && state.small_ms.is_none_or(|at| steady_ms - at >= interval_ms.min(segment_ms))
+            && state.tiny_allowed(steady_ms) > 0;
+        let bytes_min = if may_be_small { 1 } else { state.object_bytes(conditions, steady_ms) };
         let is_due = view.waiting_bytes() >= bytes_min;
         let is_blocked = view.last_stable_offset < view.high_watermark
             && view.bytes_between(view.upload_start(), view.high_watermark) >= bytes_min;
@@ -157,8 +183,10 @@ impl Uploader {
 
     /// Uploads and commits the next objects. Cancel-safe.
     pub async fn upload(&self, leader: &dyn Leader, conditions: Conditions) -> Result<(), Cause> {
-        let is_small = leader.view().waiting_bytes() < conditions.object_bytes();
-        let result = self.try_upload(leader, conditions.object_bytes()).await;
+        let begun_ms = leader.steady_ms();
+        let object_bytes = self.0.lock().object_bytes(conditions, begun_ms);
+        let is_small = leader.view().waiting_bytes() < object_bytes;
+        let result = self.try_upload(leader, object_bytes, conditions.segment_bytes_min / 2).await;
         let (now_ms, mut state) = (leader.steady_ms(), self.0.lock());
         if let Err(cause) = result.clone() {
             let since_ms = state.wait.as_ref().map_or(now_ms, |wait| wait.since_ms);
@@ -166,12 +194,17 @@ impl Uploader {
             state.wait = Some(Wait { cause, since_ms });
         } else {
             let small_ms = if is_small { Some(now_ms) } else { state.small_ms };
-            *state = State { small_ms, ..State::default() };
+            *state = State { small_ms, tiny_until_ms: state.tiny_until_ms, ..State::default() };
         }
         result
     }
 
-    async fn try_upload(&self, leader: &dyn Leader, bytes_max: u64) -> Result<(), Cause> {
+    async fn try_upload(
+        &self,
+        leader: &dyn Leader,
+        bytes_max: u64,
+        tiny_bytes: u64,
+    ) -> Result<(), Cause> {
         let room = REMOTE_SEGMENTS_MAX.saturating_sub(leader.view().remote.len());
         if room == 0 {
             let reason =
@@ -192,7 +225,11 @@ impl Uploader {
                 break;
             }
             leader.commit(segment).await.map_err(Cause::Commit)?;
-            self.0.lock().wait = None;
+            let (now_ms, mut state) = (leader.steady_ms(), self.0.lock());
+            state.wait = None;
+            if u64::from(segment.bytes) < tiny_bytes {
+                state.count_tiny(now_ms);
+            }
         }
         results.into_iter().try_for_each(|result| result.map(drop))
     }

@@ -10,7 +10,7 @@ use crate::simulate::run;
 use crate::{expiry, groups, recovery, store, transactions};
 
 /// All planted bugs, with their names.
-pub const BUGS: [(&str, Bug); 70] = [
+pub const BUGS: [(&str, Bug); 71] = [
     ("creation-missing-from-wal", Bug::CreationMissingFromWal),
     ("stale-round-resurrected", Bug::StaleRoundResurrected),
     ("cut-recovered-from-older-segment", Bug::CutRecoveredFromOlderSegment),
@@ -75,6 +75,7 @@ pub const BUGS: [(&str, Bug); 70] = [
     ("object-name-reused", Bug::ObjectNameReused),
     ("upload-accepted-anywhere", Bug::UploadAcceptedAnywhere),
     ("local-deletion-before-index", Bug::LocalDeletionBeforeIndex),
+    ("suspects-ignored", Bug::SuspectsIgnored),
     ("remote-index-not-synced", Bug::RemoteIndexNotSynced),
     ("remote-bytes-counted-twice", Bug::RemoteBytesCountedTwice),
     ("remote-read-falls-through", Bug::RemoteReadFallsThrough),
@@ -136,6 +137,7 @@ pub fn hunt(bug: Bug, first: u64, seeds_max: u64) -> Option<Caught> {
             | Bug::ObjectNameReused
             | Bug::UploadAcceptedAnywhere
             | Bug::LocalDeletionBeforeIndex
+            | Bug::SuspectsIgnored
             | Bug::RemoteIndexNotSynced
             | Bug::RemoteBytesCountedTwice
             | Bug::RemoteReadFallsThrough

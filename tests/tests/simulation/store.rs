@@ -68,6 +68,8 @@ const MUST_HAPPEN_IF_TIERED: &[&str] = &[
     "download failed",
     "missing object reported",
     "corrupt object reported",
+    "records of a bad object kept",
+    "object uploaded again",
     "loss accepted",
     "loss not accepted",
     "expired object deleted",

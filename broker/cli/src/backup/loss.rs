@@ -15,7 +15,7 @@ use crate::{CommandError, output};
 
 const CONSEQUENCES: &str = "These objects are missing or corrupt. Once their loss is accepted, consumers and \
     pipelines skip their offsets without an error, also within a transaction. That cannot be undone, even \
-    if an object returns.";
+    if an object returns, and local retention then deletes what the replicas have kept of them.";
 
 /// `vltava store accept-loss`.
 #[derive(Debug, Args)]
@@ -50,8 +50,11 @@ pub(super) async fn run(args: &LossArgs) -> Result<(), CommandError> {
     let objects = args.call(LossStep::Plan(args.offset.map(Offset))).await?;
     let id = plan_id(objects.iter().map(|it| it.name.as_str()).collect::<String>().as_bytes());
     for LostObject { name, first_offset, last_offset, is_local } in &objects {
-        let local =
-            if *is_local { " (some are still on the leader's disk: copy them now)" } else { "" };
+        let local = if *is_local {
+            " (the leader has records of it: wait for their upload, or copy them)"
+        } else {
+            ""
+        };
         args.report(&format!("offsets {first_offset} to {last_offset}: {name}{local}"))?;
     }
     if objects.len() == LOST_OBJECTS_MAX {

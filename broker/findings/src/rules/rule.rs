@@ -73,8 +73,10 @@ rules! {
         "A log on the disk of a node is damaged. The finding is a warning if the partition stays \
          in service.",
     RemoteObjectUnreadable [Critical]:
-        "An object of a tiered topic is missing or corrupt. The finding ends when the object is put back, its \
-         records expire, or its loss is accepted. A restarted node must find the object again.",
+        "An object of a tiered topic is missing or corrupt. Replicas keep their records of it, so the \
+         partition rejects records while one of their disks is nearly full. The finding ends when the \
+         object is put back or uploaded again, its records expire, or its loss is accepted. \
+         A restarted node must find the object again.",
     ReplicasAbandoned [Warning]:
         "A node keeps replicas that the cluster no longer uses, usually after a recovery. They may have \
          the only copy of some records. The finding ends when an operator deletes their directories.",
@@ -125,7 +127,7 @@ rules! {
          seconds, or if they have waited two minutes for a transaction or their turn, the finding is a remark.",
     DownloadsFailing [Warning, Info]:
         "The downloads of remote records have failed on a node for two minutes. Before that, the finding is \
-         a remark.",
+         a remark. That includes the checks before local retention, which is paused meanwhile.",
     RemoteDeletionFailing [Warning, Info]:
         "Expired records of tiered topics cannot be deleted from the store. The finding is a remark until \
          retries have failed too.",

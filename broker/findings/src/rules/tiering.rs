@@ -68,15 +68,16 @@ fn unreadable(nodes: &[NodeStats], commands: &Commands) -> Option<Finding> {
     topics.dedup();
     let cause = format!(
         "Node {node} cannot download partition {partition} of {} at offset {offset}: {}. Readers that need \
-         the object get an error, and keep their positions. Other objects may be affected too. So far, such \
-         objects were found in {}.",
+         the object get an error, and keep their positions. Replicas keep the records that they have of it, \
+         so the partition rejects new records while one of their disks is nearly full. Other objects may be \
+         affected too. So far, such objects were found in {}.",
         name(topic),
         printable(error),
         list(&topics)
     );
     let advice = "Find out what changes the store, such as a lifecycle rule. Put the object back from an earlier \
-                  version or a replica of the bucket. Until then, raise local.retention.*, because the disks \
-                  may have the last copy of newer records. This command only lists the affected offsets:";
+                  version or a replica of the bucket. Until then, do not move or replace the replicas, \
+                  because they may have the last copy of records. This command only lists the affected offsets:";
     let command = commands.about(&format!("store accept-loss --offset {offset}"), topic);
     let step = Step::new(advice, format!("{command} {partition}"));
     let title = "Records in the object store are missing or corrupt";

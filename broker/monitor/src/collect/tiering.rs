@@ -9,10 +9,11 @@ use vltava_findings::stats::tiering::{DeletionStats, TieringStats, UploadStall};
 use vltava_node::Node;
 use vltava_node::partition::Partition;
 use vltava_node::telemetry::metrics::Page;
-use vltava_node::tiering::{Cause, bad_objects};
+use vltava_node::tiering::{BadObject, Cause, PartitionKey, bad_objects};
 use vltava_protocol::format::Since;
 use vltava_protocol::ids::Offset;
 use vltava_storage::read_view::ReadView;
+use vltava_storage::remote_index::RemoteSegment;
 use vltava_storage::remote_segment::REMOTE_SEGMENT_BYTES;
 
 /// An upload usually takes less time than this.
@@ -25,6 +26,8 @@ const OUTAGE_SHOWN: Duration = Duration::from_mins(5);
 const LASTING_OWNER_FAILURES: u32 = 40;
 const STRANDED_MAX: usize = 100;
 const UNREADABLE_MAX: usize = 100;
+const RETENTION_PAUSED: &str = "its local retention is paused, so tiered partitions reject records while its \
+                                disk is nearly full";
 
 /// The remote tier of a partition, as reported by its leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -99,20 +102,37 @@ pub(super) fn stats(node: &Node) -> Since<6, TieringStats> {
             stats.stall = stats.stall.take().max(stall);
         }
     }
-    let mut bad = bad_objects(node);
+    let mut bad = explained_bad_objects(node);
     bad.dedup_by_key(|(key, ..)| key.topic);
     let unreadable = bad.into_iter().filter_map(|(key, segment, error)| {
         let topic = image.topic_by_id(key.topic)?.name.to_string();
         let position =
             RecordPosition { topic, partition: key.partition.0, offset: segment.base_offset.0 };
-        Some((position, error.to_string()))
+        Some((position, error))
     });
     stats.unreadable = unreadable.take(UNREADABLE_MAX).collect();
     let outage =
         node.tiering.cache.outage().filter(|it| node.clock.uptime() < it.last + OUTAGE_SHOWN);
     stats.download_outage = outage
         .map(|it| (it.last.saturating_sub(it.first).as_millis() as i64, it.error.to_string()));
+    let unchecked = node.tiering.retention.outage().map(|(since_ms, error)| {
+        (node.clock.steady().0 - since_ms, format!("{error}; {RETENTION_PAUSED}"))
+    });
+    stats.download_outage = unchecked.or(stats.download_outage.take());
     Since::new(image.version, stats)
+}
+
+/// The bad objects with their errors, sorted by topic. Those that keep records on the disk come first.
+fn explained_bad_objects(node: &Node) -> Vec<(PartitionKey, RemoteSegment, String)> {
+    let mut all = Vec::new();
+    for (key, segment, BadObject { error, repair, .. }) in node.tiering.retention.kept_objects() {
+        let text = format!("{error}; this replica cannot upload it again, because {repair}");
+        all.push((key, segment, text));
+    }
+    all.sort_unstable();
+    all.extend(bad_objects(node).into_iter().map(|(key, it, error)| (key, it, error.to_string())));
+    all.sort_by_key(|(key, ..)| key.topic);
+    all
 }
 
 /// Returns `None` unless this node leads the metadata, and the cluster uses tiering.

@@ -23,6 +23,9 @@ use crate::peer_request;
 use crate::restores::{self, CopyStatus, Status};
 use crate::store::StoreUrl;
 
+const OBJECTS_MISSING: &str = "the store lacks objects of tiered topics, or they cannot be checked: \
+                               `vltava store adopt` lists their partitions";
+
 peer_request!(59, BackupCall -> BackupProgress, Duration::from_secs(3));
 
 /// A request to the coordinator of backups. It never waits, because an upload can take hours.
@@ -66,15 +69,30 @@ pub struct StartRestore {
 }
 
 impl Access {
-    /// Sends a call to the leader of group 0. A command is audited when it is submitted.
-    pub async fn call_backup(&self, call: BackupCall) -> Result<BackupProgress, ControlError> {
+    /// Sends a call to the leader of group 0. A command is audited when it is submitted. An adoption is
+    /// rejected while objects of tiered topics are missing, unless the caller `accepts_loss`.
+    pub async fn call_backup(
+        &self,
+        call: BackupCall,
+        accepts_loss: bool,
+    ) -> Result<BackupProgress, ControlError> {
         let change = self.begin_if(matches!(call, BackupCall::Submit(_)), || match call {
-            BackupCall::Submit(Command::Adopt) => Action::of_cluster("store.adopt"),
+            BackupCall::Submit(Command::Adopt) => {
+                Action::of_cluster("store.adopt").and("accept_loss", accepts_loss)
+            }
             _ => Action::of_cluster("backup.create")
                 .and("full", call == BackupCall::Submit(Command::Full)),
         });
         let change = change.allowed_by(|access| access.check_backup(call))?;
-        let progress = self.forward_backup(call).await;
+        let progress = if call == BackupCall::Submit(Command::Adopt) && !accepts_loss {
+            match Box::pin(self.missing_objects()).await {
+                Ok(missing) if missing.is_empty() => self.forward_backup(call).await,
+                Ok(_) => BackupProgress::Failed(OBJECTS_MISSING.to_owned()),
+                Err(_) => BackupProgress::Unavailable,
+            }
+        } else {
+            self.forward_backup(call).await
+        };
         change.finish(match progress {
             BackupProgress::Failed(_) => Err(ErrorCode::InvalidRequest),
             BackupProgress::Unavailable => Err(ErrorCode::RequestTimedOut),

@@ -1,9 +1,12 @@
 //! `vltava store accept-loss`. It needs a super user, and any node forwards it to the partition's leader.
+//! `vltava store adopt` asks all leaders in the same way.
 
 use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use vltava_metadata::ClusterVersion;
 use vltava_metadata::audit::Outcome;
 use vltava_metadata::decide::ControlError;
 use vltava_protocol::error_code::ErrorCode;
@@ -18,6 +21,8 @@ use crate::{peer_request, tiering};
 pub const LOSS_TIMEOUT: Duration = Duration::from_mins(5);
 /// The most objects in one plan.
 pub const LOST_OBJECTS_MAX: usize = 1_000;
+/// How many partitions are listed at once before an adoption.
+const LISTINGS_MAX: usize = 8;
 
 peer_request!(60, LossCall -> Result<Vec<LostObject>, String>, LOSS_TIMEOUT);
 
@@ -35,6 +40,9 @@ pub enum LossStep {
     Plan(Option<Offset>),
     /// Gives up the object with these first and last offsets, unless a store has an intact copy.
     Accept(Offset, Offset),
+    /// Finds only the missing objects, also in a store that is not adopted yet. It is sent to another node
+    /// from cluster version 7 on.
+    List,
 }
 
 /// A remote segment of which no store has an intact copy.
@@ -47,11 +55,50 @@ pub struct LostObject {
     pub is_local: bool,
 }
 
+/// A partition whose objects are not known to be in the store.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct MissingObjects {
+    pub topic: String,
+    pub partition: PartitionIndex,
+    /// The number of missing objects, which is at most [`LOST_OBJECTS_MAX`], and of those that have records
+    /// on the leader's disk.
+    pub objects: usize,
+    pub local_objects: usize,
+    /// Why the partition cannot be checked.
+    pub error: Option<String>,
+}
+
 impl Access {
+    /// Compares the remote indexes of all partitions with the store, which can take minutes.
+    pub async fn missing_objects(&self) -> Result<Vec<MissingObjects>, ControlError> {
+        self.check_super_user().map_err(ControlError::Denied)?;
+        let (image, mut listings) = (self.node.controller.newest_image().await?, Vec::new());
+        for topic in image.topics().filter(|topic| topic.was_tiered) {
+            for index in 0..topic.partitions.len() as i32 {
+                listings.push(self.missing_in(topic.name.to_string(), PartitionIndex(index)));
+            }
+        }
+        let mut found: Vec<_> =
+            stream::iter(listings).buffer_unordered(LISTINGS_MAX).collect().await;
+        found.retain(|it| it.objects > 0 || it.error.is_some());
+        found.sort_unstable_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
+        Ok(found)
+    }
+
+    async fn missing_in(&self, topic: String, partition: PartitionIndex) -> MissingObjects {
+        let call = LossCall { topic: topic.clone(), partition, step: LossStep::List };
+        let (found, error) = match Box::pin(self.forward_loss(call)).await {
+            Ok(found) => (found, None),
+            Err(error) => (Vec::new(), Some(error)),
+        };
+        let local_objects = found.iter().filter(|it| it.is_local).count();
+        MissingObjects { topic, partition, objects: found.len(), local_objects, error }
+    }
+
     /// Sends a call to the leader of its partition, and audits it unless it is a plan.
     pub async fn call_loss(&self, call: LossCall) -> Result<Vec<LostObject>, ControlError> {
         let offsets = match call.step {
-            LossStep::Plan(_) => None,
+            LossStep::Plan(_) | LossStep::List => None,
             LossStep::Accept(first, last) => Some(format!("{first} to {last}")),
         };
         let change = self.begin_if(offsets.is_some(), || {
@@ -65,7 +112,7 @@ impl Access {
         result.map_err(ControlError::Request)
     }
 
-    async fn forward_loss(&self, call: LossCall) -> Result<Vec<LostObject>, String> {
+    async fn forward_loss(&self, mut call: LossCall) -> Result<Vec<LostObject>, String> {
         let (node, image) = (&self.node, self.node.follower.image());
         // Tiering needs cluster version 6, so the leader knows this request.
         let topic = image
@@ -78,6 +125,10 @@ impl Access {
         } else {
             node.peers.leaders.get(topic, call.partition).ok_or("the partition has no leader")?.node
         };
+        let is_known = leader == node.node_id || image.version >= ClusterVersion::V7;
+        if matches!(call.step, LossStep::List) && !is_known {
+            call.step = LossStep::Plan(None);
+        }
         let handle = |call| self.call_loss_here(call);
         let response = node.peers.handle_or_forward(&self.caller, leader, call, handle).await;
         response
@@ -107,6 +158,10 @@ impl Access {
                 Err(format!("no object has the offset {offset}"))
             }
             LossStep::Plan(suspect) => match tiering::unreadable(node, &partition, suspect).await {
+                Ok(found) => Ok(found.into_iter().take(LOST_OBJECTS_MAX).map(describe).collect()),
+                Err(error) => Err(error.to_string()),
+            },
+            LossStep::List => match tiering::unlisted(node, &partition).await {
                 Ok(found) => Ok(found.into_iter().take(LOST_OBJECTS_MAX).map(describe).collect()),
                 Err(error) => Err(error.to_string()),
             },

@@ -51,14 +51,14 @@ impl Partition {
         })
     }
 
-    /// Deletes local segments that are uploaded. Blocks on the disk, and wakes no quiescent group.
-    pub(crate) fn apply_local_retention(&self, now: Timestamp) {
-        let config = self.config();
-        if config.remote_storage_enable {
-            let (ms, bytes) = config.local_retention();
-            let mut replica = self.replica.lock();
-            replica.with_log(|log| log.apply_local_retention(now, ms, bytes));
-        }
+    /// Deletes uploaded local segments before `kept_from`, and returns the end of all that are due. Blocks on
+    /// the disk, and wakes no quiescent group.
+    pub(crate) fn apply_local_retention(&self, kept_from: Offset, now: Timestamp) -> Offset {
+        let (ms, bytes) = self.config().local_retention();
+        let mut replica = self.replica.lock();
+        let due =
+            replica.with_log(|log| log.apply_local_retention_before(kept_from, now, ms, bytes));
+        due.unwrap_or_default()
     }
 
     /// Whether local retention would delete records that are not uploaded.

@@ -3,14 +3,19 @@
 //! A replica deletes records only after it has applied the entry of their upload. A follower with a full disk
 //! cannot append the records before that entry, so it would stay full after the store has returned. With a
 //! majority of such followers, the partition would stay offline.
+//!
+//! The same applies while a replica keeps uploaded records, because their objects are bad or cannot be
+//! checked. Only its own node knows that, and asks the others to reject records.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
+use vltava_metadata::ClusterVersion;
 use vltava_protocol::ids::NodeId;
+use vltava_remote::pack::PartitionKey;
 use vltava_storage::remote_segment::REMOTE_SEGMENT_BYTES;
 
 use super::leader::tiered_replicas;
@@ -23,8 +28,11 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const FREE_BYTES_MIN: u64 = 4 << 30;
 /// With a larger backlog, uploads count as stalled even if none has failed.
 const BACKLOG_BYTES_MAX: u64 = 4 * REMOTE_SEGMENT_BYTES;
+/// How long a [`RejectRecords`] is in force. A round with unresponsive nodes takes less time.
+const REJECTION: Duration = Duration::from_secs(8);
 
 peer_request!(61, IsDiskLow -> bool, Duration::from_secs(3));
+peer_request!(63, RejectRecords -> (), Duration::from_secs(3));
 
 /// Asks whether the disk is nearly full. It is only sent for tiered topics, so from cluster version 6 on.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -37,6 +45,22 @@ pub async fn is_disk_low(node: &Node) -> bool {
     tasks::spawn_blocking(check).await.unwrap_or_default()
 }
 
+/// Says that the sender keeps uploaded records of these partitions on a nearly full disk. It needs cluster
+/// version 7.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RejectRecords {
+    of: Vec<PartitionKey>,
+}
+
+/// Handles [`RejectRecords`].
+pub fn reject_records(node: &Node, request: &RejectRecords) {
+    let is_local =
+        |key: &&PartitionKey| node.partitions.get_by_id(key.topic, key.partition).is_some();
+    let local: Vec<_> =
+        request.of.iter().filter(is_local).map(|key| (*key, Instant::now())).collect();
+    node.tiering.rejecting.lock().extend(local);
+}
+
 /// Also checks followers, because they may become leaders. It never returns.
 pub(super) async fn run(node: &Arc<Node>) {
     let mut low = BTreeSet::<NodeId>::new();
@@ -44,8 +68,13 @@ pub(super) async fn run(node: &Arc<Node>) {
         tokio::time::sleep(INTERVAL).await;
         until_active(node).await;
         let mut stalled: Vec<Arc<Partition>> = Vec::new();
-        for partition in tiered_replicas(node) {
-            if is_stalled(node, &partition) {
+        let replicas = tiered_replicas(node);
+        announce_kept_records(node, &replicas).await;
+        node.tiering.rejecting.lock().retain(|_, at| at.elapsed() < REJECTION);
+        for partition in replicas {
+            if node.tiering.rejecting.lock().contains_key(&partition.remote_key()) {
+                partition.set_awaits_uploads(true);
+            } else if is_stalled(node, &partition) {
                 stalled.push(partition);
             } else {
                 partition.set_awaits_uploads(false);
@@ -71,8 +100,29 @@ pub(super) async fn run(node: &Arc<Node>) {
     }
 }
 
-/// An only replica does not count, because it commits its uploads with the reserve of its disk.
+/// If the disk is nearly full, stops the writes to the partitions whose uploaded records must stay on it.
+async fn announce_kept_records(node: &Node, replicas: &[Arc<Partition>]) {
+    let is_holding = |it: &&Arc<Partition>| node.tiering.retention.is_holding(it.remote_key());
+    let holding: Vec<_> = replicas.iter().filter(is_holding).collect();
+    if holding.is_empty() || !is_disk_low(node).await {
+        return;
+    }
+    let request = RejectRecords { of: holding.iter().map(|it| it.remote_key()).collect() };
+    reject_records(node, &request);
+    if node.follower.image().version >= ClusterVersion::V7 {
+        let mut hosts: BTreeSet<NodeId> = holding.iter().flat_map(|it| it.nodes()).collect();
+        hosts.retain(|id| *id != node.node_id && node.peers.is_alive(*id));
+        // The next round repeats the requests that fail.
+        let requests: Vec<_> = hosts.iter().map(|id| node.peers.ask(*id, &request)).collect();
+        join_all(requests).await;
+    }
+}
+
+/// The uploads of an only replica do not count, because it commits them with the reserve of its disk.
 fn is_stalled(node: &Node, partition: &Partition) -> bool {
+    if node.tiering.retention.is_holding(partition.remote_key()) {
+        return true;
+    }
     if !partition.config().uploads_records() || partition.replica_count() == 1 {
         return false;
     }

@@ -36,7 +36,7 @@ impl Default for Limits {
     }
 }
 
-/// A partition that this node has led recently.
+/// A partition that this node has led recently. The checks of local retention also use it for followers.
 pub(crate) struct Led {
     pub(crate) node: Arc<Node>,
     pub(crate) partition: Arc<Partition>,

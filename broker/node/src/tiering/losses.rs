@@ -10,12 +10,12 @@ use vltava_remote::pack::PartitionKey;
 use vltava_storage::read_view::ReadView;
 use vltava_storage::remote_index::RemoteSegment;
 
-use super::NO_USER;
+use super::{NO_USER, retention};
 use crate::Node;
 use crate::partition::Partition;
 
-/// The bad objects that the readers and the daily checks of this node have found, and that are still needed.
-/// They are sorted by topic, partition and offset.
+/// The bad objects that the readers, the daily checks and the replicas of this node have found, and that
+/// are still needed. They are sorted by topic, partition and offset.
 pub fn bad_objects(node: &Node) -> Vec<(PartitionKey, RemoteSegment, DownloadError)> {
     let mut found = node.tiering.cache.bad_objects(&|key| view_of(node, key));
     let checked = node.tiering.failed_checks.lock().clone();
@@ -26,6 +26,8 @@ pub fn bad_objects(node: &Node) -> Vec<(PartitionKey, RemoteSegment, DownloadErr
             found.push((key, segment, error));
         }
     }
+    let kept = node.tiering.retention.kept_objects().into_iter();
+    found.extend(kept.map(|(key, segment, bad)| (key, segment, bad.error)));
     found.sort_unstable_by_key(|(key, segment, _)| (*key, *segment));
     found
 }
@@ -42,20 +44,41 @@ pub(super) async fn retry_downloads(node: &Node) {
     }
 }
 
-/// Returns the segments that no store lists with their size, and the corrupt ones. Only a download detects
-/// those, so it is tried for the known bad objects, and for the one that contains `suspect`.
+/// Returns and reports the segments that no store lists with their size. It needs no object `cluster`.
+pub(crate) async fn unlisted(
+    node: &Node,
+    partition: &Partition,
+) -> Result<BTreeSet<RemoteSegment>, DownloadError> {
+    let (key, index) = (partition.remote_key(), partition.view().remote);
+    let mut found: BTreeSet<_> = index.iter_from(Offset::ZERO).filter(|it| !it.is_lost).collect();
+    for store in node.tiering.stores().0 {
+        if found.is_empty() {
+            break;
+        }
+        let listed = store?.list(&names::partition(key)).await?;
+        found.retain(|it| listed.get(&names::segment(key, it)) != Some(&u64::from(it.bytes)));
+    }
+    // Objects may have expired during the listing.
+    let log_start = partition.view().log_start_offset;
+    found.retain(|segment| segment.end_offset > log_start);
+    for segment in found.first().into_iter().chain(found.last()) {
+        retention::report(node, key, *segment);
+    }
+    Ok(found)
+}
+
+/// Returns and reports the [`unlisted`] segments, and the corrupt ones. Only a download detects those, so it
+/// is tried for the known bad objects, and for the one that contains `suspect`.
 pub(crate) async fn unreadable(
     node: &Node,
     partition: &Partition,
     suspect: Option<Offset>,
 ) -> Result<BTreeSet<RemoteSegment>, DownloadError> {
     let (key, view) = (partition.remote_key(), partition.view());
-    let mut found: BTreeSet<_> =
-        view.remote.iter_from(Offset::ZERO).filter(|it| !it.is_lost).collect();
     for store in node.tiering.stores().0 {
-        let listed = marked(store).await?.list(&names::partition(key)).await?;
-        found.retain(|it| listed.get(&names::segment(key, it)) != Some(&u64::from(it.bytes)));
+        marked(store).await?;
     }
+    let mut found = unlisted(node, partition).await?;
     let mut suspects: Vec<_> =
         bad_objects(node).iter().filter(|it| it.0 == key).map(|it| it.1).collect();
     suspects.extend(suspect.and_then(|offset| view.remote.find(offset)));
@@ -65,6 +88,7 @@ pub(crate) async fn unreadable(
     for segment in suspects {
         match node.tiering.download(key, &view, segment.base_offset, NO_USER).await {
             Err(DownloadError::Missing(_) | DownloadError::Corrupt(..)) => {
+                retention::report(node, key, segment);
                 found.insert(segment);
             }
             other => other?,
@@ -73,6 +97,6 @@ pub(crate) async fn unreadable(
     Ok(found)
 }
 
-fn view_of(node: &Node, key: PartitionKey) -> Option<ReadView> {
+pub(super) fn view_of(node: &Node, key: PartitionKey) -> Option<ReadView> {
     Some(node.partitions.get_by_id(key.topic, key.partition)?.view())
 }

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use vltava_remote::lineage::marked;
 use vltava_remote::pack::PartitionKey;
-use vltava_remote::upload::{Cause, Conditions, Leader, Uploader, Wait};
+use vltava_remote::upload::{Cause, Conditions, Leader, SEGMENT_BYTES_MIN, Uploader, Wait};
 
 use super::leader::{Led, tiered_replicas};
-use super::until_active;
+use super::{retention, until_active};
 use crate::Node;
 use crate::tasks::{self, Task};
 
@@ -54,17 +54,20 @@ struct Scan {
     due: Vec<(Led, Arc<Uploader>)>,
     /// The partitions whose tiering is disabled, and whose remote index is not closed yet.
     disabled: Vec<Led>,
+    /// The replicas whose objects are to be checked.
+    unchecked: Vec<Led>,
 }
 
 /// It never returns.
 pub(super) async fn run(node: &Arc<Node>) {
     let (mut running, mut dropping) = (HashMap::<PartitionKey, Task>::new(), None::<Task>);
+    let mut checking = HashMap::<PartitionKey, Task>::new();
     let _probe = Task(tasks::spawn(probe_store(node.clone())));
     loop {
         until_active(node).await;
         let owned = node.clone();
         let scanned = tasks::spawn_blocking(move || scan(&owned)).await;
-        let Scan { replicas, due, disabled } = scanned.unwrap_or_else(|failure| {
+        let Scan { replicas, due, disabled, unchecked } = scanned.unwrap_or_else(|failure| {
             tracing::error!(%failure, "cannot check the tiered partitions");
             node.partitions.log_dir().note_failure("check the tiered partitions", INTERVAL);
             Scan::default()
@@ -73,6 +76,11 @@ pub(super) async fn run(node: &Arc<Node>) {
         running.retain(|key, task| !task.0.is_finished() && uploaders.lock().contains_key(key));
         for (led, uploader) in due {
             running.entry(led.key()).or_insert_with(|| Task(tasks::spawn(upload(led, uploader))));
+        }
+        checking.retain(|_, task| !task.0.is_finished());
+        for replica in unchecked {
+            let key = replica.key();
+            checking.entry(key).or_insert_with(|| Task(tasks::spawn(retention::check(replica))));
         }
         if !disabled.is_empty() && dropping.as_ref().is_none_or(|task| task.0.is_finished()) {
             dropping = Some(Task(tasks::spawn(drop_remote_records(node.clone(), disabled))));
@@ -107,15 +115,16 @@ async fn probe_store(node: Arc<Node>) {
 
 /// Applies local retention, and finds the work of the leaders. Blocks on the disk.
 fn scan(node: &Arc<Node>) -> Scan {
-    let (is_tight, now) = (node.partitions.log_dir().disk.is_tight(), node.clock.now());
+    let (is_tight, replicas) = (node.partitions.log_dir().disk.is_tight(), tiered_replicas(node));
     let uploaders = &node.tiering.uploads.uploaders;
     let (mut kept, mut found) = (HashMap::new(), Scan::default());
-    for partition in tiered_replicas(node) {
+    found.unchecked = retention::scan(node, &replicas);
+    // Without the store, the checks would fail. They still run on a tight disk, where that stops the writes.
+    if !node.tiering.uploads.has_store.load(Ordering::Relaxed) && !is_tight {
+        found.unchecked.clear();
+    }
+    for partition in replicas {
         found.replicas += 1;
-        // Without the store, the disks may have the last copy of the records, so they stay while they can.
-        if node.tiering.uploads.has_store.load(Ordering::Relaxed) || is_tight {
-            partition.apply_local_retention(now);
-        }
         if !partition.leadership().confirmed {
             continue;
         }
@@ -143,6 +152,7 @@ fn poll(led: &Led, uploader: &Uploader, is_disk_tight: bool) -> Option<Condition
     let config = led.partition.config();
     let conditions = Conditions {
         segment_bytes: config.segment_size().unsigned_abs().into(),
+        segment_bytes_min: SEGMENT_BYTES_MIN,
         segment_ms: config.segment_ms,
         is_retention_due: led.partition.is_upload_due(led.now()),
         is_disk_tight,

@@ -1,7 +1,7 @@
 //! The routes of `vltava backup`, `vltava restore` and `vltava store`. Their JSON is not a public interface.
 
 use axum::body::Bytes;
-use axum::extract::FromRequestParts;
+use axum::extract::{FromRequestParts, RawQuery};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
@@ -30,6 +30,7 @@ pub(super) fn routes() -> Router {
         .route("/restore/start", post(start))
         .route("/restore/finish", post(finish))
         .route("/store/loss", post(loss))
+        .route("/store/missing", post(missing))
 }
 
 /// The access of a sender who is authenticated or local. A listener without logins may be open only for its
@@ -53,9 +54,9 @@ impl<S: Sync> FromRequestParts<S> for Operator {
     }
 }
 
-async fn backup(Operator(access): Operator, body: Bytes) -> Response {
+async fn backup(Operator(access): Operator, RawQuery(query): RawQuery, body: Bytes) -> Response {
     let Ok(call) = serde_json::from_slice::<BackupCall>(&body) else { return invalid_body() };
-    match access.call_backup(call).await {
+    match access.call_backup(call, query.as_deref() == Some("accept_loss")).await {
         Err(ControlError::Denied(_)) if !call.needs_super_user() => {
             failed(StatusCode::FORBIDDEN, &missing_right(Operation::Alter, Resource::Cluster))
         }
@@ -83,6 +84,10 @@ async fn finish(Operator(access): Operator) -> Response {
 async fn loss(Operator(access): Operator, body: Bytes) -> Response {
     let Ok(call) = serde_json::from_slice(&body) else { return invalid_body() };
     respond(Box::pin(access.call_loss(call)).await)
+}
+
+async fn missing(Operator(access): Operator) -> Response {
+    respond(Box::pin(access.missing_objects()).await)
 }
 
 fn respond(result: Result<impl Serialize, ControlError>) -> Response {

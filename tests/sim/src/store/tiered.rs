@@ -2,7 +2,8 @@
 //!
 //! Checks: every replica serves each committed record from its log start on, and no aborted one, or reports
 //! an object that is really lost; so does a restored cluster, before and after it has copied the objects; no
-//! object is deleted that an index or a point needs; without topics and points, no object remains.
+//! object is deleted that an index or a point needs; without topics and points, no object remains; no
+//! replica deletes the records of an object that is known to be bad, and one that has them uploads it again.
 //!
 //! **Modeled:** the loops of a node that start uploads and retention, and the coordinator of transactions.
 //! The only groups are the metadata and the lives of the topic, so that a history takes little CPU time.
@@ -15,13 +16,14 @@ use vltava_remote::cluster::Settings;
 use vltava_remote::upload::Leader;
 use vltava_remote::{names, upkeep};
 use vltava_storage::log::Durability;
+use vltava_storage::remote_index::RemoteSegment;
 
 use super::bucket::{Bucket, Delays};
 use super::executor::Executor;
 use super::faults::{LONE_NODE, disturb_backups, empty_world, fault, some_nodes};
 use super::metadata::Metadata;
 use super::site::{Config, Site};
-use super::tiers::{Local, Tiering, lineage};
+use super::tiers::{Local, Tiering, is_intact, lineage, report};
 use super::{node, outcome_of};
 use crate::checker::Violation;
 use crate::cluster::GroupId;
@@ -139,6 +141,14 @@ fn work(site: &Site, leader: Local) -> Result<(), Violation> {
         0 => site.world(|it| it.delete_records(leader.group, executor.one_of(&[200, 600, 1000]))),
         1..4 => clients::apply_retention(&leader, executor.within(2_000..6_000))?,
         4 | 5 => disturb_object(site, leader),
+        75 | 76 => {
+            let view = leader.view();
+            let oldest_local = view.remote.iter_from(view.local_start()).next();
+            if let Some(segment) = oldest_local {
+                damage_object(site, &leader, segment);
+                report(site, leader.key(), segment);
+            }
+        }
         6..21 => clients::write_in_transaction(&leader),
         21..41 => clients::end_transaction(&leader),
         41..75 => site.world(|world| {
@@ -162,7 +172,15 @@ fn disturb_object(site: &Site, leader: Local) {
             }
         }));
     }
-    let name = names::segment(leader.key(), &segment);
+    damage_object(site, &leader, segment);
+}
+
+/// Removes or corrupts an object. The cluster does not know that yet.
+fn damage_object(site: &Site, replica: &Local, segment: RemoteSegment) {
+    let (executor, name) = (&site.executor, names::segment(replica.key(), &segment));
+    if is_intact(site, &name) {
+        site.with(|it| it.tiers.reports.names.remove(&name));
+    }
     site.bucket.with(|state| {
         let Some(mut data) = state.checker.objects.get(&name).map(|it| it.to_vec()) else { return };
         let position = executor.below(data.len());

@@ -9,6 +9,7 @@ use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use vltava_remote::agent::Host;
 use vltava_remote::cache::{self, Cache, Limits};
 use vltava_remote::cluster::Bound;
+use vltava_remote::keeper::Keeper;
 use vltava_remote::lineage::{Lineage, Opened};
 use vltava_remote::names;
 use vltava_remote::pack::PartitionKey;
@@ -20,6 +21,8 @@ use vltava_storage::ids::ReplicaId;
 use vltava_storage::read_view::{ReadView, ViewCell};
 use vltava_storage::remote_index::RemoteSegment;
 
+use self::retention::Reports;
+pub(super) use self::retention::report;
 use super::bucket::Bucket;
 use super::metadata::{group_of, key_of};
 use super::node::Process;
@@ -29,6 +32,8 @@ use crate::cluster::GroupId;
 use crate::coordinators::boot_of;
 use crate::network::{NodeId, Time};
 use crate::world::{TICK, Waiter, World};
+
+mod retention;
 
 const COMMIT_TIMEOUT: Time = 6 * TICK;
 
@@ -50,6 +55,7 @@ pub(super) struct Tiers {
     pub(super) bounds: BTreeMap<PartitionKey, Bound>,
     /// The store from which this cluster was restored, until its objects are copied.
     pub(super) source: Option<Bucket>,
+    pub(super) reports: Reports,
     /// The caches, by their nodes and the numbers of their starts.
     caches: BTreeMap<(NodeId, u64), Arc<Cache>>,
 }
@@ -57,13 +63,16 @@ pub(super) struct Tiers {
 /// Applies local retention and starts uploads, until the site is stopped.
 pub(super) async fn serve(site: Arc<Site>) {
     let mut uploaders = BTreeMap::<(ReplicaId, u64), Arc<Uploader>>::new();
+    let mut keepers = BTreeMap::<(ReplicaId, u64), Arc<Keeper>>::new();
     while !site.with(|it| it.is_stopped) {
         let replicas = site.with(|state| {
             announce(&site, state).map(|group| Local::all(&site, state.workload.world(), group))
         });
         for local in replicas.unwrap_or_default() {
-            if site.executor.one_in(3) {
-                local.apply_local_retention();
+            if site.executor.one_in(2) {
+                let keeper = keepers.entry((local.id, local.process.boot));
+                let keeper = keeper.or_insert_with(|| Arc::new(Keeper::new(Arc::default())));
+                site.executor.check(retention::apply(local.clone(), keeper));
             }
             site.executor.check(local.check_index());
             let uploader = uploaders.entry((local.id, local.process.boot)).or_default();
@@ -96,8 +105,13 @@ fn announce(site: &Site, state: &mut State) -> Option<GroupId> {
 }
 
 /// The cluster's own store, and that of its source.
-pub(super) fn buckets(site: &Site) -> impl Iterator<Item = Bucket> {
+fn buckets(site: &Site) -> impl Iterator<Item = Bucket> {
     std::iter::once(site.bucket.clone()).chain(site.with(|it| it.tiers.source.clone()))
+}
+
+/// Whether any store has an object as it was written.
+pub(super) fn is_intact(site: &Site, name: &str) -> bool {
+    buckets(site).any(|bucket| bucket.with(|it| it.checker.has_original(name)))
 }
 
 pub(super) fn lineage(site: &Site) -> Lineage {
@@ -105,6 +119,7 @@ pub(super) fn lineage(site: &Site) -> Lineage {
 }
 
 /// A replica of the tiered partition in one process.
+#[derive(Clone)]
 pub(super) struct Local {
     pub(super) process: Process,
     pub(super) group: GroupId,
@@ -154,17 +169,6 @@ impl Local {
         cache.clone()
     }
 
-    fn apply_local_retention(&self) {
-        let Tiering { local_ms, local_bytes, .. } = self.process.site.tiering();
-        let (now, before) = (self.now(), self.view().local_start());
-        self.drive(|it, _| {
-            it.with_log(|log| log.apply_local_retention(now, local_ms, local_bytes))
-        });
-        if self.view().local_start() > before {
-            self.process.site.executor.hit("local segment deleted");
-        }
-    }
-
     /// Checks that the remote segments lead from the log start to the local ones, without an overlap.
     fn check_index(&self) -> Result<(), Violation> {
         let (id, view) = (self.id, self.view());
@@ -190,6 +194,7 @@ impl Local {
             settled_epoch(replica)?;
             Some(Conditions {
                 segment_bytes: object_bytes,
+                segment_bytes_min: object_bytes,
                 segment_ms,
                 is_retention_due: replica.log()?.is_upload_due(now, local_ms, local_bytes),
                 is_disk_tight: world.machines[self.process.node].disk.is_tight(),

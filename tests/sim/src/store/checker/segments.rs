@@ -44,6 +44,11 @@ impl Segments {
         self.damaged.contains(name) || (self.has_unclean_election && self.deleted.contains(name))
     }
 
+    /// Whether the cluster has deleted an object.
+    pub(in crate::store) fn is_deleted(&self, name: &str) -> bool {
+        self.deleted.contains(name)
+    }
+
     /// Invariant 3.
     pub(in crate::store) fn check_loss(&self, name: &str) -> Result<(), Violation> {
         if !self.damaged.contains(name) && !self.deleted.contains(name) {

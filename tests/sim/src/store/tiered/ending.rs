@@ -11,7 +11,7 @@ use vltava_remote::{names, upkeep};
 use vltava_storage::read_view::ReadView;
 use vltava_storage::recovery::repair::{LogFiles, Offered};
 
-use super::{DELAYS, clients, scratch};
+use super::{DELAYS, clients, damage_object, scratch};
 use crate::checker::{Violation, violated};
 use crate::cluster::GroupId;
 use crate::coordinators::faults::REPLICAS;
@@ -24,7 +24,7 @@ use crate::store::metadata::{Metadata, group_of, key_of};
 use crate::store::restore::load_cluster;
 use crate::store::selection::{Selected, select};
 use crate::store::site::Site;
-use crate::store::tiers::{self, Local, buckets, lineage};
+use crate::store::tiers::{self, Local, is_intact, lineage, report};
 use crate::world::{TICK, World};
 
 pub(super) async fn run(original: &Arc<Site>) -> Result<(), Violation> {
@@ -36,6 +36,7 @@ pub(super) async fn run(original: &Arc<Site>) -> Result<(), Violation> {
         0 | 1 if is_replicated => lose_log_start(&site, group).await?,
         2 if is_replicated => repair_leader(&site, group).await?,
         3 => site = run_copy(original).await?,
+        4..7 => lose_local_objects(&site, group).await?,
         _ => {}
     }
     check_replicas(&site, group).await?;
@@ -85,18 +86,18 @@ async fn check_replicas(site: &Arc<Site>, group: GroupId) -> Result<(), Violatio
     read_replicas(site, group).await?;
     for segment in index.iter_from(Offset::ZERO).filter(|it| !it.is_lost) {
         let name = names::segment(key_of(group), &segment);
-        let is_intact =
-            || buckets(site).any(|bucket| bucket.with(|it| it.checker.has_original(&name)));
+        let is_intact = || is_intact(site, &name);
         if is_intact() {
             continue;
         }
         if !site.bucket.with(|it| it.checker.segments.may_be_lost(&name)) {
             violated!("the remote index needs {name}, and no store has it");
         }
+        report(site, key_of(group), segment);
         let accept = || async move {
             let leader = healthy_leader(site, group)?;
             match upkeep::accept_loss(&leader, &lineage(site), segment.base_offset).await {
-                // A repeated PUT may bring the object back.
+                // A replica or a repeated PUT may bring the object back.
                 Err(error) if !is_intact() => Err(format!("a loss is not accepted: {error}")),
                 _ => Ok(()),
             }
@@ -170,6 +171,30 @@ async fn lose_log_start(site: &Arc<Site>, group: GroupId) -> Result<(), Violatio
         if site.executor.one_in(2) {
             leader.delete_before(start);
         }
+    }
+    Ok(())
+}
+
+/// The objects are damaged whose records a replica still has. It must upload them again.
+async fn lose_local_objects(site: &Arc<Site>, group: GroupId) -> Result<(), Violation> {
+    build_backlog(site, group).await?;
+    site.bucket.with(|it| it.down_until = 0);
+    settle(site, group).await?;
+    let replicas = site.world(|world| members(site, world, group));
+    let replica = site.executor.one_of(&replicas);
+    let (view, mut lost) = (replica.view(), Vec::new());
+    let local = view.remote.iter_from(view.local_start());
+    for segment in local.filter(|it| it.base_offset >= view.local_start() && !it.is_lost) {
+        damage_object(site, &replica, segment);
+        report(site, replica.key(), segment);
+        lost.push(names::segment(replica.key(), &segment));
+    }
+    for name in &lost {
+        let is_back = || is_intact(site, name).then_some(());
+        site.executor
+            .until(|| is_back().ok_or_else(|| format!("{name} is not uploaded again")))
+            .await?;
+        site.executor.hit("object uploaded again");
     }
     Ok(())
 }

@@ -1,0 +1,193 @@
+//! Applies local retention, as far as the keeper of each replica allows it. Passes the bad objects that this
+//! node finds to its keepers, and through the metadata to those of the other nodes.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use vltava_metadata::ClusterVersion;
+use vltava_metadata::image::Suspects;
+use vltava_protocol::ids::Offset;
+use vltava_remote::download::DownloadError;
+use vltava_remote::keeper::{BadObject, Holder, Keeper};
+use vltava_remote::lineage::Lineage;
+use vltava_remote::pack::PartitionKey;
+use vltava_remote::upload::Leader;
+use vltava_storage::remote_index::RemoteSegment;
+
+use super::leader::Led;
+use super::losses::{bad_objects, view_of};
+use crate::Node;
+use crate::partition::Partition;
+use crate::resources::Pool;
+
+/// The most objects that a node checks at once.
+const CHECKS_MAX: usize = 8;
+/// The pause between two changes of the metadata, and the most partitions in one.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+const REPORTS_MAX: usize = 1_000;
+
+/// The keepers of this node's tiered replicas.
+#[derive(Debug)]
+pub struct Retention {
+    keepers: Mutex<HashMap<PartitionKey, Arc<Keeper>>>,
+    has_read: Arc<AtomicBool>,
+    turns: Pool,
+    /// The bad objects at the last scan.
+    known: Mutex<HashSet<(PartitionKey, RemoteSegment)>>,
+    /// What this node has found, and has not committed yet.
+    unreported: Mutex<HashMap<PartitionKey, Suspects>>,
+}
+
+impl Default for Retention {
+    fn default() -> Self {
+        Self {
+            keepers: Mutex::default(),
+            has_read: Arc::default(),
+            turns: Pool::new(CHECKS_MAX),
+            known: Mutex::default(),
+            unreported: Mutex::default(),
+        }
+    }
+}
+
+impl Retention {
+    /// For each replica, the oldest bad object of which it has records, and which it has failed to replace.
+    pub fn kept_objects(&self) -> Vec<(PartitionKey, RemoteSegment, BadObject)> {
+        let keepers = self.keepers.lock();
+        let first = keepers.iter().filter_map(|(key, keeper)| Some((*key, keeper.first_bad()?)));
+        first.map(|(key, (segment, bad))| (key, segment, bad)).collect()
+    }
+
+    /// The steady time since which a replica has failed to check its objects, and its last error.
+    pub fn outage(&self) -> Option<(i64, DownloadError)> {
+        self.keepers
+            .lock()
+            .values()
+            .filter_map(|it| it.outage())
+            .min_by_key(|(since_ms, _)| *since_ms)
+    }
+
+    /// Calls [`Keeper::is_holding`].
+    pub(super) fn is_holding(&self, key: PartitionKey) -> bool {
+        self.keepers.lock().get(&key).is_some_and(|keeper| keeper.is_holding())
+    }
+
+    fn keeper(&self, key: PartitionKey) -> Arc<Keeper> {
+        let new = || Arc::new(Keeper::new(self.has_read.clone()));
+        self.keepers.lock().entry(key).or_insert_with(new).clone()
+    }
+}
+
+/// Applies local retention, and returns the replicas whose objects are to be checked. Blocks on the disk.
+pub(super) fn scan(node: &Arc<Node>, replicas: &[Arc<Partition>]) -> Vec<Led> {
+    report_new(node);
+    let (retention, now) = (&node.tiering.retention, node.clock.now());
+    let (mut keys, mut found) = (HashSet::new(), Vec::new());
+    for partition in replicas.iter().filter(|it| it.config().remote_storage_enable) {
+        let key = partition.remote_key();
+        let keeper = retention.keeper(key);
+        keys.insert(key);
+        if let Some(suspects) = node.follower.image().suspects.get(&(key.topic, key.partition)) {
+            keeper.observe(*suspects, partition.view().log_start_offset);
+        }
+        let due = partition.apply_local_retention(keeper.kept_from(), now);
+        if keeper.poll(&partition.view(), due, node.clock.steady().0) {
+            found.push(Led { node: node.clone(), partition: partition.clone() });
+        }
+    }
+    retention.keepers.lock().retain(|key, _| keys.contains(key));
+    found
+}
+
+/// Reports the bad objects that were not known at the last scan.
+fn report_new(node: &Node) {
+    let found: HashSet<_> = bad_objects(node).into_iter().map(|it| (it.0, it.1)).collect();
+    let mut known = node.tiering.retention.known.lock();
+    for (key, segment) in found.difference(&known) {
+        report(node, *key, *segment);
+    }
+    *known = found;
+}
+
+/// Makes all replicas check a bad object. They keep their records of it meanwhile.
+pub(super) fn report(node: &Node, key: PartitionKey, segment: RemoteSegment) {
+    let (retention, found_at) = (&node.tiering.retention, node.clock.now());
+    let RemoteSegment { base_offset, end_offset, .. } = segment;
+    let suspects = Suspects { base_offset, end_offset, found_at };
+    let log_start = view_of(node, key).map_or(Offset::ZERO, |view| view.log_start_offset);
+    retention.keeper(key).report(suspects, log_start);
+    let mut unreported = retention.unreported.lock();
+    let earlier = unreported.get(&key).copied();
+    unreported.insert(key, suspects.including(earlier, log_start));
+}
+
+/// Commits the reports of this node, from cluster version 7 on. It never returns.
+pub(super) async fn commit_reports(node: &Node) {
+    let unreported = &node.tiering.retention.unreported;
+    loop {
+        node.follower.until(|| node.follower.image().version >= ClusterVersion::V7).await;
+        tokio::time::sleep(REPORT_INTERVAL).await;
+        let with_start = |(key, suspects): (&PartitionKey, &Suspects)| {
+            (*key, *suspects, view_of(node, *key).map_or(Offset::ZERO, |it| it.log_start_offset))
+        };
+        let reports: Vec<_> = unreported.lock().iter().take(REPORTS_MAX).map(with_start).collect();
+        if reports.is_empty() {
+            continue;
+        }
+        if let Err(error) = node.controller.report_suspects(&reports).await {
+            tracing::warn!(%error, "cannot report bad objects to the other nodes yet");
+            node.partitions.log_dir().note_failure("report bad objects", REPORT_INTERVAL);
+            continue;
+        }
+        tracing::warn!(partitions = reports.len(), "reported bad objects to the other nodes");
+        let mut unreported = unreported.lock();
+        for (key, suspects, _) in reports {
+            if unreported.get(&key) == Some(&suspects) {
+                unreported.remove(&key);
+            }
+        }
+    }
+}
+
+/// Checks the objects of a replica until none is due. The threads of the store compute their checksums.
+pub(super) async fn check(replica: Led) {
+    let node = replica.node.clone();
+    let work = Box::pin(async move {
+        let retention = &replica.node.tiering.retention;
+        let keeper = retention.keeper(replica.key());
+        let earlier = keeper.outage();
+        loop {
+            let _turn = retention.turns.acquire(1).await;
+            if !keeper.step(&replica).await {
+                break;
+            }
+        }
+        if let (None, Some((_, error))) = (earlier, keeper.outage()) {
+            let partition = replica.partition.tp();
+            tracing::warn!(%partition, %error, "cannot check uploaded records; they stay on the disk");
+        }
+    });
+    if let Err(error) = node.stores.threads.run(work).await {
+        tracing::error!(%error, "cannot check the objects of local records");
+        node.partitions
+            .log_dir()
+            .note_failure("check the objects of local records", REPORT_INTERVAL);
+    }
+}
+
+#[async_trait]
+impl Holder for Led {
+    fn stores(&self) -> Lineage {
+        self.node.tiering.stores()
+    }
+
+    async fn confirm_topic(&self) -> Result<(), String> {
+        let image = self.node.controller.newest_image().await.map_err(|it| it.to_string())?;
+        let topic = image.topic_by_id(self.partition.topic_id());
+        topic.map(drop).ok_or_else(|| "it was deleted".to_owned())
+    }
+}
