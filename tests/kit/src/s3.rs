@@ -88,6 +88,8 @@ pub enum Fault {
     Down,
     /// Requests for packs get no response. The others succeed, so a backup hangs after its cut.
     PacksHang,
+    /// GET requests for remote segments are denied, as without the permission to decrypt.
+    SegmentReadsDenied,
     /// PUT requests take effect, but get no response. The others succeed.
     PutResponsesLost,
     /// Each response is delayed, and then arrives at this rate.
@@ -155,6 +157,13 @@ fn forward(mut client: &TcpStream, address: &str, state: &Mutex<State>) -> io::R
         Some(Fault::PacksHang) if line.contains("/packs/") => {
             state.hanging.push(client.try_clone()?);
             return Ok(());
+        }
+        Some(Fault::SegmentReadsDenied) if line.starts_with("GET ") && line.contains("/data/") => {
+            drop(state);
+            // Closing a connection with unread headers would reset it.
+            request.lines().map_while(Result::ok).find(String::is_empty);
+            let denied = "HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
+            return io::copy(&mut denied.as_bytes(), &mut client).map(drop);
         }
         _ if line.starts_with("PUT ") => state.puts.push(line.clone()),
         _ => {}

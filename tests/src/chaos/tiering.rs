@@ -13,7 +13,7 @@ use vltava_metadata::image::TopicKind;
 use super::operator::{all_topics, retry};
 use super::site::{OFFSETS_SKIPPED, Site, TOPIC_RESOURCE};
 use crate::harness::requests::{EARLIEST_LOCAL, LATEST, LATEST_TIERED};
-use crate::harness::{RawClient, Tested, eventually, within};
+use crate::harness::{RawClient, Tested, within};
 
 const SETTINGS: [(&str, &str); 3] = [
     ("local.retention.ms", "2000"),
@@ -50,7 +50,10 @@ impl LocalStarts {
         self.0.into_iter().try_for_each(|(topic, partition, start)| {
             let offset = |timestamp| site.offset(&topic, partition, timestamp);
             let what = format!("offset {start} of {topic} [{partition}]");
-            eventually(&format!("{what} is uploaded"), || Ok(offset(LATEST_TIERED)? >= start))?;
+            // Late in a round, a partition may upload only one tiny object per minute.
+            within(DELETION_DEADLINE, &format!("{what} is uploaded"), || {
+                Ok((offset(LATEST_TIERED)? >= start).then_some(()))
+            })?;
             within(DELETION_DEADLINE, &format!("{what} is only remote"), || {
                 Ok((offset(EARLIEST_LOCAL)? > start).then_some(()))
             })

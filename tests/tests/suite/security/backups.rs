@@ -14,8 +14,10 @@ const START: &str = r#"{"url":"s3://key:hunter2@a","at":"Newest","accepts_incomp
 const PLAN: &str = r#"{"topic":"a","partition":0,"step":{"Plan":null}}"#;
 const LOSS: &str = r#"{"topic":"a","partition":0,"step":{"Accept":[0,9]}}"#;
 /// A request that needs a super user, its body, and a part of the response to a super user.
-const RESTRICTED: [(&str, &str, &str); 7] = [
+const RESTRICTED: [(&str, &str, &str); 9] = [
     ("POST /backup", r#"{"Submit":"Adopt"}"#, "store.url is not set"),
+    ("POST /backup?accept_loss", r#"{"Submit":"Adopt"}"#, "store.url is not set"),
+    ("POST /store/missing", "{}", "[]"),
     ("POST /restore/start", START, "credentials come from the environment"),
     ("POST /restore/finish", "{}", "no restore is in progress"),
     ("POST /store/loss", PLAN, "no such tiered partition"),

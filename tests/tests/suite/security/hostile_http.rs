@@ -73,6 +73,7 @@ const ROUTES: &[Route] = &[
     (Admin, "POST /restore/finish", "", "?"),
     (Admin, "POST /store/loss", "", r#"{"topic":?,"partition":0,"step":{"Accept":[0,9]}}"#),
     (Admin, "POST /store/loss", "", r#"{"topic":"a","partition":?,"step":{"Plan":null}}"#),
+    (Admin, "POST /store/missing", "", "?"),
     (Admin, "POST /sql", "", r#"{"sql":?}"#),
     (Admin, "POST /sql", "", r#"{"sql":"SHOW TOPICS; SHOW PIPELINES",?:1}"#),
     (Admin, "POST /sql", "", r#"{"sql":"SHOW TOPICS; SHOW PIPELINES; DESCRIBE \"{topic}\""}"#),

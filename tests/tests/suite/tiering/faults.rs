@@ -24,6 +24,7 @@ pub(super) fn add(suite: &mut Suite) {
     let (server, needs) = (Shared::new(2, Server::start), Need::s3());
     suite.add_with(&server, records_wait_on_the_disk_during_an_outage).needs(needs).takes(20, 15);
     suite.add_with(&server, statistics_and_scrubbing_download_nothing).needs(needs).takes(7, 25);
+    suite.add_with(&server, records_stay_until_an_object_is_read_back).needs(needs).takes(8, 15);
     suite.add(local_retention_pauses_while_the_store_is_lost).takes(8, 15);
     suite.add(outage_stops_writes_before_a_follower_is_full).needs(&[Need::Mounts]).takes(15, 30);
     suite.add(missing_object_stops_readers_until_it_returns).takes(12, 15);
@@ -63,6 +64,8 @@ fn records_wait_on_the_disk_during_an_outage(server: &Server) -> Tested {
 fn statistics_and_scrubbing_download_nothing(server: &Server) -> Tested {
     let (mut cluster, cli, proxy) = start_behind(server, "log.scrub.interval.ms")?;
     let topic = Topic::filled(&cli, "orders")?;
+    // Local retention has read an object back.
+    let downloads = proxy.segment_requests()["GET"];
     cli.run("group reset-offsets billing --topic orders --to-offset 20 --execute")?;
     cli.run("group describe billing")?;
     cli.run("group explain billing")?;
@@ -85,10 +88,26 @@ fn statistics_and_scrubbing_download_nothing(server: &Server) -> Tested {
     cluster.node(1).restart()?;
     let explained = cli.run("group explain billing")?;
     assert!(explained.contains("105 records behind\n"), "{explained}");
-    assert!(!proxy.segment_requests().contains_key("GET"));
+    assert_eq!(proxy.segment_requests()["GET"], downloads);
     topic.expect_records(0..END)?;
-    assert!(proxy.segment_requests().contains_key("GET"));
+    assert!(proxy.segment_requests()["GET"] > downloads);
     Ok(())
+}
+
+fn records_stay_until_an_object_is_read_back(server: &Server) -> Tested {
+    let (mut cluster, cli, proxy) = start_behind(server, "log.retention.check.interval.ms")?;
+    let topic = Topic::filled(&cli, "orders")?;
+    proxy.set(Some(Fault::SegmentReadsDenied));
+    cluster.node(1).restart()?;
+    topic.start_uploads()?;
+    eventually("the records are uploaded", || Ok(topic.offset(LATEST_TIERED)? == END - 1))?;
+    eventually("a finding says why they stay", || {
+        let overview = get(cluster.node(1).admin(), "/console/api/overview?all=true")?;
+        Ok(overview["findings"].to_string().contains("local retention is paused"))
+    })?;
+    assert_eq!(topic.offset(EARLIEST_LOCAL)?, BOUNDARY);
+    proxy.set(None);
+    eventually("local retention continues", || Ok(topic.offset(EARLIEST_LOCAL)? == END))
 }
 
 fn local_retention_pauses_while_the_store_is_lost() -> Tested {

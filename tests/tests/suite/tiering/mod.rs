@@ -17,11 +17,13 @@ use crate::suite::backup::{Cli, directory, file_name, objects, start_with};
 mod faults;
 mod lifecycle;
 mod readers;
+mod retention;
 pub(super) mod topic;
 
 pub(super) fn add(suite: &mut Suite) {
     let site = Shared::new(4, || Site::start(1, &[]));
     faults::add(suite);
+    retention::add(suite);
     lifecycle::add(suite, &site);
     readers::add(suite, &site);
 }
