@@ -141,7 +141,7 @@ fn work(site: &Site, leader: Local) -> Result<(), Violation> {
         0 => site.world(|it| it.delete_records(leader.group, executor.one_of(&[200, 600, 1000]))),
         1..4 => clients::apply_retention(&leader, executor.within(2_000..6_000))?,
         4 | 5 => disturb_object(site, leader),
-        75 | 76 => {
+        75 => {
             let view = leader.view();
             let oldest_local = view.remote.iter_from(view.local_start()).next();
             if let Some(segment) = oldest_local {

@@ -187,14 +187,18 @@ async fn lose_local_objects(site: &Arc<Site>, group: GroupId) -> Result<(), Viol
     for segment in local.filter(|it| it.base_offset >= view.local_start() && !it.is_lost) {
         damage_object(site, &replica, segment);
         report(site, replica.key(), segment);
-        lost.push(names::segment(replica.key(), &segment));
+        lost.push(segment);
     }
-    for name in &lost {
-        let is_back = || is_intact(site, name).then_some(());
-        site.executor
-            .until(|| is_back().ok_or_else(|| format!("{name} is not uploaded again")))
-            .await?;
-        site.executor.hit("object uploaded again");
+    for segment in lost {
+        let name = names::segment(replica.key(), &segment);
+        // A deletion that a backup has delayed may happen before the replica sees the report.
+        let is_over =
+            || is_intact(site, &name) || replica.view().local_start() > segment.base_offset;
+        let problem = || format!("{name} is not uploaded again");
+        site.executor.until(|| is_over().then_some(()).ok_or_else(problem)).await?;
+        if is_intact(site, &name) {
+            site.executor.hit("object uploaded again");
+        }
     }
     Ok(())
 }
