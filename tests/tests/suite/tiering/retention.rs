@@ -34,7 +34,7 @@ fn adoption_of_an_empty_store_needs_a_plan_and_loses_no_local_record() -> Tested
     }
     topic.start_uploads()?;
 
-    site.cli.fail("store adopt", "Partition 0 of orders lacks")?;
+    site.cli.fail("store adopt", "Partition 0 of `orders` lacks")?;
     site.cli.fail("store adopt --accept-loss other", "the facts have changed")?;
     let headers = [("Content-Type", "application/json")];
     let direct =
