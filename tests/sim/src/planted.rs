@@ -10,7 +10,7 @@ use crate::simulate::run;
 use crate::{expiry, groups, recovery, store, transactions};
 
 /// All planted bugs, with their names.
-pub const BUGS: [(&str, Bug); 74] = [
+pub const BUGS: [(&str, Bug); 75] = [
     ("creation-missing-from-wal", Bug::CreationMissingFromWal),
     ("stale-round-resurrected", Bug::StaleRoundResurrected),
     ("cut-recovered-from-older-segment", Bug::CutRecoveredFromOlderSegment),
@@ -79,6 +79,7 @@ pub const BUGS: [(&str, Bug); 74] = [
     ("object-name-reused", Bug::ObjectNameReused),
     ("upload-accepted-anywhere", Bug::UploadAcceptedAnywhere),
     ("local-deletion-before-index", Bug::LocalDeletionBeforeIndex),
+    ("suspects-ignored", Bug::SuspectsIgnored),
     ("remote-index-not-synced", Bug::RemoteIndexNotSynced),
     ("remote-bytes-counted-twice", Bug::RemoteBytesCountedTwice),
     ("remote-read-falls-through", Bug::RemoteReadFallsThrough),
@@ -144,6 +145,7 @@ pub fn hunt(bug: Bug, first: u64, seeds_max: u64) -> Option<Caught> {
             | Bug::ObjectNameReused
             | Bug::UploadAcceptedAnywhere
             | Bug::LocalDeletionBeforeIndex
+            | Bug::SuspectsIgnored
             | Bug::RemoteIndexNotSynced
             | Bug::RemoteBytesCountedTwice
             | Bug::RemoteReadFallsThrough

@@ -16,11 +16,13 @@ const LOSS: &str = r#"{"topic":"a","partition":0,"step":{"Accept":[0,9]}}"#;
 const EXPIRY_PLAN: &str = r#"{"before":0,"accepted":null}"#;
 const EXPIRY: &str = r#"{"before":0,"accepted":"1"}"#;
 /// A request that needs a super user, its body, and a part of the response to a super user.
-const RESTRICTED: [(&str, &str, &str); 10] = [
+const RESTRICTED: [(&str, &str, &str); 12] = [
     ("POST /backup/expire", EXPIRY_PLAN, "store.url is not set"),
     ("POST /backup/expire", EXPIRY, "store.url is not set"),
     ("POST /backup", r#"{"Submit":"Adopt"}"#, "store.url is not set"),
     ("POST /restore/plan", START, "credentials come from the environment"),
+    ("POST /backup?accept_loss", r#"{"Submit":"Adopt"}"#, "store.url is not set"),
+    ("POST /store/missing", "{}", "[]"),
     ("POST /restore/start", START, "credentials come from the environment"),
     ("POST /restore/finish", "{}", "no restore is in progress"),
     ("POST /store/loss", PLAN, "no such tiered partition"),

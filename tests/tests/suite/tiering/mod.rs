@@ -18,11 +18,13 @@ mod faults;
 mod lifecycle;
 mod readers;
 mod restores;
+mod retention;
 pub(super) mod topic;
 
 pub(super) fn add(suite: &mut Suite) {
     let site = Shared::new(4, || Site::start(1, &[]));
     faults::add(suite);
+    retention::add(suite);
     lifecycle::add(suite, &site);
     readers::add(suite, &site);
     restores::add(suite);
