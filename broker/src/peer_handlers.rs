@@ -66,7 +66,9 @@ use vltava_node::restores::{self, ReportRestore};
 use vltava_node::stream_port::offsets;
 use vltava_node::stream_port::partition_access::append_for;
 use vltava_node::stream_port::remote::open_for;
-use vltava_node::tiering::{IsDiskLow, RejectRecords, is_disk_low, reject_records};
+use vltava_node::tiering::{
+    CanRebuild, IsDiskLow, RejectRecords, can_rebuild, is_disk_low, reject_records,
+};
 use vltava_node::{Node, statements, tasks};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::format::from_json;
@@ -288,6 +290,7 @@ static HANDLERS: &[Handler] = &[
     handler!(|cx, _: DescribeQuorum| cx.access()?.describe_quorum_here()?),
     handler!(|cx, it: ExpirePoints| cx.access()?.expire_points_here(it).await?),
     handler!(|cx, it: RejectRecords| reject_records(cx.node()?, &it)).up_to(LIST_BYTES_MAX),
+    handler!(|cx, it: CanRebuild| can_rebuild(cx.node()?, it).await),
 ];
 
 /// Reports whether a pipeline runs on this node.

@@ -58,8 +58,9 @@ use vltava_node::restores::Restores;
 use vltava_node::security::guesses::Guesses;
 use vltava_node::security::issued::IssueError;
 use vltava_node::security::oauth::IdentityProvider;
+use vltava_node::security::secrets::SecretError;
 use vltava_node::security::tls::TlsError;
-use vltava_node::store::Stores;
+use vltava_node::store::{Stores, read_keys};
 use vltava_node::telemetry::metrics::Metrics;
 #[cfg(feature = "otlp")]
 use vltava_node::telemetry::otlp::Otlp;
@@ -121,6 +122,8 @@ pub enum StartError {
     WorkerTruststore(String),
     #[error(transparent)]
     Config(#[from] ConfigError),
+    #[error("cannot use store.key.file: {0}")]
+    StoreKeys(SecretError),
     #[error("cannot accept tokens: {0}")]
     Tokens(String),
     #[error("cannot use the data directory {}: {source}", dir.display())]
@@ -299,7 +302,7 @@ async fn start_node(
     let markers = coordinators::markers(&controller, &groups, &partitions, &peers, &clock);
     let registry =
         RegistryRuntime::new(&controller, &partitions, &peers, &clock, &live_config, &resources);
-    let stores = Stores::new(config.store()?, metrics.store.clone());
+    let stores = open_stores(&config, &metrics)?;
     let node = Arc::new(Node {
         #[cfg(feature = "otlp")]
         otlp: Otlp::start(flags.node_id, &metrics, &clock, &log_dir.failures),
@@ -416,6 +419,12 @@ async fn lost_metadata(node: &Node, members: impl Fn() -> usize) -> StartError {
 }
 
 /// What calls workers, for a node that listens at these addresses.
+fn open_stores(config: &BrokerConfig, metrics: &Metrics) -> Result<Arc<Stores>, StartError> {
+    let config = config.store()?;
+    let keys = read_keys(&config).map_err(StartError::StoreKeys)?;
+    Ok(Stores::new(config, keys, metrics.store.clone()))
+}
+
 fn workers(
     config: &BrokerConfig,
     listeners: Vec<SocketAddr>,

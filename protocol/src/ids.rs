@@ -73,6 +73,17 @@ quantity! {
     PartitionIndex(i32)
 }
 
+/// Names a key that encrypts objects in the store. It is derived from the key, and reveals nothing about it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct StoreKeyId(pub u32);
+
+impl fmt::Display for StoreKeyId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:08x}", self.0)
+    }
+}
+
 /// After a loss, a log continues this far after its end. Consumers, groups and sinks that had read the lost
 /// records are past the log's end, but before that offset, so they miss nothing new.
 pub const OFFSETS_SKIPPED: i64 = 1_000_000_000;

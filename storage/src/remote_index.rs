@@ -182,7 +182,7 @@ impl RemoteIndex {
 
     /// About the size of the encoded index.
     pub(crate) fn encoded_bytes(&self) -> u64 {
-        (self.len() * RemoteSegment::ENCODED_BYTES + size_of_val(self.epochs())) as u64
+        (self.len() * RemoteSegment::ENCODED_BYTES_MAX + size_of_val(self.epochs())) as u64
     }
 
     /// Encodes the whole index.
@@ -223,9 +223,7 @@ impl RemoteIndex {
     /// Applies encoded changes. `None` if they are invalid, or do not continue this index.
     pub(crate) fn with_changes(mut self, mut body: &[u8]) -> Option<Self> {
         for _ in 0..body.try_get_u32().ok()? {
-            let (encoded, rest) = body.split_at_checked(RemoteSegment::ENCODED_BYTES)?;
-            body = rest;
-            let segment = RemoteSegment::decode(encoded)?;
+            let segment = RemoteSegment::take(&mut body)?;
             if segment.base_offset >= self.uploaded_end() {
                 self.skip_to(segment.base_offset);
                 self.content_mut().push(segment);

@@ -1,7 +1,9 @@
 //! Compares the batches and files of a log with the samples of the releases.
 
 use bytes::Bytes;
-use vltava_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
+use vltava_protocol::ids::{
+    LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, StoreKeyId, Timestamp,
+};
 use vltava_protocol::record::{
     BatchHeader, EndTxnMarker, InternalBatch, InternalKind, MarkedTransaction, TransactionResult,
 };
@@ -39,6 +41,7 @@ const REMOTE: RemoteSegment = RemoteSegment {
     max_timestamp: Timestamp(24),
     uploaded_at: Timestamp(25),
     is_lost: false,
+    key: None,
 };
 
 fn internal(kind: InternalKind) -> Bytes {
@@ -149,6 +152,9 @@ fn files_match_their_samples() {
     assert!(tiered.remote.apply(REMOTE, HEADER.base_offset, &[(EPOCH, HEADER.base_offset)]));
     assert_eq!(SnapshotManifest::decode(&tiered.encode()).as_ref(), Ok(&tiered));
     samples.bytes("tiered-manifest", &tiered.encode());
+    let encrypted = RemoteSegment { key: Some(StoreKeyId(26)), ..REMOTE };
+    samples.bytes("encrypted-segment", &encrypted.entry().1);
+    assert_eq!(RemoteSegment::decode(&encrypted.entry().1), Some(encrypted));
     for magic in Magic::ALL {
         let file = match magic {
             Magic::Index => index(),

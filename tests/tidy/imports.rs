@@ -43,10 +43,12 @@ const NODE_LAYERS: &[&str] = &[
 
 const REMOTE_LAYERS: &[&str] = &[
     "runtime",
+    "encryption",
     "store",
     "lineage",
     "pack",
     "names",
+    "key_choice",
     "download",
     "cache",
     "cut",

@@ -70,6 +70,9 @@ pub struct StartArgs {
     /// records.
     #[arg(long)]
     accept_incomplete: bool,
+    /// Also accept a point that is not encrypted, although the nodes have `store.key.file`.
+    #[arg(long)]
+    accept_unencrypted: bool,
     /// Only print the plan. A restore that has started cannot be canceled.
     #[arg(long)]
     dry_run: bool,
@@ -117,6 +120,7 @@ async fn start(args: StartArgs) -> Result<(), CommandError> {
         at: args.at.unwrap_or(Wanted::Newest),
         topics: args.topics.map(|topics| topics.into_iter().collect()),
         accepts_incomplete: args.accept_incomplete,
+        accepts_unencrypted: args.accept_unencrypted,
     };
     let plan: Plan =
         read(&admin, &post_json(&admin, "/restore/plan", &request, START_TIMEOUT).await?)?;

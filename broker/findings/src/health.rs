@@ -74,7 +74,8 @@ pub enum ProblemKind {
     NearPartitionLimit,
     /// Some nodes do not use TLS for their links.
     LinksWithoutTls,
-    /// The secrets in use are not those of the file, or the node cannot issue its certificate.
+    /// The secrets or the store's key in use are not those of the file, or the node cannot issue its
+    /// certificate.
     SecurityFiles,
     /// The certificate lacks a host that clients are given.
     CertificateName,

@@ -26,6 +26,7 @@ use crate::restore::{Phase, Restore};
 use crate::security::acl::{AclBinding, AclRules};
 use crate::security::credentials::{Secret, User};
 use crate::statements::{self, Statements};
+use crate::store_keys::StoreKeys;
 use crate::workers::{self, Workers};
 
 /// The topic of committed offsets and group metadata.
@@ -278,6 +279,7 @@ pub struct MetadataImage {
     pub restore: Option<Arc<Restore>>,
     /// The recent tokens that distinguish this cluster from a copy of it in the object store, oldest first.
     pub store_tokens: Arc<Vec<String>>,
+    pub store_keys: Arc<StoreKeys>,
     /// The deleted topics whose objects may still be in the store.
     pub purging: Arc<BTreeSet<TopicId>>,
     /// The tiered partitions that have restarted empty. Their segments up to this epoch are in no index.
@@ -327,6 +329,7 @@ impl Default for MetadataImage {
             sources: Arc::default(),
             restore: None,
             store_tokens: Arc::default(),
+            store_keys: Arc::default(),
             purging: Arc::default(),
             restart_epochs: Arc::default(),
             suspects: Arc::default(),
@@ -513,6 +516,7 @@ impl MetadataImage {
             MetadataRecord::Sources { urls } => self.sources = Arc::new(urls),
             MetadataRecord::Restore { state } => self.restore = state.map(Arc::new),
             MetadataRecord::StoreTokens { tokens } => self.store_tokens = Arc::new(tokens),
+            MetadataRecord::StoreKeys(keys) => self.store_keys = Arc::new(keys),
             MetadataRecord::Audit { number, event } => self.outbox().insert(number, *event),
             MetadataRecord::AuditCopied { through } => self.outbox().remove_through(through),
             // The follower looks for skipped records before it applies the log.

@@ -25,6 +25,7 @@ mod sharded;
 pub mod shell;
 mod snapshot;
 pub mod statements;
+pub mod store_keys;
 pub mod time;
 pub mod workers;
 

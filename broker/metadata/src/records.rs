@@ -26,6 +26,7 @@ use crate::restore::Restore;
 use crate::security::acl::AclBinding;
 use crate::security::credentials::{ScramCredential, Secret};
 use crate::statements::Statement;
+use crate::store_keys::StoreKeys;
 use crate::workers::Worker;
 
 /// One change of the cluster's metadata.
@@ -178,6 +179,8 @@ pub enum MetadataRecord {
     SchemaIds { highest: u32 },
     /// Replaces the [tokens](super::MetadataImage::store_tokens) of this cluster in the object store.
     StoreTokens { tokens: Vec<String> },
+    /// Replaces the ids of the keys that encrypt the object store.
+    StoreKeys(StoreKeys),
     /// A node has started. It changes nothing, and exists so that tests can upgrade to a new kind of record.
     Started { node: i32 },
 }
@@ -255,6 +258,7 @@ impl MetadataRecord {
             {
                 ClusterVersion::V6
             }
+            Self::Restore { state: Some(state) } if state.is_encrypted => ClusterVersion::V7,
             Self::Acls { removed: _, added } if added.iter().any(AclBinding::has_range) => {
                 ClusterVersion::V6
             }
@@ -308,8 +312,9 @@ impl MetadataRecord {
             | Self::Restarted { id: _, partition: _, epoch: _ }
             | Self::Purged { ids: _ }
             | Self::Unconfirmed { id: _ } => ClusterVersion::V6,
-            Self::Floor { id: _, floor: _ } => ClusterVersion::V7,
-            Self::Suspects { id: _, partition: _, suspects: _ } => ClusterVersion::V7,
+            Self::Floor { id: _, floor: _ }
+            | Self::Suspects { id: _, partition: _, suspects: _ }
+            | Self::StoreKeys(_) => ClusterVersion::V7,
             Self::Started { node: _ } => ClusterVersion::NEXT,
         };
         self.settings().map_or(of_fields, |settings| settings.since().max(of_fields))

@@ -30,6 +30,9 @@ pub struct Restore {
     pub phase: Phase,
     /// Sentences for the operator on how the restored cluster differs from its source.
     pub notes: Vec<String>,
+    /// Whether the point is encrypted. Then no node accepts a manifest without a key in its place.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_encrypted: bool,
 }
 
 /// How far a restore is. The phases are in the order in which they occur.

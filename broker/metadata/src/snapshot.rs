@@ -11,6 +11,7 @@ use vltava_storage::ids::ReplicaId;
 use super::image::{Contradiction, PartitionImage, TopicImage, is_tiered};
 use super::records::{Counters, MetadataRecord, PartitionState};
 use super::statements::Statement;
+use super::store_keys::StoreKeys;
 use super::workers::Worker;
 use super::{ClusterVersion, MetadataImage};
 
@@ -110,6 +111,8 @@ impl MetadataImage {
         });
         let tokens = Vec::clone(&self.store_tokens);
         let tokens = (!tokens.is_empty()).then_some(MetadataRecord::StoreTokens { tokens });
+        let keys =
+            Some(StoreKeys::clone(&self.store_keys)).filter(|it| *it != StoreKeys::default());
         let highest = self.highest_schema_id;
         let schema_ids = (highest > 0).then_some(MetadataRecord::SchemaIds { highest });
         let last = topics.chain(configs).chain(resources).chain(access).chain(statements);
@@ -120,7 +123,9 @@ impl MetadataImage {
         // Before the topics, so that a node that has only a part does not start their partitions empty.
         let restore = self.restore.as_deref().cloned();
         let restore = restore.map(|state| MetadataRecord::Restore { state: Some(state) });
-        first.chain([controllers]).chain(restore).chain(last).chain(tokens)
+        // Before the tokens, which allow a store without a key to continue.
+        let last = last.chain(keys.map(MetadataRecord::StoreKeys)).chain(tokens);
+        first.chain([controllers]).chain(restore).chain(last)
     }
 
     pub(super) fn set_counters(&mut self, counters: Counters) {
@@ -301,6 +306,7 @@ mod tests {
             MetadataRecord::Sources { urls: vec!["s3://a/b".into()] },
             MetadataRecord::SchemaIds { highest: 7 },
             MetadataRecord::StoreTokens { tokens: vec!["1-0000000a".into()] },
+            MetadataRecord::StoreKeys(StoreKeys { first_sequence: 2, ..StoreKeys::default() }),
         ] {
             image.apply(image.applied, record).unwrap();
         }

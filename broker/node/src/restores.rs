@@ -50,6 +50,8 @@ pub struct StartRestore {
     pub at: Wanted,
     pub topics: Option<BTreeSet<String>>,
     pub accepts_incomplete: bool,
+    #[serde(default)]
+    pub accepts_unencrypted: bool,
 }
 
 /// What a restore would do.
@@ -92,6 +94,7 @@ async fn choose(node: &Node, request: &StartRestore) -> Result<(Backup, Restore)
         notes: backup.notes(request.topics.as_ref(), node.policy.is_enforced),
         topics: request.topics.clone(),
         phase: Phase::Importing,
+        is_encrypted: backup.point.key.is_some(),
     };
     Ok((backup, restore))
 }

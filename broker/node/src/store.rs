@@ -14,6 +14,10 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
 pub use vltava_metadata::config::store::{StoreConfig, StoreUrl, parse_endpoint};
+use vltava_protocol::ids::StoreKeyId;
+use vltava_remote::encryption::Keyring;
+pub use vltava_remote::encryption::Keys;
+pub use vltava_remote::key_choice;
 use vltava_remote::names::{BACKUP, Serial};
 use vltava_remote::store::{CLUSTER, OBJECT_BYTES_MAX, Page, Store, StoreError};
 
@@ -22,6 +26,7 @@ use self::directory::Directory;
 use self::http::Http;
 pub use self::threads::Threads;
 use crate::security::outbound;
+use crate::security::secrets::{self, SecretError};
 use crate::telemetry::metrics::StoreMetrics;
 
 mod bucket;
@@ -35,6 +40,8 @@ const THREADS: usize = 2;
 const LISTED_MAX: usize = 2_000_000;
 /// The maximum number of prefixes that are searched for a cluster.
 const CANDIDATES_MAX: usize = 100;
+/// The maximum number of keys. An old key is needed for as long as its objects exist.
+const KEYS_MAX: usize = 1_000;
 /// The maximum number of threads that a mount can block.
 const FILE_OPERATIONS_MAX: usize = 16;
 /// The time limit of a request without data.
@@ -46,6 +53,8 @@ const BYTES_PER_SECOND_MIN: u64 = 128 << 10;
 pub struct Stores {
     /// Uploads and loads also run on these.
     pub threads: Threads,
+    /// Those of `store.key.file`.
+    pub keys: Keys,
     config: StoreConfig,
     /// The environment, which includes the credentials.
     variables: Vec<(String, String)>,
@@ -55,21 +64,23 @@ pub struct Stores {
 
 impl Stores {
     /// Takes the credentials from the environment. It does no I/O, and starts no thread.
-    pub fn new(config: StoreConfig, metrics: StoreMetrics) -> Arc<Self> {
+    pub fn new(config: StoreConfig, keys: Keys, metrics: StoreMetrics) -> Arc<Self> {
         let variables = std::env::vars_os()
             .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-        Self::with_variables(config, metrics, variables.collect())
+        Self::with_variables(config, keys, metrics, variables.collect())
     }
 
     /// Takes the credentials from `variables` instead of the environment.
     pub fn with_variables(
         config: StoreConfig,
+        keys: Keys,
         metrics: StoreMetrics,
         variables: Vec<(String, String)>,
     ) -> Arc<Self> {
         let file_operations = Arc::new(Semaphore::new(FILE_OPERATIONS_MAX));
         Arc::new(Self {
             threads: Threads::background("store", THREADS),
+            keys,
             config,
             variables,
             metrics,
@@ -159,6 +170,24 @@ impl Stores {
         let http = Http(tls.map_err(|error| failed(format!("cannot use the CA file {error}")))?);
         Ok(Arc::new(Bucket::new(provider, name, url.prefix(), endpoint, &self.variables, http)?))
     }
+}
+
+/// Reads the keys of a configuration, which need not name a file. It blocks on the disk. A line `lost ID`
+/// declares that a key will not return.
+pub fn read_keys(config: &StoreConfig) -> Result<Keys, SecretError> {
+    let Some(path) = &config.key_file else { return Ok(Keys::default()) };
+    let (content, mut lost) = (std::fs::read(path)?, Vec::new());
+    let mut lines: Vec<&[u8]> = content.split(|byte| *byte == b'\n').collect();
+    for line in &mut lines {
+        let id = str::from_utf8(line).ok().and_then(|line| line.trim().strip_prefix("lost "));
+        if let Some(id) = id.and_then(|id| u32::from_str_radix(id, 16).ok()) {
+            lost.push(StoreKeyId(id));
+            *line = b"";
+        }
+    }
+    let secrets = secrets::parse_up_to(&lines.join(&b'\n'), KEYS_MAX)?;
+    Ok(Keys::new(secrets.iter().map(|secret| secret.derive(b"vltava store key 1")))
+        .with_lost(&lost))
 }
 
 impl fmt::Debug for Stores {
@@ -307,6 +336,10 @@ impl Store for Prefix {
             Err(StoreError::NotFound(_)) => Ok(()),
             result => result,
         }
+    }
+
+    fn keyring(&self) -> Keyring {
+        Keyring { keys: self.stores.keys.clone(), cluster_id: self.url.last().into() }
     }
 }
 

@@ -157,10 +157,10 @@ impl<H: Host> Agent<H> {
                 let terms = unblock(&*self.host, move || agent.terms()).await?;
                 Ok(Response::Thawed(Thawed { reports, terms }))
             }
-            Request::Upload { attempt: id, prefix, cut } => {
+            Request::Upload { attempt: id, prefix, cut, key } => {
                 let attempt = self.find(id)?;
                 attempt.uploading.get_or_init(|| {
-                    let upload = attempt.clone().upload(prefix, cut, self.pack_bytes);
+                    let upload = attempt.clone().upload(prefix, cut, key, self.pack_bytes);
                     let upload = upload.boxed().shared();
                     let weak = upload.downgrade().expect("the upload has not been polled");
                     self.host.spawn(upload.boxed());

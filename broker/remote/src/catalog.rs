@@ -12,14 +12,15 @@ use std::iter::successors;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use vltava_metadata::records::MetadataRecord;
-use vltava_protocol::ids::TopicId;
+use vltava_protocol::ids::{StoreKeyId, TopicId};
 use vltava_storage::bugs::{Bug, planted};
 
 pub use self::choice::{Choice, ChoiceError, Inversion, Rejection, Wanted};
 use self::references::{Unlisted, source_urls};
 pub use self::segments::Segments;
+use crate::encryption::{CHUNK_BYTES, Cipher, stored_bytes};
 use crate::lineage::Opened;
-use crate::manifest::{Header, Highest, Manifest, ReadError, State};
+use crate::manifest::{Header, Highest, Manifest, ReadError, Required, State};
 use crate::names::{BACKUP, PointId, Serial};
 use crate::pack::{Pack, PartitionKey, PieceKind};
 use crate::store::{Store, StoreError};
@@ -34,6 +35,8 @@ pub(crate) const REQUESTS_MAX: usize = 16;
 const DOWNLOADS_MAX: usize = 4;
 /// The size of the first read of a header. A header with more than about 500 packs needs a second one.
 const HEADER_BYTES: u64 = 4096;
+/// How many points of another cluster are tried to find out whether it is related.
+const RELATION_POINTS_MAX: usize = 4;
 
 /// Opens the store of a source of the cluster by its URL.
 pub type OpenSource<'a> = Box<dyn Fn(&str) -> Opened + Send + Sync + 'a>;
@@ -41,6 +44,8 @@ pub type OpenSource<'a> = Box<dyn Fn(&str) -> Opened + Send + Sync + 'a>;
 /// One listing of a cluster's backups, and what has been read of them.
 pub struct Catalog<'a> {
     store: &'a dyn Store,
+    /// The points that count as damaged if they are not encrypted.
+    required: Required,
     /// The names and sizes of all listed objects.
     pub objects: BTreeMap<String, u64>,
     /// The listed points, oldest first.
@@ -52,18 +57,21 @@ pub struct Catalog<'a> {
     unlisted: BTreeMap<Serial, Unlisted>,
     /// The remote segments whose content is corrupt, or could not be read.
     bad_segments: BTreeMap<String, ReadError>,
+    /// The keys of the remote segments in the references that were read.
+    segment_keys: BTreeSet<StoreKeyId>,
 }
 
 #[derive(Debug, Default)]
 struct Link {
     predecessor: Option<PointId>,
+    key: Option<StoreKeyId>,
     /// The damage of the point's manifest and of its new packs.
     own: Vec<Damage>,
     /// A missing or corrupt object in the chain.
     damage: Option<ReadError>,
 }
 
-/// A missing or corrupt object.
+/// An object that is missing or corrupt, or cannot be decrypted.
 #[derive(Debug)]
 struct Damage {
     error: ReadError,
@@ -93,7 +101,8 @@ pub enum Defect {
     /// A remote segment is missing or corrupt.
     #[error("incomplete: {0}")]
     Segment(ReadError),
-    /// A remote segment is not in the cluster's own store, and that of a source cannot be read.
+    /// A key is missing. Or a remote segment is not in the cluster's own store, and that of a source cannot
+    /// be read.
     #[error("not known to be complete: {0}")]
     Unchecked(ReadError),
 }
@@ -112,6 +121,8 @@ impl Defect {
 #[derive(Clone, Debug)]
 pub struct Point {
     pub id: PointId,
+    /// The key of its manifests and packs.
+    pub key: Option<StoreKeyId>,
     pub state: State,
     /// A snapshot of the metadata.
     pub metadata: Vec<MetadataRecord>,
@@ -120,14 +131,36 @@ pub struct Point {
 }
 
 impl<'a> Catalog<'a> {
-    pub async fn list(store: &'a dyn Store) -> Result<Self, StoreError> {
+    pub async fn list(store: &'a dyn Store, required: Required) -> Result<Self, StoreError> {
         let objects = store.list(BACKUP).await?;
         let mut points: Vec<_> = objects.keys().filter_map(|it| PointId::of_object(it)).collect();
         points.sort_unstable();
         let open_source: OpenSource<'a> =
             Box::new(|_| Err(StoreError::Failed("the source of the cluster is not open".into())));
         let (links, unlisted, bad_segments) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        Ok(Self { store, objects, points, links, open_source, unlisted, bad_segments })
+        let segment_keys = BTreeSet::new();
+        Ok(Self {
+            store,
+            required,
+            objects,
+            points,
+            links,
+            open_source,
+            unlisted,
+            bad_segments,
+            segment_keys,
+        })
+    }
+
+    /// The keys that the points and their remote segments need, as far as those were read.
+    pub fn needed_keys(&self) -> BTreeSet<StoreKeyId> {
+        let of_points = self.links.values().filter_map(|link| link.key);
+        of_points.chain(self.segment_keys.iter().copied()).collect()
+    }
+
+    /// Reads the state of one point, without checking its chain.
+    pub async fn state(&self, id: PointId) -> Result<State, ReadError> {
+        read_manifest(self.store, id, self.required).await?.state()
     }
 
     /// Returns why a point is not complete for these topics, or for all. It checks the names and sizes of the
@@ -137,14 +170,17 @@ impl<'a> Catalog<'a> {
         id: PointId,
         topics: Option<&BTreeSet<TopicId>>,
     ) -> Result<Option<Defect>, ReadError> {
-        if let Some(damage) = self.damage_for(id, topics).await? {
-            return Ok(Some(Defect::Damaged(damage)));
+        match self.damage_for(id, topics).await {
+            Ok(None) => {}
+            Ok(Some(damage)) => return Ok(Some(Defect::Damaged(damage))),
+            Err(error) if error.is_undecryptable() => return Ok(Some(Defect::Unchecked(error))),
+            Err(error) => return Err(error),
         }
         let mut defect = None;
         // Most points need no request here, once the references of their generation are known.
         let is_all_listed = self.unlisted.get(&id.generation).is_some_and(Unlisted::is_empty);
         if !is_all_listed || (!id.is_complete && topics.is_some()) {
-            let mut state = match separate_damage(read_state(self.store, id).await)? {
+            let mut state = match separate_damage(self.state(id).await)? {
                 Ok(state) => state,
                 Err(damage) => return Ok(Some(Defect::Damaged(damage))),
             };
@@ -177,8 +213,17 @@ impl<'a> Catalog<'a> {
     }
 
     /// Returns a manifest or a pack in a point's chain that is missing or has the wrong size, or was found to
-    /// be corrupt. The first call for a generation reads the headers of all its points.
+    /// be corrupt. It fails if the chain cannot be decrypted.
     pub async fn damage(&mut self, id: PointId) -> Result<Option<ReadError>, ReadError> {
+        self.read_links(id).await?;
+        match self.links[&id].damage.clone() {
+            Some(error) if error.is_undecryptable() => Err(error),
+            damage => Ok(damage),
+        }
+    }
+
+    /// The first call for a generation reads the headers of all its points.
+    async fn read_links(&mut self, id: PointId) -> Result<(), ReadError> {
         if !self.links.contains_key(&id) {
             let related = self.points.iter().filter(|it| it.generation == id.generation);
             let mut unread: BTreeSet<_> = related.copied().chain([id]).collect();
@@ -192,41 +237,49 @@ impl<'a> Catalog<'a> {
             self.links.extend(links);
             self.inherit_damage();
         }
-        Ok(self.links[&id].damage.clone())
+        Ok(())
     }
 
     async fn link(&self, id: PointId) -> Result<(PointId, Link), ReadError> {
-        let mut predecessor = None;
+        let (mut predecessor, mut key) = (None, None);
         let check = async {
             let header = self.header(id).await?;
-            predecessor = header.predecessor;
+            (predecessor, key) = (header.predecessor, header.key);
             let mut errors = BTreeMap::new();
             for (name, expected) in header.packs {
                 let size = self.size(&name).await.map_err(ReadError::from);
-                let checked = size.and_then(|bytes| check_size(&name, bytes, expected));
+                let checked =
+                    size.and_then(|bytes| check_size(&name, bytes, stored_bytes(expected, key)));
                 errors.extend(separate_damage(checked)?.err().map(|error| (name, error)));
             }
             let mut own = Vec::new();
             if !errors.is_empty() {
-                for pack in read_manifest(self.store, id).await?.packs()? {
+                for pack in read_manifest(self.store, id, self.required).await?.packs()? {
                     own.extend(errors.remove(&pack.name).map(|it| Damage::of_pack(it, &pack)));
                 }
                 own.extend(errors.into_values().map(Damage::of_all));
             }
             Ok::<_, ReadError>(own)
         };
-        let own = separate_damage(check.await)?.unwrap_or_else(|error| vec![Damage::of_all(error)]);
-        Ok((id, Link { predecessor, own, damage: None }))
+        let own = separate_unreadable(check.await)?.unwrap_or_else(|error| {
+            if let ReadError::MissingKey { missing, .. } = &error {
+                key = Some(missing.0);
+            }
+            vec![Damage::of_all(error)]
+        });
+        Ok((id, Link { predecessor, key, own, damage: None }))
     }
 
     async fn header(&self, id: PointId) -> Result<Header, ReadError> {
-        let name = id.object();
-        let range = (self.size(&name).await? > HEADER_BYTES).then_some(0..HEADER_BYTES);
-        let mut data = self.store.get(&name, range).await?;
-        if Header::bytes(&data) > HEADER_BYTES {
-            data = self.store.get(&name, None).await?;
+        let (name, keyring) = (id.object(), self.store.keyring());
+        // Only a whole chunk can be decrypted.
+        let bytes = HEADER_BYTES + keyring.keys.newest().map_or(0, |_| CHUNK_BYTES as u64);
+        let size = self.size(&name).await?;
+        let start = self.store.get(&name, (size > bytes).then_some(0..bytes)).await?;
+        match Header::decode(id, start, size, &keyring, self.required)? {
+            Some(header) => Ok(header),
+            None => Ok(read_manifest(self.store, id, self.required).await?.header),
         }
-        Header::take(id, &mut data)
     }
 
     async fn size(&self, name: &str) -> Result<u64, StoreError> {
@@ -251,13 +304,15 @@ impl<'a> Catalog<'a> {
         if let Some(damage) = self.damage_for(id, Some(&BTreeSet::new())).await? {
             return Err(damage);
         }
-        let store = self.store;
-        let state = read_state(store, id).await?;
+        let (store, required) = (self.store, self.required);
+        let newest = read_manifest(store, id, required).await?;
+        let (key, state) = (newest.header.key, newest.state()?);
+        drop(newest);
         let mut without_base: BTreeSet<_> = state.positions.keys().copied().collect();
         let (mut packs, mut metadata) = (Vec::new(), None);
         let chain: Vec<_> = successors(Some(id), |it| self.links[it].predecessor).collect();
-        let reads =
-            stream::iter(chain).map(|it| async move { (it, read_manifest(store, it).await) });
+        let reads = stream::iter(chain)
+            .map(|it| async move { (it, read_manifest(store, it, required).await) });
         let mut reads = reads.buffered(DOWNLOADS_MAX).boxed();
         while let Some((member, manifest)) = reads.next().await {
             let manifest = separate_damage(manifest)?.inspect_err(|damage| {
@@ -265,6 +320,9 @@ impl<'a> Catalog<'a> {
                 self.links.entry(member).or_default().own.push(Damage::of_all(damage.clone()));
                 self.inherit_damage();
             })?;
+            if manifest.header.key != key {
+                return Err(ReadError::damaged(member.object(), "its generation has another key"));
+            }
             if metadata.is_none() {
                 metadata = manifest.metadata()?;
             }
@@ -273,7 +331,9 @@ impl<'a> Catalog<'a> {
         }
         packs.reverse();
         match metadata {
-            Some(metadata) if without_base.is_empty() => Ok(Point { id, state, metadata, packs }),
+            Some(metadata) if without_base.is_empty() => {
+                Ok(Point { id, key, state, metadata, packs })
+            }
             _ => Err(ReadError::damaged(id.object(), "its chain lacks a base or the metadata")),
         }
     }
@@ -293,18 +353,28 @@ impl<'a> Catalog<'a> {
         Ok((highest, unreadable))
     }
 
-    /// Raises `highest` to the numbers of this cluster if its newest point has one of those partitions. Only
-    /// a restore gives two clusters the same topic id. Returns the errors of unreadable manifests.
+    /// Raises `highest` to the numbers of this cluster if its newest readable point has one of those
+    /// partitions. Only a restore gives two clusters the same topic id.
+    /// Returns the errors of unreadable manifests.
     pub async fn raise_if_related(
         &mut self,
         highest: &mut Highest,
     ) -> Result<Vec<ReadError>, ReadError> {
-        let Some(newest) = self.points.last().copied() else { return Ok(Vec::new()) };
-        let mut own = Highest::default();
-        own.include(&read_state(self.store, newest).await?);
+        let (mut own, mut unreadable) = (Highest::default(), Vec::new());
+        // A forged point must not hide the relation.
+        for id in self.points.iter().rev().take(RELATION_POINTS_MAX) {
+            match separate_unreadable(self.state(*id).await)? {
+                Ok(state) => {
+                    own.include(&state);
+                    break;
+                }
+                Err(error) => unreadable.push(error),
+            }
+        }
+        unreadable.truncate(1);
         own.partitions.remove(&PartitionKey::METADATA);
         let is_related = own.partitions.keys().any(|key| highest.partitions.contains_key(key));
-        if is_related { self.raise(highest).await } else { Ok(Vec::new()) }
+        if is_related { self.raise(highest).await } else { Ok(unreadable) }
     }
 
     async fn raise(&mut self, highest: &mut Highest) -> Result<Vec<ReadError>, ReadError> {
@@ -313,8 +383,10 @@ impl<'a> Catalog<'a> {
         let mut included = BTreeSet::new();
         for id in self.all_points().await?.into_iter().rev() {
             if !included.remove(&id) {
-                match separate_damage(read_state(self.store, id).await)? {
+                match separate_unreadable(self.state(id).await)? {
                     Ok(state) => highest.include(&state),
+                    // It is forged, or older than all encrypted points.
+                    Err(ReadError::Unencrypted(_)) => continue,
                     Err(damage) => {
                         unreadable.push(damage);
                         continue;
@@ -326,9 +398,9 @@ impl<'a> Catalog<'a> {
         Ok(unreadable)
     }
 
-    /// Reads all manifests and packs, and returns an error for each that is missing or corrupt. Afterwards,
-    /// [`Self::damage`] includes them. `progress` is called with the size of each object that was read.
-    /// `segments` gets the remote segments that the logs refer to.
+    /// Reads all manifests and packs, and returns an error for each that is missing or corrupt, or cannot be
+    /// decrypted. Afterwards, [`Self::damage`] includes them. `progress` is called with the size of each
+    /// object that was read. `segments` gets the remote segments that the logs refer to.
     pub async fn verify(
         &mut self,
         mut segments: Option<&mut Segments>,
@@ -338,17 +410,17 @@ impl<'a> Catalog<'a> {
         // The points of one cut share their packs, and the newest one describes the most pieces.
         let mut checked = BTreeMap::<String, Option<ReadError>>::new();
         for id in self.all_points().await?.into_iter().rev() {
-            let packs = read_manifest(store, id).await.and_then(|manifest| {
+            let packs = read_manifest(store, id, self.required).await.and_then(|manifest| {
                 manifest.state()?;
                 let metadata = manifest.metadata()?;
                 if let (Some(segments), Some(metadata)) = (&mut segments, metadata) {
                     segments.sources.extend(source_urls(metadata));
                 }
-                manifest.packs()
+                Ok((manifest.packs()?, cipher_of(store, &manifest)?))
             });
             progress(self.objects.get(&id.object()).copied().unwrap_or(0));
-            let damage = match separate_damage(packs)? {
-                Ok(packs) => {
+            let damage = match separate_unreadable(packs)? {
+                Ok((packs, cipher)) => {
                     let mut unread = packs.clone();
                     unread.retain(|pack| !checked.contains_key(&pack.name));
                     let reads = stream::iter(unread)
@@ -357,8 +429,9 @@ impl<'a> Catalog<'a> {
                     while let Some((data, pack)) = reads.next().await {
                         progress(pack.bytes);
                         let data = data.map_err(ReadError::from);
-                        let result = data
-                            .and_then(|data| verify_pack(&pack, &data, segments.as_deref_mut()));
+                        let result = data.and_then(|data| {
+                            verify_pack(&pack, data, &cipher, segments.as_deref_mut())
+                        });
                         checked.insert(pack.name, separate_damage(result)?.err());
                     }
                     let damage =
@@ -380,27 +453,37 @@ impl<'a> Catalog<'a> {
     /// The listed points and their predecessors, oldest first.
     async fn all_points(&mut self) -> Result<Vec<PointId>, ReadError> {
         for id in self.points.clone() {
-            self.damage(id).await?;
+            self.read_links(id).await?;
         }
         Ok(self.links.keys().copied().collect())
     }
 }
 
-/// Reads the state of one point, without checking its chain.
-pub async fn read_state(store: &dyn Store, id: PointId) -> Result<State, ReadError> {
-    read_manifest(store, id).await?.state()
+pub(crate) async fn read_manifest(
+    store: &dyn Store,
+    id: PointId,
+    required: Required,
+) -> Result<Manifest, ReadError> {
+    Manifest::decode(id, store.get(&id.object(), None).await?, &store.keyring(), required)
 }
 
-pub(crate) async fn read_manifest(store: &dyn Store, id: PointId) -> Result<Manifest, ReadError> {
-    Manifest::decode(id, store.get(&id.object(), None).await?)
+/// The cipher for the packs of a manifest.
+fn cipher_of(store: &dyn Store, manifest: &Manifest) -> Result<Cipher, StoreError> {
+    Ok(store.keyring().cipher(manifest.header.key)?)
+}
+
+fn forged_pack(pack: &Pack) -> ReadError {
+    ReadError::damaged(&pack.name, "it is not authentic")
 }
 
 fn verify_pack(
     pack: &Pack,
-    data: &Bytes,
+    data: Bytes,
+    cipher: &Cipher,
     mut segments: Option<&mut Segments>,
 ) -> Result<(), ReadError> {
-    check_size(&pack.name, data.len() as u64, pack.bytes)?;
+    check_size(&pack.name, data.len() as u64, stored_bytes(pack.bytes, cipher.key()))?;
+    let data = &cipher.decrypt(&pack.name, data).ok_or_else(|| forged_pack(pack))?;
     for piece in &pack.pieces {
         let damaged =
             |reason: &str| ReadError::damaged(&pack.name, format!("{} {reason}", piece.key));
@@ -426,6 +509,14 @@ pub(crate) fn separate_damage<T>(
     match result {
         Err(error) if !error.is_damage() => Err(error),
         result => Ok(result),
+    }
+}
+
+/// Like [`separate_damage`], but the inner result also has the error of an object that cannot be decrypted.
+fn separate_unreadable<T>(result: Result<T, ReadError>) -> Result<Result<T, ReadError>, ReadError> {
+    match result {
+        Err(error) if error.is_undecryptable() => Ok(Err(error)),
+        result => separate_damage(result),
     }
 }
 

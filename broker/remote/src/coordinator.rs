@@ -16,13 +16,15 @@ use std::time::Duration;
 use futures_util::future::{join, select};
 use futures_util::lock::Mutex as AsyncMutex;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
-use vltava_metadata::ClusterVersion;
+use vltava_metadata::{ClusterVersion, MetadataImage};
 
 use self::chain::{Chain, Unwritten, lacks_all_topics};
 use self::needed::RecentCuts;
-use crate::catalog::{Catalog, Defect, read_state, separate_damage};
+use crate::catalog::{Catalog, Defect, read_manifest, separate_damage};
 use crate::cluster::{BackupError, Cluster};
-use crate::manifest::ReadError;
+use crate::encryption::Cipher;
+use crate::key_choice;
+use crate::manifest::{Manifest, ReadError, Required};
 use crate::names::{PointId, Serial, Token};
 use crate::owner::Owner;
 use crate::store::{CLUSTER, Store, StoreError};
@@ -132,6 +134,7 @@ impl Coordinator<'_> {
             self.until(|| self.is_wanted(&current)).await;
             if current.chain.newest.is_none()
                 || next.chain.newest.is_some()
+                || current.chain.key != self.cluster.image().store_keys.active
                 || self.handle.is_waiting(Command::Full)
                 || current.chain.is_exhausted(self.cluster.settings(), self.cluster.now())
             {
@@ -165,7 +168,7 @@ impl Coordinator<'_> {
     /// The current generation is the newest one with a complete point. A newer one is still being uploaded.
     async fn read_lanes(&self) -> Result<(Lane, Lane), BackupError> {
         let _ = self.check_no_copy().await?;
-        let mut points = Catalog::list(self.store).await?.points;
+        let mut points = self.catalog().await?.points;
         let owner = self.owner.lock().await;
         points.retain(|id| owner.owns(id.serial.token));
         drop(owner);
@@ -179,9 +182,22 @@ impl Coordinator<'_> {
     async fn read_lane(&self, newest: Option<PointId>) -> Result<Lane, ReadError> {
         let mut lane = Lane::default();
         if let Some(id) = newest {
-            match separate_damage(read_state(self.store, id).await)? {
-                Ok(state) => lane.chain = Chain { newest, state, metadata: Vec::new() },
-                Err(damage) => self.report_damage(&damage),
+            let chain = self.read_manifest(id).await.and_then(|manifest| {
+                Ok(Chain {
+                    newest,
+                    key: manifest.header.key,
+                    state: manifest.state()?,
+                    metadata: Vec::new(),
+                })
+            });
+            match chain {
+                Ok(chain) => lane.chain = chain,
+                Err(damage) if damage.is_damage() => self.report_damage(&damage),
+                // This node has the cluster's key, so it would not continue that generation for long.
+                Err(error) if error.is_undecryptable() => {
+                    tracing::warn!(%error, "cannot continue the newest backup; starting a full backup");
+                }
+                Err(error) => return Err(error),
             }
         }
         Ok(lane)
@@ -241,9 +257,13 @@ impl Coordinator<'_> {
         }
     }
 
-    /// Returns a new complete point, or `None` if the chain is damaged.
+    /// Returns a new complete point, or `None` if the chain is damaged, or must end because it has no key.
     async fn add_point(&self, lane: &mut Lane, role: Role) -> Outcome {
         let token_written = self.check_no_copy().await?;
+        let begun = lane.unwritten.as_ref().map_or(&lane.chain, |point| &point.chain);
+        if begun.is_outdated(&self.cluster.image()) {
+            return Ok(None);
+        }
         if let Some(newest) = lane.chain.newest {
             // A full store accepts no point, but expired generations must still make room there.
             *self.in_use.lock() = Some(newest.generation);
@@ -333,7 +353,7 @@ impl Coordinator<'_> {
 
     /// Lists the backups, with access to the remote segments that are still in a source.
     async fn catalog(&self) -> Result<Catalog<'_>, StoreError> {
-        let mut catalog = Catalog::list(self.store).await?;
+        let mut catalog = Catalog::list(self.store, self.required()).await?;
         catalog.open_source = Box::new(|url: &str| self.cluster.open_source(url));
         Ok(catalog)
     }
@@ -355,7 +375,7 @@ impl Coordinator<'_> {
         if known.is_none()
             && let Some(id) = usable.last().copied()
         {
-            let state = separate_damage(read_state(self.store, id).await)?;
+            let state = separate_damage(catalog.state(id).await)?;
             // The age of such a point would suggest that the data is safe.
             if state.is_ok_and(|state| lacks_all_topics(&state, &self.cluster.image())) {
                 usable.clear();
@@ -398,7 +418,31 @@ impl Coordinator<'_> {
         if image.version < ClusterVersion::V6 {
             return Err(BackupError::NotFinalized);
         }
-        if image.is_restoring() { Err(BackupError::Restoring) } else { Ok(()) }
+        if image.is_restoring() {
+            return Err(BackupError::Restoring);
+        }
+        key_choice::cipher(&image, &self.store.keyring())?;
+        Ok(())
+    }
+
+    fn required(&self) -> Required {
+        Required(self.cluster.image().store_keys.required_from())
+    }
+
+    async fn read_manifest(&self, id: PointId) -> Result<Manifest, ReadError> {
+        read_manifest(self.store, id, self.required()).await
+    }
+
+    /// The cipher for the next point of a chain, whose cut has the metadata `image`.
+    fn cipher(&self, chain: &Chain, image: &MetadataImage) -> Result<Cipher, BackupError> {
+        if chain.is_outdated(image) {
+            return Err(BackupError::NoCut("the cluster has just got a key".to_owned()));
+        }
+        let keyring = self.store.keyring();
+        match chain.newest {
+            Some(_) => Ok(keyring.cipher(chain.key).map_err(StoreError::from)?),
+            None => Ok(key_choice::cipher(image, &keyring)?),
+        }
     }
 
     /// Publishes the result of an attempt, and delays the next one after a failure.

@@ -5,6 +5,7 @@ use vltava_protocol::error_code::ErrorCode;
 use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::remote_index::RemoteSegment;
 
+use crate::encryption::stored_bytes;
 use crate::lineage::{Lineage, Opened, marked};
 use crate::names;
 use crate::pack::PartitionKey;
@@ -74,13 +75,22 @@ pub async fn check(
     segment: &RemoteSegment,
 ) -> Result<(), DownloadError> {
     let name = names::segment(key, segment);
+    for store in stores.0.iter().flatten() {
+        // The object is of no use without its key, so local retention must keep its records.
+        store.keyring().cipher(segment.key).map_err(StoreError::from)?;
+    }
     let found = stores.head(&name).await;
     match found {
-        Ok(bytes) if bytes == u64::from(segment.bytes) => Ok(()),
+        Ok(bytes) if bytes == object_bytes(segment) => Ok(()),
         Ok(_) => Err(DownloadError::Corrupt(name, "its size is wrong".to_owned())),
         Err(StoreError::NotFound(_)) => Err(missing(stores, name).await),
         Err(error) => Err(error.into()),
     }
+}
+
+/// The size of a segment's object in the store.
+pub(crate) fn object_bytes(segment: &RemoteSegment) -> u64 {
+    stored_bytes(segment.bytes.into(), segment.key)
 }
 
 /// The error for an object that no store has. A wrong URL or an unmounted directory is not a loss.
@@ -99,12 +109,14 @@ pub(crate) async fn fetch_from(
     name: &str,
     segment: &RemoteSegment,
 ) -> Result<Bytes, DownloadError> {
-    let (store, bytes) = (store.clone()?, u64::from(segment.bytes));
+    let (store, bytes) = (store.clone()?, object_bytes(segment));
+    let cipher = store.keyring().cipher(segment.key).map_err(StoreError::from)?;
     let corrupt = |reason: &str| DownloadError::Corrupt(name.to_owned(), reason.to_owned());
     // The range bounds the memory, whatever the store has under this name.
-    match store.get(name, Some(0..bytes)).await {
-        Ok(data) if crc32fast::hash(&data) == segment.crc => Ok(data),
-        Ok(_) => Err(corrupt("its checksum is wrong")),
+    match store.get(name, Some(0..bytes)).await.map(|data| cipher.decrypt(name, data)) {
+        Ok(Some(data)) if crc32fast::hash(&data) == segment.crc => Ok(data),
+        Ok(Some(_)) => Err(corrupt("its checksum is wrong")),
+        Ok(None) => Err(corrupt("it is not authentic")),
         Err(StoreError::Failed(cause)) => match store.head(name).await {
             Ok(size) if size < bytes => Err(corrupt("it is truncated")),
             _ => Err(DownloadError::Unavailable(cause)),

@@ -23,9 +23,8 @@ use vltava_storage::remote_index::RemoteSegment;
 
 use crate::download::{self, DownloadError, fetch};
 use crate::lineage::{Lineage, marked};
-use crate::names;
 use crate::upkeep::{RepairError, rebuild, separate_damage};
-use crate::upload::Leader;
+use crate::upload::{Leader, put};
 
 /// An object may span many tiny local segments. It is checked for them at most this often.
 const CHECK_INTERVAL_MS: i64 = 10_000;
@@ -331,8 +330,7 @@ async fn replace(holder: &dyn Holder, segment: RemoteSegment) -> Result<(), Repa
     let data = rebuild(holder, segment).await?;
     let upload = async {
         let store = marked(holder.store()).await?;
-        holder.charge(segment.bytes.into());
-        store.put(&names::segment(holder.key(), &segment), data).await?;
+        put(holder, &*store, &segment, data).await?;
         fetch(&Lineage(vec![Ok(store)]), holder.key(), &segment).await
     };
     upload.await.map(drop).map_err(|error| RepairError::Upload(error.to_string()))

@@ -19,21 +19,23 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{join, try_join_all};
 use parking_lot::Mutex;
+use vltava_protocol::ids::StoreKeyId;
 use vltava_storage::flush::FlushItem;
 use vltava_storage::flusher::FlushQueue;
 use vltava_storage::ids::LogIndex;
 use vltava_storage::log::PartitionLog;
 
 use self::target::Loading;
+use crate::encryption::Cipher;
 use crate::pack::{PACK_BYTES, Pack, PartitionKey, Piece, PieceKind};
 use crate::runtime::{Interrupted, Runtime, unblock};
-use crate::store::{Store, StoreError};
+use crate::store::{Store, StoreError, get_content};
 
 mod target;
 #[cfg(test)]
 mod tests;
 
-pub use target::{Target, TargetError, is_loaded};
+pub use target::{Target, TargetError, check_numbers, is_loaded};
 
 /// Packs are downloaded together until they have this size, while the previous ones are written.
 const WINDOW_BYTES: u64 = 2 * PACK_BYTES as u64;
@@ -96,7 +98,7 @@ impl Loader {
     }
 
     /// Loads and returns all logs. Their last steps are durable when their replicas have started. `packs` are
-    /// those of the point and its predecessors, oldest first.
+    /// those of the point and its predecessors, oldest first, and `key` is that of the point.
     ///
     /// After an error, another call continues. Not cancel-safe: a canceled loader must not run again.
     pub async fn run(
@@ -104,7 +106,9 @@ impl Loader {
         runtime: &dyn Runtime,
         store: &dyn Store,
         packs: &[Pack],
+        key: Option<StoreKeyId>,
     ) -> Result<BTreeMap<PartitionKey, PartitionLog>, LoadError> {
+        let cipher = store.keyring().cipher(key).map_err(StoreError::from)?;
         let mut missing = self.plan(packs);
         let mut steps = Steps::new();
         while !missing.is_empty() || !steps.is_empty() {
@@ -114,7 +118,7 @@ impl Loader {
                 && let Some(pack) = missing.pop()
             {
                 bytes = bytes.saturating_add(pack.bytes);
-                window.push(download(runtime, store, pack));
+                window.push(download(store, &cipher, pack));
             }
             let (next, written) = join(try_join_all(window), self.execute(runtime, steps)).await;
             written?;
@@ -215,19 +219,22 @@ impl Loader {
     }
 }
 
-/// Reads the range of a pack that has its listed pieces, and verifies them.
-async fn download(
-    runtime: &dyn Runtime,
+async fn download(store: &dyn Store, cipher: &Cipher, pack: Pack) -> Result<Steps, LoadError> {
+    let contents = read_pack(store, cipher, &pack).await?;
+    let step = |(piece, content): (&Piece, Bytes)| (piece.key, Step::Write(piece.kind, content));
+    Ok(pack.pieces.iter().zip(contents).map(step).collect())
+}
+
+/// Reads the range of a pack that has its listed pieces, and returns their verified contents.
+pub async fn read_pack(
     store: &dyn Store,
-    pack: Pack,
-) -> Result<Steps, LoadError> {
-    let Pack { name, pieces, .. } = pack;
+    cipher: &Cipher,
+    pack: &Pack,
+) -> Result<Vec<Bytes>, LoadError> {
+    let Pack { name, bytes, pieces } = pack;
     let start = pieces.first().map_or(0, |first| first.start);
     let end = pieces.last().map_or(0, |last| last.start.saturating_add(last.bytes));
-    let data = store.get(&name, Some(start..end)).await?;
-    let verify = move || {
-        let step = |it: &Piece| Some((it.key, Step::Write(it.kind, it.content(&data, start)?)));
-        pieces.iter().map(step).collect::<Option<Steps>>()
-    };
-    unblock(runtime, verify).await?.ok_or(LoadError::Damaged(name))
+    let data = get_content(store, cipher, name, start..end, *bytes).await?;
+    let contents = data.and_then(|data| pieces.iter().map(|it| it.content(&data, start)).collect());
+    contents.ok_or_else(|| LoadError::Damaged(name.clone()))
 }

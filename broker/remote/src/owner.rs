@@ -26,6 +26,8 @@ const TOKENS_MAX: usize = 16;
 /// An adoption continues the sequence at the next multiple of this. Rotations take 19 years to reach that,
 /// and then only cause a new generation.
 const SEQUENCES_PER_ADOPTION: u64 = 1_000_000;
+/// No copy of the cluster gets further ahead. A forged token could exhaust the sequence, which orders points.
+const SEQUENCES_AHEAD_MAX: u64 = 1 << 40;
 
 /// What one coordinator knows about the owners of the store.
 #[derive(Debug, Default)]
@@ -62,7 +64,10 @@ impl Owner {
             Ok(_) => {}
         }
         let is_old = self.rotated_ms.is_none_or(|at| cluster.steady_ms() - at >= ROTATION_MS);
-        let mut is_due = is_old && !self.is_unwritten;
+        // Encrypted points get a new token, which separates them from the earlier ones.
+        let required = cluster.image().store_keys.required_from();
+        let is_before_key = required.is_some_and(|first| self.newest().sequence < first);
+        let mut is_due = (is_old || is_before_key) && !self.is_unwritten;
         if is_old && self.is_unwritten {
             // A deposed coordinator fails here. The token of its successor may be unwritten too.
             self.commit(cluster, self.tokens.clone()).await?;
@@ -173,6 +178,8 @@ impl Owner {
         let objects = store.list(OWNER).await?;
         self.listed =
             objects.keys().filter_map(|it| Token::parse(it.strip_prefix(OWNER)?)).collect();
+        let sequence_max = self.newest().sequence.saturating_add(SEQUENCES_AHEAD_MAX);
+        self.listed.retain(|token| token.sequence <= sequence_max);
         Ok(())
     }
 

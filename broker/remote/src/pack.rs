@@ -11,11 +11,15 @@ use std::fmt;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
+use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, StoreKeyId, TopicId};
 use vltava_storage::ids::LogIndex;
+
+use crate::store::{NAME_BYTES_MAX, OBJECT_BYTES_MAX};
 
 /// The size at which a pack is complete. Its last batch or base may extend beyond that.
 pub const PACK_BYTES: usize = 16 << 20;
+/// No real log reaches this index, and a restored log can continue after it without an overflow.
+pub(crate) const INDEX_MAX: LogIndex = LogIndex(1 << 62);
 
 /// A partition, by the id of its topic.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -54,6 +58,7 @@ pub struct Position {
 pub struct Pack {
     /// The full name in the store.
     pub name: String,
+    /// The size without encryption.
     pub bytes: u64,
     /// The pieces in their order. Those that nothing needs may be left out.
     pub pieces: Vec<Piece>,
@@ -91,6 +96,28 @@ pub(crate) struct Reference {
     pub(crate) name: String,
     pub(crate) bytes: u64,
     pub(crate) is_lost: bool,
+    /// Since cluster version 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) key: Option<StoreKeyId>,
+}
+
+impl Pack {
+    /// Whether its pieces are in order, and neither overlap nor exceed it. That bounds the work of reading
+    /// it. Its name and its indexes must also be in range.
+    pub(crate) fn is_valid(&self) -> bool {
+        let end = self.pieces.iter().try_fold(0, |end, piece| {
+            piece.start.checked_add(piece.bytes).filter(|_| piece.start >= end)
+        });
+        let has_valid_index = |piece: &Piece| match piece.kind {
+            PieceKind::Entries { first } => (LogIndex(1)..=INDEX_MAX).contains(&first),
+            // The index of a compacted segment is only its name, and can have any value.
+            PieceKind::Base | PieceKind::Segment { .. } | PieceKind::References => true,
+        };
+        end.is_some_and(|end| end <= self.bytes)
+            && self.bytes <= OBJECT_BYTES_MAX
+            && self.name.len() <= NAME_BYTES_MAX
+            && self.pieces.iter().all(has_valid_index)
+    }
 }
 
 impl Piece {
@@ -100,5 +127,20 @@ impl Piece {
         let start = usize::try_from(self.start.checked_sub(data_start)?).ok()?;
         let end = start.checked_add(usize::try_from(self.bytes).ok()?)?;
         (crc32fast::hash(data.get(start..end)?) == self.crc).then(|| data.slice(start..end))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn index_that_could_overflow_is_invalid() {
+        for (first, is_valid) in [(0, false), (1, true), (u64::MAX, false)] {
+            let kind = PieceKind::Entries { first: LogIndex(first) };
+            let piece = Piece { key: PartitionKey::METADATA, start: 0, bytes: 1, crc: 0, kind };
+            let pack = Pack { name: "pack".to_owned(), bytes: 1, pieces: vec![piece] };
+            assert_eq!(pack.is_valid(), is_valid, "{first}");
+        }
     }
 }

@@ -13,6 +13,9 @@ use std::ops::Range;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::{OptionFuture, join};
+
+use crate::encryption::{Cipher, Keyring, MissingKey};
 
 /// The object that marks the prefix of a cluster.
 pub const CLUSTER: &str = "cluster";
@@ -54,6 +57,25 @@ pub trait Store: Send + Sync + Debug {
 
     /// Deletes an object. A missing object is not an error.
     async fn delete(&self, name: &str) -> Result<(), StoreError>;
+
+    /// The keys for these objects. The store itself never encrypts or decrypts. By default, there are none.
+    fn keyring(&self) -> Keyring {
+        Keyring::default()
+    }
+}
+
+/// Reads a range of the content of an object that has `content_bytes`. `None` if it is not authentic.
+pub(crate) async fn get_content(
+    store: &dyn Store,
+    cipher: &Cipher,
+    name: &str,
+    range: Range<u64>,
+    content_bytes: u64,
+) -> Result<Option<Bytes>, StoreError> {
+    let location = cipher.locate(range, content_bytes);
+    let salt = OptionFuture::from(location.salt.clone().map(|it| store.get(name, Some(it))));
+    let (salt, data) = join(salt, store.get(name, Some(location.data.clone()))).await;
+    Ok(cipher.decrypt_range(name, &location, salt.transpose()?.as_deref(), data?))
 }
 
 /// A part of a listing.
@@ -74,4 +96,10 @@ pub enum StoreError {
     /// Any other failure. It says nothing about whether the object exists.
     #[error("{0}")]
     Failed(String),
+}
+
+impl From<MissingKey> for StoreError {
+    fn from(missing: MissingKey) -> Self {
+        Self::Failed(missing.to_string())
+    }
 }

@@ -10,8 +10,8 @@ use crate::download::{self, DownloadError, fetch};
 use crate::lineage::{Lineage, marked};
 use crate::names;
 use crate::runtime::unblock;
-use crate::store::StoreError;
-use crate::upload::Leader;
+use crate::store::{Store, StoreError, get_content};
+use crate::upload::{Leader, put};
 
 /// Why a copy is incomplete, or a loss is not accepted.
 #[derive(Debug, thiserror::Error)]
@@ -81,26 +81,41 @@ pub async fn copy(leader: &dyn Leader, stores: &Lineage) -> Result<(), UpkeepErr
     let listed = own.list(&names::partition(key)).await?;
     let mut result = Ok(());
     for segment in segments {
-        let (name, bytes) = (names::segment(key, &segment), u64::from(segment.bytes));
-        if listed.get(&name) == Some(&bytes) || !is_needed(leader, segment) {
+        let (name, bytes) = (names::segment(key, &segment), download::object_bytes(&segment));
+        let is_listed = listed.get(&name) == Some(&bytes);
+        if !is_needed(leader, segment) || is_listed && is_own(&*own, &name, &segment).await? {
             continue;
         }
         let _turn = leader.reserve(bytes).await;
         leader.epoch().ok_or(UpkeepError::NotLeader)?;
         // The listing may be stale.
-        if own.head(&name).await == Ok(bytes) {
+        if !is_listed
+            && own.head(&name).await == Ok(bytes)
+            && is_own(&*own, &name, &segment).await?
+        {
             continue;
         }
         match separate_damage(fetch(&sources, key, &segment).await)? {
             Ok(data) => {
-                leader.charge(bytes);
-                own.put(&name, data).await?;
+                put(leader, &*own, &segment, data).await?;
                 download::check(&Lineage(vec![leader.store()]), key, &segment).await?;
             }
             Err(error) => result = result.and(Err(UpkeepError::Download(error))),
         }
     }
     result
+}
+
+/// Whether an object is encrypted for this cluster, or not at all. An operator may have copied it from the
+/// source.
+async fn is_own(
+    store: &dyn Store,
+    name: &str,
+    segment: &RemoteSegment,
+) -> Result<bool, StoreError> {
+    let cipher = store.keyring().cipher(segment.key)?;
+    Ok(segment.key.is_none()
+        || get_content(store, &cipher, name, 0..1, segment.bytes.into()).await?.is_some())
 }
 
 /// Gives up the records of the segment that contains `offset`, and returns it. Each of the `stores` must
@@ -122,14 +137,22 @@ pub async fn accept_loss(
             return Err(UpkeepError::Intact(names::segment(leader.key(), &segment)));
         }
     }
-    let turn = leader.reserve(segment.bytes.into()).await;
-    if rebuild(leader, segment).await.is_ok() {
+    if can_rebuild(leader, segment).await {
         return Err(UpkeepError::Local(names::segment(leader.key(), &segment)));
     }
-    drop(turn);
     let lost = RemoteSegment { is_lost: true, ..segment };
     leader.commit(lost).await.map_err(UpkeepError::Commit)?;
     Ok(lost)
+}
+
+/// Whether the records of a replica give the object of a segment again. That needs its key.
+pub async fn can_rebuild(replica: &dyn Leader, segment: RemoteSegment) -> bool {
+    let keys = replica.store().map(|store| store.keyring().keys).unwrap_or_default();
+    if segment.key.is_some_and(|key| keys.is_lost(key)) {
+        return false;
+    }
+    let _turn = replica.reserve(segment.bytes.into()).await;
+    rebuild(replica, segment).await.is_ok()
 }
 
 /// Builds the object of a segment from the log of any replica. Different bytes never get the same name, so it

@@ -9,11 +9,14 @@
 //! **Invariant:** a leader proposes only objects that it has written itself, each under a new name. So a
 //! failure at any step leaves only unused objects, and nothing here must survive a restart.
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::lock::Mutex as AsyncMutex;
 use parking_lot::Mutex;
+use vltava_metadata::MetadataImage;
 use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use vltava_replication::replica::Replica;
 use vltava_storage::bugs::{Bug, planted};
@@ -21,11 +24,12 @@ use vltava_storage::read_view::ReadView;
 use vltava_storage::remote_index::{REMOTE_SEGMENTS_MAX, RemoteSegment};
 use vltava_storage::remote_segment::{REMOTE_SEGMENT_BYTES, RemoteObject};
 
+use crate::download::object_bytes;
 use crate::lineage::{Opened, marked};
-use crate::names;
 use crate::pack::PartitionKey;
 use crate::runtime::{Runtime, unblock};
-use crate::store::StoreError;
+use crate::store::{Store, StoreError};
+use crate::{key_choice, names};
 
 /// The most objects that a partition or a node writes at once.
 pub const UPLOADS_MAX: usize = 4;
@@ -59,6 +63,9 @@ pub trait Leader: Runtime {
     fn steady_ms(&self) -> i64;
 
     fn random(&self) -> u64;
+
+    /// The newest image on this node.
+    fn image(&self) -> Arc<MetadataImage>;
 
     /// The store of this cluster.
     fn store(&self) -> Opened;
@@ -243,6 +250,7 @@ impl Uploader {
         bytes_max: u64,
     ) -> Result<Option<RemoteSegment>, Cause> {
         let _turn = leader.reserve(bytes_max).await;
+        let key = key_choice::cipher(&leader.image(), &leader.store()?.keyring())?.key();
         let store = marked(leader.store()).await?;
         let mut next = next.lock().await;
         let epoch = leader.epoch().ok_or_else(|| Cause::Commit("the leader has changed".into()))?;
@@ -253,7 +261,7 @@ impl Uploader {
         let (segment, data) = if let Some(segment) = written {
             (segment, None)
         } else if let Some((segment, data)) = build(leader, epoch, start, bytes_max).await? {
-            (segment, Some(data))
+            (RemoteSegment { key, ..segment }, Some(data))
         } else {
             return Ok(None);
         };
@@ -262,12 +270,11 @@ impl Uploader {
 
         let name = names::segment(leader.key(), &segment);
         if let Some(data) = data {
-            leader.charge(segment.bytes.into());
-            store.put(&name, data).await?;
+            put(leader, &*store, &segment, data).await?;
             self.0.lock().written.push(segment);
         }
         match store.head(&name).await {
-            Ok(bytes) if bytes == u64::from(segment.bytes) => Ok(Some(segment)),
+            Ok(bytes) if bytes == object_bytes(&segment) => Ok(Some(segment)),
             Ok(_) | Err(StoreError::NotFound(_)) => {
                 self.0.lock().written.retain(|it| *it != segment);
                 let error = format!("the store has accepted {name}, but has lost or truncated it");
@@ -276,6 +283,26 @@ impl Uploader {
             Err(error) => Err(error.into()),
         }
     }
+}
+
+/// Encrypts the content of a segment with the key that it names, and stores it.
+pub(crate) async fn put(
+    leader: &dyn Leader,
+    store: &dyn Store,
+    segment: &RemoteSegment,
+    content: Bytes,
+) -> Result<(), StoreError> {
+    let (name, cipher) =
+        (names::segment(leader.key(), segment), store.keyring().cipher(segment.key)?);
+    let data = if segment.key.is_some() {
+        let owned = name.clone();
+        let encrypted = unblock(leader, move || cipher.encrypt(&owned, content)).await;
+        encrypted.map_err(|error| StoreError::Failed(error.to_string()))?
+    } else {
+        content
+    };
+    leader.charge(segment.bytes.into());
+    store.put(&name, data).await
 }
 
 /// Builds the object that begins at `start`. Returns `None` if it has no records, or they were just deleted.
@@ -310,6 +337,7 @@ async fn build(
         max_timestamp,
         uploaded_at: leader.now(),
         is_lost: false,
+        key: None,
     };
     Ok(Some((segment, data)))
 }

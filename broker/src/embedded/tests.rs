@@ -350,6 +350,7 @@ fn restore_in(phase: Option<Phase>) -> MetadataRecord {
         topics: None,
         phase,
         notes: Vec::new(),
+        is_encrypted: false,
     });
     MetadataRecord::Restore { state }
 }

@@ -56,6 +56,7 @@ fn upload(log: &mut Harness, bytes_max: u64) -> Option<(RemoteSegment, Bytes)> {
         max_timestamp,
         uploaded_at: Timestamp(0),
         is_lost: false,
+        key: None,
     };
     log.upload(segment);
     log.log.apply_local_retention(Timestamp(0), -1, 0);

@@ -63,18 +63,19 @@ impl Position {
         }
     }
 
-    /// The start of the offsets that a recovery has skipped, if `batches` show that this position is among them.
-    /// The records that were read there are lost. No epoch reveals that, because the batch that skips the
-    /// offsets has the last epoch before the loss.
-    pub(crate) fn skipped_from(self, batches: &[Bytes], log_start: Offset) -> Option<Offset> {
+    /// The batch that contains this position, if it also spans offsets that a recovery has skipped. Records
+    /// that were read may then be lost. No epoch reveals that, because the batch has the last one before the
+    /// loss.
+    pub(crate) fn skipping_batch(
+        self,
+        batches: &[Bytes],
+        log_start: Offset,
+    ) -> Option<BatchHeader> {
         let headers = batches.iter().flat_map(|part| split_batches(part).map_while(Result::ok));
         let header = headers.map(|(header, _)| header).find(|it| it.end_offset() > self.offset)?;
-        // After compaction, the skipped offsets are the end of a batch with records.
-        let ahead = (header.end_offset() - self.offset).cast_unsigned();
-        let skipped = ahead.next_multiple_of(OFFSETS_SKIPPED.cast_unsigned()).cast_signed();
-        let start = Offset(header.end_offset().0 - skipped);
-        let is_among = start >= header.base_offset && start.max(log_start) < self.offset;
-        (is_among && !planted(Bug::SkippedOffsetsIgnored)).then(|| start.max(log_start))
+        let is_skipping = header.end_offset() - header.base_offset >= OFFSETS_SKIPPED;
+        let is_inside = header.base_offset.max(log_start) < self.offset;
+        (is_skipping && is_inside && !planted(Bug::SkippedOffsetsIgnored)).then_some(header)
     }
 
     /// Whether the log still has all records that were read, as far as this replica knows.

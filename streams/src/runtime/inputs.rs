@@ -6,7 +6,9 @@ use std::task::Waker;
 use std::time::Instant;
 
 use bytes::{Buf, Bytes};
-use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp, TopicName, TopicPartition};
+use vltava_protocol::ids::{
+    LeaderEpoch, OFFSETS_SKIPPED, Offset, Timestamp, TopicName, TopicPartition,
+};
 use vltava_protocol::record::batch::{BatchHeader, split_batches};
 use vltava_protocol::record::plain::lost_offsets;
 
@@ -519,11 +521,11 @@ impl Input {
         }
     }
 
-    /// Keeps a table from reading past a loss that the continuity of its position does not show. Returns whether
-    /// it has moved the task.
+    /// Reports a loss that the continuity of the position does not show, and keeps a table from reading past
+    /// it. Returns whether it has moved the task.
     ///
-    /// During a generation, it drops the batches that are newer than the records that the task has yet to read
-    /// again.
+    /// During a generation, it drops the batches that are newer than the records that the task has yet to
+    /// read again.
     fn find_loss(
         &self,
         at: usize,
@@ -534,27 +536,41 @@ impl Input {
         is_step_open: bool,
     ) -> Result<bool, Unreadable> {
         let (position, furthest) = (task.position(at), task.furthest(at));
-        if task.table_count(at) == 0 || furthest.leader_epoch == LeaderEpoch::NONE {
+        let is_table = task.table_count(at) > 0;
+        if furthest.leader_epoch == LeaderEpoch::NONE || self.is_weighted() {
             return Ok(false);
         }
-        let skipped = furthest.skipped_from(batches, view.log_start_offset);
-        let has_no_old_records = position < furthest.offset && {
-            // A leader of a later epoch has everything that was committed before.
-            let is_at_end = view.role == Role::Leader
-                && view.leader_epoch > furthest.leader_epoch
-                && view.high_watermark <= position;
-            is_at_end || drop_newer(batches, furthest.leader_epoch) && batches.is_empty()
-        };
-        match skipped {
-            None if !has_no_old_records => return Ok(false),
-            _ if is_step_open => return Err(Unreadable::Now),
-            // The next read shows whether the records in between were lost, or removed by compaction.
-            None => task.go_to(at, furthest),
-            Some(offset) => {
-                self.status.on_lost_end(pipeline, offset, furthest.offset);
-                task.on_truncated(at, Position { offset, ..furthest });
+        if let Some(batch) = furthest.skipping_batch(batches, view.log_start_offset) {
+            if is_table && is_step_open {
+                return Err(Unreadable::Now);
             }
+            let offset = batch.base_offset.max(view.log_start_offset);
+            // Otherwise compaction has merged it with other batches, and the position may be before the loss.
+            if batch.record_count == 0 && batch.end_offset() - batch.base_offset == OFFSETS_SKIPPED
+            {
+                self.status.on_lost_end(pipeline, offset, furthest.offset);
+            }
+            if is_table {
+                task.repeat_tables(at, Position { offset, ..furthest }, task.first_unread(at));
+            }
+            return Ok(is_table);
         }
+        if position >= furthest.offset {
+            return Ok(false);
+        }
+        // A leader of a later epoch has everything that was committed before.
+        let is_at_end = view.role == Role::Leader
+            && view.leader_epoch > furthest.leader_epoch
+            && view.high_watermark <= position;
+        let has_newer = drop_newer(batches, furthest.leader_epoch);
+        if !(is_at_end || has_newer && batches.is_empty()) {
+            return Ok(false);
+        }
+        if is_step_open {
+            return Err(Unreadable::Now);
+        }
+        // The next read shows whether the records in between were lost, or removed by compaction.
+        task.go_to(at, furthest);
         Ok(true)
     }
 

@@ -6,8 +6,8 @@
 //! ```
 //!
 //! Pages are tiny, so the join pauses within a key, and all operators have backlogs. The inputs are compacted
-//! and lose their ends, so their readers start new generations. `in` is also copied to `trace` as a stream, and
-//! an operator resets the offsets of `other`.
+//! and lose their ends, so their readers start new generations. `in` is also copied to `trace` as a stream,
+//! and an operator resets the offsets of `other`.
 //!
 //! It has its own [seeds](has_seed). `VLTAVA_SIM_PROGRAM=Weighted` selects only those.
 

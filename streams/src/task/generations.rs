@@ -1,8 +1,8 @@
 //! The readers of weighted tables, and how they repair what they have missed.
 //!
 //! A reader has no rows. It sends each record to the task of its key, marked with a *generation*. After
-//! missed tombstones, a loss, a reset or the recreation of the topic, it starts a new generation and reads the
-//! partition again. It then tells all tasks that the generation is complete, and they retract older rows.
+//! missed tombstones, a loss, a reset or the recreation of the topic, it starts a new generation and reads
+//! the partition again. It then tells all tasks that the generation is complete, and they retract older rows.
 //!
 //! **Invariant:** a generation is complete only at the current end of the partition. Compaction can remove
 //! a record before it is read again, and only a later record then has its key.
@@ -91,8 +91,13 @@ impl StreamTask {
         let is_other_log = if is_new { start.offset > Offset::ZERO } else { stored.topic != topic };
         if is_reset || is_other_log {
             let reached = if is_other_log { self.read_up_to(input) } else { self.furthest(input) };
+            // During a generation, the committed offset is behind the streams. Moving it forward repeats
+            // nothing.
+            let is_forward = !is_other_log && start.offset > self.position(input);
+            let streams =
+                if is_forward { start.offset.max(self.first_unread(input)) } else { start.offset };
             self.go_to(input, Position::at(start.offset));
-            self.set_reached(input, reached, start.offset);
+            self.set_reached(input, reached, streams);
         }
         self.update_generation(input, |it| {
             if is_reset || is_other_log {
@@ -115,16 +120,24 @@ impl StreamTask {
         self.update_generation(input, |it| it.is_outdated |= !planted(Bug::MissedTombstonesIgnored))
     }
 
-    /// Moves an input back, because its log has lost the records from `end` on. Its tables get a new generation.
+    /// Moves an input back, because its log has lost the records from `end` on. Its tables get a new
+    /// generation.
     pub(crate) fn on_truncated(&mut self, input: usize, end: Position) {
         let unread = self.first_unread(input);
         // An operator has moved the streams past all that was read.
         let is_skipping = unread > self.furthest(input).offset.max(self.position(input));
-        self.go_to(input, Position { offset: end.offset.min(self.position(input)), ..end });
+        self.go_to(input, end);
+        self.repeat_tables(input, end, if is_skipping { unread } else { unread.min(end.offset) });
+    }
+
+    /// Asks for a generation whose entries replace all earlier ones, because the log may have lost the
+    /// records from `end` on. The streams of the input continue at `streams`.
+    pub(crate) fn repeat_tables(&mut self, input: usize, end: Position, streams: Offset) {
         if self.table_count(input) == 0 {
             return;
         }
-        self.set_reached(input, end, if is_skipping { unread } else { unread.min(end.offset) });
+        self.go_to(input, Position::at(end.offset.min(streams)));
+        self.set_reached(input, end, streams);
         self.update_generation(input, |it| {
             (it.is_outdated, it.is_incomplete) = (true, false);
             if !planted(Bug::TruncationNotCounted) {

@@ -13,6 +13,8 @@
 //! restore computes its identifiers but does not import it. A node restarts between loading its logs and
 //! using them.
 //!
+//! Some histories have keys, and each one ends with the attacks of an adversary.
+//!
 //! The histories of [`tiered`] have a tiered topic instead of these workloads.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -32,6 +34,7 @@ use crate::network::Time;
 use crate::plan::Action;
 use crate::transactions::Transactions;
 
+mod adversary;
 mod bucket;
 mod checker;
 mod ending;
@@ -39,6 +42,7 @@ mod executor;
 mod expiry;
 mod faults;
 mod ids;
+mod keys;
 mod metadata;
 mod node;
 mod restore;
@@ -49,7 +53,9 @@ mod tiers;
 
 /// Runs the history of a seed.
 pub fn run(seed: u64) -> Outcome {
-    outcome_of(&site_of(seed), live)
+    let site = site_of(seed);
+    keys::plan(&site, seed, LENGTH / 2);
+    outcome_of(&site, live)
 }
 
 fn outcome_of(
@@ -72,7 +78,7 @@ fn outcome_of(
 fn site_of(seed: u64) -> Arc<Site> {
     let executor = Executor::new(seed);
     let bucket = Bucket::new(executor.clone(), DELAYS);
-    let config = Config::random(&executor, &[1, 10, 50], DELAYS);
+    let config = Config::random(&executor, seed, &[1, 10, 50], DELAYS);
     let rng = ChaCha8Rng::seed_from_u64(executor.random());
     if seed.is_multiple_of(4) {
         let (world, metadata) = source_world(&executor, Transactions::GROUPS);
@@ -94,6 +100,7 @@ fn live(site: &Arc<Site>, scenario: &mut Vec<(Time, Action)>) -> Result<(), Viol
         ending::run(site).await
     })?;
     site.world(|world| executor.coverage.lock().add(&world.coverage));
+    executor.block_on(adversary::attack(site))?;
     if executor.one_in(2) {
         // The disaster was in the middle of the faults, and perhaps of an upload or an expiry pass.
         bucket.with(|it| it.checker.objects = it.objects_at(executor.within(LENGTH / 2..LENGTH)));

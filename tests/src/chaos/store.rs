@@ -1,4 +1,5 @@
-//! The store of a round, with a prefix for each of its clusters: a directory, or with tiering an S3 bucket.
+//! The store of a round, with a prefix for each of its clusters: a directory, or with tiering an S3 bucket
+//! whose objects are encrypted.
 
 use std::fs;
 use std::path::Path;
@@ -27,8 +28,8 @@ pub(super) struct Store {
 
 enum Place {
     Directory(TempDir),
-    /// Only the nodes use the proxy.
-    Bucket(Server, Proxy),
+    /// Only the nodes use the proxy. The directory has the key.
+    Bucket(Server, Proxy, TempDir),
 }
 
 impl Store {
@@ -36,7 +37,9 @@ impl Store {
         let (root, place) = if is_bucket {
             let server = Server::start()?;
             let proxy = Proxy::start(&server)?;
-            (server.create_store()?, Place::Bucket(server, proxy))
+            let keys = paths::fresh("keys")?;
+            fs::write(key_file(&keys), "the key of the chaos test, which is no secret")?;
+            (server.create_store()?, Place::Bucket(server, proxy, keys))
         } else {
             let dir = paths::fresh("store")?;
             (dir.path().display().to_string(), Place::Directory(dir))
@@ -66,17 +69,22 @@ impl Store {
 
     /// The environment with which a command can read the store.
     pub(super) fn variables(&self) -> Vec<(&'static str, String)> {
-        let Place::Bucket(server, _) = &self.place else { return Vec::new() };
+        let Place::Bucket(server, _, keys) = &self.place else { return Vec::new() };
         let credentials = CREDENTIALS.map(|(name, value)| (name, value.to_owned()));
-        credentials.into_iter().chain([("AWS_ENDPOINT", server.endpoint())]).collect()
+        credentials
+            .into_iter()
+            .chain([("AWS_ENDPOINT", server.endpoint()), ("VLTAVA_STORE_KEY_FILE", key_file(keys))])
+            .collect()
     }
 
     /// Makes a node of the current cluster use this store.
     pub(super) fn configure(&self, options: BrokerOptions) -> BrokerOptions {
         let mut options =
             options.set("store.url", &self.url()).set("store.restore.urls", &self.root);
-        if let Place::Bucket(_, proxy) = &self.place {
-            options = options.set("store.endpoint", &proxy.endpoint);
+        if let Place::Bucket(_, proxy, keys) = &self.place {
+            options = options
+                .set("store.endpoint", &proxy.endpoint)
+                .set("store.key.file", &key_file(keys));
             options =
                 CREDENTIALS.iter().fold(options, |it, (name, value)| it.environment(name, value));
         }
@@ -85,7 +93,7 @@ impl Store {
 
     /// Makes a bucket accept writes without a response, until the next outage. That leaves unused objects.
     pub(super) fn lose_responses(&self) {
-        if let Place::Bucket(_, proxy) = &self.place {
+        if let Place::Bucket(_, proxy, _) = &self.place {
             proxy.set(Some(Fault::PutResponsesLost));
         }
     }
@@ -99,7 +107,7 @@ impl Store {
                 meanwhile()?;
                 Ok(fs::rename(hidden, self.url())?)
             }
-            Place::Bucket(_, proxy) => {
+            Place::Bucket(_, proxy, _) => {
                 proxy.set(Some(Fault::Down));
                 meanwhile().map(|()| proxy.set(None))
             }
@@ -108,7 +116,7 @@ impl Store {
 
     /// Checks that the nodes of a round with tiering have downloaded remote segments.
     pub(super) fn check_downloads(&self) -> Tested {
-        let Place::Bucket(_, proxy) = &self.place else { return Ok(()) };
+        let Place::Bucket(_, proxy, _) = &self.place else { return Ok(()) };
         let requests = proxy.segment_requests();
         println!("        requests for remote segments: {requests:?}");
         if requests.contains_key("GET") {
@@ -125,8 +133,12 @@ impl Store {
         }
         let files = match &self.place {
             Place::Directory(root) => Some(root.path()),
-            Place::Bucket(server, _) => server.directory(),
+            Place::Bucket(server, ..) => server.directory(),
         };
         Ok(files.map_or(Ok(()), |files| fs::rename(files, path))?)
     }
+}
+
+fn key_file(dir: &TempDir) -> String {
+    dir.path().join("store.key").display().to_string()
 }

@@ -59,6 +59,11 @@ const MUST_HAPPEN: &[&str] = &[
     "restore ended open transactions",
     "producers continued",
     "groups continued",
+    "key rotated",
+    "first key added",
+    "attack withstood",
+    "forged point rejected",
+    "forgery accepted without a key",
 ];
 
 /// The same for the histories with a tiered topic.
@@ -94,6 +99,10 @@ const MUST_HAPPEN_IF_TIERED: &[&str] = &[
     "batch repaired before its upload",
     "both copies stopped",
     "objects copied after a restore",
+    "key rotated",
+    "first key added",
+    "attack withstood",
+    "forgery accepted without a key",
 ];
 
 pub(super) fn add(suite: &mut Suite) {

@@ -15,7 +15,8 @@ use crate::{CommandError, output};
 
 const CONSEQUENCES: &str = "These objects are missing or corrupt. Once their loss is accepted, consumers and \
     pipelines skip their offsets without an error, also within a transaction. That cannot be undone, even \
-    if an object returns, and local retention then deletes what the replicas have kept of them.";
+    if an object returns, and local retention then deletes what the replicas have kept of them. \
+    First start all replicas that are down, because one of them may still have the records.";
 
 /// `vltava store accept-loss`.
 #[derive(Debug, Args)]

@@ -1,6 +1,6 @@
 //! `vltava backup list` and `verify`. They read the store directly, and never write to it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -11,11 +11,11 @@ use serde_json::json;
 use vltava_findings::text::{plain_list, plural};
 use vltava_metadata::records::MetadataRecord;
 use vltava_metadata::time;
-use vltava_node::store::{StoreConfig, StoreUrl, Stores, parse_endpoint};
+use vltava_node::store::{StoreConfig, StoreUrl, Stores, parse_endpoint, read_keys};
 use vltava_node::telemetry::metrics::StoreMetrics;
-use vltava_protocol::ids::TopicId;
-use vltava_remote::catalog::{Catalog, Defect, Segments, read_state};
-use vltava_remote::manifest::ReadError;
+use vltava_protocol::ids::{StoreKeyId, TopicId};
+use vltava_remote::catalog::{Catalog, Defect, Segments};
+use vltava_remote::manifest::{ReadError, Required};
 use vltava_remote::names::PointId;
 use vltava_remote::store::{Store, StoreError};
 
@@ -36,6 +36,12 @@ pub struct SourceArgs {
     /// The certificate authorities of that server, as in `store.ca.file`.
     #[arg(long, value_name = "FILE", env = "VLTAVA_STORE_CA_FILE")]
     ca_file: Option<String>,
+    /// The keys of the backup, as in `store.key.file`.
+    #[arg(long, value_name = "FILE", env = "VLTAVA_STORE_KEY_FILE")]
+    key_file: Option<String>,
+    /// Also accept points that are not encrypted, although there is a key.
+    #[arg(long)]
+    accept_unencrypted: bool,
     /// Print JSON instead of tables.
     #[arg(long)]
     json: bool,
@@ -61,11 +67,20 @@ impl Row {
         let id = PointJson { complete: defect.is_none(), ..PointJson::of(id) };
         Self { id, damage, defect, stale: Vec::new() }
     }
+
+    /// Whether the manifests of the point can be read.
+    fn is_readable(&self) -> bool {
+        match &self.defect {
+            Some(Defect::Damaged(_)) => false,
+            Some(Defect::Unchecked(error)) => !error.is_undecryptable(),
+            _ => true,
+        }
+    }
 }
 
 pub(super) async fn list(args: &SourceArgs) -> Result<(), CommandError> {
     let (url, store, stores) = open(args).await?;
-    let mut catalog = catalog(&*store, stores).await.map_err(CommandError::failed)?;
+    let mut catalog = catalog(&*store, stores, args).await.map_err(CommandError::failed)?;
     let rows = check_points(&mut catalog).await.map_err(CommandError::failed)?;
     if args.json {
         return output::json(&json!({ "url": url, "points": rows }));
@@ -75,18 +90,38 @@ pub(super) async fn list(args: &SourceArgs) -> Result<(), CommandError> {
 
 pub(super) async fn verify(args: &SourceArgs, reads_remote: bool) -> Result<(), CommandError> {
     let (url, store, stores) = open(args).await?;
-    let (mut rows, damaged) =
-        read_all(&store, stores, reads_remote).await.map_err(CommandError::failed)?;
+    let mut catalog = catalog(&*store, stores.clone(), args).await.map_err(CommandError::failed)?;
+    let (mut rows, mut errors) =
+        read_all(&mut catalog, &store, reads_remote).await.map_err(CommandError::failed)?;
+    let undecryptable = errors.iter().find(|error| error.is_undecryptable()).cloned();
+    errors.retain(|error| !error.is_undecryptable());
+    let damaged: Vec<_> = errors.iter().map(ToString::to_string).collect();
+    let are_all_unencrypted = errors.iter().all(|error| matches!(error, ReadError::Unencrypted(_)));
+    let needed = catalog.needed_keys();
     let (all, usable) = (rows.len(), rows.iter().filter(|row| row.id.complete).count());
     let printed = if args.json {
-        output::json(&json!({ "url": url, "points": rows, "damaged_objects": damaged }))
+        let keys: Vec<_> = needed.iter().map(ToString::to_string).collect();
+        output::json(
+            &json!({ "url": url, "points": rows, "damaged_objects": damaged, "needed_keys": keys }),
+        )
     } else {
         rows.retain(|row| !row.id.complete);
         let title =
             format!("{url}: {}, {usable} complete and intact", plural(all, "restore point"));
-        print(&title, &rows).and_then(|()| damaged.iter().try_for_each(|it| output::line(it)))
+        let keys = key_lines(&needed, &stores);
+        print(&title, &rows)
+            .and_then(|()| damaged.iter().chain(&keys).try_for_each(|it| output::line(it)))
     };
     // A closed output counts as a success, so it must not hide these.
+    if let Some(error) = undecryptable {
+        return Err(CommandError::Failed(format!("the backup is not verified: {error}")));
+    }
+    if !damaged.is_empty() && are_all_unencrypted {
+        return Err(CommandError::failed(
+            "some points are not encrypted. If they are all from before the cluster had a key, add \
+             --accept-unencrypted",
+        ));
+    }
     if !damaged.is_empty() {
         return Err(CommandError::Failed(format!(
             "the backup has {}. If its cluster is running, `vltava backup now --full` takes a point that \
@@ -99,6 +134,19 @@ pub(super) async fn verify(args: &SourceArgs, reads_remote: bool) -> Result<(), 
         return Err(CommandError::failed("the backup has no complete restore point"));
     }
     printed
+}
+
+/// One line for each key that the backup needs, or that the file has.
+fn key_lines(needed: &BTreeSet<StoreKeyId>, stores: &Stores) -> Vec<String> {
+    let known: Vec<_> = stores.keys.ids().collect();
+    let in_file = (1..).zip(&known).map(|(number, id)| {
+        let state = if needed.contains(id) { "needed" } else { "not needed by these points" };
+        format!("key {id}: {state} (number {number} in the file)")
+    });
+    let missing = needed.iter().filter(|id| !known.contains(id));
+    in_file
+        .chain(missing.map(|id| format!("key {id}: needed, and missing from --key-file")))
+        .collect()
 }
 
 /// Parses `--from`. An error of clap would quote the value, which may contain credentials.
@@ -120,20 +168,31 @@ fn parse_local_url(text: &str) -> Result<StoreUrl, CommandError> {
 /// Returns the URL of one cluster's backup, its store, and what opens those of its sources.
 async fn open(args: &SourceArgs) -> Result<(String, Arc<dyn Store>, Arc<Stores>), CommandError> {
     // As in the settings of a node, an empty value counts as not set.
-    let [endpoint, ca_file] =
-        [&args.endpoint, &args.ca_file].map(|value| value.as_deref().filter(|it| !it.is_empty()));
+    let [endpoint, ca_file, key_file] = [&args.endpoint, &args.ca_file, &args.key_file]
+        .map(|value| value.as_deref().filter(|it| !it.is_empty()));
     let endpoint = endpoint.map(parse_endpoint).transpose();
     let endpoint =
         endpoint.map_err(|reason| CommandError::Usage(format!("invalid --endpoint: {reason}")))?;
-    let config =
-        StoreConfig { endpoint, ca_file: ca_file.map(PathBuf::from), ..StoreConfig::default() };
-    let stores = Stores::new(config, StoreMetrics::default());
+    let config = StoreConfig {
+        endpoint,
+        ca_file: ca_file.map(PathBuf::from),
+        key_file: key_file.map(PathBuf::from),
+        ..StoreConfig::default()
+    };
+    let keys = read_keys(&config)
+        .map_err(|error| CommandError::Usage(format!("invalid --key-file: {error}")))?;
+    let stores = Stores::new(config, keys, StoreMetrics::default());
     let url = stores.resolve(&parse_local_url(&args.from)?).await.map_err(CommandError::failed)?;
     Ok((url.to_string(), stores.open(&url), stores))
 }
 
-async fn catalog(store: &dyn Store, stores: Arc<Stores>) -> Result<Catalog<'_>, ReadError> {
-    let mut catalog = Catalog::list(store).await?;
+async fn catalog<'a>(
+    store: &'a dyn Store,
+    stores: Arc<Stores>,
+    args: &SourceArgs,
+) -> Result<Catalog<'a>, ReadError> {
+    let required = Required::by(&store.keyring(), args.accept_unencrypted);
+    let mut catalog = Catalog::list(store, required).await?;
     catalog.open_source = Box::new(move |url: &str| {
         Ok(stores.open(&url.parse::<StoreUrl>().map_err(|it| StoreError::Failed(it.into()))?))
     });
@@ -151,14 +210,13 @@ async fn check_points(catalog: &mut Catalog<'_>) -> Result<Vec<Row>, ReadError> 
     Ok(rows)
 }
 
-/// Reads all manifests and packs, and the remote segments if `reads_remote` is set. Returns the points, and a
-/// message for each missing or damaged object.
+/// Reads all manifests and packs, and the remote segments if `reads_remote` is set. Returns the points, and
+/// an error for each object that cannot be read.
 async fn read_all(
+    catalog: &mut Catalog<'_>,
     store: &Arc<dyn Store>,
-    stores: Arc<Stores>,
     reads_remote: bool,
-) -> Result<(Vec<Row>, Vec<String>), ReadError> {
-    let mut catalog = catalog(&**store, stores).await?;
+) -> Result<(Vec<Row>, Vec<ReadError>), ReadError> {
     let mut segments = reads_remote.then(Segments::default);
     let total = catalog.objects.values().copied().fold(0, u64::saturating_add);
     let bar = Mutex::new(Progress::bytes(total));
@@ -169,13 +227,11 @@ async fn read_all(
         let progress = |bytes| bar.lock().add(bytes);
         damaged.extend(catalog.verify_segments(store.clone(), segments, &progress).await?);
     }
-    let mut rows = check_points(&mut catalog).await?;
+    let mut rows = check_points(catalog).await?;
     let mut names = BTreeMap::<TopicId, String>::new();
     let points = catalog.points.clone().into_iter().zip(&mut rows);
-    for (id, row) in points
-        .filter(|(id, row)| !id.is_complete && !matches!(row.defect, Some(Defect::Damaged(_))))
-    {
-        let stale = read_state(&**store, id).await?.stale;
+    for (id, row) in points.filter(|(id, row)| !id.is_complete && row.is_readable()) {
+        let stale = catalog.state(id).await?.stale;
         // Only the whole chain has the names.
         if stale.iter().any(|key| !names.contains_key(&key.topic)) {
             for record in catalog.read(id).await?.metadata {
@@ -194,7 +250,7 @@ async fn read_all(
             damaged.push(error.clone());
         }
     }
-    Ok((rows, damaged.iter().map(ToString::to_string).collect()))
+    Ok((rows, damaged))
 }
 
 fn print(title: &str, rows: &[Row]) -> Result<(), CommandError> {

@@ -136,8 +136,9 @@ fn foreign_owner(commands: &Commands) -> Finding {
 
 fn not_expiring(error: &str) -> Finding {
     let cause = format!("The store keeps growing: {}.", printable(error));
-    let advice = "Check the permission to delete objects. The deletion is retried within an hour, or after \
-                  the next point. For details, see the log of the metadata leader:";
+    let advice = "Check the permission to delete objects. If a key is missing, put it back into \
+                  store.key.file. The deletion is retried within an hour, or after the next point. For \
+                  details, see the log of the metadata leader:";
     let step = Step::new(advice, "journalctl -u vltava -n 100".to_owned());
     finding(Rule::BackupsNotExpiring, "Expired backups cannot be deleted", cause, step)
 }

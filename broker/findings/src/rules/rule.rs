@@ -131,6 +131,8 @@ rules! {
     RemoteDeletionFailing [Warning, Info]:
         "Expired records of tiered topics cannot be deleted from the store, or the store is unavailable. The \
          finding is a remark until retries have failed too, unless the metadata leader has never reached it.",
+    SegmentsNotEncrypted [Info]:
+        "The cluster has a key, but still has remote segments from before that. They are not authenticated.",
     RemoteRecordsStranded [Info]:
         "The store has objects from before a partition restarted empty. Only a restore can read them.",
     StorePrefixesUnknown [Info]:

@@ -15,6 +15,7 @@ pub(super) fn all(nodes: &[NodeStats], commands: &Commands) -> Vec<Finding> {
     let mut found = Vec::from_iter(stalled(nodes, commands));
     found.extend(unreadable(nodes, commands));
     found.extend(failing_downloads(nodes));
+    found.extend(unencrypted(nodes, commands));
     let coordinator = coordinator(nodes).filter(|it| !it.has_foreign_owner);
     if let Some(deletion) = coordinator.and_then(|it| it.deletion.as_ref()) {
         found.extend(failing_deletion(deletion));
@@ -56,6 +57,16 @@ fn stalled(nodes: &[NodeStats], commands: &Commands) -> Option<Finding> {
     let step = Step::new(advice, commands.about("topic explain", &stall.topic));
     let found = finding(Rule::UploadsStalled, &title, cause, step);
     Some(remark_unless(stall.is_failing && is_lasting, found))
+}
+
+fn unencrypted(nodes: &[NodeStats], commands: &Commands) -> Option<Finding> {
+    let count: u64 = by_node(nodes).filter_map(|(_, it)| it.unencrypted_segments.get()).sum();
+    let title = format!("The store has {} without encryption", plural(count, "remote segment"));
+    let cause = "They were uploaded before the cluster had a key. Anyone who can read the store can read their \
+                 records, and anyone who can write to it can change them.";
+    let advice = "They stay until their records expire. To see the topics:";
+    let step = Step::new(advice, commands.plain("topic list"));
+    (count > 0).then(|| finding(Rule::SegmentsNotEncrypted, &title, cause.to_owned(), step))
 }
 
 fn unreadable(nodes: &[NodeStats], commands: &Commands) -> Option<Finding> {

@@ -1,6 +1,7 @@
 //! The statistics of tiered storage.
 
 use serde::{Deserialize, Serialize};
+use vltava_protocol::format::Since;
 
 use crate::stats::RecordPosition;
 
@@ -20,6 +21,9 @@ pub struct TieringStats {
     pub unreadable: Vec<(RecordPosition, String)>,
     /// The milliseconds for which all downloads have failed, and the last error.
     pub download_outage: Option<(i64, String)>,
+    /// If the cluster has a key: the number of unencrypted objects of the partitions that the node leads.
+    #[serde(skip_serializing_if = "Since::is_absent")]
+    pub unencrypted_segments: Since<7, u64>,
 }
 
 /// A partition whose records are due, but are not uploaded. A greater value is a worse stall.

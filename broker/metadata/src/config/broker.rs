@@ -502,6 +502,9 @@ config_table! {
     store_cache_bytes: i64 = key("store.cache.bytes", "4294967296").at_least(0).since(ClusterVersion::V6);
     /// The store's server, such as `https://minio:9000`; by default, the provider's own. Not a Kafka setting.
     store_endpoint: Option<String> = unset("store.endpoint").since(ClusterVersion::V6);
+    /// A file with the keys that encrypt the objects in the store, one per line, the newest last. Each has at
+    /// least 32 random bytes. Losing a key loses its objects. Not a Kafka setting.
+    store_key_file: Option<String> = unset("store.key.file").since(ClusterVersion::V7);
     /// The URLs under which this node may read backups to restore them. Not a Kafka setting.
     store_restore_urls: Vec<String> = key("store.restore.urls", "").since(ClusterVersion::V6);
     /// The object store: an `s3://`, `gs://` or `az://` URL, or a shared directory. Not a Kafka setting.

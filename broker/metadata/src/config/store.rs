@@ -20,6 +20,7 @@ pub struct StoreConfig {
     /// A result of [`parse_endpoint`].
     pub endpoint: Option<String>,
     pub ca_file: Option<PathBuf>,
+    pub key_file: Option<PathBuf>,
 }
 
 /// The protocol of a bucket.
@@ -46,6 +47,11 @@ impl StoreUrl {
     /// The path, with a slash after each component.
     pub fn prefix(&self) -> String {
         self.components.iter().flat_map(|it| [it.as_str(), "/"]).collect()
+    }
+
+    /// The last component. In the prefix of a cluster, that is its id.
+    pub fn last(&self) -> &str {
+        self.components.last().map_or("", String::as_str)
     }
 
     /// Appends a component, such as the id of a cluster.
@@ -125,8 +131,9 @@ impl BrokerConfig {
             value: "[hidden]".to_owned(),
             rule: rule.to_owned(),
         };
-        let [url, endpoint, ca_file] = [&self.store_url, &self.store_endpoint, &self.store_ca_file]
-            .map(|value| value.as_deref().filter(|it| !it.is_empty()));
+        let [url, endpoint, ca_file, key_file] =
+            [&self.store_url, &self.store_endpoint, &self.store_ca_file, &self.store_key_file]
+                .map(|value| value.as_deref().filter(|it| !it.is_empty()));
         let url = url.map(StoreUrl::from_str).transpose();
         let endpoint = endpoint.map(parse_endpoint).transpose();
         let restore_urls: Result<Vec<StoreUrl>, &str> =
@@ -136,6 +143,7 @@ impl BrokerConfig {
             restore_urls: restore_urls.map_err(|rule| invalid("store.restore.urls", rule))?,
             endpoint: endpoint.map_err(|rule| invalid("store.endpoint", rule))?,
             ca_file: ca_file.map(PathBuf::from),
+            key_file: key_file.map(PathBuf::from),
         })
     }
 }

@@ -6,11 +6,13 @@ use std::net::IpAddr;
 use vltava_findings::health::{HealthProblem, ProblemKind};
 use vltava_node::Node;
 use vltava_node::security::issued::routed_address;
+use vltava_node::store::key_choice;
 
 pub(super) fn problems(node: &Node) -> Vec<HealthProblem> {
     let issuing = node.issued.as_ref().and_then(|issued| issued.problem());
     let issuing = issuing.map(|reason| format!("cannot issue this node's certificate: {reason}"));
-    let files = node.peers.secret_problem().into_iter().chain(issuing);
+    let store_key = key_choice::problem(&node.follower.image(), &node.stores.keys);
+    let files = node.peers.secret_problem().into_iter().chain(issuing).chain(store_key);
     let files = files.map(|line| HealthProblem { kind: ProblemKind::SecurityFiles, line });
     let name = missing_host(node);
     files

@@ -13,7 +13,7 @@ use vltava_node::tiering::{BadObject, Cause, PartitionKey, bad_objects};
 use vltava_protocol::format::Since;
 use vltava_protocol::ids::Offset;
 use vltava_storage::read_view::ReadView;
-use vltava_storage::remote_index::RemoteSegment;
+use vltava_storage::remote_index::{RemoteIndex, RemoteSegment};
 use vltava_storage::remote_segment::REMOTE_SEGMENT_BYTES;
 
 /// An upload usually takes less time than this.
@@ -102,6 +102,9 @@ pub(super) fn stats(node: &Node) -> Since<6, TieringStats> {
             stats.stall = stats.stall.take().max(stall);
         }
     }
+    if image.store_keys.active.is_some() {
+        stats.unencrypted_segments = Since::new(image.version, unencrypted_segments(node));
+    }
     let mut bad = explained_bad_objects(node);
     bad.dedup_by_key(|(key, ..)| key.topic);
     let unreadable = bad.into_iter().filter_map(|(key, segment, error)| {
@@ -120,6 +123,16 @@ pub(super) fn stats(node: &Node) -> Since<6, TieringStats> {
     });
     stats.download_outage = unchecked.or(stats.download_outage.take());
     Since::new(image.version, stats)
+}
+
+/// Counts the objects without a key in the partitions that this node leads. They are the oldest ones.
+fn unencrypted_segments(node: &Node) -> u64 {
+    let led = node.partitions.all().into_iter().filter(|it| it.leadership().is_leader);
+    let count = |index: RemoteIndex| {
+        let oldest = index.iter_from(Offset::ZERO).take_while(|it| it.key.is_none());
+        oldest.filter(|it| !it.is_lost).count() as u64
+    };
+    led.map(|partition| count(partition.view().remote)).sum()
 }
 
 /// The bad objects with their errors, sorted by topic. Those that keep records on the disk come first.

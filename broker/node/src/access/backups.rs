@@ -188,11 +188,12 @@ impl Access {
 }
 
 fn restore_action(request: &StartRestore) -> Action {
-    let StartRestore { url, at, topics, accepts_incomplete } = request;
+    let StartRestore { url, at, topics, accepts_incomplete, accepts_unencrypted } = request;
     // An invalid URL may contain credentials.
     let url = url.parse::<StoreUrl>().ok().map(|url| url.to_string());
     let topics = Action::list(topics.iter().flatten().map(String::as_str));
     Action::of_cluster("restore.start").with(json!({
         "from": url, "at": at.to_string(), "topics": topics, "accept_incomplete": accepts_incomplete,
+        "accept_unencrypted": accepts_unencrypted,
     }))
 }

@@ -428,6 +428,9 @@ async fn reconcile_cluster(node: Arc<Node>) {
     let mut tending = retries();
     let (mut was_moving, mut was_full) = (false, false);
     loop {
+        let report = node.controller.report_store_key(&node.stores.keys);
+        // The next pass repeats it.
+        let _ = tokio::time::timeout(RECONCILE_MAX, report).await;
         tokio::select! {
             _ = tending.tick() => {}
             () = filled(&node), if !was_full => {}

@@ -12,6 +12,8 @@ use vltava_metadata::{MetadataImage, decide};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{NodeId, PartitionIndex};
 use vltava_protocol::record::InternalKind;
+use vltava_remote::encryption::Keys;
+use vltava_remote::key_choice;
 
 use super::{Controller, refusal};
 
@@ -79,6 +81,20 @@ impl Controller {
     pub(crate) fn note_failure(&self, work: &'static str) {
         if self.group_zero.leadership().leader.is_some() {
             self.partitions.log_dir().note_failure(work, PAUSE_MAX);
+        }
+    }
+
+    /// Stores the id of the newest of this node's `keys` for the store, unless the metadata has it.
+    pub async fn report_store_key(&self, keys: &Keys) {
+        let report = |image: &MetadataImage| -> Vec<Decision<()>> {
+            let record = key_choice::report(image, self.config.flags.node_id, keys);
+            record.map(|record| Ok((Some(record), ()))).into_iter().collect()
+        };
+        if !report(&self.image()).is_empty()
+            && let Err(error) = self.change(report).await
+        {
+            tracing::warn!(%error, "cannot report this node's key for the store yet");
+            self.note_failure("report the key for the store");
         }
     }
 

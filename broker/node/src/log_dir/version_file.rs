@@ -1,7 +1,7 @@
 //! The file `version` in a data directory: the cluster version that a build must support to open it.
 //!
 //! ```text
-//! {"cluster_version":5,"first_release":"1.0","build_version":6,"build_since_ms":1767225600000}
+//! {"cluster_version":5,"first_release":"1.0","build_version":7,"build_since_ms":1767225600000}
 //! ```
 //!
 //! It is written before anything else in a new directory, and replaced atomically. Every release must keep
@@ -206,7 +206,7 @@ mod tests {
             assert!(matches!(file.raise(ClusterVersion::NEXT), Err(VersionError::Unsupported(_))));
         }
         let expected =
-            r#"{"cluster_version":5,"first_release":"1.0","build_version":6,"build_since_ms":7}"#;
+            r#"{"cluster_version":5,"first_release":"1.0","build_version":7,"build_since_ms":7}"#;
         assert_eq!(std::fs::read_to_string(dir.path().join(NAME)).unwrap().trim(), expected);
     }
 
@@ -221,12 +221,12 @@ mod tests {
 
         let file = VersionFile::open(dir.path(), Timestamp(8)).unwrap();
         let opened =
-            r#"{"cluster_version":5,"first_release":"1.0","build_version":6,"build_since_ms":8}"#;
+            r#"{"cluster_version":5,"first_release":"1.0","build_version":7,"build_since_ms":8}"#;
         assert_eq!(stored().trim(), opened);
 
         file.raise(ClusterVersion::V6).unwrap();
         let raised =
-            r#"{"cluster_version":6,"first_release":"1.1","build_version":6,"build_since_ms":8}"#;
+            r#"{"cluster_version":6,"first_release":"1.1","build_version":7,"build_since_ms":8}"#;
         assert_eq!(stored().trim(), raised);
     }
 
@@ -239,10 +239,10 @@ mod tests {
                 Some(r#"{"cluster_version":9,"first_release":"1.4","more":[]}"#),
                 "Vltava 1.4 or later",
             ),
-            (Some(r#"{"cluster_version":7,"first_release":"1.1"}"#), "`cluster_version` to 6"),
+            (Some(r#"{"cluster_version":14,"first_release":"1.1"}"#), "`cluster_version` to 6"),
             (Some(r#"{"cluster_version":4,"first_release":"1.0"}"#), "`cluster_version` to 5"),
             (
-                Some(r#"{"cluster_version":7,"first_release":"1.0","build_version":7}"#),
+                Some(r#"{"cluster_version":8,"first_release":"1.0","build_version":8}"#),
                 "has cluster version 8, and this build supports",
             ),
             (Some(""), "cannot parse"),

@@ -10,8 +10,8 @@ use vltava_metadata::records::MetadataRecord;
 use vltava_metadata::restore::Restore;
 use vltava_protocol::ids::PartitionIndex;
 use vltava_remote::catalog::{Catalog, Choice, ChoiceError, Defect, Point, Wanted};
-use vltava_remote::load::Target;
-use vltava_remote::manifest::{Highest, ReadError};
+use vltava_remote::load::{Target, check_numbers};
+use vltava_remote::manifest::{Highest, ReadError, Required};
 use vltava_remote::names::{PointId, Serial};
 use vltava_remote::pack::PartitionKey;
 use vltava_remote::store::Store;
@@ -58,7 +58,20 @@ impl Backup {
         request: &StartRestore,
     ) -> Result<Self, RestoreError> {
         let check = (request.topics.clone(), request.accepts_incomplete);
-        Self::open(stores, &request.url, request.at, Some(check)).await
+        let backup =
+            Self::open(stores, &request.url, request.at, request.accepts_unencrypted, Some(check))
+                .await?;
+        let mut keys = Vec::new();
+        for record in &backup.point.metadata {
+            if let MetadataRecord::TopicState { name, id, partitions, .. } = record
+                && is_selected(request.topics.as_ref(), name)
+            {
+                let indexes = (0..partitions.len() as i32).map(PartitionIndex);
+                keys.extend(indexes.map(|partition| PartitionKey { topic: *id, partition }));
+            }
+        }
+        check_numbers(&backup.point.state.positions, &backup.highest.partitions, &keys)?;
+        Ok(backup)
     }
 
     /// Reads the point that matches. `check` has the topics for which it must be complete, and whether an
@@ -67,12 +80,14 @@ impl Backup {
         stores: &Arc<Stores>,
         url: &str,
         wanted: Wanted,
+        accepts_unencrypted: bool,
         check: Option<(Option<BTreeSet<String>>, bool)>,
     ) -> Result<Self, RestoreError> {
         let url = stores.resolve(&stores.restore_url(url)?).await?;
         let (store, all_stores) = (stores.open(&url), stores.clone());
         let read = async move {
-            let mut catalog = list(&*store, all_stores.clone()).await?;
+            let required = Required::by(&store.keyring(), accepts_unencrypted);
+            let mut catalog = list(&*store, required, all_stores.clone()).await?;
             let Choice { point, defect } = if let Some((topics, accepts_incomplete)) = check {
                 catalog.choose(wanted, topics.as_ref(), accepts_incomplete).await?
             } else {
@@ -81,7 +96,8 @@ impl Backup {
             };
             let newer = catalog.points.iter().copied().filter(|id| *id > point.id).collect();
             let (mut highest, mut unreadable) = catalog.highest(&point).await?;
-            unreadable.extend(raise_to_other_restores(&all_stores, &url, &mut highest).await);
+            unreadable
+                .extend(raise_to_other_restores(&all_stores, &url, required, &mut highest).await);
             for error in &unreadable {
                 tracing::warn!(%error, "cannot read the highest offsets and ids of another restore point");
             }
@@ -104,7 +120,12 @@ impl Backup {
         restore: &Restore,
     ) -> Result<Self, RestoreError> {
         let serial = Serial::parse(&restore.point).ok_or(ChoiceError::NoPoint)?;
-        let mut backup = Self::open(stores, &restore.url, Wanted::Point(serial), None).await?;
+        let mut backup =
+            Self::open(stores, &restore.url, Wanted::Point(serial), !restore.is_encrypted, None)
+                .await?;
+        if restore.is_encrypted && backup.point.key.is_none() {
+            return Err(ReadError::Unencrypted(backup.point.id.object()).into());
+        }
         // Unless the operator was warned at the start, a failed request must not lower the skipped numbers.
         let is_noted = restore.notes.iter().any(|note| note.starts_with(UNREADABLE));
         match backup.unreadable.iter().position(|error| !error.is_damage()) {
@@ -196,8 +217,12 @@ impl Backup {
 }
 
 /// Lists a backup. Its sources must be under `store.restore.urls`, too.
-async fn list(store: &dyn Store, stores: Arc<Stores>) -> Result<Catalog<'_>, ReadError> {
-    let mut catalog = Catalog::list(store).await?;
+async fn list(
+    store: &dyn Store,
+    required: Required,
+    stores: Arc<Stores>,
+) -> Result<Catalog<'_>, ReadError> {
+    let mut catalog = Catalog::list(store, required).await?;
     catalog.open_source = Box::new(move |url: &str| stores.open_source(url));
     Ok(catalog)
 }
@@ -209,6 +234,7 @@ async fn list(store: &dyn Store, stores: Arc<Stores>) -> Result<Catalog<'_>, Rea
 async fn raise_to_other_restores(
     stores: &Arc<Stores>,
     source: &StoreUrl,
+    required: Required,
     highest: &mut Highest,
 ) -> Vec<ReadError> {
     let mut urls = match stores.neighbors().await {
@@ -219,7 +245,7 @@ async fn raise_to_other_restores(
     let mut errors = Vec::new();
     for url in urls {
         let store = stores.open(&url);
-        let unreadable = match Catalog::list(&*store).await {
+        let unreadable = match Catalog::list(&*store, required).await {
             Ok(mut catalog) => catalog.raise_if_related(highest).await,
             Err(error) => Err(error.into()),
         };

@@ -110,8 +110,9 @@ async fn fill(
     backup: Arc<Backup>,
 ) -> Result<BTreeMap<PartitionKey, PartitionLog>, RestoreError> {
     let owned = node.clone();
-    let work =
-        async move { loader.run(&owned.restores, &*backup.store, &backup.point.packs).await };
+    let work = async move {
+        loader.run(&owned.restores, &*backup.store, &backup.point.packs, backup.point.key).await
+    };
     Ok(node.stores.threads.run(Box::pin(work)).await.map_err(|_| Interrupted)??)
 }
 

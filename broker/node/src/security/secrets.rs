@@ -31,8 +31,8 @@ pub enum SecretError {
          {SECRET_BYTES_MIN} bytes"
     )]
     Short { line: usize, length: usize },
-    #[error("the file may have at most {SECRETS_MAX} secrets; retire the old ones")]
-    TooMany,
+    #[error("the file may have at most {0} secrets; retire the old ones")]
+    TooMany(usize),
 }
 
 /// One secret. `Debug` shows only its id.
@@ -73,6 +73,11 @@ pub(super) fn random_text() -> String {
 
 /// The secrets in the content of a file, at least one. Blank lines and surrounding spaces are ignored.
 pub fn parse(content: &[u8]) -> Result<Vec<ClusterSecret>, SecretError> {
+    parse_up_to(content, SECRETS_MAX)
+}
+
+/// Like [`parse`], for a file that may have `count_max` secrets.
+pub fn parse_up_to(content: &[u8], count_max: usize) -> Result<Vec<ClusterSecret>, SecretError> {
     let mut secrets = Vec::new();
     for (line, text) in (1..).zip(content.split(|byte| *byte == b'\n')) {
         let secret = ClusterSecret(text.trim_ascii().to_vec());
@@ -80,7 +85,7 @@ pub fn parse(content: &[u8]) -> Result<Vec<ClusterSecret>, SecretError> {
             0 => {}
             length @ 1..SECRET_BYTES_MIN => return Err(SecretError::Short { line, length }),
             _ if secrets.contains(&secret) => {}
-            _ if secrets.len() == SECRETS_MAX => return Err(SecretError::TooMany),
+            _ if secrets.len() == count_max => return Err(SecretError::TooMany(count_max)),
             _ => secrets.push(secret),
         }
     }
@@ -101,7 +106,7 @@ pub fn ids(secrets: &[ClusterSecret]) -> Vec<String> {
 pub fn add(path: &Path) -> Result<String, SecretError> {
     let mut secrets = read(path)?;
     if secrets.len() == SECRETS_MAX {
-        return Err(SecretError::TooMany);
+        return Err(SecretError::TooMany(SECRETS_MAX));
     }
     let new = ClusterSecret(random_text().into_bytes());
     let id = new.id();

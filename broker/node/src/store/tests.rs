@@ -13,7 +13,7 @@ mod buckets;
 mod conformance;
 
 fn stores() -> Arc<Stores> {
-    Stores::new(StoreConfig::default(), StoreMetrics::default())
+    Stores::new(StoreConfig::default(), Keys::default(), StoreMetrics::default())
 }
 
 fn url_of(path: &Path) -> StoreUrl {
@@ -126,7 +126,7 @@ fn restore_needs_a_listed_url() {
     assert_fails(stores().restore_url("/a"), "store.restore.urls");
     let config =
         StoreConfig { restore_urls: vec!["/a".parse().unwrap()], ..StoreConfig::default() };
-    let stores = Stores::new(config, StoreMetrics::default());
+    let stores = Stores::new(config, Keys::default(), StoreMetrics::default());
     assert!(stores.restore_url("file:///a/id").is_ok());
     assert_fails(stores.restore_url("/ab"), "store.restore.urls");
 }

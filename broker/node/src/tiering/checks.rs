@@ -1,9 +1,12 @@
-//! Checks daily that the store still has the objects of the partitions that this node leads.
+//! Checks daily that the store still has the objects of the partitions that this node leads, and accepts
+//! their loss for an operator.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+use vltava_metadata::ClusterVersion;
 use vltava_metadata::decide::ControlError;
 use vltava_protocol::ids::Offset;
 use vltava_remote::pack::PartitionKey;
@@ -12,12 +15,21 @@ use vltava_remote::upload::Leader;
 use vltava_storage::remote_index::RemoteSegment;
 
 use super::leader::Led;
-use crate::Node;
 use crate::partition::Partition;
+use crate::{Node, peer_request};
 
 const DAY_MS: i64 = 86_400_000;
 /// The pause between two rounds. Each one repeats the checks that have failed or found a bad object.
 const INTERVAL: Duration = Duration::from_secs(30);
+
+peer_request!(65, CanRebuild -> bool, Duration::from_mins(1));
+
+/// Asks whether a replica can build the object with this offset again. It needs cluster version 7.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct CanRebuild {
+    of: PartitionKey,
+    offset: Offset,
+}
 
 /// It never returns.
 pub(super) async fn run(node: &Arc<Node>) {
@@ -52,7 +64,8 @@ pub(super) async fn run(node: &Arc<Node>) {
 }
 
 /// Gives up the records of the remote segment that contains `offset`, and returns it. Fails unless this node
-/// leads the partition, and all stores confirm that they have no intact copy.
+/// leads the partition, all stores confirm that they have no intact copy, and no running replica can upload
+/// the object again.
 pub async fn accept_loss(
     node: &Arc<Node>,
     partition: Arc<Partition>,
@@ -62,6 +75,7 @@ pub async fn accept_loss(
     if node.controller.newest_image().await?.is_restoring() {
         return Err(ControlError::Restoring);
     }
+    check_followers(node, &partition, offset).await.map_err(ControlError::Request)?;
     let led = Led { node: node.clone(), partition };
     let lost = upkeep::accept_loss(&led, &node.tiering.stores(), offset).await;
     let lost = lost.map_err(|error| ControlError::Request(error.to_string()))?;
@@ -70,4 +84,34 @@ pub async fn accept_loss(
         "accepted the loss of a remote segment"
     );
     Ok(lost)
+}
+
+/// Fails if a running follower can build the object with `offset` again, or does not respond.
+async fn check_followers(node: &Node, partition: &Partition, offset: Offset) -> Result<(), String> {
+    if node.follower.image().version < ClusterVersion::V7 {
+        return Ok(());
+    }
+    let (request, mut hosts) =
+        (CanRebuild { of: partition.remote_key(), offset }, partition.nodes());
+    hosts.retain(|id| *id != node.node_id && node.peers.is_alive(*id));
+    for id in hosts {
+        let response = node.peers.ask(id, &request).await;
+        if response.map_err(|error| format!("cannot ask node {id} for its records: {error}"))? {
+            return Err(format!(
+                "node {id} still has the records of this object, so they are not lost; `vltava doctor` says \
+                 if it cannot upload them again"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Handles [`CanRebuild`].
+pub async fn can_rebuild(node: &Arc<Node>, request: CanRebuild) -> bool {
+    let CanRebuild { of, offset } = request;
+    let Some(partition) = node.partitions.get_by_id(of.topic, of.partition) else { return false };
+    let segment = partition.view().remote.find(offset).filter(|it| !it.is_lost);
+    let Some(segment) = segment else { return false };
+    let replica = Led { node: node.clone(), partition };
+    upkeep::can_rebuild(&replica, segment).await
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
+use vltava_metadata::MetadataImage;
 use vltava_protocol::ids::{LeaderEpoch, PartitionIndex, Timestamp};
 use vltava_remote::lineage::Opened;
 use vltava_remote::pack::PartitionKey;
@@ -96,6 +97,10 @@ impl Leader for Led {
 
     fn random(&self) -> u64 {
         store::random()
+    }
+
+    fn image(&self) -> Arc<MetadataImage> {
+        self.node.follower.image()
     }
 
     fn store(&self) -> Opened {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, WeakShared};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
-use vltava_protocol::ids::{LeaderEpoch, Offset, TopicId};
+use vltava_protocol::ids::{LeaderEpoch, Offset, StoreKeyId, TopicId};
 use vltava_replication::replica::Replica;
 use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::log::Holder;
@@ -21,9 +21,10 @@ use vltava_storage::snapshot::SnapshotManifest;
 use super::packer::{Filled, Packer, Source};
 use super::{AgentError, Host, Uploaded};
 use crate::cut::Report;
+use crate::encryption::Cipher;
 use crate::pack::{PartitionKey, Position};
 use crate::runtime::unblock;
-use crate::store::{CLUSTER, Store};
+use crate::store::{CLUSTER, Store, StoreError};
 
 /// The most packs of one upload in memory, including the one that is being filled.
 const PACKS_MAX: usize = 3;
@@ -190,11 +191,12 @@ impl<H: Host> Attempt<H> {
         self: Arc<Self>,
         prefix: String,
         cut: Vec<(PartitionKey, Position)>,
+        key: Option<StoreKeyId>,
         pack_bytes: usize,
     ) {
         let (attempt, wanted) = (self.clone(), cut.clone());
         let result = match unblock(&*self.host, move || attempt.sources(&wanted)).await {
-            Ok(sources) => self.put_all(Packer::new(prefix, pack_bytes, sources)).await,
+            Ok(sources) => self.put_all(Packer::new(prefix, pack_bytes, sources), key).await,
             Err(error) => Err(error.into()),
         };
         let Uploaded { saved, failed, is_done, .. } = &mut *self.progress.lock();
@@ -231,19 +233,25 @@ impl<H: Host> Attempt<H> {
         Ok(source.with_references(&view.remote, leader.referenced).with_entries(view)?)
     }
 
-    async fn put_all(self: &Arc<Self>, packer: Packer) -> Result<(), AgentError> {
+    async fn put_all(
+        self: &Arc<Self>,
+        packer: Packer,
+        key: Option<StoreKeyId>,
+    ) -> Result<(), AgentError> {
         if packer.is_empty() {
             return Ok(());
         }
         self.progress.lock().total_bytes = packer.estimated_bytes();
         let store = self.host.store()?;
+        let cipher = store.keyring().cipher(key).map_err(StoreError::from)?;
         // This detects a wrong URL or a directory that is not mounted on this node.
         store.head(CLUSTER).await?;
         let attempt = self.clone();
-        let mut stored = stream::try_unfold(packer, move |packer| attempt.clone().fill(packer))
-            .map_ok(move |filled| put(store.clone(), filled))
-            .try_buffered(PACKS_MAX)
-            .boxed();
+        let mut stored =
+            stream::try_unfold(packer, move |packer| attempt.clone().fill(packer, cipher.clone()))
+                .map_ok(move |filled| put(store.clone(), filled))
+                .try_buffered(PACKS_MAX)
+                .boxed();
         while let Some(Filled { pack, finished, .. }) = stored.try_next().await? {
             // The pack comes first, so that no response has a saved partition without all its pieces.
             self.progress.lock().packs.extend(pack);
@@ -257,10 +265,11 @@ impl<H: Host> Attempt<H> {
         Ok(())
     }
 
-    /// Fills the next pack, and releases the logs that end in it.
+    /// Fills and encrypts the next pack, and releases the logs that end in it.
     async fn fill(
         self: Arc<Self>,
         mut packer: Packer,
+        cipher: Cipher,
     ) -> Result<Option<(Filled, Packer)>, AgentError> {
         if packer.is_empty() {
             return Ok(None);
@@ -269,7 +278,8 @@ impl<H: Host> Attempt<H> {
             return Err(AgentError::Unknown);
         }
         let host = self.host.clone();
-        let (filled, packer) = unblock(host.background(), move || (packer.fill(), packer)).await?;
+        let (filled, packer) =
+            unblock(host.background(), move || (packer.fill(&cipher), packer)).await?;
         let release = move || {
             for leader in filled.finished.iter().filter_map(|(key, _)| self.leader(*key)) {
                 self.release(leader);

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use serde::{Deserialize, Serialize};
-use vltava_protocol::ids::TopicId;
+use vltava_protocol::ids::{StoreKeyId, TopicId};
 
 use crate::cut::Thawed;
 use crate::pack::{Pack, PartitionKey, Position};
@@ -20,7 +20,14 @@ pub enum Request {
     Thaw { attempt: u64 },
     /// Starts to upload logs up to their reported positions, and responds as to a first `Poll`. The name of a
     /// pack is `prefix` and a number.
-    Upload { attempt: u64, prefix: String, cut: Vec<(PartitionKey, Position)> },
+    Upload {
+        attempt: u64,
+        prefix: String,
+        cut: Vec<(PartitionKey, Position)>,
+        /// The key of the generation, since cluster version 7.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        key: Option<StoreKeyId>,
+    },
     /// Waits a few seconds for the end of the upload. The response omits the first `known_packs`.
     Poll { attempt: u64, known_packs: usize },
     /// Stops the upload, and releases the logs. An attempt without requests also ends, after some minutes.

@@ -10,6 +10,7 @@ use vltava_storage::log::ReadError;
 use vltava_storage::read_view::ReadView;
 use vltava_storage::remote_index::{RemoteIndex, RemoteSegment};
 
+use crate::encryption::Cipher;
 use crate::names;
 use crate::pack::{Pack, PartitionKey, Piece, PieceKind, Reference};
 
@@ -54,7 +55,7 @@ impl Packer {
     }
 
     /// Reads the next pack. Blocks on the disk.
-    pub(super) fn fill(&mut self) -> Filled {
+    pub(super) fn fill(&mut self, cipher: &Cipher) -> Filled {
         // The margin is for the last batch.
         let mut data = Vec::with_capacity(self.pack_bytes + self.pack_bytes / 8);
         let (mut pieces, mut finished) = (Vec::new(), Vec::new());
@@ -76,8 +77,9 @@ impl Packer {
         }
         let (name, bytes) = (format!("{}{}", self.prefix, self.count), data.len() as u64);
         self.count += 1;
+        let data = cipher.encrypt(&name, data.into());
         let pack = (!pieces.is_empty()).then_some(Pack { name, bytes, pieces });
-        Filled { pack, data: data.into(), finished }
+        Filled { pack, data, finished }
     }
 }
 
@@ -143,6 +145,7 @@ impl Source {
                 name: names::segment(key, &segment),
                 bytes: segment.bytes.into(),
                 is_lost: segment.is_lost,
+                key: segment.key,
             });
             let json = serde_json::to_vec(&references.collect::<Vec<_>>());
             data.extend(json.expect("strings and numbers are JSON"));

@@ -79,6 +79,9 @@ impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "nothing was restored, because point {} is {}.", self.id, self.defect)?;
         f.write_str(match self.defect {
+            Defect::Damaged(ReadError::Unencrypted(_)) => {
+                " If the cluster had no key at that time, and you trust the store, add --accept-unencrypted."
+            }
             Defect::Damaged(_) => " Put the object back. If it is a pack, the topics that it does not contain can be restored \
                  with --topics.",
             Defect::Stale => {

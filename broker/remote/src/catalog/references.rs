@@ -6,14 +6,22 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use vltava_metadata::records::MetadataRecord;
 use vltava_protocol::format::from_json;
 
-use super::{Catalog, DOWNLOADS_MAX, Damage, Defect, check_size, read_manifest, separate_damage};
+use super::{
+    Catalog, DOWNLOADS_MAX, Damage, Defect, check_size, cipher_of, forged_pack, read_manifest,
+    separate_damage, separate_unreadable,
+};
+use crate::encryption::{Cipher, MissingKey, stored_bytes};
 use crate::lineage::Lineage;
-use crate::manifest::ReadError;
+use crate::manifest::{ReadError, Required};
 use crate::names::{self, PointId, Serial};
 use crate::pack::{Pack, PartitionKey, PieceKind, Position, Reference};
-use crate::store::{Store, StoreError};
+use crate::store::{Store, StoreError, get_content};
 
-/// The references of a generation whose objects are not listed in the cluster's own store, or are corrupt.
+/// Each restore adds a source only if the previous copy was incomplete, so no real cluster has more.
+const SOURCES_MAX: usize = 64;
+
+/// The references of a generation whose objects are not listed in the cluster's own store, are corrupt, or
+/// lack their key.
 #[derive(Debug, Default)]
 pub(super) struct Unlisted {
     partitions: BTreeMap<PartitionKey, BTreeMap<String, Object>>,
@@ -23,7 +31,9 @@ pub(super) struct Unlisted {
 
 #[derive(Debug)]
 struct Object {
+    /// The size in the store.
     bytes: u64,
+    missing_key: Option<MissingKey>,
     since: PointId,
     lost_since: Option<PointId>,
     is_in_source: bool,
@@ -89,6 +99,9 @@ impl Catalog<'_> {
         object: &Object,
         sources: &Lineage,
     ) -> Result<Result<(), ReadError>, StoreError> {
+        if let Some(missing) = object.missing_key {
+            return Ok(Err(ReadError::MissingKey { name: name.to_owned(), missing }));
+        }
         if let Some(error) = self.bad_segments.get(name) {
             return Ok(Err(error.clone()));
         }
@@ -114,10 +127,11 @@ impl Catalog<'_> {
 
     async fn read_references(&mut self, generation: Serial) -> Result<Unlisted, ReadError> {
         let (store, mut all) = (self.store, Unlisted::default());
+        let (keyring, required) = (store.keyring(), self.required);
         let mut ids: Vec<_> = self.links.keys().copied().collect();
         ids.retain(|id| id.generation == generation);
         let reads = stream::iter(ids).map(|id| async move {
-            separate_damage(read_added(store, id).await).map(|added| (id, added))
+            separate_unreadable(read_added(store, id, required).await).map(|added| (id, added))
         });
         let mut reads = reads.buffered(DOWNLOADS_MAX).boxed();
         while let Some((id, added)) = reads.try_next().await? {
@@ -134,8 +148,12 @@ impl Catalog<'_> {
                 let stores = urls.iter().map(|url| (self.open_source)(url.as_str())).collect();
                 all.sources.insert(id, Lineage(stores));
             }
-            for (key, Reference { name, bytes, is_lost }) in references {
-                let new = Object { bytes, since: id, lost_since: None, is_in_source: false };
+            for (key, Reference { name, bytes, is_lost, key: store_key }) in references {
+                self.segment_keys.extend(store_key.filter(|_| !is_lost));
+                let (bytes, missing_key) =
+                    (stored_bytes(bytes, store_key), keyring.cipher(store_key).err());
+                let new =
+                    Object { bytes, missing_key, since: id, lost_since: None, is_in_source: false };
                 let object = all.partitions.entry(key).or_default().entry(name).or_insert(new);
                 object.lost_since = object.lost_since.or(is_lost.then_some(id));
             }
@@ -162,7 +180,9 @@ impl Unlisted {
             let prefix = names::partition(*key);
             let listed = store.list(&prefix).await?;
             objects.retain(|name, object| {
-                listed.get(name) != Some(&object.bytes) || bad_segments.contains_key(name)
+                listed.get(name) != Some(&object.bytes)
+                    || bad_segments.contains_key(name)
+                    || object.missing_key.is_some()
             });
             for source in &mut sources {
                 let (Ok(opened), false) = (source.clone(), objects.is_empty()) else { continue };
@@ -181,12 +201,17 @@ impl Unlisted {
     }
 }
 
-async fn read_added(store: &dyn Store, id: PointId) -> Result<Added, ReadError> {
-    let manifest = read_manifest(store, id).await?;
+async fn read_added(
+    store: &dyn Store,
+    id: PointId,
+    required: Required,
+) -> Result<Added, ReadError> {
+    let manifest = read_manifest(store, id, required).await?;
+    let cipher = cipher_of(store, &manifest)?;
     let (mut references, mut damage) = (Vec::new(), Vec::new());
     for mut pack in manifest.packs()? {
         pack.pieces.retain(|piece| piece.kind == PieceKind::References);
-        match separate_damage(read_pieces(store, &pack).await)? {
+        match separate_damage(read_pieces(store, &cipher, &pack).await)? {
             Ok(found) => references.extend(found),
             Err(error) => damage.push(Damage::of_pack(error, &pack)),
         }
@@ -197,6 +222,7 @@ async fn read_added(store: &dyn Store, id: PointId) -> Result<Added, ReadError> 
 /// Reads the references in all pieces of `pack`.
 async fn read_pieces(
     store: &dyn Store,
+    cipher: &Cipher,
     pack: &Pack,
 ) -> Result<Vec<(PartitionKey, Reference)>, ReadError> {
     let mut references = Vec::new();
@@ -204,11 +230,15 @@ async fn read_pieces(
         return Ok(references);
     };
     let range = first.start..last.start.saturating_add(last.bytes);
-    let data = match store.get(&pack.name, Some(range)).await {
-        Ok(data) => data,
+    let data = match get_content(store, cipher, &pack.name, range, pack.bytes).await {
+        Ok(data) => data.ok_or_else(|| forged_pack(pack))?,
         Err(error) => {
             // A range fails in the same way if the pack is truncated, and if the store is down.
-            check_size(&pack.name, store.head(&pack.name).await?, pack.bytes)?;
+            check_size(
+                &pack.name,
+                store.head(&pack.name).await?,
+                stored_bytes(pack.bytes, cipher.key()),
+            )?;
             return Err(error.into());
         }
     };
@@ -224,5 +254,5 @@ async fn read_pieces(
 /// The URLs of a cluster's sources in a snapshot of its metadata.
 pub(super) fn source_urls(metadata: Vec<MetadataRecord>) -> Vec<String> {
     let urls = |record| if let MetadataRecord::Sources { urls } = record { urls } else { vec![] };
-    metadata.into_iter().flat_map(urls).collect()
+    metadata.into_iter().flat_map(urls).take(SOURCES_MAX).collect()
 }

@@ -72,6 +72,9 @@ impl Catalog<'_> {
     ) -> Result<Vec<ReadError>, ReadError> {
         let Segments { by_name: mut pending, sources } = segments;
         self.unlisted.clear();
+        // The references report the segments whose key is missing.
+        let keyring = own.keyring();
+        pending.retain(|_, segment| keyring.cipher(segment.key).is_ok());
         self.read_segments(&Ok(own), &mut pending, progress).await?;
         for url in sources {
             let source = (self.open_source)(&url);

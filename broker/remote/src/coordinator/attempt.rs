@@ -170,7 +170,8 @@ impl Attempt<'_> {
         match positions.get(&PartitionKey::METADATA) {
             Some((_, at)) if at.epoch == epoch && at.end_offset == image.applied => {
                 let needed = self.protect_segments(&image, &positions);
-                Ok(Cut { serial, time, retention_ms, image, positions, needed })
+                let cipher = self.cx.cipher(self.chain, &image)?;
+                Ok(Cut { serial, time, retention_ms, image, cipher, positions, needed })
             }
             _ => {
                 Err(BackupError::NoCut(self.explain("the metadata log has no confirmed position")))
@@ -247,7 +248,7 @@ impl Attempt<'_> {
     async fn upload_on(&self, cut: &Cut, node: NodeId, part: Vec<(PartitionKey, Position)>) {
         let attempt = self.id;
         let prefix = format!("{BACKUP}{}/packs/{attempt:016x}-{node}-", self.chain.generation(cut));
-        let mut request = Request::Upload { attempt, prefix, cut: part };
+        let mut request = Request::Upload { attempt, prefix, cut: part, key: cut.cipher.key() };
         let (mut failures, mut progressed_ms) = (0, self.cx.cluster.steady_ms());
         while failures < TRIES_MAX {
             let Some((_, response)) = self.ask(node, &request).await else {

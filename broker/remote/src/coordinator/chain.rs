@@ -11,11 +11,12 @@ use vltava_metadata::config::settings::Settings as NodeSettings;
 use vltava_metadata::image::{TopicImage, TopicKind};
 use vltava_metadata::records::MetadataRecord;
 use vltava_protocol::format::Since;
-use vltava_protocol::ids::{NodeId, PartitionIndex, Timestamp};
+use vltava_protocol::ids::{NodeId, PartitionIndex, StoreKeyId, Timestamp};
 
 use super::needed::Needed;
 use crate::agent::Uploaded;
 use crate::cluster::Settings;
+use crate::encryption::Cipher;
 use crate::manifest::{Highest, Manifest, State};
 use crate::names::{PointId, Serial};
 use crate::pack::{PartitionKey, Position};
@@ -28,6 +29,8 @@ const INCREMENT_PIECES_MAX: u64 = 2_000_000;
 #[derive(Debug, Default)]
 pub(super) struct Chain {
     pub(super) newest: Option<PointId>,
+    /// The key of all its objects.
+    pub(super) key: Option<StoreKeyId>,
     pub(super) state: State,
     /// Empty after a change of the coordinator, so that the next manifest has the metadata.
     pub(super) metadata: Vec<MetadataRecord>,
@@ -41,6 +44,7 @@ pub(super) struct Cut {
     pub(super) time: Timestamp,
     pub(super) retention_ms: i64,
     pub(super) image: Arc<MetadataImage>,
+    pub(super) cipher: Cipher,
     /// The proven positions, each with its leader.
     pub(super) positions: BTreeMap<PartitionKey, (NodeId, Position)>,
     /// No remote segment of the cut is deleted while a reference to this exists.
@@ -114,6 +118,11 @@ impl Chain {
         self.state.positions.contains_key(&key) || self.state.stale.binary_search(&key).is_ok()
     }
 
+    /// Whether it must get no more points, because it is not encrypted and the cluster has a key.
+    pub(super) fn is_outdated(&self, image: &MetadataImage) -> bool {
+        self.newest.is_some() && self.key.is_none() && image.store_keys.active.is_some()
+    }
+
     /// Whether the next generation should begin.
     pub(super) fn is_exhausted(&self, settings: Settings, now: Timestamp) -> bool {
         let totals = self.state.totals;
@@ -159,8 +168,8 @@ impl Chain {
         };
         let metadata = cut.image.snapshot_for_backup();
         let changed = (metadata != self.metadata).then_some(&metadata[..]);
-        let manifest = Manifest::encode(id, self.newest, &packs, &state, changed);
-        let chain = Self { newest: Some(id), state, metadata };
+        let manifest = Manifest::encode(id, self.newest, &packs, &state, changed, &cut.cipher);
+        let chain = Self { newest: Some(id), key: cut.cipher.key(), state, metadata };
         Unwritten { id, manifest, chain, _needed: cut.needed.clone() }
     }
 

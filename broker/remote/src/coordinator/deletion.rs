@@ -24,7 +24,6 @@ use vltava_storage::bugs::{Bug, planted};
 
 use super::needed::{Generation, Needed};
 use super::{BACKOFF_MS_MIN, Coordinator, DeletionStatus};
-use crate::catalog::{Catalog, read_manifest};
 use crate::cluster::{BackupError, Bound};
 use crate::expiry;
 use crate::manifest::ReadError;
@@ -181,7 +180,7 @@ impl Deleter<'_> {
     /// Reads the manifests that are new in the listing. A damaged one fails the pass, because it is unknown
     /// which segments an intact copy of it would need.
     async fn read_points(&mut self) -> Result<(), BackupError> {
-        let points = Catalog::list(self.cx.store).await?.points;
+        let points = self.cx.catalog().await?.points;
         // A directory that has lost its mount has no points either.
         self.check_owner(0).await?;
         let listed: BTreeSet<Serial> = points.iter().map(|id| id.generation).collect();
@@ -192,7 +191,7 @@ impl Deleter<'_> {
             if generation.points.contains(&id) {
                 continue;
             }
-            let manifest = match read_manifest(self.cx.store, id).await {
+            let manifest = match self.cx.read_manifest(id).await {
                 // The point has expired since the listing.
                 Err(ReadError::Store(StoreError::NotFound(_))) => continue,
                 manifest => manifest?,

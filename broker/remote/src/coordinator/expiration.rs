@@ -11,7 +11,7 @@ use vltava_metadata::recovery::plan_id;
 use vltava_protocol::ids::Timestamp;
 
 use super::Coordinator;
-use crate::catalog::{Catalog, read_manifest, separate_damage};
+use crate::catalog::{Catalog, Defect, separate_damage};
 use crate::cluster::BackupError;
 use crate::expiry::{self, Life};
 use crate::manifest::ReadError;
@@ -86,7 +86,7 @@ struct Passes<'a> {
 impl Passes<'_> {
     async fn pass(&mut self, in_use: Serial) -> Result<(), BackupError> {
         let cx = self.cx;
-        let mut catalog = Catalog::list(cx.store).await?;
+        let mut catalog = cx.catalog().await?;
         let mut older = generations(&catalog);
         older.retain(|generation| *generation < in_use);
         self.recorded.retain(|id, _| older.contains(&id.generation));
@@ -97,9 +97,14 @@ impl Passes<'_> {
         let mut expired = self.expired(&older, &catalog.points, &usable).await?;
         // Most passes end here, and check no chain.
         if let Some(oldest) = expired.first().copied() {
-            for id in std::mem::take(&mut usable) {
-                if id.generation > oldest && catalog.damage(id).await?.is_none() {
-                    usable.push(id);
+            catalog.read_all_references().await?;
+            for id in std::mem::take(&mut usable).into_iter().filter(|id| id.generation > oldest) {
+                match catalog.defect(id, None).await? {
+                    None => usable.push(id),
+                    Some(Defect::Unchecked(error)) if error.is_undecryptable() => {
+                        return Err(error.into());
+                    }
+                    Some(_) => {}
                 }
             }
             expired = self.expired(&older, &catalog.points, &usable).await?;
@@ -144,7 +149,7 @@ impl Passes<'_> {
         if let Some(recorded) = self.recorded.get(&id) {
             return Ok(*recorded);
         }
-        let manifest = read_manifest(self.cx.store, id).await;
+        let manifest = self.cx.read_manifest(id).await;
         self.cx.wait_for_cut().await;
         let Ok(state) = separate_damage(manifest.and_then(|it| it.state()))? else {
             return Ok(None);
@@ -185,7 +190,7 @@ async fn expire_early(
     request: &ExpiryRequest,
 ) -> Result<ExpiryPlan, BackupError> {
     let _ = cx.check_no_copy().await?;
-    let mut catalog = Catalog::list(cx.store).await?;
+    let mut catalog = cx.catalog().await?;
     // Later generations remain too, because their times may come from a clock that was behind.
     let recent = catalog.points.iter().filter(|id| id.time >= request.before);
     let first_kept = recent.map(|id| id.generation).min();

@@ -1,5 +1,7 @@
 //! Writes the pieces of one partition to its log. Each step can be repeated after an error.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use vltava_metadata::restore::SKIPS_PER_RESTORE;
 use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp};
@@ -10,12 +12,15 @@ use vltava_storage::ids::LogIndex;
 use vltava_storage::log::{AppendError, Durability, OFFSETS_SKIPPED, PartitionLog, ReadError};
 use vltava_storage::snapshot::{InstallError, ManifestError, SnapshotInstall, SnapshotManifest};
 
-use crate::pack::{PartitionKey, PieceKind, Position};
+use crate::pack::{INDEX_MAX, PartitionKey, PieceKind, Position};
+use crate::store::StoreError;
 
 /// One step appends entries until they have this size.
 const STEP_BYTES: usize = 1 << 20;
 /// The most offsets that a log skips. Each billion takes a batch.
 const SKIPPED_MAX: i64 = 100_000 * OFFSETS_SKIPPED;
+/// The most offsets that the logs of a restore skip on average, in addition to [`SKIPPED_MAX`] once.
+const SKIPPED_AVERAGE_MAX: i64 = 1_000 * OFFSETS_SKIPPED;
 /// A later epoch would leave too few for the restored partition.
 const EPOCH_MAX: i32 = i32::MAX - 1_000_000;
 
@@ -53,6 +58,43 @@ pub enum TargetError {
 /// Whether the log of a [`Target`] is complete, so that its replica may start.
 pub fn is_loaded(log: &PartitionLog) -> bool {
     !log.state().memberships.is_empty()
+}
+
+/// Rejects the numbers with which these partitions could not be loaded, or only with far too many batches.
+/// A restore cannot be canceled, so its plan must find them.
+pub fn check_numbers(
+    positions: &BTreeMap<PartitionKey, Position>,
+    highest: &BTreeMap<PartitionKey, (Offset, LeaderEpoch)>,
+    keys: &[PartitionKey],
+) -> Result<(), StoreError> {
+    let mut left =
+        SKIPPED_AVERAGE_MAX.saturating_mul(keys.len() as i64).saturating_add(SKIPPED_MAX);
+    for key in keys {
+        let position = positions.get(key).copied().unwrap_or_default();
+        let (offset, epoch) = highest.get(key).copied().unwrap_or_default();
+        let (used, epoch) = (offset.max(position.end_offset), epoch.max(position.epoch));
+        let skipped = used.0.saturating_sub(position.end_offset.0);
+        let is_valid = position.index <= INDEX_MAX
+            && has_room(position.end_offset, used, epoch)
+            && skipped <= left;
+        if !is_valid {
+            return Err(StoreError::Failed(format!(
+                "nothing was restored, because a manifest has numbers for {key} that are out of range: the \
+                 point ends at index {} and offset {}, and the highest offset and epoch of all points are \
+                 {used} and {epoch}. Check who has written to the store. --topics can restore other topics",
+                position.index, position.end_offset
+            )));
+        }
+        left -= skipped;
+    }
+    Ok(())
+}
+
+/// Whether a log that ends at `end` can continue above the offset `used`, and above `epoch`.
+fn has_room(end: Offset, used: Offset, epoch: LeaderEpoch) -> bool {
+    used.0.saturating_sub(end.0) <= SKIPPED_MAX
+        && used.0 <= i64::MAX - SKIPPED_MAX
+        && epoch.0 <= EPOCH_MAX
 }
 
 pub(super) struct Loading {
@@ -123,6 +165,7 @@ impl Loading {
     fn begin_base(&mut self, mut manifest: SnapshotManifest) -> Result<(), TargetError> {
         let is_too_late = self.target.position.is_some_and(|it| manifest.index > it.index);
         require(!is_too_late, "the base ends after the point")?;
+        require(manifest.index <= INDEX_MAX, "the index of the base is out of range")?;
         manifest.memberships.clear();
         let install = SnapshotInstall::begin(&self.target.log, manifest)?;
         self.continue_base(Box::new(install), Ok(()))
@@ -205,10 +248,8 @@ impl Loading {
         }
         let used = position.unwrap_or_default().end_offset.max(*highest_offset);
         let epoch = log.epochs().last().max(*highest_epoch);
-        let has_room = used.0.saturating_sub(log.end_offset().0) <= SKIPPED_MAX
-            && used.0 <= i64::MAX - SKIPPED_MAX
-            && (0..=EPOCH_MAX).contains(&epoch.0);
-        require(has_room, "the highest offset or epoch is out of range")?;
+        let is_in_range = epoch.0 >= 0 && has_room(log.end_offset(), used, epoch);
+        require(is_in_range, "the highest offset or epoch is out of range")?;
         let skips = if planted(Bug::RestoreSkipsLikeRecovery) { 1 } else { SKIPS_PER_RESTORE };
         log.skip_offsets_to(used + i64::from(skips) * OFFSETS_SKIPPED)?;
         // After a crash, the term may already be saved, and the highest epoch may have expired since.
@@ -221,4 +262,32 @@ impl Loading {
 
 fn require(is_true: bool, otherwise: &'static str) -> Result<(), TargetError> {
     if is_true { Ok(()) } else { Err(TargetError::Inconsistent(otherwise)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_protocol::ids::PartitionIndex;
+
+    use super::*;
+
+    #[test]
+    fn plan_rejects_numbers_that_are_out_of_range() {
+        for (case, partitions, index, offset, epoch, is_valid) in [
+            ("many restores", 100, 7, 500 * OFFSETS_SKIPPED, 500_000, true),
+            ("one long skip", 1, 7, SKIPPED_MAX, 0, true),
+            ("many long skips", 100, 7, SKIPPED_MAX, 0, false),
+            ("offset", 1, 7, i64::MAX, 0, false),
+            ("epoch", 1, 7, 0, i32::MAX, false),
+            ("index", 1, u64::MAX, 0, 0, false),
+        ] {
+            let key = |it| PartitionKey { partition: PartitionIndex(it), ..PartitionKey::METADATA };
+            let keys: Vec<_> = (0..partitions).map(key).collect();
+            let (mut positions, mut highest) = (BTreeMap::new(), BTreeMap::new());
+            for key in &keys {
+                positions.insert(*key, Position { index: LogIndex(index), ..Position::default() });
+                highest.insert(*key, (Offset(offset), LeaderEpoch(epoch)));
+            }
+            assert_eq!(check_numbers(&positions, &highest, &keys).is_ok(), is_valid, "{case}");
+        }
+    }
 }

@@ -344,7 +344,7 @@ impl Backup {
 
     fn upload(&self, cut: Vec<(PartitionKey, Position)>) -> Uploaded {
         let attempt = self.attempt;
-        let request = Request::Upload { attempt, prefix: format!("{attempt}-"), cut };
+        let request = Request::Upload { attempt, prefix: format!("{attempt}-"), cut, key: None };
         // A pending upload continues with each repetition.
         loop {
             let response = self.ask(request.clone());
@@ -377,7 +377,7 @@ impl Backup {
     }
 
     fn load(&self, node: &Node, loader: &Arc<Loader>) -> Result<(), LoadError> {
-        let result = loader.run(node, &*self.node.store, &self.packs).boxed().now_or_never();
+        let result = loader.run(node, &*self.node.store, &self.packs, None).boxed().now_or_never();
         node.flush();
         result.unwrap().map(drop)
     }
@@ -532,7 +532,7 @@ fn unchanged_log_is_released_before_the_attempt_ends() {
     backup.prepare();
     backup.freeze();
     let cut = backup.thaw();
-    backup.ask(Request::Upload { attempt: backup.attempt, prefix: String::new(), cut });
+    backup.ask(Request::Upload { attempt: backup.attempt, prefix: String::new(), cut, key: None });
     backup.node.drive(0, |replica, output| replica.propose_log_start(Offset(1), output)).unwrap();
     assert_eq!(backup.node.view(0).size_bytes(), 0);
 }

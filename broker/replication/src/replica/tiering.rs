@@ -9,7 +9,8 @@ use super::{AppendInfo, AppendRefused, Output, Replica};
 use crate::codec::FRAME_BYTES_MAX;
 
 // The offer of a snapshot contains the index, and needs room for the producers too.
-const _: () = assert!(REMOTE_SEGMENTS_MAX * RemoteSegment::ENCODED_BYTES < FRAME_BYTES_MAX / 3 * 2);
+const _: () =
+    assert!(REMOTE_SEGMENTS_MAX * RemoteSegment::ENCODED_BYTES_MAX < FRAME_BYTES_MAX / 3 * 2);
 
 impl<W> Replica<W> {
     /// Adds a stored object to the remote index, if this replica still leads in the epoch of the upload. The

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use vltava_remote::encryption::Keyring;
 use vltava_remote::store::{Store, StoreError};
 
 use super::checker::Checker;
@@ -83,6 +84,13 @@ fn replace(
 impl Bucket {
     pub(super) fn new(executor: Arc<Executor>, delays: Delays) -> Self {
         Self { executor, delays, state: Arc::default() }
+    }
+
+    /// Another store of the same cluster, with these objects and without faults.
+    pub(super) fn with_objects(&self, objects: BTreeMap<String, Bytes>) -> Self {
+        let (other, keyring) = (Self::new(self.executor.clone(), self.delays), self.keyring());
+        other.with(|it| (it.checker.objects, it.checker.keyring) = (objects, keyring));
+        other
     }
 
     pub(super) fn with<R>(&self, call: impl FnOnce(&mut State) -> R) -> R {
@@ -192,6 +200,10 @@ impl Store for Bucket {
         self.connect()?;
         self.executor.check(self.with(|it| it.checker.check_delete(name, self.executor.now())));
         self.change(name, None).await
+    }
+
+    fn keyring(&self) -> Keyring {
+        self.with(|it| it.checker.keyring.clone())
     }
 }
 

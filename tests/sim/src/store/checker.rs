@@ -1,6 +1,6 @@
 //! The invariants of the store, checked at each request that changes it. Only the decoders are the product's.
 //!
-//! 1. Different bytes never get the same name.
+//! 1. Different content never gets the same name. With a key from the start, all content is encrypted.
 //! 2. Except for its stale partitions, a point has the metadata and the logs as they were committed at one
 //!    step of the history. Its packs exist before its manifest.
 //! 3. No object is deleted that a listed point needs.
@@ -19,8 +19,9 @@ use vltava_metadata::MetadataImage;
 use vltava_metadata::records::MetadataRecord;
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::record::batch::split_batches;
-use vltava_remote::manifest::{Manifest, State};
-use vltava_remote::names::PointId;
+use vltava_remote::encryption::Keyring;
+use vltava_remote::manifest::{Manifest, Required, State};
+use vltava_remote::names::{BACKUP, DATA, PointId};
 use vltava_remote::pack::{Pack, PartitionKey, PieceKind, Position};
 use vltava_storage::log::Durability;
 use vltava_storage::snapshot::SnapshotManifest;
@@ -76,6 +77,8 @@ pub(super) struct Checker {
     pub(super) retention: Time,
     pub(super) has_wrong_clocks: bool,
     pub(super) is_cloned: bool,
+    pub(super) keyring: Keyring,
+    pub(super) requires_key: bool,
     pub(super) requests: Requests,
     pub(super) steps: Vec<Arc<Step>>,
     /// The current content of the store.
@@ -87,7 +90,7 @@ pub(super) struct Checker {
     pub(super) owner_requests: usize,
     pub(super) segments: Segments,
     pub(super) coverage: Coverage,
-    /// All objects that were ever sent.
+    /// The content of all objects that were ever sent. Manifests are still encrypted.
     sent: BTreeMap<String, Bytes>,
     points: BTreeMap<String, Arc<KnownPoint>>,
     late: BTreeSet<PointId>,
@@ -97,6 +100,22 @@ impl Checker {
     /// The points whose manifests are in the store.
     pub(super) fn listed(&self) -> impl Iterator<Item = &Arc<KnownPoint>> {
         self.points.iter().filter(|(name, _)| self.objects.contains_key(*name)).map(|(_, it)| it)
+    }
+
+    /// A point that the cluster has written, even if it has expired.
+    pub(super) fn point(&self, id: PointId) -> Option<Arc<KnownPoint>> {
+        self.points.get(&id.object()).cloned()
+    }
+
+    /// The content that the cluster has written under a name.
+    pub(super) fn content_of(&self, name: &str) -> Option<Bytes> {
+        self.sent.get(name).cloned()
+    }
+
+    /// The content of a pack or a remote segment, if it is encrypted with one of the keys.
+    fn decrypted(&self, name: &str, data: &Bytes) -> Option<Bytes> {
+        let mut ciphers = self.keyring.keys.ids().flat_map(|key| self.keyring.cipher(Some(key)));
+        ciphers.find_map(|cipher| cipher.decrypt(name, data.clone()))
     }
 
     pub(super) fn has_intact(&self, name: &str) -> bool {
@@ -122,7 +141,21 @@ impl Checker {
 
     /// Invariants 1 and 2.
     pub(super) fn check_put(&mut self, name: &str, data: &Bytes) -> Result<(), Violation> {
-        if self.sent.insert(name.to_owned(), data.clone()).is_some_and(|earlier| earlier != *data) {
+        let decrypted = self.decrypted(name, data);
+        let has_records = name.starts_with(DATA) || name.starts_with(BACKUP);
+        if self.requires_key
+            && has_records
+            && decrypted.is_none()
+            && PointId::of_object(name).is_none()
+        {
+            violated!("{name} is not encrypted");
+        }
+        let content = decrypted.unwrap_or_else(|| data.clone());
+        if self
+            .sent
+            .insert(name.to_owned(), content.clone())
+            .is_some_and(|earlier| earlier != content)
+        {
             violated!("{name} is written with two contents");
         }
         let Some(id) = PointId::of_object(name) else { return Ok(()) };
@@ -136,7 +169,12 @@ impl Checker {
     }
 
     fn check_point(&mut self, id: PointId, data: &Bytes) -> Result<KnownPoint, Violation> {
-        let manifest = Manifest::decode(id, data.clone())?;
+        let manifest = Manifest::decode(
+            id,
+            data.clone(),
+            &self.keyring,
+            Required(self.requires_key.then_some(0)),
+        )?;
         let (state, packs) = (manifest.state()?, manifest.packs()?);
         let (mut needs, mut metadata, mut before) = (Vec::new(), Vec::new(), Logs::new());
         if let Some(predecessor) = manifest.header.predecessor {
@@ -167,6 +205,9 @@ impl Checker {
             });
         }
         let (step, logs) = found?;
+        if step.image.store_keys.active.is_some() && manifest.header.key.is_none() {
+            violated!("it is not encrypted, although the cluster had a key at its cut");
+        }
         for (key, (position, model)) in &logs {
             let saved = before.get(key).map(|(saved, _)| *saved);
             let result = self.check_pieces(*key, &packs, saved, *position, model);

@@ -9,10 +9,12 @@ use std::sync::Arc;
 use vltava_metadata::config::topic::TIERED;
 use vltava_metadata::records::MetadataRecord;
 use vltava_metadata::{ClusterVersion, MetadataImage};
-use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicId};
+use vltava_protocol::ids::{self, Offset, PartitionIndex, Timestamp, TopicId};
 use vltava_protocol::record::batch::BatchHeader;
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::compression::Codec;
+use vltava_remote::encryption::Keys;
+use vltava_remote::key_choice;
 use vltava_remote::pack::PartitionKey;
 use vltava_replication::replica::{AppendInfo, Conditions};
 use vltava_storage::ids::ReplicaId;
@@ -44,6 +46,8 @@ pub(super) struct Metadata {
     pub(super) saves_scratch: bool,
     /// Whether the operator has finalized the upgrade to cluster version 7.
     pub(super) is_finalized: bool,
+    /// The keys of all nodes for the store.
+    pub(super) keys: Keys,
     is_scratch_tiered: bool,
     first: Arc<MetadataImage>,
     /// All entries that were proposed, each with its resulting image.
@@ -97,6 +101,10 @@ impl Metadata {
     ) -> Option<MetadataRecord> {
         if self.is_finalized && image.version < ClusterVersion::V7 {
             return Some(MetadataRecord::Version { version: ClusterVersion::V7 });
+        }
+        let mut members = image.controllers.members.iter().map(|it| ids::NodeId(it.node));
+        if let Some(report) = members.find_map(|it| key_choice::report(image, it, &self.keys)) {
+            return Some(report);
         }
         let scratch = world.cluster.groups.len() - 1;
         if let Some(old) = image.topic("scratch").filter(|it| group_of(it.id) != scratch) {

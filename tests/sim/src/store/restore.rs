@@ -104,7 +104,7 @@ async fn load(
     let loader = Loader::new(log_dir.queue.clone(), targets);
     let loading = async {
         loop {
-            match loader.run(executor, bucket, &point.packs).await {
+            match loader.run(executor, bucket, &point.packs, point.key).await {
                 Err(LoadError::Store(StoreError::Failed(_))) => executor.hit("loading continued"),
                 result => return result,
             }

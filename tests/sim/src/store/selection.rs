@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use vltava_remote::catalog::{Catalog, Choice, ChoiceError, Point, Wanted};
-use vltava_remote::manifest::{Highest, ReadError};
+use vltava_remote::manifest::{Highest, ReadError, Required};
 use vltava_remote::names::PointId;
 use vltava_remote::store::StoreError;
 
@@ -49,7 +49,7 @@ pub(super) async fn select(bucket: &Bucket) -> Result<Option<Selected>, Violatio
         }
     };
     let accepts_incomplete = executor.one_in(2);
-    let mut catalog = Catalog::list(bucket).await?;
+    let mut catalog = Catalog::list(bucket, Required::default()).await?;
     // The operator follows the advice of each error.
     loop {
         let newest = matching.pop_last();
@@ -147,7 +147,7 @@ fn damage(bucket: &Bucket, point: &KnownPoint) {
 /// Checks that a verification names exactly the damaged objects and points.
 async fn verify(bucket: &Bucket) -> Result<(), Violation> {
     let is_intact = |name: &str| bucket.with(|it| it.checker.has_intact(name));
-    let mut catalog = Catalog::list(bucket).await?;
+    let mut catalog = Catalog::list(bucket, Required::default()).await?;
     let mut named = BTreeSet::new();
     for error in catalog.verify(None, &|_| {}).await? {
         match error {

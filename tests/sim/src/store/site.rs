@@ -35,12 +35,14 @@ pub(super) struct Config {
     pub(super) pack_bytes: usize,
     /// Whether a cut link blocks only Raft. Then a coordinator reaches deposed leaders.
     pub(super) has_separate_links: bool,
+    /// Whether the nodes have a key for the store before they write anything.
+    pub(super) has_key_from_start: bool,
     /// It is set if the topic `scratch` is tiered.
     pub(super) tiering: Option<Tiering>,
 }
 
 impl Config {
-    pub(super) fn random(executor: &Executor, paces: &[i64], delays: Delays) -> Self {
+    pub(super) fn random(executor: &Executor, seed: u64, paces: &[i64], delays: Delays) -> Self {
         let (interval, retention) =
             (executor.within(10..16) * TICK, executor.within(25..50) * TICK);
         let pace = executor.one_of(paces);
@@ -62,6 +64,7 @@ impl Config {
             settings,
             pack_bytes,
             has_separate_links: executor.one_in(2),
+            has_key_from_start: seed % 3 == 2,
             tiering: None,
         }
     }

@@ -24,7 +24,7 @@ use super::faults::{LONE_NODE, disturb_backups, empty_world, fault, some_nodes};
 use super::metadata::Metadata;
 use super::site::{Config, Site};
 use super::tiers::{Local, Tiering, is_intact, lineage, report};
-use super::{node, outcome_of};
+use super::{adversary, keys, node, outcome_of};
 use crate::checker::Violation;
 use crate::cluster::GroupId;
 use crate::coordinators::Outcome;
@@ -53,11 +53,13 @@ pub fn run(seed: u64) -> Outcome {
     let scratch = world.add_group(&nodes, durability);
     world.add_producer(scratch, Acks::Leader);
     let (config, metadata) = (config_of(&executor, seed), Metadata::new(&world, group, true));
-    outcome_of(&Site::new(Bucket::new(executor, DELAYS), config, Box::new(world), metadata), live)
+    let site = Site::new(Bucket::new(executor, DELAYS), config, Box::new(world), metadata);
+    keys::plan(&site, seed, LENGTH / 2);
+    outcome_of(&site, live)
 }
 
 fn config_of(executor: &Executor, seed: u64) -> Config {
-    let config = Config::random(executor, &[1, 10], DELAYS);
+    let config = Config::random(executor, seed, &[1, 10], DELAYS);
     let tick_ms = TICK as i64 * config.pace;
     let (local_ms, local_bytes) = executor.one_of(&[(-1, 0), (-1, 2_500), (8 * tick_ms, -1)]);
     let tiering = Tiering {
@@ -83,6 +85,7 @@ fn live(site: &Arc<Site>, scenario: &mut Vec<(Time, Action)>) -> Result<(), Viol
         ending::run(site).await
     })?;
     site.world(|world| executor.coverage.lock().add(&world.coverage));
+    executor.block_on(adversary::attack(site))?;
     executor.block_on(ending::restore(site))
 }
 

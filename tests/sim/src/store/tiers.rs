@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use vltava_metadata::MetadataImage;
 use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use vltava_remote::agent::Host;
 use vltava_remote::cache::{self, Cache, Limits};
@@ -253,6 +254,10 @@ impl Leader for Local {
 
     fn random(&self) -> u64 {
         self.process.site.executor.random()
+    }
+
+    fn image(&self) -> Arc<MetadataImage> {
+        self.process.site.with(State::committed_image)
     }
 
     fn store(&self) -> Opened {

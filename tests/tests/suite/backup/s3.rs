@@ -1,6 +1,6 @@
 //! Backups in a bucket of a real S3 server.
 
-use vltava_node::store::{StoreConfig, StoreUrl, Stores};
+use vltava_node::store::{Keys, StoreConfig, StoreUrl, Stores};
 use vltava_node::telemetry::metrics::StoreMetrics;
 use vltava_tests::harness::cluster::LoadedCluster;
 use vltava_tests::harness::reader::read_topic;
@@ -33,7 +33,8 @@ pub(super) fn add(suite: &mut Suite) {
 fn bucket_behaves_like_every_store(server: &Server) -> Tested {
     let config = StoreConfig { endpoint: Some(server.endpoint()), ..StoreConfig::default() };
     let variables = CREDENTIALS.map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let stores = Stores::with_variables(config, StoreMetrics::default(), variables.into());
+    let stores =
+        Stores::with_variables(config, Keys::default(), StoreMetrics::default(), variables.into());
     let store = stores.open(&server.create_store()?.parse::<StoreUrl>()?);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(conformance::check(&*store));

@@ -37,10 +37,12 @@ const WEEK_MS: i64 = 7 * 86_400_000;
 pub(super) fn add_under_load(suite: &mut Suite) {
     for (case, old, new) in [
         ("from_the_first_release", Release::First, Release::Current),
+        ("from_the_second_release", Release::Second, Release::Current),
         ("to_the_next_release", Release::Current, Release::Next),
     ] {
         suite
             .add_case(upgrade_and_rollback_lose_nothing, case, move |test| test(old, new))
+            .extended_if(old == Release::First)
             .takes(15, 50);
     }
     // Without a real binary, it would compare this build with itself.
@@ -141,10 +143,10 @@ pub(super) fn upgrade_of_one_node_waits_for_the_operator() -> Tested {
     eventually("the reminder", || is_reminded(&broker))?;
     assert!(!has_new_record(&broker.data_dir().join("logs"))?);
 
-    expect(&bootstrap, "cluster finalize", "from 5 to 7")?;
+    expect(&bootstrap, "cluster finalize", "from 5 to 8")?;
     eventually("the end of the reminder", || Ok(!is_reminded(&broker)?))?;
     let mut client = RawClient::connect(&bootstrap)?;
-    assert_eq!(finalize(&mut client, 7)?, None, "it can be repeated");
+    assert_eq!(finalize(&mut client, 8)?, None, "it can be repeated");
     assert!(finalize(&mut client, 6)?.is_some_and(|it| it.contains("cannot lower")));
     for setting in NEW_SETTINGS {
         expect(&bootstrap, &alter(setting), "")?;
@@ -202,7 +204,7 @@ pub(super) fn streams_group_is_served_only_after_finalizing() -> Tested {
     assert!(topics.contains("app") && !topics.contains("app-"), "{topics}");
 
     Release::Current.restart(&mut broker)?;
-    expect(&bootstrap, "cluster finalize", "from 5 to 6")?;
+    expect(&bootstrap, "cluster finalize", "from 5 to 7")?;
     assert_eq!(members::committed_offset(&bootstrap, "app", "app")?, -1, "the coordinator loads");
     let group = streams_group::describe(&bootstrap, "app")?;
     assert_eq!(group.error_code, ErrorCode::GroupIdNotFound.code(), "{group:?}");
@@ -234,7 +236,7 @@ pub(super) fn upgrade_with_interrupted_finalizing_is_reported() -> Tested {
         doctor.stdout.contains("UpgradeNotFinalized") && !doctor.status.success(),
         "{doctor:?}"
     );
-    expect(broker.bootstrap(), "cluster finalize", "from 5 to 6")?;
+    expect(broker.bootstrap(), "cluster finalize", "from 5 to 7")?;
     eventually("the end of the finding", || Ok(!is_reminded(&broker)?))
 }
 
@@ -283,7 +285,7 @@ pub(super) fn replaced_statement_keeps_the_stores_of_its_dialect() -> Tested {
         sql.send("CREATE PIPELINE p AS INSERT INTO b SELECT * FROM gone", &Value::Null)?;
     assert!(invalid["error"]["help"].as_str().is_some_and(|it| !it.contains("finalize")));
     expect_failure(broker.bootstrap(), "topic create b --config vltava.table=x", "version 6")?;
-    expect(broker.bootstrap(), "cluster finalize", "from 5 to 6")?;
+    expect(broker.bootstrap(), "cluster finalize", "from 5 to 7")?;
     assert!(explain(statements[1].1)?.contains("distinct-"));
     for (old, query) in statements {
         let new = format!("new_{old}");
@@ -332,7 +334,7 @@ pub(super) fn join_continues_and_is_reported_in_a_mixed_cluster() -> Tested {
         await_reports(&mut cluster, 1)?;
         assert_eq!(new_fields()?, [false; 2]);
     }
-    expect(&bootstrap, "cluster finalize", "from 5 to 6")?;
+    expect(&bootstrap, "cluster finalize", "from 5 to 7")?;
     write("payments")?;
     await_pairs(&cluster)?;
     eventually("the report has the new fields", || Ok(new_fields()? == [true; 2]))
@@ -386,7 +388,7 @@ pub(super) fn upgrade_decides_who_may_found_and_join() -> Tested {
     Release::First.restart(cluster.node(1))?;
     Release::Current.restart(cluster.node(1))?;
     Release::Current.restart(cluster.node(2))?;
-    expect(&bootstrap, "cluster finalize", "from 5 to 6")?;
+    expect(&bootstrap, "cluster finalize", "from 5 to 7")?;
 
     let address = format!("127.0.0.1:{}", stable_port()?);
     let old =
@@ -399,7 +401,7 @@ pub(super) fn upgrade_decides_who_may_found_and_join() -> Tested {
     Release::First.check_refuses(cluster.node(joined), &reason)?;
 
     let mut new = Broker::start(BrokerOptions::new(BINARY))?;
-    expect(new.bootstrap(), "cluster finalize", "has version 6, and no node")?;
+    expect(new.bootstrap(), "cluster finalize", "has version 7, and no node")?;
     Release::First.check_refuses(&mut new, &reason)
 }
 

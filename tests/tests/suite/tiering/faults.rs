@@ -217,7 +217,7 @@ fn advice_for_a_lost_remote_index_keeps_the_objects() -> Tested {
         }
     }
     let repair = format!("log repair --data-dir {}", site.broker().data_dir().display());
-    site.cli.fail(&repair, "run `vltava cluster recover`")?;
+    site.cli.fail(&repair, "run `vltava cluster recover --topics")?;
     site.cluster.node(1).restart()?;
     eventually("the damage is a finding", || site.cli.has_finding("the remote index is damaged"))?;
     let plan = site.cli.json("cluster recover")?;

@@ -14,6 +14,7 @@ use vltava_tests::harness::{Broker, BrokerOptions, Cluster, Fixture, Shared, Sui
 use self::topic::Topic;
 use crate::suite::backup::{Cli, directory, file_name, objects, start_with};
 
+mod encryption;
 mod faults;
 mod lifecycle;
 mod readers;
@@ -23,6 +24,7 @@ pub(super) mod topic;
 
 pub(super) fn add(suite: &mut Suite) {
     let site = Shared::new(4, || Site::start(1, &[]));
+    encryption::add(suite);
     faults::add(suite);
     retention::add(suite);
     lifecycle::add(suite, &site);

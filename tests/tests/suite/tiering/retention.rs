@@ -94,7 +94,7 @@ fn full_follower_keeps_the_last_copy_and_stops_writes() -> Tested {
         Ok(site.cluster.leader(topic.name, 0)? == 2)
     })?;
     assert!(topic.offset(EARLIEST_LOCAL)? > BOUNDARY / 2);
-    let (_, path) = site.second_object(topic)?;
+    let (offsets, path) = site.second_object(topic)?;
     let original = std::fs::read(&path)?;
     // No file can replace a directory that has a file.
     std::fs::remove_file(&path)?;
@@ -112,6 +112,12 @@ fn full_follower_keeps_the_last_copy_and_stops_writes() -> Tested {
     };
     eventually("a finding says why", || site.cli.has_finding("cannot upload it again"))?;
     eventually("the leader rejects records", || gets(ErrorCode::KafkaStorageError))?;
+    let (first, last) = (offsets.start, offsets.end - 1);
+    let call =
+        format!(r#"{{"topic":"orders","partition":0,"step":{{"Accept":[{first},{last}]}}}}"#);
+    let headers = [("Content-Type", "application/json")];
+    let loss = http::request(site.broker().admin(), "POST /store/loss", &headers, &call)?;
+    assert!(loss.body.contains("node 1 still has the records"), "{loss:?}");
 
     std::fs::remove_dir_all(&path)?;
     eventually("the object is uploaded again", || {

@@ -195,10 +195,10 @@ impl Merger<'_> {
                 owns_any.then_some(Record::Owned { user, topics, groups })
             }
             Record::Restore { .. } => return Err(unusable("it was taken during a restore")),
-            // The target keeps its identity, nodes and tokens. Leaders raise the offset bounds themselves,
-            // `merge` adds the events and the sources, and segments from before a restart are not copied. No
-            // snapshot has the other kinds. Every reader of the store knows its login secret, so the
-            // controller generates another one.
+            // The target keeps its identity, nodes, tokens and keys. Leaders raise the offset bounds
+            // themselves, `merge` adds the events and the sources, and segments from before a restart are not
+            // copied. No snapshot has the other kinds. Every reader of the store knows its login secret, so
+            // the controller generates another one.
             Record::Cluster { .. }
             | Record::LoginSecret(_)
             | Record::Version { .. }
@@ -206,6 +206,7 @@ impl Merger<'_> {
             | Record::Sources { .. }
             | Record::Controllers { .. }
             | Record::StoreTokens { .. }
+            | Record::StoreKeys(_)
             | Record::Restarted { .. }
             | Record::OffsetsUsed { .. }
             | Record::Audit { .. }

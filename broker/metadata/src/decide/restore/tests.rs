@@ -112,6 +112,7 @@ fn request(topic: Option<&str>) -> Restore {
         topics: topic.map(|name| [name.to_owned()].into()),
         phase: Phase::Importing,
         notes: Vec::new(),
+        is_encrypted: false,
     }
 }
 

@@ -24,7 +24,7 @@ use tokio::net::TcpListener;
 use vltava_metadata::config::store::Provider;
 use vltava_remote::store::{CLUSTER, Store};
 
-use super::{assert_fails, conformance};
+use super::{Keys, assert_fails, conformance};
 use crate::security::outbound;
 use crate::store::bucket::Bucket;
 use crate::store::http::Http;
@@ -163,7 +163,8 @@ async fn bucket_conforms_and_resolves() {
     let objects = Mutex::new(BTreeMap::from([("x/id/a/".to_owned(), String::new())]));
     let endpoint = Some(serve(move |head, body| s3(&mut objects.lock(), head, body)).await);
     let config = StoreConfig { endpoint, ..StoreConfig::default() };
-    let stores = Stores::with_variables(config, StoreMetrics::default(), variables(KEYS));
+    let stores =
+        Stores::with_variables(config, Keys::default(), StoreMetrics::default(), variables(KEYS));
     let [root, url] = ["s3://b/x", "s3://b/x/id"].map(|it| it.parse::<StoreUrl>().unwrap());
     let store = stores.open(&url);
     conformance::check(&*store).await;

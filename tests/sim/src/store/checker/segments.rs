@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use vltava_metadata::MetadataImage;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_remote::names;
@@ -61,7 +62,10 @@ impl Segments {
 impl Checker {
     /// Whether the store has an object with the content that was written.
     pub(in crate::store) fn has_original(&self, name: &str) -> bool {
-        self.objects.get(name).is_some_and(|data| self.sent.get(name) == Some(data))
+        let is_sent = |content: &Bytes| self.sent.get(name) == Some(content);
+        self.objects
+            .get(name)
+            .is_some_and(|it| is_sent(self.decrypted(name, it).as_ref().unwrap_or(it)))
     }
 
     pub(in crate::store) fn has_segments_of(&self, point: &KnownPoint) -> bool {

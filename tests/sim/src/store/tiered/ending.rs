@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
-use vltava_remote::store::CLUSTER;
+use vltava_remote::encryption::Keyring;
+use vltava_remote::store::{CLUSTER, Store};
 use vltava_remote::upload::Leader;
 use vltava_remote::{names, upkeep};
 use vltava_storage::read_view::ReadView;
@@ -295,7 +296,10 @@ async fn serve_restored(source: &Site, selected: &Selected) -> Result<(), Violat
     world.now = executor.now();
     let (bucket, mut damaged) = (Bucket::new(executor.clone(), DELAYS), known.segments.clone());
     damaged.retain(|name| !source.bucket.with(|it| it.checker.has_original(name)));
+    let keyring = Keyring { cluster_id: "restored".into(), ..source.bucket.keyring() };
     bucket.with(|state| {
+        (state.checker.keyring, state.checker.requires_key) =
+            (keyring, source.config.has_key_from_start);
         state.set(executor.now(), CLUSTER, Some(Bytes::new()));
         state.checker.segments.damaged.extend(damaged);
         state.fault_permille = executor.one_of(&[0, 20]);

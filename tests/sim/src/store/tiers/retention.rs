@@ -18,7 +18,7 @@ use vltava_storage::remote_index::RemoteSegment;
 
 use super::{Local, Tiering, is_intact, lineage};
 use crate::checker::{Violation, violated};
-use crate::store::site::Site;
+use crate::store::site::{Site, State};
 
 /// The bad objects that a cluster has found.
 #[derive(Default)]
@@ -107,7 +107,7 @@ impl Holder for Local {
     }
 
     async fn confirm_topic(&self) -> Result<(), String> {
-        let image = self.process.site.with(|it| it.committed_image());
+        let image = self.process.site.with(State::committed_image);
         image.topic_by_id(self.key().topic).map(drop).ok_or_else(|| "it was deleted".to_owned())
     }
 }

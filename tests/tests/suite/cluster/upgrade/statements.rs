@@ -126,7 +126,7 @@ fn apply(cluster: &mut Cluster, step: Step) -> Tested {
             (1..=NODES).try_for_each(|node| cluster.node(node).kill9())?;
             cluster.restart(&[1, 2, 3])?;
         }
-        Step::Finalize => expect(&cluster.bootstrap(), "cluster finalize", "from 5 to 6")?,
+        Step::Finalize => expect(&cluster.bootstrap(), "cluster finalize", "from 5 to 7")?,
     }
     // Only a node that leads changelogs runs tasks.
     cluster.await_that(|it| expect(&it.bootstrap(), "cluster balance", "").map(Some))

@@ -1,0 +1,144 @@
+//! Backups and remote segments with `store.key.file`.
+
+use std::path::{Path, PathBuf};
+
+use tempfile::TempDir;
+use vltava_tests::harness::{Suite, Tested, eventually, paths};
+
+use super::Site;
+use super::topic::{BOUNDARY, END, Topic};
+use crate::suite::backup::{file_name, objects, point_id};
+
+pub(super) fn add(suite: &mut Suite) {
+    suite.add(encrypted_store_reveals_nothing_and_is_restored_only_with_its_key).takes(10, 30);
+    suite.add(keys_are_added_rotated_and_missed_without_a_loss).takes(15, 30);
+}
+
+/// Files with keys, each of which is named after its keys, such as `ab`.
+struct KeyFiles(TempDir);
+
+impl KeyFiles {
+    fn new() -> Tested<Self> {
+        paths::fresh("keys").map(Self)
+    }
+
+    fn with(&self, letters: &str) -> Tested<String> {
+        let path = self.0.path().join(letters);
+        let lines: Vec<_> = letters.chars().map(|it| it.to_string().repeat(32)).collect();
+        std::fs::write(&path, lines.join("\n"))?;
+        Ok(path.display().to_string())
+    }
+}
+
+/// The packs and remote segments in which the records of a [`Topic`] can be read.
+fn readable(store: &Path) -> Tested<Vec<PathBuf>> {
+    let all = objects(store, "data")?.into_iter().chain(objects(store, "packs")?);
+    let has_records = |data: &[u8]| data.windows(7).any(|it| it == b"padding");
+    Ok(all.filter(|(_, data)| has_records(data)).map(|(path, _)| path).collect())
+}
+
+fn restart_with(site: &mut Site, key_file: &str) -> Tested {
+    let broker = site.cluster.node(1);
+    broker.next_options(|options| options.set("store.key.file", key_file));
+    broker.restart()?;
+    site.cluster.await_in_sync("orders", 1)
+}
+
+fn encrypted_store_reveals_nothing_and_is_restored_only_with_its_key() -> Tested {
+    let files = KeyFiles::new()?;
+    let (key, wrong) = (files.with("a")?, files.with("b")?);
+    let source = Site::start(1, &[("store.key.file", &key)])?;
+    let topic = Topic::filled(&source.cli, "orders")?;
+    let point = source.cli.back_up()?;
+    assert_eq!(readable(source.store.path())?, Vec::<PathBuf>::new());
+    topic.expect_records(0..END)?;
+    let verify = |key: &str| format!("backup verify --from URL --remote --key-file {key}");
+    assert!(source.cli.run(&verify(&key))?.contains(": needed (number 1 in the file)"));
+    source.cli.fail(&verify(&wrong), "needed, and missing from --key-file")?;
+    source.cli.fail("backup verify --from URL", "the backup is not verified")?;
+
+    // Adding the polynomial of CRC-32 leaves the checksum of the content as it is.
+    let (_, path) = source.second_object(topic)?;
+    let intact = std::fs::read(&path)?;
+    let mut forged = intact.clone();
+    forged[200..].iter_mut().zip([0x41, 0x06, 0x71, 0xdb, 0x01]).for_each(|(it, by)| *it ^= by);
+    std::fs::write(&path, forged)?;
+    source
+        .cli
+        .fail(&verify(&key), &format!("{} is damaged: it is not authentic", file_name(&path)?))?;
+    std::fs::write(&path, intact)?;
+
+    // The backup of a cluster without a key is added. An adoption makes its point the newest one.
+    let other = Site::start(1, &[])?;
+    other.cli.run("store adopt")?;
+    other.cli.back_up()?;
+    let (marker, _) = objects(source.store.path(), "cluster")?.pop_last().ok_or("no marker")?;
+    for (path, content) in objects(other.store.path(), "backup")? {
+        let name: PathBuf = path.iter().skip_while(|it| *it != "backup").collect();
+        let added = marker.with_file_name(name);
+        std::fs::create_dir_all(added.parent().ok_or("no directory")?)?;
+        std::fs::write(added, content)?;
+    }
+
+    let (url, start) = (&*source.cli.url, format!("restore start --from {}", source.cli.url));
+    let without_key = Site::start(1, &[("store.restore.urls", url), ("store.key.file", &wrong)])?;
+    without_key.cli.fail(&format!("{start} --at {point}"), "is missing from store.key.file")?;
+    let target = Site::start(1, &[("store.restore.urls", url), ("store.key.file", &key)])?;
+    target.cli.fail(&start, "is not encrypted")?;
+    let status = target.cli.json(&format!("{start} --at {point}"))?;
+    assert_eq!(point_id(&status["restore"])?, point);
+    target.cli.run("restore finish")?;
+    eventually("the segments are copied", || {
+        Ok(target.cli.run("restore status")?.contains("need no other cluster"))
+    })?;
+    assert_eq!(readable(target.store.path())?, Vec::<PathBuf>::new());
+    drop(source);
+    Topic { cli: &target.cli, name: "orders" }.expect_records(0..END)?;
+    target.cli.back_up()?;
+    target.cli.run(&verify(&key)).map(drop)
+}
+
+fn keys_are_added_rotated_and_missed_without_a_loss() -> Tested {
+    let (files, mut site) = (KeyFiles::new()?, Site::start(1, &[])?);
+    Topic::filled(&site.cli, "orders")?;
+    site.cli.back_up()?;
+    let unencrypted = readable(site.store.path())?;
+    let mut end = END;
+    for keys in ["a", "ab"] {
+        restart_with(&mut site, &files.with(keys)?)?;
+        let verify = format!(
+            "backup verify --from URL --accept-unencrypted --key-file {}",
+            files.with(keys)?
+        );
+        eventually("a point has the new key", || {
+            site.cli.back_up()?;
+            Ok(site.cli.json(&verify)?["needed_keys"].as_array().map(Vec::len) == Some(keys.len()))
+        })?;
+        let topic = Topic { cli: &site.cli, name: "orders" };
+        topic.write(0, end..end + 30)?;
+        topic.offload()?;
+        site.cli.back_up()?;
+        end += 30;
+    }
+    assert_eq!(readable(site.store.path())?, unencrypted);
+    eventually("the old segments are counted", || {
+        Ok(site.cli.run("doctor --all")?.contains("remote segments without encryption"))
+    })?;
+    let verify = format!("backup verify --from URL --remote --key-file {}", files.with("ab")?);
+    site.cli.fail(&verify, "is not encrypted")?;
+    site.cli.run(&format!("{verify} --accept-unencrypted"))?;
+    let plan = site.cli.run("store accept-loss orders 0")?;
+    assert!(plan.contains("No object is missing"), "{plan}");
+
+    // An operator replaces the old key instead of keeping it, and then uses a wrong file.
+    restart_with(&mut site, &files.with("b")?)?;
+    Topic { cli: &site.cli, name: "orders" }.expect_storage_error(BOUNDARY)?;
+    let accept = format!("store accept-loss orders 0 --offset {BOUNDARY} --accept-loss");
+    site.cli.fail(&accept, "is missing from store.key.file")?;
+    restart_with(&mut site, &files.with("c")?)?;
+    eventually("the node reports its key", || site.cli.has_finding("uploads nothing"))?;
+    site.cli.fail("backup now", "is missing from store.key.file")?;
+
+    restart_with(&mut site, &files.with("ab")?)?;
+    Topic { cli: &site.cli, name: "orders" }.expect_records(0..end)
+}
