@@ -123,11 +123,9 @@ impl StreamTask {
     /// Moves an input back, because its log has lost the records from `end` on. Its tables get a new
     /// generation.
     pub(crate) fn on_truncated(&mut self, input: usize, end: Position) {
-        let unread = self.first_unread(input);
-        // An operator has moved the streams past all that was read.
-        let is_skipping = unread > self.furthest(input).offset.max(self.position(input));
+        let streams = self.first_unread(input).min(end.offset);
         self.go_to(input, end);
-        self.repeat_tables(input, end, if is_skipping { unread } else { unread.min(end.offset) });
+        self.repeat_tables(input, end, streams);
     }
 
     /// Asks for a generation whose entries replace all earlier ones, because the log may have lost the
