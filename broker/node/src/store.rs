@@ -19,7 +19,7 @@ use vltava_remote::encryption::Keyring;
 pub use vltava_remote::encryption::Keys;
 pub use vltava_remote::key_choice;
 use vltava_remote::names::{BACKUP, Serial};
-use vltava_remote::store::{CLUSTER, OBJECT_BYTES_MAX, Page, Store, StoreError};
+use vltava_remote::store::{CLUSTER, NAME_BYTES_MAX, OBJECT_BYTES_MAX, Page, Store, StoreError};
 
 use self::bucket::Bucket;
 use self::directory::Directory;
@@ -217,7 +217,7 @@ impl Prefix {
             return Ok(true);
         }
         // The response to a HEAD request does not say why it has failed.
-        match self.get(&format!("{path}{CLUSTER}"), None).await {
+        match self.get(&format!("{path}{CLUSTER}"), Some(0..1)).await {
             Err(StoreError::NotFound(_)) => generations.map(|_| false),
             result => result.map(|_| true),
         }
@@ -351,13 +351,18 @@ pub(crate) fn random() -> u64 {
 }
 
 fn is_name(name: &str) -> bool {
-    name.bytes().all(|it| it.is_ascii_alphanumeric() || b"/-_.=+:".contains(&it))
+    name.len() <= NAME_BYTES_MAX
+        && name.bytes().all(|it| it.is_ascii_alphanumeric() || b"/-_.=+:".contains(&it))
         && name.split('/').all(|it| !it.is_empty() && !it.starts_with('.'))
 }
 
 /// Names also come from manifests, and must not lead out of the prefix.
 fn check_name(name: &str) -> Result<(), StoreError> {
-    if is_name(name) { Ok(()) } else { Err(failed(format!("invalid object name {name:?}"))) }
+    if is_name(name) {
+        return Ok(());
+    }
+    let start: String = name.chars().take(NAME_BYTES_MAX).collect();
+    Err(failed(format!("invalid object name {start:?}")))
 }
 
 fn check_size(bytes: u64) -> Result<(), StoreError> {

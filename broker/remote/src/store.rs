@@ -21,6 +21,8 @@ use crate::encryption::{Cipher, Keyring, MissingKey};
 pub const CLUSTER: &str = "cluster";
 /// A larger object is neither written nor read.
 pub const OBJECT_BYTES_MAX: u64 = 1 << 30;
+/// A longer name is invalid, and is left out of listings.
+pub const NAME_BYTES_MAX: usize = 256;
 
 /// The objects of one cluster. Names are relative to the cluster's prefix. They consist of ASCII letters,
 /// digits and `-_.=+:`, with slashes between their components. No component begins with a dot.

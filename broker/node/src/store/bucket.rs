@@ -17,10 +17,11 @@ use object_store::gcp::{GoogleCloudStorage, GoogleCloudStorageBuilder, GoogleCon
 use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore};
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectStore, ObjectStoreExt, RetryConfig};
+use tokio::time::Instant;
 use vltava_metadata::config::store::Provider;
-use vltava_remote::store::{Page, Store, StoreError};
+use vltava_remote::store::{NAME_BYTES_MAX, OBJECT_BYTES_MAX, Page, Store, StoreError};
 
-use super::http::Failure;
+use super::http::{BytesMax, Failure};
 use super::{LISTED_MAX, failed};
 
 const RETRIES_MAX: usize = 3;
@@ -29,6 +30,8 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(45);
 /// Outside of a cloud, the address of the metadata service often does not respond at all.
 const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(8);
 const PAGES_MAX: usize = 10_000;
+/// No page of a listing is requested later than this after the first one.
+const LIST_TIMEOUT: Duration = Duration::from_hours(1);
 
 pub(super) struct Bucket {
     provider: Provider,
@@ -121,6 +124,7 @@ impl Bucket {
         delimiter: Option<&'static str>,
     ) -> Result<BTreeMap<String, u64>, StoreError> {
         let (mut entries, mut token) = (BTreeMap::new(), None);
+        let start = Instant::now();
         for _ in 0..PAGES_MAX {
             let page = self.page(prefix, delimiter, token).await?;
             entries.extend(page.objects);
@@ -128,7 +132,7 @@ impl Bucket {
             if token.is_none() {
                 return Ok(entries);
             }
-            if entries.len() > LISTED_MAX {
+            if entries.len() > LISTED_MAX || start.elapsed() > LIST_TIMEOUT {
                 break;
             }
         }
@@ -140,17 +144,21 @@ impl Bucket {
         &self,
         prefix: &str,
         delimiter: Option<&'static str>,
-        page_token: Option<String>,
+        token: Option<String>,
     ) -> Result<Page, StoreError> {
         self.authenticate().await?;
         let prefix = format!("{}{prefix}", self.prefix);
         let options = PaginatedListOptions {
             delimiter: delimiter.map(Into::into),
-            page_token,
+            page_token: token.clone(),
             ..PaginatedListOptions::default()
         };
         let page = self.client.list_paginated(Some(prefix.as_str()), options).await;
         let PaginatedListResult { result, page_token } = page.map_err(|it| request_failed(&it))?;
+        let next = page_token.filter(|it| !it.is_empty());
+        if next.is_some() && next == token {
+            return Err(failed("the server repeats a page of the listing"));
+        }
         let listed: Vec<(String, u64)> = if delimiter.is_some() {
             result.common_prefixes.into_iter().map(|it| (it.to_string(), 0)).collect()
         } else {
@@ -158,9 +166,10 @@ impl Bucket {
         };
         let mut objects = BTreeMap::new();
         for (path, size) in listed {
-            objects.extend(path.strip_prefix(&self.prefix).map(|name| (name.to_owned(), size)));
+            let name = path.strip_prefix(&self.prefix).filter(|it| it.len() <= NAME_BYTES_MAX);
+            objects.extend(name.map(|name| (name.to_owned(), size)));
         }
-        Ok(Page { objects, next: page_token.filter(|token| !token.is_empty()) })
+        Ok(Page { objects, next })
     }
 }
 
@@ -173,7 +182,10 @@ impl Store for Bucket {
 
     async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Bytes, StoreError> {
         let path = self.prepare(name).await?;
-        let object = self.client.get_opts(&path, GetOptions::new().with_range(range)).await;
+        let bytes = range.as_ref().map_or(u64::MAX, |it| it.end.saturating_sub(it.start));
+        let mut options = GetOptions::new().with_range(range);
+        options.extensions.insert(BytesMax(bytes.min(OBJECT_BYTES_MAX)));
+        let object = self.client.get_opts(&path, options).await;
         let object = object.map_err(|it| object_error(name, &it))?;
         object.bytes().await.map_err(|it| request_failed(&it))
     }

@@ -3,23 +3,28 @@
 //! An object is written in `.partial`, synced, and renamed. So after a crash it is complete or absent.
 //! The directory of `store.url` is never created, and that of the cluster only with the object `cluster`.
 //! Otherwise a node that has lost the mount would write its backups to the local disk.
-
-#![allow(clippy::disallowed_methods, reason = "these files are not on a disk of the node")]
+//!
+//! **No symbolic link below the base is followed.** A writer of the store could otherwise make a node delete
+//! its own files. So each component of a name is opened relative to the previous one.
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File, Metadata};
+use std::fs::File;
 use std::io::{self, ErrorKind, Write};
 use std::ops::Range;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use rustix::fs::{
+    AtFlags, CWD, Dir, FileType, Mode, OFlags, Stat, mkdirat, openat, renameat, statat, unlinkat,
+};
+use rustix::io::Errno;
 use tokio::sync::Semaphore;
 use uuid::Uuid;
-use vltava_remote::store::{CLUSTER, Store, StoreError};
+use vltava_remote::store::{CLUSTER, NAME_BYTES_MAX, Store, StoreError};
 
 use super::{LISTED_MAX, REQUEST_TIMEOUT, StoreUrl, check_size, failed, is_name, transfer_timeout};
 use crate::tasks;
@@ -83,8 +88,12 @@ impl Store for Directory {
         let bytes = end.min(size).saturating_sub(start);
         check_size(bytes)?;
         let data = self.run(name, transfer_timeout(bytes), move |base, name| {
-            let Some(file) = if_present(File::open(base.join(name)))? else { return Ok(None) };
-            if file.metadata()?.len() != size {
+            let (prefix, last) = split(name);
+            let opened =
+                open_directory(base, prefix).and_then(|it| open(&it, last, OFlags::RDONLY));
+            let Some(file) = if_present(opened)? else { return Ok(None) };
+            let metadata = file.metadata()?;
+            if !metadata.is_file() || metadata.len() != size {
                 return Err(io::Error::other("the file has changed while it was read"));
             }
             let mut data = vec![0_u8; bytes as usize];
@@ -95,10 +104,12 @@ impl Store for Directory {
     }
 
     async fn head(&self, name: &str) -> Result<u64, StoreError> {
-        let found =
-            self.run(name, REQUEST_TIMEOUT, |base, name| if_present(base.join(name).metadata()));
-        let size = found.await?.filter(Metadata::is_file).map(|file| file.len());
-        size.ok_or_else(|| StoreError::NotFound(name.to_owned()))
+        let size = self.run(name, REQUEST_TIMEOUT, |base, name| {
+            let (prefix, last) = split(name);
+            let found = if_present(open_directory(base, prefix).and_then(|it| status(&it, last)))?;
+            found.map_or(Ok(None), |it| object_size(name, &it))
+        });
+        size.await?.ok_or_else(|| StoreError::NotFound(name.to_owned()))
     }
 
     async fn list(&self, prefix: &str) -> Result<BTreeMap<String, u64>, StoreError> {
@@ -112,8 +123,12 @@ impl Store for Directory {
     async fn children(&self, prefix: &str) -> Result<Vec<String>, StoreError> {
         let children = self.run(prefix, REQUEST_TIMEOUT, |base, prefix| {
             require_directory(base)?;
-            let mut found = entries(&base.join(prefix), LISTED_MAX)?;
-            found.retain(|(name, metadata)| metadata.is_dir() && name != "lost+found");
+            let mut found = entries_at(base, prefix, LISTED_MAX)?;
+            // A link may be the base of another cluster. Otherwise the requests below it report it.
+            found.retain(|(name, it)| {
+                matches!(type_of(it), FileType::Directory | FileType::Symlink)
+                    && name != "lost+found"
+            });
             Ok(found.into_iter().map(|(name, _)| name).collect::<Vec<String>>())
         });
         children.await
@@ -122,20 +137,20 @@ impl Store for Directory {
 
 fn write(base: &Path, name: &str, data: &[u8]) -> io::Result<()> {
     if name == CLUSTER {
-        create_directory(base)?;
-        sync(base.parent().unwrap_or(base))?;
+        if_absent(mkdirat(CWD, base, Mode::RWXU))?;
+        open_directory(base.parent().unwrap_or(base), "")?.sync_all()?;
     }
     require_directory(base)?;
-    let partials = base.join(PARTIAL);
-    create_directory(&partials)?;
-    let partial = partials.join(Uuid::new_v4().to_string());
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&partial)?;
+    let base = open_directory(base, "")?;
+    let partials = create_directory(&base, PARTIAL)?;
+    let partial = Uuid::new_v4().to_string();
+    let mut file = open(&partials, &partial, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?;
     let mut complete = || -> io::Result<()> {
         // Both times are from the clock of the file server.
         let now = file.metadata()?.mtime();
-        for (other, metadata) in entries(&partials, LISTED_MAX)? {
-            if now.saturating_sub(metadata.mtime()) > PARTIAL_SECONDS_MAX {
-                if_present(fs::remove_file(partials.join(other)))?;
+        for (other, status) in entries(&partials, LISTED_MAX)? {
+            if now.saturating_sub(status.st_mtime) > PARTIAL_SECONDS_MAX {
+                remove_file(&partials, &other)?;
             }
         }
         let (parts, rest) = data.as_chunks::<PART_BYTES>();
@@ -145,24 +160,30 @@ fn write(base: &Path, name: &str, data: &[u8]) -> io::Result<()> {
         }
         file.write_all(rest)?;
         file.sync_all()?;
-        let parents = parents(base, name);
-        parents.iter().try_for_each(|it| create_directory(it))?;
-        fs::rename(&partial, base.join(name))?;
-        parents.iter().try_for_each(|it| sync(it))?;
-        sync(base)
+        let (prefix, last) = split(name);
+        let mut parents: Vec<File> = Vec::new();
+        for component in prefix.split_terminator('/') {
+            let parent = create_directory(parents.last().unwrap_or(&base), component)?;
+            parents.push(parent);
+        }
+        renameat(&partials, partial.as_str(), parents.last().unwrap_or(&base), last)?;
+        parents.iter().try_for_each(File::sync_all)?;
+        base.sync_all()
     };
-    complete().inspect_err(|_| drop(fs::remove_file(&partial)))
+    complete().inspect_err(|_| drop(remove_file(&partials, &partial)))
 }
 
 fn remove(base: &Path, name: &str) -> io::Result<()> {
-    let path = base.join(name);
-    if_present(fs::remove_file(&path))?;
-    if_present(sync(path.parent().unwrap_or(base)))?;
+    let (mut prefix, last) = split(name);
+    let Some(directory) = if_present(open_directory(base, prefix))? else { return Ok(()) };
+    remove_file(&directory, last)?;
+    if_present(directory.sync_all())?;
     // Empty directories are removed, except on the first level, where that would race with writes.
-    for directory in parents(base, name).iter().skip(1).rev() {
-        if fs::remove_dir(directory).is_err() {
-            break;
-        }
+    while let Some((outer, inner)) = prefix.rsplit_once('/')
+        && let Ok(parent) = open_directory(base, outer)
+        && unlinkat(&parent, inner, AtFlags::REMOVEDIR).is_ok()
+    {
+        prefix = outer;
     }
     Ok(())
 }
@@ -171,39 +192,91 @@ fn walk(base: &Path, prefix: &str) -> io::Result<BTreeMap<String, u64>> {
     let (mut objects, mut pending, mut left) =
         (BTreeMap::new(), vec![prefix.to_owned()], LISTED_MAX);
     while let Some(prefix) = pending.pop() {
-        let found = entries(&base.join(&prefix), left)?;
+        let found = entries_at(base, &prefix, left)?;
         left -= found.len();
-        for (name, metadata) in found {
-            if metadata.is_dir() {
-                pending.push(format!("{prefix}{name}/"));
+        for (last, status) in found {
+            let name = format!("{prefix}{last}");
+            // This also limits the depth.
+            if name.len() > NAME_BYTES_MAX {
+                continue;
+            }
+            if let Some(bytes) = object_size(&name, &status)? {
+                objects.insert(name, bytes);
             } else {
-                objects.insert(format!("{prefix}{name}"), metadata.len());
+                pending.push(format!("{name}/"));
             }
         }
     }
     Ok(objects)
 }
 
+/// Like [`entries`], for a directory that may be missing.
+fn entries_at(base: &Path, prefix: &str, count_max: usize) -> io::Result<Vec<(String, Stat)>> {
+    let found = open_directory(base, prefix).and_then(|it| entries(&it, count_max));
+    Ok(if_present(found)?.unwrap_or_default())
+}
+
 /// Returns the entries with valid names. Other nodes may delete entries, or the directory, meanwhile.
-fn entries(directory: &Path, count_max: usize) -> io::Result<Vec<(String, Metadata)>> {
+fn entries(directory: &File, count_max: usize) -> io::Result<Vec<(String, Stat)>> {
     let mut found = Vec::new();
-    for entry in if_present(fs::read_dir(directory))?.into_iter().flatten() {
-        if let Ok(name) = entry?.file_name().into_string()
-            && is_name(&name)
-            && let Some(metadata) = if_present(directory.join(&name).metadata())?
+    for (count, entry) in Dir::read_from(directory)?.enumerate() {
+        let entry = entry?;
+        if let Ok(name) = entry.file_name().to_str()
+            && is_name(name)
+            && let Some(status) = if_present(status(directory, name))?
         {
-            found.push((name, metadata));
+            found.push((name.to_owned(), status));
         }
-        if found.len() > count_max {
+        if found.len() > count_max || count > LISTED_MAX {
             return Err(io::Error::other("the listing is too long"));
         }
     }
     Ok(found)
 }
 
-/// Returns the directories between `base` and an object, the outermost first.
-fn parents(base: &Path, name: &str) -> Vec<PathBuf> {
-    name.match_indices('/').map(|(end, _)| base.join(&name[..end])).collect()
+/// Returns the directory of an object, without a final slash, and the last component of its name.
+fn split(name: &str) -> (&str, &str) {
+    name.rsplit_once('/').unwrap_or(("", name))
+}
+
+/// Opens a directory below `base`. Only `base` may be a link.
+fn open_directory(base: &Path, prefix: &str) -> io::Result<File> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY;
+    let base = File::from(openat(CWD, base, flags | OFlags::CLOEXEC, Mode::empty())?);
+    prefix.split_terminator('/').try_fold(base, |parent, name| open(&parent, name, flags))
+}
+
+/// Opens an entry of a directory. It follows no link, and does not wait for the other end of a pipe.
+fn open(directory: &File, name: &str, flags: OFlags) -> io::Result<File> {
+    let flags = flags | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+    match openat(directory, name, flags, Mode::RUSR | Mode::WUSR) {
+        Ok(file) => Ok(File::from(file)),
+        Err(Errno::LOOP | Errno::NOTDIR) => Err(wrong_type(name)),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn status(directory: &File, name: &str) -> io::Result<Stat> {
+    Ok(statat(directory, name, AtFlags::SYMLINK_NOFOLLOW)?)
+}
+
+fn type_of(status: &Stat) -> FileType {
+    FileType::from_raw_mode(status.st_mode)
+}
+
+/// Returns `None` for a directory. A link is an error, because its object must not count as missing.
+fn object_size(name: &str, status: &Stat) -> io::Result<Option<u64>> {
+    match type_of(status) {
+        FileType::RegularFile => Ok(Some(status.st_size as u64)),
+        FileType::Directory => Ok(None),
+        _ => Err(wrong_type(name)),
+    }
+}
+
+fn wrong_type(name: &str) -> io::Error {
+    io::Error::other(format!(
+        "{name} is a symbolic link or a file of the wrong type; links in a store are not followed"
+    ))
 }
 
 fn require_directory(path: &Path) -> io::Result<()> {
@@ -216,15 +289,21 @@ fn require_directory(path: &Path) -> io::Result<()> {
     )))
 }
 
-fn create_directory(path: &Path) -> io::Result<()> {
-    match DirBuilder::new().mode(0o700).create(path) {
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
-        result => result,
-    }
+/// Opens a directory in `parent`, and creates it first if it is missing.
+fn create_directory(parent: &File, name: &str) -> io::Result<File> {
+    if_absent(mkdirat(parent, name, Mode::RWXU))?;
+    open(parent, name, OFlags::RDONLY | OFlags::DIRECTORY)
 }
 
-fn sync(directory: &Path) -> io::Result<()> {
-    File::open(directory)?.sync_all()
+fn remove_file(directory: &File, name: &str) -> io::Result<()> {
+    if_present(unlinkat(directory, name, AtFlags::empty()).map_err(io::Error::from)).map(drop)
+}
+
+fn if_absent(created: Result<(), Errno>) -> io::Result<()> {
+    match created {
+        Ok(()) | Err(Errno::EXIST) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
 }
 
 fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {

@@ -15,20 +15,27 @@ use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
+use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use vltava_client::http::connection::{Connection, Response, address_of};
 
-use super::{check_size, transfer_timeout};
+use super::transfer_timeout;
 use crate::security::outbound;
 
-/// The maximum size of a response that does not declare its size. An object always does.
-const UNDECLARED_BYTES_MAX: u64 = 16 << 20;
+/// The maximum size of a response that is not an object, or does not declare its size. An object always does.
+const RESPONSE_BYTES_MAX: u64 = 16 << 20;
+/// The most memory that is reserved for a response before its bytes arrive.
+const RESERVED_BYTES_MAX: u64 = 32 << 20;
 /// The part of an error response that is searched for the error code.
 const ERROR_BYTES_MAX: u64 = 4096;
 const CODE_BYTES_MAX: usize = 64;
 
 #[derive(Clone)]
 pub(super) struct Http(pub(super) TlsConnector);
+
+/// An extension of a request for an object, with the maximum size of its response.
+#[derive(Clone, Copy)]
+pub(super) struct BytesMax(pub(super) u64);
 
 /// The description of a failure, without credentials.
 #[derive(Debug, thiserror::Error)]
@@ -47,6 +54,7 @@ impl HttpService for Http {
         let (head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
         let (server, is_head) = (address_of(&head.uri), head.method == Method::HEAD);
+        let allowed = head.extensions.get::<BytesMax>().map_or(RESPONSE_BYTES_MAX, |it| it.0);
         // Metadata services send credentials without TLS, and a proxy must not see them.
         let proxy =
             outbound::proxy_for(&head.uri).filter(|_| head.uri.scheme_str() == Some("https"));
@@ -70,8 +78,12 @@ impl HttpService for Http {
         }
         let declared = response.head.headers.get(CONTENT_LENGTH).filter(|_| !is_head);
         let declared = declared.and_then(|it| it.to_str().ok()?.parse::<u64>().ok());
-        let bytes_max = declared.unwrap_or(UNDECLARED_BYTES_MAX);
-        check_size(bytes_max).map_err(|error| failure(false, error.to_string()))?;
+        let bytes_max = declared.unwrap_or(allowed.min(RESPONSE_BYTES_MAX));
+        if bytes_max > allowed {
+            let text =
+                format!("{server} has announced {bytes_max} bytes, and the limit is {allowed}");
+            return Err(failure(false, text));
+        }
         let reading = read(&mut response, declared.unwrap_or(0), bytes_max);
         let body = step(&server, transfer_timeout(bytes_max), reading).await?;
         if body.len() as u64 > bytes_max {
@@ -100,12 +112,16 @@ async fn step<T>(
     Err(failure(true, format!("the network connection to {server} has failed: {cause}")))
 }
 
-/// Reads the body until it ends, or exceeds `bytes_max`.
+/// Reads the body until it ends, or exceeds `bytes_max`. Only bytes that have arrived extend the deadline.
 async fn read(response: &mut Response, capacity: u64, bytes_max: u64) -> std::io::Result<Vec<u8>> {
-    let mut body: Vec<u8> = Vec::with_capacity(capacity as usize);
-    while body.len() as u64 <= bytes_max
-        && let Some(chunk) = response.chunk().await?
-    {
+    let mut body: Vec<u8> = Vec::with_capacity(capacity.min(RESERVED_BYTES_MAX) as usize);
+    let start = Instant::now();
+    while body.len() as u64 <= bytes_max {
+        let deadline = start + transfer_timeout(body.len() as u64);
+        let Ok(chunk) = tokio::time::timeout_at(deadline, response.chunk()).await else {
+            return Err(std::io::Error::other("the response is too slow"));
+        };
+        let Some(chunk) = chunk? else { break };
         body.extend_from_slice(&chunk);
     }
     Ok(body)

@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "these files are not on a disk of the node")]
 
 use std::fs::{self, File};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::time::SystemTime;
 
@@ -38,7 +38,8 @@ async fn directory_conforms_and_is_private() {
         assert_eq!(base.join(name).metadata().unwrap().permissions().mode() & 0o077, 0);
     }
     assert!(!base.join("a/b").exists());
-    for name in ["../id/cluster", "/etc/passwd", "a//b", ".partial/x", ""] {
+    for name in ["../id/cluster", "/etc/passwd", "a//b", ".partial/x", "", "x".repeat(257).as_str()]
+    {
         assert_fails(store.get(name, None).await, "invalid object name");
         assert_fails(store.list(&format!("{name}/")).await, "invalid object name");
     }
@@ -72,6 +73,31 @@ async fn only_abandoned_partial_files_are_removed() {
 }
 
 #[tokio::test]
+async fn only_the_base_may_be_a_link() {
+    let root = tempfile::tempdir().unwrap();
+    let [real, base, node] = ["real", "base", "node"].map(|name| root.path().join(name));
+    fs::create_dir(&real).unwrap();
+    fs::create_dir(&node).unwrap();
+    File::create(node.join("log")).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+    symlink(&real, &base).unwrap();
+    let store = stores().open(&url_of(&base));
+    store.put("a/b", Bytes::new()).await.unwrap();
+
+    symlink(&node, real.join("a/directory")).unwrap();
+    symlink(node.join("log"), real.join("a/file")).unwrap();
+    assert_fails(store.list("a/").await, "symbolic link");
+    assert_fails(store.get("a/file", None).await, "symbolic link");
+    assert_fails(store.get("a/directory/log", None).await, "symbolic link");
+    assert_fails(store.put("a/directory/log", Bytes::from("new")).await, "symbolic link");
+    assert_fails(store.delete("a/directory/log").await, "symbolic link");
+    store.delete("a/file").await.unwrap();
+    fs::remove_dir(real.join(".partial")).unwrap();
+    symlink(&node, real.join(".partial")).unwrap();
+    assert_fails(store.put("a/b", Bytes::new()).await, "symbolic link");
+    assert_eq!(node.join("log").metadata().unwrap().len(), 0);
+}
+
+#[tokio::test]
 async fn object_that_is_written_in_parts_is_complete() {
     let root = tempfile::tempdir().unwrap();
     let store = stores().open(&url_of(root.path()));
@@ -102,9 +128,9 @@ async fn url_resolves_to_its_only_cluster() {
     fs::create_dir(root.path().join("other")).unwrap();
     assert_fails(stores.resolve(&one).await, "one does not exist");
     assert_fails(stores.resolve(&url).await, "has no backup");
-    stores.open(&one).put(CLUSTER, Bytes::new()).await.unwrap();
+    stores.open(&one).put(CLUSTER, Bytes::from("one")).await.unwrap();
     assert_eq!(stores.resolve(&url).await, Ok(one));
-    stores.open(&two).put(CLUSTER, Bytes::new()).await.unwrap();
+    stores.open(&two).put(CLUSTER, Bytes::from("two")).await.unwrap();
     assert_fails(stores.resolve(&url).await, "one, two");
     assert_eq!(stores.resolve(&two).await.unwrap(), two);
 }

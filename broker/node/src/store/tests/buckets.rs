@@ -236,6 +236,26 @@ async fn oversized_response_is_rejected() {
     assert_fails(bucket(Provider::S3, KEYS, &server).get(CLUSTER, None).await, "the limit is");
 }
 
+#[tokio::test]
+async fn only_a_whole_object_may_be_large() {
+    const BYTES: usize = 17 << 20;
+    let server = serve(|_, _| response(200, &"x".repeat(BYTES))).await;
+    for (provider, environment) in [(Provider::S3, KEYS), (Provider::Azure, SAS)] {
+        let bucket = bucket(provider, environment, &server);
+        assert_eq!(bucket.get(CLUSTER, None).await.unwrap().len(), BYTES);
+        assert_fails(bucket.get(CLUSTER, Some(2..5)).await, "the limit is 3");
+        assert_fails(bucket.list("a/").await, "the limit is 16777216");
+    }
+}
+
+#[tokio::test]
+async fn repeated_page_ends_a_listing() {
+    const PAGE: &str =
+        "<ListBucketResult><NextContinuationToken>a</NextContinuationToken></ListBucketResult>";
+    let server = serve(|_, _| response(200, PAGE)).await;
+    assert_fails(bucket(Provider::S3, KEYS, &server).list("a/").await, "repeats a page");
+}
+
 /// The token services of all providers, and an object that requires their token.
 fn cloud(head: &Parts) -> Response<String> {
     let has_token = head.headers.values().any(|it| it.as_bytes().ends_with(b"ISSUED"));
