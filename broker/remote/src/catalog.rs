@@ -37,6 +37,10 @@ const DOWNLOADS_MAX: usize = 4;
 const HEADER_BYTES: u64 = 4096;
 /// How many points of another cluster are tried to find out whether it is related.
 const RELATION_POINTS_MAX: usize = 4;
+/// How many more points than the listed ones are read. Each is the predecessor of another one.
+const UNLISTED_POINTS_MAX: usize = 100_000;
+/// The most packs and pieces in a chain. A new generation begins at two million, but may take hours.
+const CHAIN_PIECES_MAX: usize = 32_000_000;
 
 /// Opens the store of a source of the cluster by its URL.
 pub type OpenSource<'a> = Box<dyn Fn(&str) -> Opened + Send + Sync + 'a>;
@@ -52,6 +56,10 @@ pub struct Catalog<'a> {
     pub points: Vec<PointId>,
     /// The points whose headers were read, and all their predecessors.
     links: BTreeMap<PointId, Link>,
+    /// The points of each generation that are listed or in `links`.
+    generations: BTreeMap<Serial, BTreeSet<PointId>>,
+    /// The results of [`Self::damage_for`] since the last change of the damage.
+    damage_by_topics: BTreeMap<BTreeSet<TopicId>, BTreeMap<PointId, Option<ReadError>>>,
     /// It fails unless the caller replaces it. Only the check of remote segments uses it.
     pub open_source: OpenSource<'a>,
     unlisted: BTreeMap<Serial, Unlisted>,
@@ -135,6 +143,10 @@ impl<'a> Catalog<'a> {
         let objects = store.list(BACKUP).await?;
         let mut points: Vec<_> = objects.keys().filter_map(|it| PointId::of_object(it)).collect();
         points.sort_unstable();
+        let mut generations = BTreeMap::<Serial, BTreeSet<PointId>>::new();
+        for id in &points {
+            generations.entry(id.generation).or_default().insert(*id);
+        }
         let open_source: OpenSource<'a> =
             Box::new(|_| Err(StoreError::Failed("the source of the cluster is not open".into())));
         let (links, unlisted, bad_segments) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
@@ -145,6 +157,8 @@ impl<'a> Catalog<'a> {
             objects,
             points,
             links,
+            generations,
+            damage_by_topics: BTreeMap::new(),
             open_source,
             unlisted,
             bad_segments,
@@ -206,10 +220,18 @@ impl<'a> Catalog<'a> {
     ) -> Result<Option<ReadError>, ReadError> {
         let any = self.damage(id).await?;
         let Some(topics) = topics.filter(|_| any.is_some()) else { return Ok(any) };
-        let chain = successors(self.links.get(&id), |it| self.links.get(&it.predecessor?));
-        let mut all = chain.flat_map(|link| &link.own);
-        let needed = all.find(|it| it.topics.as_ref().is_none_or(|it| !it.is_disjoint(topics)));
-        Ok(needed.map(|damage| damage.error.clone()))
+        let known = self.damage_by_topics.entry(topics.clone()).or_default();
+        let chain = successors(Some(id), |it| self.links[it].predecessor);
+        let unknown: Vec<_> = chain.take_while(|it| !known.contains_key(it)).collect();
+        for member in unknown.into_iter().rev() {
+            let link = &self.links[&member];
+            let mut own = link.own.iter();
+            let needed = own.find(|it| it.topics.as_ref().is_none_or(|it| !it.is_disjoint(topics)));
+            let inherited = link.predecessor.and_then(|it| known[&it].as_ref());
+            let damage = needed.map(|damage| &damage.error).or(inherited).cloned();
+            known.insert(member, damage);
+        }
+        Ok(known[&id].clone())
     }
 
     /// Returns a manifest or a pack in a point's chain that is missing or has the wrong size, or was found to
@@ -224,19 +246,29 @@ impl<'a> Catalog<'a> {
 
     /// The first call for a generation reads the headers of all its points.
     async fn read_links(&mut self, id: PointId) -> Result<(), ReadError> {
-        if !self.links.contains_key(&id) {
-            let related = self.points.iter().filter(|it| it.generation == id.generation);
-            let mut unread: BTreeSet<_> = related.copied().chain([id]).collect();
-            let mut links = BTreeMap::<PointId, Link>::new();
-            while !unread.is_empty() {
-                let reads = stream::iter(unread).map(|id| self.link(id));
-                links.extend(reads.buffered(REQUESTS_MAX).boxed().try_collect::<Vec<_>>().await?);
-                let predecessors = links.values().filter_map(|link| link.predecessor);
-                unread = predecessors.filter(|it| !links.contains_key(it)).collect();
-            }
-            self.links.extend(links);
-            self.inherit_damage();
+        if self.links.contains_key(&id) {
+            return Ok(());
         }
+        let mut unread = self.generations.get(&id.generation).cloned().unwrap_or_default();
+        unread.retain(|it| !self.links.contains_key(it));
+        unread.insert(id);
+        let mut links = BTreeMap::<PointId, Link>::new();
+        while !unread.is_empty() {
+            let count = self.links.len() + links.len() + unread.len();
+            if count > self.points.len() + UNLISTED_POINTS_MAX {
+                let text =
+                    "the manifests name too many restore points that the store does not list";
+                return Err(StoreError::Failed(text.to_owned()).into());
+            }
+            let reads = stream::iter(unread).map(|id| self.link(id));
+            let read = reads.buffered(REQUESTS_MAX).boxed().try_collect::<Vec<_>>().await?;
+            unread = read.iter().filter_map(|(_, link)| link.predecessor).collect();
+            links.extend(read);
+            unread.retain(|it| !links.contains_key(it) && !self.links.contains_key(it));
+        }
+        self.generations.entry(id.generation).or_default().extend(links.keys().copied());
+        self.links.extend(links);
+        self.inherit_damage(id.generation);
         Ok(())
     }
 
@@ -289,10 +321,12 @@ impl<'a> Catalog<'a> {
         }
     }
 
-    /// Passes damage on to all successors. One pass is enough, since a predecessor is older.
-    fn inherit_damage(&mut self) {
+    /// Passes damage on to all successors in a generation. One pass is enough, since a predecessor is older.
+    fn inherit_damage(&mut self, generation: Serial) {
+        self.damage_by_topics.clear();
         let mut damaged = BTreeMap::<PointId, ReadError>::new();
-        for (id, link) in &mut self.links {
+        for id in self.generations.get(&generation).into_iter().flatten() {
+            let Some(link) = self.links.get_mut(id) else { continue };
             let own = link.own.first().map(|damage| damage.error.clone());
             link.damage = own.or_else(|| damaged.get(&link.predecessor?).cloned());
             damaged.extend(link.damage.clone().map(|damage| (*id, damage)));
@@ -309,7 +343,7 @@ impl<'a> Catalog<'a> {
         let (key, state) = (newest.header.key, newest.state()?);
         drop(newest);
         let mut without_base: BTreeSet<_> = state.positions.keys().copied().collect();
-        let (mut packs, mut metadata) = (Vec::new(), None);
+        let (mut packs, mut metadata, mut pieces) = (Vec::new(), None, 0);
         let chain: Vec<_> = successors(Some(id), |it| self.links[it].predecessor).collect();
         let reads = stream::iter(chain)
             .map(|it| async move { (it, read_manifest(store, it, required).await) });
@@ -318,7 +352,7 @@ impl<'a> Catalog<'a> {
             let manifest = separate_damage(manifest)?.inspect_err(|damage| {
                 // Otherwise `choose` would read the chain again for each of its successors.
                 self.links.entry(member).or_default().own.push(Damage::of_all(damage.clone()));
-                self.inherit_damage();
+                self.inherit_damage(member.generation);
             })?;
             if manifest.header.key != key {
                 return Err(ReadError::damaged(member.object(), "its generation has another key"));
@@ -326,7 +360,12 @@ impl<'a> Catalog<'a> {
             if metadata.is_none() {
                 metadata = manifest.metadata()?;
             }
-            let newest_first = manifest.packs()?.into_iter().rev();
+            let added = manifest.packs()?;
+            pieces += added.iter().map(|pack| 1 + pack.pieces.len()).sum::<usize>();
+            if pieces > CHAIN_PIECES_MAX {
+                return Err(ReadError::damaged(id.object(), "its chain has too many pieces"));
+            }
+            let newest_first = added.into_iter().rev();
             packs.extend(newest_first.filter_map(|pack| needed_part(pack, &mut without_base)));
         }
         packs.reverse();
@@ -445,7 +484,10 @@ impl<'a> Catalog<'a> {
             };
             self.links.entry(id).or_default().own = damage;
         }
-        self.inherit_damage();
+        let generations: Vec<_> = self.generations.keys().copied().collect();
+        for generation in generations {
+            self.inherit_damage(generation);
+        }
         found.extend(checked.into_values().flatten());
         Ok(found)
     }

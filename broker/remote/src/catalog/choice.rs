@@ -16,6 +16,9 @@ use super::{Catalog, Defect, Point, separate_damage};
 use crate::manifest::ReadError;
 use crate::names::{PointId, Serial};
 
+/// The most chains that are read in search of an older point. A forged one may fail only at its end.
+const CHAIN_READS_MAX: usize = 16;
+
 /// Which point to restore.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Wanted {
@@ -138,7 +141,8 @@ impl Catalog<'_> {
         Err(ChoiceError::Rejected(Box::new(Rejection { id, defect, older })))
     }
 
-    /// Returns the newest point before `end` that has no defect for these topics.
+    /// Returns the newest point before `end` that has no defect for these topics. It gives up if too many
+    /// chains cannot be read.
     async fn newest_complete(
         &mut self,
         end: PointId,
@@ -146,10 +150,17 @@ impl Catalog<'_> {
     ) -> Result<Option<PointId>, ReadError> {
         let mut older = self.points.clone();
         older.retain(|id| *id < end);
-        let mut ids = None;
+        let (mut ids, mut reads) = (None, 0);
         while let Some(id) = older.pop() {
             // Only a whole chain has the names, so the first readable one provides them for all.
             if topics.is_some() && ids.is_none() {
+                if self.damage_for(id, Some(&BTreeSet::new())).await?.is_some() {
+                    continue;
+                }
+                if reads == CHAIN_READS_MAX {
+                    break;
+                }
+                reads += 1;
                 let Ok(point) = separate_damage(self.read(id).await)? else { continue };
                 ids = selected(&point, topics);
             }

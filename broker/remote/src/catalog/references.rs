@@ -19,6 +19,10 @@ use crate::store::{Store, StoreError, get_content};
 
 /// Each restore adds a source only if the previous copy was incomplete, so no real cluster has more.
 const SOURCES_MAX: usize = 64;
+/// The largest piece with references. A node writes at most 8,192 to one, each with less than 200 bytes.
+const PIECE_BYTES_MAX: u64 = 4 << 20;
+/// The most references in a generation.
+const REFERENCES_MAX: usize = 32_000_000;
 
 /// The references of a generation whose objects are not listed in the cluster's own store, are corrupt, or
 /// lack their key.
@@ -128,8 +132,9 @@ impl Catalog<'_> {
     async fn read_references(&mut self, generation: Serial) -> Result<Unlisted, ReadError> {
         let (store, mut all) = (self.store, Unlisted::default());
         let (keyring, required) = (store.keyring(), self.required);
-        let mut ids: Vec<_> = self.links.keys().copied().collect();
-        ids.retain(|id| id.generation == generation);
+        let mut ids = self.generations.get(&generation).cloned().unwrap_or_default();
+        ids.retain(|id| self.links.contains_key(id));
+        let mut count = 0;
         let reads = stream::iter(ids).map(|id| async move {
             separate_unreadable(read_added(store, id, required).await).map(|added| (id, added))
         });
@@ -144,6 +149,8 @@ impl Catalog<'_> {
                 }
             };
             own.extend(damage);
+            count += references.len();
+            check_count(id, count)?;
             if let Some(urls) = sources {
                 let stores = urls.iter().map(|url| (self.open_source)(url.as_str())).collect();
                 all.sources.insert(id, Lineage(stores));
@@ -158,7 +165,7 @@ impl Catalog<'_> {
                 object.lost_since = object.lost_since.or(is_lost.then_some(id));
             }
         }
-        self.inherit_damage();
+        self.inherit_damage(generation);
         Ok(all)
     }
 }
@@ -215,8 +222,19 @@ async fn read_added(
             Ok(found) => references.extend(found),
             Err(error) => damage.push(Damage::of_pack(error, &pack)),
         }
+        check_count(id, references.len())?;
     }
     Ok(Added { references, damage, sources: manifest.metadata()?.map(source_urls) })
+}
+
+fn check_count(id: PointId, references: usize) -> Result<(), StoreError> {
+    if references > REFERENCES_MAX {
+        return Err(StoreError::Failed(format!(
+            "the generation {} refers to more than {REFERENCES_MAX} remote segments",
+            id.generation
+        )));
+    }
+    Ok(())
 }
 
 /// Reads the references in all pieces of `pack`.
@@ -229,6 +247,9 @@ async fn read_pieces(
     let (Some(first), Some(last)) = (pack.pieces.first(), pack.pieces.last()) else {
         return Ok(references);
     };
+    if pack.pieces.iter().any(|piece| piece.bytes > PIECE_BYTES_MAX) {
+        return Err(ReadError::damaged(&pack.name, "a piece has too many references"));
+    }
     let range = first.start..last.start.saturating_add(last.bytes);
     let data = match get_content(store, cipher, &pack.name, range, pack.bytes).await {
         Ok(data) => data.ok_or_else(|| forged_pack(pack))?,
