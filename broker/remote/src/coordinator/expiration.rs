@@ -35,7 +35,7 @@ pub struct ExpiryPlan {
     pub bytes: u64,
     /// The oldest generation that remains.
     pub next_generation: Option<Points>,
-    /// The newest complete point that remains, and whose manifests and packs exist.
+    /// The newest complete point that remains, according to `Catalog::defect`.
     pub newest_kept: Option<PointId>,
 }
 
@@ -223,7 +223,7 @@ async fn plan(
         catalog.points.iter().partition(|id| expired.contains(&id.generation));
     let mut newest_kept = None;
     for id in kept.iter().rev().filter(|id| id.is_complete) {
-        if catalog.damage(*id).await?.is_none() {
+        if catalog.defect(*id, None).await?.is_none() {
             newest_kept = Some(*id);
             break;
         }
