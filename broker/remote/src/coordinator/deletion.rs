@@ -329,15 +329,19 @@ impl Deleter<'_> {
         if matches!(result, Ok(Ok(()))) && !self.has_written_token {
             (self.owned_since_ms, self.has_written_token) = (None, true);
         }
-        let result = result.map(drop);
         self.owned_since_ms = self.owned_since_ms.or(self.checked_ms);
+        // A rejected token stops no deletion, but is reported: a copy of the cluster cannot see this one.
+        let error = match &result {
+            Ok(written) => written.clone().err().map(BackupError::from),
+            Err(error) => Some(error.clone()),
+        };
         let failures = self.status().owner_failures.saturating_add(1);
-        self.status().owner_failures = if result.is_ok() { 0 } else { failures };
-        let before = std::mem::replace(&mut self.status().owner_error, result.clone().err());
-        if let (None, Err(error)) = (before, &result) {
+        self.status().owner_failures = if error.is_none() { 0 } else { failures };
+        let before = std::mem::replace(&mut self.status().owner_error, error.clone());
+        if let (None, Some(error)) = (before, error) {
             tracing::warn!(%error, "cannot use the store for tiered topics");
         }
-        result
+        result.map(drop)
     }
 
     fn status(&self) -> MappedMutexGuard<'_, DeletionStatus> {

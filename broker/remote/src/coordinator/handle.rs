@@ -67,7 +67,8 @@ pub struct Status {
 /// The state of the deletion of remote segments.
 #[derive(Clone, Debug, Default)]
 pub struct DeletionStatus {
-    /// Why the last check of the store and its owner has failed. No pass runs meanwhile.
+    /// Why the last check of the store and its owner has failed. No pass runs meanwhile, unless only the
+    /// token could not be written.
     pub owner_error: Option<BackupError>,
     /// The number of consecutive checks that have failed.
     pub owner_failures: u32,
