@@ -19,8 +19,10 @@ use crate::store::StoreError;
 const STEP_BYTES: usize = 1 << 20;
 /// The most offsets that a log skips. Each billion takes a batch.
 const SKIPPED_MAX: i64 = 100_000 * OFFSETS_SKIPPED;
-/// The most offsets that the logs of a restore skip on average, in addition to [`SKIPPED_MAX`] once.
-const SKIPPED_AVERAGE_MAX: i64 = 1_000 * OFFSETS_SKIPPED;
+/// The most offsets that the logs of a restore skip on average, in addition to [`SKIPPED_MAX`] once. A
+/// partition that is not saved skips the offsets of all earlier restores again. This admits 200 of them,
+/// which is more than the schema ids last for.
+const SKIPPED_AVERAGE_MAX: i64 = 200 * SKIPS_PER_RESTORE as i64 * OFFSETS_SKIPPED;
 /// A later epoch would leave too few for the restored partition.
 const EPOCH_MAX: i32 = i32::MAX - 1_000_000;
 
@@ -272,8 +274,9 @@ mod tests {
 
     #[test]
     fn plan_rejects_numbers_that_are_out_of_range() {
+        let skips = 190 * i64::from(SKIPS_PER_RESTORE);
         for (case, partitions, index, offset, epoch, is_valid) in [
-            ("many restores", 100, 7, 500 * OFFSETS_SKIPPED, 500_000, true),
+            ("many restores", 1_000, 7, skips * OFFSETS_SKIPPED, 1_900_000, true),
             ("one long skip", 1, 7, SKIPPED_MAX, 0, true),
             ("many long skips", 100, 7, SKIPPED_MAX, 0, false),
             ("offset", 1, 7, i64::MAX, 0, false),
