@@ -89,7 +89,7 @@ pub async fn check(
 }
 
 /// The size of a segment's object in the store.
-pub(crate) fn object_bytes(segment: &RemoteSegment) -> u64 {
+pub fn object_bytes(segment: &RemoteSegment) -> u64 {
     stored_bytes(segment.bytes.into(), segment.key)
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use vltava_protocol::ids::Offset;
-use vltava_remote::download::DownloadError;
+use vltava_remote::download::{DownloadError, object_bytes};
 use vltava_remote::lineage::marked;
 use vltava_remote::names;
 use vltava_remote::pack::PartitionKey;
@@ -56,7 +56,7 @@ pub(crate) async fn unlisted(
             break;
         }
         let listed = store?.list(&names::partition(key)).await?;
-        found.retain(|it| listed.get(&names::segment(key, it)) != Some(&u64::from(it.bytes)));
+        found.retain(|it| listed.get(&names::segment(key, it)) != Some(&object_bytes(it)));
     }
     // Objects may have expired during the listing.
     let log_start = partition.view().log_start_offset;
