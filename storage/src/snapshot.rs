@@ -81,7 +81,7 @@ impl PartitionLog {
     fn tiered_snapshot_start(&self, index: LogIndex) -> Option<SegmentHeader> {
         let view = self.view().read();
         let uploaded = view.remote.end()?;
-        if uploaded < view.compacted_end || self.config().keeps_uploaded {
+        if uploaded < view.compacted_end || self.sends_uploaded() {
             return None;
         }
         let mut headers = view.segments.iter().map(|segment| segment.header);

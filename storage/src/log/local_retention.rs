@@ -60,6 +60,17 @@ impl PartitionLog {
         due
     }
 
+    /// Notes whether an object with local records is missing or corrupt. Snapshots then include the uploaded
+    /// segments, so that a replica move keeps the last copy of those records.
+    pub fn set_has_bad_object(&mut self, has_bad_object: bool) {
+        self.remote.has_bad_object = has_bad_object;
+    }
+
+    /// Whether a snapshot must include the local segments that are uploaded.
+    pub(crate) fn sends_uploaded(&self) -> bool {
+        self.config.keeps_uploaded || self.remote.has_bad_object
+    }
+
     /// Whether local retention is due for a segment with committed records that are not uploaded. A timestamp
     /// that is missing or far in the future counts as due, because the age then starts with the upload.
     pub fn is_upload_due(&self, now: Timestamp, local_ms: i64, local_bytes: i64) -> bool {

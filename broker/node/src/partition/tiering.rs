@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, Timestamp};
+use vltava_remote::keeper::Keeper;
 use vltava_remote::pack::PartitionKey;
 use vltava_remote::upload::settled_epoch;
 use vltava_storage::remote_index::RemoteSegment;
@@ -51,13 +52,16 @@ impl Partition {
         })
     }
 
-    /// Deletes uploaded local segments before `kept_from`, and returns the end of all that are due. Blocks on
-    /// the disk, and wakes no quiescent group.
-    pub(crate) fn apply_local_retention(&self, kept_from: Offset, now: Timestamp) -> Offset {
+    /// Deletes the uploaded local segments that `keeper` allows, and returns the end of all that are due.
+    /// Blocks on the disk, and wakes no quiescent group.
+    pub(crate) fn apply_local_retention(&self, keeper: &Keeper, now: Timestamp) -> Offset {
+        let (kept_from, has_bad_object) = (keeper.kept_from(), keeper.first_bad().is_some());
         let (ms, bytes) = self.config().local_retention();
         let mut replica = self.replica.lock();
-        let due =
-            replica.with_log(|log| log.apply_local_retention_before(kept_from, now, ms, bytes));
+        let due = replica.with_log(|log| {
+            log.set_has_bad_object(has_bad_object);
+            log.apply_local_retention_before(kept_from, now, ms, bytes)
+        });
         due.unwrap_or_default()
     }
 

@@ -94,7 +94,7 @@ pub(super) fn scan(node: &Arc<Node>, replicas: &[Arc<Partition>]) -> Vec<Led> {
         if let Some(suspects) = node.follower.image().suspects.get(&(key.topic, key.partition)) {
             keeper.observe(*suspects, partition.view().log_start_offset);
         }
-        let due = partition.apply_local_retention(keeper.kept_from(), now);
+        let due = partition.apply_local_retention(&keeper, now);
         if keeper.poll(&partition.view(), due, node.clock.steady().0) {
             found.push(Led { node: node.clone(), partition: partition.clone() });
         }

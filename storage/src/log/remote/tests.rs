@@ -144,6 +144,16 @@ fn uploaded_segments_stay_local_after_tiering_is_disabled() {
 }
 
 #[test]
+fn snapshot_includes_the_uploaded_segments_while_an_object_is_bad() {
+    let mut log = ten_records(0);
+    log.upload(segment(0, 6));
+    for has_bad_object in [true, false] {
+        log.log.set_has_bad_object(has_bad_object);
+        assert_eq!(view(&replicate(&log).0).local_start() == Offset::ZERO, has_bad_object);
+    }
+}
+
+#[test]
 fn index_stays_closed_in_restarts_and_snapshots_until_the_next_upload() {
     let mut log = ten_records(0);
     let assert_closed = |log: &mut Harness, expected: bool| {
