@@ -167,6 +167,18 @@ impl Uploader {
         self.0.lock().wait.clone()
     }
 
+    /// Whether recent tiny objects still count toward the burst.
+    pub fn has_used_burst(&self, steady_ms: i64) -> bool {
+        self.0.lock().tiny_allowed(steady_ms) < TINY_BURST
+    }
+
+    /// The uploader for the next time that this replica uploads. It inherits only the used burst.
+    #[must_use]
+    pub fn successor(&self) -> Self {
+        let tiny_until_ms = self.0.lock().tiny_until_ms;
+        Self(Mutex::new(State { tiny_until_ms, ..State::default() }))
+    }
+
     /// Returns whether [`Self::upload`] should run now, and updates the wait.
     pub fn poll(&self, view: &ReadView, conditions: Conditions, steady_ms: i64) -> bool {
         let Conditions { segment_ms, is_retention_due, is_disk_tight, .. } = conditions;

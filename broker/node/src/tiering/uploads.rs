@@ -26,6 +26,8 @@ const PROBE_PAUSE_MAX: Duration = Duration::from_mins(1);
 #[derive(Debug, Default)]
 pub struct Uploads {
     uploaders: Mutex<HashMap<PartitionKey, Arc<Uploader>>>,
+    /// For the partitions that have stopped uploading. Otherwise a changed setting would renew their bursts.
+    successors: Mutex<HashMap<PartitionKey, Arc<Uploader>>>,
     /// The error of the store in this node's last upload. It also explains why the others are queued.
     outage: Mutex<Option<Cause>>,
     /// Whether the last probe has found the cluster in the store.
@@ -117,6 +119,7 @@ async fn probe_store(node: Arc<Node>) {
 fn scan(node: &Arc<Node>) -> Scan {
     let (is_tight, replicas) = (node.partitions.log_dir().disk.is_tight(), tiered_replicas(node));
     let uploaders = &node.tiering.uploads.uploaders;
+    let successors = &node.tiering.uploads.successors;
     let (mut kept, mut found) = (HashMap::new(), Scan::default());
     found.unchecked = retention::scan(node, &replicas);
     // Without the store, the checks would fail. They still run on a tight disk, where that stops the writes.
@@ -131,7 +134,9 @@ fn scan(node: &Arc<Node>) -> Scan {
         let (config, view) = (partition.config(), partition.view());
         let led = Led { node: node.clone(), partition };
         if config.uploads_records() {
-            let uploader = uploaders.lock().get(&led.key()).cloned().unwrap_or_default();
+            let running = uploaders.lock().get(&led.key()).cloned();
+            let uploader =
+                running.or_else(|| successors.lock().remove(&led.key())).unwrap_or_default();
             kept.insert(led.key(), uploader.clone());
             if poll(&led, &uploader, is_tight).is_some() {
                 found.due.push((led, uploader));
@@ -143,7 +148,11 @@ fn scan(node: &Arc<Node>) -> Scan {
             found.disabled.push(led);
         }
     }
-    *uploaders.lock() = kept;
+    let (mut uploaders, mut successors) = (uploaders.lock(), successors.lock());
+    let ended = uploaders.iter().filter(|(key, _)| !kept.contains_key(*key));
+    successors.extend(ended.map(|(key, uploader)| (*key, Arc::new(uploader.successor()))));
+    successors.retain(|_, uploader| uploader.has_used_burst(node.clock.steady().0));
+    *uploaders = kept;
     found
 }
 
