@@ -444,6 +444,13 @@ impl Partitions {
         let (id, place) = (identity.replica, Place { segment, position });
         let log_config = config.log_config(self.producer_expiration_ms());
         let intact = self.log_dir.view_damaged(id, log_config, place)?;
+        // If it can be neither read nor truncated, it must not count as a leader, or no recovery has a plan.
+        if intact.log_end_offset <= intact.log_start_offset
+            && let Some(log) = self.log_dir.damaged_log(id, log_config)
+            && matches!(log.intact_part(), Ok(None))
+        {
+            return Err(damage.into());
+        }
         tracing::error!(
             partition = %identity.tp, replica = %id, %damage, from = %intact.log_end_offset,
             "the log is damaged; it is read-only and ends at this offset"

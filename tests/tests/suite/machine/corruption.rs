@@ -268,6 +268,29 @@ pub(super) fn missing_newest_segment_is_detected() -> Tested {
     Ok(())
 }
 
+/// The directory of the only replica is deleted. `vltava log repair` advises a recovery, which needs a plan.
+pub(super) fn only_replica_without_files_can_restart_empty() -> Tested {
+    let mut broker = Broker::start(BrokerOptions::new(BINARY))?;
+    let (topic, segments) = forty_records(&broker)?;
+    broker.terminate()?;
+    std::fs::remove_dir_all(segments[0].parent().ok_or("a segment is in a directory")?)?;
+    broker.restart()?;
+    let recover = |more: &[&str]| {
+        let mut command = vltava();
+        command.args(["cluster", "recover", "--topics", &topic, "--bootstrap", broker.bootstrap()]);
+        process::succeed(command.args(more), b"", TIMEOUT)
+    };
+    let plan = recover(&[])?.stdout;
+    assert!(plan.contains("It restarts empty"), "{plan}");
+    let id = plan.split_whitespace().next_back().ok_or("the command ends with the id")?;
+    recover(&["--accept-loss", id])?;
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    requests::await_leaders(&mut client, &topic, 1)?;
+    let written = super::produce(&mut client, &topic, 100)?;
+    assert!(written.is_ok_and(|offset| offset >= 40), "{written:?}");
+    Ok(())
+}
+
 /// A byte is missing in the middle. The records before it can be read, but nothing can be written, until an
 /// operator accepts the loss of everything after it.
 pub(super) fn truncated_log_is_readable_until_repaired() -> Tested {

@@ -33,6 +33,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(corruption::truncated_log_is_readable_until_repaired);
     suite.add(corruption::records_before_a_corrupt_batch_are_served);
     suite.add(corruption::missing_newest_segment_is_detected);
+    suite.add(corruption::only_replica_without_files_can_restart_empty).takes(20, 5);
     suite.add(corruption::corrupt_producer_state_is_reported);
     // These tests mostly wait.
     suite.add(corruption::corrupt_record_is_reported_and_never_passed_on).takes(10, 5);
