@@ -73,7 +73,7 @@ pub(super) async fn run(args: &SalvageArgs) -> Result<(), CommandError> {
     let segments = segments::find(&args.directory)?;
     let survey = Survey::of(&segments)?;
     let from = Offset(args.from_offset.unwrap_or(0));
-    let (report, verb) = match &args.topic {
+    let (mut report, verb) = match &args.topic {
         None => (copy(&segments, &survey, from, None).await?, "found".to_owned()),
         Some(topic) => {
             let partition = args.partition.or_else(|| partition_of(&args.directory));
@@ -85,6 +85,11 @@ pub(super) async fn run(args: &SalvageArgs) -> Result<(), CommandError> {
             (report, format!("written to {topic}-{partition}"))
         }
     };
+    if args.from_offset.is_some()
+        && let Some(missing) = missing_start(&segments, &survey, from)
+    {
+        report.unreadable.insert(0, missing);
+    }
     if args.client.json {
         output::json(&report)?;
     } else {
@@ -93,8 +98,16 @@ pub(super) async fn run(args: &SalvageArgs) -> Result<(), CommandError> {
     if report.unreadable.is_empty() && report.torn_at.is_none() {
         return Ok(());
     }
-    let advice = "some records could not be read: another abandoned replica may have them";
+    let advice =
+        "some records could not be read: another abandoned replica or a backup may have them";
     Err(CommandError::Incomplete(advice.to_owned()))
+}
+
+/// The requested offsets before the first segment, unless they were deleted. They may be only in the store.
+fn missing_start(segments: &[Segment], survey: &Survey, from: Offset) -> Option<Range<Offset>> {
+    let first = segments.iter().map(|it| it.header.base_offset).min()?;
+    let start = from.max(survey.log_start);
+    (start < first).then_some(start..first)
 }
 
 /// The partition in the name `TOPIC-PARTITION-REPLICA`.
@@ -124,7 +137,12 @@ async fn copy(
             if batch.end_offset() <= first {
                 continue;
             }
-            for record in records(&batch, &bytes, &mut inflated)? {
+            let parsed = records(&batch, &bytes, &mut inflated);
+            // The error advises to continue after this batch, so no earlier record may be left pending.
+            if let (true, Some(writer)) = (parsed.is_err(), &mut writer) {
+                writer.flush().await?;
+            }
+            for record in parsed? {
                 let offset = batch.offset_of(record.offset_delta);
                 if offset < first {
                     continue;
@@ -164,8 +182,8 @@ fn records<'a>(
     let invalid = |error: String| {
         let (first, end) = (batch.base_offset, batch.end_offset());
         CommandError::Failed(format!(
-            "the batch at offset {first} is invalid: {error}. Some earlier records may not have been \
-             written. To read the later ones, use --from-offset {end}"
+            "the batch at offset {first} is invalid: {error}. To continue after it, use \
+             --from-offset {end}"
         ))
     };
     let records = batch.records(bytes, inflated).map_err(|error| invalid(error.to_string()))?;

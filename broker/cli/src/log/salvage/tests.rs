@@ -126,6 +126,21 @@ async fn only_committed_records_are_taken_and_all_others_are_reported() {
 }
 
 #[test]
+fn requested_offsets_before_the_first_segment_are_missing_unless_deleted() {
+    for (script, from, expected) in [
+        ("5 r", 2, Some(Offset(2)..Offset(5))),
+        ("5 r s3", 2, Some(Offset(3)..Offset(5))),
+        ("5 r s5", 2, None),
+        ("5 r", 5, None),
+    ] {
+        let directory = replica(1000, script);
+        let segments = segments::find(directory.path()).unwrap();
+        let survey = Survey::of(&segments).unwrap();
+        assert_eq!(missing_start(&segments, &survey, Offset(from)), expected, "{script}");
+    }
+}
+
+#[test]
 fn metadata_is_rejected() {
     let error = segments::find(replica(1, "0 r").path()).err().unwrap();
     assert!(error.to_string().contains("the cluster's metadata"), "{error}");
