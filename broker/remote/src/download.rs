@@ -110,7 +110,12 @@ pub(crate) async fn fetch_from(
     segment: &RemoteSegment,
 ) -> Result<Bytes, DownloadError> {
     let (store, bytes) = (store.clone()?, object_bytes(segment));
-    let cipher = store.keyring().cipher(segment.key).map_err(StoreError::from)?;
+    let cipher = store.keyring().cipher(segment.key);
+    if cipher.is_err() {
+        // If a key is gone for good, an operator removes its objects, and then accepts their loss.
+        store.head(name).await?;
+    }
+    let cipher = cipher.map_err(StoreError::from)?;
     let corrupt = |reason: &str| DownloadError::Corrupt(name.to_owned(), reason.to_owned());
     // The range bounds the memory, whatever the store has under this name.
     match store.get(name, Some(0..bytes)).await.map(|data| cipher.decrypt(name, data)) {
