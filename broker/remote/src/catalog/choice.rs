@@ -82,11 +82,18 @@ impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "nothing was restored, because point {} is {}.", self.id, self.defect)?;
         f.write_str(match self.defect {
+            // The older point is encrypted, and encryption cannot be turned off.
+            Defect::Damaged(ReadError::Unencrypted(_)) if self.older.is_some() => {
+                " An older point is encrypted, so the cluster has not written that object. Check who can \
+                 write to the store."
+            }
             Defect::Damaged(ReadError::Unencrypted(_)) => {
                 " If the cluster had no key at that time, and you trust the store, add --accept-unencrypted."
             }
-            Defect::Damaged(_) => " Put the object back. If it is a pack, the topics that it does not contain can be restored \
-                 with --topics.",
+            Defect::Damaged(_) => {
+                " Put the object back. If it is a pack, the topics that it does not contain can be restored \
+                 with --topics."
+            }
             Defect::Stale => {
                 " With --accept-incomplete --dry-run, the plan names the partitions that it lacks. Restore \
                  it with --accept-incomplete, or only the other topics with --topics."

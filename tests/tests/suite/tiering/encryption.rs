@@ -84,7 +84,7 @@ fn encrypted_store_reveals_nothing_and_is_restored_only_with_its_key() -> Tested
     let without_key = Site::start(1, &[("store.restore.urls", url), ("store.key.file", &wrong)])?;
     without_key.cli.fail(&format!("{start} --at {point}"), "is missing from store.key.file")?;
     let target = Site::start(1, &[("store.restore.urls", url), ("store.key.file", &key)])?;
-    target.cli.fail(&start, "is not encrypted")?;
+    target.cli.fail(&start, "so the cluster has not written that object")?;
     let status = target.cli.json(&format!("{start} --at {point}"))?;
     assert_eq!(point_id(&status["restore"])?, point);
     target.cli.run("restore finish")?;
