@@ -42,9 +42,9 @@ pub(super) fn backup_gives_no_token_for_its_cluster_or_a_restored_one() -> Teste
     assert!(!accepts(&restored, &forged)? && accepts(&restored, &log_in(&restored, &user)?)?);
 
     cli.run("cluster finalize")?;
-    let before = secrets_in(&saved_metadata(store.path())?).len();
     cli.back_up()?;
-    assert_eq!(secrets_in(&saved_metadata(store.path())?).len(), before);
+    let finalized = saved_metadata(store.path())?;
+    assert!(secrets_in(&finalized).is_subset(&secrets_in(&saved)), "version 7 saves a secret");
     Ok(())
 }
 
