@@ -21,7 +21,7 @@ use crate::store::{Store, StoreError, get_content};
 const SOURCES_MAX: usize = 64;
 /// The largest piece with references. A node writes at most 8,192 to one, each with less than 200 bytes.
 const PIECE_BYTES_MAX: u64 = 4 << 20;
-/// The most references in a generation.
+/// The most remote segments that a generation refers to.
 const REFERENCES_MAX: usize = 32_000_000;
 
 /// The references of a generation whose objects are not listed in the cluster's own store, are corrupt, or
@@ -149,8 +149,6 @@ impl Catalog<'_> {
                 }
             };
             own.extend(damage);
-            count += references.len();
-            check_count(id, count)?;
             if let Some(urls) = sources {
                 let stores = urls.iter().map(|url| (self.open_source)(url.as_str())).collect();
                 all.sources.insert(id, Lineage(stores));
@@ -161,9 +159,13 @@ impl Catalog<'_> {
                     (stored_bytes(bytes, store_key), keyring.cipher(store_key).err());
                 let new =
                     Object { bytes, missing_key, since: id, lost_since: None, is_in_source: false };
-                let object = all.partitions.entry(key).or_default().entry(name).or_insert(new);
+                let objects = all.partitions.entry(key).or_default();
+                // Each interim point of a long upload repeats the references of the previous one.
+                count += usize::from(!objects.contains_key(&name));
+                let object = objects.entry(name).or_insert(new);
                 object.lost_since = object.lost_since.or(is_lost.then_some(id));
             }
+            check_count(id, count)?;
         }
         self.inherit_damage(generation);
         Ok(all)
