@@ -217,8 +217,11 @@ impl Prefix {
             return Ok(true);
         }
         // The response to a HEAD request does not say why it has failed.
-        match self.get(&format!("{path}{CLUSTER}"), Some(0..1)).await {
+        let marker = format!("{path}{CLUSTER}");
+        match self.get(&marker, Some(0..1)).await {
             Err(StoreError::NotFound(_)) => generations.map(|_| false),
+            // An empty object has no such range, and an archived one cannot be read.
+            Err(_) if generations.is_ok() && self.head(&marker).await.is_ok() => Ok(true),
             result => result.map(|_| true),
         }
     }

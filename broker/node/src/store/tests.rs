@@ -130,7 +130,7 @@ async fn url_resolves_to_its_only_cluster() {
     assert_fails(stores.resolve(&url).await, "has no backup");
     stores.open(&one).put(CLUSTER, Bytes::from("one")).await.unwrap();
     assert_eq!(stores.resolve(&url).await, Ok(one));
-    stores.open(&two).put(CLUSTER, Bytes::from("two")).await.unwrap();
+    stores.open(&two).put(CLUSTER, Bytes::new()).await.unwrap();
     assert_fails(stores.resolve(&url).await, "one, two");
     assert_eq!(stores.resolve(&two).await.unwrap(), two);
 }
