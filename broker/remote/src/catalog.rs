@@ -67,6 +67,8 @@ pub struct Catalog<'a> {
     bad_segments: BTreeMap<String, ReadError>,
     /// The keys of the remote segments in the references that were read.
     segment_keys: BTreeSet<StoreKeyId>,
+    /// Whether any reference to a remote segment was read.
+    pub has_segments: bool,
 }
 
 #[derive(Debug, Default)]
@@ -163,6 +165,7 @@ impl<'a> Catalog<'a> {
             unlisted,
             bad_segments,
             segment_keys,
+            has_segments: false,
         })
     }
 

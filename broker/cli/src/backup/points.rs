@@ -23,6 +23,9 @@ use super::PointJson;
 use crate::progress::Progress;
 use crate::{CommandError, output};
 
+const SEGMENTS_UNREAD: &str =
+    "note: only the names and sizes of the remote segments were checked; --remote also reads them";
+
 /// Options of the commands that read a store.
 #[derive(Debug, Args)]
 pub struct SourceArgs {
@@ -108,9 +111,12 @@ pub(super) async fn verify(args: &SourceArgs, reads_remote: bool) -> Result<(), 
         rows.retain(|row| !row.id.complete);
         let title =
             format!("{url}: {}, {usable} complete and intact", plural(all, "restore point"));
-        let keys = key_lines(&needed, &stores);
+        let mut notes = key_lines(&needed, &stores);
+        if catalog.has_segments && !reads_remote {
+            notes.push(SEGMENTS_UNREAD.to_owned());
+        }
         print(&title, &rows)
-            .and_then(|()| damaged.iter().chain(&keys).try_for_each(|it| output::line(it)))
+            .and_then(|()| damaged.iter().chain(&notes).try_for_each(|it| output::line(it)))
     };
     // A closed output counts as a success, so it must not hide these.
     if let Some(error) = undecryptable {

@@ -167,6 +167,7 @@ impl Catalog<'_> {
             }
             check_count(id, count)?;
         }
+        self.has_segments |= count > 0;
         self.inherit_damage(generation);
         Ok(all)
     }

@@ -55,6 +55,7 @@ fn corrupt_object_is_found_by_a_verification_that_reads_it() -> Tested {
     topic.offload()?;
     site.cli.back_up()?;
     site.cli.run("backup verify --from URL --remote")?;
+    assert!(site.cli.run("backup verify --from URL")?.contains("--remote also reads them"));
     let all = objects(site.store.path(), "data")?;
     for (path, intact) in [all.first_key_value(), all.last_key_value()].into_iter().flatten() {
         let mut corrupt = intact.clone();
