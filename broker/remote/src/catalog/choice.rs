@@ -12,7 +12,7 @@ use vltava_metadata::records::MetadataRecord;
 use vltava_metadata::time;
 use vltava_protocol::ids::{Timestamp, TopicId};
 
-use super::{Catalog, Defect, Point, separate_damage};
+use super::{Catalog, Defect, Point, separate_damage, separate_unreadable};
 use crate::manifest::ReadError;
 use crate::names::{PointId, Serial};
 
@@ -161,7 +161,8 @@ impl Catalog<'_> {
         while let Some(id) = older.pop() {
             // Only a whole chain has the names, so the first readable one provides them for all.
             if topics.is_some() && ids.is_none() {
-                if self.damage_for(id, Some(&BTreeSet::new())).await?.is_some() {
+                let damage = self.damage_for(id, Some(&BTreeSet::new())).await;
+                if !matches!(separate_unreadable(damage)?, Ok(None)) {
                     continue;
                 }
                 if reads == CHAIN_READS_MAX {
