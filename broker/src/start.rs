@@ -418,13 +418,13 @@ async fn lost_metadata(node: &Node, members: impl Fn() -> usize) -> StartError {
     StartError::LostMetadata
 }
 
-/// What calls workers, for a node that listens at these addresses.
 fn open_stores(config: &BrokerConfig, metrics: &Metrics) -> Result<Arc<Stores>, StartError> {
     let config = config.store()?;
     let keys = read_keys(&config).map_err(StartError::StoreKeys)?;
     Ok(Stores::new(config, keys, metrics.store.clone()))
 }
 
+/// What calls workers, for a node that listens at these addresses.
 fn workers(
     config: &BrokerConfig,
     listeners: Vec<SocketAddr>,
