@@ -370,7 +370,7 @@ impl StatefulExecutor {
 
     /// Makes this node the one that reports the task and commits its offsets.
     fn end_start(&mut self) {
-        self.start = Start::default();
+        self.start.end(&self.cx);
         // Otherwise the task would seem to have no events until its next report.
         self.calls.report(&self.cx, true, &mut Vec::new());
         self.report_joins();

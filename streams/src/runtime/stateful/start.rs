@@ -9,12 +9,17 @@
 //! **Invariant:** a reset is applied once. The task's own commit replaces the operator's offsets. Before that
 //! it reads nothing, so applying them again after a crash changes nothing. After that, they are in the
 //! changelog.
+//!
+//! **Invariant:** a task of a pipeline with repartition topics does not move back, unless it has only
+//! weighted tables. The coordinator cannot ensure that, because the committed offsets may be behind the
+//! changelog. A reset of the whole pipeline deletes the changelogs, so no task has a position to move from.
 
 use std::task::{Poll, Waker};
 
 use vltava_protocol::ErrorCode;
 
 use super::execution::Execution;
+use super::stores::are_all_weighted;
 use crate::bugs::{Bug, planted};
 use crate::crash_notes::TaskNotes;
 use crate::log_access::{Committed, Pending, Position};
@@ -34,6 +39,8 @@ pub(super) struct Start {
     asked: Option<Committed>,
     /// The operator's offsets by input, from the coordinator's answer until the start ends.
     reset: Option<Vec<Option<Position>>>,
+    /// The operator's offsets are not applied, because the pipeline would count records twice.
+    is_reset_ignored: bool,
     commit: Option<Pending<ErrorCode>>,
 }
 
@@ -90,7 +97,9 @@ impl Start {
         // During a pause, an operator may have set offsets. This node's first commit would replace them.
         let may_be_reset = self.may_be_reset || cx.pipeline.is_paused();
         if self.reset.is_none() && (may_be_reset || is_new) {
-            self.reset = Some(self.ask_offsets(cx, true, waker)?);
+            let reset = self.ask_offsets(cx, true, waker)?;
+            self.is_reset_ignored = must_ignore(cx, &known, &reset);
+            self.reset = Some(if self.is_reset_ignored { none.clone() } else { reset });
         }
         let committed = if is_new { self.ask_offsets(cx, false, waker)? } else { none.clone() };
         let reset = self.reset.as_ref().unwrap_or(&none);
@@ -160,6 +169,44 @@ impl Start {
         cx.inputs.statuses().for_each(|status| status.set_committed(status.committable()));
         Ok(())
     }
+
+    /// Ends the start. The pipeline's next commit replaces offsets that were ignored, but not during a pause:
+    /// they may belong to a reset of the whole pipeline, which has yet to delete the changelog.
+    pub(super) fn end(&mut self, cx: &Execution) {
+        if self.is_reset_ignored {
+            let is_paused = cx.pipeline.is_paused();
+            for status in cx.inputs.statuses() {
+                status.set_committed(if is_paused { status.committable() } else { Position::NONE });
+            }
+        }
+        *self = Self::default();
+    }
+}
+
+/// Whether an operator's offsets would make a task repeat records or clear its state, while the other tasks
+/// of its pipeline keep theirs. If so, it logs a warning.
+fn must_ignore(cx: &Execution, known: &[Option<Position>], reset: &[Option<Position>]) -> bool {
+    if !cx.pipeline.program().topics().iter().any(is_repartition) {
+        return false;
+    }
+    for (at, status) in cx.inputs.statuses().enumerate() {
+        let (Some(known), Some(reset)) = (known[at], reset[at]) else { continue };
+        let is_back = reset.offset < known.offset && !is_weighted(status.tp.topic.as_str());
+        let is_harmless = cx.task.has_only_tables(at) && are_all_weighted(cx);
+        if is_back && !is_harmless {
+            let (pipeline, source) = (cx.pipeline.name(), &status.tp);
+            tracing::warn!(
+                pipeline,
+                %source,
+                to = %reset.offset,
+                position = %known.offset,
+                "the task ignores its new offsets, because it would count records twice: use `vltava \
+                 pipeline reset` to move back"
+            );
+            return true;
+        }
+    }
+    false
 }
 
 /// Moves the tables that a task looks up to their first records if it clears its state. Only an offset that

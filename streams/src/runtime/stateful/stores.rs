@@ -109,6 +109,13 @@ impl Stores {
     }
 }
 
+/// Whether all stores of a task have weighted rows, so that [`begin_reset`] clears none of them.
+pub(super) fn are_all_weighted(cx: &Execution) -> bool {
+    let program = cx.pipeline.program();
+    let stores = program.stores_of(&cx.inputs.first().tp.topic);
+    stores.keys().all(|name| program.store(name).is_some_and(|it| it.0.formats == Some(WEIGHTED)))
+}
+
 /// Starts to clear the stores of a task that has moved back. Those with weighted rows stay, because later
 /// tasks still have these rows, and need their retractions.
 pub(super) fn begin_reset(cx: &mut Execution) {

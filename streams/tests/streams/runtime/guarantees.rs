@@ -122,6 +122,52 @@ fn new_leader_applies_offsets_that_were_reset_during_a_pause() {
     until("the output again", || log.values("out") == ["1 a", "1 a"]);
 }
 
+fn counting_by_value() -> Topology {
+    let t = Topology::new("t");
+    t.stream("in", (utf8(), utf8()))
+        .group_by("by-value", utf8(), |it, key| key.text(it.value))
+        .count("counts")
+        .map_values(utf8(), |it, out| out.text(&it.value.to_string()))
+        .to("out");
+    t
+}
+
+#[test]
+fn offset_before_the_changelog_repeats_no_record_of_a_pipeline_that_repartitions() {
+    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let pipeline = start(counting_by_value(), &log, &threads);
+    log.set("in", "k", Some("a"));
+    until("the first count", || log.values("out") == ["1"]);
+    drop(pipeline);
+    log.reset_offset("t", "in", 0);
+    let _pipeline = start(counting_by_value(), &log, &threads);
+    until("the offset is replaced", || log.committed("t", "in", 0) == Some(1));
+    log.set("in", "k", Some("b"));
+    until("the next count", || log.values("out").len() > 1);
+    assert_eq!(log.values("out"), ["1", "1"]);
+}
+
+#[test]
+fn failover_during_the_reset_of_a_pipeline_that_repartitions_keeps_the_new_offsets() {
+    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let pipeline = start(counting_by_value(), &log, &threads);
+    log.set("in", "k", Some("a"));
+    until("the first count", || log.values("out") == ["1"]);
+    pipeline.pause();
+    until("the pause", || !pipeline.is_running());
+    log.reset_offset("t", "in", 0);
+    for is_follower in [true, false] {
+        log.follow("__streams.t.in", is_follower);
+        until("the new role", || {
+            let tasks = pipeline.status().tasks;
+            tasks.iter().any(|task| task.topic == "in" && task.standby == is_follower)
+        });
+    }
+    // The end of a pipeline commits whatever its tasks have yet to commit.
+    drop(pipeline);
+    assert_eq!(log.committed("t", "in", 0), Some(0));
+}
+
 #[test]
 fn pause_completes_after_all_unread_records_were_deleted() {
     for topology in [(|| shouting().at_least_once()) as fn() -> Topology, shouting] {
