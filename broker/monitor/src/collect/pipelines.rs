@@ -235,7 +235,7 @@ fn outlets(
         let input = nodes.iter().position(|node| Some(&node.name) == nodes[at].input.as_ref());
         match (kind_of(&nodes[at]), input) {
             (Some(OperatorKind::Late), Some(input)) => {
-                nodes[at].records_per_s = nodes[input].late_per_s
+                nodes[at].records_per_s = nodes[input].late_per_s;
             }
             (
                 Some(OperatorKind::Rejects | OperatorKind::OverRate | OperatorKind::TimedOut),
