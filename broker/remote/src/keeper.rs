@@ -74,6 +74,8 @@ struct State {
     reports: u64,
     /// The next offset of a running *survey*, which checks all objects that have local records.
     survey: Option<Offset>,
+    /// A corrupt object was found, so all checks read their objects until the survey ends.
+    reads_all: bool,
     /// Whether this replica has read an object only to show that reads work.
     has_sampled: bool,
     bad: BTreeMap<RemoteSegment, BadObject>,
@@ -102,7 +104,7 @@ struct Failures {
 /// The result of a check that the store has responded to.
 enum Checked {
     Intact,
-    Replaced,
+    Replaced(DownloadError),
     Bad(DownloadError, RepairError),
 }
 
@@ -178,7 +180,12 @@ impl Keeper {
             let mut state = self.state.lock();
             let next = state.next(&holder.view(), has_read, holder.steady_ms());
             let Some((segment, purpose)) = next else { return false };
-            (segment, purpose, !has_read || state.is_suspect(segment), state.reports)
+            (
+                segment,
+                purpose,
+                !has_read || state.reads_all || state.is_suspect(segment),
+                state.reports,
+            )
         };
         let checked = self.check(holder, segment, is_read).await;
         let (now_ms, mut state) = (holder.steady_ms(), self.state.lock());
@@ -221,7 +228,7 @@ impl Keeper {
         Ok(match replace(holder, segment).await {
             Ok(()) => {
                 tracing::warn!(%error, "uploaded the records of a remote segment again");
-                Checked::Replaced
+                Checked::Replaced(error)
             }
             Err(repair) => Checked::Bad(error, repair),
         })
@@ -241,6 +248,7 @@ impl State {
             local_objects(view, from).find(|segment| !self.bad.contains_key(segment))
         });
         self.survey = self.survey.filter(|_| surveyed.is_some());
+        self.reads_all &= self.survey.is_some();
         let other = surveyed.map(|it| (it, Purpose::Survey)).or_else(|| {
             let oldest = self.bad.iter().min_by_key(|(_, bad)| bad.tried_ms);
             oldest.map(|(segment, _)| (*segment, Purpose::Retry))
@@ -286,6 +294,9 @@ impl State {
     ) {
         self.has_sampled |= purpose == Purpose::Sample;
         let is_intact = matches!(checked, Checked::Intact);
+        if let Checked::Replaced(error) | Checked::Bad(error, _) = &checked {
+            self.reads_all |= matches!(error, DownloadError::Corrupt(..));
+        }
         if let Checked::Bad(error, repair) = checked {
             if !self.bad.contains_key(&segment) {
                 tracing::error!(%error, %repair, "a replica cannot upload its records again, and keeps them");
@@ -303,7 +314,7 @@ impl State {
         if purpose == Purpose::Survey {
             self.survey = Some(segment.end_offset);
         } else if !is_intact && purpose != Purpose::Retry {
-            // What has removed this object may have removed others.
+            // What has damaged this object may have damaged others.
             self.survey.get_or_insert(Offset::ZERO);
         }
     }
