@@ -410,20 +410,20 @@ pub(super) fn upgrade_is_finalized_by_kafka_features() -> Tested {
     Release::Current.restart(&mut broker)?;
     let mut tools = Tools::open(&broker, "features")?;
     for (command, is_success, level) in [
-        ("upgrade --feature vltava.version=6 --dry-run", true, 5),
-        ("upgrade --feature vltava.version=7", false, 5),
-        ("upgrade --feature vltava.version=6", true, 6),
-        ("downgrade --feature vltava.version=5", false, 6),
+        ("upgrade --feature vltava.version=7 --dry-run", true, 5),
+        ("upgrade --feature vltava.version=8", false, 5),
+        ("upgrade --feature vltava.version=7", true, 7),
+        ("downgrade --feature vltava.version=5", false, 7),
     ] {
         let output = tools.run(&format!("features {command}"))?;
         assert_eq!(output.code == 0, is_success, "{command}: {output:#?}");
         let described = tools.run("features describe")?.out;
         let streams = described.lines().find(|line| line.contains("streams.version"));
         let is_enabled = streams.is_some_and(|line| line.contains("FinalizedVersionLevel: 1"));
-        assert_eq!(is_enabled, level == 6, "after {command}: {described}");
+        assert_eq!(is_enabled, level == 7, "after {command}: {described}");
         let described = described.split_whitespace().collect::<Vec<_>>().join(" ");
         let expected = format!(
-            "vltava.version SupportedMinVersion: 5 SupportedMaxVersion: 6 FinalizedVersionLevel: {level}"
+            "vltava.version SupportedMinVersion: 5 SupportedMaxVersion: 7 FinalizedVersionLevel: {level}"
         );
         assert!(described.contains(&expected), "after {command}: {described}");
     }
@@ -451,7 +451,7 @@ fn is_reminded(broker: &Broker) -> Tested<bool> {
 fn has_new_record(logs: &Path) -> Tested<bool> {
     for file in std::fs::read_dir(logs.join("0000000000000001"))? {
         let bytes = std::fs::read(file?.path())?;
-        if String::from_utf8_lossy(&bytes).contains(r#"{"v":7,"record":{"Started""#) {
+        if String::from_utf8_lossy(&bytes).contains(r#"{"v":8,"record":{"Started""#) {
             return Ok(true);
         }
     }
