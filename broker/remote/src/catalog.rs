@@ -67,6 +67,8 @@ pub struct Catalog<'a> {
     bad_segments: BTreeMap<String, ReadError>,
     /// The keys of the remote segments in the references that were read.
     segment_keys: BTreeSet<StoreKeyId>,
+    /// The oldest encrypted point of those in `links`.
+    first_encrypted: Option<PointId>,
     /// Whether any reference to a remote segment was read.
     pub has_segments: bool,
 }
@@ -166,6 +168,7 @@ impl<'a> Catalog<'a> {
             bad_segments,
             segment_keys,
             has_segments: false,
+            first_encrypted: None,
         })
     }
 
@@ -222,6 +225,12 @@ impl<'a> Catalog<'a> {
         topics: Option<&BTreeSet<TopicId>>,
     ) -> Result<Option<ReadError>, ReadError> {
         let any = self.damage(id).await?;
+        let link = &self.links[&id];
+        let is_unencrypted = link.key.is_none() && link.own.iter().all(|it| it.topics.is_some());
+        // Encryption cannot be turned off, so the cluster has not written such a point.
+        if is_unencrypted && self.first_encrypted.is_some_and(|first| first < id) {
+            return Ok(Some(ReadError::Unencrypted(id.object())));
+        }
         let Some(topics) = topics.filter(|_| any.is_some()) else { return Ok(any) };
         let known = self.damage_by_topics.entry(topics.clone()).or_default();
         let chain = successors(Some(id), |it| self.links[it].predecessor);
@@ -270,6 +279,8 @@ impl<'a> Catalog<'a> {
             unread.retain(|it| !links.contains_key(it) && !self.links.contains_key(it));
         }
         self.generations.entry(id.generation).or_default().extend(links.keys().copied());
+        let encrypted = links.iter().filter(|(_, link)| link.key.is_some()).map(|(id, _)| *id);
+        self.first_encrypted = encrypted.chain(self.first_encrypted).min();
         self.links.extend(links);
         self.inherit_damage(id.generation);
         Ok(())

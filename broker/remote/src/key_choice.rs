@@ -38,8 +38,10 @@ pub fn report(image: &MetadataImage, node: NodeId, own: &Keys) -> Option<Metadat
 /// Returns the cipher for new objects, or why this node must not write any.
 pub fn cipher(image: &MetadataImage, keyring: &Keyring) -> Result<Cipher, StoreError> {
     // A store that is already in use continues without encryption, so that no backup is missed meanwhile.
+    // It waits only for the first report of the key.
+    let is_pending = image.version >= ClusterVersion::V7 && image.store_keys.newest.is_empty();
     if image.store_keys.active.is_none()
-        && image.store_tokens.is_empty()
+        && (image.store_tokens.is_empty() || is_pending)
         && let Some(newest) = keyring.keys.newest()
     {
         let reason = why_unused(image, newest);

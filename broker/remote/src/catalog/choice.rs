@@ -128,6 +128,8 @@ impl Catalog<'_> {
         accepts_incomplete: bool,
     ) -> Result<Choice, ChoiceError> {
         let id = self.find(wanted)?;
+        // The other generations show whether the point must be encrypted.
+        self.all_points().await?;
         let defect = match separate_damage(self.read(id).await)? {
             Ok(point) => {
                 let ids = selected(&point, topics);

@@ -169,7 +169,7 @@ pub(super) fn upgrade_of_one_node_waits_for_the_operator() -> Tested {
     std::fs::write(&file, r#"{"cluster_version":5,"first_release":"1.0"}"#)?;
     Release::Next.restart(&mut broker)?;
     eventually("the version is stored again", || {
-        Ok(std::fs::read_to_string(&file)?.contains(r#""cluster_version":7"#))
+        Ok(std::fs::read_to_string(&file)?.contains(r#""cluster_version":8"#))
     })?;
     std::fs::remove_file(&file)?;
     Release::Next.check_refuses(&mut broker, "before Vltava 1.0")

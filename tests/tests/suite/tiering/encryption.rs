@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
-use vltava_tests::harness::{Suite, Tested, eventually, paths};
+use vltava_tests::harness::{Suite, Tested, eventually, paths, process};
 
 use super::Site;
 use super::topic::{BOUNDARY, END, Topic};
 use crate::suite::backup::{file_name, objects, point_id};
+use crate::suite::cli::COMMAND_DEADLINE;
 
 pub(super) fn add(suite: &mut Suite) {
     suite.add(encrypted_store_reveals_nothing_and_is_restored_only_with_its_key).takes(10, 30);
@@ -84,7 +85,9 @@ fn encrypted_store_reveals_nothing_and_is_restored_only_with_its_key() -> Tested
     let without_key = Site::start(1, &[("store.restore.urls", url), ("store.key.file", &wrong)])?;
     without_key.cli.fail(&format!("{start} --at {point}"), "is missing from store.key.file")?;
     let target = Site::start(1, &[("store.restore.urls", url), ("store.key.file", &key)])?;
-    target.cli.fail(&start, "so the cluster has not written that object")?;
+    for start in [start.clone(), format!("{start} --accept-unencrypted")] {
+        target.cli.fail(&start, "so the cluster has not written that object")?;
+    }
     let status = target.cli.json(&format!("{start} --at {point}"))?;
     assert_eq!(point_id(&status["restore"])?, point);
     target.cli.run("restore finish")?;
@@ -111,7 +114,8 @@ fn keys_are_added_rotated_and_missed_without_a_loss() -> Tested {
             files.with(keys)?
         );
         eventually("a point has the new key", || {
-            site.cli.back_up()?;
+            // It fails until the node has reported its first key.
+            process::run(&mut site.cli.command("backup now"), b"", COMMAND_DEADLINE)?;
             Ok(site.cli.json(&verify)?["needed_keys"].as_array().map(Vec::len) == Some(keys.len()))
         })?;
         let topic = Topic { cli: &site.cli, name: "orders" };
