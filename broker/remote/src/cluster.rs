@@ -101,8 +101,7 @@ impl Settings {
             increment_bytes_min: 256 << 20,
             interim_interval: Duration::from_mins(10),
             deletion_interval_ms: config.log_retention_check_interval_ms.saturating_mul(12),
-            // A point that appears after its retention has ended need not be protected.
-            settle_ms: config.backup_retention_ms.max(own.backup_retention_ms).min(600_000),
+            settle_ms: settle_ms(config.backup_retention_ms.max(own.backup_retention_ms)),
         }
     }
 
@@ -110,6 +109,12 @@ impl Settings {
     pub(crate) fn retention_ms_of(self, recorded: Option<i64>) -> i64 {
         self.retention_ms.max(recorded.unwrap_or(self.own_retention_ms))
     }
+}
+
+/// A point that appears after its retention has ended need not be protected. But the original of a copied
+/// cluster checks the owner only once a minute, whatever the settings of the copy are.
+fn settle_ms(retention_ms: i64) -> i64 {
+    retention_ms.clamp(90_000, 600_000)
 }
 
 /// Why the coordinator has not written a complete point, or has not deleted expired objects.
@@ -148,4 +153,14 @@ pub enum BackupError {
          command without --accept-loss to see the current plan"
     )]
     PlanChanged,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_retention_leaves_the_original_time_to_notice_a_copy() {
+        assert_eq!([2_000, 300_000, i64::MAX].map(settle_ms), [90_000, 300_000, 600_000]);
+    }
 }
