@@ -1,13 +1,14 @@
 //! Describes requests for the audit log.
 //!
 //! **Invariant:** a description has no secret: no credential, no path of a URL, and no value of a setting
-//! that the broker does not know.
+//! that the broker does not know, or that no request can change.
 
 use std::fmt::Display;
 
 use serde_json::{Map, Value, json};
 use vltava_metadata::MetadataImage;
 use vltava_metadata::config::broker::broker_key;
+use vltava_metadata::config::key::Update;
 use vltava_metadata::config::resource::ResourceKind;
 use vltava_metadata::config::topic::topic_key;
 use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
@@ -149,7 +150,10 @@ pub(super) fn configure(change: &ConfigChange) -> Action {
                 continue;
             }
         };
-        values.insert(key.clone(), shown(key, value, true));
+        // Such a change is always rejected, and its value may be a URL with credentials.
+        let is_read_only = matches!(change.target, ConfigTarget::Broker(_))
+            && broker_key(key).is_some_and(|it| it.update == Update::ReadOnly);
+        values.insert(key.clone(), shown(key, value, !is_read_only));
     }
     action.with(json!({
         "set": set,

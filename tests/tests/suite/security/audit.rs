@@ -130,7 +130,9 @@ fn audit_log_has_the_changes_over_http_without_secrets(broker: &Broker) -> Teste
     sql.request(&format!("POST /pipelines/{name}/reset"), "{}")?;
     sql.run(&format!("DROP PIPELINE {name}"))?;
     let mut client = connect_as(broker, &user)?;
-    for (resource, key) in [((4, ""), "ssl.key.password"), ((TOPIC, &*topic), "token")] {
+    for (resource, key) in
+        [((4, ""), "ssl.key.password"), ((4, ""), "store.url"), ((TOPIC, &*topic), "token")]
+    {
         set_config(&mut client, resource, key, SECRET)?;
     }
 
@@ -144,6 +146,7 @@ fn audit_log_has_the_changes_over_http_without_secrets(broker: &Broker) -> Teste
         ("pipeline.reset", Outcome::Failed),
         ("pipeline.drop", Outcome::Ok),
         ("cluster.configure", Outcome::Ok),
+        ("cluster.configure", Outcome::Failed),
         ("topic.configure", Outcome::Failed),
     ];
     let events = await_events(broker, &format!("--kind change --user {user}"), |events| {
