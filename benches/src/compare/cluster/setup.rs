@@ -1,6 +1,6 @@
 //! Three nodes with an object store, for the benchmarks of backups and of tiering.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
@@ -36,6 +36,12 @@ pub(super) struct NodeOptions {
     broker: Option<PathBuf>,
 }
 
+impl NodeOptions {
+    pub(super) fn store_name(&self) -> &str {
+        self.store.as_deref().unwrap_or("directory")
+    }
+}
+
 /// An empty store, and what nodes and commands need to use it.
 pub(super) struct Setup {
     binary: PathBuf,
@@ -63,6 +69,12 @@ impl Setup {
         let variables =
             variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         Self { url, variables, ..self }
+    }
+
+    /// Gives the nodes a file with keys.
+    pub(super) fn with_keys(mut self, file: &Path) -> Self {
+        self.settings.push(format!("store.key.file={}", file.display()));
+        self
     }
 
     pub(super) fn start(&self) -> Result<Cluster, BenchError> {

@@ -16,7 +16,8 @@ use super::small_batches::{self, BATCH_BYTES, PARTITIONS, TOPIC, produce};
 use crate::client::{check, until_served};
 use crate::compare::loads::open_loop::milliseconds;
 use crate::compare::wire::Wire;
-use crate::error::BenchError;
+use crate::error::{BenchError, io_error};
+use crate::vltava::scratch;
 
 const COLD: &str = "cold";
 const COLD_BATCH_BYTES: usize = 128 << 10;
@@ -42,6 +43,9 @@ pub(crate) struct Options {
     /// The remote size of the partition that is read at full speed, and then gets a replica; 0 skips both.
     #[arg(long, default_value_t = 512)]
     mebibytes: u32,
+    /// The size that is uploaded and read back, with and without a key for the store; 0 skips that.
+    #[arg(long, default_value_t = 0)]
+    key_mebibytes: u32,
     #[command(flatten)]
     nodes: NodeOptions,
 }
@@ -69,7 +73,69 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
         cold_partition(&cluster, options.mebibytes)?;
         new_replica(&setup, &cluster)?;
     }
+    if options.key_mebibytes > 0 {
+        println!("| store | key | upload, CPU ms per GiB | cold read |\n|{}", " --- |".repeat(4));
+        cost_of_key(options, None)?;
+        cost_of_key(options, Some(&Server::start()?))?;
+    }
     Ok(())
+}
+
+/// Prints the nodes' CPU time in each run, and what a key adds to it.
+#[allow(clippy::disallowed_methods, reason = "it writes a file with a key")]
+fn cost_of_key(options: &Options, server: Option<&Server>) -> Result<(), BenchError> {
+    let (dir, mebibytes) = (scratch()?, options.key_mebibytes);
+    let (file, store) = (
+        dir.path().join("store.key"),
+        if server.is_some() { "MinIO" } else { options.nodes.store_name() },
+    );
+    std::fs::write(&file, "k".repeat(32)).map_err(io_error("writing a key"))?;
+    let mut totals = [(0.0, 0.0); 2];
+    // In this order, a drift of the machine's speed cancels out.
+    for has_key in [false, true, true, false] {
+        let mut setup = Setup::new(&options.nodes)?;
+        if let Some(server) = server {
+            setup = setup.with_bucket(server.create_store()?, &server.endpoint());
+        }
+        if has_key {
+            setup = setup.with_keys(&file);
+        }
+        let [upload, read] = upload_and_read(&setup, mebibytes)?
+            .map(|time| time.as_secs_f64() * 1e3 * 1024.0 / f64::from(mebibytes));
+        println!("| {store} | {has_key} | {upload:.0} | {read:.0} |");
+        let total = &mut totals[usize::from(has_key)];
+        *total = (total.0 + upload, total.1 + read);
+    }
+    let [plain, encrypted] = totals;
+    let (upload, read) = (encrypted.0 / plain.0, encrypted.1 / plain.1);
+    println!("| {store} | ratio | {upload:.2} | {read:.2} |");
+    Ok(())
+}
+
+/// Returns the nodes' CPU time for the upload of a partition, and for a read of it from the store.
+fn upload_and_read(setup: &Setup, mebibytes: u32) -> Result<[Duration; 2], BenchError> {
+    let (cluster, batch) = (&setup.start()?, batch(COLD_BATCH_BYTES));
+    let leader = connect(cluster)?[0].create_led_topic(COLD, 1, 1)?[0];
+    // The first use of the store waits until all nodes have reported their key.
+    eventually("the store is in use", || Ok(setup.command(cluster, &["backup", "now"]).is_ok()))?;
+    fill(cluster, (COLD, 0), leader as usize - 1, mebibytes)?;
+    let (end, before) = (offset(cluster, COLD, 0, LATEST)?, cpu_time(cluster)?);
+    // Without local retention, nothing is deleted meanwhile, and the last object waits until it is full.
+    setup.configure(cluster, &["topic", COLD], &["remote.storage.enable=true"])?;
+    let due = end - i64::from(OBJECT_MIB * BATCHES_PER_MIB) * batch.records as i64;
+    eventually("the uploads end", || Ok(offset(cluster, COLD, 0, LATEST_TIERED)? + 1 >= due))?;
+    let upload = cpu_time(cluster)?.saturating_sub(before);
+    setup.configure(cluster, &["topic", COLD], &["local.retention.ms=1", "segment.ms=1000"])?;
+    eventually("no record is local", || Ok(offset(cluster, COLD, 0, EARLIEST_LOCAL)? == end))?;
+    let before = cpu_time(cluster)?;
+    if read(cluster, 0, &batch, None, READ_TIMEOUT)?.last >= READ_TIMEOUT {
+        return Err(BenchError::TooLong("a cold read"));
+    }
+    Ok([upload, cpu_time(cluster)?.saturating_sub(before)])
+}
+
+fn cpu_time(cluster: &Cluster) -> Tested<Duration> {
+    cluster.brokers().iter().map(Broker::cpu_time).sum()
 }
 
 fn without_tiering(setup: &Setup, length: Duration) -> Result<(), BenchError> {
@@ -118,10 +184,9 @@ fn latency(cluster: &Cluster, leaders: &[usize], length: Duration) -> Result<Str
     let wires = cluster.brokers().iter().map(|broker| Wire::connect(broker.address()));
     let mut wires = wires.collect::<Result<Vec<_>, _>>()?;
     produce(&mut wires, &requests, WARM_UP)?;
-    let cpu_time = || cluster.brokers().iter().map(Broker::cpu_time).sum::<Tested<Duration>>();
-    let before = cpu_time()?;
+    let before = cpu_time(cluster)?;
     let (acks, memory) = with_memory(cluster, || produce(&mut wires, &requests, length))?;
-    let cores = cpu_time()?.saturating_sub(before).div_duration_f64(length);
+    let cores = cpu_time(cluster)?.saturating_sub(before).div_duration_f64(length);
     let [p50, p99, p999, max] = [0.5, 0.99, 0.999, 1.0].map(|it| milliseconds(&acks, it));
     Ok(format!("{p50:.2} | {p99:.2} | {p999:.2} | {max:.2} | {cores:.2} | {memory}"))
 }
