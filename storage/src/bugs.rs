@@ -165,6 +165,10 @@ pub enum Bug {
     RemoteReadFallsThrough,
     /// A consumer that needs a missing object gets an error that its offset is out of range.
     MissingObjectOutOfRange,
+    /// A reader with a key accepts a manifest without one.
+    UnencryptedPointAccepted,
+    /// An object is accepted although another cluster with the same key has encrypted it.
+    ObjectOfOtherClusterAccepted,
 }
 
 #[cfg(feature = "planted-bugs")]

@@ -21,6 +21,7 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Prk, Salt};
 use ring::rand::SystemRandom;
 use vltava_protocol::ids::StoreKeyId;
+use vltava_storage::bugs::{Bug, planted};
 
 const SALT_BYTES: usize = 32;
 pub(crate) const CHUNK_BYTES: usize = 64 << 10;
@@ -230,8 +231,10 @@ impl Cipher {
 
     /// Each object has its own key, so no nonce is used twice.
     fn aead(&self, key: &Key, name: &str, salt: &[u8]) -> LessSafeKey {
-        let id_bytes = (self.cluster_id.len() as u64).to_be_bytes();
-        let info = [OBJECT_LABEL, &id_bytes, self.cluster_id.as_bytes(), name.as_bytes()];
+        let cluster_id =
+            if planted(Bug::ObjectOfOtherClusterAccepted) { "" } else { self.cluster_id() };
+        let id_bytes = (cluster_id.len() as u64).to_be_bytes();
+        let info = [OBJECT_LABEL, &id_bytes, cluster_id.as_bytes(), name.as_bytes()];
         let prk = Salt::new(HKDF_SHA256, salt).extract(&key.secret);
         let derived = prk.expand(&info, &AES_256_GCM).expect("32 bytes are not too many");
         LessSafeKey::new(UnboundKey::from(derived))

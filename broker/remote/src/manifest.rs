@@ -26,6 +26,7 @@ use vltava_metadata::decide::restore::Source;
 use vltava_metadata::records::MetadataRecord;
 use vltava_protocol::format::{Newer, Since, from_json};
 use vltava_protocol::ids::{LeaderEpoch, Offset, StoreKeyId, Timestamp};
+use vltava_storage::bugs::{Bug, planted};
 
 use crate::encryption::{Cipher, Keyring, MissingKey};
 use crate::names::PointId;
@@ -308,7 +309,8 @@ fn take_cipher(
     let Some((key, cluster_id)) =
         first.strip_prefix(KEY_SECTION).and_then(<[u8]>::split_first_chunk)
     else {
-        if required.0.is_some_and(|first| id.serial.token.sequence >= first) {
+        let is_required = required.0.is_some_and(|first| id.serial.token.sequence >= first);
+        if is_required && !planted(Bug::UnencryptedPointAccepted) {
             return Err(ReadError::Unencrypted(name));
         }
         return Ok(Cipher::default());

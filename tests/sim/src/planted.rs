@@ -10,7 +10,7 @@ use crate::simulate::run;
 use crate::{expiry, groups, recovery, store, transactions};
 
 /// All planted bugs, with their names.
-pub const BUGS: [(&str, Bug); 75] = [
+pub const BUGS: [(&str, Bug); 77] = [
     ("creation-missing-from-wal", Bug::CreationMissingFromWal),
     ("stale-round-resurrected", Bug::StaleRoundResurrected),
     ("cut-recovered-from-older-segment", Bug::CutRecoveredFromOlderSegment),
@@ -86,6 +86,8 @@ pub const BUGS: [(&str, Bug); 75] = [
     ("missing-object-out-of-range", Bug::MissingObjectOutOfRange),
     ("bound-without-epoch", Bug::BoundWithoutEpoch),
     ("deletion-ignores-points", Bug::DeletionIgnoresPoints),
+    ("unencrypted-point-accepted", Bug::UnencryptedPointAccepted),
+    ("object-of-other-cluster-accepted", Bug::ObjectOfOtherClusterAccepted),
 ];
 
 /// How a bug was found.
@@ -140,6 +142,7 @@ pub fn hunt(bug: Bug, first: u64, seeds_max: u64) -> Option<Caught> {
             | Bug::EntriesContinuedAfterTruncation
             | Bug::OpenTransactionRestored
             | Bug::RestoreSkipsLikeRecovery
+            | Bug::UnencryptedPointAccepted
             | Bug::OffsetsSkippedFromOlderPoint => store::run(seed).violation,
             Bug::UploadAboveStableOffset
             | Bug::ObjectNameReused
@@ -151,6 +154,7 @@ pub fn hunt(bug: Bug, first: u64, seeds_max: u64) -> Option<Caught> {
             | Bug::RemoteReadFallsThrough
             | Bug::MissingObjectOutOfRange
             | Bug::BoundWithoutEpoch
+            | Bug::ObjectOfOtherClusterAccepted
             | Bug::DeletionIgnoresPoints => store::tiered::run(seed).violation,
             _ => run(&Plan::of_seed(seed), false).violation,
         };

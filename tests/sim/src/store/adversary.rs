@@ -17,6 +17,7 @@ use vltava_remote::lineage::Lineage;
 use vltava_remote::load::read_pack;
 use vltava_remote::manifest::{Highest, Manifest, Required};
 use vltava_remote::names::{self, PointId, Serial};
+use vltava_remote::pack::Pack;
 use vltava_remote::store::Store;
 
 use super::bucket::Bucket;
@@ -76,7 +77,7 @@ fn tamper(bucket: &Bucket, objects: &mut BTreeMap<String, Bytes>) {
             let content = changed(bucket, &content.unwrap_or_default());
             objects.insert(name.clone(), forger(bucket).encrypt(&name, content));
         }
-        _ => objects.extend(forged_manifest(bucket)),
+        _ => _ = forge_point(bucket, objects),
     }
 }
 
@@ -95,11 +96,12 @@ fn forger(bucket: &Bucket) -> Cipher {
     Keyring { keys, cluster_id: "other".into() }.cipher(key).expect("it has these keys")
 }
 
-/// Replaces a point, or adds one after it, with one more user and without the highest numbers.
-fn forged_manifest(bucket: &Bucket) -> Option<(String, Bytes)> {
+/// Replaces a point and its packs, or adds one after it, with one more user and without the highest numbers.
+fn forge_point(bucket: &Bucket, objects: &mut BTreeMap<String, Bytes>) -> Option<()> {
     let points: Vec<_> = bucket.with(|it| it.checker.listed().cloned().collect());
     let newest = points.iter().max_by_key(|it| it.id)?.clone();
-    let point = if bucket.executor.one_in(2) { newest } else { bucket.executor.one_of(&points) };
+    let oldest = points.iter().min_by_key(|it| it.id)?.clone();
+    let point = bucket.executor.one_of(&[newest, oldest, bucket.executor.one_of(&points)]);
     let data = bucket.with(|it| it.checker.content_of(&point.id.object()))?;
     let manifest = Manifest::decode(point.id, data, &bucket.keyring(), Required::default()).ok()?;
     let (mut state, mut metadata) = (manifest.state().ok()?, point.metadata.clone());
@@ -111,8 +113,18 @@ fn forged_manifest(bucket: &Bucket) -> Option<(String, Bytes)> {
         let serial = Serial { counter: point.id.serial.counter + 50, ..point.id.serial };
         (PointId { serial, ..point.id }, Some(point.id), &[][..])
     };
-    let data = Manifest::encode(id, predecessor, packs, &state, Some(&metadata), &forger(bucket));
-    Some((id.object(), data))
+    if predecessor.is_none() {
+        // It needs no other point, and those would show that the cluster has a key.
+        objects.retain(|name, _| PointId::of_object(name).is_none());
+    }
+    let cipher = forger(bucket);
+    for Pack { name, .. } in packs {
+        let content = bucket.with(|it| it.checker.content_of(name))?;
+        objects.insert(name.clone(), cipher.encrypt(name, content));
+    }
+    let data = Manifest::encode(id, predecessor, packs, &state, Some(&metadata), &cipher);
+    objects.insert(id.object(), data);
+    Some(())
 }
 
 /// Restores the newest point and a random one, if the catalog accepts them.
