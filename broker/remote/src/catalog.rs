@@ -23,7 +23,7 @@ use crate::lineage::Opened;
 use crate::manifest::{Header, Highest, Manifest, ReadError, Required, State};
 use crate::names::{BACKUP, PointId, Serial};
 use crate::pack::{Pack, PartitionKey, PieceKind};
-use crate::store::{Store, StoreError};
+use crate::store::{OBJECT_BYTES_MAX, Store, StoreError};
 
 mod choice;
 mod references;
@@ -33,6 +33,8 @@ mod segments;
 pub(crate) const REQUESTS_MAX: usize = 16;
 /// How many whole objects are downloaded at once.
 const DOWNLOADS_MAX: usize = 4;
+/// Manifests are read together only up to this size. A forged one is recognized only after its download.
+const MANIFESTS_BYTES_MAX: u64 = 64 << 20;
 /// The size of the first read of a header. A header with more than about 500 packs needs a second one.
 const HEADER_BYTES: u64 = 4096;
 /// How many points of another cluster are tried to find out whether it is related.
@@ -54,6 +56,8 @@ pub struct Catalog<'a> {
     pub objects: BTreeMap<String, u64>,
     /// The listed points, oldest first.
     pub points: Vec<PointId>,
+    /// How many of the largest listed manifest may be read at once.
+    manifests_max: usize,
     /// The points whose headers were read, and all their predecessors.
     links: BTreeMap<PointId, Link>,
     /// The points of each generation that are listed or in `links`.
@@ -151,6 +155,8 @@ impl<'a> Catalog<'a> {
         for id in &points {
             generations.entry(id.generation).or_default().insert(*id);
         }
+        let largest = points.iter().map(|id| objects[&id.object()]).fold(1, u64::max);
+        let manifests_max = (MANIFESTS_BYTES_MAX / largest).max(1) as usize;
         let open_source: OpenSource<'a> =
             Box::new(|_| Err(StoreError::Failed("the source of the cluster is not open".into())));
         let (links, unlisted, bad_segments) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
@@ -160,6 +166,7 @@ impl<'a> Catalog<'a> {
             required,
             objects,
             points,
+            manifests_max,
             links,
             generations,
             damage_by_topics: BTreeMap::new(),
@@ -180,7 +187,15 @@ impl<'a> Catalog<'a> {
 
     /// Reads the state of one point, without checking its chain.
     pub async fn state(&self, id: PointId) -> Result<State, ReadError> {
-        read_manifest(self.store, id, self.required).await?.state()
+        self.manifest(id).await?.state()
+    }
+
+    async fn manifest(&self, id: PointId) -> Result<Manifest, ReadError> {
+        read_manifest(self.store, id, self.listed_bytes(id), self.required).await
+    }
+
+    fn listed_bytes(&self, id: PointId) -> Option<u64> {
+        self.objects.get(&id.object()).copied()
     }
 
     /// Returns why a point is not complete for these topics, or for all. It checks the names and sizes of the
@@ -273,7 +288,8 @@ impl<'a> Catalog<'a> {
                 return Err(StoreError::Failed(text.to_owned()).into());
             }
             let reads = stream::iter(unread).map(|id| self.link(id));
-            let read = reads.buffered(REQUESTS_MAX).boxed().try_collect::<Vec<_>>().await?;
+            let reads = reads.buffered(REQUESTS_MAX.min(self.manifests_max));
+            let read = reads.boxed().try_collect::<Vec<_>>().await?;
             unread = read.iter().filter_map(|(_, link)| link.predecessor).collect();
             links.extend(read);
             unread.retain(|it| !links.contains_key(it) && !self.links.contains_key(it));
@@ -300,7 +316,7 @@ impl<'a> Catalog<'a> {
             }
             let mut own = Vec::new();
             if !errors.is_empty() {
-                for pack in read_manifest(self.store, id, self.required).await?.packs()? {
+                for pack in self.manifest(id).await?.packs()? {
                     own.extend(errors.remove(&pack.name).map(|it| Damage::of_pack(it, &pack)));
                 }
                 own.extend(errors.into_values().map(Damage::of_all));
@@ -321,10 +337,10 @@ impl<'a> Catalog<'a> {
         // Only a whole chunk can be decrypted.
         let bytes = HEADER_BYTES + keyring.keys.newest().map_or(0, |_| CHUNK_BYTES as u64);
         let size = self.size(&name).await?;
-        let start = self.store.get(&name, (size > bytes).then_some(0..bytes)).await?;
+        let start = get_start(self.store, &name, size.min(bytes)).await?;
         match Header::decode(id, start, size, &keyring, self.required)? {
             Some(header) => Ok(header),
-            None => Ok(read_manifest(self.store, id, self.required).await?.header),
+            None => Ok(self.manifest(id).await?.header),
         }
     }
 
@@ -352,16 +368,18 @@ impl<'a> Catalog<'a> {
         if let Some(damage) = self.damage_for(id, Some(&BTreeSet::new())).await? {
             return Err(damage);
         }
-        let (store, required) = (self.store, self.required);
-        let newest = read_manifest(store, id, required).await?;
+        let newest = self.manifest(id).await?;
         let (key, state) = (newest.header.key, newest.state()?);
         drop(newest);
         let mut without_base: BTreeSet<_> = state.positions.keys().copied().collect();
         let (mut packs, mut metadata, mut pieces) = (Vec::new(), None, 0);
-        let chain: Vec<_> = successors(Some(id), |it| self.links[it].predecessor).collect();
-        let reads = stream::iter(chain)
-            .map(|it| async move { (it, read_manifest(store, it, required).await) });
-        let mut reads = reads.buffered(DOWNLOADS_MAX).boxed();
+        let (store, required) = (self.store, self.required);
+        let chain = successors(Some(id), |it| self.links[it].predecessor);
+        let chain: Vec<_> = chain.map(|it| (it, self.listed_bytes(it))).collect();
+        let reads = stream::iter(chain).map(|(it, bytes)| async move {
+            (it, read_manifest(store, it, bytes, required).await)
+        });
+        let mut reads = reads.buffered(DOWNLOADS_MAX.min(self.manifests_max)).boxed();
         while let Some((member, manifest)) = reads.next().await {
             let manifest = separate_damage(manifest)?.inspect_err(|damage| {
                 // Otherwise `choose` would read the chain again for each of its successors.
@@ -463,7 +481,7 @@ impl<'a> Catalog<'a> {
         // The points of one cut share their packs, and the newest one describes the most pieces.
         let mut checked = BTreeMap::<String, Option<ReadError>>::new();
         for id in self.all_points().await?.into_iter().rev() {
-            let packs = read_manifest(store, id, self.required).await.and_then(|manifest| {
+            let packs = self.manifest(id).await.and_then(|manifest| {
                 manifest.state()?;
                 let metadata = manifest.metadata()?;
                 if let (Some(segments), Some(metadata)) = (&mut segments, metadata) {
@@ -471,7 +489,7 @@ impl<'a> Catalog<'a> {
                 }
                 Ok((manifest.packs()?, cipher_of(store, &manifest)?))
             });
-            progress(self.objects.get(&id.object()).copied().unwrap_or(0));
+            progress(self.listed_bytes(id).unwrap_or(0));
             let damage = match separate_unreadable(packs)? {
                 Ok((packs, cipher)) => {
                     let mut unread = packs.clone();
@@ -515,12 +533,27 @@ impl<'a> Catalog<'a> {
     }
 }
 
+/// Reads at most `listed_bytes`, so that an object that has grown since the listing takes no more memory.
 pub(crate) async fn read_manifest(
     store: &dyn Store,
     id: PointId,
+    listed_bytes: Option<u64>,
     required: Required,
 ) -> Result<Manifest, ReadError> {
-    Manifest::decode(id, store.get(&id.object(), None).await?, &store.keyring(), required)
+    let name = id.object();
+    let data = match listed_bytes {
+        Some(bytes) if bytes > OBJECT_BYTES_MAX => {
+            return Err(ReadError::damaged(name, "it is too large"));
+        }
+        Some(bytes) => get_start(store, &name, bytes).await?,
+        None => store.get(&name, None).await?,
+    };
+    Manifest::decode(id, data, &store.keyring(), required)
+}
+
+/// Reads the first `bytes` of an object, which may be none.
+async fn get_start(store: &dyn Store, name: &str, bytes: u64) -> Result<Bytes, StoreError> {
+    if bytes == 0 { Ok(Bytes::new()) } else { store.get(name, Some(0..bytes)).await }
 }
 
 /// The cipher for the packs of a manifest.

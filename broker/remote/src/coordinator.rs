@@ -430,7 +430,7 @@ impl Coordinator<'_> {
     }
 
     async fn read_manifest(&self, id: PointId) -> Result<Manifest, ReadError> {
-        read_manifest(self.store, id, self.required()).await
+        read_manifest(self.store, id, None, self.required()).await
     }
 
     /// The cipher for the next point of a chain, whose cut has the metadata `image`.

@@ -134,11 +134,13 @@ impl Catalog<'_> {
         let (keyring, required) = (store.keyring(), self.required);
         let mut ids = self.generations.get(&generation).cloned().unwrap_or_default();
         ids.retain(|id| self.links.contains_key(id));
+        let ids: Vec<_> = ids.into_iter().map(|id| (id, self.listed_bytes(id))).collect();
         let mut count = 0;
-        let reads = stream::iter(ids).map(|id| async move {
-            separate_unreadable(read_added(store, id, required).await).map(|added| (id, added))
+        let reads = stream::iter(ids).map(|(id, bytes)| async move {
+            separate_unreadable(read_added(store, id, bytes, required).await)
+                .map(|added| (id, added))
         });
-        let mut reads = reads.buffered(DOWNLOADS_MAX).boxed();
+        let mut reads = reads.buffered(DOWNLOADS_MAX.min(self.manifests_max)).boxed();
         while let Some((id, added)) = reads.try_next().await? {
             let own = &mut self.links.entry(id).or_default().own;
             let Added { references, damage, sources } = match added {
@@ -214,9 +216,10 @@ impl Unlisted {
 async fn read_added(
     store: &dyn Store,
     id: PointId,
+    listed_bytes: Option<u64>,
     required: Required,
 ) -> Result<Added, ReadError> {
-    let manifest = read_manifest(store, id, required).await?;
+    let manifest = read_manifest(store, id, listed_bytes, required).await?;
     let cipher = cipher_of(store, &manifest)?;
     let (mut references, mut damage) = (Vec::new(), Vec::new());
     for mut pack in manifest.packs()? {

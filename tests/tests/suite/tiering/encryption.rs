@@ -13,6 +13,7 @@ use crate::suite::cli::COMMAND_DEADLINE;
 pub(super) fn add(suite: &mut Suite) {
     suite.add(encrypted_store_reveals_nothing_and_is_restored_only_with_its_key).takes(10, 30);
     suite.add(keys_are_added_rotated_and_missed_without_a_loss).takes(15, 30);
+    suite.add(large_forged_manifests_are_read_one_at_a_time).takes(5, 30);
 }
 
 /// Files with keys, each of which is named after its keys, such as `ab`.
@@ -145,4 +146,29 @@ fn keys_are_added_rotated_and_missed_without_a_loss() -> Tested {
 
     restart_with(&mut site, &files.with("ab")?)?;
     Topic { cli: &site.cli, name: "orders" }.expect_records(0..end)
+}
+
+fn large_forged_manifests_are_read_one_at_a_time() -> Tested {
+    const BYTES: u64 = 40 << 20;
+    let files = KeyFiles::new()?;
+    let site = Site::start(1, &[("store.key.file", &files.with("a")?)])?;
+    Topic::filled(&site.cli, "orders")?;
+    site.cli.back_up()?;
+    let (manifest, _) = objects(site.store.path(), "points")?.pop_last().ok_or("no point")?;
+    let name = file_name(&manifest)?;
+    let (serial, _) = name.split_once('_').ok_or("no time")?;
+    for time in 0..17 {
+        let path = manifest.with_file_name(format!("{serial}_{time}_complete"));
+        // The first section is as long as the object, so its header needs all of it.
+        std::fs::write(&path, (BYTES as u32 - 8).to_be_bytes())?;
+        // The last one exceeds the limit for all objects.
+        let bytes = if time < 16 { BYTES } else { 2 << 30 };
+        std::fs::File::options().write(true).open(path)?.set_len(bytes)?;
+    }
+    site.broker().take_peak_bytes()?;
+    let before = site.broker().resident_bytes()?.unwrap_or(0);
+    site.cli.back_up()?;
+    let grown = site.broker().take_peak_bytes()?.unwrap_or(0).saturating_sub(before);
+    assert!(grown < 8 * BYTES, "the manifests took {grown} bytes");
+    Ok(())
 }
