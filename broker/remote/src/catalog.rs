@@ -71,7 +71,7 @@ pub struct Catalog<'a> {
     bad_segments: BTreeMap<String, ReadError>,
     /// The keys of the remote segments in the references that were read.
     segment_keys: BTreeSet<StoreKeyId>,
-    /// The oldest encrypted point of those in `links`.
+    /// The oldest point in `links` that was decrypted. Anyone can add a manifest that names an unknown key.
     first_encrypted: Option<PointId>,
     /// Whether any reference to a remote segment was read.
     pub has_segments: bool,
@@ -295,7 +295,10 @@ impl<'a> Catalog<'a> {
             unread.retain(|it| !links.contains_key(it) && !self.links.contains_key(it));
         }
         self.generations.entry(id.generation).or_default().extend(links.keys().copied());
-        let encrypted = links.iter().filter(|(_, link)| link.key.is_some()).map(|(id, _)| *id);
+        let is_decrypted = |link: &Link| {
+            link.key.is_some() && !link.own.iter().any(|it| it.error.is_undecryptable())
+        };
+        let encrypted = links.iter().filter(|(_, link)| is_decrypted(link)).map(|(id, _)| *id);
         self.first_encrypted = encrypted.chain(self.first_encrypted).min();
         self.links.extend(links);
         self.inherit_damage(id.generation);

@@ -81,6 +81,10 @@ fn encrypted_store_reveals_nothing_and_is_restored_only_with_its_key() -> Tested
         std::fs::create_dir_all(added.parent().ok_or("no directory")?)?;
         std::fs::write(added, content)?;
     }
+    // Without its key, the older manifest may as well be the forged one, so it condemns no other point.
+    let listed = source.cli.json("backup list --from URL")?;
+    let newest = listed["points"].as_array().and_then(|it| it.last()).ok_or("no point")?;
+    assert_eq!(newest["complete"], true, "{listed}");
 
     let (url, start) = (&*source.cli.url, format!("restore start --from {}", source.cli.url));
     let without_key = Site::start(1, &[("store.restore.urls", url), ("store.key.file", &wrong)])?;
