@@ -22,6 +22,7 @@ use self::leader::Limits;
 pub use self::losses::bad_objects;
 pub(crate) use self::losses::{unlisted, unreadable};
 pub use self::retention::Retention;
+pub(crate) use self::retention::report;
 pub use self::uploads::Uploads;
 use crate::Node;
 use crate::controller::follower::Follower;

@@ -43,6 +43,9 @@ pub trait Cluster: Send + Sync {
     /// The store of a source from which the cluster was restored. It sends no request.
     fn open_source(&self, url: &str) -> Opened;
 
+    /// Makes the replicas of a partition check the object that ends at an offset. It does not wait.
+    fn report_bad_object(&self, key: PartitionKey, end_offset: Offset);
+
     /// Stops appends to group 0, and waits until its log is committed and applied. Fails after the epoch.
     async fn turn(&self) -> Result<Turn, String>;
 

@@ -25,7 +25,7 @@ use crate::cluster::{BackupError, Cluster};
 use crate::encryption::Cipher;
 use crate::key_choice;
 use crate::manifest::{Manifest, ReadError, Required};
-use crate::names::{PointId, Serial, Token};
+use crate::names::{PointId, Serial, Token, parse_segment};
 use crate::owner::Owner;
 use crate::store::{CLUSTER, Store, StoreError};
 
@@ -61,6 +61,7 @@ pub async fn run(cluster: &dyn Cluster, store: &dyn Store, handle: &Handle) {
         recent_cuts: Mutex::default(),
         in_use: Mutex::default(),
         checks_segments: AtomicBool::new(true),
+        bad_segment: Mutex::default(),
         written: Mutex::default(),
     };
     loop {
@@ -89,6 +90,8 @@ struct Coordinator<'a> {
     in_use: Mutex<Option<Serial>>,
     /// Whether the remote segments of the next point are checked. It stays set until a point has them all.
     checks_segments: AtomicBool,
+    /// The name of the remote segment that was last reported to its replicas, until a point has them all.
+    bad_segment: Mutex<Option<String>>,
     /// The last point that this coordinator has written to each generation, and the steady time of that.
     written: Mutex<BTreeMap<Serial, (PointId, i64)>>,
 }
@@ -329,6 +332,7 @@ impl Coordinator<'_> {
                 return Ok(Some(problem));
             }
             self.checks_segments.store(false, Ordering::Relaxed);
+            *self.bad_segment.lock() = None;
         }
         let mut status = self.handle.status.lock();
         status.newest_complete = status.newest_complete.max(Some(id));
@@ -340,14 +344,28 @@ impl Coordinator<'_> {
         let defect = async { self.catalog().await?.defect(id, None).await };
         match defect.await {
             Ok(None) => None,
-            Ok(Some(Defect::Segment(error))) => Some(format!(
-                "{error}; put it back from a copy of the store, or see which records it had with \
-                 `vltava store accept-loss`"
-            )),
+            Ok(Some(Defect::Segment(error))) => {
+                self.report_segment(&error);
+                Some(format!(
+                    "{error}; unless a replica uploads it again, put it back from a copy of the store, or \
+                     see which records it had with `vltava store accept-loss`"
+                ))
+            }
             Ok(Some(Defect::Unchecked(error))) | Err(error) => {
                 Some(format!("its remote segments cannot be checked: {error}"))
             }
             Ok(Some(defect)) => Some(format!("it is {defect}; run `vltava backup now --full`")),
+        }
+    }
+
+    /// Reports a bad segment only once, because each report restarts the checks of all its replicas.
+    fn report_segment(&self, error: &ReadError) {
+        if let ReadError::Store(StoreError::NotFound(name)) | ReadError::Damaged { name, .. } =
+            error
+            && let Some((key, end_offset, _)) = parse_segment(name)
+            && self.bad_segment.lock().replace(name.clone()).as_ref() != Some(name)
+        {
+            self.cluster.report_bad_object(key, end_offset);
         }
     }
 

@@ -7,17 +7,17 @@ use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use vltava_metadata::MetadataImage;
 use vltava_metadata::records::MetadataRecord;
-use vltava_protocol::ids::{LeaderEpoch, NodeId, Timestamp};
+use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, Timestamp};
 use vltava_remote::agent::{POLL_WAIT, Request, Response};
 use vltava_remote::cluster::{Bound, Cluster, Settings, Turn};
 use vltava_remote::lineage::Opened;
 use vltava_remote::pack::PartitionKey;
 use vltava_remote::store::StoreError;
 
-use crate::Node;
 use crate::peers::hello::Purpose;
 use crate::peers::request::PeerRequest;
 use crate::store::random;
+use crate::{Node, tiering};
 
 /// How long an agent may take to respond, apart from its wait for an upload.
 const STEP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -110,6 +110,11 @@ impl Cluster for Leader {
 
     fn open_source(&self, url: &str) -> Opened {
         self.node.stores.open_source(url)
+    }
+
+    fn report_bad_object(&self, key: PartitionKey, end_offset: Offset) {
+        // Only a replica knows the first offset of the object.
+        tiering::report(&self.node, key, end_offset.previous()..end_offset);
     }
 
     async fn turn(&self) -> Result<Turn, String> {

@@ -62,7 +62,7 @@ pub(crate) async fn unlisted(
     let log_start = partition.view().log_start_offset;
     found.retain(|segment| segment.end_offset > log_start);
     for segment in found.first().into_iter().chain(found.last()) {
-        retention::report(node, key, *segment);
+        retention::report(node, key, segment.base_offset..segment.end_offset);
     }
     Ok(found)
 }
@@ -88,7 +88,7 @@ pub(crate) async fn unreadable(
     for segment in suspects {
         match node.tiering.download(key, &view, segment.base_offset, NO_USER).await {
             Err(DownloadError::Missing(_) | DownloadError::Corrupt(..)) => {
-                retention::report(node, key, segment);
+                retention::report(node, key, segment.base_offset..segment.end_offset);
                 found.insert(segment);
             }
             other => other?,

@@ -2,6 +2,7 @@
 //! node finds to its keepers, and through the metadata to those of the other nodes.
 
 use std::collections::{HashMap, HashSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -108,16 +109,15 @@ fn report_new(node: &Node) {
     let found: HashSet<_> = bad_objects(node).into_iter().map(|it| (it.0, it.1)).collect();
     let mut known = node.tiering.retention.known.lock();
     for (key, segment) in found.difference(&known) {
-        report(node, *key, *segment);
+        report(node, *key, segment.base_offset..segment.end_offset);
     }
     *known = found;
 }
 
-/// Makes all replicas check a bad object. They keep their records of it meanwhile.
-pub(super) fn report(node: &Node, key: PartitionKey, segment: RemoteSegment) {
+/// Makes all replicas check the bad object with these offsets. They keep their records of it meanwhile.
+pub(crate) fn report(node: &Node, key: PartitionKey, offsets: Range<Offset>) {
     let (retention, found_at) = (&node.tiering.retention, node.clock.now());
-    let RemoteSegment { base_offset, end_offset, .. } = segment;
-    let suspects = Suspects { base_offset, end_offset, found_at };
+    let suspects = Suspects { base_offset: offsets.start, end_offset: offsets.end, found_at };
     let log_start = view_of(node, key).map_or(Offset::ZERO, |view| view.log_start_offset);
     retention.keeper(key).report(suspects, log_start);
     let mut unreported = retention.unreported.lock();

@@ -267,6 +267,8 @@ impl Cluster for Leader {
         unreachable!("a restored cluster takes no points here, so none has the source {url}")
     }
 
+    fn report_bad_object(&self, _: PartitionKey, _: ids::Offset) {}
+
     async fn turn(&self) -> Result<Turn, String> {
         let guard = Box::new(self.appending.clone().lock_owned().await);
         self.apply_log().await?;

@@ -9,12 +9,13 @@ use vltava_tests::harness::{Need, RawBatch, Suite, Tested, eventually, http};
 
 use super::topic::{BOUNDARY, EARLIEST_LOCAL, START_MS, Topic};
 use super::{Site, configure};
-use crate::suite::backup::{directory, objects, start_with};
+use crate::suite::backup::{directory, file_name, objects, start_with};
 
 const QUICK_PROBES: (&str, &str) = ("log.retention.check.interval.ms", "200");
 
 pub(super) fn add(suite: &mut Suite) {
     suite.add(adoption_of_an_empty_store_needs_a_plan_and_loses_no_local_record).takes(10, 15);
+    suite.add(object_that_a_backup_finds_missing_is_uploaded_again).takes(6, 15);
     suite.add(corrupt_object_is_replaced_by_a_follower_after_a_restart).takes(15, 25);
     suite
         .add(full_follower_keeps_the_last_copy_and_stops_writes)
@@ -48,6 +49,17 @@ fn adoption_of_an_empty_store_needs_a_plan_and_loses_no_local_record() -> Tested
         assert_eq!(std::fs::read(path)?, content);
     }
     topic.expect_records(0..BOUNDARY)
+}
+
+fn object_that_a_backup_finds_missing_is_uploaded_again() -> Tested {
+    let site = Site::start(1, &[QUICK_PROBES])?;
+    let topic = Topic::create(&site.cli, "orders", 1)?;
+    upload_and_keep(topic)?;
+    let (_, path) = site.second_object(topic)?;
+    std::fs::remove_file(&path)?;
+    site.cli.fail("backup now", &file_name(&path)?)?;
+    eventually("the object is uploaded again", || Ok(path.exists()))?;
+    site.cli.back_up().map(drop)
 }
 
 /// The leader has none of the records, and the only replica that has them is down when it finds the object.
