@@ -69,9 +69,11 @@ pub struct MissingObjects {
 }
 
 impl Access {
-    /// Compares the remote indexes of all partitions with the store, which can take minutes.
+    /// Compares the remote indexes of all partitions with the store, which can take minutes. A command ends
+    /// if this is denied, so that is audited as a denied adoption.
     pub async fn missing_objects(&self) -> Result<Vec<MissingObjects>, ControlError> {
-        self.check_super_user().map_err(ControlError::Denied)?;
+        let attempt = self.begin_if(!self.is_unlimited(), || Action::of_cluster("store.adopt"));
+        attempt.allowed_by(Self::check_super_user)?.finish(Ok(()));
         let (image, mut listings) = (self.node.controller.newest_image().await?, Vec::new());
         for topic in image.topics().filter(|topic| topic.was_tiered) {
             for index in 0..topic.partitions.len() as i32 {

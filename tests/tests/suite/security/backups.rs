@@ -45,6 +45,12 @@ pub(super) fn backup_needs_alter_and_restore_needs_a_super_user() -> Tested {
         Ok(as_user.request("POST /backup", POINT)?.body.contains("store.url is not set"))
     })?;
 
+    // `vltava store adopt` ends after this request.
+    assert_eq!(as_user.request("POST /store/missing", "{}")?.status, 403);
+    await_events(&broker, &format!("--kind change --user {user}"), |events| {
+        events.iter().any(|it| it.action == "store.adopt" && it.result == Outcome::Denied)
+    })?;
+
     rules.allow(CLUSTER, ALL)?;
     for (line, body, expected) in RESTRICTED {
         let denied = as_user.request(line, body)?;
