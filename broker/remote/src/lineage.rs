@@ -33,13 +33,15 @@ impl Lineage {
 
 /// Returns the store if it has the object `cluster`. That detects a wrong URL or an unmounted directory.
 pub async fn marked(store: Opened) -> Opened {
-    const UNMARKED: &str = "the store has no object `cluster`: check that all nodes have the same \
-        store.url, and that a directory is shared and mounted";
     let store = store?;
     let found = store.head(CLUSTER).await;
     match found {
         Ok(_) => Ok(store),
-        Err(StoreError::NotFound(_)) => Err(StoreError::Failed(UNMARKED.to_owned())),
+        Err(StoreError::NotFound(_)) => Err(StoreError::Failed(format!(
+            "the store has no object `cluster` under {}: check that all nodes have the same store.url, and \
+             that a directory is shared and mounted",
+            store.keyring().cluster_id
+        ))),
         Err(error) => Err(error),
     }
 }
