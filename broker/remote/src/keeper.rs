@@ -162,6 +162,12 @@ impl Keeper {
         state.confirmed < state.due && (is_bad || state.outage.is_some())
     }
 
+    /// Whether an object with local records is bad, or is not checked yet after a report.
+    pub fn suspects_objects(&self) -> bool {
+        let state = self.state.lock();
+        !state.bad.is_empty() || state.survey.is_some()
+    }
+
     /// The oldest bad object that this replica has failed to replace.
     pub fn first_bad(&self) -> Option<(RemoteSegment, BadObject)> {
         self.state.lock().bad.first_key_value().map(|(segment, bad)| (*segment, bad.clone()))

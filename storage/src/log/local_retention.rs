@@ -60,8 +60,8 @@ impl PartitionLog {
         due
     }
 
-    /// Notes whether an object with local records is missing or corrupt. Snapshots then include the uploaded
-    /// segments, so that a replica move keeps the last copy of those records.
+    /// Notes whether an object with local records may be missing or corrupt. Snapshots then include the
+    /// uploaded segments, so that a replica move keeps the last copy of those records.
     pub fn set_has_bad_object(&mut self, has_bad_object: bool) {
         self.remote.has_bad_object = has_bad_object;
     }

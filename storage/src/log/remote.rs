@@ -42,7 +42,7 @@ pub(super) struct RemotePart {
     pub(super) index: RemoteIndex,
     /// Local retention no longer keeps the records before this offset. They are all uploaded.
     pub(super) released: Offset,
-    /// Whether an object with local records is missing or corrupt, and cannot be replaced.
+    /// Whether an object with local records may be missing or corrupt.
     pub(super) has_bad_object: bool,
     /// Whether the file lacks any change.
     is_changed: bool,

@@ -54,8 +54,14 @@ impl Partition {
 
     /// Deletes the uploaded local segments that `keeper` allows, and returns the end of all that are due.
     /// Blocks on the disk, and wakes no quiescent group.
-    pub(crate) fn apply_local_retention(&self, keeper: &Keeper, now: Timestamp) -> Offset {
-        let (kept_from, has_bad_object) = (keeper.kept_from(), keeper.first_bad().is_some());
+    pub(crate) fn apply_local_retention(
+        &self,
+        keeper: &Keeper,
+        may_lack_store: bool,
+        now: Timestamp,
+    ) -> Offset {
+        let kept_from = keeper.kept_from();
+        let has_bad_object = may_lack_store || keeper.suspects_objects();
         let (ms, bytes) = self.config().local_retention();
         let mut replica = self.replica.lock();
         let due = replica.with_log(|log| {

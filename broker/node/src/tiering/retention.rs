@@ -87,6 +87,7 @@ impl Retention {
 pub(super) fn scan(node: &Arc<Node>, replicas: &[Arc<Partition>]) -> Vec<Led> {
     report_new(node);
     let (retention, now) = (&node.tiering.retention, node.clock.now());
+    let may_lack_store = node.tiering.uploads.may_lack_store();
     let (mut keys, mut found) = (HashSet::new(), Vec::new());
     for partition in replicas.iter().filter(|it| it.config().remote_storage_enable) {
         let key = partition.remote_key();
@@ -95,7 +96,7 @@ pub(super) fn scan(node: &Arc<Node>, replicas: &[Arc<Partition>]) -> Vec<Led> {
         if let Some(suspects) = node.follower.image().suspects.get(&(key.topic, key.partition)) {
             keeper.observe(*suspects, partition.view().log_start_offset);
         }
-        let due = partition.apply_local_retention(&keeper, now);
+        let due = partition.apply_local_retention(&keeper, may_lack_store, now);
         if keeper.poll(&partition.view(), due, node.clock.steady().0) {
             found.push(Led { node: node.clone(), partition: partition.clone() });
         }

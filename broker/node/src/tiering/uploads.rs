@@ -21,6 +21,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL_PER_REPLICA: Duration = Duration::from_millis(1);
 /// The longest pause after a successful request for the object `cluster`.
 const PROBE_PAUSE_MAX: Duration = Duration::from_mins(1);
+/// A store may be lost if the probes have failed for this long.
+const LOST_AFTER: Duration = Duration::from_secs(30);
 
 /// The uploads of the partitions that this node leads.
 #[derive(Debug, Default)]
@@ -32,6 +34,8 @@ pub struct Uploads {
     outage: Mutex<Option<Cause>>,
     /// Whether the last probe has found the cluster in the store.
     has_store: AtomicBool,
+    /// The start of the first probe that has failed since the last successful one.
+    failing_since: Mutex<Option<Instant>>,
 }
 
 impl Uploads {
@@ -40,6 +44,11 @@ impl Uploads {
         let wait = self.uploaders.lock().get(&key)?.wait()?;
         let outage = self.outage.lock().clone().filter(|_| wait.cause == Cause::Busy);
         Some(Wait { cause: outage.unwrap_or(wait.cause), since_ms: wait.since_ms })
+    }
+
+    /// Whether the store may be lost, which a node cannot tell from a long outage.
+    pub(super) fn may_lack_store(&self) -> bool {
+        self.failing_since.lock().is_some_and(|since| since.elapsed() >= LOST_AFTER)
     }
 
     /// Whether the last probe, or the last upload of a partition, has failed in the store.
@@ -100,9 +109,11 @@ async fn probe_store(node: Arc<Node>) {
         let found = marked(node.tiering.own.clone()).await;
         let had_store = node.tiering.uploads.has_store.swap(found.is_ok(), Ordering::Relaxed);
         let Err(error) = found else {
+            *node.tiering.uploads.failing_since.lock() = None;
             tokio::time::sleep(pause.clamp(INTERVAL, PROBE_PAUSE_MAX)).await;
             continue;
         };
+        node.tiering.uploads.failing_since.lock().get_or_insert(begun);
         if had_store {
             tracing::warn!(%error, "cannot use the store; local retention is paused");
         } else {

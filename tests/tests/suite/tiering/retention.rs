@@ -8,13 +8,14 @@ use vltava_tests::harness::volume::Volume;
 use vltava_tests::harness::{Need, RawBatch, Suite, Tested, eventually, http};
 
 use super::topic::{BOUNDARY, EARLIEST_LOCAL, START_MS, Topic};
-use super::{Site, configure};
+use super::{Site, configure, get};
 use crate::suite::backup::{directory, file_name, objects, start_with};
 
 const QUICK_PROBES: (&str, &str) = ("log.retention.check.interval.ms", "200");
 
 pub(super) fn add(suite: &mut Suite) {
     suite.add(adoption_of_an_empty_store_needs_a_plan_and_loses_no_local_record).takes(10, 15);
+    suite.add(replica_move_keeps_the_records_of_a_lost_store).takes(20, 10);
     suite.add(object_that_a_backup_finds_missing_is_uploaded_again).takes(6, 15);
     suite.add(corrupt_object_is_replaced_by_a_follower_after_a_restart).takes(15, 25);
     suite
@@ -49,6 +50,28 @@ fn adoption_of_an_empty_store_needs_a_plan_and_loses_no_local_record() -> Tested
         assert_eq!(std::fs::read(path)?, content);
     }
     topic.expect_records(0..BOUNDARY)
+}
+
+fn replica_move_keeps_the_records_of_a_lost_store() -> Tested {
+    let site = Site::start(2, &[QUICK_PROBES])?;
+    let topic = Topic::create(&site.cli, "orders", 1)?;
+    site.cluster.reassign(topic.name, &[1])?;
+    eventually("node 1 leads", || Ok(site.cluster.leader(topic.name, 0)? == 1))?;
+    upload_and_keep(topic)?;
+    for prefix in std::fs::read_dir(site.store.path())? {
+        std::fs::remove_dir_all(prefix?.path())?;
+    }
+    site.cli.fail("store adopt", "Partition 0 of `orders` lacks")?;
+    // The scan that starts this upload also passes the missing objects to the log.
+    topic.write(0, BOUNDARY..2 * BOUNDARY)?;
+    eventually("an upload has failed", || {
+        let overview = get(site.broker().admin(), "/console/api/overview?all=true")?;
+        Ok(overview["findings"].to_string().contains("UploadsStalled"))
+    })?;
+    site.cluster.reassign(topic.name, &[2])?;
+    eventually("node 2 leads", || Ok(site.cluster.leader(topic.name, 0)? == 2))?;
+    assert_eq!(topic.offset(EARLIEST_LOCAL)?, 0);
+    Ok(())
 }
 
 fn object_that_a_backup_finds_missing_is_uploaded_again() -> Tested {
