@@ -97,6 +97,8 @@ pub(crate) struct Transactions {
     late_requests: Late<(ReplicaId, String, TransactionRequest)>,
     late_batches: Late<Writing>,
     history: History,
+    /// The producer ids of a restore point. Its source may have assigned any of their later epochs.
+    restored_ids: BTreeSet<ProducerId>,
     coverage: Coverage,
 }
 
@@ -125,6 +127,7 @@ impl Transactions {
             late_requests: Late::default(),
             late_batches: Late::default(),
             history: History::default(),
+            restored_ids: BTreeSet::new(),
             coverage: Coverage::default(),
         }
     }
@@ -260,6 +263,11 @@ impl Transactions {
     }
 
     fn answer(&mut self, token: Token, response: TransactionResponse) -> Result<(), Violation> {
+        if let TransactionResponse::Producer(identity) = &response
+            && self.restored_ids.contains(&identity.id)
+        {
+            violated!("{identity:?} is assigned after a restore, although the source had that id");
+        }
         let Some(producer) = self.waiting.remove(&token) else { return Ok(()) };
         if self.rng.random_ratio(LOST_PERMILLE, 1000) {
             self.coverage.hit("answer lost");

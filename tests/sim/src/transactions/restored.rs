@@ -1,4 +1,5 @@
-//! Transactions in a restored cluster: those of the restore point end, and new producers continue.
+//! Transactions in a restored cluster: those of the restore point end, and new producers continue. None of
+//! them gets an epoch of a producer id that the point has.
 
 use std::sync::Arc;
 
@@ -57,6 +58,8 @@ impl Transactions {
     fn settle(&mut self) -> Result<bool, Violation> {
         let Some(id) = self.coordinators.leading().pop() else { return Ok(false) };
         let coordinator = self.coordinators.get(id).expect("it leads");
+        let known = coordinator.state.shard().iter_committed();
+        self.restored_ids.extend(known.map(|(_, metadata)| metadata.producer_id));
         let unsettled: Vec<_> = coordinator.state.shard().unsettled().cloned().collect();
         if !unsettled.is_empty() {
             for name in unsettled {
