@@ -63,10 +63,10 @@ impl Position {
         }
     }
 
-    /// The batch that contains this position, if it also spans offsets that a recovery has skipped. Records
-    /// that were read may then be lost. No epoch reveals that, because the batch has the last one before the
-    /// loss.
-    pub(crate) fn skipping_batch(
+    /// The batch that contains this position, if it shows that a recovery may have lost records that were
+    /// read. It spans the skipped offsets, or it has an earlier epoch, because the log of a deposed leader
+    /// was kept. The end of the position's epoch reveals neither: it is after the skipped offsets.
+    pub(crate) fn batch_after_loss(
         self,
         batches: &[Bytes],
         log_start: Offset,
@@ -75,7 +75,8 @@ impl Position {
         let header = headers.map(|(header, _)| header).find(|it| it.end_offset() > self.offset)?;
         let is_skipping = header.end_offset() - header.base_offset >= OFFSETS_SKIPPED;
         let is_inside = header.base_offset.max(log_start) < self.offset;
-        (is_skipping && is_inside && !planted(Bug::SkippedOffsetsIgnored)).then_some(header)
+        let is_lost = is_skipping && is_inside || header.leader_epoch < self.leader_epoch;
+        (is_lost && !planted(Bug::SkippedOffsetsIgnored)).then_some(header)
     }
 
     /// Whether the log still has all records that were read, as far as this replica knows.

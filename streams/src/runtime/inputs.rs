@@ -540,18 +540,19 @@ impl Input {
         if furthest.leader_epoch == LeaderEpoch::NONE || self.is_weighted() {
             return Ok(false);
         }
-        if let Some(batch) = furthest.skipping_batch(batches, view.log_start_offset) {
+        if let Some(batch) = furthest.batch_after_loss(batches, view.log_start_offset) {
             if is_table && is_step_open {
                 return Err(Unreadable::Now);
             }
             let offset = batch.base_offset.max(view.log_start_offset);
             // Otherwise compaction has merged it with other batches, and the position may be before the loss.
-            if batch.record_count == 0 && batch.end_offset() - batch.base_offset == OFFSETS_SKIPPED
-            {
+            let is_skip = batch.end_offset() - batch.base_offset == OFFSETS_SKIPPED;
+            if batch.record_count == 0 && is_skip && offset < furthest.offset {
                 self.status.on_lost_end(pipeline, offset, furthest.offset);
             }
             if is_table {
-                task.repeat_tables(at, Position { offset, ..furthest }, task.first_unread(at));
+                let end = Position { offset, leader_epoch: batch.leader_epoch };
+                task.repeat_tables(at, end, task.first_unread(at));
             }
             return Ok(is_table);
         }

@@ -278,23 +278,41 @@ fn join_and_group_of_tables_equal_their_query_under_faults() {
     assert!(reached.len() == 4 && reached.values().all(|times| *times > 0), "{reached:?}");
 }
 
+/// A world with one node and one partition, and the logs of its tables.
+fn smallest_world() -> (World, [usize; 2]) {
+    let mut worlds = (0..2000).filter(|seed| has_seed(*seed)).map(World::new);
+    let world = worlds.find(|it| (it.processes.len(), it.partitions) == (1, 1)).unwrap();
+    let inputs = TABLES.map(|topic| world.cluster.0.lock().topics[topic].1[0]);
+    (world, inputs)
+}
+
+fn produce_in_new_epoch(world: &mut World, inputs: [usize; 2]) {
+    for at in inputs {
+        world.cluster.0.lock().elect(at, 0);
+    }
+    (0..100).for_each(|_| world.produce());
+}
+
 #[test]
 fn lost_end_is_repaired_if_tombstones_were_missed_too() {
-    let mut worlds = (0..2000).filter(|seed| has_seed(*seed)).map(World::new);
-    let mut world = worlds.find(|it| (it.processes.len(), it.partitions) == (1, 1)).unwrap();
-    let cluster = world.cluster.clone();
-    let inputs = TABLES.map(|topic| cluster.0.lock().topics[topic].1[0]);
-    let produce = |world: &mut World| {
-        for at in inputs {
-            cluster.0.lock().elect(at, 0);
-        }
-        (0..100).for_each(|_| world.produce());
-    };
-    produce(&mut world);
+    let (mut world, inputs) = smallest_world();
+    produce_in_new_epoch(&mut world, inputs);
     assert_eq!(world.finish(), Ok(()));
     // No task has a turn until the logs have grown past its position, and are compacted.
-    cluster.0.lock().partitions[inputs[0]].lose(20, 0);
-    produce(&mut world);
-    cluster.0.lock().partitions[inputs[0]].compact();
+    world.cluster.0.lock().partitions[inputs[0]].lose(20, 0);
+    produce_in_new_epoch(&mut world, inputs);
+    world.cluster.0.lock().partitions[inputs[0]].compact();
+    assert_eq!(world.finish(), Ok(()));
+}
+
+#[test]
+fn table_is_repaired_if_the_log_of_a_deposed_leader_replaces_its_records() {
+    let (mut world, inputs) = smallest_world();
+    for _ in 0..2 {
+        produce_in_new_epoch(&mut world, inputs);
+    }
+    assert_eq!(world.finish(), Ok(()));
+    // The short gap stands for that leader's uncommitted batches, which reach past the reader's position.
+    world.cluster.0.lock().partitions[inputs[0]].lose(20, 100_000);
     assert_eq!(world.finish(), Ok(()));
 }

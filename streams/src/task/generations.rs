@@ -149,7 +149,9 @@ impl StreamTask {
     pub(crate) fn furthest(&self, input: usize) -> Position {
         let (position, reached) = (self.read_up_to(input), self.inputs[input].reached);
         let has_read = position.leader_epoch != LeaderEpoch::NONE;
-        if has_read && position.offset >= reached.offset { position } else { reached }
+        // Records of an earlier epoch that end at the same offset are not those that were read.
+        let order = |it: Position| (it.offset, it.leader_epoch);
+        if has_read && order(position) >= order(reached) { position } else { reached }
     }
 
     /// The position of an input, or the one from which it has gone back for a generation.
