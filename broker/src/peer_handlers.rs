@@ -67,7 +67,8 @@ use vltava_node::stream_port::offsets;
 use vltava_node::stream_port::partition_access::append_for;
 use vltava_node::stream_port::remote::open_for;
 use vltava_node::tiering::{
-    CanRebuild, IsDiskLow, RejectRecords, can_rebuild, is_disk_low, reject_records,
+    CanRebuild, IsDiskLow, LocalOffsets, RejectRecords, can_rebuild, is_disk_low, local_offsets,
+    reject_records,
 };
 use vltava_node::{Node, statements, tasks};
 use vltava_protocol::ErrorCode;
@@ -291,6 +292,7 @@ static HANDLERS: &[Handler] = &[
     handler!(|cx, it: ExpirePoints| cx.access()?.expire_points_here(it).await?),
     handler!(|cx, it: RejectRecords| reject_records(cx.node()?, &it)).up_to(LIST_BYTES_MAX),
     handler!(|cx, it: CanRebuild| can_rebuild(cx.node()?, it).await),
+    handler!(|cx, it: LocalOffsets| local_offsets(cx.node()?, it)),
 ];
 
 /// Reports whether a pipeline runs on this node.

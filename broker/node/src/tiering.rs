@@ -16,7 +16,8 @@ use vltava_storage::remote_index::RemoteSegment;
 
 pub use self::backpressure::{IsDiskLow, RejectRecords, is_disk_low, reject_records};
 pub use self::cache::spawn_cache;
-pub use self::checks::{CanRebuild, accept_loss, can_rebuild};
+pub(crate) use self::checks::offsets_of_replicas;
+pub use self::checks::{CanRebuild, LocalOffsets, accept_loss, can_rebuild, local_offsets};
 pub(crate) use self::leader::Led;
 use self::leader::Limits;
 pub use self::losses::bad_objects;

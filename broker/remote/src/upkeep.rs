@@ -22,7 +22,10 @@ pub enum UpkeepError {
     NotRemote(Offset),
     #[error("a store has an intact copy of {0}, so its records are not lost")]
     Intact(String),
-    #[error("the leader still has the records of {0}, and uploads them again")]
+    #[error(
+        "the leader still has the records of {0}, so they are not lost; `vltava doctor` says if it cannot \
+         upload them again"
+    )]
     Local(String),
     #[error("cannot commit the loss: {0}")]
     Commit(String),

@@ -7,17 +7,39 @@ use vltava_findings::health::{HealthProblem, ProblemKind};
 use vltava_node::Node;
 use vltava_node::security::issued::routed_address;
 use vltava_node::store::key_choice;
+use vltava_protocol::ids::Offset;
 
 pub(super) fn problems(node: &Node) -> Vec<HealthProblem> {
     let issuing = node.issued.as_ref().and_then(|issued| issued.problem());
     let issuing = issuing.map(|reason| format!("cannot issue this node's certificate: {reason}"));
     let store_key = key_choice::problem(&node.follower.image(), &node.stores.keys);
+    let store_key = store_key.or_else(|| missing_old_key(node));
     let files = node.peers.secret_problem().into_iter().chain(issuing).chain(store_key);
     let files = files.map(|line| HealthProblem { kind: ProblemKind::SecurityFiles, line });
     let name = missing_host(node);
     files
         .chain(name.map(|line| HealthProblem { kind: ProblemKind::CertificateName, line }))
         .collect()
+}
+
+/// Reports a key that the remote segments of this node's replicas need, and that it lacks.
+fn missing_old_key(node: &Node) -> Option<String> {
+    node.follower.image().store_keys.active?;
+    let (keys, partitions) = (&node.stores.keys, node.partitions.all());
+    let mut tiered = partitions.iter().filter(|it| it.config().remote_storage_enable);
+    let key = tiered.find_map(|partition| {
+        let index = partition.view().remote;
+        let mut needed = index.iter_from(Offset::ZERO).filter(|it| !it.is_lost);
+        needed.find_map(|segment| segment.key.filter(|it| !keys.contains(*it)))
+    })?;
+    let remedy = if keys.is_lost(key) {
+        "`vltava store accept-loss TOPIC PARTITION` lists those of a tiered partition"
+    } else {
+        "add it, and restart"
+    };
+    Some(format!(
+        "remote segments need the key {key}, which is missing from store.key.file: {remedy}"
+    ))
 }
 
 /// The first host that a listener with TLS gives to clients, and for which the certificate is not valid.

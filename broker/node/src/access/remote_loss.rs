@@ -10,12 +10,14 @@ use vltava_metadata::ClusterVersion;
 use vltava_metadata::audit::Outcome;
 use vltava_metadata::decide::ControlError;
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex};
+use vltava_protocol::format::Since;
+use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex};
 use vltava_remote::names;
 use vltava_storage::remote_index::RemoteSegment;
 
 use super::{Access, Action};
-use crate::{peer_request, tiering};
+use crate::partition::Partition;
+use crate::{Node, peer_request, tiering};
 
 /// A plan lists all objects of its partition, which can take minutes.
 pub const LOSS_TIMEOUT: Duration = Duration::from_mins(5);
@@ -53,6 +55,20 @@ pub struct LostObject {
     pub last_offset: Offset,
     /// Whether some of its records are still on the leader's disk.
     pub is_local: bool,
+    /// Only a plan has them.
+    #[serde(default, skip_serializing_if = "Since::is_absent")]
+    pub details: Since<7, LossDetails>,
+}
+
+/// What an operator must know before the loss of an object is accepted.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct LossDetails {
+    /// The running replicas that have records of the object, each with its first offset of those.
+    pub replicas: Vec<(NodeId, Offset)>,
+    /// The id of the object's key, if the leader lacks that.
+    pub missing_key: Option<String>,
+    /// Whether a store still has the object, whose key was declared lost. That prevents the acceptance.
+    pub is_stored: bool,
 }
 
 /// A partition whose objects are not known to be in the store.
@@ -154,15 +170,20 @@ impl Access {
             first_offset: segment.base_offset,
             last_offset: segment.end_offset.previous(),
             is_local: segment.end_offset > view.local_start(),
+            details: Since::default(),
         };
         Ok(match call.step {
             LossStep::Plan(Some(offset)) if view.remote.find(offset).is_none() => {
                 Err(format!("no object has the offset {offset}"))
             }
-            LossStep::Plan(suspect) => match tiering::unreadable(node, &partition, suspect).await {
-                Ok(found) => Ok(found.into_iter().take(LOST_OBJECTS_MAX).map(describe).collect()),
-                Err(error) => Err(error.to_string()),
-            },
+            LossStep::Plan(suspect) => plan(node, &partition, suspect).await.map(|found| {
+                let version = node.follower.image().version;
+                let objects = found.into_iter().map(|(segment, details)| LostObject {
+                    details: Since::new(version, details),
+                    ..describe(segment)
+                });
+                objects.collect()
+            }),
             LossStep::List => match tiering::unlisted(node, &partition).await {
                 Ok(found) => Ok(found.into_iter().take(LOST_OBJECTS_MAX).map(describe).collect()),
                 Err(error) => Err(error.to_string()),
@@ -177,4 +198,35 @@ impl Access {
             }
         })
     }
+}
+
+/// The missing and corrupt objects of a partition, and then the others whose key was declared lost.
+async fn plan(
+    node: &Node,
+    partition: &Partition,
+    suspect: Option<Offset>,
+) -> Result<Vec<(RemoteSegment, LossDetails)>, String> {
+    let bad = tiering::unreadable(node, partition, suspect).await.map_err(|it| it.to_string())?;
+    let (keys, index) = (&node.stores.keys, partition.view().remote);
+    let stored = index.iter_from(Offset::ZERO).filter(|it| {
+        !it.is_lost && it.key.is_some_and(|key| keys.is_lost(key)) && !bad.contains(it)
+    });
+    let found: Vec<_> = bad.iter().copied().chain(stored).take(LOST_OBJECTS_MAX).collect();
+    if found.is_empty() {
+        return Ok(Vec::new());
+    }
+    let local = tiering::offsets_of_replicas(node, partition).await?;
+    let explain = |segment: RemoteSegment| {
+        let replicas = local.iter().filter_map(|(id, offsets)| {
+            let first = offsets.start.max(segment.base_offset);
+            (first < offsets.end.min(segment.end_offset)).then_some((*id, first))
+        });
+        let details = LossDetails {
+            replicas: replicas.collect(),
+            missing_key: segment.key.filter(|it| !keys.contains(*it)).map(|it| it.to_string()),
+            is_stored: !bad.contains(&segment),
+        };
+        (segment, details)
+    };
+    Ok(found.into_iter().map(explain).collect())
 }

@@ -2,19 +2,21 @@
 //! their loss for an operator.
 
 use std::collections::{HashMap, HashSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::decide::ControlError;
-use vltava_protocol::ids::Offset;
+use vltava_protocol::ids::{NodeId, Offset};
 use vltava_remote::pack::PartitionKey;
 use vltava_remote::upkeep;
 use vltava_remote::upload::Leader;
 use vltava_storage::remote_index::RemoteSegment;
 
 use super::leader::Led;
+use super::losses::view_of;
 use crate::partition::Partition;
 use crate::{Node, peer_request};
 
@@ -29,6 +31,14 @@ peer_request!(65, CanRebuild -> bool, Duration::from_mins(1));
 pub struct CanRebuild {
     of: PartitionKey,
     offset: Offset,
+}
+
+peer_request!(66, LocalOffsets -> (Offset, Offset), Duration::from_secs(10));
+
+/// Asks for the start and the end of the records on the disk of a replica. It needs cluster version 7.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct LocalOffsets {
+    of: PartitionKey,
 }
 
 /// It never returns.
@@ -104,6 +114,33 @@ async fn check_followers(node: &Node, partition: &Partition, offset: Offset) -> 
         }
     }
     Ok(())
+}
+
+/// The offsets on the disks of all running replicas, sorted by node. Fails if one does not respond.
+pub(crate) async fn offsets_of_replicas(
+    node: &Node,
+    partition: &Partition,
+) -> Result<Vec<(NodeId, Range<Offset>)>, String> {
+    let (request, mut found) = (LocalOffsets { of: partition.remote_key() }, Vec::new());
+    for id in partition.nodes() {
+        let (start, end) = if id == node.node_id {
+            local_offsets(node, request)
+        } else if node.follower.image().version >= ClusterVersion::V7 && node.peers.is_alive(id) {
+            let response = node.peers.ask(id, &request).await;
+            response.map_err(|error| format!("cannot ask node {id} for its records: {error}"))?
+        } else {
+            continue;
+        };
+        found.push((id, start..end));
+    }
+    found.sort_unstable_by_key(|(id, _)| *id);
+    Ok(found)
+}
+
+/// Handles [`LocalOffsets`].
+pub fn local_offsets(node: &Node, request: LocalOffsets) -> (Offset, Offset) {
+    view_of(node, request.of)
+        .map_or((Offset::ZERO, Offset::ZERO), |view| (view.local_start(), view.high_watermark))
 }
 
 /// Handles [`CanRebuild`].

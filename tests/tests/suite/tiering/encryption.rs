@@ -3,14 +3,16 @@
 use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
+use vltava_tests::harness::requests::LATEST_TIERED;
 use vltava_tests::harness::{Suite, Tested, eventually, paths, process};
 
 use super::Site;
-use super::topic::{BOUNDARY, END, Topic};
+use super::topic::{BOUNDARY, EARLIEST_LOCAL, END, Topic};
 use crate::suite::backup::{file_name, objects, point_id};
 use crate::suite::cli::COMMAND_DEADLINE;
 
 pub(super) fn add(suite: &mut Suite) {
+    suite.add(plan_for_a_lost_key_names_the_follower_that_has_the_records).takes(20, 30);
     suite.add(encrypted_store_reveals_nothing_and_is_restored_only_with_its_key).takes(10, 30);
     suite.add(keys_are_added_rotated_and_missed_without_a_loss).takes(15, 30);
     suite.add(large_forged_manifests_are_read_one_at_a_time).takes(5, 30);
@@ -44,6 +46,54 @@ fn restart_with(site: &mut Site, key_file: &str) -> Tested {
     broker.next_options(|options| options.set("store.key.file", key_file));
     broker.restart()?;
     site.cluster.await_in_sync("orders", 1)
+}
+
+fn plan_for_a_lost_key_names_the_follower_that_has_the_records() -> Tested {
+    let files = KeyFiles::new()?;
+    let key = files.with("a")?;
+    let mut site = Site::start(2, &[("store.key.file", &key)])?;
+    let lead = |site: &Site, nodes: &[i32]| {
+        site.cluster.reassign("orders", nodes)?;
+        eventually("the first node leads", || {
+            site.cli.run("cluster balance")?;
+            Ok(site.cluster.leader("orders", 0)? as i32 == nodes[0])
+        })
+    };
+    let topic = Topic::create(&site.cli, "orders", 1)?;
+    lead(&site, &[1])?;
+    topic.write(0, 0..BOUNDARY)?;
+    topic.alter("remote.storage.enable=true")?;
+    eventually("records are uploaded", || Ok(topic.offset(LATEST_TIERED)? >= BOUNDARY - 15))?;
+    site.cli.back_up()?;
+    lead(&site, &[2, 1])?;
+    let verified = site.cli.json(&format!("backup verify --from URL --key-file {key}"))?;
+    let id = verified["needed_keys"][0].as_str().ok_or("no key")?;
+    std::fs::write(&key, format!("lost {id}\n{}", "b".repeat(32)))?;
+    for node in [1, 2] {
+        site.cluster.node(node).restart()?;
+    }
+    site.cluster.await_in_sync("orders", 2)?;
+    lead(&site, &[2, 1])?;
+    let topic = Topic { cli: &site.cli, name: "orders" };
+    assert!(topic.offset(EARLIEST_LOCAL)? > BOUNDARY / 2);
+    eventually("the key is reported", || site.cli.has_finding("segments need the key"))?;
+
+    let (plan, stored) = (site.cli.run("store accept-loss orders 0")?, "still in the store");
+    assert!(plan.contains(stored), "{plan}");
+    site.cli.fail("store accept-loss orders 0 --accept-loss", "moved it out of the store")?;
+    for (path, _) in objects(site.store.path(), "data")? {
+        if plan.contains(&file_name(&path)?) {
+            std::fs::remove_file(path)?;
+        }
+    }
+    let plan = site.cli.run("store accept-loss orders 0")?;
+    for part in ["node 1 has its records from offset 0", "will never be uploaded"] {
+        assert!(plan.contains(part) && !plan.contains(stored), "{plan}");
+    }
+    // The advice of the plan saves the records.
+    lead(&site, &[1, 2])?;
+    topic.expect_records(0..BOUNDARY)?;
+    topic.accept_loss()
 }
 
 fn encrypted_store_reveals_nothing_and_is_restored_only_with_its_key() -> Tested {
