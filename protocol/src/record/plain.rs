@@ -15,7 +15,9 @@ use super::inflating::{Inflating, RecordHeads};
 use super::record::PayloadError;
 use super::validate::{Rejected, Validated};
 use crate::error_code::ErrorCode;
-use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
+use crate::ids::{
+    LeaderEpoch, OFFSETS_SKIPPED, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp,
+};
 
 /// The transactional id in the Produce requests of a mirror.
 pub const MIRROR: &str = "__vltava_mirror";
@@ -26,9 +28,13 @@ const SPAN_MAX: i64 = i32::MAX as i64;
 const LOST: Sequence = Sequence(-2);
 
 /// The end of a batch at `base` that spans as many offsets up to `end` as it can, as its last offset delta.
+/// If it cannot span all, it leaves a multiple of [`OFFSETS_SKIPPED`], and spans more than that constant.
+/// Counts of records depend on that: they take the whole billions of each batch for skipped offsets.
 pub fn span(base: Offset, end: Offset) -> i32 {
-    let span = (end - base).clamp(1, SPAN_MAX);
-    i32::try_from(span - 1).expect("clamped")
+    let all = (end - base).max(1);
+    let span =
+        if all <= SPAN_MAX { all } else { SPAN_MAX - (SPAN_MAX - all).rem_euclid(OFFSETS_SKIPPED) };
+    i32::try_from(span - 1).expect("it is at most SPAN_MAX")
 }
 
 /// Removes the transaction and the producer from a batch, and lets it span the offsets up to `end`.
@@ -188,8 +194,14 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_batch_spans_as_much_as_it_can() {
-        for (end, expected) in [(6, 6), (1 << 40, 5 + SPAN_MAX)] {
+    fn an_empty_batch_spans_all_offsets_or_leaves_whole_billions() {
+        for (end, expected) in [
+            (6, 6),
+            (5 + SPAN_MAX, 5 + SPAN_MAX),
+            (10 * OFFSETS_SKIPPED + 5, 2 * OFFSETS_SKIPPED + 5),
+            (10 * OFFSETS_SKIPPED + 100, 2 * OFFSETS_SKIPPED + 100),
+            (10 * OFFSETS_SKIPPED - 100, 2 * OFFSETS_SKIPPED - 100),
+        ] {
             let empty = empty(Offset(5), LeaderEpoch(1), Offset(end));
             let header = check(&empty).unwrap().header;
             assert_eq!((header.record_count, header.end_offset()), (0, Offset(expected)));

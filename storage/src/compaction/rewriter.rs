@@ -15,7 +15,7 @@ use vltava_protocol::record::record::Record;
 use super::Compaction;
 use super::set::{CompactedSet, LoadedSet};
 use crate::bugs::{Bug, planted};
-use crate::ids::{FileId, LogIndex, SegmentId};
+use crate::ids::{FileId, LogIndex, OFFSETS_SKIPPED, SegmentId};
 use crate::index::{SEGMENT_BYTES_MAX, SegmentIndex};
 use crate::paths::{index_file_name, list_file_name, segment_path};
 use crate::segment::{ManifestSegment, Segment};
@@ -171,7 +171,8 @@ impl<'a> Rewriter<'a> {
             && fields.attributes.timestamp_type() == timestamp_type
             // All records of a batch have the same append time.
             && (timestamp_type == TimestampType::CreateTime || self.builder.max_timestamp() == timestamp)
-            && offset - fields.base_offset < i64::from(i32::MAX)
+            // Skipped offsets end a batch. A span that is too long is shortened, but never below this.
+            && offset - fields.base_offset < OFFSETS_SKIPPED
             && self.builder.bytes() < MERGED_BYTES_MAX
     }
 

@@ -1,7 +1,8 @@
 //! Scans of the random histories, which have all codecs, transactions, internal batches and compacted parts.
 
-use vltava_protocol::ids::Offset;
+use vltava_protocol::ids::{OFFSETS_SKIPPED, Offset};
 use vltava_protocol::record::batch::split_batches;
+use vltava_protocol::record::plain::empty;
 
 use super::{History, STEPS, read, records};
 use crate::error::ReadError;
@@ -86,6 +87,24 @@ fn scan_of_a_damaged_log_returns_only_intact_batches_and_then_fails() {
             let found: Vec<Batch> = results.into_iter().map(Result::unwrap).collect();
             assert!(intact[..index].starts_with(&found), "byte {byte} of batch {index}");
             flip();
+        }
+    }
+}
+
+#[test]
+fn compacted_log_keeps_its_records_and_does_not_count_skipped_offsets() {
+    for billions in [1, 2, 3, 10] {
+        let mut history = History::new(1);
+        let skip = empty(Offset::ZERO, history.log.epoch, Offset(OFFSETS_SKIPPED));
+        for _ in 0..3 {
+            history.round();
+            history.log.append(&vec![skip.clone(); billions]).unwrap();
+        }
+        history.round();
+        let (view, end) = (history.log.log.view().read(), history.end());
+        assert_eq!(view.record_count(), end.0 % OFFSETS_SKIPPED, "{billions}");
+        for (offset, written) in read(&view, Offset::ZERO, end) {
+            assert_eq!(history.written[&offset], written, "{billions}");
         }
     }
 }
