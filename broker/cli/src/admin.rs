@@ -13,6 +13,9 @@ pub use vltava_client::http::percent_encoded;
 
 pub(crate) mod locate;
 
+const UNKNOWN_PATH: &str =
+    "this is not the admin listener of a Vltava broker, or its release is older than this command";
+
 pub async fn get(address: &str, path: &str, limit: Duration) -> Result<HttpResponse, ClientError> {
     http::get(address, path, limit, security()).await
 }
@@ -88,6 +91,7 @@ pub fn error_of(address: &str, response: &HttpResponse) -> CommandError {
         Err(_) if [401, 403, 408, 413, 429, 503].contains(&response.status) => {
             String::from_utf8(response.body.clone()).ok()
         }
+        Err(_) if [404, 405].contains(&response.status) => Some(UNKNOWN_PATH.to_owned()),
         Err(_) => None,
     };
     let message = message.as_deref().unwrap_or("this is not the admin listener of a Vltava broker");

@@ -109,7 +109,7 @@ impl Damage {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Defect {
     /// A manifest or a pack is missing or corrupt.
-    #[error("damaged: {0}")]
+    #[error("{}: {}", if matches!(.0, ReadError::Unencrypted(_)) { "not trusted" } else { "damaged" }, .0)]
     Damaged(ReadError),
     /// A partition is as in an earlier point, or empty.
     #[error("incomplete")]

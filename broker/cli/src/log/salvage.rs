@@ -236,7 +236,8 @@ impl<'a> Writer<'a> {
         let mut producer = Producer::start(client, topic, ProducerOptions::default()).await?;
         if producer.topic().partitions.iter().all(|it| it.index != partition) {
             return Err(CommandError::Failed(format!(
-                "topic {topic} has no partition {partition}: choose another one with --partition"
+                "topic {topic} has no partition {partition}: add partitions with `vltava topic alter`, or \
+                 choose another one with --partition"
             )));
         }
         let limits = TopicLimits::fetch(producer.client(), topic, Codec::None).await;

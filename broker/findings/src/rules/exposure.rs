@@ -32,7 +32,7 @@ fn not_backed_up(exposure: &Exposure, commands: &Commands) -> Option<Finding> {
         step = Some(Step::new(advice, commands.plain("backup now")));
     }
     let title =
-        format!("No periodic backup has {}", plural(tiered.len() + excluded.len(), "topic"));
+        format!("Periodic backups do not cover {}", plural(tiered.len() + excluded.len(), "topic"));
     Some(finding(Rule::TopicsNotBackedUp, &title, causes.join(" "), step?))
 }
 

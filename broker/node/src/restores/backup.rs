@@ -189,7 +189,9 @@ impl Backup {
         }
         let errors = |is_damage: bool| {
             let errors = self.unreadable.iter().filter(move |it| it.is_damage() == is_damage);
-            errors.map(ToString::to_string)
+            // A key that is missing for one point is usually missing for many.
+            let undecryptable = errors.clone().find(|it| it.is_undecryptable());
+            errors.filter(|it| !it.is_undecryptable()).chain(undecryptable).map(ToString::to_string)
         };
         let newer = self.newer.last().map(|newest| {
             let count = self.newer.len();

@@ -236,7 +236,9 @@ impl<'a> Binder<'a> {
         let Some(info) = info else {
             self.catalog.report_missing(topic);
             let names = self.catalog.topic_names();
-            let help = match closest(topic, names.iter().map(String::as_str)) {
+            // A name in a pipeline cannot have a schema.
+            let own = topic.strip_prefix("public.").filter(|own| names.iter().any(|it| it == own));
+            let help = match own.or_else(|| closest(topic, names.iter().map(String::as_str))) {
                 Some(near) => format!("write {}", quoted(near)),
                 None => "create it first; SHOW TOPICS lists those that exist".to_owned(),
             };

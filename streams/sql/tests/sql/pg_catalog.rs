@@ -174,6 +174,8 @@ fn new_pipeline_rejects_a_schema_and_a_stored_one_keeps_its_topics() {
             assert_eq!(topic_in(&stored, &text), read, "{text}");
         }
     }
+    let text = "CREATE PIPELINE p AS INSERT INTO r SELECT a FROM TABLE(public.own)";
+    assert_eq!(new.plan(&parse(text).unwrap()[0]).err().unwrap().help, "write own");
 }
 
 #[test]
