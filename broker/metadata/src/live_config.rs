@@ -54,19 +54,14 @@ impl LiveConfig {
             return;
         }
         let layers = image.layers(self.started.flags.node_id, &self.started.settings);
-        match self.started.effective(&layers) {
-            Ok(config) => {
-                let subscribers = self.subscribers.lock();
-                *self.current.write() = Arc::new(config);
-                let config = self.get();
-                subscribers.iter().for_each(|react| react(&config));
-            }
-            // Each setting was valid when it was set, but may not be in combination with another
-            // configuration file.
-            Err(error) => {
-                tracing::error!(%error, "cannot apply the dynamic configuration");
-            }
-        }
+        let config = self.started.effective(&layers).unwrap_or_else(|error| {
+            tracing::error!(%error, "ignoring the dynamic settings that contradict each other");
+            self.started.in_force(&layers)
+        });
+        let subscribers = self.subscribers.lock();
+        *self.current.write() = Arc::new(config);
+        let config = self.get();
+        subscribers.iter().for_each(|react| react(&config));
     }
 }
 

@@ -493,12 +493,9 @@ impl Access {
         &self.node.config
     }
 
-    /// The broker's configuration with the changes that were made at run time. It is computed for each call.
-    pub fn live_config(&self) -> BrokerConfig {
-        let (image, config) = (self.node.follower.image(), self.config());
-        // Contradictory settings are reported where they are applied.
-        let live = config.effective(&image.layers(self.node_id(), &config.settings));
-        live.unwrap_or_else(|_| config.clone())
+    /// The broker's configuration with the changes that were made at run time.
+    pub fn live_config(&self) -> Arc<BrokerConfig> {
+        self.node.live_config.get()
     }
 
     pub fn clock(&self) -> &Clock {

@@ -545,11 +545,9 @@ impl Partitions {
 
     /// Applies the broker's settings that no topic inherits.
     fn reconfigure(&self, image: &MetadataImage) {
-        // Contradictory settings are reported where the whole configuration is combined.
-        if let Ok(config) = self.config.effective(&image.layers(self.node, &self.config.settings)) {
-            let expiration_ms = config.producer_id_expiration_ms.into();
-            self.producer_expiration_ms.store(expiration_ms, Ordering::Relaxed);
-        }
+        let config = self.config.in_force(&image.layers(self.node, &self.config.settings));
+        self.producer_expiration_ms
+            .store(config.producer_id_expiration_ms.into(), Ordering::Relaxed);
     }
 
     /// Removes expired producers from all local partitions. Those of `tasks` do not expire.

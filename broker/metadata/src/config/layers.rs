@@ -167,7 +167,39 @@ impl BrokerConfig {
 
     /// Returns the effective configuration, including values that were set at run time.
     pub fn effective(&self, layers: &Layers<'_>) -> Result<Self, ConfigError> {
+        self.effective_without(layers, &[])
+    }
+
+    /// Like [`Self::effective`], but keys that contradict each other keep their values of the start.
+    ///
+    /// A change is checked only against the settings of the node that receives it, so it can contradict those
+    /// of another node. All unrelated settings must still apply there.
+    #[must_use]
+    pub fn in_force(&self, layers: &Layers<'_>) -> Self {
+        let mut ignored = Vec::new();
+        loop {
+            let invalid = match self.effective_without(layers, &ignored) {
+                Ok(config) => return config,
+                Err(ConfigError::Conflict { name, other, .. }) => vec![name, other],
+                Err(ConfigError::Value { name, .. }) => vec![name],
+                Err(_) => Vec::new(),
+            };
+            if invalid.iter().all(|name| ignored.contains(name)) {
+                return self.clone();
+            }
+            ignored.extend(invalid);
+        }
+    }
+
+    /// The `ignored` keys have their values of the start.
+    fn effective_without(
+        &self,
+        layers: &Layers<'_>,
+        ignored: &[&str],
+    ) -> Result<Self, ConfigError> {
+        let of_start = Layers::of_start(layers.settings);
         Self::checked(self.flags.clone(), self.settings.clone(), |key| {
+            let layers = if ignored.contains(&key.name) { &of_start } else { layers };
             let own = |given: &Given| given.name == key.name;
             let value = layers.of_broker(key).into_iter().find(own).map(|given| given.value);
             // In a process that acts as an older build, no layer has the newer keys.
@@ -178,6 +210,8 @@ impl BrokerConfig {
 
 #[cfg(test)]
 mod tests {
+    use vltava_protocol::ids::NodeId;
+
     use super::*;
     use crate::config::broker::tests::flags;
 
@@ -199,5 +233,18 @@ mod tests {
         let longer = overrides("log.cleaner.min.compaction.lag.ms", "2");
         let layers = Layers { broker: Some(&longer), cluster: Some(&lag), ..layers };
         assert!(config.effective(&layers).is_err());
+    }
+
+    #[test]
+    fn contradiction_leaves_the_other_dynamic_settings_in_force() {
+        let sets = ["log.cleaner.min.compaction.lag.ms=2".to_owned()];
+        let settings = Settings::collect(None, [], &sets).unwrap().settings;
+        let config = BrokerConfig::new(flags(), settings).unwrap();
+        let cluster = [("log.cleaner.max.compaction.lag.ms", "1"), ("cluster.drain.nodes", "3")];
+        let cluster = cluster.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        let layers = Layers { cluster: Some(&cluster), ..Layers::of_start(&config.settings) };
+        assert!(config.effective(&layers).is_err());
+        let in_force = config.in_force(&layers);
+        assert_eq!(in_force.drained_nodes(), [NodeId(3)].into());
     }
 }

@@ -111,7 +111,9 @@ impl Group<'_> {
         let target = owner.topic(Operation::Write, to).map_err(denied)?;
         let config = owner.live_config();
         if !to.starts_with(&config.errors_deadletterqueue_topic_name_prefix) {
-            return Err(CopyDenied::Prefix(config.errors_deadletterqueue_topic_name_prefix));
+            return Err(CopyDenied::Prefix(
+                config.errors_deadletterqueue_topic_name_prefix.clone(),
+            ));
         }
         if !target.config().map_err(|_| CopyDenied::Missing)?.errors_deadletterqueue_group_enable {
             return Err(CopyDenied::Disabled);

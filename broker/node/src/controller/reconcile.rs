@@ -139,9 +139,8 @@ impl Controller {
     /// The nodes that may receive partitions, and those that must lose theirs.
     pub(super) fn balance(&self, image: &MetadataImage) -> Balance {
         let layers = image.layers(self.config.flags.node_id, &self.config.settings);
-        // Contradictory settings are reported where they are used.
-        let live = self.config.effective(&layers).ok();
-        let config = live.as_ref().unwrap_or(&self.config);
+        // The live configuration may not have followed this image yet.
+        let config = self.config.in_force(&layers);
         let drained = config.drained_nodes();
         let nodes = image.brokers.keys().copied();
         let alive: BTreeSet<_> = nodes.filter(|node| self.peers.is_alive(*node)).collect();

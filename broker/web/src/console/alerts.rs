@@ -245,7 +245,8 @@ impl Change for AddMute {
 
     async fn apply(&self, cx: &RequestContext) -> Result<(), ApiError> {
         let now_ms = cx.access().clock().now().0;
-        let (mute, entries) = (self.mute(now_ms)?, cx.access().live_config().findings_mutes);
+        let (mute, entries) =
+            (self.mute(now_ms)?, cx.access().live_config().findings_mutes.clone());
         let entry = mute.to_string();
         remove(cx, mutes::ended(&entries, now_ms)).await?;
         alter(cx, ConfigOperation::Append(entry.clone())).await?;
@@ -274,7 +275,7 @@ impl Change for RemoveMute {
     }
 
     async fn apply(&self, cx: &RequestContext) -> Result<(), ApiError> {
-        let entries = cx.access().live_config().findings_mutes;
+        let entries = cx.access().live_config().findings_mutes.clone();
         remove(cx, mutes::with_target(&entries, &self.0.mute()?, None)).await
     }
 }
