@@ -494,23 +494,24 @@ impl Partitions {
     /// Registers newly opened replicas, and applies what has changed since `was` to the existing ones.
     fn adopt(&self, opened: Opened, was: Option<&Arc<TopicImage>>) {
         let Opened { topic, config, partitions } = opened;
-        let mut registry = self.registry.write();
-        let count = topic.partitions.len();
-        let replicas = registry.topics.entry(topic.name.clone()).or_default();
-        replicas.resize(count, None);
         let was = was.filter(|was| {
             was.config == topic.config
                 && was.is_unconfirmed == topic.is_unconfirmed
                 && was.was_tiered == topic.was_tiered
         });
         let was = |index: usize| was.and_then(|was| was.partitions.get(index));
-        for (index, (partition, image)) in replicas.iter().zip(&topic.partitions).enumerate() {
+        // Every request needs the table, so it is not locked during the wait for a replica's lock.
+        let existing = self.registry.read().topics.get(&topic.name).cloned().unwrap_or_default();
+        for (index, (partition, image)) in existing.iter().zip(&topic.partitions).enumerate() {
             if let Some(partition) = partition
                 && was(index) != Some(image)
             {
                 partition.apply_image(image, config.clone(), self.producer_expiration_ms());
             }
         }
+        let mut registry = self.registry.write();
+        let replicas = registry.topics.entry(topic.name.clone()).or_default();
+        replicas.resize(topic.partitions.len(), None);
         for partition in &partitions {
             let index = partition.tp().partition.0 as usize;
             replicas[index] = Some(partition.clone());
