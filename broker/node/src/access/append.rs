@@ -55,6 +55,11 @@ impl NotCommitted {
     fn unknown(code: ErrorCode) -> Self {
         Self { is_unknown: true, ..code.into() }
     }
+
+    /// The outcome of all attempts. A rejected retry does not undo an attempt that may be committed.
+    fn after(self, earlier: Option<Self>) -> Self {
+        earlier.filter(|earlier| earlier.is_unknown).unwrap_or(self)
+    }
 }
 
 impl Topic<'_> {
@@ -82,14 +87,19 @@ impl Topic<'_> {
         let producer = BatchHeader::parse(batch).map_or(ProducerId::NONE, |it| it.producer_id);
         let is_idempotent = producer.is_request() || transaction.is_some();
         let mut leaders = self.node.peers.watch_leaders();
+        let mut earlier = None;
         loop {
-            let appended = self.append_once(transaction, index, batch, deadline).await;
-            let Err(NotCommitted { code, is_unknown, .. }) = appended else { return appended };
-            let may_retry =
-                code == ErrorCode::NotLeaderOrFollower && (!is_unknown || is_idempotent);
+            let failure = match self.append_once(transaction, index, batch, deadline).await {
+                Ok(offset) => return Ok(offset),
+                Err(failure) => failure,
+            };
+            let may_retry = failure.code == ErrorCode::NotLeaderOrFollower
+                && (!failure.is_unknown || is_idempotent);
+            let outcome = failure.after(earlier);
             if !may_retry || !leaders.changed(deadline - RETRY_TIME_MIN).await {
-                return appended;
+                return Err(outcome);
             }
+            earlier = Some(outcome);
         }
     }
 
@@ -205,6 +215,22 @@ fn of_the_wire(Refused { code, value, reason }: Refused) -> NotCommitted {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unknown_outcome_outlasts_rejected_retries() {
+        let unknown = NotCommitted::unknown(ErrorCode::NotLeaderOrFollower);
+        let [moved, invalid] =
+            [ErrorCode::NotLeaderOrFollower, ErrorCode::InvalidRecord].map(NotCommitted::from);
+        for (attempts, expected) in [
+            ([&moved, &moved, &invalid], &invalid),
+            ([&moved, &unknown, &moved], &unknown),
+            ([&unknown, &moved, &invalid], &unknown),
+        ] {
+            let outcome =
+                attempts.into_iter().fold(None, |earlier, it| Some(it.clone().after(earlier)));
+            assert_eq!(outcome.as_ref(), Some(expected));
+        }
+    }
 
     #[test]
     fn refusals_round_trip_between_nodes() {
