@@ -104,12 +104,15 @@ impl HangingTransactions {
             *unknown = self.seen.get(transaction).copied().unwrap_or_default();
         }
         let old = open.keys().filter(|transaction| self.seen.contains_key(transaction));
-        let old: Vec<_> = old.take(TRANSACTIONS_MAX).copied().collect();
+        let old: Vec<_> = old.copied().collect();
         self.seen = open;
-        if old.is_empty() {
-            return;
+        for some in old.chunks(TRANSACTIONS_MAX) {
+            let Some(are_known) = self.ask_coordinators(some).await else { return };
+            self.abort_unknown(some, are_known).await;
         }
-        let Some(are_known) = self.ask_coordinators(&old).await else { return };
+    }
+
+    async fn abort_unknown(&mut self, old: &[OpenTransaction], are_known: Vec<bool>) {
         for (transaction, is_known) in old.iter().zip(are_known) {
             let unknown = self.seen.get_mut(transaction).expect("it is open");
             *unknown = if is_known { 0 } else { *unknown + 1 };
@@ -170,6 +173,10 @@ impl HangingTransactions {
             let peers = &self.markers.peers;
             let known_there =
                 peers.handle_or_forward(&THIS_NODE, node, request, handle).await.ok()?;
+            // A transaction that the response omits must not count as unknown.
+            if known_there.len() != are_known.len() {
+                return None;
+            }
             are_known.iter_mut().zip(known_there).for_each(|(known, here)| *known |= here);
         }
         Some(are_known)

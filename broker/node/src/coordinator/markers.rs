@@ -154,7 +154,11 @@ impl MarkerWriter {
         let count = request.partitions.len();
         let handle = |request| async { Ok(self.write_here(request).await) };
         let written = self.peers.handle_or_forward(&THIS_NODE, leader, request, handle).await;
-        written.unwrap_or_else(|code| {
+        // A marker that the response omits must not count as written.
+        let is_complete = |written: Vec<bool>| {
+            (written.len() == count).then_some(written).ok_or(ErrorCode::UnknownServerError)
+        };
+        written.and_then(is_complete).unwrap_or_else(|code| {
             tracing::debug!(%leader, %code, "cannot write transaction markers on another node");
             vec![false; count]
         })
