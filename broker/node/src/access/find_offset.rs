@@ -44,7 +44,11 @@ impl Topic<'_> {
             node.peers.leaders.get(topic, partition).ok_or(ErrorCode::LeaderNotAvailable)?;
         let request = FindOffset { topic, partition, time };
         let handle = |_| self.find_offset_here(partition, time);
-        node.peers.handle_or_forward(self.caller, leader.node, request, handle).await
+        match node.peers.handle_or_forward(self.caller, leader.node, request, handle).await {
+            // The other node has not responded.
+            Err(ErrorCode::CoordinatorNotAvailable) => Err(ErrorCode::LeaderNotAvailable),
+            found => found,
+        }
     }
 
     /// Handles a [`FindOffset`].

@@ -180,6 +180,12 @@ impl Controller {
             waiting.retain(|_, keys| !keys.is_empty());
             tokio::time::sleep(FOLLOW_PAUSE).await;
         }
+        for (node, keys) in waiting {
+            tracing::error!(
+                %node, partitions = keys.len(),
+                "the chosen node has not begun the recovery; repeat it if these partitions have no leader"
+            );
+        }
         Ok(())
     }
 
