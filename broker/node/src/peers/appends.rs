@@ -65,6 +65,8 @@ const APPEND_BYTES_MIN: usize = 4 << 10;
 const OWN_BYTES_MAX: usize = 32 << 20;
 /// The maximum number of appends per connection that wait to be committed. Beyond it, no more are read.
 const COMMITS_MAX: usize = 1 << 16;
+/// The receiver remembers each ended session of a connection. With this many, it closes the connection.
+const ENDED_MAX: usize = 1 << 16;
 /// How often to check whether the node is still alive, and still the leader.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const PING_EVERY: Duration = Duration::from_secs(1);
@@ -427,6 +429,9 @@ pub(super) async fn receive(
         }
         writer.write_all_buf(&mut answers).await?;
         writer.flush().await?;
+        if ended.len() >= ENDED_MAX {
+            return Err(io::Error::other("too many sessions have ended on this connection"));
+        }
     }
 }
 
@@ -605,6 +610,19 @@ mod tests {
         );
         drop(client);
         serving.await.unwrap().unwrap();
+    }
+
+    #[tokio::test]
+    async fn connection_with_too_many_ended_sessions_is_closed() {
+        let (mut sent, one) = (BytesMut::new(), append(None, b"bad"));
+        for session in 1..=ENDED_MAX as u64 {
+            put_append(&mut sent, session, session, &one);
+            sent.put_slice(&one.batch);
+        }
+        let stream = tokio::io::join(&sent[..], tokio::io::sink());
+        let intake = Intake::new(RequestMemory::new(None));
+        let error = receive(stream, intake, |_| Err(Refused::new(4, 2))).await.unwrap_err();
+        assert!(error.to_string().contains("too many sessions"), "{error}");
     }
 
     #[test]
