@@ -61,6 +61,7 @@ use vltava_node::security::oauth::IdentityProvider;
 use vltava_node::security::secrets::SecretError;
 use vltava_node::security::tls::TlsError;
 use vltava_node::store::{Stores, read_keys};
+use vltava_node::supervisor::Supervisor;
 use vltava_node::telemetry::metrics::Metrics;
 #[cfg(feature = "otlp")]
 use vltava_node::telemetry::otlp::Otlp;
@@ -75,7 +76,7 @@ use vltava_streams::Runtime;
 use vltava_web::http::HttpServer;
 pub use vltava_web::rest::SealedTopics;
 
-use self::background::BackgroundTasks;
+use self::background::Services;
 use self::founding::{Cluster, Exclusion};
 use self::obstacles::Obstacle;
 pub use self::obstacles::check_directory;
@@ -235,7 +236,7 @@ pub struct RunningNode {
     /// With their listeners, as configured.
     servers: Vec<(Arc<Listener>, Server)>,
     pages: Pages,
-    background: BackgroundTasks,
+    services: Services,
     following: Following,
     registering: cluster::Registering,
     peer_listener: Option<PeerListener>,
@@ -284,7 +285,8 @@ async fn start_node(
     let metrics = Arc::new(Metrics::new(handlers::name_of));
     let peers = cluster::peers(&log_dir, &config, &clock, &resources)?;
     let partitions = partitions(&config, &log_dir, &peers, &metrics);
-    let threads = Threads::start(flusher, &log_dir, &partitions, metrics.clone());
+    let supervisor = Arc::new(Supervisor::default());
+    let threads = Threads::start(flusher, &partitions, metrics.clone(), &supervisor);
     let threads = threads.map_err(StartError::Thread)?;
     let (peer_listener, peer_handlers) =
         cluster::listen(peer_listener, &peers, &partitions, flags, &own_address);
@@ -337,6 +339,7 @@ async fn start_node(
         cluster_id: cluster.id.clone(),
         clock,
         metrics,
+        supervisor,
         partitions,
         follower,
         peers,
@@ -346,7 +349,7 @@ async fn start_node(
     peer_handlers.serve(&node, &collector);
     let info = listeners::broker_info(&node.config, &listeners, &own_address);
     let registering = observe_metadata(&node, &cluster, info, can_follow).await?;
-    let background = background::start(&node, &collector);
+    let services = Services::start(&node, &collector);
     let servers = listeners::serve(listeners, |it, access| tls.of(it, access), &node, &faults);
     let servers = servers.map_err(StartError::Thread)?;
     stage.end().await;
@@ -355,7 +358,7 @@ async fn start_node(
         node,
         servers,
         pages,
-        background,
+        services,
         following,
         registering,
         peer_listener,
@@ -592,13 +595,12 @@ impl RunningNode {
 
     /// Like [`RunningNode::shutdown`], but waits at most `grace` for pending requests.
     pub async fn shutdown_within(self, grace: Duration) {
-        let Self { node, servers, pages, background, following, .. } = self;
+        let Self { node, servers, pages, services, following, .. } = self;
         let (threads, registering, peer_listener) =
             (self.threads, self.registering, self.peer_listener);
         let _lock = self.lock;
         node.rollout.on_stop();
-        let (_, _, _, alerts, ..) = &background;
-        alerts.announce_stop().await;
+        services.announce_stop().await;
         leader_balance::prepare_shutdown(&node).await;
         // Stop the pipelines first, so that the next leaders of their partitions
         // continue from the last commit.
@@ -623,7 +625,7 @@ impl RunningNode {
         }
         end_threads(stream_threads).await;
         audit::flush(&node).await;
-        drop((background, following, registering));
+        drop((services, following, registering));
         node.transactions.shutdown().await;
         node.groups.shutdown().await;
         drop(peer_listener);

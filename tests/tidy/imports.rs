@@ -13,6 +13,7 @@ const LAYERS: [(&str, &[&str]); 3] =
 
 const NODE_LAYERS: &[&str] = &[
     "tasks",
+    "supervisor",
     "wakeups",
     "clock",
     "resources",

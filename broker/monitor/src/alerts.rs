@@ -24,7 +24,7 @@ use vltava_findings::rules::{About, Commands, Finding, Level, Rule, findings, un
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::security::{Operation, Resource};
-use vltava_node::tasks::Tasks;
+use vltava_node::supervisor::{Supervisor, Watchdog};
 use vltava_protocol::ids::NodeId;
 
 use self::changes::ChangeDetector;
@@ -50,51 +50,42 @@ const UNRESPONSIVE_MS_MIN: i32 = 60_000;
 /// The trackers of groups need samples this often. They discard their measurements after a long gap.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The background tasks that check the cluster and send alerts. Dropping it stops them.
-#[derive(Debug)]
-pub struct Alerts {
-    collector: Collector,
-    _tasks: Tasks,
-}
-
-impl Alerts {
-    /// Starts the tasks on the current runtime. `collector` must have the rights of the node itself.
-    pub fn start(collector: &Collector) -> Self {
-        let exported = Arc::default();
-        collector.access().metrics().gather(&exported, metrics::write);
-        let (checked, checks) = watch::channel(Vec::new());
+/// Starts the services that check the cluster and send alerts. `collector` must have the permissions of the
+/// node itself.
+pub fn start(supervisor: &Supervisor, collector: &Collector) {
+    let exported = Arc::<Mutex<Exported>>::default();
+    collector.access().metrics().gather(&exported, metrics::write);
+    let (checked, checks) = watch::channel(Vec::new());
+    supervisor.run("check for alerts", collector, move |collector, watchdog| {
         let checker = Checker {
-            collector: collector.clone(),
+            collector,
             term: Term::default(),
-            exported,
-            checked,
+            exported: exported.clone(),
+            checked: checked.clone(),
             copied_to_ms: 0,
         };
-        let mut tasks = Tasks::default();
-        tasks.spawn_boxed(Box::pin(checker.run()));
-        tasks.spawn_boxed(Box::pin(sample_between_checks(collector.clone())));
-        if let Some(path) = collector.access().config().findings_webhook_file.clone() {
-            tasks.spawn_boxed(Box::pin(Delivery::new(collector.clone(), path).run(checks)));
-        }
-        Self { collector: collector.clone(), _tasks: tasks }
-    }
-
-    /// Reports to the other nodes that this one stops in order, so that its absence is no alert for
-    /// `findings.restart.grace.ms`. Takes at most a second.
-    pub async fn announce_stop(&self) {
-        self.collector.announce(true).await;
+        checker.run(watchdog)
+    });
+    supervisor.every("sample its statistics", SAMPLE_INTERVAL, collector, sample_between_checks);
+    if let Some(path) = collector.access().config().findings_webhook_file.clone() {
+        supervisor.run("send alerts", collector, move |collector, watchdog| {
+            Delivery::new(collector, path.clone()).run(checks.clone(), watchdog)
+        });
     }
 }
 
-/// Takes samples on this node while checks are too rare to do so.
+/// Reports to the other nodes that this one stops in order, so that its absence is no alert for
+/// `findings.restart.grace.ms`. Takes at most a second.
+pub async fn announce_stop(collector: &Collector) {
+    collector.announce(true).await;
+}
+
+/// Takes a sample on this node if checks are too rare to do so.
 async fn sample_between_checks(collector: Collector) {
-    loop {
-        tokio::time::sleep(SAMPLE_INTERVAL).await;
-        let interval_ms = collector.access().live_config().findings_check_interval_ms;
-        if Duration::from_millis(interval_ms.unsigned_abs().into()) > SAMPLE_INTERVAL {
-            // The query has logged its failure.
-            let _ = collector.query_local(queries::Stats).await;
-        }
+    let interval_ms = collector.access().live_config().findings_check_interval_ms;
+    if Duration::from_millis(interval_ms.unsigned_abs().into()) > SAMPLE_INTERVAL {
+        // The query has logged its failure.
+        let _ = collector.query_local(queries::Stats).await;
     }
 }
 
@@ -121,7 +112,7 @@ struct Term {
 }
 
 impl Checker {
-    async fn run(mut self) {
+    async fn run(mut self, watchdog: Watchdog) {
         self.collector.announce(false).await;
         let mut started = Instant::now();
         loop {
@@ -129,6 +120,7 @@ impl Checker {
             let interval = Duration::from_millis(interval_ms.unsigned_abs().into());
             // A check that takes longer than the interval still leaves a pause.
             tokio::time::sleep(interval.saturating_sub(started.elapsed()).max(interval / 2)).await;
+            let _pass = watchdog.pass();
             started = Instant::now();
             let access = self.collector.access();
             let cluster =

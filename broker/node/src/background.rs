@@ -2,6 +2,8 @@
 
 pub mod audit;
 pub mod cleaner;
+pub mod cluster;
+pub mod housekeeping;
 pub mod indexer;
 pub mod leader_balance;
 pub mod registry;

@@ -30,7 +30,6 @@ use crate::Node;
 use crate::partition::Waiter;
 use crate::partitions::Partitions;
 use crate::store::{Stores, Threads, random};
-use crate::tasks::{self, Task};
 use crate::telemetry::metrics::Histogram;
 
 mod leader;
@@ -142,11 +141,14 @@ impl fmt::Debug for Backups {
 }
 
 /// Runs a coordinator whenever this node leads group 0.
-pub fn spawn(node: &Arc<Node>) -> Task {
-    Task(tasks::spawn(follow_leadership(node.clone())))
+pub fn start(node: &Arc<Node>) {
+    // The status of the coordinator shows whether it is late.
+    node.supervisor.run("coordinate backups", node, |node, _| follow_leadership(node));
 }
 
 async fn follow_leadership(node: Arc<Node>) {
+    // A panic may have left a term behind.
+    *node.backups.term.lock() = None;
     let (group_zero, waiter) = (node.controller.group_zero(), Waiter::new());
     group_zero.watch(&waiter);
     let led_epoch = || {

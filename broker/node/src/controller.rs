@@ -50,6 +50,7 @@ use crate::peers::Peers;
 use crate::peers::membership::members_known_to;
 use crate::peers::messages::{AppendMetadata, MetadataAppend, SkipMetadata};
 use crate::peers::request::PeerError;
+use crate::supervisor::OVERDUE_AFTER;
 
 pub mod admission;
 mod audit;
@@ -74,6 +75,8 @@ const CONTROLLER_WAIT: Duration = Duration::from_secs(5);
 const CONTROLLER_PAUSE: Duration = Duration::from_millis(50);
 /// The longest time of a change, including its wait for earlier ones. Its outcome is then unknown.
 const CHANGE_MAX: Duration = Duration::from_mins(2);
+// A service that only waits for a change must not be reported as overdue.
+const _: () = assert!(2 * CHANGE_MAX.as_secs() < OVERDUE_AFTER.as_secs());
 /// How long a removal waits for the node to leave group 0, which is less than clients wait for a response,
 /// and the pause between two checks.
 const LEAVE_WAIT: Duration = Duration::from_secs(20);

@@ -37,6 +37,7 @@ use crate::security::guesses::Guesses;
 use crate::security::issued::IssuedCertificate;
 use crate::security::oauth::IdentityProvider;
 use crate::store::Stores;
+use crate::supervisor::Supervisor;
 use crate::telemetry::metrics::Metrics;
 use crate::tiering::Tiering;
 use crate::workers::Workers;
@@ -63,6 +64,7 @@ pub mod security;
 pub mod statements;
 pub mod store;
 pub mod stream_port;
+pub mod supervisor;
 pub mod tasks;
 pub mod telemetry;
 pub mod tiering;
@@ -79,6 +81,7 @@ pub struct Node {
     pub live_config: Arc<LiveConfig>,
     pub clock: Arc<Clock>,
     pub metrics: Arc<Metrics>,
+    pub supervisor: Arc<Supervisor>,
     pub partitions: Arc<Partitions>,
     pub peers: Arc<Peers>,
     pub follower: Arc<Follower>,

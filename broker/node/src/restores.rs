@@ -24,7 +24,7 @@ use vltava_remote::names::PointId;
 
 use self::backup::Backup;
 pub use self::copy::CopyStatus;
-pub use self::driver::spawn;
+pub use self::driver::start_services;
 pub use self::local::Restores;
 pub use self::progress::{Report, ReportRestore, Status, report};
 use crate::Node;

@@ -17,10 +17,9 @@ use std::sync::Arc;
 pub use self::catalog::{Samples, SqlCatalog};
 pub use self::commands::{Created, Effect, Preview, StatementError};
 pub use self::requests::respond;
+use crate::Node;
 use crate::access::Access;
 use crate::peers::request::THIS_NODE;
-use crate::tasks::Task;
-use crate::{Node, tasks};
 
 mod binding;
 mod catalog;
@@ -35,17 +34,10 @@ mod runner;
 mod secrets;
 mod tables;
 
-/// The tasks that run the statements of the cluster on this node. Dropping this stops them.
-#[derive(Debug)]
-pub struct StatementTasks {
-    _tasks: [Task; 2],
-}
-
-impl StatementTasks {
-    pub fn start(node: &Arc<Node>) -> Self {
-        let (runner, keeper) = (runner::run(node.clone()), keeper::run(node.clone()));
-        Self { _tasks: [Task(tasks::spawn(runner)), Task(tasks::spawn(keeper))] }
-    }
+/// Starts the services that run the statements of the cluster on this node.
+pub fn start(node: &Arc<Node>) {
+    runner::start(node);
+    node.supervisor.run("complete drops and rebuilds", node, keeper::run);
 }
 
 /// Access with the node's own rights.

@@ -15,7 +15,6 @@ pub use vltava_remote::upload::Cause;
 use vltava_storage::remote_index::RemoteSegment;
 
 pub use self::backpressure::{IsDiskLow, RejectRecords, is_disk_low, reject_records};
-pub use self::cache::spawn_cache;
 pub(crate) use self::checks::offsets_of_replicas;
 pub use self::checks::{CanRebuild, LocalOffsets, accept_loss, can_rebuild, local_offsets};
 pub(crate) use self::leader::Led;
@@ -29,7 +28,6 @@ use crate::Node;
 use crate::controller::follower::Follower;
 use crate::log_dir::LogDir;
 use crate::store::Stores;
-use crate::tasks::{self, Task};
 
 mod backpressure;
 mod cache;
@@ -100,18 +98,15 @@ impl Tiering {
     }
 }
 
-/// Starts the work on tiered partitions.
-pub fn spawn(node: &Arc<Node>) -> Task {
-    let node = Arc::clone(node);
-    Task(tasks::spawn(async move {
-        until_active(&node).await;
-        tokio::join!(
-            uploads::run(&node),
-            checks::run(&node),
-            backpressure::run(&node),
-            retention::commit_reports(&node)
-        );
-    }))
+/// Starts the services for tiered partitions. They sleep while there are none.
+pub fn start(node: &Arc<Node>) {
+    let supervisor = &node.supervisor;
+    supervisor.run("check the tiered partitions", node, uploads::run);
+    supervisor.run("probe the store", node, uploads::probe_store);
+    supervisor.run("check remote segments", node, checks::run);
+    supervisor.run("protect full disks from stalled uploads", node, backpressure::run);
+    supervisor.run("report bad objects", node, retention::commit_reports);
+    supervisor.run("read remote records", node, |node, _| cache::run(node));
 }
 
 /// Waits until the cluster uses tiering, and no restore is in progress.

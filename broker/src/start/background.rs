@@ -2,55 +2,51 @@
 
 use std::sync::Arc;
 
-use vltava_monitor::alerts::Alerts;
-use vltava_monitor::collect::Collector;
-use vltava_monitor::collect::series::Recorder;
-use vltava_node::background::audit::AuditWriter;
-use vltava_node::background::cleaner::Cleaner;
-use vltava_node::background::indexer::Indexer;
-use vltava_node::background::registry::RegistryKeeper;
-use vltava_node::background::rollout::ReadinessCheck;
-use vltava_node::background::scrubber::Scrubber;
-use vltava_node::background::threads::Housekeeper;
-use vltava_node::statements::StatementTasks;
-use vltava_node::tasks::Task;
-use vltava_node::{Node, backups, restores, tiering};
+use vltava_monitor::alerts;
+use vltava_monitor::collect::{Collector, series};
+use vltava_node::background::{
+    audit, cleaner, cluster, housekeeping, indexer, registry, rollout, scrubber,
+};
+use vltava_node::supervisor::Supervisor;
+use vltava_node::{Node, backups, restores, statements, tiering};
 
-/// The background tasks of a node. Dropping this stops them.
-pub(super) type BackgroundTasks = (
-    Housekeeper,
-    Scrubber,
-    Cleaner,
-    Alerts,
-    Recorder,
-    StatementTasks,
-    RegistryKeeper,
-    AuditWriter,
-    ReadinessCheck,
-    Indexer,
-    [Task; 4],
-);
+/// The running services of a node. Dropping this stops them.
+#[derive(Debug)]
+pub(super) struct Services {
+    supervisor: Arc<Supervisor>,
+    collector: Collector,
+}
 
-pub(super) fn start(node: &Arc<Node>, collector: &Collector) -> BackgroundTasks {
-    throttle(node);
-    (
-        Housekeeper::start(node),
-        Scrubber::start(node),
-        Cleaner::start(node),
-        Alerts::start(collector),
-        Recorder::start(collector),
-        StatementTasks::start(node),
-        RegistryKeeper::start(node),
-        AuditWriter::start(node),
-        ReadinessCheck::start(node),
-        Indexer::start(node),
-        [
-            backups::spawn(node),
-            restores::spawn(node),
-            tiering::spawn(node),
-            tiering::spawn_cache(node),
-        ],
-    )
+impl Services {
+    pub(super) fn start(node: &Arc<Node>, collector: &Collector) -> Self {
+        throttle(node);
+        housekeeping::start(node);
+        cluster::start(node);
+        scrubber::start(node);
+        cleaner::start(node);
+        alerts::start(&node.supervisor, collector);
+        series::start(&node.supervisor, collector);
+        statements::start(node);
+        registry::start(node);
+        audit::start(node);
+        rollout::start(node);
+        indexer::start(node);
+        backups::start(node);
+        restores::start_services(node);
+        tiering::start(node);
+        Self { supervisor: node.supervisor.clone(), collector: collector.clone() }
+    }
+
+    /// See [`alerts::announce_stop`].
+    pub(super) async fn announce_stop(&self) {
+        alerts::announce_stop(&self.collector).await;
+    }
+}
+
+impl Drop for Services {
+    fn drop(&mut self) {
+        self.supervisor.stop();
+    }
 }
 
 /// Applies the configured rate limit for copying logs to new replicas, also after changes.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use vltava_findings::alerts::{Key, Message};
+use vltava_node::supervisor::Watchdog;
 use vltava_node::tasks::spawn_blocking;
 use vltava_protocol::ids::NodeId;
 
@@ -35,8 +36,13 @@ impl Delivery {
     }
 
     /// Delivers whenever `checks` gets the other nodes that have responded to a check.
-    pub(super) async fn run(mut self, mut checks: watch::Receiver<Vec<NodeId>>) {
+    pub(super) async fn run(
+        mut self,
+        mut checks: watch::Receiver<Vec<NodeId>>,
+        watchdog: Watchdog,
+    ) {
         while checks.changed().await.is_ok() {
+            let _pass = watchdog.pass();
             let others = checks.borrow_and_update().clone();
             let error = self.deliver(&others).await.err();
             if self.collector.alerting().note_delivery(error.as_ref().map(ToString::to_string)) {

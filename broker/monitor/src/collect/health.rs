@@ -196,6 +196,7 @@ fn failing_work(node: &Node, partitions: &[Arc<Partition>]) -> Option<HealthProb
         failed.push("apply the dynamic configuration".to_owned());
     }
     failed.extend(log_dir.failures.lasting(Instant::now()).into_iter().map(str::to_owned));
+    failed.extend(node.supervisor.failing());
     let line = format!("this node cannot {}", failed.join(", and cannot "));
     (!failed.is_empty()).then_some(HealthProblem { kind: ProblemKind::WorkFailing, line })
 }

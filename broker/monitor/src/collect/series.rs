@@ -1,7 +1,7 @@
 //! The time series for the console's charts: throughput, lag and latency of the last day.
 //!
 //! ```text
-//! every node, every 10 s:  Recorder ──Measure──> the Meter of each node     what has happened there since
+//! every node, every 10 s:  recorder ──Measure──> the Meter of each node     what has happened there since
 //!                             └─ merge ──> a Point ──> Store ──> files      the last request
 //! a page:                  Collector ──Series──> the Store of each node     others fill the gaps of this one
 //! ```
@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use vltava_metadata::image::OFFSETS_TOPIC;
 use vltava_node::peer_request;
-use vltava_node::tasks::{Tasks, spawn_blocking};
+use vltava_node::supervisor::{Supervisor, Watchdog, blocking};
 
 use self::files::Files;
 use self::merge::{Merger, Round};
@@ -93,22 +93,12 @@ impl Collector {
     }
 }
 
-/// The background task that records the series. Dropping it stops the task.
-#[derive(Debug)]
-pub struct Recorder {
-    _task: Tasks,
+/// Starts the service that records the series.
+pub fn start(supervisor: &Supervisor, collector: &Collector) {
+    supervisor.run("record the charts", collector, record);
 }
 
-impl Recorder {
-    /// Starts the task on the current runtime.
-    pub fn start(collector: &Collector) -> Self {
-        let mut task = Tasks::default();
-        task.spawn_boxed(Box::pin(record(collector.clone())));
-        Self { _task: task }
-    }
-}
-
-async fn record(collector: Collector) {
+async fn record(collector: Collector, watchdog: Watchdog) {
     let mut recording = Box::new(Recording {
         files: Files::new(&collector.shared.node.config.flags.data_dir),
         collector: collector.clone(),
@@ -117,21 +107,16 @@ async fn record(collector: Collector) {
     });
     let now_ms = || collector.access.clock().now().0;
     loop {
+        let pass = watchdog.pass();
         // The end of the interval. The timer may be a little early or late.
         let end_ms = (now_ms() + STEP_MS / 2).div_euclid(STEP_MS) * STEP_MS;
         let responses = collector.query_all(Measure { marks: recording.merger.marks() }).await;
-        let added = spawn_blocking(move || {
+        recording = blocking(move || {
             recording.add(end_ms - STEP_MS, responses);
             recording
-        });
-        recording = match added.await {
-            Ok(recording) => recording,
-            Err(error) if error.is_cancelled() => return,
-            Err(error) => {
-                collector.shared.node.partitions.log_dir().failures.note_final("record the charts");
-                return tracing::error!(%error, "cannot record the charts");
-            }
-        };
+        })
+        .await;
+        drop(pass);
         let wait_ms = STEP_MS - (now_ms() + INTERVAL_MS_MIN).rem_euclid(STEP_MS) + INTERVAL_MS_MIN;
         tokio::time::sleep(Duration::from_millis(wait_ms.unsigned_abs())).await;
     }

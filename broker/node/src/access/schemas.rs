@@ -32,6 +32,7 @@ use super::Access;
 use crate::peers::request::THIS_NODE;
 use crate::registry::RegistryRequest as Request;
 pub use crate::registry::{RegistryStatus, Resolved};
+use crate::supervisor::Watchdog;
 
 mod changes;
 mod http;
@@ -279,9 +280,10 @@ impl Schemas {
     }
 
     /// Renews the cached answers that are in use, so that no record waits for that. Never returns.
-    pub(crate) async fn renew_cache(&self) {
+    pub(crate) async fn renew_cache(&self, watchdog: &Watchdog) {
         loop {
             for (key, subject) in self.access.node.registry.cache.take_due().await {
+                let _pass = watchdog.pass();
                 // An answer that cannot be renewed expires, and its next user gets the error.
                 let _ = self.refresh(key, &subject, false).await;
             }

@@ -15,7 +15,7 @@ use crate::Node;
 use crate::access::Access;
 use crate::audit::topic::{AppendAudit, batch_of};
 use crate::peers::request::THIS_NODE;
-use crate::tasks::{self, Task};
+use crate::supervisor::Watchdog;
 
 /// The pause in which events gather for a batch, and that after a failure.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -23,21 +23,13 @@ const PAUSE: Duration = Duration::from_millis(100);
 const FLUSH_MAX: Duration = Duration::from_secs(1);
 const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The background tasks of the audit log. Dropping this stops them.
-#[derive(Debug)]
-pub struct AuditWriter {
-    _tasks: Vec<Task>,
-}
-
-impl AuditWriter {
-    pub fn start(node: &Arc<Node>) -> Self {
-        // Other nodes may fill the outbox, even if this one audits nothing.
-        let mut started = vec![tasks::spawn(copy_outbox(node.clone()))];
-        if node.audit.is_enabled() {
-            started.push(tasks::spawn(write_queue(node.clone())));
-            started.push(tasks::spawn(end_intervals(node.clone())));
-        }
-        Self { _tasks: started.into_iter().map(Task).collect() }
+/// Starts the services of the audit log.
+pub fn start(node: &Arc<Node>) {
+    // Other nodes may fill the outbox, even if this one audits nothing.
+    node.supervisor.run("copy the audit events of the metadata", node, copy_outbox);
+    if node.audit.is_enabled() {
+        node.supervisor.run("write audit events", node, write_queue);
+        node.supervisor.every("count audit events", interval(node), node, end_interval);
     }
 }
 
@@ -58,19 +50,19 @@ pub async fn flush(node: &Node) {
     }
 }
 
-async fn end_intervals(node: Arc<Node>) {
-    let interval = Duration::from_millis(node.config.audit_interval_ms.unsigned_abs().into());
-    loop {
-        sleep(interval).await;
-        node.audit.end_interval();
-        if node.controller.group_zero().leadership().is_leader {
-            apply_retention(&node, interval).await;
-        }
+fn interval(node: &Node) -> Duration {
+    Duration::from_millis(node.config.audit_interval_ms.unsigned_abs().into())
+}
+
+async fn end_interval(node: Arc<Node>) {
+    node.audit.end_interval();
+    if node.controller.group_zero().leadership().is_leader {
+        apply_retention(&node).await;
     }
 }
 
 /// Gives the topic the retention that this node is configured with.
-async fn apply_retention(node: &Node, interval: Duration) {
+async fn apply_retention(node: &Node) {
     let (key, wanted) = ("retention.ms", node.config.audit_retention_ms.to_string());
     if node.follower.image().topic(AUDIT_TOPIC).is_none_or(|it| it.config.get(key) == Some(&wanted))
     {
@@ -89,18 +81,21 @@ async fn apply_retention(node: &Node, interval: Duration) {
     let controller = node.controller.auditing(vec![event]);
     if let Some(Err(error)) = controller.alter_configs(None, vec![change], false).await.pop() {
         tracing::warn!(%error, "cannot apply audit.retention.ms yet");
-        node.partitions.log_dir().note_failure("apply audit.retention.ms", interval);
+        node.partitions.log_dir().note_failure("apply audit.retention.ms", interval(node));
     }
 }
 
-async fn write_queue(node: Arc<Node>) {
+async fn write_queue(node: Arc<Node>, watchdog: Watchdog) {
     loop {
         let events = node.audit.next_batch();
         let count = events.len();
         if count == 0 {
             node.audit.queued.notified().await;
             sleep(PAUSE).await;
-        } else if send(&node, events).await {
+            continue;
+        }
+        let _pass = watchdog.pass();
+        if send(&node, events).await {
             node.audit.written(count);
         } else {
             sleep(PAUSE).await;
@@ -109,7 +104,7 @@ async fn write_queue(node: Arc<Node>) {
 }
 
 /// While this node leads the metadata, copies the outbox to the topic, and then empties it.
-async fn copy_outbox(node: Arc<Node>) {
+async fn copy_outbox(node: Arc<Node>, watchdog: Watchdog) {
     let is_due = || {
         !node.follower.image().audit.is_empty()
             && node.controller.group_zero().leadership().is_leader
@@ -118,6 +113,7 @@ async fn copy_outbox(node: Arc<Node>) {
         node.follower.until(|| !node.follower.image().audit.is_empty()).await;
         sleep(PAUSE).await;
         while is_due() {
+            let _pass = watchdog.pass();
             let events = batch_of(node.follower.image().audit.iter());
             let Some(last) = events.last().map(|event| event.id.clone()) else { break };
             if !send(&node, events).await {

@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
@@ -19,35 +18,19 @@ use vltava_storage::log::{CompactionState, ReadError};
 use crate::partition::Partition;
 use crate::peers::messages::ReportCompaction;
 use crate::resources::Use;
+use crate::supervisor::{Watchdog, blocking};
 use crate::{Node, tasks};
 
-/// The background task that compacts this node's logs. Dropping this ends the current compaction.
-#[derive(Debug)]
-pub struct Cleaner {
-    task: tokio::task::JoinHandle<()>,
-    is_ended: Arc<AtomicBool>,
-}
-
-impl Cleaner {
-    /// Starts the cleaner. It checks for dirty logs every `log.cleaner.backoff.ms`.
-    pub fn start(node: &Arc<Node>) -> Self {
-        let is_ended = Arc::new(AtomicBool::new(false));
-        let cleaning =
-            Cleaning { node: node.clone(), is_ended: is_ended.clone(), reported: HashMap::new() };
-        Self { task: tasks::spawn(cleaning.run()), is_ended }
-    }
-}
-
-impl Drop for Cleaner {
-    fn drop(&mut self) {
-        self.is_ended.store(true, Ordering::Relaxed);
-        self.task.abort();
-    }
+/// Starts the cleaner. It checks for dirty logs every `log.cleaner.backoff.ms`.
+pub fn start(node: &Arc<Node>) {
+    node.supervisor.run("compact logs", node, |node, watchdog| {
+        Cleaning { node, watchdog, reported: HashMap::new() }.run()
+    });
 }
 
 struct Cleaning {
     node: Arc<Node>,
-    is_ended: Arc<AtomicBool>,
+    watchdog: Watchdog,
     /// The last report for each local replica: the leader's epoch and the end of the compacted part.
     reported: HashMap<ReplicaId, (LeaderEpoch, Offset)>,
 }
@@ -55,9 +38,11 @@ struct Cleaning {
 impl Cleaning {
     async fn run(mut self) {
         let backoff = Duration::from_millis(self.node.config.log_cleaner_backoff_ms.unsigned_abs());
+        let watchdog = self.watchdog.clone();
         loop {
             tokio::time::sleep(backoff).await;
             if !self.node.follower.is_restoring() {
+                let _pass = watchdog.pass();
                 self.pass().await;
             }
         }
@@ -109,10 +94,7 @@ impl Cleaning {
         if limited.is_empty() {
             return;
         }
-        let roll = move || limited.iter().for_each(|partition| partition.roll_if_overdue(now));
-        if let Err(failure) = tasks::spawn_blocking(roll).await {
-            tracing::error!(%failure, "cannot roll the segments that are due for compaction");
-        }
+        blocking(move || limited.iter().for_each(|partition| partition.roll_if_overdue(now))).await;
     }
 
     /// The partition whose log has the largest share of new records, of those that are due.
@@ -131,7 +113,8 @@ impl Cleaning {
     }
 
     async fn compact(&self, partition: Arc<Partition>) {
-        let (node, is_ended) = (self.node.clone(), self.is_ended.clone());
+        let node = self.node.clone();
+        let watchdog = self.watchdog.clone();
         let compacted = partition.clone();
         let pool = self.node.resources.pool(Use::Compaction);
         let keys_max = pool.total() / KEY_BYTES;
@@ -141,7 +124,7 @@ impl Cleaning {
             let (now, steady) = (compaction_time(&node), node.clock.steady());
             let bytes_per_second = node.config.log_cleaner_io_max_bytes_per_second;
             let mut pace =
-                Throttle { bytes_per_second, is_ended, begun: Instant::now(), bytes: 0, memory };
+                Throttle { bytes_per_second, watchdog, begun: Instant::now(), bytes: 0, memory };
             let began = Instant::now();
             let result = partition.compact(now, steady, keys_max, &mut pace);
             partition.set_compaction_needs(match &result {
@@ -168,6 +151,7 @@ impl Cleaning {
             }
             false
         });
+        // A panic must not end the pass, or one log could keep all others from being compacted.
         let has_failed = work.await.unwrap_or_else(|failure| {
             tracing::error!(partition = %compacted.tp(), %failure, "cannot compact the log");
             true
@@ -212,7 +196,7 @@ fn dirty_ratio(state: &CompactionState, partition: &Partition, now: Timestamp) -
 /// Keeps a compaction below `log.cleaner.io.max.bytes.per.second`, and ends it when the node stops.
 struct Throttle {
     bytes_per_second: f64,
-    is_ended: Arc<AtomicBool>,
+    watchdog: Watchdog,
     begun: Instant,
     bytes: u64,
     memory: BatchMemory,
@@ -230,6 +214,7 @@ impl Pace for Throttle {
         if ahead > Duration::from_millis(10) {
             std::thread::sleep(ahead.min(Duration::from_secs(1)));
         }
-        !self.is_ended.load(Ordering::Relaxed)
+        self.watchdog.note_progress();
+        !self.watchdog.is_stopped()
     }
 }

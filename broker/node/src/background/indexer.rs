@@ -26,6 +26,7 @@ use crate::indexes::index::{Index, IndexError};
 use crate::indexes::{IndexedReplica, Status, is_indexed};
 use crate::limits::quotas::{Account, PIPELINES_CLIENT_ID};
 use crate::resources::{Pool, PoolLimits};
+use crate::supervisor::Watchdog;
 use crate::tasks::{self, Task};
 
 /// The threads that fill indexes, and those that merge their files. The owners of the topics take turns.
@@ -51,26 +52,24 @@ const SMALL_BYTES_MAX: u64 = 1 << 20;
 /// The pause before an index that was too large is built again.
 const TOO_LARGE_PAUSE: Duration = Duration::from_mins(10);
 
-/// The background task that starts and stops indexes as the metadata changes. Dropping this stops them all.
-#[derive(Debug)]
-pub struct Indexer {
-    _task: Task,
+/// Starts the service that starts and stops indexes as the metadata changes.
+pub fn start(node: &Arc<Node>) {
+    let changed = Arc::new(Notify::new());
+    let notify = changed.clone();
+    node.follower.subscribe(move |_, _| notify.notify_one());
+    node.supervisor.run("start and stop indexes", node, move |node, watchdog| {
+        // After a panic, no index runs.
+        changed.notify_one();
+        reconcile(node, changed.clone(), watchdog)
+    });
 }
 
-impl Indexer {
-    pub fn start(node: &Arc<Node>) -> Self {
-        let changed = Arc::new(Notify::new());
-        let notify = changed.clone();
-        node.follower.subscribe(move |_, _| notify.notify_one());
-        Self { _task: Task(tasks::spawn(reconcile(node.clone(), changed))) }
-    }
-}
-
-async fn reconcile(node: Arc<Node>, changed: Arc<Notify>) {
+async fn reconcile(node: Arc<Node>, changed: Arc<Notify>, watchdog: Watchdog) {
     let [turns, steps, merges] = [TURNS, STEPS, MERGES].map(Pool::with_limits);
     let mut running: BTreeMap<ReplicaId, (Arc<IndexedReplica>, Task)> = BTreeMap::new();
     loop {
         changed.notified().await;
+        let _pass = watchdog.pass();
         let (image, mut before) = (node.follower.image(), std::mem::take(&mut running));
         for partition in node.partitions.all() {
             let topic = image.topic_by_id(partition.topic_id());

@@ -6,7 +6,7 @@
 //! A SQL pipeline counts as running on every node. Nodes start it a moment apart, and its leaders must not
 //! move for that.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use crate::partition::Partition;
 use crate::partition::successors::Successors;
 use crate::partitions::Partitions;
 use crate::peers::messages::{DescribePipeline, PipelineState, TransferLeadership};
+use crate::peers::request::PeerError;
 
 /// How long a shutdown waits for the other nodes to report on their tasks.
 const SHUTDOWN_DELAY_MAX: Duration = Duration::from_millis(500);
@@ -25,7 +26,11 @@ const RESTORED_AT_ONCE_BYTES: u64 = 4 << 20;
 
 /// Which pipelines run on which other nodes, as found during one pass.
 #[derive(Default)]
-struct Elsewhere(HashMap<(NodeId, String), Option<PipelineState>>);
+struct Elsewhere {
+    states: HashMap<(NodeId, String), Option<PipelineState>>,
+    /// These nodes are not asked again, so that a pass waits for only one timeout of each.
+    unresponsive: HashSet<NodeId>,
+}
 
 impl Elsewhere {
     /// `None` if the other node does not respond.
@@ -36,11 +41,15 @@ impl Elsewhere {
         pipeline: &str,
     ) -> Option<&PipelineState> {
         let key = (other, pipeline.to_owned());
-        if !self.0.contains_key(&key) {
+        if !self.states.contains_key(&key) && !self.unresponsive.contains(&other) {
             let request = DescribePipeline { pipeline: pipeline.to_owned() };
-            self.0.insert(key.clone(), node.peers.ask(other, &request).await.ok());
+            let response = node.peers.ask(other, &request).await;
+            if matches!(response, Err(PeerError::Unanswered(_))) {
+                self.unresponsive.insert(other);
+            }
+            self.states.insert(key.clone(), response.ok());
         }
-        self.0[&key].as_ref()
+        self.states.get(&key)?.as_ref()
     }
 
     async fn can_lead(&mut self, node: &Node, other: NodeId, pipeline: &str) -> bool {
@@ -164,6 +173,7 @@ async fn claim(node: &Node, pipelines: &Sources, elsewhere: &mut Elsewhere) {
                 || !leader.in_sync.contains(&own)
                 || !node.peers.is_alive(leader.node)
                 || elsewhere.can_lead(node, leader.node, pipeline).await
+                || elsewhere.unresponsive.contains(&leader.node)
             {
                 continue;
             }
@@ -171,6 +181,9 @@ async fn claim(node: &Node, pipelines: &Sources, elsewhere: &mut Elsewhere) {
             let request = TransferLeadership { partition: (topic, index), to: own };
             if let Err(error) = node.peers.ask(leader.node, &request).await {
                 tracing::debug!(%error, "the leader declined to transfer leadership");
+                if matches!(error, PeerError::Unanswered(_)) {
+                    elsewhere.unresponsive.insert(leader.node);
+                }
             }
         }
     }

@@ -7,30 +7,25 @@ use std::time::Duration;
 use crate::Node;
 use crate::access::Access;
 use crate::peers::request::THIS_NODE;
-use crate::tasks::{self, Task};
+use crate::supervisor::Watchdog;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The background tasks of the registry. They sleep while it is not used. Dropping this stops them.
-#[derive(Debug)]
-pub struct RegistryKeeper {
-    _tasks: [Task; 2],
+/// Starts the services of the registry. They sleep while it is not used.
+pub fn start(node: &Arc<Node>) {
+    node.supervisor.run("renew cached schemas", node, |node, watchdog| async move {
+        Access::new(node, THIS_NODE).schemas().renew_cache(&watchdog).await;
+    });
+    node.supervisor.run("load schemas", node, load);
 }
 
-impl RegistryKeeper {
-    pub fn start(node: &Arc<Node>) -> Self {
-        let schemas = Access::new(node.clone(), THIS_NODE).schemas();
-        let renewing = tasks::spawn(async move { schemas.renew_cache().await });
-        let node = Arc::clone(node);
-        let loading = tasks::spawn(async move {
-            let registry = &node.registry;
-            loop {
-                node.follower.until(|| registry.copy.partition().is_some()).await;
-                registry.housekeep().await;
-                tokio::time::sleep(INTERVAL).await;
-                registry.copy.clear().await;
-            }
-        });
-        Self { _tasks: [renewing, loading].map(Task) }
+async fn load(node: Arc<Node>, watchdog: Watchdog) {
+    let registry = &node.registry;
+    loop {
+        node.follower.until(|| registry.copy.partition().is_some()).await;
+        let _pass = watchdog.pass();
+        registry.housekeep().await;
+        tokio::time::sleep(INTERVAL).await;
+        registry.copy.clear().await;
     }
 }

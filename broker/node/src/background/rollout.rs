@@ -23,8 +23,8 @@ pub use self::decide::Intent;
 use self::decide::{Quorum, connected, decide};
 use crate::partition::Partition;
 use crate::partition::progress::LeaderProgress;
-use crate::tasks::{self, Task};
-use crate::{Node, peer_request};
+use crate::supervisor::Watchdog;
+use crate::{Node, peer_request, tasks};
 
 mod decide;
 
@@ -106,34 +106,28 @@ pub fn unready_reason(node: &Node) -> Option<String> {
     Some(reason.to_owned())
 }
 
-/// The task that checks a registered node until its replicas have caught up. Dropping this stops it.
-#[derive(Debug)]
-pub struct ReadinessCheck {
-    _task: Task,
+/// Starts the service that checks a registered node until its replicas have caught up.
+pub fn start(node: &Arc<Node>) {
+    node.supervisor.run("check its readiness", node, check_readiness);
 }
 
-impl ReadinessCheck {
-    pub fn start(node: &Arc<Node>) -> Self {
-        let node = Arc::clone(node);
-        let task = tasks::spawn(async move {
-            let readiness = &node.rollout.readiness;
-            // Cannot fail, because `node` owns the sender.
-            let _ = readiness.subscribe().wait_for(|it| *it != Readiness::Unregistered).await;
-            let mut pause = PAUSE_MIN;
-            loop {
-                let behind = Round::ask(&node).await.count_behind(&node);
-                if behind == 0 {
-                    break;
-                }
-                readiness.send_replace(Readiness::Behind(behind));
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(PAUSE_MAX);
-            }
-            readiness.send_replace(Readiness::CaughtUp);
-            tracing::info!("the replicas of this node have caught up");
-        });
-        Self { _task: Task(task) }
+async fn check_readiness(node: Arc<Node>, watchdog: Watchdog) {
+    let readiness = &node.rollout.readiness;
+    // Cannot fail, because `node` owns the sender.
+    let _ = readiness.subscribe().wait_for(|it| *it != Readiness::Unregistered).await;
+    let mut pause = PAUSE_MIN;
+    loop {
+        let _pass = watchdog.pass();
+        let behind = Round::ask(&node).await.count_behind(&node);
+        if behind == 0 {
+            break;
+        }
+        readiness.send_replace(Readiness::Behind(behind));
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(PAUSE_MAX);
     }
+    readiness.send_replace(Readiness::CaughtUp);
+    tracing::info!("the replicas of this node have caught up");
 }
 
 /// Returns when the node may stop, and logs what it waits for. It may wait forever.

@@ -13,15 +13,15 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use vltava_protocol::format::from_json;
 use vltava_protocol::ids::Offset;
 use vltava_storage::ids::{LogIndex, ReplicaId};
 
-use crate::partition::damage::{resume_scan, scan};
+use crate::Node;
+use crate::partition::damage::scan;
 use crate::partitions::Partitions;
-use crate::{Node, tasks};
+use crate::supervisor::{Watchdog, blocking};
 
 /// In the data directory.
 const FILE_NAME: &str = "scrub.json";
@@ -30,46 +30,25 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// How often the progress is saved, and so how much of it a crash can lose.
 const SAVE_EVERY: Duration = Duration::from_secs(10);
 
-/// The background tasks that verify the checksums of this node's logs. Dropping this stops the scrubber, and
-/// saves its progress.
-pub struct Scrubber {
-    shared: Arc<Shared>,
-    tasks: [JoinHandle<()>; 3],
-}
-
-impl Scrubber {
-    /// Starts the scrubber. A round begins when the node has run for `log.scrub.interval.ms` since the start
-    /// of the previous one.
-    pub fn start(node: &Arc<Node>) -> Self {
-        let interval = Duration::from_millis(node.config.log_scrub_interval_ms.unsigned_abs());
-        let path = node.config.flags.data_dir.join(FILE_NAME);
-        let shared = Arc::new(Shared {
-            partitions: Arc::clone(&node.partitions),
-            progress: Mutex::new(Progress::load(&path)),
-            path,
-            has_save_failed: Mutex::new(false),
-        });
-        node.partitions.log_dir().suspects.lock().extend(&shared.progress.lock().damaged);
-        let tasks = [
-            tasks::spawn(Arc::clone(&shared).run_rounds(interval)),
-            tasks::spawn(Arc::clone(&shared).verify_suspects()),
-            tasks::spawn(Arc::clone(&shared).save_periodically()),
-        ];
-        Self { shared, tasks }
-    }
-}
-
-impl std::fmt::Debug for Scrubber {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Scrubber").finish_non_exhaustive()
-    }
-}
-
-impl Drop for Scrubber {
-    fn drop(&mut self) {
-        self.tasks.iter().for_each(JoinHandle::abort);
-        self.shared.save();
-    }
+/// Starts the scrubber. A round begins when the node has run for `log.scrub.interval.ms` since the start of
+/// the previous one. The progress is also saved when the node stops.
+pub fn start(node: &Arc<Node>) {
+    let interval = Duration::from_millis(node.config.log_scrub_interval_ms.unsigned_abs());
+    let path = node.config.flags.data_dir.join(FILE_NAME);
+    let scrubber = Arc::new(Scrubber {
+        partitions: Arc::clone(&node.partitions),
+        progress: Mutex::new(Progress::load(&path)),
+        path,
+        has_save_failed: Mutex::new(false),
+    });
+    node.partitions.log_dir().suspects.lock().extend(&scrubber.progress.lock().damaged);
+    let supervisor = &node.supervisor;
+    supervisor.run("verify its logs", &scrubber, move |scrubber, watchdog| {
+        scrubber.run_rounds(interval, watchdog)
+    });
+    supervisor.run("verify its damaged logs", &scrubber, Scrubber::verify_suspects);
+    supervisor.every("save scrub.json", SAVE_EVERY, &scrubber, |it| blocking(move || it.save()));
+    supervisor.on_stop(move || scrubber.save());
 }
 
 /// The replicas that were out of service when the node last saved its progress in `data_dir`.
@@ -88,7 +67,7 @@ fn saved(data_dir: &Path) -> Option<Progress> {
     from_json(&text).ok()
 }
 
-struct Shared {
+struct Scrubber {
     partitions: Arc<Partitions>,
     progress: Mutex<Progress>,
     path: PathBuf,
@@ -96,8 +75,8 @@ struct Shared {
     has_save_failed: Mutex<bool>,
 }
 
-impl Shared {
-    async fn run_rounds(self: Arc<Self>, interval: Duration) {
+impl Scrubber {
+    async fn run_rounds(self: Arc<Self>, interval: Duration, watchdog: Watchdog) {
         loop {
             let wait = self.progress.lock().until_due(interval);
             tokio::time::sleep(wait).await;
@@ -106,14 +85,16 @@ impl Shared {
             partitions.retain(|partition| partition.replica_id() >= from.replica);
             partitions.sort_unstable_by_key(|partition| partition.replica_id());
             for partition in partitions {
+                let _pass = watchdog.pass();
                 let replica = partition.replica_id();
                 let first = if replica == from.replica { from } else { Position::default() };
                 let start = (Offset(first.offset), LogIndex(first.index));
                 let on_step = |offset: Offset, index: LogIndex| {
                     let position = Position { replica, offset: offset.0, index: index.0 };
                     self.progress.lock().position = Some(position);
+                    watchdog.note_progress();
                 };
-                resume_scan(&Arc::downgrade(&partition), PAUSE, start, on_step).await;
+                scan(&Arc::downgrade(&partition), PAUSE, start, on_step).await;
             }
             let open: BTreeSet<_> =
                 self.partitions.all().iter().map(|it| it.replica_id()).collect();
@@ -124,27 +105,21 @@ impl Shared {
 
     /// Scans the replicas that were damaged before the start, without pauses. Until then they are reported,
     /// but not repaired or replaced, because they may have been repaired since the file was saved.
-    async fn verify_suspects(self: Arc<Self>) {
+    async fn verify_suspects(self: Arc<Self>, watchdog: Watchdog) {
         let suspects = &self.partitions.log_dir().suspects;
         loop {
             let replicas = suspects.lock().clone();
             for replica in replicas {
                 if let Some(partition) = self.partitions.by_replica(replica) {
-                    scan(&Arc::downgrade(&partition), Duration::ZERO).await;
+                    let _pass = watchdog.pass();
+                    let start = (Offset::ZERO, LogIndex(0));
+                    let on_step = |_, _| watchdog.note_progress();
+                    scan(&Arc::downgrade(&partition), Duration::ZERO, start, on_step).await;
                     suspects.lock().remove(&replica);
                 }
             }
             // A replica may open later, and may only then become a suspect.
             tokio::time::sleep(SAVE_EVERY).await;
-        }
-    }
-
-    async fn save_periodically(self: Arc<Self>) {
-        loop {
-            tokio::time::sleep(SAVE_EVERY).await;
-            let shared = Arc::clone(&self);
-            // This fails only if the runtime is shutting down.
-            let _ = tasks::spawn_blocking(move || shared.save()).await;
         }
     }
 

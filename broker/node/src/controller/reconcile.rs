@@ -26,20 +26,27 @@ const SNAPSHOT_BATCH: usize = 100;
 /// How long a majority of the replicas of moved partitions may take to persist the new membership.
 const REMEMBER_MAX: Duration = Duration::from_secs(5);
 
-/// The longest pause between two passes, which the transfers of leadership can take.
+/// An upper bound for the pause between two passes.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 impl Controller {
-    /// Makes one pass. Call this every few seconds.
-    pub async fn reconcile(&self) {
+    /// Does the work for the replicas of this node. Moves and repairs change the same assignments, so they
+    /// take turns. Call this, and the other passes, every few seconds.
+    ///
+    /// Not cancel-safe: a replica could stay out of service without a replacement.
+    pub async fn reconcile_replicas(&self) {
         let image = self.image();
         self.store_version(image.version).await;
         self.end_moves(&image).await;
         self.repair(&image).await;
-        self.raise_offset_bounds(&image).await;
         if image.version >= InternalKind::Next.since() {
             self.partitions.all().iter().for_each(|partition| partition.write_next_kind());
         }
+    }
+
+    /// Does the work of the leader of group 0, if this node is that.
+    pub async fn reconcile_as_leader(&self) {
+        let image = self.image();
         let leads = self.group_zero.leadership().is_leader;
         if !leads || self.yield_damaged_metadata(&image).await {
             return;
@@ -99,7 +106,7 @@ impl Controller {
     }
 
     /// Keeps the offset bounds of the partitions that this node leads ahead of their logs.
-    async fn raise_offset_bounds(&self, image: &MetadataImage) {
+    pub async fn raise_offset_bounds(&self) {
         let led = self.partitions.all().into_iter().filter(|it| it.leadership().is_leader);
         let ends: Vec<_> =
             led.map(|it| (it.topic_id(), it.tp().partition, it.view().log_end_offset)).collect();
@@ -109,7 +116,7 @@ impl Controller {
                 .filter_map(|&(topic, index, end)| image.raise_offset_bound(topic, index, end));
             records.map(|record| Ok((Some(record), ()))).collect()
         };
-        if !raise(image).is_empty()
+        if !raise(&self.image()).is_empty()
             && let Err(error) = self.change(raise).await
         {
             tracing::warn!(%error, "cannot store the offset bounds of partitions yet");

@@ -12,6 +12,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use vltava_metadata::decide::Damaged;
 use vltava_metadata::image::PartitionImage;
@@ -119,14 +120,20 @@ impl Controller {
                 {
                     let Some(damage) = local.damaged_records() else { continue };
                     local.on_damage(&damage);
-                    // In the same pass: of two replicas, neither leads until then, so a move that begins in
-                    // between could never end.
+                    // At once: of two replicas, neither leads until then, so a move that begins in between
+                    // could never end.
                     replaced.push((damaged, partition));
+                    self.replace(&std::mem::take(&mut replaced)).await;
                 }
                 (Step::Replace, _) => replaced.push((damaged, partition)),
                 _ => {}
             }
         }
+        self.replace(&replaced).await;
+    }
+
+    /// Replaces damaged replicas, unless their partitions have changed since they were judged.
+    async fn replace(&self, replaced: &[(Damaged, &PartitionImage)]) {
         if replaced.is_empty() {
             return;
         }
@@ -197,14 +204,17 @@ impl Controller {
         partition: &PartitionImage,
         is_in_service: bool,
     ) -> Situation {
-        let (own, mut others) = (self.peers.own_id(), Vec::new());
-        for &(replica, node) in partition.replicas.iter().filter(|(_, node)| *node != own) {
+        let own = self.peers.own_id();
+        let verify = |(replica, node): (ReplicaId, NodeId)| async move {
             let mut verdict = Verdict::Unknown;
             if self.peers.is_alive(node) {
                 verdict = self.peers.ask(node, &VerifyReplica { replica }).await.unwrap_or(verdict);
             }
-            others.push((node, verdict));
-        }
+            (node, verdict)
+        };
+        let mut others = partition.replicas.clone();
+        others.retain(|(_, node)| *node != own);
+        let others = join_all(others.into_iter().map(verify)).await;
         let leader = self.peers.leaders.get(topic, index);
         let source = match others[..] {
             [(other, _)] if partition.target.len() == 2 && !is_in_service => Some(other),

@@ -30,6 +30,7 @@ use crate::coordinator::runtime::CoordinatorRuntime;
 use crate::peer_request;
 use crate::peers::messages::PartitionId;
 use crate::peers::request::THIS_NODE;
+use crate::supervisor::Watchdog;
 
 /// How many times in a row a transaction must be unknown before it is aborted.
 const UNKNOWN_MIN: u32 = 2;
@@ -89,11 +90,12 @@ impl HangingTransactions {
 
     /// Checks for hanging transactions until the future is dropped. Coordinators are only asked about those
     /// that were open at the previous check.
-    pub async fn run(mut self, every: Duration) {
+    pub async fn run(mut self, every: Duration, watchdog: Watchdog) {
         let mut checks = interval(every);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             checks.tick().await;
+            let _pass = watchdog.pass();
             self.check().await;
         }
     }

@@ -333,13 +333,10 @@ pub fn verify_batches<W, R: Deref<Target = Replica<W>>>(
 
 /// Verifies the files and all records of a log, with a `pause` after each mebibyte, and [handles
 /// damage](Partition::on_damaged_records). Returns whether it has reached the end without an error.
-pub async fn scan(partition: &Weak<Partition>, pause: Duration) -> bool {
-    resume_scan(partition, pause, (Offset::ZERO, LogIndex(0)), |_, _| {}).await
-}
-
-/// Like [`scan`], but begins at `start`: an offset in the compacted part, and an index in the replicated log.
-/// Passes the current position to `on_step` before each read.
-pub async fn resume_scan(
+///
+/// It begins at `start`: an offset in the compacted part, and an index in the replicated log. It passes the
+/// current position to `on_step` before each read.
+pub async fn scan(
     partition: &Weak<Partition>,
     pause: Duration,
     start: (Offset, LogIndex),
@@ -395,7 +392,7 @@ async fn verify(partition: Weak<Partition>) {
 async fn scan_in_turn(partition: &Weak<Partition>) -> bool {
     let _turn = VERIFYING.acquire().await;
     let note_read = |_, _| *LAST_READ.lock() = Some(Instant::now());
-    resume_scan(partition, Duration::ZERO, (Offset::ZERO, LogIndex(0)), note_read).await
+    scan(partition, Duration::ZERO, (Offset::ZERO, LogIndex(0)), note_read).await
 }
 
 #[cfg(test)]

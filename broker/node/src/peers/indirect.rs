@@ -14,6 +14,7 @@ use vltava_replication::leaders::Leader;
 use super::Peers;
 use super::request::THIS_NODE;
 use crate::peer_request;
+use crate::supervisor::Watchdog;
 
 /// How often a node is asked within `cluster.node.timeout.ms`.
 const QUERIES_PER_TIMEOUT: u32 = 3;
@@ -52,9 +53,10 @@ impl Peers {
     }
 
     /// Keeps asking each node that is not alive what it leads.
-    pub(crate) async fn follow_unreachable(self: Arc<Self>) {
+    pub(crate) async fn follow_unreachable(self: Arc<Self>, watchdog: Watchdog) {
         loop {
             tokio::time::sleep(self.timeout() / QUERIES_PER_TIMEOUT).await;
+            let _pass = watchdog.pass();
             let others: Vec<_> = self.nodes.read().keys().copied().collect();
             for node in others {
                 let asked_at = Instant::now();

@@ -17,19 +17,15 @@ use super::{POLL_INTERVAL, copy, in_phase};
 use crate::Node;
 use crate::coordinator::settle::settle_transactions;
 use crate::partitions::restoring::Unloaded;
-use crate::tasks::{self, Task};
 
-/// Starts the task, which waits for a restore.
-pub fn spawn(node: &Arc<Node>) -> Task {
-    let node = Arc::clone(node);
-    Task(tasks::spawn(async move {
-        let phases = async {
-            if let Err(error) = run(&node).await {
-                node.restores.note_failure(&error);
-            }
-        };
-        tokio::join!(phases, copy::run(node.clone()));
-    }))
+/// Starts the services, which wait for a restore. Its status shows whether they make progress.
+pub fn start_services(node: &Arc<Node>) {
+    node.supervisor.run("restore a backup", node, |node, _| async move {
+        if let Err(error) = run(&node).await {
+            node.restores.note_failure(&error);
+        }
+    });
+    node.supervisor.run("copy the remote segments of a restore", node, |node, _| copy::run(node));
 }
 
 async fn run(node: &Arc<Node>) -> Result<(), RestoreError> {
@@ -79,6 +75,9 @@ async fn load(node: &Arc<Node>, restore: &Restore) -> Result<(), RestoreError> {
     let unloaded = restores.run_blocking(list).await?;
     if unloaded.is_empty() {
         return Ok(());
+    }
+    if restores.has_opened_logs.swap(true, Ordering::Relaxed) {
+        return Err(Interrupted.into());
     }
     tracing::info!(partitions = unloaded.len(), "loading partitions from the backup");
     let backup = Arc::new(restores.retry(|| Backup::read(&node.stores, restore)).await?);

@@ -25,6 +25,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(15);
 #[derive(Default)]
 pub struct Restores {
     pub(super) loader: OnceLock<Arc<Loader>>,
+    /// If the service panics after this is set, only a restart of the node can continue the load.
+    pub(super) has_opened_logs: AtomicBool,
     pub(super) is_loaded: AtomicBool,
     /// The shards whose transactions have ended, among those that this node leads.
     pub(super) settled: Mutex<Vec<PartitionIndex>>,

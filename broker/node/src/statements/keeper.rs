@@ -30,10 +30,12 @@ use vltava_streams::log_access::{Position, TopicIdPartition};
 
 use super::differences::TableUpdate;
 use super::requests::{ask, ask_coordinator};
-use super::{Task, system};
+use super::system;
+use crate::Node;
 use crate::peers::messages::StatementRequest;
 use crate::stream_port::offsets;
-use crate::{Node, tasks};
+use crate::supervisor::Watchdog;
+use crate::tasks::{self, Task};
 
 /// The pause between two checks while there is work, and between two attempts.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -43,10 +45,11 @@ const FAILING_PAUSE: Duration = Duration::from_secs(2);
 /// A rebuild has caught up if it takes less than this for the records that its inputs have now.
 const CATCH_UP_MAX: Duration = Duration::from_secs(30);
 
-pub(super) async fn run(node: Arc<Node>) {
+pub(super) async fn run(node: Arc<Node>, watchdog: Watchdog) {
     let mut jobs: BTreeMap<String, Task> = BTreeMap::new();
     loop {
         node.follower.until(|| !work(&node.follower.image()).is_empty()).await;
+        let _pass = watchdog.pass();
         jobs.retain(|_, job| !job.0.is_finished());
         for fence in work(&node.follower.image()).into_iter().filter(|_| is_keeper(&node)) {
             let job = jobs.entry(fence.name.clone());

@@ -10,7 +10,8 @@ use std::time::Duration;
 use std::{io, thread};
 
 use tokio::runtime::Handle;
-use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::sync::Mutex;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, sleep_until};
 use vltava_metadata::statements::{Fence, Phase, Statement, Statements, Uses};
 use vltava_sql::Plan;
@@ -24,6 +25,7 @@ use super::system;
 use crate::access::Access;
 use crate::pipelines::Pipelines;
 use crate::stream_port::NodeLogs;
+use crate::supervisor::Watchdog;
 use crate::{Node, tasks};
 
 /// The most starts at a time, and the most stops.
@@ -69,26 +71,42 @@ struct Runner {
     events: UnboundedSender<Event>,
 }
 
-pub(super) async fn run(node: Arc<Node>) {
-    stop_without_right(&node);
+pub(super) fn start(node: &Arc<Node>) {
+    stop_without_right(node);
+    let (sender, events) = unbounded_channel();
+    let runner = Runner {
+        node: node.clone(),
+        wanted: BTreeMap::new(),
+        slots: BTreeMap::new(),
+        events: sender,
+    };
+    // It outlives a panic of the service, so that the pipelines keep running.
+    let state = Arc::new(Mutex::new((runner, events)));
+    node.supervisor.run("start and stop SQL pipelines", &state, |state, watchdog| async move {
+        let mut state = state.lock().await;
+        let (runner, events) = &mut *state;
+        run(runner, events, &watchdog).await;
+    });
+}
+
+async fn run(runner: &mut Runner, events: &mut UnboundedReceiver<Event>, watchdog: &Watchdog) {
+    let node = runner.node.clone();
     if !node.follower.image().statements.is_empty() {
         // Rights may have been removed while this node was down. Without a leader of group 0, none can be.
         drop(node.controller.newest_image().await);
     }
-    let (sender, mut events) = unbounded_channel();
-    let pipelines = node.pipelines.clone();
-    let mut runner =
-        Runner { node, wanted: BTreeMap::new(), slots: BTreeMap::new(), events: sender };
     let mut has_changed = true;
-    while let Some(statements) = pipelines.statements() {
+    while let Some(statements) = node.pipelines.statements() {
+        let pass = watchdog.pass();
         if has_changed {
-            runner.wanted = wanted(&runner.node, &statements);
+            runner.wanted = wanted(&node, &statements);
         }
         runner.stop_outdated();
         runner.start_missing();
         let retry = runner.next_retry();
+        drop(pass);
         has_changed = tokio::select! {
-            () = pipelines.changed() => true,
+            () = node.pipelines.changed() => true,
             Some(event) = events.recv() => {
                 runner.on_event(event);
                 false
@@ -97,7 +115,8 @@ pub(super) async fn run(node: Arc<Node>) {
         };
     }
     // A pipeline that is dropped waits for its tasks, which the shutdown is stopping.
-    drop(tasks::spawn_blocking(move || drop(runner.slots)));
+    let slots = std::mem::take(&mut runner.slots);
+    drop(tasks::spawn_blocking(move || drop(slots)));
 }
 
 /// From now on, a statement reads nothing more once the change that removes its right is answered.

@@ -21,6 +21,7 @@ use vltava_storage::remote_segment::REMOTE_SEGMENT_BYTES;
 use super::leader::tiered_replicas;
 use super::until_active;
 use crate::partition::Partition;
+use crate::supervisor::Watchdog;
 use crate::{Node, peer_request, tasks};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -62,11 +63,13 @@ pub fn reject_records(node: &Node, request: &RejectRecords) {
 }
 
 /// Also checks followers, because they may become leaders. It never returns.
-pub(super) async fn run(node: &Arc<Node>) {
+pub(super) async fn run(node: Arc<Node>, watchdog: Watchdog) {
+    let node = &node;
     let mut low = BTreeSet::<NodeId>::new();
     loop {
         tokio::time::sleep(INTERVAL).await;
         until_active(node).await;
+        let _pass = watchdog.pass();
         let mut stalled: Vec<Arc<Partition>> = Vec::new();
         let replicas = tiered_replicas(node);
         announce_kept_records(node, &replicas).await;

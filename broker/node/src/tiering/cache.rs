@@ -14,7 +14,7 @@ use vltava_storage::read_view::ReadView;
 use super::{NO_USER, Tiering};
 use crate::Node;
 use crate::resources::Use;
-use crate::tasks::{self, Task};
+use crate::tasks;
 
 impl Tiering {
     /// Starts or joins the download that a read of `view` needs. Any thread may call it.
@@ -30,18 +30,16 @@ impl Tiering {
     }
 }
 
-/// Runs the downloads of a node.
-pub fn spawn_cache(node: &Arc<Node>) -> Task {
-    let node = node.clone();
-    Task(tasks::spawn(async move {
-        node.tiering.first_download.notified().await;
-        let host = CacheHost(node.clone());
-        let work = Box::pin(async move { host.0.tiering.cache.run(&host).await });
-        if let Err(error) = node.stores.threads.run(work).await {
-            tracing::error!(%error, "this node cannot read remote records until it restarts");
-            node.tiering.cache.stop();
-        }
-    }))
+/// Runs the downloads of a node. A cache that has stopped cannot start again.
+pub(super) async fn run(node: Arc<Node>) {
+    node.tiering.first_download.notified().await;
+    let host = CacheHost(node.clone());
+    let work = Box::pin(async move { host.0.tiering.cache.run(&host).await });
+    if let Err(error) = node.stores.threads.run(work).await {
+        tracing::error!(%error, "this node cannot read remote records until it restarts");
+        node.partitions.log_dir().failures.note_final("read remote records");
+        node.tiering.cache.stop();
+    }
 }
 
 struct CacheHost(Arc<Node>);

@@ -17,7 +17,9 @@ use vltava_storage::remote_index::RemoteSegment;
 
 use super::leader::Led;
 use super::losses::view_of;
+use super::until_active;
 use crate::partition::Partition;
+use crate::supervisor::Watchdog;
 use crate::{Node, peer_request};
 
 const DAY_MS: i64 = 86_400_000;
@@ -42,17 +44,19 @@ pub struct LocalOffsets {
 }
 
 /// It never returns.
-pub(super) async fn run(node: &Arc<Node>) {
+pub(super) async fn run(node: Arc<Node>, watchdog: Watchdog) {
+    until_active(&node).await;
     let (mut passed_ms, found) = (HashMap::<PartitionKey, i64>::new(), &node.tiering.failed_checks);
     loop {
         tokio::time::sleep(INTERVAL).await;
-        super::losses::retry_downloads(node).await;
-        let (mut due, now_ms) = (Led::all(node), node.clock.steady().0);
+        super::losses::retry_downloads(&node).await;
+        let (mut due, now_ms) = (Led::all(&node), node.clock.steady().0);
         passed_ms.retain(|_, at| now_ms - *at < DAY_MS);
         due.retain(|led| !passed_ms.contains_key(&led.key()) && !led.view().remote.is_empty());
         let keys: HashSet<_> = due.iter().map(Led::key).collect();
         found.lock().retain(|key, _| keys.contains(key));
         for led in due {
+            let _pass = watchdog.pass();
             let (key, partition) = (led.key(), led.partition.tp());
             let suspect = found.lock().get(&key).map(|(segment, _)| *segment);
             match upkeep::check(&led, &node.tiering.stores(), suspect).await {

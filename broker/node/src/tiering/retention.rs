@@ -21,9 +21,11 @@ use vltava_storage::remote_index::RemoteSegment;
 
 use super::leader::Led;
 use super::losses::{bad_objects, view_of};
+use super::until_active;
 use crate::Node;
 use crate::partition::Partition;
 use crate::resources::Pool;
+use crate::supervisor::Watchdog;
 
 /// The most objects that a node checks at once.
 const CHECKS_MAX: usize = 8;
@@ -127,13 +129,15 @@ pub(crate) fn report(node: &Node, key: PartitionKey, offsets: Range<Offset>) {
 }
 
 /// Commits the reports of this node, from cluster version 7 on. It never returns.
-pub(super) async fn commit_reports(node: &Node) {
+pub(super) async fn commit_reports(node: Arc<Node>, watchdog: Watchdog) {
+    until_active(&node).await;
     let unreported = &node.tiering.retention.unreported;
     loop {
         node.follower.until(|| node.follower.image().version >= ClusterVersion::V7).await;
         tokio::time::sleep(REPORT_INTERVAL).await;
+        let _pass = watchdog.pass();
         let with_start = |(key, suspects): (&PartitionKey, &Suspects)| {
-            (*key, *suspects, view_of(node, *key).map_or(Offset::ZERO, |it| it.log_start_offset))
+            (*key, *suspects, view_of(&node, *key).map_or(Offset::ZERO, |it| it.log_start_offset))
         };
         let reports: Vec<_> = unreported.lock().iter().take(REPORTS_MAX).map(with_start).collect();
         if reports.is_empty() {

@@ -14,6 +14,7 @@ use vltava_remote::upload::{Cause, Conditions, Leader, SEGMENT_BYTES_MIN, Upload
 use super::leader::{Led, tiered_replicas};
 use super::{retention, until_active};
 use crate::Node;
+use crate::supervisor::{Watchdog, blocking};
 use crate::tasks::{self, Task};
 
 /// The pause between two scans is at least this. It grows with the replicas, which limits the CPU time.
@@ -70,19 +71,15 @@ struct Scan {
 }
 
 /// It never returns.
-pub(super) async fn run(node: &Arc<Node>) {
+pub(super) async fn run(node: Arc<Node>, watchdog: Watchdog) {
     let (mut running, mut dropping) = (HashMap::<PartitionKey, Task>::new(), None::<Task>);
     let mut checking = HashMap::<PartitionKey, Task>::new();
-    let _probe = Task(tasks::spawn(probe_store(node.clone())));
     loop {
-        until_active(node).await;
+        until_active(&node).await;
+        let pass = watchdog.pass();
         let owned = node.clone();
-        let scanned = tasks::spawn_blocking(move || scan(&owned)).await;
-        let Scan { replicas, due, disabled, unchecked } = scanned.unwrap_or_else(|failure| {
-            tracing::error!(%failure, "cannot check the tiered partitions");
-            node.partitions.log_dir().note_failure("check the tiered partitions", INTERVAL);
-            Scan::default()
-        });
+        let Scan { replicas, due, disabled, unchecked } = blocking(move || scan(&owned)).await;
+        drop(pass);
         let uploaders = &node.tiering.uploads.uploaders;
         running.retain(|key, task| !task.0.is_finished() && uploaders.lock().contains_key(key));
         for (led, uploader) in due {
@@ -101,12 +98,14 @@ pub(super) async fn run(node: &Arc<Node>) {
 }
 
 /// Checks that this node can reach the cluster's store, even if it leads nothing. It never returns.
-async fn probe_store(node: Arc<Node>) {
+pub(super) async fn probe_store(node: Arc<Node>, watchdog: Watchdog) {
     let pause = Duration::from_millis(node.config.log_retention_check_interval_ms.unsigned_abs());
     loop {
         until_active(&node).await;
         let begun = Instant::now();
+        let pass = watchdog.pass();
         let found = marked(node.tiering.own.clone()).await;
+        drop(pass);
         let had_store = node.tiering.uploads.has_store.swap(found.is_ok(), Ordering::Relaxed);
         let Err(error) = found else {
             *node.tiering.uploads.failing_since.lock() = None;
