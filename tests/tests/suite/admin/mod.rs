@@ -55,6 +55,7 @@ pub(super) fn add(suite: &mut Suite) {
     });
     console::add(suite, &broker());
     suite.add(versions::drained_node_is_cordoned);
+    suite.add(versions::contradictory_setting_leaves_a_node_drained);
     suite.add(log_dirs::replica_on_another_node_is_not_available).takes(3, 30);
     suite.add(restart::changes_survive_sigterm);
     suite.add(restart::changes_survive_sigkill);

@@ -8,6 +8,7 @@ use vltava_tests::harness::{
     Broker, BrokerOptions, RawClient, Shared, Suite, Tested, eventually, raw, requests,
 };
 
+use super::calls::{self, BROKER};
 use super::log_dirs;
 use crate::suite::BINARY;
 
@@ -93,5 +94,19 @@ pub(super) fn drained_node_is_cordoned() -> Tested {
         let own = log_dirs::own_path(&mut client)?.ok_or("no directory")?;
         assert_eq!(log_dirs::alter(&mut client, 2, &[&own], "missing", 0)?, [altered.code()]);
     }
+    Ok(())
+}
+
+pub(super) fn contradictory_setting_leaves_a_node_drained() -> Tested {
+    let mut broker = Broker::start(BrokerOptions::new(BINARY))?;
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    calls::set(&mut client, BROKER, "", "cluster.drain.nodes", "1")?;
+    calls::set(&mut client, BROKER, "", "log.cleaner.max.compaction.lag.ms", "1000")?;
+    broker.terminate()?;
+    broker.next_options(|options| options.set("log.cleaner.min.compaction.lag.ms", "2000"));
+    broker.restart()?;
+    let response = call(&broker, ApiKey::DescribeLogDirs, 5, b"\0\0")?;
+    assert!(response.ends_with(&[1, 0, 0]), "the node is not cordoned: {response:?}");
+    assert!(broker.stderr()?.contains("ignoring the dynamic settings that contradict each other"));
     Ok(())
 }
