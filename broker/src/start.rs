@@ -375,13 +375,13 @@ async fn observe_metadata(
     info: BrokerInfo,
     can_follow: bool,
 ) -> Result<cluster::Registering, StartError> {
-    if !can_follow {
-        return Ok(cluster::Registering::default());
-    }
     let Node { follower, controller, partitions, peers, live_config, .. } = &**node;
     // Subscribers see a change in this order.
     let live = live_config.clone();
     follower.subscribe(move |before, image| live.follow(before, image));
+    if !can_follow {
+        return Ok(cluster::Registering::default());
+    }
     cluster::observe_controllers(follower, controller, partitions, peers);
     cluster::observe_topics(follower, partitions, &peers.own());
     let parts = (follower, partitions, peers);

@@ -50,7 +50,6 @@ use crate::peers::Peers;
 use crate::peers::membership::members_known_to;
 use crate::peers::messages::{AppendMetadata, MetadataAppend, SkipMetadata};
 use crate::peers::request::PeerError;
-use crate::supervisor::OVERDUE_AFTER;
 
 pub mod admission;
 mod audit;
@@ -73,10 +72,6 @@ const LEADER_WAIT: Duration = Duration::from_secs(5);
 /// How long a change waits for a leader of group 0, and the longest pause between attempts.
 const CONTROLLER_WAIT: Duration = Duration::from_secs(5);
 const CONTROLLER_PAUSE: Duration = Duration::from_millis(50);
-/// The longest time of a change, including its wait for earlier ones. Its outcome is then unknown.
-const CHANGE_MAX: Duration = Duration::from_mins(2);
-// A service that only waits for a change must not be reported as overdue.
-const _: () = assert!(2 * CHANGE_MAX.as_secs() < OVERDUE_AFTER.as_secs());
 /// How long a removal waits for the node to leave group 0, which is less than clients wait for a response,
 /// and the pause between two checks.
 const LEAVE_WAIT: Duration = Duration::from_secs(20);
@@ -406,13 +401,12 @@ impl Controller {
     }
 
     /// Makes one change: decides on the newest image, appends the records, and waits until they are committed
-    /// and applied here. Fails with `REQUEST_TIMED_OUT` after [`CHANGE_MAX`].
+    /// and applied here.
     async fn change<T>(
         &self,
         decide: impl Fn(&MetadataImage) -> Vec<Decision<T>>,
     ) -> Result<Vec<Result<T, ControlError>>, ControlError> {
-        let changed = tokio::time::timeout(CHANGE_MAX, self.change_in_turn(decide)).await;
-        changed.map_err(|_| ControlError::Log(ErrorCode::RequestTimedOut))?
+        self.within_deadline(self.change_in_turn(decide)).await
     }
 
     async fn change_in_turn<T>(

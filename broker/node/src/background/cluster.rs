@@ -8,7 +8,7 @@ use vltava_metadata::MetadataImage;
 use vltava_metadata::image::PartitionImage;
 use vltava_metadata::restore::Phase;
 
-use super::housekeeping::{filled, retries};
+use super::housekeeping::{RETRY_EVERY, filled, retries};
 use super::leader_balance;
 use crate::Node;
 use crate::coordinator::hanging::HangingTransactions;
@@ -21,17 +21,31 @@ const MOVING_PAUSE: Duration = Duration::from_millis(500);
 /// Starts the services.
 pub fn start(node: &Arc<Node>) {
     let supervisor = &node.supervisor;
-    reconcile(node, "send heartbeats", send_heartbeats);
-    reconcile(node, "balance leaders", |node| async move { leader_balance::balance(&node).await });
-    reconcile(node, "complete moves and repairs", |node| async move {
-        node.controller.reconcile_replicas().await;
+    reconcile(node, "send heartbeats", |node, _| send_heartbeats(node));
+    reconcile(
+        node,
+        "balance leaders",
+        |node, _| async move { leader_balance::balance(&node).await },
+    );
+    reconcile(node, "move and repair replicas", |node, watchdog| async move {
+        node.controller.reconcile(&watchdog).await;
     });
-    reconcile(node, "store offset bounds", |node| async move {
-        node.controller.raise_offset_bounds().await;
-    });
-    reconcile(node, "do the work of the metadata's leader", |node| async move {
-        node.controller.reconcile_as_leader().await;
-    });
+    supervisor.every(
+        "store offset bounds",
+        RETRY_EVERY,
+        &node.controller,
+        |controller| async move {
+            controller.raise_offset_bounds().await;
+        },
+    );
+    supervisor.every(
+        "trim the metadata log",
+        RETRY_EVERY,
+        &node.controller,
+        |controller| async move {
+            controller.trim_log().await;
+        },
+    );
     supervisor.run("report the key for the store", node, report_store_key);
     supervisor.run("follow unreachable nodes", &node.peers, Peers::follow_unreachable);
     supervisor.run("abort hanging transactions", node, |node, watchdog| {
@@ -44,7 +58,7 @@ pub fn start(node: &Arc<Node>) {
 
 /// Starts a service that makes a pass every few seconds, more often while partitions are moving, and as soon
 /// as the disk is full.
-fn reconcile<F>(node: &Arc<Node>, work: &'static str, pass: fn(Arc<Node>) -> F)
+fn reconcile<F>(node: &Arc<Node>, work: &'static str, pass: fn(Arc<Node>, Watchdog) -> F)
 where
     F: Future<Output = ()> + Send + 'static,
 {
@@ -60,7 +74,7 @@ where
             let _pass = watchdog.pass();
             was_full = node.partitions.log_dir().disk.is_short();
             node.peers.note_space(node.node_id, was_full);
-            pass(node.clone()).await;
+            pass(node.clone(), watchdog.clone()).await;
             // Start the next moves as soon as the current ones are complete.
             let is_moving = is_moving(&node.controller.image());
             if is_moving || was_moving {

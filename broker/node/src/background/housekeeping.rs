@@ -15,7 +15,7 @@ use crate::stream_port::NodeLogs;
 use crate::supervisor::{Watchdog, blocking};
 
 /// How often to retry failed work, such as opening a replica.
-const RETRY_EVERY: Duration = Duration::from_secs(5);
+pub(super) const RETRY_EVERY: Duration = Duration::from_secs(5);
 /// How often to check whether the disk has filled up, because other nodes should then lead immediately.
 const DISK_FULL_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often to measure the memory of the process.
@@ -34,7 +34,7 @@ pub fn start(node: &Arc<Node>) {
 }
 
 /// Applies retention every `log.retention.check.interval.ms`, and more often while the disk is full. Also
-/// retries what has failed, such as opening replicas.
+/// retries what has failed, which may need the space that retention has freed.
 async fn run_retention(node: Arc<Node>, watchdog: Watchdog) {
     let every = Duration::from_millis(node.config.log_retention_check_interval_ms.unsigned_abs());
     let mut checks = interval(every);
@@ -49,9 +49,11 @@ async fn run_retention(node: Arc<Node>, watchdog: Watchdog) {
         let _pass = watchdog.pass();
         was_full = node.partitions.log_dir().disk.is_short();
         let node = Arc::clone(&node);
+        let watchdog = watchdog.clone();
         blocking(move || {
-            if is_due || node.partitions.log_dir().disk.is_short() {
-                apply_retention(&node, every);
+            if is_due || was_full {
+                // A new start would begin with retention again, and so never reach the retries.
+                watchdog.survive(|| apply_retention(&node, every));
             }
             if !is_due {
                 retry_failed_work(&node);

@@ -235,13 +235,11 @@ fn tick(partitions: &Partitions, stop: &AtomicBool, watchdog: &Watchdog) {
     while !stop.load(Ordering::Relaxed) {
         std::thread::sleep(TICK);
         let _pass = watchdog.pass();
-        // There is no longer pause after a panic, because elections need the ticks.
-        watchdog.survive(|| {
-            partitions.detect_silent_nodes();
-            for partition in partitions.due_for_tick() {
-                partition.tick();
-            }
-        });
+        // Elections need the ticks, so a panic causes no pause, and skips no other replica.
+        watchdog.survive(|| partitions.detect_silent_nodes());
+        for partition in partitions.due_for_tick() {
+            watchdog.survive(|| partition.tick());
+        }
     }
 }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use vltava_metadata::decide::{Balance, ControlError, Decision};
 use vltava_metadata::{MetadataImage, decide};
 use vltava_protocol::ErrorCode;
@@ -16,6 +16,7 @@ use vltava_remote::encryption::Keys;
 use vltava_remote::key_choice;
 
 use super::{Controller, refusal};
+use crate::supervisor::{OVERDUE_AFTER, Watchdog};
 
 /// The metadata log is cut once it has this many records, and several times as many as its snapshot.
 const SNAPSHOT_AFTER_MIN: usize = 10_000;
@@ -29,24 +30,25 @@ const REMEMBER_MAX: Duration = Duration::from_secs(5);
 /// An upper bound for the pause between two passes.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
+/// The longest time of a change, including its wait for earlier ones.
+const CHANGE_MAX: Duration = Duration::from_mins(2);
+
+// A change that hangs must be reported as such, before the service that waits for it is overdue.
+const _: () = assert!(CHANGE_MAX.as_secs() < OVERDUE_AFTER.as_secs());
+
 impl Controller {
-    /// Does the work for the replicas of this node. Moves and repairs change the same assignments, so they
-    /// take turns. Call this, and the other passes, every few seconds.
+    /// Makes one pass over moves and repairs. They change the same assignments, so they take turns. Call this
+    /// every few seconds.
     ///
     /// Not cancel-safe: a replica could stay out of service without a replacement.
-    pub async fn reconcile_replicas(&self) {
+    pub async fn reconcile(&self, watchdog: &Watchdog) {
         let image = self.image();
         self.store_version(image.version).await;
         self.end_moves(&image).await;
-        self.repair(&image).await;
+        self.repair(&image, watchdog).await;
         if image.version >= InternalKind::Next.since() {
             self.partitions.all().iter().for_each(|partition| partition.write_next_kind());
         }
-    }
-
-    /// Does the work of the leader of group 0, if this node is that.
-    pub async fn reconcile_as_leader(&self) {
-        let image = self.image();
         let leads = self.group_zero.leadership().is_leader;
         if !leads || self.yield_damaged_metadata(&image).await {
             return;
@@ -57,17 +59,6 @@ impl Controller {
         {
             tracing::warn!(%error, "cannot remove a node from the metadata quorum yet");
             self.note_failure("remove a node from the metadata quorum");
-        }
-        let view = self.group_zero.view();
-        let records = (view.high_watermark.0 - view.log_start_offset.0) as usize;
-        if records > SNAPSHOT_AFTER_MIN.max(SNAPSHOT_AFTER_TIMES * image.snapshot_len()) {
-            match self.cut_log().await {
-                Ok(()) => tracing::info!(records, "replaced the metadata log with a snapshot"),
-                Err(error) => {
-                    tracing::warn!(%error, "cannot trim the metadata log yet");
-                    self.note_failure("trim the metadata log");
-                }
-            }
         }
         // Decided again on the newest image, or it could undo a reassignment that a user has just made.
         let rebalance = |image: &MetadataImage| decide::rebalance(image, &self.balance(image));
@@ -82,6 +73,38 @@ impl Controller {
                 }
             }
         }
+    }
+
+    /// Replaces the metadata log with a snapshot, if this node leads it and it has grown long.
+    pub async fn trim_log(&self) {
+        let view = self.group_zero.view();
+        let records = (view.high_watermark.0 - view.log_start_offset.0) as usize;
+        if !self.group_zero.leadership().is_leader
+            || records <= SNAPSHOT_AFTER_MIN.max(SNAPSHOT_AFTER_TIMES * self.image().snapshot_len())
+        {
+            return;
+        }
+        match self.within_deadline(self.cut_log()).await {
+            Ok(()) => tracing::info!(records, "replaced the metadata log with a snapshot"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot trim the metadata log yet");
+                self.note_failure("trim the metadata log");
+            }
+        }
+    }
+
+    /// Fails with `REQUEST_TIMED_OUT` after [`CHANGE_MAX`]. The outcome of the change is then unknown.
+    pub(super) async fn within_deadline<T>(
+        &self,
+        change: impl Future<Output = Result<T, ControlError>>,
+    ) -> Result<T, ControlError> {
+        timeout(CHANGE_MAX, change).await.unwrap_or_else(|_| {
+            tracing::warn!(after = ?CHANGE_MAX, "a change of the metadata has timed out");
+            // The failures of the caller are too far apart to count as a series.
+            let log_dir = self.partitions.log_dir();
+            log_dir.note_failure("change the metadata in time", CHANGE_MAX + PAUSE_MAX);
+            Err(ControlError::Log(ErrorCode::RequestTimedOut))
+        })
     }
 
     /// Notes that a step of a pass has failed, unless the metadata has no leader, which is reported as such.

@@ -24,6 +24,7 @@ use self::batches::Attempt;
 use super::Controller;
 use crate::partition::damage::Verdict;
 use crate::peer_request;
+use crate::supervisor::Watchdog;
 
 pub mod batches;
 
@@ -95,12 +96,13 @@ impl Situation {
 
 impl Controller {
     /// Takes the next step for each damaged replica of this node.
-    pub(super) async fn repair(&self, image: &MetadataImage) {
+    pub(super) async fn repair(&self, image: &MetadataImage, watchdog: &Watchdog) {
         self.partitions.note_repairs(&[]);
         let mut replaced = Vec::new();
         let all_damaged = self.partitions.damaged();
         self.batch_repairs.retain(&all_damaged);
         for damaged @ (topic, index, replica) in all_damaged {
+            watchdog.note_progress();
             let partition = image.topic_by_id(topic).and_then(|topic| topic.partition(index));
             let Some(partition) = partition.filter(|it| it.node_of(replica).is_some()) else {
                 continue;
@@ -119,6 +121,13 @@ impl Controller {
                     if partition.target.len() > 1 || local.voters().len() > 2 =>
                 {
                     let Some(damage) = local.damaged_records() else { continue };
+                    // A move may have begun during this pass, and would prevent the replacement.
+                    let newest = self.image();
+                    if newest.topic_by_id(topic).and_then(|it| it.partition(index))
+                        != Some(partition)
+                    {
+                        continue;
+                    }
                     local.on_damage(&damage);
                     // At once: of two replicas, neither leads until then, so a move that begins in between
                     // could never end.
