@@ -14,7 +14,7 @@ pub(super) type Counts = BTreeMap<i32, u64>;
 #[derive(Default)]
 pub(super) struct Written {
     counts: BTreeMap<i32, Timeline<u64>>,
-    /// The partitions, and the offsets at which they have continued after restores.
+    /// The partitions, and the offsets at which they have begun, or continued after restores.
     resumed: BTreeSet<(i32, i64)>,
 }
 
@@ -37,17 +37,28 @@ impl Written {
     }
 
     /// Replaces the offset of each record with its number.
-    pub(super) fn renumber(&self, records: &mut Records) {
+    pub(super) fn renumber(&mut self, records: &mut Records) {
         for (partition, records) in (0..).zip(records) {
+            // A partition that is added after a restore begins at the floor of its topic.
+            if let Some(first) = records.first()
+                && self.resumed_before(partition, first.offset).is_none()
+            {
+                self.resumed.insert((partition, first.offset - first.offset % OFFSETS_SKIPPED));
+            }
             for record in records {
                 record.offset -= self.skipped_before(partition, record.offset);
             }
         }
     }
 
-    fn skipped_before(&self, partition: i32, offset: i64) -> i64 {
+    fn resumed_before(&self, partition: i32, offset: i64) -> Option<i64> {
         let last = self.resumed.range((partition, 0)..=(partition, offset)).next_back();
-        last.map_or(0, |(_, resumed)| resumed - resumed % OFFSETS_SKIPPED)
+        last.map(|(_, resumed)| *resumed)
+    }
+
+    fn skipped_before(&self, partition: i32, offset: i64) -> i64 {
+        let resumed = self.resumed_before(partition, offset).unwrap_or(0);
+        resumed - resumed % OFFSETS_SKIPPED
     }
 
     /// Checks where the restored partitions end, and continues from there. The last records cannot show
@@ -59,6 +70,7 @@ impl Written {
     }
 
     fn rewind_to(&mut self, ends: &[i64], instant_ms: i64) -> Tested {
+        self.resumed.retain(|(partition, _)| (*partition as usize) < ends.len());
         for (partition, &end) in (0..).zip(ends) {
             let used = self.skipped_before(partition, i64::MAX) + self.count(partition) as i64;
             if end <= used {
@@ -78,7 +90,17 @@ impl Written {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::harness::reader::Record;
     use crate::harness::timeline::sent_at;
+
+    #[test]
+    fn added_partition_begins_at_a_floor_and_skips_no_further_offsets() {
+        let record = |offset| Record { offset, key: None, value: None };
+        let floor = 20 * OFFSETS_SKIPPED;
+        let mut records = vec![[floor + 1, floor + OFFSETS_SKIPPED].map(record).into()];
+        Written::default().renumber(&mut records);
+        assert_eq!([0, 1].map(|it| records[0][it].offset), [1, OFFSETS_SKIPPED]);
+    }
 
     #[test]
     fn rewind_rejects_a_lost_record_a_later_one_and_reused_offsets() {
