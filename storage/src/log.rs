@@ -25,7 +25,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-use vltava_protocol::ids::{Offset, ProducerId, Sequence, Timestamp};
+use vltava_protocol::ids::{Offset, Sequence, Timestamp};
 use vltava_protocol::record::batch::BatchHeader;
 
 use crate::bugs::{Bug, planted};
@@ -54,6 +54,7 @@ mod files;
 mod holds;
 mod local_retention;
 mod log_start;
+mod producer_expiry;
 mod queries;
 mod remote;
 mod replace;
@@ -85,6 +86,7 @@ use append::{FailedWrite, Written};
 use compacted::CompactedPart;
 use failed_segments::FailedSegments;
 use holds::Hold;
+use producer_expiry::UnsavedExpiry;
 use remote::RemotePart;
 use ring::{Ring, RingEntry};
 pub(crate) use transactions::EndingTransactions;
@@ -125,6 +127,7 @@ pub struct PartitionLog {
     ring: Ring,
     epochs: Epochs,
     producers: ProducerTable,
+    unsaved_expiry: UnsavedExpiry,
     /// Transactions whose marker is not committed yet.
     ending: EndingTransactions,
     committed: LogIndex,
@@ -310,6 +313,7 @@ impl PartitionLog {
             ring,
             epochs,
             producers: parts.producers,
+            unsaved_expiry: UnsavedExpiry::default(),
             ending: parts.ending,
             committed,
             failed_write: None,
@@ -502,16 +506,6 @@ impl PartitionLog {
             return Err(ProducerError::OutOfOrderSequence { producer, got, last: Sequence::NONE });
         }
         Ok(admission)
-    }
-
-    /// Removes idle producers. Call this every few minutes.
-    pub fn expire_producers(&mut self, now: Timestamp) {
-        self.producers.expire(now, self.config.producer_expiration_ms);
-    }
-
-    /// Removes the idle producers of tasks that no longer exist.
-    pub fn expire_tasks(&mut self, now: Timestamp, exists: &dyn Fn(ProducerId) -> bool) {
-        self.producers.expire_tasks(now, self.config.producer_expiration_ms, exists);
     }
 
     /// The state of each producer.

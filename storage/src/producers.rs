@@ -30,6 +30,7 @@ use crate::ids::LogIndex;
 use crate::side_file::{self, Magic};
 
 mod chunks;
+mod early_expiry;
 pub mod requests;
 
 use chunks::Chunks;
@@ -184,6 +185,8 @@ impl Entry {
         if self.batches.len() == PRODUCER_BATCHES_MAX {
             self.batches.remove(0);
         }
+        // Most leaked producers have one batch, and `push` would allocate four.
+        self.batches.reserve_exact(1);
         self.batches.push(Batch::of(header));
     }
 }
@@ -404,6 +407,7 @@ impl ProducerTable {
             if batches > PRODUCER_BATCHES_MAX {
                 return None;
             }
+            entry.batches.reserve_exact(batches);
             for _ in 0..batches {
                 entry.batches.push(Batch::take(&mut body)?);
             }

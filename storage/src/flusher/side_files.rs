@@ -50,8 +50,8 @@ fn write_index(disk: &dyn Disk, segment: &Arc<Segment>) -> io::Result<Arc<dyn Di
     Ok(file)
 }
 
-/// An existing snapshot has the same content, and is kept. If it were rewritten on a full disk after its
-/// segments were deleted, the information about their producers would be lost.
+/// An existing snapshot differs only by expired producers, and is kept. If it were rewritten on a full disk
+/// after its segments were deleted, the information about their producers would be lost.
 fn write_producers(disk: &dyn Disk, snapshot: &ProducerSnapshot) -> io::Result<Arc<dyn DiskFile>> {
     let table = &snapshot.table;
     let path = replica_dir(snapshot.replica).join(producers_file_name(table.index));

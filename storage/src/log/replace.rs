@@ -56,7 +56,8 @@ impl PartitionLog {
         &self.dir
     }
 
-    pub(crate) fn producer_table(&self) -> &ProducerTable {
+    /// The producers of all batches in the log, except those that have expired.
+    pub fn producer_table(&self) -> &ProducerTable {
         &self.producers
     }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use vltava_protocol::ids::LeaderEpoch;
 use vltava_protocol::record::batch::verify_crc;
 
-use super::{PartitionLog, transactions};
+use super::{PartitionLog, UnsavedExpiry, transactions};
 use crate::control::Control;
 use crate::disk::{Disk, DiskFile, write_again};
 use crate::epochs::Epochs;
@@ -69,8 +69,9 @@ impl PartitionLog {
     }
 
     /// Requests a snapshot of the producer state at the end of the log.
-    fn write_producers(&mut self) {
+    pub(super) fn write_producers(&mut self) {
         let index = self.last_index();
+        self.unsaved_expiry = UnsavedExpiry::after_snapshot(index);
         let saved = self.committed.min(self.state.vote.commit);
         // A snapshot written before the batch at the saved commit is as durable as that batch.
         self.fresh_snapshots.retain(|(_, written_at)| *written_at >= saved);

@@ -1,0 +1,76 @@
+//! Expiry before `producer.id.expiration.ms`, for a node that has too many producers.
+//!
+//! **Invariant:** it can only duplicate a late retry, and never loses a record. So it spares tasks, and each
+//! producer that has had a transaction here: without its state, a late marker could abort its next one.
+
+use vltava_protocol::ids::{ProducerId, Timestamp};
+
+use super::{Entry, ProducerTable, is_idle};
+
+impl ProducerTable {
+    /// The number of producers, without requests with an idempotency key.
+    pub fn count_without_requests(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// The producers that may expire early, each with the time since this process last saw it, in ms.
+    pub fn idle_times(&self, now: Timestamp) -> impl Iterator<Item = (ProducerId, i64)> {
+        self.entries.iter().filter(|(producer, entry)| may_expire_early(**producer, entry)).map(
+            move |(producer, entry)| {
+                (*producer, entry.seen.map_or(0, |seen| now.0.saturating_sub(seen.0)))
+            },
+        )
+    }
+
+    /// Removes those of them that have been idle for their `expiration_ms`, if they have one.
+    pub fn expire_early(
+        &mut self,
+        now: Timestamp,
+        expiration_ms: &dyn Fn(ProducerId) -> Option<i64>,
+    ) {
+        self.entries.retain(|producer, entry| {
+            !may_expire_early(*producer, entry)
+                || expiration_ms(*producer).is_none_or(|ms| !is_idle(entry, now, ms))
+        });
+    }
+}
+
+fn may_expire_early(producer: ProducerId, entry: &Entry) -> bool {
+    !producer.is_task() && entry.transaction.is_none() && entry.ended.is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_protocol::ids::Sequence;
+    use vltava_protocol::record::batch::{Attributes, BatchHeader};
+
+    use super::*;
+    use crate::log::model::idempotent_batch;
+    use crate::producers::EndedTransaction;
+
+    #[test]
+    fn only_idle_producers_without_transactions_expire_early() {
+        let (idle, active, replicated, spared, open, ended) = (1, 2, 3, 4, 5, 6);
+        let task = ProducerId::FIRST_OF_TASKS.0;
+        let header = |producer| BatchHeader::parse(&idempotent_batch(producer, 0, 0, 1)).unwrap();
+        let (mut table, start) = (ProducerTable::default(), Some(Timestamp(0)));
+        for producer in [idle, spared, task] {
+            table.apply(&header(producer), start);
+        }
+        table.apply(&header(active), Some(Timestamp(1)));
+        table.apply(&header(replicated), None);
+        let attributes = Attributes(0).with_transactional();
+        table.apply(&BatchHeader { attributes, ..header(open) }, start);
+        let attributes = attributes.with_control();
+        let marker = BatchHeader { attributes, base_sequence: Sequence::NONE, ..header(ended) };
+        let transaction = EndedTransaction { start: Timestamp(0), coordinator_epoch: 0 };
+        table.apply_marker(&marker, transaction, start);
+
+        let now = Timestamp(100);
+        let times: Vec<_> = table.idle_times(now).map(|(producer, ms)| (producer.0, ms)).collect();
+        assert_eq!(times, [(idle, 100), (active, 99), (replicated, 0), (spared, 100)]);
+        table.expire_early(now, &|producer| (producer.0 != spared).then_some(100));
+        let kept: Vec<_> = table.producers().map(|producer| producer.0).collect();
+        assert_eq!(kept, [active, replicated, spared, open, ended, task]);
+    }
+}
