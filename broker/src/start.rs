@@ -42,6 +42,7 @@ use vltava_node::clock::Clock;
 use vltava_node::controller::Controller;
 use vltava_node::controller::follower::{FollowError, Follower, Following};
 use vltava_node::indexes::Indexes;
+use vltava_node::limits::producers::ProducerLimit;
 use vltava_node::limits::quotas::ClientQuotas;
 use vltava_node::listener::Server;
 use vltava_node::log_dir::version_file::VersionFile;
@@ -320,6 +321,7 @@ async fn start_node(
         backups: Backups::new(partitions.clone(), &stores, &cluster.id),
         tiering: Tiering::new(&stores, &follower, &log_dir, &cluster.id),
         stores,
+        producer_limit: ProducerLimit::new(resources.bytes()),
         resources,
         validator: Validator::default(),
         commits: Commits::new(sealed.keys().cloned().collect()),

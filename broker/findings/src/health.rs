@@ -19,6 +19,8 @@ pub const DELETED_LINE_END: &str = "run `vltava cluster recover`";
 pub const DISK_OFFLINE_LINE: &str = "the disk has failed, and is offline until the node restarts";
 /// The beginning of the line of a [`ProblemKind::WorkFailing`] about a shortage of memory, or long waits.
 pub const MEMORY_LINE_START: &str = "this node needs more memory";
+/// The beginning of the line of a [`ProblemKind::WorkFailing`] about the node's limit on producers.
+pub const PRODUCERS_LINE_START: &str = "this node has too many producers";
 
 /// One problem of a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

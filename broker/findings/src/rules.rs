@@ -20,7 +20,8 @@ pub use self::statements::statement_warnings;
 pub(crate) use self::upgrade::not_finalized;
 use crate::action::Action;
 use crate::health::{
-    DELETED_LINE_END, DISK_OFFLINE_LINE, HealthProblem, MEMORY_LINE_START, ProblemKind,
+    DELETED_LINE_END, DISK_OFFLINE_LINE, HealthProblem, MEMORY_LINE_START, PRODUCERS_LINE_START,
+    ProblemKind,
 };
 use crate::overview::all_pipelines;
 use crate::stats::{GroupKind, NodeStats, all_clients};
@@ -421,6 +422,12 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
 }
 
 fn work_failing(id: i32, line: &str, commands: &Commands) -> (String, Step) {
+    if line.starts_with(PRODUCERS_LINE_START) {
+        let advice = "Make the clients of that topic reuse their producers, instead of creating one \
+                      for each request. Or raise memory.bytes. To see the current value:";
+        let settings = commands.plain(&format!("config describe broker {id} --key memory.bytes"));
+        return (format!("Node {id} has too many producers"), step(advice, settings));
+    }
     if !line.starts_with(MEMORY_LINE_START) {
         let log = step("For the cause, see its log:", "journalctl -u vltava".to_owned());
         return (format!("Background work on node {id} keeps failing"), log);

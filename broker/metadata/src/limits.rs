@@ -18,7 +18,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 
-pub use crate::config::maxima::{FULL_MEMORY_BYTES, Limit, Maxima, OVERRIDES, USER_PREFIX, scaled};
+pub use crate::config::maxima::{
+    FULL_MEMORY_BYTES, Limit, Maxima, OVERRIDES, PRODUCER_MEMORY_BYTES, USER_PREFIX, scaled,
+    with_producer_margin,
+};
 use crate::live_config::LiveConfig;
 
 /// The time between two log lines about the same user and limit.

@@ -58,6 +58,7 @@ mod mirror;
 mod pipelines;
 mod placement;
 pub mod process;
+mod producers;
 pub(crate) mod progress;
 pub mod queries;
 mod queues;

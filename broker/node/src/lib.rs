@@ -26,6 +26,7 @@ use crate::controller::follower::Follower;
 use crate::coordinator::markers::MarkerWriter;
 use crate::coordinator::runtime::CoordinatorRuntime;
 use crate::indexes::Indexes;
+use crate::limits::producers::ProducerLimit;
 use crate::limits::quotas::ClientQuotas;
 use crate::partitions::Partitions;
 use crate::peers::Peers;
@@ -117,6 +118,7 @@ pub struct Node {
     pub tls_hosts: Vec<(String, String)>,
     /// What each user holds, and may hold.
     pub limits: Arc<UserLimits>,
+    pub producer_limit: ProducerLimit,
     pub cluster_id: String,
     pub node_id: NodeId,
     #[cfg(feature = "otlp")]

@@ -13,7 +13,6 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::oneshot;
 use vltava_metadata::config::topic::TopicConfig;
 use vltava_metadata::image::{PartitionImage, TopicKind};
-use vltava_metadata::limits::Charge;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{
     LeaderEpoch, NodeId, Offset, ProducerId, Timestamp, TopicId, TopicPartition,
@@ -41,7 +40,7 @@ pub mod compaction;
 pub mod damage;
 mod leadership;
 mod peers;
-mod producers;
+pub(crate) mod producers;
 pub mod progress;
 pub mod successors;
 mod tiering;
@@ -85,7 +84,7 @@ pub struct Partition {
     view: Arc<ViewCell>,
     append_quota: Arc<AppendQuota>,
     replica: Mutex<Replica<Sender>>,
-    producer_charges: Mutex<HashMap<ProducerId, Charge>>,
+    producer_charges: Mutex<HashMap<ProducerId, producers::ProducerCharge>>,
     leadership: RwLock<Leadership>,
     config: RwLock<Arc<TopicConfig>>,
     watchers: Mutex<Vec<Weak<Waiter>>>,

@@ -6,7 +6,7 @@
 //! A replica that cannot be opened because of a lack of file descriptors or space is retried. If it is
 //! damaged and the only one, its intact part can be read.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -17,9 +17,7 @@ use vltava_metadata::config::broker::BrokerConfig;
 use vltava_metadata::config::layers::Overrides;
 use vltava_metadata::config::topic::TopicConfig;
 use vltava_metadata::image::{PartitionImage, TopicImage, TopicKind};
-use vltava_protocol::ids::{
-    NodeId, PartitionIndex, ProducerId, Timestamp, TopicId, TopicName, TopicPartition,
-};
+use vltava_protocol::ids::{NodeId, PartitionIndex, Timestamp, TopicId, TopicName, TopicPartition};
 use vltava_replication::replica::Replica;
 use vltava_storage::disk::LogsMax;
 use vltava_storage::ids::{Place, ReplicaId};
@@ -34,6 +32,7 @@ use crate::telemetry::metrics::RaftMetrics;
 
 pub mod intact;
 mod opening;
+mod producers;
 pub mod removal;
 pub(crate) mod restoring;
 
@@ -549,11 +548,6 @@ impl Partitions {
         let config = self.config.in_force(&image.layers(self.node, &self.config.settings));
         self.producer_expiration_ms
             .store(config.producer_id_expiration_ms.into(), Ordering::Relaxed);
-    }
-
-    /// Removes expired producers from all local partitions. Those of `tasks` do not expire.
-    pub fn expire_producers(&self, steady: Timestamp, tasks: &HashSet<ProducerId>) {
-        self.all().iter().for_each(|partition| partition.expire_producers(steady, tasks));
     }
 
     /// Applies retention, based on the wall clock `now`, on all local partitions.

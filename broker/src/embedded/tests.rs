@@ -29,6 +29,7 @@ use vltava_protocol::record::validate::Validated;
 use super::*;
 
 mod backups;
+mod producers;
 mod uploads;
 
 /// Longer than any step takes on a busy machine.

@@ -69,6 +69,7 @@ fn failing_work_is_a_warning_with_its_own_title() {
     for (line, title) in [
         ("this node cannot compact partition t-0", "W Background work on node 2 keeps failing"),
         (crate::health::MEMORY_LINE_START, "W Node 2 is short of memory"),
+        (crate::health::PRODUCERS_LINE_START, "W Node 2 has too many producers"),
     ] {
         let problems = vec![HealthProblem { kind: ProblemKind::WorkFailing, line: line.into() }];
         let found = of_node(NodeStats { node: 2, problems, ..NodeStats::default() });

@@ -588,8 +588,8 @@ config_table! {
     /// setting.
     user_max_pipelines: Option<i64> =
         unset("user.max.pipelines").at_least(0).cluster_wide().since(ClusterVersion::V6);
-    /// The maximum number of one user's producer ids, summed over a node's partitions. By default, one for
-    /// each 4 KiB of memory.bytes, or less on a small node. Not a Kafka setting.
+    /// The maximum number of one user's producer ids, summed over a node's partitions. By default, 1,280 for
+    /// each MiB of memory.bytes. Not a Kafka setting.
     user_max_producers: Option<i64> =
         unset("user.max.producers").at_least(0).cluster_wide().since(ClusterVersion::V6);
     /// The maximum memory that one user's entries in the schema registry may take. By default, 64 MiB, or

@@ -10,9 +10,9 @@ pub const USER_PREFIX: &str = "user.max.";
 pub const OVERRIDES: &str = "user.max.overrides";
 /// From this `memory.bytes` on, the limits have their full defaults.
 pub const FULL_MEMORY_BYTES: usize = 2 << 30;
-/// By default, a user may have one producer for this many bytes of `memory.bytes`. The structures of a
-/// producer add up to about a tenth of that, on each replica.
-const MEMORY_PER_PRODUCER: usize = 4 << 10;
+/// A node keeps one producer for this many bytes of `memory.bytes`, before it expires some early. The
+/// structures of a producer take 130 to 350 bytes.
+pub const PRODUCER_MEMORY_BYTES: usize = 1 << 10;
 
 macro_rules! limits {
     ($config:ident, $memory:ident; $($name:ident: $setting:literal, $unit:literal, $value:expr;)*) => {
@@ -144,15 +144,19 @@ pub fn scaled(full: i64, memory_bytes: usize) -> i64 {
     }
 }
 
-/// Release 1.0 has no limit on producers, so this default keeps growing on large nodes.
+/// How many producers a node accepts, if it expires some early above `max`.
+pub fn with_producer_margin(max: usize) -> usize {
+    max + max / 4
+}
+
+/// All that the node accepts: a lower default would reject producers although idle ones could expire.
 fn default_producers(memory_bytes: usize) -> i64 {
-    let full = memory_bytes.max(FULL_MEMORY_BYTES) / MEMORY_PER_PRODUCER;
-    scaled(full as i64, memory_bytes)
+    with_producer_margin(memory_bytes / PRODUCER_MEMORY_BYTES) as i64
 }
 
 /// No setting can raise this limit, so large nodes do not have it.
 fn idempotency_keys(memory_bytes: usize) -> i64 {
-    if memory_bytes >= FULL_MEMORY_BYTES { i64::MAX } else { default_producers(memory_bytes) }
+    if memory_bytes >= FULL_MEMORY_BYTES { i64::MAX } else { scaled(1 << 19, memory_bytes) }
 }
 
 /// Reads `USER:KEY=VALUE;…` from the right, since the name of a certificate has `=` and may have `:`.
@@ -214,7 +218,7 @@ mod tests {
         assert_eq!(values(Limit::Connections), [500, 2_000, 10_000, 10_000]);
         assert_eq!(values(Limit::GroupBytes), [12 << 20, 48 << 20, 96 << 20, 96 << 20]);
         assert_eq!(values(Limit::Partitions), [1_250, 2_500, 5_000, 5_000]);
-        assert_eq!(values(Limit::Producers), [65_536, 262_144, 524_288, 2_097_152]);
+        assert_eq!(values(Limit::Producers), [655_360, 1_310_720, 2_621_440, 10_485_760]);
         let unlimited = values(Limit::HttpRequests)[0];
         assert_eq!(values(Limit::IdempotencyKeys), [65_536, 262_144, unlimited, unlimited]);
         assert_eq!(values(Limit::TransactionalIds), [100_000; 4]);

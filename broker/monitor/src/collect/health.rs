@@ -101,6 +101,7 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
     problems.extend(damaged_records(&others));
     problems.extend(failing_work(node, &others));
     problems.extend(memory_shortage(node).or_else(|| memory_waits(node)));
+    problems.extend(super::producers::problem(node));
     problems.extend(lost_producers(node));
     problems.extend(abandoned_replicas(node));
     problems.extend(paused_cleanup(&node.follower.image()));

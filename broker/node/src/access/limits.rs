@@ -17,6 +17,7 @@ use super::Access;
 use super::statements::EXTERNAL;
 use crate::Node;
 use crate::partition::Partition;
+use crate::partition::producers::ProducerOwner;
 use crate::resources::{Pool, Resources, Use};
 
 impl Access {
@@ -73,19 +74,21 @@ impl Access {
         self.node.resources.cpu.run(self.caller.principal.name(), work)
     }
 
-    /// Charges the producer of a batch to the caller. From cluster version 6 on, it fails if the producer is
-    /// new to the partition, and the caller has reached `user.max.producers`.
+    /// Charges the producer of a batch to the caller. It fails if the producer is new to the partition, and
+    /// the caller has reached `user.max.producers` (from cluster version 6 on) or its part of
+    /// [the node's limit](crate::limits::producers).
     pub fn charge_producer(
         &self,
         partition: &Partition,
         header: &BatchHeader,
     ) -> Result<(), Exceeded> {
-        let Sender { user, is_limited, .. } = self.sender();
-        if is_limited && header.has_producer() {
-            let is_enforced = || self.node.follower.image().version >= ClusterVersion::V6;
-            partition.charge_producer(header.producer_id, &self.node.limits, user, is_enforced)?;
+        if !header.has_producer() {
+            return Ok(());
         }
-        Ok(())
+        let Sender { user, is_limited, .. } = self.sender();
+        let Node { limits, producer_limit, follower, .. } = &*self.node;
+        let owner = ProducerOwner { user, is_limited, limits, node_limit: producer_limit };
+        partition.charge_producer(header, &owner, || follower.image().version >= ClusterVersion::V6)
     }
 
     /// Charges batches that have an idempotency key to the caller. On a small node, it fails if the caller

@@ -114,24 +114,43 @@ async fn warn_of_ignored_limits(node: Arc<Node>) {
     }
 }
 
-/// Removes expired producers now, and then every `producer.id.expiration.check.interval.ms`.
+/// Removes expired producers now, and then every `producer.id.expiration.check.interval.ms`. Applies the
+/// node's limit on producers every few seconds.
 async fn expire_producers(node: Arc<Node>, watchdog: Watchdog) {
     let every_ms = node.config.producer_id_expiration_check_interval_ms.unsigned_abs();
     let mut checks = interval(Duration::from_millis(every_ms.into()));
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut counts = retries();
     loop {
-        checks.tick().await;
+        let is_due = tokio::select! {
+            _ = checks.tick() => true,
+            _ = counts.tick() => false,
+        };
         if node.follower.is_restoring() {
             continue;
         }
         let _pass = watchdog.pass();
         let node = Arc::clone(&node);
         blocking(move || {
-            let tasks = task_producers(&node.follower.image());
-            node.partitions.expire_producers(node.clock.steady(), &tasks);
+            if is_due {
+                let tasks = task_producers(&node.follower.image());
+                node.partitions.expire_producers(node.clock.steady(), &tasks);
+            }
+            limit_producers(&node);
         })
         .await;
     }
+}
+
+/// Applies the node's limit on producers once. Like all new limits, it waits for finalizing.
+pub fn limit_producers(node: &Node) {
+    let image = node.follower.image();
+    node.producer_limit.forget_idle_users();
+    if image.version >= ClusterVersion::V7 {
+        let tasks = || task_producers(&image);
+        node.partitions.limit_producers(&node.producer_limit, node.clock.steady(), tasks);
+    }
+    node.partitions.save_expiry();
 }
 
 /// Deletes the checkpoints of changelogs that were deleted or have left this node.

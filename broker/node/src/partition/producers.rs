@@ -1,47 +1,139 @@
-//! Charges the producer state of a partition to users, for `user.max.producers`.
+//! Charges the producer state of a partition to users, for `user.max.producers` and the limit of the node.
 //!
 //! The log does not name users. So a producer is charged when it first writes through this node, and again
 //! after a restart or at a new leader. Lock order: the charges first, then the replica.
 
-use std::collections::HashSet;
 use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
-use vltava_metadata::limits::{Exceeded, Limit, UserLimits};
+use vltava_metadata::limits::{Charge, Exceeded, Limit, UserLimits};
 use vltava_protocol::ids::{ProducerId, Timestamp};
+use vltava_protocol::record::BatchHeader;
+use vltava_storage::log::PartitionLog;
 
 use super::Partition;
+use crate::limits::producers::policy::{Census, Holder, IdleTimes};
+use crate::limits::producers::{CountedProducer, ProducerLimit};
+
+/// What one producer of a partition is charged to.
+#[derive(Debug)]
+pub(super) struct ProducerCharge {
+    /// For `user.max.producers`, if the limits per user apply.
+    _of_user: Option<Charge>,
+    /// For the limit of the node, unless the producer is transactional.
+    of_node: Option<CountedProducer>,
+}
+
+/// The user who writes a batch, and the limits on that user's producers.
+pub(crate) struct ProducerOwner<'a> {
+    pub(crate) user: &'a str,
+    /// Whether the limits per user apply.
+    pub(crate) is_limited: bool,
+    pub(crate) limits: &'a Arc<UserLimits>,
+    pub(crate) node_limit: &'a ProducerLimit,
+}
+
+type Charges = HashMap<ProducerId, ProducerCharge>;
 
 impl Partition {
-    /// Charges a producer to `user`, unless it is charged already. Fails at the user's limit, but never for a
-    /// producer that the log knows. `is_enforced` is only called for a new producer.
+    /// Charges the producer of a batch to `owner`, unless it is charged already. Fails at a limit, but never
+    /// for a producer that the log knows. `is_enforced` is only called for a new producer.
     pub(crate) fn charge_producer(
         &self,
-        producer: ProducerId,
-        limits: &Arc<UserLimits>,
-        user: &str,
+        header: &BatchHeader,
+        owner: &ProducerOwner<'_>,
         is_enforced: impl FnOnce() -> bool,
     ) -> Result<(), Exceeded> {
+        let (producer, ProducerOwner { user, limits, node_limit, .. }) =
+            (header.producer_id, owner);
         let mut charges = self.producer_charges.lock();
         let Entry::Vacant(entry) = charges.entry(producer) else { return Ok(()) };
-        let mut charge = limits.charge(Limit::Producers, user);
+        let mut of_user = owner.is_limited.then(|| limits.charge(Limit::Producers, user));
+        // Rejecting a transactional batch would save nothing: the abort marker adds its producer.
+        let of_node = (!header.attributes.is_transactional()).then(|| node_limit.count(user));
         let epoch = self.replica.lock().log().and_then(|log| log.producer_epoch(producer));
         if epoch.is_none() && is_enforced() {
-            charge.check(1)?;
+            if let Some(charge) = &of_user {
+                charge.check(1)?;
+            }
+            if let Some(counted) = &of_node {
+                node_limit.check(counted).map_err(|exceeded| limits.refuse(exceeded))?;
+            }
         }
-        charge.set(1);
-        entry.insert(charge);
+        if let Some(charge) = &mut of_user {
+            charge.set(1);
+        }
+        entry.insert(ProducerCharge { _of_user: of_user, of_node });
         Ok(())
     }
 
     /// Removes expired producers, and releases their charges. Those of `tasks` do not expire.
     pub fn expire_producers(&self, now: Timestamp, tasks: &HashSet<ProducerId>) {
-        let mut charges = self.producer_charges.lock();
-        self.replica.lock().with_log(|log| {
+        self.remove_producers(|log, _| {
             log.expire_producers(now);
             log.expire_tasks(now, &|task| tasks.contains(&task));
+        });
+    }
+
+    /// Removes the producers that have been idle for the expiration of their holder, in ms.
+    pub(crate) fn expire_producers_early(&self, now: Timestamp, expirations: &[(Holder, i64)]) {
+        let (mut of_users, mut of_topic) = (BTreeMap::new(), None);
+        for (holder, expiration_ms) in expirations {
+            match holder {
+                Holder::User(user) => _ = of_users.insert(user, *expiration_ms),
+                Holder::Topic(topic) if *topic == self.tp().topic => {
+                    of_topic = Some(*expiration_ms)
+                }
+                Holder::Topic(_) => {}
+            }
+        }
+        self.remove_producers(|log, charges| {
+            log.expire_producers_early(now, &|producer| match user_of(charges, producer) {
+                Some(user) => of_users.get(user).copied(),
+                None => of_topic,
+            });
+        });
+    }
+
+    /// The number of producers, without requests with an idempotency key.
+    pub(crate) fn producer_count(&self) -> usize {
+        self.replica.lock().log().map_or(0, |log| log.producer_table().count_without_requests())
+    }
+
+    /// Adds the producers to `census`, and returns their number.
+    pub(crate) fn add_producers_to(&self, census: &mut Census, now: Timestamp) -> usize {
+        let charges = self.producer_charges.lock();
+        let replica = self.replica.lock();
+        let Some(table) = replica.log().map(PartitionLog::producer_table) else { return 0 };
+        let mut by_user: BTreeMap<Option<&Arc<str>>, IdleTimes> = BTreeMap::new();
+        for (producer, idle_ms) in table.idle_times(now) {
+            by_user.entry(user_of(&charges, producer)).or_default().add(idle_ms);
+        }
+        let count = table.count_without_requests();
+        census.protected += count - by_user.values().map(IdleTimes::count).sum::<usize>();
+        for (user, times) in &by_user {
+            let topic = || Holder::Topic(self.tp().topic.clone());
+            census.add(user.cloned().map_or_else(topic, Holder::User), times);
+        }
+        count
+    }
+
+    /// See [`PartitionLog::save_expiry`].
+    pub(crate) fn save_expiry(&self) -> bool {
+        self.replica.lock().with_log(PartitionLog::save_expiry) == Some(true)
+    }
+
+    fn remove_producers(&self, remove: impl FnOnce(&mut PartitionLog, &Charges)) {
+        let mut charges = self.producer_charges.lock();
+        self.replica.lock().with_log(|log| {
+            remove(log, &charges);
             charges.retain(|producer, _| log.producer_epoch(*producer).is_some());
         });
         charges.shrink_to_fit();
     }
+}
+
+fn user_of(charges: &Charges, producer: ProducerId) -> Option<&Arc<str>> {
+    charges.get(&producer)?.of_node.as_ref().map(CountedProducer::user)
 }
