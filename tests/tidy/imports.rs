@@ -238,6 +238,21 @@ fn requests_reach_the_node_only_through_access() {
     });
 }
 
+/// A `Partition` has methods that wait for its replica's lock, which a disk that hangs can hold forever.
+#[test]
+fn statistics_and_metrics_use_only_readers_of_partitions() {
+    let words = [
+        "<Partition>",
+        "&Partition,",
+        "&Partition)",
+        "node.partitions.all(",
+        "node.partitions.get",
+        "node.partitions.by_replica(",
+    ];
+    let monitors = ["broker/monitor/src/collect", "broker/monitor/src/metrics"];
+    check_words(&words, |path| !monitors.iter().any(|monitor| path.starts_with(monitor)));
+}
+
 #[test]
 fn pure_crates_do_not_use_tokio() {
     // The client library for PostgreSQL has no other way to set a timeout.

@@ -2,14 +2,14 @@
 //! changes to wait for. It hides Raft, files and locks.
 //!
 //! Appends, ticks and completions take the partition's single lock, which is held only briefly and never
-//! across an await. Readers use the published view.
+//! across an await. Readers use the published view, and monitors a [`PartitionReader`].
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
 use vltava_metadata::config::topic::TopicConfig;
 use vltava_metadata::image::{PartitionImage, TopicKind};
@@ -20,7 +20,7 @@ use vltava_protocol::ids::{
 use vltava_replication::in_sync::{InSync, PATIENCE_TICKS, RaftProgress};
 use vltava_replication::replica::compaction::CompactedReplicas;
 use vltava_replication::replica::message::PeerMessage;
-use vltava_replication::replica::raft_node::{MessageRefused, RaftNode, Role};
+use vltava_replication::replica::raft_node::{MessageRefused, Role};
 use vltava_replication::replica::{Answer, AppendInfo, Output, Replica};
 use vltava_storage::ids::{LogIndex, ReplicaId};
 use vltava_storage::log::{Durability, PartitionLog};
@@ -39,9 +39,11 @@ pub mod committed;
 pub mod compaction;
 pub mod damage;
 mod leadership;
+mod lock;
 mod peers;
 pub(crate) mod producers;
 pub mod progress;
+mod reader;
 pub mod successors;
 mod tiering;
 mod transactions;
@@ -49,9 +51,13 @@ mod waiting;
 
 pub use arrivals::Residence;
 pub use leadership::Leadership;
+pub use lock::Status;
+pub use peers::ReplicaEnd;
+pub use reader::PartitionReader;
 pub use waiting::{AckFuture, Waiter};
 
 use self::arrivals::Arrivals;
+use self::lock::{ReplicaGuard, ReplicaLock};
 pub(crate) use self::peers::election_ticks;
 
 /// The waiter for a commit.
@@ -83,7 +89,7 @@ pub struct Partition {
     newcomer: Mutex<Option<(ReplicaId, NodeId)>>,
     view: Arc<ViewCell>,
     append_quota: Arc<AppendQuota>,
-    replica: Mutex<Replica<Sender>>,
+    replica: ReplicaLock,
     producer_charges: Mutex<HashMap<ProducerId, producers::ProducerCharge>>,
     leadership: RwLock<Leadership>,
     config: RwLock<Arc<TopicConfig>>,
@@ -140,7 +146,7 @@ impl Partition {
             newcomer: Mutex::default(),
             view,
             append_quota,
-            replica: Mutex::new(replica),
+            replica: ReplicaLock::new(replica),
             producer_charges: Mutex::default(),
             leadership: RwLock::new(leadership),
             config: RwLock::new(config),
@@ -229,6 +235,12 @@ impl Partition {
     /// Whether `bytes` more can be appended now without waiting for the disk.
     pub fn has_capacity(&self, bytes: usize) -> bool {
         self.append_quota.has(bytes, self.config().durability)
+    }
+
+    /// Whether records are rejected because the disk is full, or would be before they are uploaded.
+    fn lacks_space(&self) -> bool {
+        self.append_quota.is_exhausted() && !self.is_internal()
+            || self.awaits_uploads.load(Ordering::Relaxed)
     }
 
     /// The readable state of the log. Does not take the partition's lock.
@@ -445,21 +457,6 @@ impl Partition {
             && ticks > ELECTION_TIMEOUTS_MAX * u32::from(election_ticks(&self.peers))
     }
 
-    /// The status for the metrics.
-    pub fn status(&self) -> PartitionStatus {
-        let replica = self.replica.lock();
-        PartitionStatus {
-            size_bytes: self.view.read().size_bytes(),
-            term: replica.group().map_or(0, RaftNode::term),
-            is_fenced: replica.fenced().is_some(),
-            has_failed_write: replica.log().is_some_and(PartitionLog::has_failed_write),
-            is_refusing: replica.fenced().is_some()
-                || replica.log().is_some_and(PartitionLog::has_failed_write)
-                || self.awaits_uploads.load(Ordering::Relaxed)
-                || self.append_quota.is_exhausted() && !self.is_internal(),
-        }
-    }
-
     /// Saves the applied position, so that the next start need not read the log again.
     pub fn save_applied(&self) {
         self.replica.lock().with_log(PartitionLog::save_applied);
@@ -500,6 +497,11 @@ impl Partition {
         self.replica.try_lock_for(timeout).is_none()
     }
 
+    /// Whether one holder has kept the lock for over a second. The first call that detects it takes as long.
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.replica.lock_unless_stuck().is_none()
+    }
+
     /// Ends the freeze of a backup.
     pub(crate) fn thaw(&self) {
         self.drive(Replica::thaw);
@@ -512,7 +514,7 @@ impl Partition {
 
     fn drive_locked<R>(
         &self,
-        mut replica: MutexGuard<'_, Replica<Sender>>,
+        mut replica: ReplicaGuard<'_>,
         call: impl FnOnce(&mut Replica<Sender>, &mut Output<Sender>) -> R,
     ) -> R {
         let mut output = Output::default();
@@ -642,21 +644,6 @@ impl std::fmt::Debug for Partition {
     }
 }
 
-/// The status of a partition for the metrics.
-#[derive(Clone, Copy, Debug)]
-pub struct PartitionStatus {
-    /// The size of all segments.
-    pub size_bytes: u64,
-    /// The Raft term.
-    pub term: u64,
-    /// The replica is out of service.
-    pub is_fenced: bool,
-    /// The partition accepts no records until a new segment can be created.
-    pub has_failed_write: bool,
-    /// The partition accepts no records, for any reason.
-    pub is_refusing: bool,
-}
-
 /// The committed index and the log start: a change of either wakes the watchers.
 fn position(replica: &Replica<Sender>) -> (LogIndex, Offset) {
     let log = replica.log();
@@ -677,3 +664,6 @@ fn wait(
     });
     ack
 }
+
+#[cfg(test)]
+mod tests;

@@ -33,6 +33,7 @@ use crate::telemetry::metrics::RaftMetrics;
 pub mod intact;
 mod opening;
 mod producers;
+mod readers;
 pub mod removal;
 pub(crate) mod restoring;
 

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
 use vltava_metadata::config::TopicConfig;
-use vltava_node::partition::Partition;
+use vltava_node::partition::PartitionReader;
 use vltava_protocol::ids::{Offset, Timestamp};
 
 /// The progress of retention and compaction in a partition, as reported by its leader.
@@ -31,10 +31,15 @@ pub struct CleanupState {
 }
 
 /// Inspects a partition that is led here. Reads a few records, unless the topic is compacted already.
-pub(super) fn inspect(partition: &Partition, config: &TopicConfig, now: Timestamp) -> CleanupState {
+/// `None` if the state of its compaction is unknown.
+pub(super) fn inspect(
+    partition: &PartitionReader,
+    config: &TopicConfig,
+    now: Timestamp,
+) -> Option<CleanupState> {
     let mut state = CleanupState::default();
     if config.cleanup_policy.compact {
-        let compaction = partition.compaction_state(now).unwrap_or_default();
+        let compaction = partition.compaction_state(now)?;
         state.clean_bytes = compaction.clean_bytes;
         state.dirty_bytes = compaction.dirty_bytes;
         state.dirty_since_ms =
@@ -50,11 +55,11 @@ pub(super) fn inspect(partition: &Partition, config: &TopicConfig, now: Timestam
     if !config.cleanup_policy.delete {
         state.expired_records = count_expired(partition, config, now);
     }
-    state
+    Some(state)
 }
 
 /// The number of records in segments that retention by time and size would delete.
-fn count_expired(partition: &Partition, config: &TopicConfig, now: Timestamp) -> i64 {
+fn count_expired(partition: &PartitionReader, config: &TopicConfig, now: Timestamp) -> i64 {
     let view = partition.view();
     let mut left = view.size_bytes();
     let mut pieces: Vec<_> = view.pieces().collect();
@@ -71,7 +76,7 @@ fn count_expired(partition: &Partition, config: &TopicConfig, now: Timestamp) ->
 }
 
 /// How many of the newest records were read, and how many of them have no key.
-fn sample(partition: &Partition) -> (i64, i64) {
+fn sample(partition: &PartitionReader) -> (i64, i64) {
     let (mut sampled, mut without_key) = (0, 0);
     partition.sample_newest(&mut |_, records| {
         for record in records.flatten() {
@@ -83,7 +88,7 @@ fn sample(partition: &Partition) -> (i64, i64) {
 }
 
 /// The most frequent key of the newest records, and its share, if it is most of them.
-pub(super) fn most_frequent_key(partition: &Partition) -> Option<(String, f64)> {
+pub(super) fn most_frequent_key(partition: &PartitionReader) -> Option<(String, f64)> {
     let (mut counts, mut sampled) = (HashMap::<Vec<u8>, u64>::new(), 0);
     partition.sample_newest(&mut |_, records| {
         for record in records.flatten() {

@@ -7,7 +7,7 @@ use vltava_findings::stats::{DiskStats, SpaceSaving};
 use vltava_metadata::config::topic::TopicConfig;
 use vltava_metadata::image::TopicKind;
 use vltava_node::Node;
-use vltava_node::partition::Partition;
+use vltava_node::partition::PartitionReader;
 use vltava_protocol::ids::TopicName;
 use vltava_storage::read_view::ReadView;
 
@@ -49,7 +49,13 @@ pub(super) struct Forecast {
 }
 
 impl Forecast {
-    pub(super) fn add(&mut self, node: &Node, partition: &Partition, view: &ReadView, now_ms: i64) {
+    pub(super) fn add(
+        &mut self,
+        node: &Node,
+        partition: &PartitionReader,
+        view: &ReadView,
+        now_ms: i64,
+    ) {
         let config = partition.config();
         if config.uploads_records() {
             self.uploaded_bytes += view.size_bytes().saturating_sub(tiering::backlog_bytes(view));
@@ -128,7 +134,7 @@ fn savings(node: &Node, sizes: &HashMap<TopicName, u64>) -> Vec<SpaceSaving> {
     let saving = |(topic, bytes): (&TopicName, &u64)| {
         let mut retention_ms = i64::MAX;
         let mut segments = Vec::new();
-        let partitions = node.partitions.all();
+        let partitions = node.partitions.readers();
         for partition in partitions.iter().filter(|it| it.tp().topic == *topic) {
             let config = partition.config();
             // A shorter retention would also delete all older records in the object store.

@@ -10,7 +10,7 @@ use serde::de::IgnoredAny;
 use vltava_findings::stats::{NonJsonRecords, RecordPosition, rounded};
 use vltava_node::Node;
 use vltava_node::access::schema_decoder::{Encoded, Side};
-use vltava_node::partition::Partition;
+use vltava_node::partition::PartitionReader;
 use vltava_node::telemetry::metrics::clients::ClientProfile;
 use vltava_node::telemetry::metrics::written::WrittenTopic;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName};
@@ -173,7 +173,7 @@ impl ClientFormat {
         let new = written.places.iter().filter(|(at, ..)| *at > since);
         for &(at, index, offset) in new.take(*budget) {
             *budget -= 1;
-            let partition = node.partitions.get(&written.topic, index);
+            let partition = node.partitions.reader(&written.topic, index);
             let classified = partition.map(|partition| classify(&partition, offset));
             for (offset, is_json) in classified.into_iter().flatten() {
                 self.add(is_json, at, (index, offset));
@@ -201,7 +201,7 @@ pub(super) fn encoded<'a>(record: &Record<'a>, side: Side) -> Option<Encoded<'a>
 }
 
 /// Classifies the first records of the batch at `offset`, where that is possible.
-fn classify(partition: &Partition, offset: Offset) -> Vec<(Offset, bool)> {
+fn classify(partition: &PartitionReader, offset: Offset) -> Vec<(Offset, bool)> {
     let mut classified = Vec::new();
     partition.sample(offset..offset.next(), &mut Inflater::default(), &mut |header, records| {
         for record in records.flatten().take(RECORDS_MAX) {

@@ -10,7 +10,7 @@ use vltava_findings::health::{
 use vltava_findings::text::{bytes, plural};
 use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_node::Node;
-use vltava_node::partition::{Leadership, Partition, PartitionStatus};
+use vltava_node::partition::{Leadership, PartitionReader, Status};
 use vltava_node::partitions::Unopened;
 use vltava_node::resources::Use;
 use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId};
@@ -49,7 +49,7 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
         add(ProblemKind::DiskFailed, DISK_OFFLINE_LINE.to_owned());
     }
     let (damaged, others): (Vec<_>, Vec<_>) =
-        node.partitions.all().into_iter().partition(|it| it.damaged_from().is_some());
+        node.partitions.readers().into_iter().partition(|it| it.damaged_from().is_some());
     if let Some((first, from)) = damaged.first().and_then(|it| Some((it, it.damaged_from()?))) {
         let more = and_more(damaged.len() - 1);
         let line = format!(
@@ -59,8 +59,8 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
         );
         add(ProblemKind::Damage, line);
     }
-    let statuses: Vec<_> = others.iter().map(|partition| partition.status()).collect();
-    let count = |is: fn(&PartitionStatus) -> bool| statuses.iter().filter(|it| is(it)).count();
+    let statuses: Vec<_> = others.iter().map(PartitionReader::status).collect();
+    let count = |is: fn(&Status) -> bool| statuses.iter().filter(|it| is(it)).count();
     let (fenced, failed) = (count(|it| it.is_fenced), count(|it| it.has_failed_write));
     if fenced > 0 {
         let fenced = partitions_that(fenced, "is", "are");
@@ -140,7 +140,7 @@ fn unopened(all: &[Unopened], image: &MetadataImage) -> Vec<HealthProblem> {
 }
 
 /// Open partitions with damaged records, with one problem for each remedy.
-fn damaged_records(partitions: &[Arc<Partition>]) -> Vec<HealthProblem> {
+fn damaged_records(partitions: &[PartitionReader]) -> Vec<HealthProblem> {
     let problem = |(kind, needs_truncation): (ProblemKind, bool)| {
         let alike = partitions.iter().filter(|it| it.needs_truncation() == needs_truncation);
         let mut damaged = alike.filter_map(|it| Some((it.tp(), it.damaged_records()?)));
@@ -155,7 +155,7 @@ fn damaged_records(partitions: &[Arc<Partition>]) -> Vec<HealthProblem> {
 /// Partitions whose damage from before the start is neither confirmed nor ruled out yet.
 fn suspects(node: &Node) -> Option<HealthProblem> {
     let suspects = node.partitions.log_dir().suspects.lock().clone();
-    let open = suspects.into_iter().filter_map(|it| node.partitions.by_replica(it));
+    let open = suspects.into_iter().filter_map(|it| node.partitions.reader_by_replica(it));
     let mut unconfirmed = open.filter(|it| it.damaged_records().is_none());
     let first = unconfirmed.next()?;
     let line = format!(
@@ -167,13 +167,13 @@ fn suspects(node: &Node) -> Option<HealthProblem> {
 }
 
 /// Background work that keeps failing. The log has the errors, and the names of the pipelines.
-fn failing_work(node: &Node, partitions: &[Arc<Partition>]) -> Option<HealthProblem> {
+fn failing_work(node: &Node, partitions: &[PartitionReader]) -> Option<HealthProblem> {
     let (image, log_dir) = (node.follower.image(), node.partitions.log_dir());
     // Problems are sent to other nodes, and release 1.0 shows a kind that it does not know as critical.
     if image.version < ClusterVersion::V6 {
         return None;
     }
-    let named = |work: &str, is_failing: fn(&Partition) -> bool| {
+    let named = |work: &str, is_failing: fn(&PartitionReader) -> bool| {
         let mut failing = partitions.iter().filter(|it| is_failing(it));
         let first = failing.next()?.tp();
         Some(format!("{work} partition {first}{}", and_more(failing.count())))
@@ -181,8 +181,8 @@ fn failing_work(node: &Node, partitions: &[Arc<Partition>]) -> Option<HealthProb
     let mut failed = Vec::new();
     // A full disk is the cause, and is reported as such.
     if !log_dir.disk.is_short() {
-        failed.extend(named("compact", Partition::keeps_failing_compaction));
-        failed.extend(named("install a snapshot of", Partition::keeps_rejecting_snapshots));
+        failed.extend(named("compact", PartitionReader::keeps_failing_compaction));
+        failed.extend(named("install a snapshot of", |it| it.status().keeps_rejecting_snapshots));
     }
     let rebuilds = node.pipelines.blocked_rebuilds();
     if rebuilds > 0 {
@@ -235,7 +235,8 @@ fn memory_waits(node: &Node) -> Option<HealthProblem> {
 /// Partitions that have lost the state of producers whose records were deleted.
 fn lost_producers(node: &Node) -> Option<HealthProblem> {
     let lost = node.partitions.log_dir().lost_producers.lock();
-    let lost: Vec<_> = lost.iter().filter_map(|it| node.partitions.by_replica(*it)).collect();
+    let lost: Vec<_> =
+        lost.iter().filter_map(|it| node.partitions.reader_by_replica(*it)).collect();
     let first = lost.first()?.tp();
     let more = and_more(lost.len() - 1);
     let line = format!(
@@ -289,7 +290,7 @@ fn missing_leaders(node: &Node) -> Vec<String> {
     let down: Vec<_> = down.filter(|other| !node.peers.is_alive(*other)).collect();
     let nodes = nodes_that(&down, "is", "are");
     // While all nodes are up, an election is a problem only if it does not end.
-    let is_leaderless = |partition: &Partition| {
+    let is_leaderless = |partition: &PartitionReader| {
         let Leadership { leader, is_offline, .. } = partition.leadership();
         // A replica that cannot write, as on a full disk, does not follow the leader that the others have.
         let elsewhere = other_leader(node, partition.topic_id(), partition.tp().partition);
@@ -297,7 +298,7 @@ fn missing_leaders(node: &Node) -> Vec<String> {
             && (partition.is_leaderless() || !down.is_empty() && leader.is_none() && !is_offline)
     };
     let mut problems = Vec::new();
-    if is_leaderless(node.controller.group_zero()) {
+    if is_leaderless(&Arc::clone(node.controller.group_zero()).into()) {
         problems.push(if down.is_empty() {
             format!(
                 "{METADATA_LINE_START}, although all nodes are up: nothing can be created or configured"
@@ -308,7 +309,7 @@ fn missing_leaders(node: &Node) -> Vec<String> {
             )
         });
     }
-    let count = node.partitions.all().iter().filter(|it| is_leaderless(it)).count();
+    let count = node.partitions.readers().iter().filter(|it| is_leaderless(it)).count();
     if count > 0 {
         let partitions = partitions_that(count, "has", "have");
         problems.push(if down.is_empty() {

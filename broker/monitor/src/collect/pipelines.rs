@@ -9,7 +9,7 @@ use vltava_findings::stats::{
 use vltava_metadata::image::TopicKind;
 use vltava_node::Node;
 use vltava_node::access::visible::is_for_worker;
-use vltava_node::partition::Partition;
+use vltava_node::partition::PartitionReader;
 use vltava_protocol::format::Since;
 use vltava_protocol::ids::{CHANGELOG_PREFIX, Offset, PartitionIndex, TopicName};
 use vltava_streams::{
@@ -258,7 +258,9 @@ fn reasons(node: &Node, dead_letter_topic: &str, sources: &[TaskInfo]) -> Vec<(S
     let Some(topic) = image.topic(dead_letter_topic) else { return Vec::new() };
     let mut counts = HashMap::new();
     let partitions = (0..topic.partitions.len() as i32).take(DEAD_LETTER_PARTITIONS_MAX);
-    for partition in partitions.filter_map(|at| node.partitions.get(dead_letter_topic, at.into())) {
+    for partition in
+        partitions.filter_map(|at| node.partitions.reader(dead_letter_topic, at.into()))
+    {
         count_reasons(&partition, sources, &mut counts);
     }
     let mut reasons: Vec<_> = counts.into_iter().collect();
@@ -267,7 +269,11 @@ fn reasons(node: &Node, dead_letter_topic: &str, sources: &[TaskInfo]) -> Vec<(S
     reasons
 }
 
-fn count_reasons(partition: &Partition, sources: &[TaskInfo], counts: &mut HashMap<String, u64>) {
+fn count_reasons(
+    partition: &PartitionReader,
+    sources: &[TaskInfo],
+    counts: &mut HashMap<String, u64>,
+) {
     partition.sample_newest(&mut |_, records| {
         for record in records.flatten() {
             let header_value = |name: &str| {

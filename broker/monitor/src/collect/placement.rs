@@ -14,7 +14,7 @@ type Sizes<'a> = &'a dyn Fn(&TopicImage, PartitionIndex) -> Option<u64>;
 pub(super) fn apart_inputs(node: &Node) -> Vec<ApartInput> {
     let image = node.follower.image();
     let size = |topic: &TopicImage, index| {
-        let partition = node.partitions.get_by_id(topic.id, index)?;
+        let partition = node.partitions.reader_by_id(topic.id, index)?;
         partition.leadership().is_leader.then(|| partition.view().size_bytes())
     };
     let mut found = Vec::new();

@@ -14,7 +14,7 @@ use vltava_findings::stats::{Observed, PendingUpgrade, ProviderOutage};
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::image::{OFFSETS_TOPIC, PartitionImage, TopicImage, TopicKind};
 use vltava_node::Node;
-use vltava_node::partition::Partition;
+use vltava_node::partition::PartitionReader;
 use vltava_protocol::format::Since;
 use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId, TopicName};
 
@@ -89,7 +89,7 @@ impl Sampler {
     fn sample(&self, state: &mut State, now: i64) {
         let node = &*self.node;
         let mut survey = Survey::new(node);
-        let partitions = node.partitions.all();
+        let partitions = node.partitions.readers();
         for partition in &partitions {
             survey.visit(partition);
         }
@@ -235,7 +235,7 @@ impl<'a> Survey<'a> {
         }
     }
 
-    fn visit(&mut self, partition: &Partition) {
+    fn visit(&mut self, partition: &PartitionReader) {
         let (topic, view) = (&partition.tp().topic, partition.view());
         let is_leader = partition.leadership().is_leader;
         self.replicas += 1;
@@ -257,7 +257,7 @@ impl<'a> Survey<'a> {
         self.records.entry(topic.clone()).or_default().push((partition.tp().partition, records));
     }
 
-    fn compare_replicas(&mut self, partition: &Partition) {
+    fn compare_replicas(&mut self, partition: &PartitionReader) {
         let in_sync = partition.in_sync_nodes();
         for node in partition.nodes().iter().filter(|node| !in_sync.contains(node)) {
             match self.behind.binary_search_by_key(&node.0, |(node, _)| *node) {
@@ -292,7 +292,10 @@ impl<'a> Survey<'a> {
         let image = self.node.follower.image();
         let find = |(topic, partitions): (&TopicName, &Vec<(PartitionIndex, i64)>)| {
             let leads = |index| {
-                self.node.partitions.get(topic, index).is_some_and(|it| it.leadership().is_leader)
+                self.node
+                    .partitions
+                    .reader(topic, index)
+                    .is_some_and(|it| it.leadership().is_leader)
             };
             let (partition, share) = oversized_partition(partitions, leads)?;
             // The sizes of partitions without a replica here are unknown.
@@ -313,7 +316,7 @@ impl<'a> Survey<'a> {
         uneven.truncate(UNEVEN_MAX);
         for uneven in &mut uneven {
             let largest = PartitionIndex(uneven.partition);
-            let largest = self.node.partitions.get(&TopicName::new(&uneven.topic), largest);
+            let largest = self.node.partitions.reader(&TopicName::new(&uneven.topic), largest);
             uneven.key = largest.and_then(|largest| most_frequent_key(&largest));
         }
         uneven
@@ -348,7 +351,7 @@ pub(super) fn is_led(
     index: PartitionIndex,
     is_up: impl Fn(NodeId) -> bool,
 ) -> bool {
-    node.partitions.get_by_id(topic, index).is_some_and(|local| local.leadership().is_leader)
+    node.partitions.reader_by_id(topic, index).is_some_and(|local| local.leadership().is_leader)
         || other_leader(node, topic, index).is_some_and(is_up)
 }
 

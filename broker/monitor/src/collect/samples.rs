@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use vltava_coordinator::group::ids::GroupId;
 use vltava_findings::stats::rounded;
-use vltava_node::partition::Partition;
+use vltava_node::partition::PartitionReader;
 use vltava_node::telemetry::metrics::clients::ClientCounts;
 use vltava_node::workers::WorkerStats;
 use vltava_protocol::ids::TopicName;
@@ -72,7 +72,7 @@ pub(super) struct Samples {
 }
 
 impl TrafficCounts {
-    pub(super) fn of(partition: &Partition) -> Self {
+    pub(super) fn of(partition: &PartitionReader) -> Self {
         let traffic = partition.traffic();
         Self {
             records_in: traffic.records_in.load(Ordering::Relaxed),

@@ -24,7 +24,7 @@ use vltava_node::access::Access;
 use vltava_node::access::schema_decoder::Side;
 use vltava_node::access::schemas::{Deleted, RegistryError, SchemaKey, Schemas};
 use vltava_node::access::validation::Deferral;
-use vltava_node::partition::Partition;
+use vltava_node::partition::PartitionReader;
 use vltava_node::{Node, tasks};
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicId};
 use vltava_storage::scan::Inflater;
@@ -60,7 +60,11 @@ struct Check {
 type Named = BTreeMap<SchemaKey, (Offset, bool)>;
 
 impl SchemaAudit {
-    pub(super) fn stats(&mut self, node: &Arc<Node>, partitions: &[Arc<Partition>]) -> SchemaStats {
+    pub(super) fn stats(
+        &mut self,
+        node: &Arc<Node>,
+        partitions: &[PartitionReader],
+    ) -> SchemaStats {
         let registry = Access::new(Arc::clone(node), Caller::system("console")).schemas();
         let deferred = |Deferral { topic, reason, first, last }| DeferredWrites {
             topic: topic.to_string(),
@@ -78,7 +82,7 @@ impl SchemaAudit {
     }
 
     /// The pipelines that were bound without the key schema that one of their inputs has now.
-    fn undecoded_keys(&self, node: &Node, partitions: &[Arc<Partition>]) -> Vec<String> {
+    fn undecoded_keys(&self, node: &Node, partitions: &[PartitionReader]) -> Vec<String> {
         let (image, checks) = (node.follower.image(), self.checks.lock());
         let encoded = partitions
             .iter()
@@ -96,7 +100,7 @@ impl SchemaAudit {
         &mut self,
         node: &Arc<Node>,
         registry: Schemas,
-        partitions: &[Arc<Partition>],
+        partitions: &[PartitionReader],
     ) -> Vec<MissingSchema> {
         let (now, mut checks) = (node.clock.steady(), self.checks.lock());
         let (mut before, mut due) = (std::mem::take(&mut *checks), Vec::new());
@@ -110,7 +114,7 @@ impl SchemaAudit {
         }
         if !due.is_empty() && self.running.as_ref().is_none_or(JoinHandle::is_finished) {
             due.sort_unstable_by_key(|(at, _)| *at);
-            let due = due.into_iter().take(PARTITIONS_MAX).map(|(_, it)| Arc::clone(it)).collect();
+            let due = due.into_iter().take(PARTITIONS_MAX).map(|(_, it)| it.clone()).collect();
             let audit = audit(Arc::clone(node), registry, due, Arc::clone(&self.checks));
             self.running = Some(tasks::spawn_on(node.peers.runtime(), audit));
         }
@@ -147,11 +151,11 @@ fn registry_stats(registry: &Schemas) -> SchemaStats {
     }
 }
 
-fn name_of(partition: &Partition) -> (TopicId, PartitionIndex) {
+fn name_of(partition: &PartitionReader) -> (TopicId, PartitionIndex) {
     (partition.topic_id(), partition.tp().partition)
 }
 
-fn is_audited(partition: &Partition) -> bool {
+fn is_audited(partition: &PartitionReader) -> bool {
     let view = partition.view().local();
     partition.leadership().is_leader
         && partition.topic_id() != TopicId::ZERO
@@ -163,14 +167,14 @@ fn is_audited(partition: &Partition) -> bool {
 async fn audit(
     node: Arc<Node>,
     registry: Schemas,
-    partitions: Vec<Arc<Partition>>,
+    partitions: Vec<PartitionReader>,
     checks: Arc<Mutex<HashMap<(TopicId, PartitionIndex), Check>>>,
 ) {
     for partition in partitions {
         let name = name_of(&partition);
         let known =
             checks.lock().get(&name).and_then(|it| Some(it.missing.as_ref()?.record.offset));
-        let read = Arc::clone(&partition);
+        let read = partition.clone();
         let named = tasks::spawn_blocking(move || read_samples(&read, known.map(Offset))).await;
         let Ok(named) = named else { return };
         let mut has_key_schema =
@@ -188,7 +192,7 @@ async fn audit(
 }
 
 /// The schemas in some batches of a partition, including that of the record which was `known` to have none.
-fn read_samples(partition: &Partition, known: Option<Offset>) -> [(Side, Named); 2] {
+fn read_samples(partition: &PartitionReader, known: Option<Offset>) -> [(Side, Named); 2] {
     let view = partition.view().local();
     let (start, end) = (view.log_start_offset, view.high_watermark);
     let between = RandomState::new().hash_one(start) % (end - start).max(1).unsigned_abs();
@@ -223,7 +227,7 @@ fn read_samples(partition: &Partition, known: Option<Offset>) -> [(Side, Named);
 async fn find_missing(
     node: &Node,
     registry: &Schemas,
-    partition: &Partition,
+    partition: &PartitionReader,
     named: [(Side, Named); 2],
 ) -> Result<Option<MissingSchema>, RegistryError> {
     let tp = partition.tp();

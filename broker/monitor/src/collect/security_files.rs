@@ -25,7 +25,7 @@ pub(super) fn problems(node: &Node) -> Vec<HealthProblem> {
 /// Reports a key that the remote segments of this node's replicas need, and that it lacks.
 fn missing_old_key(node: &Node) -> Option<String> {
     node.follower.image().store_keys.active?;
-    let (keys, partitions) = (&node.stores.keys, node.partitions.all());
+    let (keys, partitions) = (&node.stores.keys, node.partitions.readers());
     let mut tiered = partitions.iter().filter(|it| it.config().remote_storage_enable);
     let key = tiered.find_map(|partition| {
         let index = partition.view().remote;

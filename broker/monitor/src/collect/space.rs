@@ -1,22 +1,20 @@
 //! Compactions and replicas of this node that wait for disk space.
 
-use std::sync::Arc;
-
 use vltava_findings::stats::SpaceNeeded;
-use vltava_node::partition::Partition;
+use vltava_node::partition::PartitionReader;
 
 /// Compactions run one after the other, so the space for the largest one is enough for all.
-pub(super) fn blocked_compactions(partitions: &[Arc<Partition>]) -> Option<SpaceNeeded> {
-    blocked(partitions, Partition::compaction_needs, u64::max)
+pub(super) fn blocked_compactions(partitions: &[PartitionReader]) -> Option<SpaceNeeded> {
+    blocked(partitions, PartitionReader::compaction_needs, u64::max)
 }
 
-pub(super) fn blocked_replicas(partitions: &[Arc<Partition>]) -> Option<SpaceNeeded> {
-    blocked(partitions, Partition::snapshot_needs, u64::saturating_add)
+pub(super) fn blocked_replicas(partitions: &[PartitionReader]) -> Option<SpaceNeeded> {
+    blocked(partitions, |it| it.status().snapshot_needs, u64::saturating_add)
 }
 
 fn blocked(
-    partitions: &[Arc<Partition>],
-    needs: fn(&Partition) -> Option<u64>,
+    partitions: &[PartitionReader],
+    needs: fn(&PartitionReader) -> Option<u64>,
     combine: fn(u64, u64) -> u64,
 ) -> Option<SpaceNeeded> {
     let all: Vec<_> = partitions.iter().filter_map(|it| Some((needs(it)?, it.tp()))).collect();

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use vltava_findings::stats::RecordPosition;
 use vltava_findings::stats::tiering::{DeletionStats, TieringStats, UploadStall};
 use vltava_node::Node;
-use vltava_node::partition::Partition;
+use vltava_node::partition::PartitionReader;
 use vltava_node::telemetry::metrics::Page;
 use vltava_node::tiering::{BadObject, Cause, PartitionKey, bad_objects};
 use vltava_protocol::format::Since;
@@ -44,7 +44,7 @@ pub struct RemoteTier {
 }
 
 impl RemoteTier {
-    pub(super) fn of(node: &Node, partition: &Partition, view: &ReadView) -> Self {
+    pub(super) fn of(node: &Node, partition: &PartitionReader, view: &ReadView) -> Self {
         let size = |is_lost: bool| -> u64 {
             let segments = view.remote.iter_from(Offset::ZERO).filter(|it| it.is_lost == is_lost);
             segments.map(|it| u64::from(it.bytes)).sum()
@@ -65,14 +65,14 @@ pub(super) fn backlog_bytes(view: &ReadView) -> u64 {
 }
 
 /// Whether uploads do not keep up with a replica. A follower can tell that only from its log.
-pub(super) fn is_behind(node: &Node, partition: &Partition, view: &ReadView) -> bool {
+pub(super) fn is_behind(node: &Node, partition: &PartitionReader, view: &ReadView) -> bool {
     let (last, now) = (view.remote.iter_from(Offset::ZERO).next_back(), node.clock.now());
     let is_active = last.is_some_and(|it| now.0.saturating_sub(it.uploaded_at.0) < STALL_MS_MIN);
     let bytes_max = if is_active { BACKLOG_BYTES_MAX } else { 2 * REMOTE_SEGMENT_BYTES };
     backlog_bytes(view) > bytes_max || stall(node, partition).is_some_and(|it| it.is_failing)
 }
 
-fn stall(node: &Node, partition: &Partition) -> Option<UploadStall> {
+fn stall(node: &Node, partition: &PartitionReader) -> Option<UploadStall> {
     let wait = node.tiering.uploads.wait(partition.remote_key())?;
     let for_ms = node.clock.steady().0 - wait.since_ms;
     (for_ms >= STALL_MS_MIN).then(|| UploadStall {
@@ -89,7 +89,8 @@ pub(super) fn stats(node: &Node) -> Since<6, TieringStats> {
     if !image.uses_tiering() {
         return Since::default();
     }
-    for partition in node.partitions.all().iter().filter(|it| it.config().remote_storage_enable) {
+    for partition in node.partitions.readers().iter().filter(|it| it.config().remote_storage_enable)
+    {
         let view = partition.view();
         stats.local_bytes += view.size_bytes();
         if partition.leadership().is_leader {
@@ -127,7 +128,7 @@ pub(super) fn stats(node: &Node) -> Since<6, TieringStats> {
 
 /// Counts the objects without a key in the partitions that this node leads. They are the oldest ones.
 fn unencrypted_segments(node: &Node) -> u64 {
-    let led = node.partitions.all().into_iter().filter(|it| it.leadership().is_leader);
+    let led = node.partitions.readers().into_iter().filter(|it| it.leadership().is_leader);
     let count = |index: RemoteIndex| {
         let oldest = index.iter_from(Offset::ZERO).take_while(|it| it.key.is_none());
         oldest.filter(|it| !it.is_lost).count() as u64

@@ -11,7 +11,7 @@ use vltava_findings::stats::rounded;
 use vltava_metadata::config::TopicConfig;
 use vltava_metadata::image::TopicImage;
 use vltava_node::Node;
-use vltava_node::partition::Partition;
+use vltava_node::partition::PartitionReader;
 use vltava_protocol::format::Since;
 use vltava_protocol::ids::PartitionIndex;
 use vltava_storage::log::OFFSETS_SKIPPED;
@@ -125,9 +125,9 @@ pub(super) fn totals(
 }
 
 /// The partitions of a topic that this node leads.
-fn led(node: &Node, topic: &TopicImage) -> impl Iterator<Item = Arc<Partition>> {
+fn led(node: &Node, topic: &TopicImage) -> impl Iterator<Item = PartitionReader> {
     let indexes = (0..topic.partitions.len() as i32).map(PartitionIndex);
-    let local = indexes.filter_map(|index| node.partitions.get_by_id(topic.id, index));
+    let local = indexes.filter_map(|index| node.partitions.reader_by_id(topic.id, index));
     local.filter(|partition| partition.leadership().is_leader)
 }
 
@@ -204,8 +204,8 @@ pub(super) fn part(node: &Node, window: &Window, name: &str) -> TopicPart {
     let config = node.partitions.effective(&image, topic);
     let mut parts = partitions(node, topic, retention(&config));
     for part in parts.iter_mut().take(INSPECTED_MAX) {
-        let partition = node.partitions.get_by_id(topic.id, PartitionIndex(part.partition));
-        part.cleanup = partition.map(|it| cleanup::inspect(&it, &config, node.clock.now()));
+        let partition = node.partitions.reader_by_id(topic.id, PartitionIndex(part.partition));
+        part.cleanup = partition.and_then(|it| cleanup::inspect(&it, &config, node.clock.now()));
     }
     let records_per_s = window.records_in(name);
     TopicPart { parts, records_per_s, mirror: mirror::report(node, name), ..TopicPart::default() }

@@ -108,7 +108,7 @@ fn observe(
     let partitions = progress.partitions.iter().filter_map(|it| {
         let topic = metadata.topic(&it.tp.topic)?;
         topic.partition(it.tp.partition)?;
-        let local = node.partitions.get_by_id(topic.id, it.tp.partition);
+        let local = node.partitions.reader_by_id(topic.id, it.tp.partition);
         let leader = other_leader(node, topic.id, it.tp.partition);
         let is_led = local.is_some_and(|local| local.leadership().is_leader)
             || leader.is_some_and(|leader| node.peers.is_running(leader));

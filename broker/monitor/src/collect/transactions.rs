@@ -1,13 +1,12 @@
 //! Transactions that have been open for a long time. They block consumers with `read_committed`.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
 use vltava_coordinator::transaction::records::{TransactionMetadata, TransactionState};
 use vltava_findings::stats::TransactionStats;
 use vltava_metadata::image::TopicKind;
 use vltava_node::Node;
-use vltava_node::partition::Partition;
+use vltava_node::partition::PartitionReader;
 
 /// Younger transactions are normal: the usual timeout of producers is a minute.
 const OPEN_MS_MIN: i64 = 60_000;
@@ -61,12 +60,13 @@ fn of(id: &str, metadata: &TransactionMetadata, open_ms: i64) -> TransactionStat
 
 /// For each producer with an open transaction, the sum of its last sequence numbers in these partitions. It
 /// changes with each write. Timestamps would not show that: the producer chooses them.
-pub(super) fn sequences(partitions: &[Arc<Partition>]) -> HashMap<i64, i64> {
-    let is_blocked = |partition: &&Arc<Partition>| {
+pub(super) fn sequences(partitions: &[PartitionReader]) -> HashMap<i64, i64> {
+    let is_blocked = |partition: &&PartitionReader| {
         let view = partition.view();
         view.last_stable_offset < view.high_watermark
     };
-    let producers = partitions.iter().filter(is_blocked).flat_map(|it| it.producers());
+    let producers =
+        partitions.iter().filter(is_blocked).filter_map(PartitionReader::producers).flatten();
     let mut sums = HashMap::new();
     for state in producers.filter(|state| state.transaction.is_some()) {
         // The first sequence number is 0.

@@ -26,13 +26,13 @@ struct TopicMetrics {
 /// The sums of each topic, by name.
 fn by_topic(partitions: &Partitions) -> Vec<(String, TopicMetrics)> {
     let mut topics: HashMap<String, TopicMetrics> = HashMap::new();
-    for partition in partitions.all() {
+    for partition in partitions.readers() {
         let topic = topics.entry(partition.tp().topic.to_string()).or_default();
         let (status, traffic) = (partition.status(), partition.traffic());
         topic.partitions += 1;
         topic.leaders += u64::from(partition.leadership().is_leader);
-        topic.refusing += u64::from(status.is_refusing);
-        topic.size_bytes += status.size_bytes;
+        topic.refusing += u64::from(partition.rejects_records());
+        topic.size_bytes += partition.view().size_bytes();
         topic.term_max = topic.term_max.max(status.term);
         topic.bytes_in += traffic.bytes_in.load(Ordering::Relaxed);
         topic.records_in += traffic.records_in.load(Ordering::Relaxed);

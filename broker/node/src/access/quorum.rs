@@ -62,14 +62,17 @@ impl Access {
         if !leadership.is_leader {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
-        let (ends, voters, view) = (group.replica_ends(), group.voters(), group.view());
+        // A stuck leader sends no heartbeats, so another node is about to take over.
+        let ends = group.replica_ends().ok_or(ErrorCode::NotLeaderOrFollower)?;
+        let view = group.view();
         let (leader, controllers) = (self.node.node_id, cluster.controllers());
         let describe = |member: &MetadataReplica| {
             let node = NodeId(member.node);
-            let end = ends.iter().find(|it| it.0 == member.replica).and_then(|it| it.1);
+            let known = ends.iter().find(|it| it.replica == member.replica);
+            let end = known.and_then(|it| it.offset);
             QuorumMember {
                 node,
-                is_voter: voters.contains(&member.replica),
+                is_voter: known.is_some_and(|it| it.is_voter),
                 is_alive: self.is_alive(node),
                 log_end_offset: if node == leader { Some(view.log_end_offset) } else { end },
             }

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use vltava_coordinator::replay;
@@ -44,6 +44,9 @@ use crate::tasks;
 
 /// The delay before loading is retried after a failure.
 const LOAD_RETRY_MS: i64 = 5_000;
+
+/// How long a reader waits for the lock before it checks whether the replica is stuck.
+const READ_WAIT: Duration = Duration::from_millis(10);
 
 /// The log keeps at least this many records.
 const LOG_RECORDS_MIN: i64 = 2_000;
@@ -233,7 +236,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
     /// Runs `read` on the shard, if it leads. The lock is held meanwhile, so `read` must be short. Errors:
     /// those of [`submit`](Self::submit).
     pub fn read<T>(&self, read: impl FnOnce(&S) -> T) -> Result<T, ErrorCode> {
-        let inner = self.inner.lock();
+        let inner = self.lock_unless_stuck().ok_or(ErrorCode::CoordinatorNotAvailable)?;
         self.check(&inner)?;
         Ok(read(inner.state.shard()))
     }
@@ -247,12 +250,22 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
 
     /// Why the log cannot be loaded, if requests are refused because of that.
     pub fn failure(&self) -> Option<String> {
-        self.inner.lock().load_failure.as_ref().map(|load_failure| load_failure.message.clone())
+        Some(self.lock_unless_stuck()?.load_failure.as_ref()?.message.clone())
     }
 
     /// See [`CoordinatorState::keeps_failing_sweeps`].
     pub fn keeps_failing_sweeps(&self) -> bool {
-        self.inner.lock().state.keeps_failing_sweeps()
+        self.lock_unless_stuck().is_some_and(|inner| inner.state.keeps_failing_sweeps())
+    }
+
+    /// The lock is held during appends, so it is stuck if the replica is. Monitors must not wait for that.
+    fn lock_unless_stuck(&self) -> Option<MutexGuard<'_, Inner<S>>> {
+        loop {
+            let inner = self.inner.try_lock_for(READ_WAIT);
+            if inner.is_some() || self.partition.is_stuck() {
+                return inner;
+            }
+        }
     }
 
     /// Makes the task read the clock again, and run the timers that are due.

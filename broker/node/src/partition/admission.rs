@@ -13,7 +13,6 @@
 //! a stream thread cannot.
 
 use std::cell::RefCell;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use vltava_metadata::config::value::{SchemaValidation, SubjectNameStrategy};
@@ -204,8 +203,7 @@ impl Partition {
         batch: &Validated,
         now: Timestamp,
     ) -> Result<Appended, AppendRefused> {
-        let is_full = self.append_quota.is_exhausted() && !self.is_internal();
-        if is_full || self.awaits_uploads.load(Ordering::Relaxed) {
+        if self.lacks_space() {
             return Err(AppendRefused::DiskFull);
         }
         let only_in = match admission.writer {

@@ -63,19 +63,9 @@ impl Partition {
         }
     }
 
-    /// Whether the local replica keeps rejecting snapshots, other than for space.
-    pub fn keeps_rejecting_snapshots(&self) -> bool {
-        self.replica.lock().keeps_rejecting_snapshots()
-    }
-
     /// See [`PartitionLog::is_deletion_blocked`].
     pub(crate) fn is_deletion_blocked(&self) -> bool {
         self.replica.lock().log().is_some_and(PartitionLog::is_deletion_blocked)
-    }
-
-    /// The disk space in bytes that the local replica needs to catch up, if it does not have it.
-    pub fn snapshot_needs(&self) -> Option<u64> {
-        self.replica.lock().snapshot_needs()
     }
 
     /// Compacts the log, by the wall clock `now`. Blocks for long, but takes the partition's lock only at the

@@ -26,6 +26,16 @@ const PAGE_BYTES: usize = 4096;
 /// failing must not interrupt clients each time.
 const LEADS_MIN: Duration = Duration::from_secs(30);
 
+/// What a leader knows about a replica of its group.
+#[derive(Clone, Copy, Debug)]
+pub struct ReplicaEnd {
+    pub replica: ReplicaId,
+    /// Whether it is one of the [established voters](RaftNode::established_voters).
+    pub is_voter: bool,
+    /// The end offset of its log, if it is known.
+    pub offset: Option<Offset>,
+}
+
 impl Partition {
     /// Handles the failure of a node. If it was the leader, the first live replica in the order of preference
     /// starts an election at once, and the others a little later, without waiting for Raft's election
@@ -41,7 +51,10 @@ impl Partition {
             (*gone, order.position(|(it, _)| it == self.identity.replica))
         };
         let rank = rank.unwrap_or_default() as u32;
-        self.drive(|replica, output| replica.on_peer_gone(gone, rank, output));
+        // The ticker calls this, and must not hang. A stuck replica could not take part in an election anyway.
+        if let Some(replica) = self.replica.lock_unless_stuck() {
+            self.drive_locked(replica, |replica, output| replica.on_peer_gone(gone, rank, output));
+        }
     }
 
     /// Handles the return of a node. It may have restarted and not know the leader.
@@ -139,9 +152,13 @@ impl Partition {
         self.voters().contains(&self.identity.replica) && !self.replica.lock().abstains()
     }
 
-    /// The end offset of each replica's log, if this leader knows it. Reads the log.
-    pub fn replica_ends(&self) -> Vec<(ReplicaId, Option<Offset>)> {
-        let matched = self.replica.lock().group().map_or_else(Vec::new, RaftNode::matched);
+    /// The end of each replica's log, as far as this leader knows. Reads the log. `None` if the local
+    /// replica is stuck or out of service.
+    pub fn replica_ends(&self) -> Option<Vec<ReplicaEnd>> {
+        let replica = self.replica.lock_unless_stuck()?;
+        let matched = replica.group()?.matched();
+        let voters = replica.group()?.established_voters();
+        drop(replica);
         let view = self.view();
         let end = |index: LogIndex| {
             if index > view.committed {
@@ -150,7 +167,12 @@ impl Partition {
             let (_, _, batch) = view.batches(index..index.next(), 1).ok()?.into_iter().next()?;
             BatchHeader::parse(&batch).ok().map(|header| header.end_offset())
         };
-        matched.into_iter().map(|(replica, index)| (replica, end(index))).collect()
+        let describe = |(replica, index)| ReplicaEnd {
+            replica,
+            is_voter: voters.contains(&replica),
+            offset: end(index),
+        };
+        Some(matched.into_iter().map(describe).collect())
     }
 
     /// The nodes with in-sync replicas; empty unless this node leads.

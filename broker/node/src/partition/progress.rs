@@ -20,16 +20,16 @@ pub struct LeaderProgress {
 }
 
 impl Partition {
-    /// Whether the local replica is in service, knows a leader, and is not waiting for records that it has
-    /// lost in a power failure.
+    /// Whether the local replica is in service and not stuck, knows a leader, and is not waiting for records
+    /// that it has lost in a power failure.
     pub fn takes_part(&self) -> bool {
-        let replica = self.replica.lock();
+        let Some(replica) = self.replica.lock_unless_stuck() else { return false };
         replica.group().and_then(RaftNode::leader).is_some() && !replica.abstains()
     }
 
-    /// `None` unless this node leads, and has committed an entry in its epoch.
+    /// `None` unless this node leads, has committed an entry in its epoch, and its replica is not stuck.
     pub fn leader_progress(&self) -> Option<LeaderProgress> {
-        let replica = self.replica.lock();
+        let replica = self.replica.lock_unless_stuck()?;
         let (epoch, mut caught_up) = {
             let in_sync = self.in_sync.lock();
             in_sync.as_ref().map(|it| (it.epoch, it.caught_up().to_vec()))?

@@ -57,7 +57,7 @@ impl Meter {
         };
         let cluster = Key::cluster();
         // Followers count, too: they have led earlier in the interval, or serve fetches.
-        for partition in node.partitions.all() {
+        for partition in node.partitions.readers() {
             let TrafficCounts { records_in, bytes_in, bytes_out } = TrafficCounts::of(&partition);
             let counters = [records_in, bytes_in, bytes_out];
             if counters != [0; 3] && partition.topic_id() != TopicId::ZERO {
