@@ -186,6 +186,29 @@ fn unsafe_code_is_only_in_listed_files() {
     });
 }
 
+/// A pool is a row of a table in `resources`, unless its size is derived from such a row or from a setting.
+#[test]
+fn pools_are_created_from_the_tables_of_resources() {
+    const DERIVED: [&str; 6] = [
+        "broker/node/src/limits/request_memory.rs",
+        "broker/node/src/peers.rs",
+        "broker/node/src/peers/appends.rs",
+        "broker/node/src/peers/request/pool.rs",
+        "broker/node/src/workers/client.rs",
+        "broker/web/src/http/admission.rs",
+    ];
+    check(|source| {
+        let path = source.path.as_str();
+        let is_exempt = path.starts_with("broker/node/src/resources") || DERIVED.contains(&path);
+        if !path.starts_with("broker/") || source.is_test() || is_exempt {
+            return Vec::new();
+        }
+        let creates = |line: &str| line.contains("Pool::new") || line.contains("Pool::with_limits");
+        let lines = source.product_code().filter(|(_, line)| creates(line));
+        lines.map(|(number, _)| format!("{path}:{number}: add a row to `FixedPool`")).collect()
+    });
+}
+
 /// Platform-specific code is in a `linux.rs` and a `unix.rs`, one pair per crate.
 #[test]
 fn platform_is_selected_once_per_crate() {

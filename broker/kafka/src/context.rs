@@ -16,7 +16,7 @@ use vltava_metadata::limits::UserLimits;
 use vltava_node::access::{Access, Endpoint};
 use vltava_node::controller::producer_ids::ProducerIds;
 use vltava_node::listener::{ClientConnection, Shutdown};
-use vltava_node::resources::{Pool, PoolLimits, cores};
+use vltava_node::resources::{FixedPool, Pool};
 use vltava_node::security::login::Login;
 use vltava_node::telemetry::metrics::ApiMetrics;
 use vltava_node::telemetry::metrics::clients::ClientTraffic;
@@ -51,8 +51,6 @@ pub mod response_budget;
 pub mod response_cache;
 pub mod shared_metrics;
 
-/// Greater than one, because some of these requests wait for others.
-const LONG_REQUESTS_PER_CORE: usize = 4;
 /// `memory.bytes` divided by this is the number of long requests that a user with limits runs at a time.
 const MEMORY_PER_LONG_REQUEST: usize = 512 << 20;
 /// By default, one request of a user with limits may take this part of `memory.bytes`.
@@ -63,9 +61,6 @@ const RESPONSE_DIVISOR: usize = 32;
 pub(crate) const ENTRY_BYTES: usize = 256;
 /// A request with at most this many topics and partitions is not counted.
 const UNCOUNTED_ENTRIES: usize = 16;
-/// The bytes of [`Shared::topic_creations`]. One user can create several hundred topics at a time.
-const TOPIC_CREATIONS: PoolLimits =
-    PoolLimits { total: 20 << 20, per_user: 4 << 20, reserve: 4 << 20 };
 
 /// State that all connections of a node share, in addition to the node itself.
 #[derive(Debug)]
@@ -122,9 +117,7 @@ impl Shared {
         seed: u64,
     ) -> Self {
         let slots = usize::try_from(config.max_incremental_fetch_session_cache_slots).unwrap_or(0);
-        let cores = cores();
-        let total = LONG_REQUESTS_PER_CORE * cores;
-        let per_user = (memory_bytes / MEMORY_PER_LONG_REQUEST).min(total / 2);
+        let per_user = memory_bytes / MEMORY_PER_LONG_REQUEST;
         let unless_set = |key: &'static str, divisor: usize| SizeLimit {
             divisor: config.settings.get(key).is_none().then_some(divisor),
         };
@@ -133,10 +126,10 @@ impl Shared {
                 .reporting_to(limits.clone()),
             share_sessions: ShareSessions::new(limits),
             producer_ids: ProducerIds::default(),
-            long_requests: Pool::with_limits(PoolLimits { total, per_user, reserve: 1 }),
-            password_checks: Pool::new(cores.div_ceil(2)),
-            patterns: Pool::new(cores.div_ceil(2)),
-            topic_creations: Pool::with_limits(TOPIC_CREATIONS),
+            long_requests: FixedPool::KafkaLongRequests.create_with_user_max(per_user),
+            password_checks: FixedPool::KafkaPasswordChecks.create(),
+            patterns: FixedPool::KafkaPatterns.create(),
+            topic_creations: FixedPool::TopicCreationBytes.create(),
             sessions: Sessions::default(),
             backlogs: Backlogs::default(),
             user_request: unless_set("socket.request.max.bytes", REQUEST_DIVISOR),

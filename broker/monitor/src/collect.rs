@@ -20,7 +20,7 @@ use vltava_node::Node;
 use vltava_node::access::Access;
 use vltava_node::background::rollout;
 use vltava_node::peers::request::PeerRequest;
-use vltava_node::resources::{Pool, PoolLimits};
+use vltava_node::resources::{FixedPool, Pool};
 use vltava_node::tasks::{Tasks, WorkTime, spawn_blocking};
 use vltava_node::telemetry::failures::ON_DEMAND;
 use vltava_node::telemetry::metrics::Metrics;
@@ -83,8 +83,6 @@ mod workers;
 
 /// How long other nodes may take to respond, so that one that hangs does not block a page.
 pub const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
-/// Searches at a time on a node. Further ones wait.
-const SEARCHES: PoolLimits = PoolLimits { total: 3, per_user: 1, reserve: 1 };
 
 /// A query that each node runs on its own data. It changes nothing.
 pub trait ClusterQuery: PeerRequest + Clone {
@@ -153,7 +151,7 @@ impl Collector {
         let shared = Shared {
             node: node.clone(),
             sampler,
-            searches: Pool::with_limits(SEARCHES),
+            searches: FixedPool::Searches.create(),
             alerting: Alerting::load(data_dir),
             events: Journal::new(data_dir),
             late_groups: Journal::new(data_dir),

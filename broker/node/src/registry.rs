@@ -42,15 +42,13 @@ use crate::controller::Controller;
 use crate::partitions::Partitions;
 use crate::peers::request::PeerRequest;
 use crate::peers::{Peers, hello};
-use crate::resources::{Pool, Resources, Use};
+use crate::resources::{FixedPool, Pool, Resources, Use};
 use crate::tasks;
 
 mod cache;
 mod copy;
 mod leader;
 
-/// How many schemas are parsed or compared at a time.
-const PARSERS: usize = 4;
 /// The number of locks over which the subjects are spread.
 const SUBJECT_LOCKS: usize = 64;
 /// How long a change may wait for earlier ones and for its commit.
@@ -124,7 +122,7 @@ impl RegistryRuntime {
             live_config: live_config.clone(),
             copy: Arc::new(LocalCopy::new(partitions.clone())),
             cache: Arc::new(Cache::new(resources.pool(Use::SchemaCache).total())),
-            parsers: Pool::new(PARSERS),
+            parsers: FixedPool::SchemaParsers.create(),
             subjects: (RandomState::new(), std::array::from_fn(|_| Mutex::default())),
             writing: Mutex::default(),
         }

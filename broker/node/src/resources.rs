@@ -1,4 +1,5 @@
 //! The owner of a node's memory and cores. It divides `memory.bytes` among the [uses](Use) of memory.
+//! All other pools are rows of [`FixedPool`], or parts of a pool or of a listener's connections.
 //!
 //! **Invariant:** the pools are separate, and none lends to another. A request that holds memory of one pool
 //! may wait for that of another, if no request takes the two in the opposite order. A core is taken last:
@@ -8,13 +9,16 @@ use std::sync::atomic::AtomicUsize;
 
 use tokio::runtime::Handle;
 use vltava_metadata::config::BrokerConfig;
+use vltava_metadata::limits::FULL_MEMORY_BYTES;
 use vltava_protocol::record::memory::BatchMemory;
 
 pub use self::cpu::{CpuPool, cores, pause, run_holding};
+pub use self::fixed::FixedPool;
 pub(crate) use self::machine::anonymous_bytes;
 pub use self::pool::{Exhausted, Held, Pool, PoolLimits};
 
 mod cpu;
+mod fixed;
 mod machine;
 mod pool;
 mod shortage;
@@ -27,12 +31,9 @@ const BYTES_MIN: usize = 256 * MIB;
 const BYTES_AMPLE: usize = 8192 * MIB;
 /// The memory is divided into this many parts. Those that no use gets are for the memory outside the pools.
 const PARTS: usize = 64;
-/// The SQL pipelines of one owner process records on one thread per core, or on this many if that is more.
-const OWNER_THREADS_MIN: usize = 8;
-/// A node without this much memory for each of those threads has fewer. One record can take over 64 MiB.
+/// With less than [`FULL_MEMORY_BYTES`], the SQL pipelines of one owner get a thread for each this many
+/// bytes. One record can take over 64 MiB.
 const MEMORY_PER_OWNER_THREAD: usize = 256 * MIB;
-/// Readers that wait for memory must not fill the blocking pool: a producer needs it to release that memory.
-const READERS: PoolLimits = PoolLimits { total: 128, per_user: 32, reserve: 0 };
 
 /// What memory is used for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -131,17 +132,15 @@ impl Resources {
             Pool::with_limits(of.limits(total))
         });
         let by_memory = (bytes / MEMORY_PER_OWNER_THREAD).max(2);
-        let per_user =
-            if by_memory < OWNER_THREADS_MIN { by_memory } else { cores().max(OWNER_THREADS_MIN) };
-        let task_threads =
-            Pool::with_limits(PoolLimits { total: usize::MAX, per_user, reserve: 0 });
+        let threads_max = if bytes < FULL_MEMORY_BYTES { by_memory } else { usize::MAX };
+        let task_threads = FixedPool::TaskThreads.create_with_user_max(threads_max);
         Self {
             cpu: CpuPool::new(cores()),
             bytes,
             used_bytes: AtomicUsize::new(0),
             pools,
             task_threads,
-            readers: Pool::with_limits(READERS),
+            readers: FixedPool::Readers.create(),
         }
     }
 

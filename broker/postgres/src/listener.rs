@@ -22,7 +22,7 @@ use vltava_node::access::handshakes::Handshakes;
 use vltava_node::listener::{
     ClientConnection, Limits, ListenerSecurity, Server, Serving, Shutdown, keep_alive,
 };
-use vltava_node::resources::Pool;
+use vltava_node::resources::{FixedPool, Pool};
 use vltava_node::security::tls::{ClientCertificate, certificate_ended};
 use vltava_query::{Capacity, Client, FrontEnd};
 use vltava_sql::{SqlError, SqlState};
@@ -74,7 +74,7 @@ impl PostgresServer {
             collector: collector.on_postgres_port(),
             capacity,
             tls: security.tls.clone(),
-            password_checks: Pool::new(1),
+            password_checks: FixedPool::PostgresPasswordChecks.create(),
             cancel_keys: CancelKeys::default(),
             shutdown: shutdown.clone(),
         });

@@ -1,7 +1,7 @@
 //! How much the sessions of a node may do at a time: all together, and those of one user.
 
 use vltava_node::access::Access;
-use vltava_node::resources::{Pool, PoolLimits};
+use vltava_node::resources::{FixedPool, Pool};
 use vltava_sql::Shape;
 
 use super::shapes::SampleCache;
@@ -24,13 +24,15 @@ pub(super) enum Activity {
     Thread,
 }
 
-/// The permits of each [`Activity`]. Streams are fewer than the connections of one address, so that they
-/// cannot block other requests. One limited user never has all permits, and two never have all those that
-/// an idle client can keep.
-const NODE_PERMITS: [usize; 6] = [6, 6, 4, 2, 2, 64];
-/// Of the permits that an idle client can keep, these are reserved for super users.
-const RESERVED_PERMITS: [usize; 6] = [1, 1, 0, 0, 0, 4];
-const USER_PERMITS: [usize; 6] = [2, 2, 1, 1, 1, 16];
+/// The pool of each [`Activity`], in the order of the enum.
+const POOLS: [FixedPool; 6] = [
+    FixedPool::SqlQueries,
+    FixedPool::SqlStreams,
+    FixedPool::SqlSamples,
+    FixedPool::SqlProcessing,
+    FixedPool::SqlPreparing,
+    FixedPool::SqlThreads,
+];
 
 /// The permits of a node, and its cache. Clones share them.
 #[derive(Clone, Debug)]
@@ -43,10 +45,7 @@ pub struct Capacity {
 
 impl Default for Capacity {
     fn default() -> Self {
-        let pools = std::array::from_fn(|activity| {
-            let (total, per_user) = (NODE_PERMITS[activity], USER_PERMITS[activity]);
-            Pool::with_limits(PoolLimits { total, per_user, reserve: RESERVED_PERMITS[activity] })
-        });
+        let pools = POOLS.map(FixedPool::create);
         Self { pools, shapes: SampleCache::new(), checked_keys: SampleCache::new() }
     }
 }
@@ -97,7 +96,7 @@ mod tests {
             Activity::Thread,
         ] {
             let permit = |user: &str| capacity.of(Some(user)).pool(activity).try_reserve(1);
-            for _ in 0..USER_PERMITS[activity as usize] {
+            for _ in 0..POOLS[activity as usize].limits(1).per_user {
                 held.push(permit("ada").unwrap());
             }
             assert!(permit("ada").is_err(), "{activity:?}");

@@ -29,7 +29,7 @@ use vltava_metadata::config::console_url::ConsoleUrl;
 use vltava_monitor::collect::Collector;
 use vltava_monitor::collect::visible::shows_records;
 use vltava_node::access::handshakes::Handshakes;
-use vltava_node::resources::Pool;
+use vltava_node::resources::{FixedPool, Pool};
 use vltava_node::security::tls::ListenerTls;
 use vltava_node::tasks::spawn_blocking;
 use vltava_node::telemetry::failures::Failures;
@@ -64,8 +64,6 @@ const BODY_BYTES_MAX: usize = 128 << 10;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A smaller response is not counted: the limit on connections bounds the memory of those.
 const COUNTED_BYTES_MIN: usize = 64 << 10;
-/// The threads of `/metrics`, and those of `/health`.
-const MONITORING_THREADS: usize = 2;
 
 /// What is wrong with the node, for `/health`.
 type HealthProblems = Arc<dyn Fn() -> Vec<HealthProblem> + Send + Sync>;
@@ -215,7 +213,7 @@ fn is_json(headers: &HeaderMap) -> bool {
 
 fn pages(metrics: Arc<Metrics>, health_problems: HealthProblems) -> Router {
     const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    let threads = Pool::new(MONITORING_THREADS);
+    let threads = FixedPool::MonitoringThreads.create();
     let page = move || {
         let metrics = Arc::clone(&metrics);
         // Computing lag reads logs.
@@ -223,7 +221,7 @@ fn pages(metrics: Arc<Metrics>, health_problems: HealthProblems) -> Router {
             ([(header::CONTENT_TYPE, METRICS_TYPE)], metrics.encode()).into_response()
         })
     };
-    let threads = Pool::new(MONITORING_THREADS);
+    let threads = FixedPool::MonitoringThreads.create();
     let health = move || {
         let health_problems = Arc::clone(&health_problems);
         // It visits every partition, which takes milliseconds for thousands of them.

@@ -31,7 +31,7 @@ use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::{Operation, Principal, Resource};
 use vltava_node::access::Access;
 use vltava_node::access::handshakes::Handshakes;
-use vltava_node::resources::{Pool, Use};
+use vltava_node::resources::{FixedPool, Pool, Use};
 use vltava_streams::Keys;
 
 use self::body::{BODY_BYTES_MAX, Incoming, announced};
@@ -162,7 +162,7 @@ impl Api {
     fn new(access: Access, sealed: SealedTopics, shutdown: HttpShutdown) -> Self {
         Self {
             cluster_id: access.metadata().cluster_id().into(),
-            express: Pool::new(1),
+            express: FixedPool::HttpExpressBodies.create(),
             sealed: Arc::new(sealed),
             round_robin: Arc::default(),
             shutdown,

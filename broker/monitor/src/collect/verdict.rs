@@ -13,16 +13,13 @@ use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_node::access::Access;
 use vltava_node::access::verdict::PendingVerdict;
-use vltava_node::resources::{Pool, PoolLimits};
+use vltava_node::resources::FixedPool;
 use vltava_protocol::ids::{NodeId, PartitionIndex};
 
 use super::history::{Event, EventKind};
 use super::queries::Stats;
 use super::sampler::is_led;
 use super::{Collector, Responses, backups, visible};
-
-/// Verdicts that a node computes at a time. Each holds the statistics of all nodes. Further ones wait.
-const VERDICTS: PoolLimits = PoolLimits { total: 4, per_user: 2, reserve: 1 };
 
 impl Collector {
     /// The statistics of all nodes, with what this node has observed. They are not filtered.
@@ -129,7 +126,7 @@ impl Collector {
     /// Lets the node respond to `vltava cluster status`, as long as a clone of this collector exists.
     pub(super) fn serve_verdicts(&self) {
         let shared = Arc::downgrade(&self.shared);
-        let permits = Pool::with_limits(VERDICTS);
+        let permits = FixedPool::Verdicts.create();
         self.shared.node.verdict.set(move |access: Access| -> PendingVerdict {
             let permits = access.portion(&permits);
             let collector = shared.upgrade().map(|shared| Self { access, shared });

@@ -34,15 +34,13 @@ use super::append::{BATCH_BYTES_MAX, NotCommitted, RECORD_OVERHEAD_BYTES, check_
 use super::transaction::VERIFICATION_MAX;
 use crate::peers::hello::Purpose;
 use crate::peers::request::{PeerRequest, THIS_NODE};
-use crate::resources::{Held, Pool, PoolLimits, Use};
+use crate::resources::{FixedPool, Held, Pool, Use};
 use crate::tasks::Tasks;
 
 /// How long the records may take to be appended, and then how long the end of their transaction may take.
 const PHASE_MAX: Duration = Duration::from_secs(15);
 /// The coordinator aborts the transaction of a failed node after this time.
 const TIMEOUT_MS: i32 = 30_000;
-/// The open transactions of a node. This also bounds its transactional ids and producer ids.
-const TRANSACTIONS: PoolLimits = PoolLimits { total: 64, per_user: 16, reserve: 0 };
 /// The most partitions of a transaction. They fit in one request, even with the longest names.
 const PARTITIONS_MAX: usize = 2_000;
 
@@ -64,8 +62,9 @@ pub struct Commits {
 
 impl Commits {
     pub fn new(sealed: BTreeSet<String>) -> Self {
-        let free_ids = Mutex::new((0..TRANSACTIONS.total).collect());
-        Self { sealed, permits: Pool::with_limits(TRANSACTIONS), free_ids }
+        let permits = FixedPool::SqlTransactions.create();
+        let free_ids = Mutex::new((0..permits.total()).collect());
+        Self { sealed, permits, free_ids }
     }
 }
 

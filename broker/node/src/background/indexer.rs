@@ -25,15 +25,10 @@ use crate::access::tiers::download;
 use crate::indexes::index::{Index, IndexError};
 use crate::indexes::{IndexedReplica, Status, is_indexed};
 use crate::limits::quotas::{Account, PIPELINES_CLIENT_ID};
-use crate::resources::{Pool, PoolLimits};
+use crate::resources::{FixedPool, Pool};
 use crate::supervisor::Watchdog;
 use crate::tasks::{self, Task};
 
-/// The threads that fill indexes, and those that merge their files. The owners of the topics take turns.
-const STEPS: PoolLimits = PoolLimits { total: 4, per_user: 2, reserve: 0 };
-const MERGES: PoolLimits = PoolLimits { total: 2, per_user: 1, reserve: 0 };
-/// The steps of an owner that run or wait for its quota. More partitions thus do not get more time.
-const TURNS: PoolLimits = PoolLimits { total: usize::MAX, ..STEPS };
 /// How many bytes of the log one step reads.
 const READ_BYTES: usize = 1 << 20;
 /// No lookup waits for a follower, so it collects records for this long.
@@ -65,7 +60,9 @@ pub fn start(node: &Arc<Node>) {
 }
 
 async fn reconcile(node: Arc<Node>, changed: Arc<Notify>, watchdog: Watchdog) {
-    let [turns, steps, merges] = [TURNS, STEPS, MERGES].map(Pool::with_limits);
+    let [turns, steps, merges] =
+        [FixedPool::IndexTurns, FixedPool::IndexSteps, FixedPool::IndexMerges]
+            .map(FixedPool::create);
     let mut running: BTreeMap<ReplicaId, (Arc<IndexedReplica>, Task)> = BTreeMap::new();
     loop {
         changed.notified().await;

@@ -27,15 +27,15 @@ use super::reads::{self, Opened, Read};
 use super::{Peers, hello, tls};
 use crate::limits::connections::{ActiveRequest, ConnectionLimit, Slot, SlotGuard};
 use crate::limits::request_memory::RequestMemory;
-use crate::resources::Use;
+use crate::resources::{FixedPool, Use};
 use crate::telemetry::failures::Failures;
 use crate::{tasks, wakeups};
 
 /// The maximum number of connections that one member may use for requests, and again for backups. It has
 /// one more for each lane, one for appends, and one for the reads of records.
-pub(super) const REQUESTS_MAX: usize = 8;
+pub(super) const REQUESTS_MAX: usize = FixedPool::PeerRequests.limits(1).total;
 /// The same for requests that may wait for records, and must not hold up the others.
-pub(super) const READS_MAX: usize = 1024;
+pub(super) const READS_MAX: usize = FixedPool::PeerReads.limits(1).total;
 /// The maximum number of connections from all others, including those that have not identified themselves
 /// yet. Half of them may come from one address.
 const UNAUTHENTICATED_MAX: usize = 64;

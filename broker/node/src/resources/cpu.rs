@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-use super::pool::{Held, Pool, PoolLimits};
+use super::{FixedPool, Held, Pool};
 use crate::tasks::spawn_blocking;
 
 /// The cores of a node.
@@ -20,7 +20,7 @@ pub struct CpuPool(Pool);
 
 impl CpuPool {
     pub(super) fn new(cores: usize) -> Self {
-        Self(Pool::with_limits(PoolLimits { total: cores + 1, per_user: cores, reserve: 0 }))
+        Self(Pool::with_limits(FixedPool::Cpu.limits(cores)))
     }
 
     /// Waits for the turn of `user`, for work that the caller starts itself.

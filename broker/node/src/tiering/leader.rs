@@ -10,12 +10,12 @@ use vltava_protocol::ids::{LeaderEpoch, PartitionIndex, Timestamp};
 use vltava_remote::lineage::Opened;
 use vltava_remote::pack::PartitionKey;
 use vltava_remote::runtime::Runtime;
-use vltava_remote::upload::{Leader, UPLOADS_MAX, settled_epoch};
+use vltava_remote::upload::{Leader, settled_epoch};
 use vltava_storage::read_view::ReadView;
 use vltava_storage::remote_index::RemoteSegment;
 
 use crate::partition::Partition;
-use crate::resources::{Pool, Use};
+use crate::resources::{FixedPool, Pool, Use};
 use crate::{Node, store};
 
 /// A partition counts as idle if fewer bytes wait for their upload.
@@ -33,7 +33,7 @@ pub(super) struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { turns: Pool::new(UPLOADS_MAX), debt: Mutex::new((0.0, Instant::now())) }
+        Self { turns: FixedPool::Uploads.create(), debt: Mutex::new((0.0, Instant::now())) }
     }
 }
 

@@ -24,11 +24,9 @@ use super::losses::{bad_objects, view_of};
 use super::until_active;
 use crate::Node;
 use crate::partition::Partition;
-use crate::resources::Pool;
+use crate::resources::{FixedPool, Pool};
 use crate::supervisor::Watchdog;
 
-/// The most objects that a node checks at once.
-const CHECKS_MAX: usize = 8;
 /// The pause between two changes of the metadata, and the most partitions in one.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const REPORTS_MAX: usize = 1_000;
@@ -50,7 +48,7 @@ impl Default for Retention {
         Self {
             keepers: Mutex::default(),
             has_read: Arc::default(),
-            turns: Pool::new(CHECKS_MAX),
+            turns: FixedPool::ObjectChecks.create(),
             known: Mutex::default(),
             unreported: Mutex::default(),
         }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use vltava_node::access::Access;
-use vltava_node::resources::{Exhausted, Held, Pool, PoolLimits, cores};
+use vltava_node::resources::{Exhausted, FixedPool, Held, Pool, PoolLimits};
 
 use super::quota::OverQuota;
 
@@ -75,14 +75,13 @@ pub(crate) enum Turn {
 impl Turn {
     const ALL: [Self; 5] = [Self::Page, Self::Read, Self::Sql, Self::Decode, Self::List];
 
-    fn limits(self) -> PoolLimits {
+    fn pool(self) -> FixedPool {
         match self {
-            Self::Page => PoolLimits { total: 64, per_user: 6, reserve: 16 },
-            Self::Read => PoolLimits { total: 4, per_user: 1, reserve: 1 },
-            // More than a user's queries, so that these do not block other statements.
-            Self::Sql => PoolLimits { total: 32, per_user: 6, reserve: 8 },
-            Self::Decode => PoolLimits { total: cores() + 2, per_user: cores(), reserve: 1 },
-            Self::List => PoolLimits { total: 2, per_user: 1, reserve: 1 },
+            Self::Page => FixedPool::HttpPages,
+            Self::Read => FixedPool::HttpReads,
+            Self::Sql => FixedPool::HttpSqlRequests,
+            Self::Decode => FixedPool::HttpConversions,
+            Self::List => FixedPool::HttpSchemaListings,
         }
     }
 
@@ -102,7 +101,7 @@ pub(crate) struct Turns(Arc<[Pool; Turn::ALL.len()]>);
 
 impl Default for Turns {
     fn default() -> Self {
-        Self(Arc::new(Turn::ALL.map(|turn| Pool::with_limits(turn.limits()))))
+        Self(Arc::new(Turn::ALL.map(|turn| turn.pool().create())))
     }
 }
 

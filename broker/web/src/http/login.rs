@@ -21,7 +21,7 @@ use vltava_metadata::MetadataImage;
 use vltava_metadata::security::credentials::User;
 use vltava_metadata::security::{Caller, Principal};
 use vltava_node::access::Access;
-use vltava_node::resources::Pool;
+use vltava_node::resources::{FixedPool, Pool};
 use vltava_node::security::login::{LoggedIn, LoginError, Proof, check_of};
 use vltava_node::security::oauth::TokenError;
 use vltava_node::tasks::spawn_blocking;
@@ -38,8 +38,6 @@ const TOKEN_LIFETIME: Duration = TOKEN_LIFETIME_MAX.saturating_sub(Duration::fro
 /// password with each request.
 const CACHE_LIFETIME: Duration = Duration::from_mins(1);
 const CACHED_MAX: usize = 10_000;
-/// The maximum number of concurrent password checks.
-const CHECKS_MAX: usize = 1;
 /// How long a password check waits for the first user of a new cluster.
 const FIRST_USER_WAIT: Duration = Duration::from_secs(10);
 /// How long an urgent request waits for its login.
@@ -88,8 +86,8 @@ impl Default for HttpLogin {
         Self(Arc::new(Shared {
             cache: Mutex::default(),
             key: hmac::Key::new(hmac::HMAC_SHA256, &random::<32>()),
-            checks: Pool::new(CHECKS_MAX),
-            urgent: Pool::new(1),
+            checks: FixedPool::HttpPasswordChecks.create(),
+            urgent: FixedPool::HttpUrgentLogins.create(),
         }))
     }
 }

@@ -9,10 +9,8 @@ use axum::body::Body;
 use bytes::Bytes;
 use tokio::time::Instant;
 use vltava_node::access::Access;
-use vltava_node::resources::{Held, Pool, Use};
+use vltava_node::resources::{FixedPool, Held, Pool, Use};
 
-/// The memory of a listener that does not use the node's pool.
-const RESPONSES_BYTES_MAX: usize = 64 << 20;
 /// How long to wait for memory. Clients that do not read are disconnected well before that.
 const RESERVE_WAIT_MAX: Duration = Duration::from_secs(10);
 
@@ -26,7 +24,7 @@ pub(crate) struct Reservation(Held);
 
 impl Default for ResponseMemory {
     fn default() -> Self {
-        Self(Pool::new(RESPONSES_BYTES_MAX))
+        Self(FixedPool::HttpResponseBytes.create())
     }
 }
 
@@ -86,6 +84,8 @@ impl AsRef<[u8]> for Unsent {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const RESPONSES_BYTES_MAX: usize = FixedPool::HttpResponseBytes.limits(1).total;
 
     #[tokio::test(start_paused = true)]
     async fn growing_responses_do_not_wait_for_each_other() {

@@ -21,14 +21,13 @@ use vltava_streams::log_access::remote::{ReadError, ReadState};
 use super::frames::{PING, RECORDS_BYTES_MAX, REQUEST_BYTES_MAX, Read, Request, encode_response};
 use super::{Opened, READS_MAX};
 use crate::peers::intake::Intake;
-use crate::resources::{Held, Pool, PoolLimits};
+use crate::resources::{FixedPool, Held, Pool};
 use crate::tasks;
 
-/// The limit for the records that are being read or sent to one node. It is not shared, so that a node that
-/// stalls holds up no other. Clients cannot take the reserve, which fits the largest read of a pipeline.
-const TRANSIT_BYTES: PoolLimits =
-    PoolLimits { total: 16 << 20, per_user: 4 << 20, reserve: RECORDS_BYTES_MAX };
-/// Each read of the disk takes at least this much of the limit, which also bounds their threads.
+// The reads of clients leave room for the largest read of a pipeline.
+const _: () = assert!(RECORDS_BYTES_MAX <= FixedPool::PeerTransitBytes.limits(1).reserve);
+
+/// Each read of the disk takes at least this much of its pool, which also bounds their threads.
 const TRANSIT_BYTES_MIN: usize = 1 << 20;
 /// Responses that wait to be sent. Beyond this, reads wait.
 const QUEUED_MAX: usize = 1024;
@@ -66,7 +65,7 @@ pub(in crate::peers) async fn serve(
 ) -> io::Result<()> {
     let (mut reader, writer) = tokio::io::split(stream);
     let (queue, queued) = mpsc::channel(QUEUED_MAX);
-    let transit = Pool::with_limits(TRANSIT_BYTES);
+    let transit = FixedPool::PeerTransitBytes.create();
     let receiving = async {
         // Aborted when the connection ends.
         let mut tasks = JoinSet::new();
