@@ -56,7 +56,7 @@ const STEP_BYTES: u64 = 4 << 20;
 /// How much of a step is in memory at a time.
 const CHUNK_BYTES: usize = 1 << 20;
 /// How long a step may continue after the budget is used up. Highly compressed batches would take minutes.
-const OVERRUN_MAX: Duration = Duration::from_secs(2);
+pub const OVERRUN_MAX: Duration = Duration::from_secs(2);
 /// How far timestamps in a partition may be out of order.
 const DISORDER_MS: i64 = 5_000;
 

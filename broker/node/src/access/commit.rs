@@ -41,6 +41,8 @@ use crate::tasks::Tasks;
 const PHASE_MAX: Duration = Duration::from_secs(15);
 /// The coordinator aborts the transaction of a failed node after this time.
 const TIMEOUT_MS: i32 = 30_000;
+// It does not abort a transaction that its node is still completing.
+const _: () = assert!(2 * PHASE_MAX.as_millis() <= TIMEOUT_MS as u128);
 /// The most partitions of a transaction. They fit in one request, even with the longest names.
 const PARTITIONS_MAX: usize = 2_000;
 

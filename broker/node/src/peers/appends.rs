@@ -72,6 +72,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const PING_EVERY: Duration = Duration::from_secs(1);
 /// After this much silence while appends are pending, a node is not expected to answer any more.
 const SILENT_MAX: Duration = Duration::from_secs(10);
+// A few lost pings do not end a connection.
+const _: () = assert!(3 * PING_EVERY.as_millis() < SILENT_MAX.as_millis());
 /// Refuses a batch because an earlier one of the session was refused, or because the queue is full.
 const BEHIND: Refused = Refused::new(u8::MAX, 0);
 

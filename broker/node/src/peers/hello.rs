@@ -33,7 +33,7 @@ const HELLO_BYTES_MAX: usize = 128 << 10;
 /// The reason for refusing frames while a cluster is being founded.
 pub(super) const NO_CLUSTER_YET: &str = "one of the two nodes has not joined a cluster yet";
 /// How long the other side may take to accept a TCP connection.
-const CONNECT_MAX: Duration = Duration::from_secs(1);
+pub(super) const CONNECT_MAX: Duration = Duration::from_secs(1);
 /// How long a node may take to answer a hello.
 pub const HELLO_MAX: Duration = Duration::from_secs(3);
 

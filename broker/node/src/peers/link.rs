@@ -27,7 +27,7 @@ use crate::clock::Clock;
 pub(super) const PING_EVERY: Duration = Duration::from_millis(100);
 /// Bounds of the pause between two attempts to connect.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+pub(super) const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How long a node may take to send its first frame.
 const FIRST_FRAME_MAX: Duration = Duration::from_secs(10);
 /// How often to check for silence.

@@ -40,7 +40,7 @@ pub(super) const READS_MAX: usize = FixedPool::PeerReads.limits(1).total;
 /// yet. Half of them may come from one address.
 const UNAUTHENTICATED_MAX: usize = 64;
 /// How long it may take to receive a request, and to send the response. After that, the caller has timed out.
-const REQUEST_TIME_MAX: Duration = Duration::from_secs(20);
+pub(super) const REQUEST_TIME_MAX: Duration = Duration::from_secs(20);
 /// The pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 

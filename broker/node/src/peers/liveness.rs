@@ -6,10 +6,16 @@
 
 use std::time::{Duration, Instant};
 
+use super::hello::CONNECT_MAX;
+use super::link::{PAUSE_MAX, PING_EVERY};
+
 /// The most silence that one check counts. Checks are 100 ms apart, unless this node was paused.
 const STEP_MAX: Duration = Duration::from_millis(200);
 /// How long other nodes take to connect again, after they have closed their links to a paused node.
 const RECONNECT_MAX: Duration = Duration::from_secs(2);
+const _: () = assert!(PAUSE_MAX.as_millis() + CONNECT_MAX.as_millis() <= RECONNECT_MAX.as_millis());
+// A node that sends its pings in time is heard within each step.
+const _: () = assert!(PING_EVERY.as_millis() < STEP_MAX.as_millis());
 
 /// The last sign of life of another node.
 #[derive(Clone, Copy, Debug)]

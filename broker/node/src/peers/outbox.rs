@@ -46,6 +46,7 @@ const DEFER_MAX: Duration = Duration::from_millis(5);
 const INLINE_BYTES_MAX: usize = 64 << 10;
 /// If frames are closer together, the link's task writes them, because it combines those of many requests.
 const INLINE_INTERVAL_MIN: Duration = Duration::from_micros(200);
+const _: () = assert!(INLINE_BYTES_MAX < FRAME_BYTES_FULL && FRAME_BYTES_FULL < WAITING_BYTES_MAX);
 
 /// The connection that a message takes. Votes and acknowledgements never wait behind data.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]

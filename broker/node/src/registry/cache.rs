@@ -16,6 +16,7 @@ use vltava_schemas::wire::Guid;
 /// the background, and from the second age on it is only used if the registry is not available.
 const RENEW_AFTER: Duration = Duration::from_secs(2);
 const STALE_AFTER: Duration = Duration::from_secs(10);
+const _: () = assert!(RENEW_AFTER.as_millis() < STALE_AFTER.as_millis());
 /// What an entry, and each of its usages, counts in addition to its texts.
 const ENTRY_BYTES: usize = 256;
 

@@ -31,9 +31,12 @@ const FREE_BYTES_MIN: u64 = 4 << 30;
 const BACKLOG_BYTES_MAX: u64 = 4 * REMOTE_SEGMENT_BYTES;
 /// How long a [`RejectRecords`] is in force. A round with unresponsive nodes takes less time.
 const REJECTION: Duration = Duration::from_secs(8);
+/// How long another node may take to respond. A round has two requests.
+const TIMEOUT: Duration = Duration::from_secs(3);
+const _: () = assert!(INTERVAL.as_millis() + 2 * TIMEOUT.as_millis() < REJECTION.as_millis());
 
-peer_request!(61, IsDiskLow -> bool, Duration::from_secs(3));
-peer_request!(64, RejectRecords -> (), Duration::from_secs(3));
+peer_request!(61, IsDiskLow -> bool, TIMEOUT);
+peer_request!(64, RejectRecords -> (), TIMEOUT);
 
 /// Asks whether the disk is nearly full. It is only sent for tiered topics, so from cluster version 6 on.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

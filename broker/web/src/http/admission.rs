@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use vltava_monitor::search::{BUDGET_MS_MAX, OVERRUN_MAX};
 use vltava_node::access::Access;
 use vltava_node::resources::{Exhausted, FixedPool, Held, Pool, PoolLimits};
 
@@ -18,6 +19,7 @@ use super::quota::OverQuota;
 
 /// How long a request waits for its turn. It is longer than the longest search.
 const TURN_WAIT_MAX: Duration = Duration::from_secs(15);
+const _: () = assert!(BUDGET_MS_MAX as u128 + OVERRUN_MAX.as_millis() < TURN_WAIT_MAX.as_millis());
 
 /// The requests of limited users that are in progress. They never occupy all connections of the listener, nor
 /// all of one address, which may be a proxy. The other connections are the reserve for super users.

@@ -11,8 +11,11 @@ use tokio::time::Instant;
 use vltava_node::access::Access;
 use vltava_node::resources::{FixedPool, Held, Pool, Use};
 
+use super::socket::CHECK_INTERVAL;
+
 /// How long to wait for memory. Clients that do not read are disconnected well before that.
 const RESERVE_WAIT_MAX: Duration = Duration::from_secs(10);
+const _: () = assert!(2 * CHECK_INTERVAL.as_millis() < RESERVE_WAIT_MAX.as_millis());
 
 /// The memory for responses. Clones share it.
 #[derive(Clone, Debug)]

@@ -18,7 +18,7 @@ use super::linger::Linger;
 use super::{HttpConfig, ResponseMemory, Slot};
 
 /// How often a blocked write checks whether others need its memory.
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A connection as hyper sees it. Records its activity for the connection limit.
 #[derive(Debug)]

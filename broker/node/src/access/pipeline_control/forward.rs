@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use vltava_protocol::ids::NodeId;
 
+use super::waits::CHANGE_WAIT;
 use super::{Command, ErrorKind, PipelineError, PipelineResult, Reply, authorize, execute};
 use crate::access::Access;
 use crate::peers::hello::Purpose;
@@ -13,6 +14,7 @@ use crate::peers::request::PeerRequest;
 
 /// How long the other node may take. `finish` waits for eight seconds, and then five for one more task.
 const TIMEOUT: Duration = Duration::from_secs(20);
+const _: () = assert!(CHANGE_WAIT.as_secs() + 5 < TIMEOUT.as_secs());
 /// The most bytes of a response from another node.
 const BODY_BYTES_MAX: usize = 8 << 20;
 /// The statuses of success. Every other status is the number of an [`ErrorKind`].

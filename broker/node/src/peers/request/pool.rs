@@ -12,12 +12,13 @@ use vltava_client::stream::Stream;
 use vltava_metadata::security::Principal;
 
 use crate::peers::identity::NodeIdentity;
-use crate::peers::listener::REQUESTS_MAX;
+use crate::peers::listener::{REQUEST_TIME_MAX, REQUESTS_MAX};
 use crate::resources::{self, Held};
 
 /// How long after its handshake a connection may start a request. So the checks of the handshake are recent,
 /// and the listener does not close the connection as idle while a request is under way.
 const AGE_MAX: Duration = Duration::from_secs(10);
+const _: () = assert!(2 * AGE_MAX.as_millis() <= REQUEST_TIME_MAX.as_millis());
 
 /// The two ends of a connection. After a change of either, it is not reused.
 #[derive(PartialEq, Eq, Debug)]
