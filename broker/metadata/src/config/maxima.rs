@@ -13,6 +13,9 @@ pub const FULL_MEMORY_BYTES: usize = 2 << 30;
 /// A node keeps one producer for this many bytes of `memory.bytes`, before it expires some early. The
 /// structures of a producer take 130 to 350 bytes.
 pub const PRODUCER_MEMORY_BYTES: usize = 1 << 10;
+/// On a small node, a user may send one idempotency key in ten minutes for this many bytes. A key takes 170
+/// bytes. With the burst and the delay of their removal, a user can have three times that number.
+const MEMORY_PER_KEY: usize = 2 << 10;
 
 macro_rules! limits {
     ($config:ident, $memory:ident; $($name:ident: $setting:literal, $unit:literal, $value:expr;)*) => {
@@ -156,7 +159,11 @@ fn default_producers(memory_bytes: usize) -> i64 {
 
 /// No setting can raise this limit, so large nodes do not have it.
 fn idempotency_keys(memory_bytes: usize) -> i64 {
-    if memory_bytes >= FULL_MEMORY_BYTES { i64::MAX } else { scaled(1 << 19, memory_bytes) }
+    if memory_bytes >= FULL_MEMORY_BYTES {
+        i64::MAX
+    } else {
+        (memory_bytes / MEMORY_PER_KEY) as i64
+    }
 }
 
 /// Reads `USER:KEY=VALUE;…` from the right, since the name of a certificate has `=` and may have `:`.
@@ -220,7 +227,7 @@ mod tests {
         assert_eq!(values(Limit::Partitions), [1_250, 2_500, 5_000, 5_000]);
         assert_eq!(values(Limit::Producers), [655_360, 1_310_720, 2_621_440, 10_485_760]);
         let unlimited = values(Limit::HttpRequests)[0];
-        assert_eq!(values(Limit::IdempotencyKeys), [65_536, 262_144, unlimited, unlimited]);
+        assert_eq!(values(Limit::IdempotencyKeys), [262_144, 524_288, unlimited, unlimited]);
         assert_eq!(values(Limit::TransactionalIds), [100_000; 4]);
     }
 
