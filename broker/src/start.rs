@@ -300,7 +300,9 @@ async fn start_node(
     let can_follow = can_follow(&follower, &group_zero, &peers, &log_dir).await?;
     let controller = controller(group_zero, &follower, &partitions, &peers, &clock, &config);
     let live_config = Arc::new(LiveConfig::new(config.clone()));
-    let limits = UserLimits::following(&live_config, resources.bytes());
+    let limits_clock = clock.clone();
+    let limits =
+        UserLimits::following(&live_config, resources.bytes(), move || limits_clock.steady());
     let groups = coordinators::groups(&config, &partitions, &clock, limits.clone());
     let markers = coordinators::markers(&controller, &groups, &partitions, &peers, &clock);
     let registry =

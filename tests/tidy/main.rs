@@ -186,6 +186,19 @@ fn unsafe_code_is_only_in_listed_files() {
     });
 }
 
+#[test]
+fn state_machines_do_not_read_the_clock() {
+    const CRATES: [&str; 3] = ["broker/coordinator/", "broker/metadata/", "broker/replication/"];
+    check(|source| {
+        if source.is_test() || !CRATES.iter().any(|it| source.path.starts_with(it)) {
+            return Vec::new();
+        }
+        let reads = |line: &str| line.contains("Instant::now") || line.contains(".elapsed()");
+        let lines = source.product_code().filter(|(_, line)| reads(line));
+        lines.map(|(number, _)| format!("{}:{number}: pass the time", source.path)).collect()
+    });
+}
+
 /// A pool is a row of a table in `resources`, unless its size is derived from such a row or from a setting.
 #[test]
 fn pools_are_created_from_the_tables_of_resources() {

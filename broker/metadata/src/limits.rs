@@ -14,9 +14,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
+use vltava_protocol::ids::Timestamp;
 
 pub use crate::config::maxima::{
     FULL_MEMORY_BYTES, Limit, Maxima, OVERRIDES, PRODUCER_MEMORY_BYTES, USER_PREFIX, scaled,
@@ -25,9 +25,9 @@ pub use crate::config::maxima::{
 use crate::live_config::LiveConfig;
 
 /// The time between two log lines about the same user and limit.
-const LOG_INTERVAL: Duration = Duration::from_mins(1);
+const LOG_INTERVAL_MS: i64 = 60_000;
 /// How long refusals are reported after the last one.
-const RECENT: Duration = Duration::from_mins(2);
+const RECENT_MS: i64 = 120_000;
 /// The most pairs of a user and a limit whose refusals are remembered and logged. All are counted.
 const REFUSED_MAX: usize = 1_000;
 /// While the node is short of memory, a user may have this part of a limit.
@@ -63,7 +63,11 @@ pub struct UserLimits {
     used_before: RwLock<BTreeMap<Key, usize>>,
     accounts: Mutex<BTreeMap<Key, Weak<Account>>>,
     refusals: Mutex<Refusals>,
+    clock: SteadyClock,
 }
+
+/// The steady time of the node. It only dates the reports of rejections, and affects no decision.
+struct SteadyClock(Box<dyn Fn() -> Timestamp + Send + Sync>);
 
 /// The sum of the charges of one user for one limit. It exists as long as any of them does.
 struct Account {
@@ -108,8 +112,8 @@ struct Refusals {
 struct Refused {
     last: Exceeded,
     times: u64,
-    at: Instant,
-    logged_at: Option<Instant>,
+    at: Timestamp,
+    logged_at: Option<Timestamp>,
 }
 
 impl fmt::Display for Exceeded {
@@ -149,6 +153,7 @@ impl Default for UserLimits {
 }
 
 impl UserLimits {
+    /// Fixed limits, whose time stands still.
     pub fn new(maxima: Maxima) -> Self {
         Self {
             maxima: RwLock::new(maxima),
@@ -157,12 +162,18 @@ impl UserLimits {
             used_before: RwLock::default(),
             accounts: Mutex::default(),
             refusals: Mutex::default(),
+            clock: SteadyClock(Box::new(|| Timestamp(0))),
         }
     }
 
     /// Limits that change with the configuration. `memory_bytes` is the effective value of `memory.bytes`.
-    pub fn following(config: &LiveConfig, memory_bytes: usize) -> Arc<Self> {
-        let limits = Arc::new(Self::default());
+    /// `steady` returns the steady time of the node.
+    pub fn following(
+        config: &LiveConfig,
+        memory_bytes: usize,
+        steady: impl Fn() -> Timestamp + Send + Sync + 'static,
+    ) -> Arc<Self> {
+        let limits = Arc::new(Self { clock: SteadyClock(Box::new(steady)), ..Self::default() });
         let changed = Arc::clone(&limits);
         let is_scaled = Arc::clone(&config.has_scaled_limits);
         config.subscribe(move |config| {
@@ -245,11 +256,11 @@ impl UserLimits {
 
     /// Counts a refusal and remembers it for the findings. Logs one a minute for each user and limit.
     pub fn refuse(&self, exceeded: Exceeded) -> Exceeded {
-        let (now, key) = (Instant::now(), (exceeded.limit, exceeded.user.clone()));
+        let (now, key) = (self.clock.0(), (exceeded.limit, exceeded.user.clone()));
         let mut refusals = self.refusals.lock();
         *refusals.totals.entry(exceeded.limit).or_default() += 1;
-        if refusals.recent.get(&key).is_none_or(|known| now - known.at >= RECENT) {
-            refusals.recent.retain(|_, refused| now - refused.at < RECENT);
+        if refusals.recent.get(&key).is_none_or(|known| now.0 - known.at.0 >= RECENT_MS) {
+            refusals.recent.retain(|_, refused| now.0 - refused.at.0 < RECENT_MS);
             if refusals.recent.len() >= REFUSED_MAX {
                 return exceeded;
             }
@@ -259,7 +270,7 @@ impl UserLimits {
         (refused.last.wanted, refused.last.max) = (exceeded.wanted, exceeded.max);
         refused.last.is_lowered = exceeded.is_lowered;
         (refused.times, refused.at) = (refused.times + 1, now);
-        if refused.logged_at.is_none_or(|logged_at| now - logged_at >= LOG_INTERVAL) {
+        if refused.logged_at.is_none_or(|logged_at| now.0 - logged_at.0 >= LOG_INTERVAL_MS) {
             refused.logged_at = Some(now);
             // Not a warning: the log limits those by call site, so one user could hide the others.
             tracing::info!(times = refused.times, reason = %exceeded, "limit reached");
@@ -281,8 +292,9 @@ impl UserLimits {
 
     /// The last refusal of each user and limit within two minutes, and how many there were in a row.
     pub fn recent_refusals(&self) -> Vec<(Exceeded, u64)> {
+        let now = self.clock.0();
         let refusals = self.refusals.lock();
-        let recent = refusals.recent.values().filter(|refused| refused.at.elapsed() < RECENT);
+        let recent = refusals.recent.values().filter(|refused| now.0 - refused.at.0 < RECENT_MS);
         recent.map(|refused| (refused.last.clone(), refused.times)).collect()
     }
 
@@ -357,6 +369,12 @@ impl Drop for Account {
     }
 }
 
+impl fmt::Debug for SteadyClock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SteadyClock")
+    }
+}
+
 impl fmt::Debug for Charge {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Charge").field(&self.account.key).field(&self.amount).finish()
@@ -386,6 +404,16 @@ mod tests {
         assert_eq!(limits.usage(), [Usage { limit: Limit::Groups, user: "a".into(), used: 2 }]);
         drop(second);
         assert!(limits.accounts.lock().is_empty());
+    }
+
+    #[test]
+    fn rejection_is_reported_for_two_minutes_of_the_given_clock() {
+        let mut limits = UserLimits::new(Maxima::unlimited().with(Limit::Groups, 0));
+        limits.check(Limit::Groups, "a", 1).unwrap_err();
+        for (now_ms, reported) in [(RECENT_MS - 1, 1), (RECENT_MS, 0)] {
+            limits.clock = SteadyClock(Box::new(move || Timestamp(now_ms)));
+            assert_eq!(limits.recent_refusals().len(), reported);
+        }
     }
 
     #[test]

@@ -191,6 +191,8 @@ fn parse_overrides(text: &str) -> Result<BTreeMap<String, BTreeMap<Limit, usize>
 mod tests {
     use std::sync::Arc;
 
+    use vltava_protocol::ids::Timestamp;
+
     use super::*;
     use crate::config::broker::broker_key;
     use crate::config::broker::tests::flags;
@@ -205,7 +207,7 @@ mod tests {
         for (version, expected) in [(ClusterVersion::FIRST, 10_000), (ClusterVersion::V6, 500)] {
             let settings = Settings::collect(None, [], &[]).unwrap().settings;
             let config = LiveConfig::new(Arc::new(BrokerConfig::new(flags(), settings).unwrap()));
-            let limits = UserLimits::following(&config, 512 << 20);
+            let limits = UserLimits::following(&config, 512 << 20, || Timestamp(0));
             let before = MetadataImage::default();
             let mut image = before.clone();
             image.apply(image.applied, MetadataRecord::Version { version }).unwrap();

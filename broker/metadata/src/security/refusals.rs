@@ -49,10 +49,10 @@ impl Refusals {
     }
 
     /// Counts a refusal of a user. `describe` is not called once the user is over the limit.
-    pub fn count(&self, user: &str, describe: impl FnOnce() -> String) -> Report {
+    pub fn count(&self, user: &str, now: Instant, describe: impl FnOnce() -> String) -> Report {
         let counts = &mut *self.0.lock();
-        if counts.began.is_none_or(|began| began.elapsed() >= WINDOW) {
-            counts.began = Some(Instant::now());
+        if counts.began.is_none_or(|began| now.duration_since(began) >= WINDOW) {
+            counts.began = Some(now);
             counts.before = std::mem::take(&mut counts.now);
         }
         let own = counts.now.entry(user.to_owned()).or_default();
@@ -88,28 +88,27 @@ mod tests {
 
     #[test]
     fn same_refusal_is_logged_once_a_minute() {
-        let refusals = Refusals::new();
-        let times = |what: &str| match refusals.count("bob", || what.to_owned()) {
+        let (refusals, start) = (Refusals::new(), Instant::now());
+        let times = |what: &str, now| match refusals.count("bob", now, || what.to_owned()) {
             Report::Refusal(_, times) => times,
             _ => 0,
         };
-        assert_eq!(["a", "a", "b", "a"].map(times), [1, 0, 1, 0]);
-        refusals.0.lock().began = None;
-        assert_eq!(["a", "a", "b", "c"].map(times), [3, 0, 1, 1]);
+        assert_eq!(["a", "a", "b", "a"].map(|what| times(what, start)), [1, 0, 1, 0]);
+        assert_eq!(["a", "a", "b", "c"].map(|what| times(what, start + WINDOW)), [3, 0, 1, 1]);
     }
 
     #[test]
     fn user_over_the_limit_does_not_hide_others() {
-        let refusals = Refusals::new();
+        let (refusals, now) = (Refusals::new(), Instant::now());
         for at in 0..LINES_MAX {
             assert_eq!(
-                refusals.count("eve", || at.to_string()),
+                refusals.count("eve", now, || at.to_string()),
                 Report::Refusal(at.to_string(), 1)
             );
         }
-        assert_eq!(refusals.count("eve", || "more".into()), Report::LimitReached);
-        assert_eq!(refusals.count("eve", || unreachable!()), Report::Nothing);
-        assert_eq!(refusals.count("bob", || "0".into()), Report::Refusal("0".into(), 1));
+        assert_eq!(refusals.count("eve", now, || "more".into()), Report::LimitReached);
+        assert_eq!(refusals.count("eve", now, || unreachable!()), Report::Nothing);
+        assert_eq!(refusals.count("bob", now, || "0".into()), Report::Refusal("0".into(), 1));
     }
 
     #[test]

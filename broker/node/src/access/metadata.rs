@@ -111,7 +111,11 @@ impl<'a> Metadata<'a> {
         let Caller { principal, host } = self.caller;
         let grant = || command::grant(&principal.to_string(), operation, kind, name);
         let verdict = if self.policy.is_dry_run { "would be denied" } else { "denied" };
-        match self.policy.refusals.count(principal.name(), grant) {
+        match self.policy.refusals.count(
+            principal.name(),
+            tokio::time::Instant::now().into_std(),
+            grant,
+        ) {
             Report::Nothing => {}
             Report::Refusal(_, times) if *principal == Principal::Anonymous => {
                 let wants = command::right(operation, kind, name);
