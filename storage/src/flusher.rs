@@ -21,7 +21,7 @@ use std::sync::Arc;
 use self::dirty::DirtySegments;
 use self::entries::{Entries, Removal};
 use self::plan::Plan;
-pub use self::queue::FlushQueue;
+pub use self::queue::{FlushProgress, FlushQueue};
 use self::retire::{Retired, Retirement};
 use crate::disk::Disk;
 use crate::flush::{FlushItem, SideFileChange, Unwritten};

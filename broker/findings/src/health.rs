@@ -58,7 +58,7 @@ pub enum ProblemKind {
     NodesMissing,
     /// The disk is full.
     DiskFull,
-    /// The disk returns errors.
+    /// The disk returns errors, or has stalled.
     DiskFailed,
     /// Data on the disk is damaged.
     Damage,

@@ -30,6 +30,7 @@ use vltava_streams::{InputRecord, Outcome};
 
 use self::alerting::Alerting;
 pub use self::alerting::{AnnounceStop, ExchangeAlerts};
+use self::disk_waits::Writer;
 pub use self::health::health_problems;
 use self::history::{Event, HistoryPart, LateGroups};
 use self::journal::Journal;
@@ -45,6 +46,7 @@ pub mod cleanup;
 pub mod clients;
 pub mod coordinated;
 mod disk;
+mod disk_waits;
 mod formats;
 mod group_report;
 mod groups;
@@ -92,6 +94,11 @@ pub trait ClusterQuery: PeerRequest + Clone {
     /// Runs the query with the rights of the collector's caller. Reads files, so it must run on a thread
     /// that may block. May end early once it is cancelled.
     fn run(&self, collector: &Collector, cancellation: &Cancellation) -> Self::Response;
+
+    /// The response if [`run`](Self::run) does not end because the disk hangs. It must not block.
+    fn run_without_disk(_collector: &Collector) -> Option<Self::Response> {
+        None
+    }
 }
 
 /// Signals to a running query that nobody waits for its response anymore.
@@ -132,9 +139,11 @@ struct Shared {
     node: Arc<Node>,
     sampler: Arc<Sampler>,
     searches: Pool,
+    queries: Pool,
     alerting: Alerting,
     events: Journal<Event>,
     late_groups: Journal<LateGroups>,
+    history_writer: Writer,
     series: SeriesState,
 }
 
@@ -152,9 +161,11 @@ impl Collector {
             node: node.clone(),
             sampler,
             searches: FixedPool::Searches.create(),
+            queries: FixedPool::MonitorQueries.create(),
             alerting: Alerting::load(data_dir),
             events: Journal::new(data_dir),
             late_groups: Journal::new(data_dir),
+            history_writer: Writer::default(),
             series: SeriesState::default(),
         };
         let access = Access::new(node.clone(), Caller::system("console"));
@@ -196,10 +207,21 @@ impl Collector {
     }
 
     /// Runs a query on this node only. Dropping the future cancels it. Errors: `UNKNOWN_SERVER_ERROR` if the
-    /// query panics.
+    /// query panics; `KAFKA_STORAGE_ERROR` if the disk hangs, except for a search, which waits.
     pub async fn query_local<Q: ClusterQuery>(&self, query: Q) -> Result<Q::Response, ErrorCode> {
-        let searches = self.access.portion(&self.shared.searches);
-        let permit = if Q::IS_SEARCH { Some(searches.acquire(1).await) } else { None };
+        if Q::IS_SEARCH {
+            return self.run_query(&self.shared.searches, query).await;
+        }
+        let response = self.unless_disk_hangs(self.run_query(&self.shared.queries, query)).await;
+        response.unwrap_or_else(|| Q::run_without_disk(self).ok_or(ErrorCode::KafkaStorageError))
+    }
+
+    async fn run_query<Q: ClusterQuery>(
+        &self,
+        threads: &Pool,
+        query: Q,
+    ) -> Result<Q::Response, ErrorCode> {
+        let permit = self.access.portion(threads).acquire(1).await;
         let (collector, waiting) = (self.clone(), Arc::new(()));
         let cancellation = Cancellation(Arc::downgrade(&waiting));
         let work = move || {
@@ -238,8 +260,12 @@ impl Collector {
             pending
                 .push((node, tasks.spawn(async move { collector.query_node(node, &query).await })));
         }
-        let parts = Vec::from_iter(self.query_local(query).await);
-        let mut responses = Responses { parts, unresponsive: Vec::new(), down: Vec::new() };
+        let mut responses =
+            Responses { parts: Vec::new(), unresponsive: Vec::new(), down: Vec::new() };
+        match self.query_local(query).await {
+            Ok(part) => responses.parts.push(part),
+            Err(_) => responses.unresponsive.push(self.access.node_id().0),
+        }
         for (node, response) in pending {
             match response.await {
                 Ok(Some(part)) => responses.parts.push(part),
@@ -309,10 +335,10 @@ impl Collector {
             return;
         }
         let shared = self.shared.clone();
-        let written = spawn_blocking(move || {
+        let written = self.write(&self.shared.history_writer, move || {
             shared.events.write(&new.events).and(shared.late_groups.write(&new.late))
         });
-        if let Err(error) = written.await.unwrap_or_else(|panic| Err(panic.into())) {
+        if let Err(error) = written.await.and_then(|written| written) {
             tracing::warn!(%error, "cannot write the history");
             self.shared.node.partitions.log_dir().note_failure("write the history", ON_DEMAND);
         }

@@ -469,10 +469,14 @@ impl Access {
         self.check(Operation::IdempotentWrite, Resource::Cluster)
     }
 
-    /// Waits until the disk can accept `bytes` more for internal topics, which are always synced.
-    pub async fn wait_for_internal_append_capacity(&self, bytes: usize) {
-        let quota = &self.node.partitions.log_dir().append_quota;
-        quota.available(bytes, Durability::Fsync).await;
+    /// Waits until the disk can accept `bytes` more for a group's records, or this node no longer coordinates
+    /// the group.
+    pub async fn wait_for_group_capacity(&self, group: &str, bytes: usize) {
+        if !self.has_append_capacity(bytes)
+            && let Ok(context) = self.node.groups.context_of(group)
+        {
+            context.partition().wait_for_capacity(bytes).await;
+        }
     }
 
     /// Whether the disk can accept `bytes` more of synced data now.

@@ -26,6 +26,7 @@ use vltava_storage::wal::{self, WalConfig, WalError};
 pub mod abandoned;
 pub mod append_quota;
 mod damaged;
+pub mod health;
 pub mod version_file;
 
 pub use vltava_coordinator::snapshot::Snapshots;
@@ -33,6 +34,7 @@ use vltava_metadata::MetadataImage;
 use vltava_metadata::image::PartitionImage;
 
 use self::append_quota::AppendQuota;
+use self::health::{DiskHealth, DiskWatch};
 use self::version_file::VersionFile;
 use crate::telemetry::failures::Failures;
 
@@ -133,6 +135,8 @@ pub struct LogDir {
     pub version: Arc<VersionFile>,
     /// The error that currently keeps data from becoming durable, if any.
     pub flush_failure: Mutex<Option<String>>,
+    /// The checks of whether the disk is slow or stalled.
+    pub(crate) watch: Mutex<DiskWatch>,
     /// The failures of the node's background work.
     pub failures: Arc<Failures>,
     /// Single replicas that had lost the state of their producers when they were opened.
@@ -214,6 +218,7 @@ impl LogDir {
             append_quota: AppendQuota::new(disk.clone(), queue.clone()),
             version,
             flush_failure: Mutex::default(),
+            watch: Mutex::default(),
             lost_producers: Mutex::default(),
             suspects: Mutex::default(),
             damaged_controller: Mutex::default(),
@@ -234,6 +239,16 @@ impl LogDir {
         log_dir.change_node(|_| {});
         let flusher = Flusher::new(recovered, disk, queue);
         Ok(OpenedLogDir { log_dir, flusher })
+    }
+
+    /// Whether the disk was slow or stalled at the last tick.
+    pub fn health(&self) -> DiskHealth {
+        self.watch.lock().health()
+    }
+
+    /// Whether the disk is full or slow, so that other nodes should lead the partitions and get new replicas.
+    pub fn is_impaired(&self) -> bool {
+        self.disk.is_short() || self.health().is_slow()
     }
 
     /// See [`Failures::note`]. Does nothing while the disk is full, which is reported as such.

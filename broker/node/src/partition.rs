@@ -227,9 +227,21 @@ impl Partition {
         *self.leadership.read()
     }
 
-    /// Backpressure: waits until the disk has caught up enough to take `bytes` more. Cancel-safe.
+    /// Backpressure: waits until the disk has caught up enough to take `bytes` more. It also ends when this
+    /// node no longer leads, so that the append fails with `NOT_LEADER_OR_FOLLOWER`. Cancel-safe.
     pub async fn wait_for_capacity(&self, bytes: usize) {
-        self.append_quota.available(bytes, self.config().durability).await;
+        if self.has_capacity(bytes) {
+            return;
+        }
+        let waiter = Waiter::new();
+        self.watch(&waiter);
+        while self.leadership().is_leader {
+            tokio::select! {
+                biased;
+                () = self.append_quota.available(bytes, self.config().durability) => return,
+                () = waiter.notified() => {}
+            }
+        }
     }
 
     /// Whether `bytes` more can be appended now without waiting for the disk.
@@ -500,6 +512,11 @@ impl Partition {
     /// Whether one holder has kept the lock for over a second. The first call that detects it takes as long.
     pub(crate) fn is_stuck(&self) -> bool {
         self.replica.lock_unless_stuck().is_none()
+    }
+
+    /// If the lock is taken, a number that changes at its next release.
+    pub(crate) fn lock_holder(&self) -> Option<u64> {
+        self.replica.holder()
     }
 
     /// Ends the freeze of a backup.

@@ -30,6 +30,7 @@ use crate::partition::{Identity, Partition, Sender, Waiter};
 use crate::peers::Peers;
 use crate::telemetry::metrics::RaftMetrics;
 
+mod disk_checks;
 pub mod intact;
 mod opening;
 mod producers;
@@ -217,7 +218,7 @@ impl Partitions {
         }
     }
 
-    /// Records whether a node's disk is full.
+    /// Records whether a node's disk is full or slow.
     pub fn note_space(&self, node: NodeId, is_full: bool) {
         self.peers.note_space(node, is_full);
     }

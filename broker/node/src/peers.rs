@@ -95,7 +95,7 @@ pub struct Peers {
     resources: RwLock<Arc<Resources>>,
     appends: Appends,
     reads: Reads,
-    /// Nodes whose disks are full, possibly including this one. They should not lead any partition.
+    /// Nodes whose disks are full or slow, possibly including this one. They should not lead any partition.
     full: RwLock<BTreeSet<NodeId>>,
     /// The maximum rate at which logs are copied to one node with new replicas, in bytes per second.
     chunk_rate: AtomicU64,
@@ -397,8 +397,8 @@ impl Peers {
         }
     }
 
-    /// Reports the epoch of this node's directory to the others, its keys, and whether its disk is full.
-    /// Returns whether the cluster has replaced this node's `replica` of the metadata.
+    /// Reports the epoch of this node's directory to the others, its keys, and whether its disk is full or
+    /// slow. Returns whether the cluster has replaced this node's `replica` of the metadata.
     pub async fn send_heartbeats(
         &self,
         directory_epoch: u64,
@@ -429,7 +429,7 @@ impl Peers {
         false
     }
 
-    /// Notes whether a node's disk is full.
+    /// Notes whether a node's disk is full or slow.
     pub fn note_space(&self, node: NodeId, is_full: bool) {
         if self.has_space(node) == is_full {
             let mut full = self.full.write();
@@ -437,7 +437,7 @@ impl Peers {
         }
     }
 
-    /// Whether a node's disk has space for records, according to its last report.
+    /// Whether a node's disk can take records, being neither full nor slow, according to its last report.
     pub fn has_space(&self, node: NodeId) -> bool {
         !self.full.read().contains(&node)
     }

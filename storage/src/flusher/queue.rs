@@ -37,6 +37,25 @@ struct Inner {
     poisoned: bool,
     /// The last round contained only replicas with few bytes.
     was_for_few: bool,
+    /// A round has taken items, and has not ended.
+    is_in_round: bool,
+    /// Totals since the start, for [`FlushProgress`].
+    rounds: u64,
+    write_back_steps: u64,
+    completed_bytes: u64,
+}
+
+/// How far the work of a queue is. Two of these show whether the disk has made progress between them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct FlushProgress {
+    /// The number of the round that runs or is due. `None` if no item waits.
+    pub round: Option<u64>,
+    /// The number of the step of write-back that runs or is due. `None` if nothing awaits write-back.
+    pub write_back: Option<u64>,
+    /// The bytes of batches that have become durable since the start.
+    pub completed_bytes: u64,
+    /// See [`FlushQueue::queued_bytes`].
+    pub queued_bytes: u64,
 }
 
 impl FlushQueue {
@@ -82,6 +101,23 @@ impl FlushQueue {
     pub fn written_back(&self, bytes: u64) {
         let mut inner = self.inner.lock();
         inner.unwritten = inner.unwritten.checked_sub(bytes).expect("they were pushed before");
+        inner.write_back_steps += 1;
+    }
+
+    /// Notes that the kernel has accepted a range for write-back, which also waits for a busy disk.
+    pub fn write_back_started(&self) {
+        self.inner.lock().write_back_steps += 1;
+    }
+
+    /// How far the rounds and write-back are.
+    pub fn progress(&self) -> FlushProgress {
+        let inner = self.inner.lock();
+        FlushProgress {
+            round: (inner.is_in_round || !inner.items.is_empty()).then_some(inner.rounds),
+            write_back: (inner.unwritten > 0).then_some(inner.write_back_steps),
+            completed_bytes: inner.completed_bytes,
+            queued_bytes: inner.bytes,
+        }
     }
 
     /// Whether the queue is empty.
@@ -131,6 +167,7 @@ impl FlushQueue {
     /// queue is long, every other call takes only the items of replicas with few bytes.
     pub(super) fn take(&self, bytes_max: u64) -> Vec<FlushItem> {
         let mut inner = self.inner.lock();
+        inner.is_in_round = !inner.items.is_empty();
         let few = if inner.was_for_few { Vec::new() } else { inner.take_few(bytes_max) };
         inner.was_for_few = !few.is_empty();
         if inner.was_for_few {
@@ -152,6 +189,7 @@ impl FlushQueue {
     /// Returns items to the queue that a round could not complete.
     pub(super) fn put_back(&self, items: Vec<FlushItem>) {
         let mut inner = self.inner.lock();
+        inner.end_round(0);
         for item in items.into_iter().rev() {
             inner.items.push_front(item);
         }
@@ -160,7 +198,7 @@ impl FlushQueue {
     /// Subtracts the bytes of completed items, and sets the flags of their barriers.
     pub(super) fn complete(&self, items: &[FlushItem]) {
         let bytes: u64 = items.iter().map(bytes_of).sum();
-        self.inner.lock().bytes -= bytes;
+        self.inner.lock().end_round(bytes);
         for item in items {
             if let FlushItem::Barrier(is_durable) = item {
                 is_durable.store(true, Ordering::Release);
@@ -170,6 +208,13 @@ impl FlushQueue {
 }
 
 impl Inner {
+    fn end_round(&mut self, completed_bytes: u64) {
+        self.is_in_round = false;
+        self.rounds += 1;
+        self.bytes -= completed_bytes;
+        self.completed_bytes += completed_bytes;
+    }
+
     /// If the queue is long, the items of the replicas with few bytes. So a small batch does not wait until a
     /// flood is synced. The items of a replica stay in order, and none overtakes the node's own items.
     fn take_few(&mut self, bytes_max: u64) -> Vec<FlushItem> {
@@ -244,6 +289,25 @@ mod tests {
         assert_eq!(queue.take(1).len(), 1);
         queue.close();
         assert!(!queue.wait() && queue.is_empty());
+    }
+
+    #[test]
+    fn progress_shows_one_round_from_the_push_until_it_ends() {
+        let queue = FlushQueue::default();
+        assert!(queue.take(1).is_empty());
+        assert_eq!(queue.progress(), FlushProgress::default());
+        queue.push([write(100)]);
+        let due = queue.progress();
+        assert_eq!((due.round, due.queued_bytes), (Some(0), 100));
+        let taken = queue.take(100);
+        assert_eq!(queue.progress(), due);
+        queue.put_back(taken);
+        assert_eq!(queue.progress(), FlushProgress { round: Some(1), ..due });
+        queue.complete(&queue.take(100));
+        assert_eq!(
+            queue.progress(),
+            FlushProgress { completed_bytes: 100, ..FlushProgress::default() }
+        );
     }
 
     #[test]

@@ -59,6 +59,11 @@ impl LoadedCluster {
         self.load.await_more(SOME, RECOVERY_DEADLINE)
     }
 
+    /// Waits until some more records are acknowledged for each index of a partition.
+    pub fn await_progress_in_each_partition(&self) -> Tested {
+        self.load.await_more_in_each(BURST)
+    }
+
     /// The number of acknowledged records.
     pub fn count(&self) -> usize {
         self.load.count()

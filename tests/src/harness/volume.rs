@@ -1,8 +1,9 @@
 //! Test file systems, mounted for the duration of a test. Needs root.
 
-use std::io::{ErrorKind, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Write};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use rustix::fs::{FallocateFlags, fallocate};
@@ -16,6 +17,9 @@ const COMMAND_DEADLINE: Duration = Duration::from_mins(1);
 /// `ioctl(fd, EXT4_IOC_SHUTDOWN, &EXT4_GOING_FLAGS_NOLOGFLUSH)`, without unsafe code in this project.
 const SHUTDOWN: &str = "import fcntl, os, struct, sys\n\
     fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587d, struct.pack('I', 2))";
+/// Freezes a file system until standard input ends, which it also does if the test is killed.
+const FREEZE: &str =
+    r#"fsfreeze --freeze "$0" && echo frozen && { read -r _; fsfreeze --unfreeze "$0"; }"#;
 
 /// A mounted file system; unmounted when dropped.
 #[derive(Debug)]
@@ -107,6 +111,17 @@ impl Volume {
         Ok(())
     }
 
+    /// Blocks all writes to an ext4 until the result is dropped. A file system with its image there still
+    /// accepts writes to its page cache, but its syncs hang.
+    pub fn freeze(&self) -> Tested<Frozen> {
+        let mut command = Command::new("sh");
+        command.args(["-c", FREEZE]).arg(self.path()).process_group(0);
+        let mut frozen = Frozen(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
+        let mut line = String::new();
+        BufReader::new(frozen.0.stdout.take().ok_or("no pipe")?).read_line(&mut line)?;
+        if line.is_empty() { Err("cannot freeze the file system".into()) } else { Ok(frozen) }
+    }
+
     /// Unmounts and mounts it again, which drops the page cache, like a restart of the machine.
     pub fn remount(&self) -> Tested {
         run("umount", &[&self.path()])?;
@@ -118,6 +133,17 @@ impl Drop for Volume {
     fn drop(&mut self) {
         // A lazy unmount, because a failed test may have left a broker with open files.
         let _ = run("umount", &["-l".as_ref(), &self.path()]);
+    }
+}
+
+/// A frozen file system; thawed when dropped.
+#[derive(Debug)]
+pub struct Frozen(Child);
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        // This closes the shell's standard input first.
+        let _ = self.0.wait();
     }
 }
 

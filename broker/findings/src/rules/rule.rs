@@ -81,7 +81,7 @@ rules! {
         "A node keeps replicas that the cluster no longer uses, usually after a recovery. They may have \
          the only copy of some records. The finding ends when an operator deletes their directories.",
     DiskFailing [Critical]:
-        "The disk of a node returns errors.",
+        "The disk of a node returns errors, or has stalled.",
     DiskFull [Critical]:
         "The disk of a node is full, so the node accepts no records.",
     DiskFilling [Warning, Info]:

@@ -37,7 +37,7 @@ const MEMBER_BYTES: usize = 512;
 
 pub async fn start(cx: RequestContext, request: JoinGroupRequest) -> Stage {
     let metadata = request.protocols.iter().map(|protocol| protocol.metadata.len());
-    cx.wait_for_internal_append_capacity(MEMBER_BYTES + metadata.sum::<usize>()).await;
+    cx.wait_for_group_capacity(&request.group_id, MEMBER_BYTES + metadata.sum::<usize>()).await;
     let member_id = MemberId::from(request.member_id.as_str());
     let group = cx.group(Operation::Read, &request.group_id);
     let response = group.and_then(|group| {

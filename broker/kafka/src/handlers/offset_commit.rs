@@ -47,7 +47,7 @@ pub(super) struct RequestedTopic {
 pub async fn start(cx: RequestContext, request: AnyOffsetCommit) -> Stage {
     let AnyOffsetCommit(request) = request;
     let partitions: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
-    cx.wait_for_internal_append_capacity(partitions * OFFSET_BYTES).await;
+    cx.wait_for_group_capacity(&request.group_id, partitions * OFFSET_BYTES).await;
     let asked: Vec<RequestedTopic> = request.topics.iter().map(RequestedTopic::new).collect();
     // A commit from outside the group is how tools reset its offsets.
     let describe = || Action::new("offsets.set", "group", request.group_id.as_str()).routine();

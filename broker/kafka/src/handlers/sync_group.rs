@@ -31,7 +31,7 @@ pub async fn start(cx: RequestContext, request: SyncGroupRequest) -> Stage {
     let assigned = request.assignments.iter().map(|assignment| assignment.assignment.len());
     let bytes: usize = assigned.sum();
     if bytes > 0 {
-        cx.wait_for_internal_append_capacity(bytes).await;
+        cx.wait_for_group_capacity(&request.group_id, bytes).await;
     }
     let group = cx.group(Operation::Read, &request.group_id);
     let response = group.and_then(|group| group.submit(GroupRequest::Sync(sync(&request))));

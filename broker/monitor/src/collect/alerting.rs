@@ -16,10 +16,11 @@ use tokio::time::Instant;
 use vltava_findings::alerting::{AlertingStats, StoppedNode, WebhookFailure};
 use vltava_findings::alerts::Ledger;
 use vltava_node::peer_request;
-use vltava_node::tasks::{Tasks, spawn_blocking};
+use vltava_node::tasks::Tasks;
 use vltava_protocol::format::from_json;
 use vltava_protocol::ids::NodeId;
 
+use super::disk_waits::Writer;
 use super::{Collector, QUERY_TIMEOUT};
 
 /// A node that hangs must not delay the stop of another one for long.
@@ -53,6 +54,7 @@ pub(crate) struct Alerting {
     path: PathBuf,
     /// The digest of the file's content, or `None` if the last write has failed. Held while it is written.
     saved: Mutex<Option<u64>>,
+    writer: Writer,
     /// The recent stops of other nodes.
     stops: Mutex<BTreeMap<NodeId, Stop>>,
     /// Since when the webhook fails, and the reason of the last failure.
@@ -74,6 +76,7 @@ impl Alerting {
             saved: Mutex::new(Some(ledger.digest())),
             ledger: Mutex::new(ledger),
             path,
+            writer: Writer::default(),
             stops: Mutex::default(),
             webhook_failure: Mutex::default(),
         }
@@ -197,7 +200,7 @@ impl Collector {
 
     async fn save_alerts(&self) {
         let shared = self.shared.clone();
-        let saving = spawn_blocking(move || shared.alerting.save());
+        let saving = self.write(&self.alerting().writer, move || shared.alerting.save());
         let is_saved = saving.await.unwrap_or_else(|error| {
             tracing::error!(%error, "cannot write the alerts");
             false

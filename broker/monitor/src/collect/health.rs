@@ -48,6 +48,9 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
     if node.partitions.is_disk_failed() {
         add(ProblemKind::DiskFailed, DISK_OFFLINE_LINE.to_owned());
     }
+    if let Some(line) = disk_stall(node) {
+        add(ProblemKind::DiskFailed, line);
+    }
     let (damaged, others): (Vec<_>, Vec<_>) =
         node.partitions.readers().into_iter().partition(|it| it.damaged_from().is_some());
     if let Some((first, from)) = damaged.first().and_then(|it| Some((it, it.damaged_from()?))) {
@@ -110,6 +113,17 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
         problems.push(HealthProblem { kind: ProblemKind::NearPartitionLimit, line });
     }
     problems
+}
+
+/// The line for a disk that has stalled.
+fn disk_stall(node: &Node) -> Option<String> {
+    let health = node.partitions.log_dir().health();
+    health.is_stalled().then(|| {
+        let (path, seconds) = (node.config.flags.data_dir.display(), health.blocked_for.as_secs());
+        format!(
+            "the disk of {path} has stalled: a write or a sync has not returned for {seconds} s"
+        )
+    })
 }
 
 /// Replicas that cannot be opened, with one problem for each kind of cause.
@@ -183,6 +197,11 @@ fn failing_work(node: &Node, partitions: &[PartitionReader]) -> Option<HealthPro
     if !log_dir.disk.is_short() {
         failed.extend(named("compact", PartitionReader::keeps_failing_compaction));
         failed.extend(named("install a snapshot of", |it| it.status().keeps_rejecting_snapshots));
+    }
+    let health = log_dir.health();
+    if health.stays_slow() && !health.is_stalled() {
+        let path = node.config.flags.data_dir.display();
+        failed.push(format!("lead partitions reliably, because the disk of {path} has been slow"));
     }
     let rebuilds = node.pipelines.blocked_rebuilds();
     if rebuilds > 0 {

@@ -72,11 +72,29 @@ peer_request!(28, History -> HistoryPart, QUERY_TIMEOUT);
 
 impl ClusterQuery for Stats {
     fn run(&self, collector: &Collector, _: &Cancellation) -> NodeStats {
-        let stats = NodeStats::clone(&collector.shared.sampler.stats());
-        let alerting = collector.alerting_stats(&stats.alerting);
-        let backup = super::backups::stats(&collector.shared.node);
-        NodeStats { unreachable: collector.unreachable_nodes(), alerting, backup, ..stats }
+        with_current_state(collector, NodeStats::clone(&collector.shared.sampler.stats()))
     }
+
+    /// Only the problems, once they include the stall. Until then, the node counts as unresponsive.
+    fn run_without_disk(collector: &Collector) -> Option<NodeStats> {
+        let node = &collector.shared.node;
+        node.partitions.log_dir().health().is_stalled().then(|| {
+            let stats = NodeStats {
+                node: node.node_id.0,
+                now_ms: node.clock.now().0,
+                problems: collector.health_problems(),
+                ..NodeStats::default()
+            };
+            with_current_state(collector, stats)
+        })
+    }
+}
+
+/// Adds what changes faster than samples are taken.
+fn with_current_state(collector: &Collector, stats: NodeStats) -> NodeStats {
+    let alerting = collector.alerting_stats(&stats.alerting);
+    let backup = super::backups::stats(&collector.shared.node);
+    NodeStats { unreachable: collector.unreachable_nodes(), alerting, backup, ..stats }
 }
 
 impl ClusterQuery for Topics {

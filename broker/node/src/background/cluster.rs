@@ -8,7 +8,7 @@ use vltava_metadata::MetadataImage;
 use vltava_metadata::image::PartitionImage;
 use vltava_metadata::restore::Phase;
 
-use super::housekeeping::{RETRY_EVERY, filled, retries};
+use super::housekeeping::{DISK_POLL_INTERVAL, RETRY_EVERY, retries};
 use super::leader_balance;
 use crate::Node;
 use crate::coordinator::hanging::HangingTransactions;
@@ -57,7 +57,7 @@ pub fn start(node: &Arc<Node>) {
 }
 
 /// Starts a service that makes a pass every few seconds, more often while partitions are moving, and as soon
-/// as the disk is full.
+/// as the disk is full or slow.
 fn reconcile<F>(node: &Arc<Node>, work: &'static str, pass: fn(Arc<Node>, Watchdog) -> F)
 where
     F: Future<Output = ()> + Send + 'static,
@@ -65,15 +65,15 @@ where
     node.supervisor.run(work, node, move |node, watchdog| async move {
         let mut passes = retries();
         let mut was_moving = false;
-        let mut was_full = false;
+        let mut was_impaired = false;
         loop {
             tokio::select! {
                 _ = passes.tick() => {}
-                () = filled(&node), if !was_full => {}
+                () = impaired(&node), if !was_impaired => {}
             }
             let _pass = watchdog.pass();
-            was_full = node.partitions.log_dir().disk.is_short();
-            node.peers.note_space(node.node_id, was_full);
+            was_impaired = node.partitions.log_dir().is_impaired();
+            node.peers.note_space(node.node_id, was_impaired);
             pass(node.clone(), watchdog.clone()).await;
             // Start the next moves as soon as the current ones are complete.
             let is_moving = is_moving(&node.controller.image());
@@ -83,6 +83,13 @@ where
             was_moving = is_moving;
         }
     });
+}
+
+/// Returns when the disk is full or slow.
+async fn impaired(node: &Node) {
+    while !node.partitions.log_dir().is_impaired() {
+        tokio::time::sleep(DISK_POLL_INTERVAL).await;
+    }
 }
 
 fn is_moving(image: &MetadataImage) -> bool {

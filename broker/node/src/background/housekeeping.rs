@@ -16,8 +16,8 @@ use crate::supervisor::{Watchdog, blocking};
 
 /// How often to retry failed work, such as opening a replica.
 pub(super) const RETRY_EVERY: Duration = Duration::from_secs(5);
-/// How often to check whether the disk has filled up, because other nodes should then lead immediately.
-const DISK_FULL_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How often to check whether the disk is full or slow, because other nodes should then lead immediately.
+pub(super) const DISK_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often to measure the memory of the process.
 const MEASURE_EVERY: Duration = Duration::from_millis(50);
 
@@ -168,8 +168,8 @@ pub(super) fn retries() -> Interval {
 }
 
 /// Returns when the disk is full.
-pub(super) async fn filled(node: &Node) {
+async fn filled(node: &Node) {
     while !node.partitions.log_dir().disk.is_short() {
-        sleep(DISK_FULL_POLL_INTERVAL).await;
+        sleep(DISK_POLL_INTERVAL).await;
     }
 }

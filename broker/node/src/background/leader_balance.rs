@@ -1,7 +1,7 @@
 //! Moves the leadership of partitions to their preferred replicas, or to a node with a pipeline that reads
 //! them, because a task runs only on the leader of its changelog, or of its source if it has none. A node
-//! with a full disk leads nothing, as long as others have space. The changelog of a task goes to a node that
-//! has restored its state.
+//! with a full or slow disk leads nothing, as long as others have usable disks. The changelog of a task goes
+//! to a node that has restored its state.
 //!
 //! A SQL pipeline counts as running on every node. Nodes start it a moment apart, and its leaders must not
 //! move for that.
@@ -118,16 +118,25 @@ async fn find_successors(node: &Node, pipelines: &Sources, elsewhere: &mut Elsew
     }
 }
 
-/// Transfers all leaderships to nodes whose disks are not full.
+/// Transfers all leaderships to nodes whose disks are neither full nor slow.
 async fn yield_all(node: &Node) {
-    let led = || node.partitions.all().iter().filter(|it| it.leadership().is_leader).count();
-    let before = led();
-    node.partitions.transfer_leadership(|other| node.peers.has_space(other)).await;
-    let handed = before.saturating_sub(led());
+    let mut led = node.partitions.all();
+    led.retain(|partition| partition.leadership().is_leader);
+    let is_slow = node.partitions.log_dir().health().is_slow();
+    Partitions::transfer_each(&led, |partition| {
+        if is_slow {
+            partition.yield_to_majority()
+        } else {
+            partition.transfer_leadership(|other| node.peers.has_space(other))
+        }
+    })
+    .await;
+    let handed = led.iter().filter(|partition| !partition.leadership().is_leader).count();
     if handed > 0 {
+        let state = if is_slow { "slow" } else { "full" };
         tracing::warn!(
             partitions = handed,
-            "the disk is full: transferred leadership to other nodes"
+            "the disk is {state}: transferred leadership to other nodes"
         );
     }
 }

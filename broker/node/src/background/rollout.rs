@@ -93,6 +93,7 @@ pub fn unready_reason(node: &Node) -> Option<String> {
     let reason = match readiness {
         _ if is_leaving => "this node is stopping",
         _ if node.partitions.is_disk_failed() => "the disk has failed",
+        _ if node.partitions.log_dir().health().is_stalled() => "the disk has stalled",
         _ if node.follower.failure().is_some() => "this node cannot apply the cluster's metadata",
         _ if node.peers.has_left() => "this node runs on an outdated copy of its data",
         Readiness::Unregistered => "waiting for a majority of the cluster",

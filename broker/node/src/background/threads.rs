@@ -236,6 +236,7 @@ fn tick(partitions: &Partitions, stop: &AtomicBool, watchdog: &Watchdog) {
         std::thread::sleep(TICK);
         let _pass = watchdog.pass();
         // Elections need the ticks, so a panic causes no pause, and skips no other replica.
+        watchdog.survive(|| partitions.check_disk());
         watchdog.survive(|| partitions.detect_silent_nodes());
         for partition in partitions.due_for_tick() {
             watchdog.survive(|| partition.tick());
@@ -264,6 +265,7 @@ impl<F: Fn()> WriteBack<F> {
                 for part in next.take().into_iter().chain(self.parts.try_iter()) {
                     if let Unwritten::Part(segment, range) = &part {
                         segment.file.start_write_back(range.clone());
+                        self.queue.write_back_started();
                     }
                     begun.push_back(part);
                 }

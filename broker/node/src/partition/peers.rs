@@ -13,6 +13,7 @@ use vltava_replication::replica::raft_node::{ColdRead, RaftNode};
 use vltava_replication::replica::vote_suspension::LogEnd;
 use vltava_replication::replica::{Output, Replica};
 use vltava_storage::ids::{LogIndex, ReplicaId};
+use vltava_storage::state::Membership;
 
 use super::{AckFuture, Partition, Sender, wait};
 use crate::peers::Peers;
@@ -25,6 +26,8 @@ const PAGE_BYTES: usize = 4096;
 /// How long a node leads before it transfers the leadership to the preferred replica. A node that keeps
 /// failing must not interrupt clients each time.
 const LEADS_MIN: Duration = Duration::from_secs(30);
+/// How long a node with a slow disk waits for a replica's lock, which a write may hold.
+const YIELD_LOCK_WAIT: Duration = Duration::from_millis(10);
 
 /// What a leader knows about a replica of its group.
 #[derive(Clone, Copy, Debug)]
@@ -205,24 +208,43 @@ impl Partition {
     }
 
     /// Starts to transfer the leadership to the first other replica that is in sync and on a node that may
-    /// lead. Nodes whose disk is full or that are restoring a task's state come last. Returns whether there
-    /// is one.
+    /// lead. Nodes whose disk is full or slow, or that are restoring a task's state, come last. Returns
+    /// whether there is one.
     pub fn transfer_leadership(&self, may_lead: impl Fn(NodeId) -> bool) -> bool {
-        let transferee = {
-            let in_sync = self.in_sync.lock();
-            let Some(in_sync) = &*in_sync else { return false };
-            let own = self.peers.own_id();
-            let is_candidate =
-                |node: NodeId| node != own && in_sync.nodes.contains(&node) && may_lead(node);
-            let assignment = self.assignment.read();
-            let candidates = assignment.iter().filter(|(_, node)| is_candidate(*node));
-            let obstacles = |node| (!self.peers.has_space(node), self.is_restoring_on(node));
-            let transferee = candidates.min_by_key(|(_, node)| obstacles(*node));
-            transferee.map(|(replica, _)| *replica)
-        };
-        let Some(transferee) = transferee else { return false };
+        let Some(transferee) = self.transferee(may_lead) else { return false };
         self.drive(|replica, output| replica.transfer_to(transferee, output));
         true
+    }
+
+    /// Starts to transfer the leadership away from a slow disk, if the other in-sync voters with usable disks
+    /// are a majority. This node may be unable to save its vote, so an election without such a majority would
+    /// end the reads, too. Returns whether it has started.
+    pub(crate) fn yield_to_majority(&self) -> bool {
+        let Some(replica) = self.replica.try_lock_for(YIELD_LOCK_WAIT) else { return false };
+        let is_usable = |node| node != self.peers.own_id() && self.peers.has_space(node);
+        let usable: Vec<_> = {
+            let in_sync = self.in_sync.lock();
+            let members = in_sync.iter().flat_map(|it| it.replicas().iter().zip(&it.nodes));
+            members.filter(|(_, node)| is_usable(**node)).map(|(id, _)| *id).collect()
+        };
+        if !can_elect(&replica.membership(), &usable) {
+            return false;
+        }
+        let Some(transferee) = self.transferee(is_usable) else { return false };
+        self.drive_locked(replica, |replica, output| replica.transfer_to(transferee, output));
+        true
+    }
+
+    fn transferee(&self, may_lead: impl Fn(NodeId) -> bool) -> Option<ReplicaId> {
+        let in_sync = self.in_sync.lock();
+        let in_sync = in_sync.as_ref()?;
+        let own = self.peers.own_id();
+        let is_candidate =
+            |node: NodeId| node != own && in_sync.nodes.contains(&node) && may_lead(node);
+        let assignment = self.assignment.read();
+        let candidates = assignment.iter().filter(|(_, node)| is_candidate(*node));
+        let obstacles = |node| (!self.peers.has_space(node), self.is_restoring_on(node));
+        candidates.min_by_key(|(_, node)| obstacles(*node)).map(|(replica, _)| *replica)
     }
 
     /// Passes messages to the links. Returns the replicas whose entries could not be sent, so that Raft sends
@@ -290,6 +312,15 @@ impl Partition {
             own.drive(|replica, output| replica.on_read(reads, output));
         });
     }
+}
+
+/// Whether these replicas are a majority of the voters, and during joint consensus also of the old voters.
+pub(super) fn can_elect(membership: &Membership, replicas: &[ReplicaId]) -> bool {
+    let are_majority = |voters: &[ReplicaId]| {
+        2 * voters.iter().filter(|it| replicas.contains(it)).count() > voters.len()
+    };
+    are_majority(&membership.voters)
+        && (membership.outgoing.is_empty() || are_majority(&membership.outgoing))
 }
 
 /// Raft's election timeout, in ticks of 100 ms. It is the node timeout: a shorter one would replace leaders

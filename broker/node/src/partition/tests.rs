@@ -1,11 +1,19 @@
+use std::path::Path;
+use std::pin::pin;
 use std::sync::mpsc;
 
+use futures_util::FutureExt;
 use vltava_protocol::ids::{PartitionIndex, TopicName};
 use vltava_replication::replica::raft_node::GroupConfig;
 use vltava_storage::disk::sim::SimDisk;
+use vltava_storage::flush::FlushItem;
 use vltava_storage::flusher::Flusher;
+use vltava_storage::ids::FileId;
+use vltava_storage::segment_file::SegmentFile;
+use vltava_storage::state::Membership;
 
 use super::*;
+use crate::log_dir::append_quota::QUEUED_BYTES_MAX;
 use crate::log_dir::{LogDir, LogDirConfig, OpenedLogDir};
 use crate::peers::identity::NodeIdentity;
 
@@ -85,12 +93,51 @@ async fn reader_responds_while_the_replica_is_stuck() {
         assert!(reader.producers().is_none() && reader.compaction_state(Timestamp(0)).is_none());
         assert!(partition.replica_ends().is_none() && !partition.takes_part());
         partition.on_node_gone(NodeId(1));
-        assert!(partition.is_stuck());
+        assert!(partition.is_stuck() && partition.lock_holder().is_some());
+        assert!(!partition.yield_to_majority());
         drop(release);
     });
-    assert!(!partition.is_stuck());
+    assert!(!partition.is_stuck() && partition.lock_holder().is_none());
     assert!(
         reader.status().is_fenced && reader.rejects_records(),
         "any release publishes the status"
     );
+}
+
+#[tokio::test]
+async fn wait_for_capacity_ends_with_the_leadership() {
+    let Leader { partition, log_dir, .. } = Leader::new();
+    let path = Path::new("segment");
+    let file = log_dir.disk.create(path, 1).unwrap();
+    let file = Arc::new(SegmentFile { id: FileId::default(), path: path.into(), file });
+    log_dir.queue.push([FlushItem::Write { file, position: 0, bytes: vec![0].into() }]);
+    let mut waiting = pin!(partition.wait_for_capacity(QUEUED_BYTES_MAX as usize));
+    assert!(waiting.as_mut().now_or_never().is_none());
+    partition.wake();
+    assert!(waiting.as_mut().now_or_never().is_none(), "a commit does not end it");
+    partition.retire();
+    assert!(waiting.now_or_never().is_some());
+}
+
+#[test]
+fn slow_leader_yields_only_to_a_majority_without_it() {
+    let ids = |ids: &[u64]| ids.iter().copied().map(ReplicaId).collect::<Vec<_>>();
+    for (voters, outgoing, usable, expected) in [
+        (&[1, 2, 3][..], &[][..], &[2, 3][..], true),
+        (&[1, 2, 3], &[], &[3], false),
+        (&[1, 2, 3], &[], &[], false),
+        (&[1, 2], &[], &[2], false),
+        (&[1, 2, 3, 4], &[], &[2, 3], false),
+        (&[1, 2, 3, 4, 5], &[], &[2, 3, 5], true),
+        (&[2, 3, 4], &[1, 2, 5], &[2, 3, 4], false),
+        (&[2, 3, 4], &[1, 2, 3], &[2, 3], true),
+    ] {
+        let membership =
+            Membership { voters: ids(voters), outgoing: ids(outgoing), ..Membership::default() };
+        assert_eq!(
+            peers::can_elect(&membership, &ids(usable)),
+            expected,
+            "{membership:?} {usable:?}"
+        );
+    }
 }

@@ -87,7 +87,7 @@ pub struct Heartbeat {
     pub directory_epoch: u64,
     /// The id of its metadata replica.
     pub replica: ReplicaId,
-    /// Whether its disk is too full to accept records.
+    /// Whether its disk is full or slow. Other nodes then give it no leaderships and no replicas.
     pub is_full: bool,
     pub keys: KeyIds,
     /// Has no effect. It stands for the new field of a later release, in tests of upgrades.

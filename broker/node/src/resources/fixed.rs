@@ -73,6 +73,8 @@ fixed_pools! {
     MonitoringThreads: 2, 2, 0;
     /// The searches for records.
     Searches: 3, 1, 1;
+    /// The other queries of monitors. Each has a thread, which it keeps for as long as the disk hangs.
+    MonitorQueries: 16, 8, 4;
     /// The verdicts that are being computed. Each holds the statistics of all nodes.
     Verdicts: 4, 2, 1;
 

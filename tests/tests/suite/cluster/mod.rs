@@ -35,6 +35,7 @@ mod recovery;
 mod registry;
 mod reports;
 mod rollout;
+mod stalls;
 mod upgrade;
 
 const NODES: usize = 3;
@@ -119,6 +120,10 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(one_way_link_loses_nothing).needs(&[Need::Namespaces]).takes(15, 50);
     suite.add(slow_and_lossy_links_lose_nothing).needs(&[Need::Namespaces]).takes(15, 50);
     suite.add(moves::node_with_a_full_disk_leads_nothing).needs(&[Need::Mounts]).takes(15, 50);
+    suite
+        .add(stalls::leader_on_a_frozen_disk_is_replaced_and_reported)
+        .needs(&[Need::Mounts, Need::Program("fsfreeze", "util-linux")])
+        .takes(25, 40);
     suite.add(compaction::compacted_topic_survives_sigkill_and_stays_small).takes(20, 60);
     suite.add(registry::schema_id_is_not_assigned_again_after_a_recovery).takes(8, 20);
     suite.add(registry::schema_id_is_never_assigned_twice).takes(15, 80);

@@ -1,0 +1,58 @@
+//! Ends the waits for work on a disk that hangs, so that the node can still report that and send alerts.
+//!
+//! A thread that is blocked in the kernel cannot be canceled. So the work continues, and its caller must
+//! limit the number of threads.
+
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+use vltava_node::tasks::spawn_blocking;
+
+use super::{Collector, QUERY_TIMEOUT};
+
+/// Nobody waits longer for work on a disk that has been blocked for this time.
+const DISK_WAIT_MAX: Duration = Duration::from_secs(2);
+
+// A node must respond to another one even if its disk hangs.
+const _: () = assert!(DISK_WAIT_MAX.as_millis() < QUERY_TIMEOUT.as_millis());
+
+/// Lets one thread at a time write a file.
+pub(super) type Writer = Arc<Mutex<()>>;
+
+impl Collector {
+    /// Waits for `work`, however long it takes while the disk makes progress. Returns `None` otherwise.
+    pub(super) async fn unless_disk_hangs<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let mut work = pin!(work);
+        loop {
+            if let Ok(result) = timeout(DISK_WAIT_MAX, work.as_mut()).await {
+                return Some(result);
+            }
+            if self.shared.node.partitions.log_dir().health().blocked_for >= DISK_WAIT_MAX {
+                return None;
+            }
+        }
+    }
+
+    /// Runs `work` on a thread that may block, after the earlier work of `writer`. Errors: it has panicked,
+    /// or the disk hangs. In the second case, it may still run to its end.
+    pub(super) async fn write<T: Send + 'static>(
+        &self,
+        writer: &Writer,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> io::Result<T> {
+        let written = self.unless_disk_hangs(async {
+            let turn = Arc::clone(writer).lock_owned().await;
+            let work = move || {
+                let _turn = turn;
+                work()
+            };
+            spawn_blocking(work).await
+        });
+        let hangs = || io::Error::new(io::ErrorKind::TimedOut, "the disk does not respond");
+        Ok(written.await.ok_or_else(hangs)??)
+    }
+}
