@@ -48,6 +48,7 @@ use crate::state::{LostTail, Membership, ReplicaState, VoteState};
 
 mod append;
 mod apply;
+mod batch_range;
 mod compacted;
 mod failed_segments;
 mod files;
@@ -67,6 +68,7 @@ mod truncate;
 mod write_back;
 
 pub use crate::ids::OFFSETS_SKIPPED;
+pub use batch_range::BatchRange;
 pub use compacted::{CompactionState, Followed};
 pub use files::{RequiredFile, verify_files};
 pub use holds::Holder;

@@ -267,8 +267,8 @@ impl ReadView {
         segment.map_or(self.high_watermark, |segment| segment.index.read().offset_after(end))
     }
 
-    /// The committed batches at `range`, including internal ones: at least one, then up to `max_bytes`. For
-    /// followers that are far behind; reads the disk.
+    /// The committed batches at `range`, including internal ones: at least one, then up to `max_bytes`. Reads
+    /// the disk.
     pub fn batches(
         &self,
         range: Range<LogIndex>,

@@ -166,9 +166,6 @@ pub(crate) fn read_batches(
     max_bytes: u64,
     recent: Place,
 ) -> Result<Vec<(LogIndex, LeaderEpoch, Bytes)>, ReadError> {
-    let mut batches = Vec::new();
-    let mut bad = None;
-    let mut bytes = 0;
     // Cold batches are copied from the page cache; recently written ones are in the map.
     let cold = segments
         .partition_point(|segment| segment.header.base_index <= range.start)
@@ -179,6 +176,19 @@ pub(crate) fn read_batches(
             Place { segment: segment.header.id.segment, position } < recent
         });
     let access = if cold { Access::Pread } else { Access::Mapped };
+    read_batches_with(segments, range, max_bytes, access)
+}
+
+/// Like [`read_batches`], with a given way to read the files.
+pub(crate) fn read_batches_with(
+    segments: &[Arc<Segment>],
+    range: Range<LogIndex>,
+    max_bytes: u64,
+    access: Access,
+) -> Result<Vec<(LogIndex, LeaderEpoch, Bytes)>, ReadError> {
+    let mut batches = Vec::new();
+    let mut bad = None;
+    let mut bytes = 0;
     walk_indexes(segments, range, access, |visited, walker| {
         let size = visited.header.size();
         if !batches.is_empty() && bytes + size as u64 > max_bytes || batches.len() == BATCHES_MAX {

@@ -86,9 +86,24 @@ impl Walker {
         let bytes = match self.access {
             Access::Mapped => self.read(position, length as u64)?,
             // A slice would keep the whole window in memory.
-            Access::Pread => read_at(&self.file, position, length)?,
+            Access::Pread => self.copy(position, length)?,
         };
         if bytes.len() == length { Ok(bytes) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+    }
+
+    /// Copies the `length` bytes at `position`; fewer at the end of the file. Bytes that are in the window are
+    /// not read again, or a walk over small batches would read the file twice.
+    fn copy(&self, position: u64, length: usize) -> io::Result<Bytes> {
+        let at = position.checked_sub(self.window_at).and_then(|at| usize::try_from(at).ok());
+        let in_window = at.and_then(|at| self.window.get(at..)).unwrap_or_default();
+        let known = in_window.len().min(length);
+        let mut buffer = vec![0; length];
+        buffer[..known].copy_from_slice(&in_window[..known]);
+        if known < length {
+            let read = self.file.file.read_at(position + known as u64, &mut buffer[known..])?;
+            buffer.truncate(known + read);
+        }
+        Ok(Bytes::from(buffer))
     }
 
     fn read(&self, position: u64, length: u64) -> io::Result<Bytes> {
