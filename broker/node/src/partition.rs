@@ -30,11 +30,13 @@ use vltava_storage::read_view::{ReadView, ViewCell};
 use crate::log_dir::append_quota::AppendQuota;
 use crate::peers::Peers;
 use crate::peers::outbox::CommitStreak;
+use crate::telemetry::failures::Failures;
 use crate::telemetry::metrics::{RaftMetrics, Traffic};
 use crate::wakeups;
 
 pub mod admission;
 mod arrivals;
+mod catch_up;
 pub mod committed;
 pub mod compaction;
 pub mod damage;
@@ -120,6 +122,7 @@ pub struct Partition {
     compaction_needs: AtomicU64,
     /// The compactions that have failed in a row, other than for space or damage.
     compaction_failures: AtomicU64,
+    catch_up_failures: Failures,
     integrity: Mutex<damage::Integrity>,
 }
 
@@ -167,6 +170,7 @@ impl Partition {
             compacted_replicas: Mutex::default(),
             compaction_needs: AtomicU64::new(0),
             compaction_failures: AtomicU64::new(0),
+            catch_up_failures: Failures::default(),
             integrity: Mutex::new(integrity),
         })
     }

@@ -47,7 +47,7 @@ use self::reads::Reads;
 use self::request::pool::Pool;
 use self::tls::NodeTls;
 use crate::clock::Clock;
-use crate::resources::Resources;
+use crate::resources::{self, Resources, Use};
 use crate::tasks;
 
 mod addresses;
@@ -202,6 +202,11 @@ impl Peers {
     /// Makes the connections use the node's memory. To be called before any of them is opened.
     pub fn set_resources(&self, resources: Arc<Resources>) {
         *self.resources.write() = resources;
+    }
+
+    /// The memory for the records that are read from the disk for the followers on `node`.
+    pub(crate) fn catch_up_memory(&self, node: NodeId) -> resources::Pool {
+        self.resources.read().pool(Use::CatchUp).of(Some(&node.to_string()))
     }
 
     /// Sets `cluster.node.timeout.ms`. To be called before any connection or replica is opened.

@@ -44,6 +44,8 @@ pub enum Use {
     PeerRequests,
     /// Batches on their way to a leader on another node. Each node counts as a user.
     PeerAppends,
+    /// Batches from the disk on their way to a follower that is far behind. Each node counts as a user.
+    CatchUp,
     /// The bodies of HTTP requests.
     HttpBodies,
     /// The responses of the REST API and the schema registry.
@@ -71,10 +73,11 @@ pub enum Use {
 }
 
 /// Each use in the order of the enum, with its name, its parts of the memory, and its maximum in bytes.
-const USES: [(Use, &str, usize, usize); 15] = [
+const USES: [(Use, &str, usize, usize); 16] = [
     (Use::KafkaRequests, "kafka_requests", 4, 256 * MIB),
     (Use::PeerRequests, "peer_requests", 2, 128 * MIB),
     (Use::PeerAppends, "peer_appends", 4, usize::MAX),
+    (Use::CatchUp, "catch_up", 2, 64 * MIB),
     (Use::HttpBodies, "http_bodies", 4, 256 * MIB),
     (Use::HttpResponses, "http_responses", 4, 256 * MIB),
     (Use::Decompression, "decompression", 4, usize::MAX),
@@ -209,6 +212,7 @@ impl Use {
             Self::PeerAppends | Self::PipelineRecords => {
                 PoolLimits { per_user: (total / 2).min(256 * MIB), ..whole }
             }
+            Self::CatchUp => PoolLimits { per_user: (total / 2).min(16 * MIB), ..whole },
             // All downloads count as one user, so that readers leave memory to the uploads.
             Self::Tiering => PoolLimits { per_user: total / 2, ..whole },
             // The largest response must count in full.

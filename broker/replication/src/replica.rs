@@ -47,7 +47,7 @@ use vltava_storage::state::Membership;
 
 use self::message::{Payload, PeerBody, PeerMessage};
 use self::pending::Pending;
-use self::raft_node::{ColdRead, GroupConfig, MessageRefused, RaftNode, Role};
+use self::raft_node::{GroupConfig, MessageRefused, RaftNode, Role};
 use self::ready::{Entries, Ready};
 use self::snapshot::{SnapshotReceived, SnapshotsSent};
 use self::unpersisted::Unpersisted;
@@ -321,15 +321,6 @@ impl<W> Replica<W> {
                 replica.log_mut().failed_write_sealed();
             }
             replica.complete_steps(ticket, output);
-        });
-    }
-
-    /// Handles ranges of an [`Output`] that were read into memory.
-    pub fn on_read(&mut self, reads: Vec<ColdRead>, output: &mut Output<W>) {
-        self.guarded(output, |replica, _| {
-            for fetch in reads {
-                replica.active().on_read(fetch);
-            }
         });
     }
 

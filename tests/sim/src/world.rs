@@ -19,7 +19,6 @@ use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_replication::codec::{EpochFilter, PeerFrame, decode, encode_contiguous};
 use vltava_replication::replica::compaction::CompactedReplicas;
 use vltava_replication::replica::message::{PeerBody, PeerMessage};
-use vltava_replication::replica::raft_node::ColdRead;
 use vltava_replication::replica::{Answer, Output, Replica};
 use vltava_storage::compaction::Compaction;
 use vltava_storage::disk::sim::{Failed, SimDisk};
@@ -29,6 +28,7 @@ use vltava_storage::log::Durability;
 use vltava_storage::slice::LogSlice;
 use vltava_storage::state::Membership;
 
+use self::catch_up::Read;
 use self::compaction::TableReader;
 use self::leadership::{Leaders, Led};
 use self::liveness::Neighbours;
@@ -41,6 +41,7 @@ use crate::network::{Network, NodeId, Time};
 use crate::plan::Action;
 use crate::workload::{Outgoing, Producer, Token};
 
+mod catch_up;
 mod clients;
 mod compaction;
 pub(crate) mod controls;
@@ -139,7 +140,8 @@ pub(crate) struct Live {
     is_opening: bool,
     /// How often it has restarted after failures in its own directory.
     failures: usize,
-    reads: Vec<ColdRead>,
+    /// Each has one event that continues it.
+    reads: Vec<Read>,
     /// Set while it leads.
     led: Option<Led>,
     /// What it knows as a leader about the other logs.
@@ -414,10 +416,8 @@ impl World {
         let mut output = Output::default();
         let result = call(&mut live.replica, &mut output);
         let group = live.group;
-        if !output.reads.is_empty() {
-            live.reads.append(&mut output.reads);
-            let delay = self.rng.random_range(50..2000);
-            self.schedule(self.now + delay, Event::Fetched { node, boot, replica: id });
+        for read in output.reads {
+            self.schedule_read(node, boot, id, Read::Waiting(read));
         }
         for loss in output.losses {
             self.coverage.hit("loss announced");
@@ -586,16 +586,6 @@ impl World {
             self.note(|| format!("refused: {error}: {}", what.unwrap_or_default()));
             self.coverage.hit("peer message refused");
         }
-    }
-
-    fn fetched(&mut self, node: NodeId, boot: u64, id: ReplicaId) {
-        let Some(broker) = self.machines[node].broker.as_mut().filter(|b| b.boot == boot) else {
-            return;
-        };
-        let Some(Slot::Open(live)) = broker.slots.get_mut(&id) else { return };
-        let reads = std::mem::take(&mut live.reads);
-        self.coverage.hit("cold entries fetched");
-        self.drive(node, id, |replica, output| replica.on_read(reads, output));
     }
 
     /// An active replica, on any node.

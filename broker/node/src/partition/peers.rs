@@ -9,7 +9,7 @@ use vltava_protocol::ids::{NodeId, Offset, TopicId};
 use vltava_protocol::record::batch::BatchHeader;
 use vltava_replication::in_sync::InSync;
 use vltava_replication::replica::message::PeerBody;
-use vltava_replication::replica::raft_node::{ColdRead, RaftNode};
+use vltava_replication::replica::raft_node::RaftNode;
 use vltava_replication::replica::vote_suspension::LogEnd;
 use vltava_replication::replica::{Output, Replica};
 use vltava_storage::ids::{LogIndex, ReplicaId};
@@ -19,10 +19,6 @@ use super::{AckFuture, Partition, Sender, wait};
 use crate::peers::Peers;
 use crate::peers::outbox::Urgency;
 
-/// How many bytes of a log are read ahead for a follower that is far behind.
-const COLD_READ_BYTES: u64 = 1 << 20;
-/// The size of a page. Reading one byte loads the whole page.
-const PAGE_BYTES: usize = 4096;
 /// How long a node leads before it transfers the leadership to the preferred replica. A node that keeps
 /// failing must not interrupt clients each time.
 const LEADS_MIN: Duration = Duration::from_secs(30);
@@ -268,6 +264,7 @@ impl Partition {
                         Urgency::Deferrable
                     }
                 }
+                PeerBody::Append { .. } if output.sends_read => Urgency::Reserved,
                 PeerBody::AppendResponse { reject: false, .. }
                     if output.answers_empty_append && !self.is_internal() =>
                 {
@@ -287,30 +284,11 @@ impl Partition {
         lost
     }
 
-    /// Reads entries for followers that are not in memory, on the blocking pool.
-    pub(super) fn read_cold(&self, reads: Vec<ColdRead>) {
-        let Some(own) = self.own.upgrade() else { return };
-        self.peers.runtime().spawn_blocking(move || {
-            let view = own.view();
-            for read in &reads {
-                let range = read.range.start..read.range.end.min(view.committed.next());
-                let batches = if range.is_empty() {
-                    Ok(Vec::new())
-                } else {
-                    view.batches(range, COLD_READ_BYTES)
-                };
-                match batches {
-                    Ok(batches) => {
-                        let pages = batches.iter().flat_map(|(.., batch)| batch.chunks(PAGE_BYTES));
-                        std::hint::black_box(pages.fold(0, |sum, page| sum ^ page[0]));
-                    }
-                    Err(error) => {
-                        tracing::warn!(partition = %own.identity.tp, %error, "cannot read records for a follower");
-                    }
-                }
-            }
-            own.drive(|replica, output| replica.on_read(reads, output));
-        });
+    /// The node of another replica, if it is known.
+    pub(super) fn node_of(&self, replica: ReplicaId) -> Option<NodeId> {
+        let (assignment, newcomer) = (self.assignment.read(), *self.newcomer.lock());
+        let mut known = assignment.iter().chain(&newcomer);
+        known.find(|(id, _)| *id == replica).map(|(_, node)| *node)
     }
 }
 

@@ -61,7 +61,7 @@ impl Lane {
     /// The maximum number of queued bytes on a node with this `memory.bytes`.
     pub(super) fn bytes_max(self, memory_bytes: usize) -> usize {
         match self {
-            // Its batches are slices of mapped files, which are page cache.
+            // Its batches are slices of mapped files, which are page cache, or have reserved their memory.
             Self::Data => WAITING_BYTES_MAX,
             Self::Control | Self::Chunks => (memory_bytes / MEMORY_DIVISOR).min(WAITING_BYTES_MAX),
         }
@@ -81,6 +81,9 @@ impl Lane {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Urgency {
     Urgent,
+    /// It is urgent, and its batches hold memory of the pool `catch_up`. That pool limits such messages, so a
+    /// full queue accepts them. Otherwise they would be read from the disk again.
+    Reserved,
     /// No acknowledgement to a client depends on it, except once in each change of a group's membership.
     Deferrable,
     /// It is deferrable, and any later message to the same replica on this lane makes it unnecessary.
@@ -194,14 +197,16 @@ impl Outbox {
         let bytes = message_bytes(&message);
         // The offer of a snapshot may exceed the limit: a busy link never has room for a large remote index.
         let needed = if matches!(message.body, PeerBody::Snapshot { .. }) { 0 } else { bytes };
-        if waiting.bytes > 0 && waiting.bytes + needed > waiting.bytes_max {
+        let is_full = waiting.bytes > 0 && waiting.bytes + needed > waiting.bytes_max;
+        if is_full && urgency != Urgency::Reserved {
             return false;
         }
         waiting.held.remove(message.to);
         waiting.bytes += bytes;
         waiting.messages.push_back(message);
-        waiting.has_urgent |= urgency == Urgency::Urgent;
-        if urgency == Urgency::Urgent || !waiting.is_deferring {
+        let is_urgent = matches!(urgency, Urgency::Urgent | Urgency::Reserved);
+        waiting.has_urgent |= is_urgent;
+        if is_urgent || !waiting.is_deferring {
             waiting.is_due = true;
             drop(guard);
             wakeups::wake(self);

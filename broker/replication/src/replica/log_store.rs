@@ -2,14 +2,16 @@
 //!
 //! **Invariant:** a call under the partition's lock never reads a cold page. Raft needs payloads only to
 //! send them, so all other calls return entries without payload. For a follower that is far behind, the
-//! range is first read into memory outside the lock ([`LogStore::take_cold_reads`]).
+//! batches of each message are read outside the lock ([`LogStore::take_requested`]).
 
-use std::cell::{Cell, RefCell};
-use std::ops::{Range, RangeInclusive};
+use std::cell::RefCell;
+use std::ops::RangeInclusive;
+use std::sync::Weak;
 
 use bytes::Bytes;
 use raft::prelude::{ConfState, Entry, EntryType, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
+use vltava_protocol::ids::LeaderEpoch;
 use vltava_protocol::record::batch::BatchHeader;
 use vltava_protocol::record::control::{InternalBatch, InternalKind};
 use vltava_storage::ids::{LogIndex, ReplicaId};
@@ -19,21 +21,41 @@ use vltava_storage::state::Membership;
 /// The maximum number of entries without payload per call. Raft calls again for the rest.
 const COMMITTED_ENTRIES_MAX: u64 = 4096;
 
+/// Consecutive batches of a log, each with its index and its epoch.
+pub type Batches = Vec<(LogIndex, LeaderEpoch, Bytes)>;
+
+/// A read for a follower that the driver has not completed.
+pub(super) struct PendingRead {
+    pub(super) to: ReplicaId,
+    /// The next index of the follower when the read was requested.
+    pub(super) from: LogIndex,
+    pub(super) token: Weak<()>,
+}
+
+impl PendingRead {
+    /// Whether the driver still has the read.
+    pub(super) fn is_alive(&self) -> bool {
+        self.token.strong_count() > 0
+    }
+}
+
 /// A [`PartitionLog`] behind raft's [`Storage`] trait.
 pub(super) struct LogStore {
     pub(super) log: PartitionLog,
-    /// Requested ranges that may not be in the page cache.
-    reads: RefCell<Vec<(Range<LogIndex>, GetEntriesContext)>>,
-    /// Entries from here on may be read, because they were just read into memory.
-    fetched_from: Cell<Option<LogIndex>>,
+    /// The indexes from which raft wants to send entries that it cannot get under the lock.
+    requested: RefCell<Vec<LogIndex>>,
+    /// At most one for each follower.
+    pub(super) pending: Vec<PendingRead>,
+    /// The batches of a completed read, while raft is asked to send them.
+    read: RefCell<Batches>,
     /// The first damage that was found: data that differs from what was written.
     damage: RefCell<Option<String>>,
 }
 
 impl LogStore {
     pub(super) fn new(log: PartitionLog) -> Self {
-        let (reads, damage) = (RefCell::default(), RefCell::default());
-        Self { log, reads, fetched_from: Cell::new(None), damage }
+        let (requested, read, damage) = Default::default();
+        Self { log, requested, pending: Vec::new(), read, damage }
     }
 
     /// Returns the damage that was found while reading, if any. The replica can then no longer be trusted.
@@ -44,21 +66,30 @@ impl LogStore {
     /// Converts a failed read to an error after which raft tries again later, when the disk may work.
     fn unavailable(&self, error: &ReadError) -> Error {
         tracing::warn!(%error, "cannot read entries to replicate");
-        if matches!(error, ReadError::Damaged { .. }) {
-            self.damage.borrow_mut().get_or_insert_with(|| error.to_string());
-        }
+        self.note_damage(error);
         Error::Store(StorageError::LogTemporarilyUnavailable)
     }
 
-    /// Returns the ranges that raft wants to send, but that must first be read into
-    /// memory outside the lock.
-    pub(super) fn take_cold_reads(&self) -> Vec<(Range<LogIndex>, GetEntriesContext)> {
-        self.reads.take()
+    /// Remembers the error of a read if it is the first damage.
+    pub(super) fn note_damage(&self, error: &ReadError) {
+        if matches!(error, ReadError::Damaged { .. }) {
+            self.damage.borrow_mut().get_or_insert_with(|| error.to_string());
+        }
     }
 
-    /// Allows reading from `from` on, during the next call of `on_entries_fetched`.
-    pub(super) fn set_fetched(&self, from: Option<LogIndex>) {
-        self.fetched_from.set(from);
+    /// Notes that the entries from `index` on must be read outside the lock.
+    pub(super) fn request(&self, index: LogIndex) {
+        self.requested.borrow_mut().push(index);
+    }
+
+    /// Returns the indexes that were [requested](Self::request) since the last call.
+    pub(super) fn take_requested(&self) -> Vec<LogIndex> {
+        self.requested.take()
+    }
+
+    /// Sets the batches that raft gets when it next asks for entries to send.
+    pub(super) fn set_read(&self, batches: Batches) {
+        self.read.replace(batches);
     }
 
     /// Returns entries without payload, except for internal ones that take effect when they are committed.
@@ -119,13 +150,22 @@ impl LogStore {
         Ok(())
     }
 
+    /// Returns the entries of one message. They are those of a completed read, or are in memory.
     fn with_payload(&self, low: u64, high: u64, max_bytes: u64) -> raft::Result<Vec<Entry>> {
-        let batches = self
-            .log
-            .batches(LogIndex(low)..LogIndex(high), max_bytes)
-            .map_err(|error| self.unavailable(&error))?;
+        let (low, high) = (LogIndex(low), LogIndex(high));
+        let read = self.read.take();
+        let is_pending = || self.pending.iter().any(|read| read.from == low && read.is_alive());
+        let batches = if read.first().is_some_and(|(first, ..)| *first == low) {
+            read
+        } else if self.log.is_resident(low) && !is_pending() {
+            self.log.batches(low..high, max_bytes).map_err(|error| self.unavailable(&error))?
+        } else {
+            self.request(low);
+            return Err(Error::Store(StorageError::LogTemporarilyUnavailable));
+        };
         Ok(batches
             .into_iter()
+            .take_while(|(index, ..)| *index < high)
             .map(|(index, epoch, batch)| {
                 let mut entry = Entry { index: index.0, term: term_of(epoch), ..Entry::default() };
                 set_payload(&mut entry, &batch);
@@ -140,7 +180,7 @@ fn not_here() -> Error {
 }
 
 /// Converts a leader epoch to a Raft term. Kafka's type is signed and half as wide.
-pub(super) fn term_of(epoch: vltava_protocol::ids::LeaderEpoch) -> u64 {
+pub(super) fn term_of(epoch: LeaderEpoch) -> u64 {
     u64::try_from(epoch.0).expect("epochs of a log are never negative")
 }
 
@@ -212,12 +252,6 @@ impl Storage for LogStore {
                 _ => high,
             };
             return self.stubs(low, high);
-        }
-        let resident = self.log.is_resident(LogIndex(low))
-            || self.fetched_from.get().is_some_and(|from| from.0 <= low);
-        if !resident {
-            self.reads.borrow_mut().push((LogIndex(low)..LogIndex(high), context));
-            return Err(Error::Store(StorageError::LogTemporarilyUnavailable));
         }
         self.with_payload(low, high, max_size.unwrap_or(u64::MAX))
     }

@@ -1,10 +1,11 @@
 //! Handles the messages of peers, and decides which ones may be sent to them.
 
 use vltava_storage::ids::{LogIndex, ReplicaId};
+use vltava_storage::log::ReadError;
 
 use super::{Output, Replica, State};
 use crate::replica::message::{PeerBody, PeerMessage};
-use crate::replica::raft_node::{MessageRefused, RaftNode};
+use crate::replica::raft_node::{Batches, ColdRead, MessageRefused, RaftNode, StartedRead};
 use crate::replica::vote_suspension::{LogEnd, LogEndReport};
 
 impl<W> Replica<W> {
@@ -86,6 +87,28 @@ impl<W> Replica<W> {
             PeerBody::TimeoutNow if self.suspension.is_some() => {}
             _ => return self.active().step(message),
         }
+        Ok(())
+    }
+
+    /// Chooses the entries of one of [`Output::reads`], once there is memory for them. `None` if the read is
+    /// no longer needed.
+    pub fn start_read(&self, read: ColdRead) -> Option<StartedRead> {
+        self.group()?.start_read(read)
+    }
+
+    /// Handles the result of [`StartedRead::read`]: sends the batches, unless they are no longer needed.
+    ///
+    /// Errors: the read has failed, and the follower still needs its batches. After damage, the replica is
+    /// fenced. Otherwise it asks for the read again when the follower next responds.
+    pub fn on_read(
+        &mut self,
+        read: StartedRead,
+        batches: Result<Batches, ReadError>,
+        output: &mut Output<W>,
+    ) -> Result<(), ReadError> {
+        let mut result = Ok(false);
+        self.guarded(output, |replica, _| result = replica.active().on_read(read, batches));
+        output.sends_read = result?;
         Ok(())
     }
 

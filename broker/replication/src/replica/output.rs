@@ -14,7 +14,7 @@ pub struct Output<W> {
     pub messages: Messages,
     /// The answers for waiters that need not [wait](super::Replica::wait) any longer.
     pub answers: SmallVec<[(W, Answer); 2]>,
-    /// Ranges to read into memory, and then to pass to [`Replica::on_read`](super::Replica::on_read).
+    /// Reads for followers, to pass to [`Replica::start_read`](super::Replica::start_read).
     pub reads: Vec<ColdRead>,
     /// Losses that this replica has accepted, because too few voters of a page-cache topic kept their log.
     pub losses: Vec<TailLoss>,
@@ -22,6 +22,8 @@ pub struct Output<W> {
     pub needs_flush: bool,
     /// The call handled an `Append` without entries, so its response acknowledges no new ones.
     pub answers_empty_append: bool,
+    /// The entries in `messages` are the batches that were passed to `on_read`.
+    pub sends_read: bool,
     /// A follower has fetched a snapshot, or a part of it, and has not installed it.
     pub has_failed_transfer: bool,
 }
@@ -35,6 +37,7 @@ impl<W> Default for Output<W> {
             losses: Vec::new(),
             needs_flush: false,
             answers_empty_append: false,
+            sends_read: false,
             has_failed_transfer: false,
         }
     }

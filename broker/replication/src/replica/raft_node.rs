@@ -26,13 +26,16 @@ use vltava_storage::ids::{LogIndex, ReplicaId};
 use vltava_storage::log::{Durability, PartitionLog};
 use vltava_storage::state::{Membership, VoteState};
 
+mod catch_up;
 mod check;
 mod convert;
 mod progress;
 
+pub use catch_up::{ColdRead, StartedRead};
 pub(super) use check::TERMS_AHEAD_MAX;
 use convert::{from_entry, from_raft, into_raft};
 
+pub use super::log_store::Batches;
 use super::log_store::{LogStore, conf_state, internal, membership, term_of};
 use super::membership::{MemberRole, MembershipChange};
 use super::message::{Messages, PeerBody, PeerMessage};
@@ -426,23 +429,9 @@ impl RaftNode {
         self.node.raft.raft_log.applied < self.node.raft.raft_log.committed
     }
 
-    /// Returns the ranges that must be read into memory before they can be sent. Afterwards,
-    /// [`RaftNode::on_read`] sends them.
-    pub fn take_cold_reads(&mut self) -> Vec<ColdRead> {
-        let reads = self.node.store().take_cold_reads().into_iter();
-        reads.map(|(range, context)| ColdRead { range, context }).collect()
-    }
-
     /// Returns a description of the damage that was found while reading the log, if any.
     pub fn take_damage(&self) -> Option<String> {
         self.node.store().take_damage()
-    }
-
-    /// Sends the entries of `fetch`, which have been read into memory.
-    pub fn on_read(&mut self, fetch: ColdRead) {
-        self.node.store().set_fetched(Some(fetch.range.start));
-        self.node.on_entries_fetched(fetch.context);
-        self.node.store().set_fetched(None);
     }
 
     /// Handles a message of a peer.
@@ -629,14 +618,6 @@ impl RaftNode {
         let timeout = self.rng.random_range(least..2 * least);
         self.node.raft.set_randomized_election_timeout(timeout);
     }
-}
-
-/// Entries that must be read into memory before raft can send them.
-#[derive(Debug)]
-pub struct ColdRead {
-    /// The indexes of the entries.
-    pub range: std::ops::Range<LogIndex>,
-    context: raft::GetEntriesContext,
 }
 
 /// A snapshot whose segments have arrived.

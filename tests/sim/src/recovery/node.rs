@@ -147,9 +147,12 @@ impl Broker {
 
     /// Completes all reads and writes of the disk.
     pub(super) fn flush(&mut self) {
-        let reads = std::mem::take(&mut self.output.reads);
-        if let Some(replica) = self.replica.as_mut().filter(|_| !reads.is_empty()) {
-            replica.on_read(reads, &mut self.output);
+        while let Some(read) = self.output.reads.pop() {
+            let Some(replica) = &mut self.replica else { continue };
+            let Some(started) = replica.start_read(read) else { continue };
+            let batches = started.read(u64::MAX);
+            // Damage fences the replica, which the checker sees.
+            let _ = replica.on_read(started, batches, &mut self.output);
         }
         while !self.log_dir.queue.is_empty() {
             for (id, ticket) in self.flusher.round().expect("the disk works").completed {

@@ -42,6 +42,17 @@ async fn outbox_rejects_messages_when_closed_or_full() {
 }
 
 #[tokio::test]
+async fn full_outbox_accepts_messages_with_reserved_memory() {
+    let outbox = Arc::<Outbox>::default();
+    assert!(!outbox.push(notification(2, 1), Urgency::Reserved), "there is no connection");
+    outbox.open(Weak::new(), 1000);
+    assert!(outbox.push(chunk(2, 1000), Urgency::Urgent));
+    assert!(!outbox.push(notification(3, 1), Urgency::Urgent));
+    assert!(outbox.push(notification(3, 1), Urgency::Reserved));
+    assert_eq!(take(&outbox).len(), 2);
+}
+
+#[tokio::test]
 async fn busy_outbox_accepts_one_snapshot_offer_that_exceeds_its_limit() {
     let outbox = Arc::<Outbox>::default();
     outbox.open(Weak::new(), 1000);
