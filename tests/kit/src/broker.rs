@@ -15,7 +15,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use super::{Failed, Process, Tested, child, paths, process, report, until};
+use super::{Failed, MemoryPeak, Process, Tested, child, paths, process, report, until};
 
 /// How long a broker may take from its start to its ready line.
 const READY_DEADLINE: Duration = Duration::from_mins(1);
@@ -51,6 +51,7 @@ pub struct BrokerOptions {
     launcher: Vec<String>,
     /// Replaces the default deadlines for its start and its stop.
     deadline: Option<Duration>,
+    memory_peak: Option<MemoryPeak>,
 }
 
 impl BrokerOptions {
@@ -66,6 +67,7 @@ impl BrokerOptions {
             admin: "127.0.0.1:0".into(),
             launcher: Vec::new(),
             deadline: None,
+            memory_peak: None,
         }
     }
 
@@ -73,6 +75,13 @@ impl BrokerOptions {
     #[must_use]
     pub fn set(mut self, key: &str, value: &str) -> Self {
         self.arguments.extend(["--set".into(), format!("{key}={value}")]);
+        self
+    }
+
+    /// Records the peak of the anonymous memory of each process, from its start to its end.
+    #[must_use]
+    pub fn sample_memory(mut self, peak: &MemoryPeak) -> Self {
+        self.memory_peak = Some(peak.clone());
         self
     }
 
@@ -527,7 +536,11 @@ impl Broker {
             .args(["--listen", &self.options.listen, "--admin", &self.options.admin])
             .args(&self.options.arguments)
             .envs(self.options.environment.iter().map(|(name, value)| (name, value)));
-        Ok(self.process.insert(Process::start_with_stderr(&mut command, stderr)?))
+        let process = Process::start_with_stderr(&mut command, stderr)?;
+        if let Some(peak) = &self.options.memory_peak {
+            peak.follow(&process)?;
+        }
+        Ok(self.process.insert(process))
     }
 
     fn spawn(&mut self) -> Tested {

@@ -150,6 +150,11 @@ impl Process {
         self.field("io", "read_bytes:")
     }
 
+    /// The number of bytes that it has copied from files so far, also from the page cache.
+    pub fn file_read_bytes(&self) -> Tested<u64> {
+        self.field("io", "rchar:")
+    }
+
     /// The CPU time of all its threads so far, including ended ones. It comes from the CPU clock, because
     /// `/proc/PID/stat` counts in hundredths of a second, which can be a tenth of a benchmark's run.
     pub fn cpu_time(&self) -> Tested<Duration> {
@@ -212,7 +217,7 @@ fn read(thread: &Path, name: &str) -> String {
 }
 
 /// The number after `field` in a file of `/proc`.
-fn number(text: &str, field: &str) -> Option<u64> {
+pub(crate) fn number(text: &str, field: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(field))?;
     line.split_ascii_whitespace().next()?.parse().ok()
 }

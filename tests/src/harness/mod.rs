@@ -11,6 +11,7 @@
 pub mod apache_kafka;
 pub mod audit;
 pub mod authority;
+pub mod backlog;
 pub mod cluster;
 mod dev_cluster;
 pub mod good_client;
@@ -38,9 +39,9 @@ pub use need::Need;
 pub use release::Release;
 pub use suite::{Fixture, Shared, Suite, Test, TestResult};
 pub use vltava_kit::{
-    Broker, BrokerOptions, Cluster, Failed, Network, PeerProxy, RawBatch, RawClient, RawRecord,
-    Tested, batch, broker, eventually, network, paths, process, raw, report, requests, s3, until,
-    within,
+    Broker, BrokerOptions, Cluster, Failed, MemoryPeak, Network, PeerProxy, RawBatch, RawClient,
+    RawRecord, Tested, batch, broker, eventually, network, paths, process, raw, report, requests,
+    s3, until, within,
 };
 pub use volume::Volume;
 pub use worker::{Clients, Worker};

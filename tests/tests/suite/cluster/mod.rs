@@ -19,6 +19,7 @@ use vltava_tests::harness::{
 use crate::suite::{BINARY, vltava};
 
 mod addresses;
+mod catch_up;
 mod compaction;
 mod damage;
 mod finishing;
@@ -105,6 +106,7 @@ pub(super) fn add(suite: &mut Suite) {
     damage::add(suite);
     rollout::add(suite);
     suite.add(sigkill_of_each_node_loses_nothing).takes(15, 80);
+    suite.add(catch_up::leaders_catch_up_a_follower_with_little_memory_and_read_once).takes(6, 80);
     suite.add(followers::follower_lists_offsets_and_keeps_the_last_epoch);
     suite.add(upgrade::upgrade_of_one_node_waits_for_the_operator).takes(7, 15);
     suite.add(formats::log_of_a_newer_version_is_not_repaired).takes(6, 15);
