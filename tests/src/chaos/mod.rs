@@ -10,16 +10,18 @@
 //! | `site` | addresses, users and topics: what a workload needs to start |
 //! | `workloads` | the clients, each with its checker; a new feature adds a file there |
 //! | `watchdog` | the check that `vltava doctor` names whatever makes no progress for 30 seconds |
+//! | `memory` | the check that no node exceeds its `memory.bytes` |
 //! | `webhook` | the check of the alerts that the nodes send |
 //! | [`disasters`] | other rounds, with more faults than replication tolerates |
 //!
 //! After each step, every workload must continue on every partition, every group must have a coordinator,
-//! and every checker must accept the history so far. A round fails if a node exits by itself, if its
-//! memory pools do not drain at the end, or if a backup is damaged.
+//! and every checker must accept the history so far. A round fails if a node exits by itself, if it
+//! exceeds its `memory.bytes`, if its memory pools do not drain at the end, or if a backup is damaged.
 #![allow(clippy::disallowed_methods, reason = "tests of real processes use real files and clocks")]
 
 mod backups;
 pub mod disasters;
+mod memory;
 mod nodes;
 mod operator;
 pub mod schedule;
@@ -89,7 +91,7 @@ fn run_on(
         println!("{:4} s  {step:?}", begun.elapsed().as_secs());
         let done = round.apply(step).and_then(|()| round.check());
         // What the watchdog has seen is the earlier failure.
-        let done = round.watchdog.check().and(done);
+        let done = round.watchdog.check().and(site.memory.check()).and(done);
         done.map_err(|failed| format!("{step:?}: {}", message(&failed)))?;
     }
     round.nodes.await_in_sync()?;
@@ -103,6 +105,7 @@ fn run_on(
     Arc::into_inner(workloads).expect("the watchdog has ended").finish(site)?;
     site.webhook.finish()?;
     nodes.check_running()?;
+    site.memory.finish()?;
     nodes.await_pools_drained()?;
     nodes.destroy()?;
     let Some(store) = site.store() else { return Ok(()) };
@@ -130,6 +133,11 @@ impl Round<'_> {
                 let topic = self.nodes.damage(replica)?;
                 fault.map_or(Ok(()), |fault| self.inject(fault))?;
                 self.nodes.await_repaired(&topic, fault.is_some())
+            }
+            Step::Backlog { node, mebibytes, fault } => {
+                let backlog = self.nodes.build_backlog(node, mebibytes)?;
+                fault.map_or(Ok(()), |fault| self.inject(fault))?;
+                self.nodes.await_caught_up(node, &backlog)
             }
             Step::Upgrade { node } => self.nodes.upgrade(node),
             Step::RollBack { node } => self.nodes.roll_back(node),

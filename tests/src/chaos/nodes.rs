@@ -10,6 +10,7 @@ use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
 use super::schedule::{Fault, Layout, REPLICAS, Schedule};
 use super::site::{LOGIN_LIFETIME, PARTITIONS, Site};
 use super::{operator, watchdog};
+use crate::harness::backlog::Backlog;
 use crate::harness::{
     Broker, BrokerOptions, Cluster, Failed, PeerProxy, RawClient, Release, Tested, http, paths,
     requests, streams_group,
@@ -18,10 +19,15 @@ use crate::harness::{
 /// Long enough for the watchdog to ask `vltava doctor`, and for its answer.
 const OUTAGE: Duration = watchdog::STALL.saturating_add(Duration::from_secs(15));
 
+/// The partitions that get a backlog.
+const BACKLOG_PARTITIONS: i32 = 6;
+
 /// The `memory.bytes` of every second node: the smallest value.
-const SMALL_MEMORY_BYTES: usize = 256 << 20;
+const SMALL_MEMORY_BYTES: u64 = 256 << 20;
 /// Its `store.cache.bytes`, which is less than the audits read.
 const SMALL_CACHE_BYTES: usize = 256 << 10;
+/// The `memory.bytes` of the other nodes. The default would depend on the machine.
+const LARGE_MEMORY_BYTES: u64 = 4 << 30;
 
 /// Mostly shorter times than the defaults, so that a lost member or a compaction takes less than a stall.
 const SETTINGS: [(&str, &str); 11] = [
@@ -226,6 +232,39 @@ impl Nodes {
         })
     }
 
+    /// Stops a node, writes to each partition of a new topic of which it has replicas, and starts it again.
+    pub(super) fn build_backlog(&mut self, node: usize, mebibytes: usize) -> Tested<Backlog> {
+        let topic = requests::unique("backlog");
+        // With one segment, a leader would send a small backlog from memory.
+        let mut create = format!(
+            "topic create {topic} --partitions {BACKLOG_PARTITIONS} --config segment.bytes={}",
+            (mebibytes / 4).max(1) << 20
+        );
+        if self.site.store().is_some() {
+            // Otherwise each restore, and each verification of a backup, would read these records.
+            create += " --config backup.enable=false";
+        }
+        self.site.run(&create)?;
+        if self.members.len() > REPLICAS {
+            let hosts = self.others(node).take(REPLICAS - 1).chain([node]);
+            self.cluster.reassign(&topic, &hosts.map(|host| host as i32).collect::<Vec<_>>())?;
+        }
+        // A replica without any entry would get a snapshot instead.
+        let first = Backlog::write(&self.cluster, &topic, BACKLOG_PARTITIONS, 1)?;
+        first.await_on(&self.site.addresses[node - 1].plain)?;
+        self.await_redundant()?;
+        self.terminate(node)?;
+        let backlog = Backlog::write(&self.cluster, &topic, BACKLOG_PARTITIONS, mebibytes << 20)?;
+        self.cluster.node(node).restart().map(|()| backlog)
+    }
+
+    /// Waits until a node has its backlog, and deletes the topic.
+    pub(super) fn await_caught_up(&self, node: usize, backlog: &Backlog) -> Tested {
+        backlog.await_on(&self.site.addresses[node - 1].plain)?;
+        self.await_redundant()?;
+        self.site.run(&format!("topic delete {}", backlog.topic)).map(drop)
+    }
+
     pub(super) fn restart_one_by_one(&mut self) -> Tested {
         for node in self.members.clone() {
             self.await_in_sync()?;
@@ -403,11 +442,9 @@ fn with_new_features(site: &Site, options: BrokerOptions, node: usize) -> Broker
     let mut options = streams_group::configure(store.configure(options));
     options = options.argument("--postgres").argument(&site.addresses[node - 1].postgres);
     options = options.set("postgres.ssl.enable", "false");
-    if node.is_multiple_of(2) {
-        options = options.set("memory.bytes", &SMALL_MEMORY_BYTES.to_string());
-        if site.is_tiered() {
-            options = options.set("store.cache.bytes", &SMALL_CACHE_BYTES.to_string());
-        }
+    let is_small = node.is_multiple_of(2);
+    if is_small && site.is_tiered() {
+        options = options.set("store.cache.bytes", &SMALL_CACHE_BYTES.to_string());
     }
-    options
+    site.memory.limit(options, node, if is_small { SMALL_MEMORY_BYTES } else { LARGE_MEMORY_BYTES })
 }

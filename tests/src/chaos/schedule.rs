@@ -13,6 +13,8 @@ pub const REPLICAS: usize = 3;
 /// The most nodes of a cluster.
 pub const NODES_MAX: usize = 5;
 const PAUSE_MS: RangeInclusive<u64> = 0..=3_000;
+/// The backlog of each partition in a step that is drawn. Together they far exceed a small `memory.bytes`.
+const BACKLOG_MEBIBYTES: usize = 128;
 /// The steps that are drawn between two restores.
 const STEPS_PER_RESTORE: usize = 4;
 
@@ -101,6 +103,12 @@ pub enum Step {
     /// A byte changes in one replica of a new partition, which must be repaired. Replica 0 usually leads.
     Damage {
         replica: usize,
+        fault: Option<Fault>,
+    },
+    /// The node is stopped while six new partitions get this much each. The fault happens while it catches up.
+    Backlog {
+        node: usize,
+        mebibytes: usize,
         fault: Option<Fault>,
     },
     DrainAndUndrain {
@@ -269,7 +277,7 @@ const SHORT_FAULTS: [fn(&mut Planner) -> Option<Fault>; 6] = [
     },
 ];
 
-const CARDS: [Card; 21] = [
+const CARDS: [Card; 22] = [
     |it| SHORT_FAULTS[0](it).map(Step::Fault),
     |it| SHORT_FAULTS[1](it).map(Step::Fault),
     |it| SHORT_FAULTS[2](it).map(Step::Fault),
@@ -289,6 +297,7 @@ const CARDS: [Card; 21] = [
     |_| Some(Step::RollingRestart),
     |it| Some(Step::StoreOutage { fault: it.fault() }),
     Planner::damage,
+    Planner::backlog,
     Planner::drain,
     Planner::drain,
 ];
@@ -376,6 +385,15 @@ impl Planner {
     fn damage(&mut self) -> Option<Step> {
         let replica = self.random.random_range(0..REPLICAS);
         self.is_redundant.then(|| Step::Damage { replica, fault: self.fault() })
+    }
+
+    fn backlog(&mut self) -> Option<Step> {
+        let mebibytes = BACKLOG_MEBIBYTES;
+        self.is_redundant.then(|| Step::Backlog {
+            node: self.node(),
+            mebibytes,
+            fault: self.fault(),
+        })
     }
 
     fn drain(&mut self) -> Option<Step> {

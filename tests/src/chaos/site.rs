@@ -18,6 +18,7 @@ use tempfile::TempDir;
 use vltava_node::security::setup::Setup;
 
 use super::Binaries;
+use super::memory::Memory;
 use super::schedule::Schedule;
 use super::store::Store;
 use super::webhook::Webhook;
@@ -51,6 +52,7 @@ pub(super) struct Site {
     /// By node id, from 1, including nodes that have not joined yet or were removed.
     pub addresses: Vec<Addresses>,
     pub webhook: Webhook,
+    pub memory: Memory,
     store: Store,
     topics: Mutex<Vec<Topic>>,
 }
@@ -124,6 +126,7 @@ impl Site {
             admin_settings,
             addresses: addresses.collect::<Tested<_>>()?,
             webhook: Webhook::start()?,
+            memory: Memory::default(),
             store: Store::new(is_tiered)?,
             topics: Mutex::default(),
         })
