@@ -21,6 +21,8 @@ pub const DISK_OFFLINE_LINE: &str = "the disk has failed, and is offline until t
 pub const MEMORY_LINE_START: &str = "this node needs more memory";
 /// The beginning of the line of a [`ProblemKind::WorkFailing`] about the node's limit on producers.
 pub const PRODUCERS_LINE_START: &str = "this node has too many producers";
+/// The beginning of the line of a [`ProblemKind::WorkFailing`] about checkpoints that do not advance.
+pub const CHECKPOINT_LINE_START: &str = "the state of pipelines cannot be saved";
 
 /// One problem of a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

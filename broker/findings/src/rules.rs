@@ -207,7 +207,9 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
     let mut found = Vec::new();
     for node in nodes {
         found.extend(node.problems.iter().filter_map(|problem| {
-            abandoned::finding(node, problem).or_else(|| health(node, problem, commands))
+            abandoned::finding(node, problem)
+                .or_else(|| space::checkpoints(node, problem))
+                .or_else(|| health(node, problem, commands))
         }));
         if node.problems.iter().all(|problem| problem.kind != ProblemKind::DiskFull) {
             found.extend(disks::filling(node.node, &node.disk, commands));

@@ -18,8 +18,8 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// Keeps only the findings about nodes and the cluster. The others are only counted, so the verdict names
-    /// no group, pipeline or client, and no client can choose the text that a script waits for.
+    /// Keeps only the findings about nodes and the cluster. Those about groups, pipelines and clients are
+    /// only counted, so no client can choose the text that a script waits for.
     pub fn new(mut overview: Overview, obstacles: Vec<Finding>) -> Self {
         overview.groups.clear();
         overview.findings.retain(|it| matches!(it.about, About::Node(_) | About::Cluster));

@@ -8,8 +8,8 @@
 //! **Invariant:** the checkpoint never passes the task. The task requests only positions that it has applied,
 //! and it starts a replay only when no write is in progress.
 //!
-//! After any failure the checkpoint is discarded, and built again after a pause. While the node's disk is
-//! full, it is kept but does not advance.
+//! After any failure the checkpoint is discarded, and built again after a pause. While its disk has too
+//! little space, or that of the logs is full, it is kept but does not advance.
 
 use std::io;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::log_access::{LogAccess, PartitionAccess, Position};
 use crate::runtime::shared::Shared;
 use crate::runtime::{Job, RETRY, Runtime, Spawner, Turn};
 use crate::state::changelog;
-use crate::state::checkpoint::{Checkpoint, CheckpointError, Disk, LogId, Mark};
+use crate::state::checkpoint::{Checkpoint, CheckpointError, Disk, LogId, Mark, NoSpace};
 use crate::state::index_store::IndexStore;
 
 /// The most rows in one write, and in the replay after a restart. Small rows cost more time per byte.
@@ -37,6 +37,8 @@ const READ_BYTES: usize = 4 << 20;
 const FILES_TO_ROWS: usize = 2;
 /// The pause after a failure doubles up to this.
 const PAUSE_MAX: Duration = Duration::from_mins(1);
+/// After this many failures without progress, the checkpoint counts as blocked.
+const FAILURES_TOLERATED: u32 = 3;
 /// How often it checks whether a full disk has space again.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -55,6 +57,10 @@ pub(super) struct Progress {
     pub(super) generation: u64,
     /// Why the checkpoint does not advance, if it should.
     pub(super) error: Option<Arc<str>>,
+    /// Whether that error needs an operator.
+    pub(super) is_blocked: bool,
+    /// Set while a merge waits for space. Writes continue until the tree has too many files.
+    pub(super) merge_shortage: Option<NoSpace>,
 }
 
 /// What a task shares with its jobs.
@@ -76,9 +82,11 @@ struct State {
     is_writing: bool,
     /// The files of a discarded checkpoint still exist.
     has_garbage: bool,
-    /// The failures since a target was last reached, and the end of the pause after the last one.
+    /// The failures since the checkpoint last reached `failed_at`, and the end of the last pause.
     failures: u32,
     paused_until: Option<Instant>,
+    /// The target at the last failure. A task that replays its changelog reaches earlier ones again.
+    failed_at: Offset,
     is_closed: bool,
     task: Option<Waker>,
     jobs: Vec<Waker>,
@@ -96,7 +104,7 @@ impl Checkpointer {
         let (tp, log, state) = (tp.clone(), log.clone(), Mutex::default());
         let common = Arc::new(Common { pipeline, tp, log, disk, state });
         let bytes_max = threads.state().sizes().write_max;
-        let writer = Writer { common: common.clone(), bytes_max };
+        let writer = Writer { common: common.clone(), bytes_max, shortage: None };
         let jobs: [Box<dyn Job>; 2] = [Box::new(writer), Box::new(Merger(common.clone()))];
         let jobs = jobs.map(|job| threads.spawn_on_disk(job));
         common.state.lock().jobs = jobs.into();
@@ -171,7 +179,7 @@ impl Common {
     fn discard(&self, state: &mut State, reason: &str) {
         let (pipeline, changelog) = (self.pipeline.name(), &self.tp);
         tracing::info!(pipeline, %changelog, reason, "deleting a checkpoint");
-        state.progress.error = None;
+        state.set_error(None, false);
         state.discard();
     }
 
@@ -183,12 +191,18 @@ impl Common {
         state.discard();
     }
 
+    fn log_shortage(&self, verb: &str, shortage: NoSpace) {
+        let (pipeline, changelog) = (self.pipeline.name(), &self.tp);
+        tracing::warn!(pipeline, %changelog, %shortage, "cannot {verb} a checkpoint: it waits for space");
+    }
+
     /// Discards the checkpoint of a generation after an error, and delays the next one.
     fn fail(&self, generation: u64, verb: &str, error: &CheckpointError, now: Instant) {
         let mut state = self.state.lock();
         if state.progress.generation == generation {
-            state.progress.error = Some(format!("cannot {verb} its checkpoint: {error}").into());
             state.pause(now);
+            let is_blocked = state.failures >= FAILURES_TOLERATED;
+            state.set_error(Some(&format!("cannot {verb} its checkpoint: {error}")), is_blocked);
             self.on_error(&mut state, verb, error);
         }
     }
@@ -198,6 +212,7 @@ impl State {
     fn discard(&mut self) {
         self.progress.generation += 1;
         (self.progress.saved, self.target, self.has_garbage) = (None, None, true);
+        self.progress.merge_shortage = None;
         self.wake_jobs();
         self.wake_task();
     }
@@ -206,9 +221,11 @@ impl State {
         let pause = RETRY.saturating_mul(2_u32.saturating_pow(self.failures));
         self.paused_until = Some(now + pause.min(PAUSE_MAX));
         self.failures = self.failures.saturating_add(1);
+        self.failed_at = self.target.map_or(Offset::ZERO, |target| target.end.offset);
     }
 
-    fn set_error(&mut self, error: Option<&str>) {
+    fn set_error(&mut self, error: Option<&str>, is_blocked: bool) {
+        self.progress.is_blocked = is_blocked;
         if self.progress.error.as_deref() != error {
             self.progress.error = error.map(Arc::from);
             self.wake_task();
@@ -229,6 +246,8 @@ struct Writer {
     common: Arc<Common>,
     /// How much of the changelog one write covers.
     bytes_max: usize,
+    /// Set if the last write has not fit. The changelog is read again only when it would.
+    shortage: Option<NoSpace>,
 }
 
 /// Why a write has not advanced the checkpoint.
@@ -257,7 +276,7 @@ impl Job for Writer {
             return Turn::WaitUntil(until);
         }
         if !common.pipeline.access().has_space() {
-            state.set_error(Some("cannot write its checkpoint: the disk is full"));
+            state.set_error(Some("cannot write its checkpoint: the disk is full"), false);
             return Turn::WaitUntil(now + SPACE_INTERVAL);
         }
         let Progress { saved, generation, .. } = state.progress.clone();
@@ -269,20 +288,24 @@ impl Job for Writer {
         drop(state);
         let written = self.write(saved, target);
         if let Err(Unwritten::Failed(error)) = &written
-            && !matches!(error, CheckpointError::InUse)
+            && !matches!(error, CheckpointError::InUse | CheckpointError::NoSpace(_))
         {
             common.fail(generation, "write", error, now);
         }
+        let earlier_shortage = self.shortage.take();
         let mut state = common.state.lock();
         state.is_writing = false;
         match written {
             _ if state.progress.generation != generation => {}
             Ok(saved) => {
                 let end = saved.mark.end.offset;
-                if state.target.take_if(|target| target.end.offset <= end).is_some() {
+                if state.target.take_if(|target| target.end.offset <= end).is_some()
+                    && state.failed_at <= end
+                {
                     state.failures = 0;
                 }
-                (state.progress.saved, state.progress.error) = (Some(saved), None);
+                state.progress.saved = Some(saved);
+                state.set_error(None, false);
                 state.wake_jobs();
             }
             Err(Unwritten::Stale(reason)) => {
@@ -290,8 +313,21 @@ impl Job for Writer {
                 common.discard(&mut state, reason);
             }
             Err(Unwritten::Unreadable) => {
-                state.set_error(Some("cannot write its checkpoint: cannot read the changelog"));
+                state.set_error(
+                    Some("cannot write its checkpoint: cannot read the changelog"),
+                    false,
+                );
                 return Turn::WaitUntil(now + RETRY);
+            }
+            Err(Unwritten::Failed(CheckpointError::NoSpace(shortage))) => {
+                if earlier_shortage.is_none() {
+                    common.log_shortage("write", shortage);
+                }
+                self.shortage = Some(shortage);
+                // A first write may have left a tree without a mark, which a restart would take for damage.
+                state.has_garbage |= state.progress.saved.is_none();
+                state.set_error(Some(&format!("cannot write its checkpoint: {shortage}")), true);
+                return Turn::WaitUntil(now + SPACE_INTERVAL);
             }
             Err(Unwritten::Failed(_)) => return Turn::WaitUntil(now + RETRY),
         }
@@ -328,6 +364,9 @@ impl Writer {
         }
         if from.offset < start.offset || target.end.offset <= start.offset {
             return Err(Unwritten::Stale("the start of the changelog has passed it"));
+        }
+        if let Some(NoSpace { bytes, .. }) = self.shortage {
+            common.disk.check_space(bytes).map_err(|it| Unwritten::Failed(it.into()))?;
         }
         let (entries, end) = self.read(from, target.end.offset)?;
         // Each row has an offset, and the mark is one more change.
@@ -389,18 +428,40 @@ impl Job for Merger {
         let row_bytes = state.row_bytes;
         drop(state);
         if row_bytes.is_some_and(|bytes| saved.tree.is_compact(bytes * FILES_TO_ROWS)) {
+            self.set_shortage(generation, None);
             return Turn::Wait;
         }
         if !self.0.pipeline.access().has_space() {
             return Turn::WaitUntil(now + SPACE_INTERVAL);
         }
-        match saved.tree.merge() {
+        let merged = saved.tree.merge();
+        if let Err(CheckpointError::NoSpace(shortage)) = merged {
+            self.set_shortage(generation, Some(shortage));
+            return Turn::WaitUntil(now + SPACE_INTERVAL);
+        }
+        self.set_shortage(generation, None);
+        match merged {
             // This job is one of them.
             Ok(true) => self.0.state.lock().wake_jobs(),
             Ok(false) => {}
             Err(error) => self.0.fail(generation, "merge", &error, now),
         }
         Turn::Wait
+    }
+}
+
+impl Merger {
+    fn set_shortage(&self, generation: u64, shortage: Option<NoSpace>) {
+        let mut state = self.0.state.lock();
+        if state.progress.generation != generation {
+            return;
+        }
+        match (std::mem::replace(&mut state.progress.merge_shortage, shortage), shortage) {
+            (None, None) => return,
+            (None, Some(shortage)) => self.0.log_shortage("merge", shortage),
+            (Some(_), _) => {}
+        }
+        state.wake_task();
     }
 }
 

@@ -396,6 +396,14 @@ impl Pipeline {
         recorded.map(|it| (it.value_iterated_to(), it.count_at_value())).collect()
     }
 
+    /// Why a checkpoint on this node cannot advance without an operator, such as `cannot write its
+    /// checkpoint: …`. Of several, the first. It does not wait for the disk.
+    #[doc(hidden)]
+    pub fn blocked_checkpoint(&self) -> Option<Arc<str>> {
+        let tasks = self.shared.tasks().into_iter().filter(|task| !task.is_retired());
+        tasks.map(|task| task.checkpoint()).find(|checkpoint| checkpoint.is_blocked)?.error
+    }
+
     /// The status at a time of the runtime's clock.
     pub(crate) fn status_at(&self, now: Instant) -> PipelineStatus {
         PipelineStatus::of(&self.shared, now)

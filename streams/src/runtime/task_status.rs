@@ -489,6 +489,8 @@ pub(crate) struct CheckpointStatus {
     pub(crate) rest: Option<i64>,
     /// Why it does not advance, if it should.
     pub(crate) error: Option<Arc<str>>,
+    /// Whether that error needs an operator.
+    pub(crate) is_blocked: bool,
 }
 
 /// How far a task has restored its state, in records of its changelog. Those that its checkpoint contains do

@@ -59,6 +59,18 @@ pub(crate) enum CheckpointError {
     /// Temporary: the tree is still open.
     #[error("it is still in use")]
     InUse,
+    /// Temporary: nothing was written, and the tree is intact.
+    #[error(transparent)]
+    NoSpace(#[from] NoSpace),
+}
+
+/// New files would take the last free space of their file system.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("the disk needs at least {} MB more free space", .missing_bytes.div_ceil(1_000_000))]
+pub(crate) struct NoSpace {
+    /// The estimated size of the files.
+    pub(crate) bytes: u64,
+    pub(crate) missing_bytes: u64,
 }
 
 /// Only a read that may block can find the row, or report an error.
@@ -78,6 +90,11 @@ pub(crate) trait Disk: Send + Sync {
 
     /// The changelogs that have a tree.
     fn list(&self) -> Result<Vec<LogId>, CheckpointError>;
+
+    /// Checks whether new files of this size would fit now. Each write and each merge does so itself.
+    fn check_space(&self, _bytes: u64) -> Result<(), NoSpace> {
+        Ok(())
+    }
 }
 
 /// Rows, ordered by key. Reads, one write and one merge may run at the same time.

@@ -126,6 +126,9 @@ impl IndexStore {
 
     /// Writes the recent rows and a mark, and deletes some obsolete rows. Reads may continue meanwhile. Pass
     /// the result to [`Self::end_write`] before the next change.
+    ///
+    /// Like a merge, it fails with [`io::ErrorKind::StorageFull`] if it has not started for lack of space.
+    /// The files are then intact.
     pub fn write(
         &self,
         mark: &[u8],
@@ -177,6 +180,7 @@ impl IndexStore {
 fn io_error(error: CheckpointError) -> io::Error {
     match error {
         CheckpointError::InUse => io::ErrorKind::ResourceBusy.into(),
+        CheckpointError::NoSpace(error) => io::Error::new(io::ErrorKind::StorageFull, error),
         error => io::Error::other(error),
     }
 }

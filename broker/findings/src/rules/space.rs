@@ -3,8 +3,9 @@
 use vltava_metadata::shell::word;
 
 use super::{About, Finding, Level, Rule, Step};
+use crate::health::{CHECKPOINT_LINE_START, HealthProblem};
 use crate::stats::{NodeStats, SpaceNeeded};
-use crate::text::{bytes, name, plural};
+use crate::text::{bytes, name, plural, printable, sentence};
 
 /// Compactions and replicas of a node that need more space than is free.
 pub(super) fn blocked(node: &NodeStats) -> impl Iterator<Item = Finding> {
@@ -35,6 +36,25 @@ pub(super) fn blocked(node: &NodeStats) -> impl Iterator<Item = Finding> {
         finding(Rule::ReplicaBlocked, "to catch up", effect, needed)
     });
     compaction.into_iter().chain(replicas)
+}
+
+/// The finding for a problem, if that is about checkpoints. Their directory may have its own file system.
+pub(super) fn checkpoints(node: &NodeStats, problem: &HealthProblem) -> Option<Finding> {
+    let cause = problem.line.strip_prefix(CHECKPOINT_LINE_START)?.trim_start_matches([':', ' ']);
+    let advice = "A checkpoint needs about three times the size of its state, and continues by itself once \
+        it can. To see the free space of its disk:";
+    let command = format!("df -h {}", word(&format!("{}/streams", node.disk.path)));
+    Some(Finding {
+        level: Level::Warning,
+        rule: Rule::NodeProblem,
+        title: format!("Checkpoints on node {} are blocked", node.node),
+        cause: format!(
+            "{} Tasks whose state exceeds the memory wait meanwhile.",
+            sentence(&printable(cause))
+        ),
+        steps: vec![Step::new(advice, command)],
+        about: About::Node(node.node),
+    })
 }
 
 #[cfg(test)]

@@ -131,11 +131,13 @@ impl Sampler {
         let per_s =
             |of: fn(TrafficCounts) -> u64| window.per_s(of(total).saturating_sub(of(total_before)));
         let (leaderless, lasting_leaderless) = survey.leaderless(&mut state.leaderless_since, now);
+        let mut problems = health_problems(node);
+        problems.extend(super::space::blocked_checkpoints(node));
         state.stats = Arc::new(NodeStats {
             node: node.node_id.0,
             now_ms: node.clock.now().0,
             measured_ms: window.ms(),
-            problems: health_problems(node),
+            problems,
             records_in_per_s: per_s(|it| it.records_in),
             bytes_in_per_s: per_s(|it| it.bytes_in),
             bytes_out_per_s: per_s(|it| it.bytes_out),

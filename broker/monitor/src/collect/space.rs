@@ -1,6 +1,10 @@
-//! Compactions and replicas of this node that wait for disk space.
+//! Compactions, replicas and checkpoints of this node that wait for disk space.
 
+use vltava_findings::health::{CHECKPOINT_LINE_START, HealthProblem, ProblemKind};
 use vltava_findings::stats::SpaceNeeded;
+use vltava_findings::text::{name, plural};
+use vltava_metadata::ClusterVersion;
+use vltava_node::Node;
 use vltava_node::partition::PartitionReader;
 
 /// Compactions run one after the other, so the space for the largest one is enough for all.
@@ -10,6 +14,24 @@ pub(super) fn blocked_compactions(partitions: &[PartitionReader]) -> Option<Spac
 
 pub(super) fn blocked_replicas(partitions: &[PartitionReader]) -> Option<SpaceNeeded> {
     blocked(partitions, |it| it.status().snapshot_needs, u64::saturating_add)
+}
+
+/// Checkpoints that lack space or keep failing. The problem names a pipeline, so `/health`, which needs no
+/// login, does not have it.
+pub(super) fn blocked_checkpoints(node: &Node) -> Option<HealthProblem> {
+    // Problems are sent to other nodes, and release 1.0 shows a kind that it does not know as critical.
+    if node.follower.image().version < ClusterVersion::V6 {
+        return None;
+    }
+    let pipelines = node.pipelines.all();
+    let mut blocked = pipelines.iter().filter_map(|it| Some((it.name(), it.blocked_checkpoint()?)));
+    let (first, error) = blocked.next()?;
+    let more = match blocked.count() {
+        0 => String::new(),
+        count => format!(" (and {})", plural(count, "more pipeline")),
+    };
+    let line = format!("{CHECKPOINT_LINE_START}: pipeline {}{more} {error}", name(first));
+    Some(HealthProblem { kind: ProblemKind::WorkFailing, line })
 }
 
 fn blocked(

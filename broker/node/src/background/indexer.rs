@@ -151,7 +151,7 @@ impl Job {
                 _ => {
                     tracing::warn!(%partition, %error, "cannot update an index; lookups scan meanwhile");
                     status.send_replace(Status::Failed);
-                    discard |= matches!(error, IndexError::Files(_));
+                    discard |= may_be_damaged(&error);
                     self.node.partitions.log_dir().note_failure("update an index", RETRY_MAX);
                     let is_repeated = started.elapsed() < RETRY_MAX;
                     pause = if is_repeated { RETRY_MAX.min(pause * 2) } else { RETRY_MIN };
@@ -284,6 +284,11 @@ impl Job {
 /// Whether a merge or a lookup still uses the previous files.
 fn is_busy(error: &IndexError) -> bool {
     matches!(error, IndexError::Files(error) if error.kind() == io::ErrorKind::ResourceBusy)
+}
+
+/// Whether the files must be built again. A write that does not fit is not started, and leaves them intact.
+fn may_be_damaged(error: &IndexError) -> bool {
+    matches!(error, IndexError::Files(error) if error.kind() != io::ErrorKind::StorageFull)
 }
 
 /// Closes the files, even if the node outlives its background tasks.

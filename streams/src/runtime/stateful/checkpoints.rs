@@ -193,7 +193,10 @@ impl Checkpoints {
     ) -> bool {
         let Some(writer) = &self.writer else { return true };
         let progress = writer.progress();
-        let Some(committed) = self.committed else { return true };
+        let Some(committed) = self.committed else {
+            cx.inputs.first().set_checkpoint(CheckpointStatus::default());
+            return true;
+        };
         let former = std::mem::replace(&mut self.progress, progress);
         if self.progress.generation != former.generation {
             (self.requested, self.new_bytes) = (Offset::ZERO, log.bytes);
@@ -219,10 +222,18 @@ impl Checkpoints {
             writer.request(self.progress.generation, mark, rows.bytes());
             (self.requested, self.new_bytes) = (committed.offset, 0);
         }
-        let error = self.progress.error.clone().filter(|_| self.is_pending());
-        let rest = self.end().map(|end| committed.offset.0 - end.0);
-        cx.inputs.first().set_checkpoint(CheckpointStatus { rest, error });
+        cx.inputs.first().set_checkpoint(self.status(committed.offset));
         true
+    }
+
+    fn status(&self, committed: Offset) -> CheckpointStatus {
+        let Progress { error, is_blocked, merge_shortage, .. } = &self.progress;
+        let (error, is_blocked) = match (error, merge_shortage) {
+            (Some(error), _) if self.is_pending() => (Some(error.clone()), *is_blocked),
+            (_, Some(it)) => (Some(format!("cannot merge its checkpoint: {it}").into()), true),
+            _ => (None, false),
+        };
+        CheckpointStatus { rest: self.end().map(|end| committed.0 - end.0), error, is_blocked }
     }
 
     /// Whether the task reads rows from its checkpoint, or is about to.
@@ -234,6 +245,14 @@ impl Checkpoints {
         let end = self.end()?;
         if !self.is_needed(rows) && rows.bytes() < self.sizes.state_min / 2 {
             return Some("the state is small");
+        }
+        let Progress { is_blocked, merge_shortage, saved, .. } = &self.progress;
+        let is_congested = || saved.as_ref().is_some_and(|it| it.tree.is_congested());
+        if self.awaited.is_some_and(|offset| end <= offset)
+            && !self.is_needed(rows)
+            && (*is_blocked || merge_shortage.is_some() && is_congested())
+        {
+            return Some("it cannot advance, so the changelog would grow without a limit");
         }
         // A leader waits for its checkpoint before it deletes entries.
         let is_passed = log.replayed.is_some_and(|it| end <= it.view().log_start_offset)

@@ -2,6 +2,8 @@
 //!
 //! A write adds sorted files and then replaces the tree's manifest, so it needs no write-ahead log. Every
 //! block has a checksum, which is checked when the block is read.
+//!
+//! **Invariant:** a write or a merge starts only after it has reserved its [`space`].
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +18,7 @@ use std::{fs, io};
 
 use bytes::Bytes;
 use lsm_tree::checksum::ChecksummedWriter;
-use lsm_tree::compaction::Leveled;
+use lsm_tree::compaction::{Choice, CompactionStrategy, Leveled};
 use lsm_tree::config::PinningPolicy;
 use lsm_tree::table::filter::standard_bloom::Builder;
 use lsm_tree::table::{Block, BlockHandle, DataBlock};
@@ -28,16 +30,18 @@ use parking_lot::{Mutex, RwLock};
 use vltava_protocol::ids::PartitionIndex;
 
 use super::{
-    Change, CheckpointError, Disk, LogId, MARK, PREFETCHED_ROWS, Tree, TreeRange, Uncached,
-    prefetch,
+    Change, CheckpointError, Disk, LogId, MARK, NoSpace, PREFETCHED_ROWS, Tree, TreeRange,
+    Uncached, prefetch,
 };
 
 mod block_index;
 mod block_size;
 mod long_keys;
+pub(super) mod space;
 
 use block_index::{BlockIndex, FreeBytes};
 use long_keys::{KEY_BYTES_MAX, bucket_key};
+use space::Space;
 
 /// The prefix of the trees' directories.
 const PREFIX: &str = "rows-";
@@ -57,6 +61,8 @@ const RANGE_BYTES: usize = 16 << 10;
 const INDEX_PART: usize = 4;
 /// The size of the files that a merge writes.
 const FILE_BYTES: u64 = 64 << 20;
+/// The most that a file needs for a row, in addition to its key and its value.
+const ROW_OVERHEAD_BYTES: usize = 32;
 /// A file has far fewer sections than this.
 const SECTIONS_MAX: u32 = 1000;
 /// The most that [`Tree::get_cached`] reads for one key.
@@ -73,6 +79,7 @@ pub(crate) struct LsmDisk {
     cache: Arc<Cache>,
     files: Arc<DescriptorTable>,
     index_bytes: FreeBytes,
+    space: Arc<Space>,
 }
 
 /// The exclusive use of a tree's directory.
@@ -85,6 +92,7 @@ struct LsmTree {
     tree: RwLock<AnyTree>,
     files: Arc<DescriptorTable>,
     index_bytes: FreeBytes,
+    space: Arc<Space>,
     /// Numbers the writes and the merges.
     sequence: SequenceNumberCounter,
     summaries: Mutex<Summaries>,
@@ -146,12 +154,19 @@ impl LsmDisk {
             cache: Arc::new(Cache::with_capacity_bytes((cache_bytes - index_bytes) as u64)),
             index_bytes: Arc::new(index_bytes.into()),
             files: Arc::new(DescriptorTable::new(OPEN_FILES_MAX)),
+            space: Space::of(directory),
         }
     }
 
     /// Sets the most open files of all its trees.
     pub(crate) fn with_open_files(self, count: usize) -> Self {
         Self { files: Arc::new(DescriptorTable::new(count)), ..self }
+    }
+
+    /// Replaces the free space of its file system.
+    #[cfg(test)]
+    pub(crate) fn with_space(self, space: Arc<Space>) -> Self {
+        Self { space, ..self }
     }
 
     fn claim(&self, log: LogId) -> Result<Claim, CheckpointError> {
@@ -180,6 +195,7 @@ impl LsmDisk {
             tree: RwLock::new(tree),
             files: self.files.clone(),
             index_bytes: self.index_bytes.clone(),
+            space: self.space.clone(),
             sequence,
             summaries: Mutex::default(),
             has_found: AtomicBool::new(false),
@@ -208,6 +224,8 @@ impl Disk for LsmDisk {
     fn create(&self, log: LogId) -> Result<Arc<dyn Tree>, CheckpointError> {
         let claim = self.claim(log)?;
         claim.remove()?;
+        fs::create_dir_all(&self.directory)?;
+        self.check_space(0)?;
         self.open_claimed(claim)
     }
 
@@ -225,6 +243,10 @@ impl Disk for LsmDisk {
             logs.extend(entry?.file_name().to_str().and_then(log_of));
         }
         Ok(logs)
+    }
+
+    fn check_space(&self, bytes: u64) -> Result<(), NoSpace> {
+        self.space.reserve(bytes).map(drop)
     }
 }
 
@@ -270,6 +292,23 @@ impl LsmTree {
             }
         }
         Ok(None)
+    }
+
+    /// The size of the files that the next merge copies. `None` if there is nothing to merge.
+    #[allow(clippy::default_trait_access, reason = "the library does not export that type")]
+    fn next_merge_bytes(&self) -> Option<u64> {
+        let tree = self.tree.read();
+        let version = tree.current_version();
+        match Leveled::default().choose(&version, tree.tree_config(), &Default::default()) {
+            Choice::DoNothing => None,
+            Choice::Move(_) | Choice::Drop(_) => Some(0),
+            Choice::Merge(input) => {
+                let files = version.iter_tables();
+                Some(
+                    files.filter(|file| input.table_ids.contains(&file.id())).map(file_bytes).sum(),
+                )
+            }
+        }
     }
 
     fn stored(&self, key: &[u8]) -> Result<Option<Bytes>, CheckpointError> {
@@ -396,6 +435,9 @@ impl Tree for LsmTree {
         {
             replaced.insert(MARK, Some([HAS_BUCKETS, mark].concat()));
         }
+        let buckets = replaced.iter().map(|(key, bucket)| (*key, bucket.as_deref()));
+        let bytes = changes.iter().copied().chain(buckets).map(row_bytes_max).sum();
+        let _space = self.space.reserve(bytes)?;
         guarded(|| {
             let block_bytes = block_size::choose(&self.tree.read(), changes);
             // During a read or a merge, the previous size stays until a later write.
@@ -433,10 +475,14 @@ impl Tree for LsmTree {
 
     fn merge(&self) -> Result<bool, CheckpointError> {
         let (before, is_congested) = (self.sequence.get(), self.is_congested());
-        // No reader needs an old version of a row.
-        guarded(|| self.tree.read().compact(Arc::new(Leveled::default()), NOW))?;
+        if let Some(bytes) = guarded(|| Ok(self.next_merge_bytes()))? {
+            let _space = self.space.reserve(bytes)?;
+            // No reader needs an old version of a row.
+            guarded(|| self.tree.read().compact(Arc::new(Leveled::default()), NOW))?;
+        }
         if is_congested && self.sequence.get() == before {
             // The strategy has found nothing to merge, and writes would wait forever.
+            let _space = self.space.reserve(self.disk_bytes())?;
             guarded(|| self.tree.read().major_compact(FILE_BYTES, NOW))?;
         }
         let has_merged = self.sequence.get() != before;
@@ -454,9 +500,8 @@ impl Tree for LsmTree {
     }
 
     fn disk_bytes(&self) -> u64 {
-        // `disk_space` omits the indexes and filters. They precede the metadata, which is small.
         let version = self.tree.read().current_version();
-        version.iter_tables().map(|file| *file.regions.metadata.offset()).sum()
+        version.iter_tables().map(file_bytes).sum()
     }
 
     fn is_congested(&self) -> bool {
@@ -471,6 +516,17 @@ impl From<lsm_tree::Error> for CheckpointError {
             error => Self::Damaged(format!("{error:?}")),
         }
     }
+}
+
+/// The size of a file with its indexes and filters, which the library's own figure omits. They precede the
+/// metadata, which is small.
+fn file_bytes(file: &Table) -> u64 {
+    *file.regions.metadata.offset()
+}
+
+/// The most that a change adds to a file. The index of the blocks may repeat its key.
+fn row_bytes_max((key, value): Change<'_>) -> u64 {
+    (2 * key.len() + value.map_or(0, <[u8]>::len) + ROW_OVERHEAD_BYTES) as u64
 }
 
 /// Reads a block if it is intact and in the page cache.

@@ -3,11 +3,14 @@ use std::fs;
 use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::lsm::LsmDisk;
+use super::lsm::space::Space;
 use super::*;
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -270,6 +273,38 @@ fn indexes_of_long_keys_are_small_and_count_as_disk_space() {
         let rows = tree.range(Bound::Excluded(MARK), Bound::Unbounded);
         assert!(rows.map(|row| row.unwrap().0).eq(keys.iter()));
     }
+}
+
+#[test]
+fn write_or_merge_that_does_not_fit_changes_no_file() {
+    let (directory, free) = (tempfile::tempdir().unwrap(), Arc::new(AtomicU64::new(0)));
+    let measured = free.clone();
+    let space = Space::new(Box::new(move || Some((measured.load(Relaxed), 16 << 20))));
+    let disk = LsmDisk::new(directory.path(), 1 << 20).with_space(space);
+    assert!(matches!(disk.create(log()), Err(CheckpointError::NoSpace(_))));
+    // A sixteenth stays free.
+    free.store((1 << 20) + 300_000, Relaxed);
+    let tree = disk.create(log()).unwrap();
+    let value = vec![7; 300_000];
+    let write = |bytes: usize, offset| {
+        Checkpoint::write(tree.clone(), vec![(b"key", Some(&value[..bytes]))], mark(offset))
+    };
+    // Each of these fits, but a merge of them does not.
+    let blocked_merge = (1..20).find_map(|offset| {
+        write(200_000, offset).unwrap();
+        tree.merge().err().map(|error| (offset, error))
+    });
+    let Some((last, CheckpointError::NoSpace(shortage))) = blocked_merge else {
+        panic!("{blocked_merge:?}")
+    };
+    let files = files_in(directory.path());
+    assert!(matches!(write(300_000, 99), Err(CheckpointError::NoSpace(_))));
+    assert!(tree.merge().is_err());
+    assert_eq!(files_in(directory.path()), files);
+    assert_eq!(Checkpoint::open(tree.clone()).unwrap().mark, mark(last));
+    free.fetch_add(shortage.missing_bytes, Relaxed);
+    assert!(tree.merge().unwrap());
+    write(300_000, 99).unwrap();
 }
 
 #[test]

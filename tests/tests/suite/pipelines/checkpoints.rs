@@ -1,5 +1,5 @@
 //! Kills a process while it writes the checkpoint of a large state. Each count must exist once and in order,
-//! and a restart must replay only what the checkpoint lacks.
+//! and a restart must replay only what the checkpoint lacks. Also gives a checkpoint too little space.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 use vltava_tests::ballast::{BALLAST, COUNTED};
 use vltava_tests::harness::{
-    Broker, BrokerOptions, RawBatch, Tested, eventually, load, now_ms, requests, until,
+    Broker, BrokerOptions, RawBatch, RawClient, Tested, Volume, eventually, http, load, now_ms,
+    requests, until,
 };
 
 use super::state::request;
@@ -73,6 +74,62 @@ pub(crate) fn restart_replays_only_what_the_checkpoint_lacks() -> Tested {
     fs::create_dir_all(&orphan)?;
     broker.restart()?;
     eventually("the unused checkpoint is deleted", || Ok(!orphan.exists()))
+}
+
+/// The state exceeds the memory, and its checkpoint the free space, either of the disk of the logs or of one
+/// that only `streams/` uses. Other topics must keep working, and a finding must name the pipeline.
+pub(crate) fn checkpoint_that_does_not_fit_waits(is_separate: bool) -> Tested {
+    const FREE_BYTES: u64 = 40 << 20;
+    let (logs, separate) = (Volume::tmpfs(256 << 20)?, Volume::tmpfs(128 << 20)?);
+    let options = BrokerOptions::new(PIPELINES_BINARY)
+        .argument("--ballast")
+        .data_dir(&logs.path().join("data"))
+        .set("streams.state.memory.bytes", "67108864")
+        .set("num.partitions", "1");
+    let mut broker = Broker::start(options.stable_port()?)?;
+    send_all(&broker)?;
+    await_counts(&broker, 1)?;
+    broker.kill9()?;
+    let directory = broker.data_dir().join("streams");
+    fs::remove_dir_all(&directory)?;
+    let volume = if is_separate { &separate } else { &logs };
+    if is_separate {
+        std::os::unix::fs::symlink(separate.path(), &directory)?;
+    }
+    let filler = volume.fill()?;
+    let length = filler.metadata()?.len();
+    fs::OpenOptions::new().write(true).open(&filler)?.set_len(length - FREE_BYTES)?;
+    broker.restart()?;
+
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    let other = requests::create_topic(&mut client, "other", 1, &[])?;
+    let mut write = || -> Tested {
+        let batch = RawBatch::of_size(1000, now_ms()).encode();
+        assert_eq!(requests::produce(&mut client, &other, batch)?.error_code, 0);
+        Ok(())
+    };
+    let cause = until("the finding", || write().and_then(|()| blocked_checkpoints(&broker)))?;
+    assert!(cause.starts_with("Pipeline `ballast` cannot "), "{cause}");
+    assert!(cause.contains("MB more free space"), "{cause}");
+    write()?;
+    assert!(!files_in(&directory).is_empty(), "the checkpoint is kept");
+
+    volume.free(&filler)?;
+    eventually("the finding ends", || Ok(blocked_checkpoints(&broker)?.is_none()))?;
+    send_all(&broker)?;
+    await_counts(&broker, 2)?;
+    let log = broker.stderr()?;
+    assert!(!log.contains("it is deleted and rebuilt") && !log.contains("the disk is full"));
+    Ok(())
+}
+
+/// The cause in the finding about blocked checkpoints, if there is one.
+fn blocked_checkpoints(broker: &Broker) -> Tested<Option<String>> {
+    let overview =
+        http::request(broker.admin(), "GET /console/api/overview?all=true", &[], "")?.json()?;
+    let findings = overview["findings"].as_array().ok_or("no findings")?;
+    let found = findings.iter().find(|it| it["title"] == "Checkpoints on node 1 are blocked");
+    Ok(found.and_then(|it| it["cause"].as_str()).map(str::to_owned))
 }
 
 /// Sends a record for each key.

@@ -27,6 +27,14 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(crash::sigterm_repeats_nothing).takes(15, 80);
     suite.add(cluster::next_leader_continues_after_sigkill).takes(15, 80);
     suite.add(checkpoints::restart_replays_only_what_the_checkpoint_lacks).takes(15, 80);
+    for (case, is_separate) in [("shared_disk", false), ("separate_disk", true)] {
+        suite
+            .add_case(checkpoints::checkpoint_that_does_not_fit_waits, case, move |test| {
+                test(is_separate)
+            })
+            .needs(&[Need::Mounts])
+            .takes(10, 40);
+    }
     suite.add(cluster::suspended_node_blocks_no_task).takes(15, 80);
     suite.add(fatal::fatal_record_is_skipped_after_it_crashed_two_nodes).takes(15, 80);
     suite.add(state::counts_are_exact_through_failovers_and_resets).takes(15, 80);
