@@ -186,7 +186,7 @@ mod tests {
                 expire(&mut users, 0, MAX);
                 assert_eq!(users[0].len(), 100, "seed {seed}");
             }
-            // At a rate of 64, about half of the capacity is used in eight minutes.
+            // At a rate of 64, the producers of 15 minutes just fill the capacity, so chance decides.
             assert!(is_rejected == (rate > 64) || rate == 64, "seed {seed}, rate {rate}");
         }
     }
