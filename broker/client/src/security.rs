@@ -17,7 +17,6 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use ring::rand::{SecureRandom, SystemRandom};
 use tokio_rustls::TlsConnector;
 use vltava_protocol::scram::{ScramMechanism, are_equal, xor};
 
@@ -173,10 +172,10 @@ impl Login {
     }
 }
 
-/// Random bytes from the system.
+/// Random bytes from the system. They come through the C library, where the simulator can replace them.
 pub fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
-    SystemRandom::new().fill(&mut bytes).expect("the system has randomness");
+    getrandom::fill(&mut bytes).expect("the system has randomness");
     bytes
 }
 
