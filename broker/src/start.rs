@@ -56,6 +56,7 @@ use vltava_node::pipelines::Pipelines;
 use vltava_node::registry::RegistryRuntime;
 use vltava_node::resources::Resources;
 use vltava_node::restores::Restores;
+use vltava_node::router::Router;
 use vltava_node::security::guesses::Guesses;
 use vltava_node::security::issued::IssueError;
 use vltava_node::security::oauth::IdentityProvider;
@@ -312,6 +313,7 @@ async fn start_node(
         #[cfg(feature = "otlp")]
         otlp: Otlp::start(flags.node_id, &metrics, &clock, &log_dir.failures),
         node_id: flags.node_id,
+        router: Router::new(partitions.clone(), peers.clone()),
         registry,
         controller,
         groups,

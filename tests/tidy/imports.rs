@@ -25,6 +25,7 @@ const NODE_LAYERS: &[&str] = &[
     "log_dir",
     "partition",
     "partitions",
+    "router",
     "audit",
     "controller",
     "coordinator",

@@ -35,7 +35,6 @@ use crate::clock::Clock;
 use crate::controller::Controller;
 use crate::coordinator::context::Response;
 use crate::partition::{Leadership, Partition};
-use crate::peers::events::LeaderWatch;
 use crate::peers::keys::{KeyIds, MemberKeys};
 use crate::peers::messages::TransferLeadership;
 use crate::pipelines::moves_running_task;
@@ -68,6 +67,7 @@ pub mod read;
 pub mod read_held;
 pub mod remote_loss;
 pub mod restoring;
+mod retries;
 pub mod schema_calls;
 pub mod schema_decoder;
 pub mod schemas;
@@ -260,11 +260,6 @@ impl Access {
         self.node.follower.until(is_true).await;
     }
 
-    /// Starts to watch for changes of [`Self::leadership`].
-    pub fn watch_leaders(&self) -> LeaderWatch {
-        self.node.peers.watch_leaders()
-    }
-
     /// The leader of a partition, as known to this node.
     pub fn leadership(&self, topic: &TopicImage, index: PartitionIndex) -> Leadership {
         let local = self.node.partitions.get_by_id(topic.id, index);
@@ -348,7 +343,7 @@ impl Access {
             false
         };
         let is_transferred = || self.leadership(topic, index).leader == Some(to);
-        let leads = is_begun && self.watch_leaders().until(TRANSFER_MAX, is_transferred).await;
+        let leads = is_begun && self.await_leadership(TRANSFER_MAX, is_transferred).await;
         change.finish(may.and(leads.then_some(()).ok_or(ErrorCode::PreferredLeaderNotAvailable)));
         leads
     }

@@ -12,7 +12,6 @@
 //! A change that was appended takes effect even if its caller is gone.
 
 use std::collections::BTreeSet;
-use std::io::ErrorKind;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -44,15 +43,17 @@ use vltava_storage::node::MetadataReplica;
 use self::follower::Follower;
 use crate::clock::Clock;
 use crate::partition::admission::Writer;
-use crate::partition::{AckFuture, Leadership, Partition, Waiter};
+use crate::partition::{AckFuture, Partition, Waiter};
 use crate::partitions::Partitions;
 use crate::peers::Peers;
 use crate::peers::membership::members_known_to;
-use crate::peers::messages::{AppendMetadata, MetadataAppend, SkipMetadata};
+use crate::peers::messages::{MetadataAppend, SkipMetadata};
 use crate::peers::request::PeerError;
+use crate::router::Router;
 
 pub mod admission;
 mod audit;
+mod change;
 pub mod follower;
 mod limits;
 pub mod producer_ids;
@@ -69,9 +70,6 @@ mod workers;
 
 /// How long a change waits for the leaders of new partitions. After that, it succeeds without them.
 const LEADER_WAIT: Duration = Duration::from_secs(5);
-/// How long a change waits for a leader of group 0, and the longest pause between attempts.
-const CONTROLLER_WAIT: Duration = Duration::from_secs(5);
-const CONTROLLER_PAUSE: Duration = Duration::from_millis(50);
 /// How long a removal waits for the node to leave group 0, which is less than clients wait for a response,
 /// and the pause between two checks.
 const LEAVE_WAIT: Duration = Duration::from_secs(20);
@@ -84,6 +82,7 @@ pub struct Controller {
     follower: Arc<Follower>,
     partitions: Arc<Partitions>,
     peers: Arc<Peers>,
+    router: Router,
     clock: Arc<Clock>,
     config: Arc<BrokerConfig>,
     pub no_effect: Arc<NoEffectLog>,
@@ -111,6 +110,7 @@ impl Controller {
         Self {
             group_zero,
             follower,
+            router: Router::new(partitions.clone(), peers.clone()),
             partitions,
             peers,
             clock,
@@ -205,11 +205,14 @@ impl Controller {
         let image = self.image();
         let topics = names.iter().map(|name| decide::automatic(&image, name, &self.config));
         let results = self.create_topics(by, topics.collect(), false).await;
-        let exists = |result| match result {
+        let image = self.image();
+        let exists = |(result, name): (_, &String)| match result {
             Ok(_) | Err(ControlError::Exists(_)) => Ok(()),
+            // The outcome is unknown, but it does not matter who has created the topic.
+            Err(ControlError::Log(_)) if image.topic(name).is_some() => Ok(()),
             Err(error) => Err(error),
         };
-        results.into_iter().map(exists).collect()
+        results.into_iter().zip(names).map(exists).collect()
     }
 
     /// Adds partitions to topics, each on its own.
@@ -398,82 +401,6 @@ impl Controller {
             )
         };
         self.change(decide).await?.into_iter().collect()
-    }
-
-    /// Makes one change: decides on the newest image, appends the records, and waits until they are committed
-    /// and applied here.
-    async fn change<T>(
-        &self,
-        decide: impl Fn(&MetadataImage) -> Vec<Decision<T>>,
-    ) -> Result<Vec<Result<T, ControlError>>, ControlError> {
-        self.within_deadline(self.change_in_turn(decide)).await
-    }
-
-    async fn change_in_turn<T>(
-        &self,
-        decide: impl Fn(&MetadataImage) -> Vec<Decision<T>>,
-    ) -> Result<Vec<Result<T, ControlError>>, ControlError> {
-        let _deciding = self.deciding.lock().await;
-        let deadline = Instant::now() + CONTROLLER_WAIT;
-        let waiter = Waiter::new();
-        self.group_zero.watch(&waiter);
-        loop {
-            let tried = match self.group_zero.leadership() {
-                leadership if leadership.is_leader => self.change_here(&decide).await,
-                Leadership { leader: Some(leader), .. } => self.change_on(leader, &decide).await,
-                _ => Err(ControlError::Log(ErrorCode::NotController)),
-            };
-            match tried {
-                Ok(Some(results)) => return Ok(results),
-                Ok(None) => {}
-                // A leader is about to be elected, or cannot be reached yet.
-                Err(ControlError::Log(ErrorCode::NotController)) if Instant::now() < deadline => {
-                    let _ = tokio::time::timeout(CONTROLLER_PAUSE, waiter.notified()).await;
-                }
-                Err(error) => return Err(error),
-            }
-        }
-    }
-
-    /// Makes a change on this node, which leads group 0.
-    async fn change_here<T>(
-        &self,
-        decide: impl Fn(&MetadataImage) -> Vec<Decision<T>>,
-    ) -> Result<Option<Vec<Result<T, ControlError>>>, ControlError> {
-        let _appending = self.appending.lock().await;
-        let epoch = self.wait_until_applied().await?;
-        let (records, answers) = self.decided(&self.image(), decide)?;
-        self.append_all(epoch, &records).await?;
-        self.wait_for_image().await?;
-        Ok(Some(answers))
-    }
-
-    /// Makes a change through the leader of group 0. Returns `None` if other changes came first, after they
-    /// are applied on this node.
-    async fn change_on<T>(
-        &self,
-        leader: NodeId,
-        decide: impl Fn(&MetadataImage) -> Vec<Decision<T>>,
-    ) -> Result<Option<Vec<Result<T, ControlError>>>, ControlError> {
-        let image = self.image();
-        let (records, answers) = self.decided(&image, decide)?;
-        let request = AppendMetadata { at: image.applied, records };
-        let (end, answers) = match self.peers.ask(leader, &request).await {
-            Ok(MetadataAppend::Appended { end }) => (end, Some(answers)),
-            Ok(MetadataAppend::Behind { end }) => (end, None),
-            Err(PeerError::Refused(refusal)) => return Err(ControlError::Log(refusal.code())),
-            // The records may have been appended. If so, the client's retry finds the result.
-            Err(PeerError::Unanswered(error)) if error.kind() == ErrorKind::TimedOut => {
-                return Err(ControlError::Log(ErrorCode::RequestTimedOut));
-            }
-            Err(error) => {
-                tracing::debug!(%leader, %error, "cannot reach the metadata leader");
-                return Err(ControlError::Log(ErrorCode::NotController));
-            }
-        };
-        let reached = self.follower.reached(end).await;
-        reached.map_err(|error| ControlError::Follow(error.to_string()))?;
-        Ok(answers)
     }
 
     /// An image that includes everything that was committed before this call.

@@ -34,6 +34,7 @@ use crate::pipelines::Pipelines;
 use crate::registry::RegistryRuntime;
 use crate::resources::Resources;
 use crate::restores::Restores;
+use crate::router::Router;
 use crate::security::guesses::Guesses;
 use crate::security::issued::IssuedCertificate;
 use crate::security::oauth::IdentityProvider;
@@ -61,6 +62,7 @@ pub mod pipelines;
 pub mod registry;
 pub mod resources;
 pub mod restores;
+pub mod router;
 pub mod security;
 pub mod statements;
 pub mod store;
@@ -85,6 +87,7 @@ pub struct Node {
     pub supervisor: Arc<Supervisor>,
     pub partitions: Arc<Partitions>,
     pub peers: Arc<Peers>,
+    pub router: Router,
     pub follower: Arc<Follower>,
     pub controller: Arc<Controller>,
     pub groups: Arc<CoordinatorRuntime<GroupShard>>,

@@ -161,7 +161,7 @@ impl Partitions {
             })
         };
         // After a timeout, clients retry by themselves.
-        self.peers.watch_leaders().until(timeout, are_settled).await;
+        self.peers.await_leadership(timeout, are_settled).await;
     }
 
     /// Waits until all local replicas know their leader, at most for `timeout`.
@@ -175,7 +175,7 @@ impl Partitions {
             })
         };
         // After a timeout, clients retry by themselves.
-        self.peers.watch_leaders().until(timeout, are_settled).await;
+        self.peers.await_leadership(timeout, are_settled).await;
     }
 
     /// The partitions whose replicas need the current tick.

@@ -349,7 +349,7 @@ impl RegistryRuntime {
             if let Response::Version(new) = &response
                 && leader.is_only_replica()
             {
-                self.store_highest_id(new.id).await?;
+                self.store_highest_id(new.id).await.map_err(Failure::after_write)?;
             }
             Ok(Some(response))
         };
@@ -367,6 +367,11 @@ fn following() -> RegistryError {
 }
 
 impl RegistryRequest {
+    /// Whether it may change the registry.
+    pub(crate) fn may_write(&self) -> bool {
+        matches!(self, Self::Change(_) | Self::Schema { purpose: Purpose::Register, .. })
+    }
+
     /// Whether sending it twice has the same result as sending it once.
     pub(crate) fn is_idempotent(&self) -> bool {
         match self {
@@ -414,6 +419,17 @@ impl PeerRequest for RegistryRequest {
             Self::Query(_) => 10,
             Self::Change(_) | Self::Schema { .. } => 25,
         })
+    }
+}
+
+impl Failure {
+    /// The failure of a request that has already written records. It must not say that nothing was done.
+    fn after_write(self) -> Self {
+        let reason = match self {
+            Self::NotDone(reason) | Self::Refused(RegistryError::Unavailable(reason)) => reason,
+            Self::Refused(error) => error.to_string(),
+        };
+        RegistryError::Unavailable(reason).into()
     }
 }
 

@@ -3,9 +3,10 @@
 //! **Invariant:** no record is skipped. If a partition stays unavailable, or loses records that were not read
 //! yet, the statement fails. Remote records whose loss an operator has accepted cause a warning.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 use vltava_client::StartOffset;
 use vltava_findings::text::plain_list;
 use vltava_metadata::security::Operation;
@@ -229,8 +230,7 @@ impl Cursor {
         index: PartitionIndex,
         request: &impl AsyncFn(Topic<'_>) -> Result<T, ErrorCode>,
     ) -> Result<T, Stop> {
-        let deadline = Instant::now() + self.timeout;
-        let mut leaders = session.access().watch_leaders();
+        let mut attempts = session.access().read_attempts(Instant::now() + self.timeout);
         loop {
             let attempt =
                 async { request(session.access().topic(Operation::Read, self.id)?).await };
@@ -241,7 +241,7 @@ impl Cursor {
                     return Err(deleted(&self.name));
                 }
                 Err(code) => {
-                    if !session.wait(leaders.changed(deadline.into()))? {
+                    if !session.wait(attempts.retry_read())? {
                         let message = format!("cannot read {}-{index} ({code})", self.name);
                         let also = if self.reads_held { " and `vltava txn list`" } else { "" };
                         return Err(Stop::failed(message, format!("see `vltava doctor`{also}")));

@@ -14,6 +14,7 @@ use vltava_node::coordinator::markers::MarkerWriter;
 use vltava_node::coordinator::runtime::CoordinatorRuntime;
 use vltava_node::partitions::Partitions;
 use vltava_node::peers::Peers;
+use vltava_node::router::Router;
 
 /// The coordinators of consumer groups.
 pub(super) fn groups(
@@ -38,6 +39,7 @@ pub(super) fn markers(
     Arc::new(MarkerWriter {
         partitions: partitions.clone(),
         peers: peers.clone(),
+        router: Router::new(partitions.clone(), peers.clone()),
         controller: controller.clone(),
         groups: groups.clone(),
         clock: clock.clone(),

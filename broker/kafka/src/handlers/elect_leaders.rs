@@ -247,7 +247,7 @@ fn offset_to_skip(asked: &TopicPartitions) -> Option<Offset> {
 }
 
 async fn await_leaders(cx: &RequestContext, partitions: &[Partition]) {
-    cx.watch_leaders().until(ELECTION_MAX, || partitions.iter().all(|it| is_led(cx, it))).await;
+    cx.await_leadership(ELECTION_MAX, || partitions.iter().all(|it| is_led(cx, it))).await;
 }
 
 /// The results for the requested partitions of a topic.

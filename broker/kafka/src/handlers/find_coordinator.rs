@@ -70,9 +70,9 @@ pub async fn handle(
     };
     if cx.api_version < BATCHED_FROM {
         let wait = if cx.is_long { Duration::ZERO } else { ELECTION_WAIT };
-        let (mut leaders, deadline) = (cx.watch_leaders(), Instant::now() + wait);
+        let mut attempts = cx.read_attempts(Instant::now() + wait);
         let mut found = find(&request.key);
-        while found == Err(ErrorCode::CoordinatorNotAvailable) && leaders.changed(deadline).await {
+        while found == Err(ErrorCode::CoordinatorNotAvailable) && attempts.retry_read().await {
             found = find(&request.key);
         }
         return single(counted(found), cx.api_version);

@@ -138,7 +138,7 @@ fn names_controller(cx: &RequestContext) -> bool {
 
 /// Gives new topics a moment to elect their first leaders.
 async fn await_first_leaders(cx: &RequestContext, request: &MetadataRequest) {
-    cx.watch_leaders().until(FIRST_LEADERS_MAX, || had_leaders(cx, request)).await;
+    cx.await_leadership(FIRST_LEADERS_MAX, || had_leaders(cx, request)).await;
 }
 
 /// Whether a current or former leader has announced itself for every partition of the requested topics.

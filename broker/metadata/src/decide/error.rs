@@ -234,11 +234,11 @@ pub enum ControlError {
     /// The caller has no right to this change.
     #[error("not authorized to make this change")]
     Denied(ErrorCode),
-    /// The log of group 0 refused the records, or this node does not lead it.
-    #[error("the metadata log rejected the change: {0}")]
+    /// Group 0 has no leader, or its leader has failed. The change may take effect nevertheless.
+    #[error("the metadata log has not confirmed the change: {0}")]
     Log(ErrorCode),
     /// The change was not complete within the client's timeout.
-    #[error("the request timed out before the change was made")]
+    #[error("the request timed out before the change was confirmed")]
     TimedOut,
     /// The records of the change contradict the current metadata.
     #[error("the change conflicts with the cluster's metadata: {0}")]

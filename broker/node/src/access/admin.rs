@@ -154,7 +154,7 @@ impl Access {
         // The image is published before the coordinators have applied it.
         let reached = tokio::time::timeout(timeout, self.node.follower.reached(image.applied));
         if reached.await.is_ok_and(|reached| reached.is_ok()) {
-            peers.watch_leaders().until(timeout.saturating_sub(begun.elapsed()), had_leaders).await;
+            peers.await_leadership(timeout.saturating_sub(begun.elapsed()), had_leaders).await;
         }
     }
 
@@ -418,7 +418,7 @@ impl Access {
     ) -> Result<T, ControlError> {
         let change = self.begin(|| action).allowed_by(Self::check_cluster)?;
         let result = recovery.await;
-        change.finish(result.as_ref().map(drop).map_err(ControlError::code));
+        change.finish_commit(&result, false);
         result
     }
 }

@@ -13,6 +13,7 @@ use vltava_metadata::security::Caller;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, ProducerId, Timestamp};
 use vltava_protocol::record::BatchHeader;
+use vltava_replication::replica::AppendRefused;
 
 use super::restoring::READ_ONLY;
 use super::{Topic, validation};
@@ -20,6 +21,7 @@ use crate::Node;
 use crate::partition::Partition;
 use crate::partition::admission::Writer;
 use crate::peers::appends::{Append, Appending, Refused};
+use crate::router::{FailedAttempt, Location, Retry};
 
 /// The most bytes of a batch that the node builds, unless the topic allows less.
 pub const BATCH_BYTES_MAX: usize = 512 << 10;
@@ -56,9 +58,10 @@ impl NotCommitted {
         Self { is_unknown: true, ..code.into() }
     }
 
-    /// The outcome of all attempts. A rejected retry does not undo an attempt that may be committed.
-    fn after(self, earlier: Option<Self>) -> Self {
-        earlier.filter(|earlier| earlier.is_unknown).unwrap_or(self)
+    /// Classifies the failure of an append. Only another leader can make its retry succeed.
+    fn into_attempt(self) -> FailedAttempt<Self> {
+        let is_temporary = self.code == ErrorCode::NotLeaderOrFollower;
+        FailedAttempt { is_unknown: self.is_unknown, is_temporary, error: self }
     }
 }
 
@@ -86,20 +89,13 @@ impl Topic<'_> {
         check_writable(self.node)?;
         let producer = BatchHeader::parse(batch).map_or(ProducerId::NONE, |it| it.producer_id);
         let is_idempotent = producer.is_request() || transaction.is_some();
-        let mut leaders = self.node.peers.watch_leaders();
-        let mut earlier = None;
+        let retry = if is_idempotent { Retry::Idempotent } else { Retry::IfRejected };
+        let mut attempts = self.node.router.write_attempts(retry, deadline - RETRY_TIME_MIN);
         loop {
-            let failure = match self.append_once(transaction, index, batch, deadline).await {
+            match self.append_once(transaction, index, batch, deadline).await {
                 Ok(offset) => return Ok(offset),
-                Err(failure) => failure,
-            };
-            let may_retry = failure.code == ErrorCode::NotLeaderOrFollower
-                && (!failure.is_unknown || is_idempotent);
-            let outcome = failure.after(earlier);
-            if !may_retry || !leaders.changed(deadline - RETRY_TIME_MIN).await {
-                return Err(outcome);
+                Err(failure) => attempts.retry_write(failure.into_attempt()).await?,
             }
-            earlier = Some(outcome);
         }
     }
 
@@ -112,19 +108,21 @@ impl Topic<'_> {
     ) -> Result<Offset, NotCommitted> {
         let topic = self.image()?;
         topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
-        let local = self.node.partitions.get_by_id(topic.id, index);
-        if let Some(local) = local.filter(|local| local.leadership().is_leader) {
-            return append_here(self.node, self.caller, &local, transaction, batch, deadline).await;
-        }
-        let peers = &self.node.peers;
-        let leader = peers.leader_elsewhere(topic.id, index);
-        let leader = leader.ok_or(ErrorCode::NotLeaderOrFollower)?;
+        let Node { router, peers, .. } = &**self.node;
+        let leader = match router.locate(topic.id, index) {
+            Location::Here(local) => {
+                return append_here(self.node, self.caller, &local, transaction, batch, deadline)
+                    .await;
+            }
+            Location::At(leader) => leader,
+            Location::Nowhere => return Err(ErrorCode::NotLeaderOrFollower.into()),
+        };
         let answer = peers.append_alone(leader, (topic.id, index), transaction, batch.clone());
         let failure = async {
             sleep_until(deadline.min(Instant::now() + RESPONSE_TIME_MIN)).await;
-            let is_gone = || peers.leader_elsewhere(topic.id, index) != Some(leader);
+            let is_gone = || router.leader(topic.id, index) != Some(leader);
             let timeout = deadline.saturating_duration_since(Instant::now());
-            let is_gone = peers.watch_leaders().until(timeout, is_gone).await;
+            let is_gone = peers.await_leadership(timeout, is_gone).await;
             if is_gone { ErrorCode::NotLeaderOrFollower } else { ErrorCode::RequestTimedOut }
         };
         tokio::select! {
@@ -169,7 +167,8 @@ async fn append_here(
     batch: &Bytes,
     deadline: Instant,
 ) -> Result<Offset, NotCommitted> {
-    if !partition.leadership().is_leader {
+    let leadership = partition.leadership();
+    if !leadership.is_leader {
         // This includes a failed disk: another node is about to become the leader.
         return Err(ErrorCode::NotLeaderOrFollower.into());
     }
@@ -186,7 +185,11 @@ async fn append_here(
     let ready = timeout_at(deadline, partition.wait_for_capacity(validated.batch.len())).await;
     ready.map_err(|_| ErrorCode::RequestTimedOut)?;
     let appended = partition.append(&admission, &validated, node.clock.steady());
-    let appended = appended.map_err(|refused| refused.code())?;
+    let appended = appended.map_err(|refused| NotCommitted {
+        // A replica that is fenced during the append may already have written the batch.
+        is_unknown: matches!(refused, AppendRefused::NotServing) && !leadership.is_offline,
+        ..refused.code().into()
+    })?;
     let committed = timeout_at(deadline, appended.ack).await;
     partition.traffic().write_latency.observe(begun.elapsed());
     match committed {
@@ -215,20 +218,21 @@ fn of_the_wire(Refused { code, value, reason }: Refused) -> NotCommitted {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::router::tests::error_after;
 
-    #[test]
-    fn unknown_outcome_outlasts_rejected_retries() {
+    #[tokio::test(start_paused = true)]
+    async fn unknown_outcome_outlasts_rejected_retries() {
         let unknown = NotCommitted::unknown(ErrorCode::NotLeaderOrFollower);
         let [moved, invalid] =
             [ErrorCode::NotLeaderOrFollower, ErrorCode::InvalidRecord].map(NotCommitted::from);
-        for (attempts, expected) in [
-            ([&moved, &moved, &invalid], &invalid),
-            ([&moved, &unknown, &moved], &unknown),
-            ([&unknown, &moved, &invalid], &unknown),
+        for (retry, attempts, expected) in [
+            (Retry::IfRejected, [&moved, &moved, &invalid], Some(&invalid)),
+            (Retry::IfRejected, [&moved, &unknown, &moved], Some(&unknown)),
+            (Retry::Idempotent, [&moved, &unknown, &moved], None),
+            (Retry::Idempotent, [&unknown, &moved, &invalid], Some(&unknown)),
         ] {
-            let outcome =
-                attempts.into_iter().fold(None, |earlier, it| Some(it.clone().after(earlier)));
-            assert_eq!(outcome.as_ref(), Some(expected));
+            let error = error_after(retry, attempts.map(|it| it.clone().into_attempt())).await;
+            assert_eq!(error.as_ref(), expected);
         }
     }
 

@@ -222,17 +222,7 @@ impl Change {
 
     /// Ends the change with Kafka's error code.
     pub fn finish(mut self, result: Result<(), ErrorCode>) {
-        let outcome = match result {
-            Ok(()) => Outcome::Ok,
-            Err(ErrorCode::RequestTimedOut) => Outcome::Unknown,
-            Err(
-                ErrorCode::ClusterAuthorizationFailed
-                | ErrorCode::TopicAuthorizationFailed
-                | ErrorCode::GroupAuthorizationFailed
-                | ErrorCode::TransactionalIdAuthorizationFailed,
-            ) => Outcome::Denied,
-            Err(_) => Outcome::Failed,
-        };
+        let outcome = result.map_or_else(outcome_of, |()| Outcome::Ok);
         self.report(outcome, result.err().map(ErrorCode::name));
     }
 
@@ -280,7 +270,11 @@ impl Change {
         Some(event)
     }
 
-    fn finish_commit<R>(mut self, result: &Result<R, ControlError>, is_in_metadata: bool) {
+    pub(super) fn finish_commit<R>(
+        mut self,
+        result: &Result<R, ControlError>,
+        is_in_metadata: bool,
+    ) {
         match result {
             Ok(_) if is_in_metadata => self.discard(),
             Ok(_) => self.finish(Ok(())),
@@ -351,5 +345,39 @@ impl Deref for Change {
 impl Drop for Change {
     fn drop(&mut self) {
         self.report(Outcome::Unknown, None);
+    }
+}
+
+/// What an error says about a change.
+fn outcome_of(code: ErrorCode) -> Outcome {
+    match code {
+        // A leader or a coordinator also responds with these if it fails after it has appended the change.
+        ErrorCode::RequestTimedOut
+        | ErrorCode::NotLeaderOrFollower
+        | ErrorCode::KafkaStorageError
+        | ErrorCode::NotCoordinator
+        | ErrorCode::CoordinatorNotAvailable => Outcome::Unknown,
+        ErrorCode::ClusterAuthorizationFailed
+        | ErrorCode::TopicAuthorizationFailed
+        | ErrorCode::GroupAuthorizationFailed
+        | ErrorCode::TransactionalIdAuthorizationFailed => Outcome::Denied,
+        _ => Outcome::Failed,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn change_whose_leader_has_failed_is_not_audited_as_failed() {
+        for (code, expected) in [
+            (ErrorCode::NotLeaderOrFollower, Outcome::Unknown),
+            (ErrorCode::NotCoordinator, Outcome::Unknown),
+            (ErrorCode::NonEmptyGroup, Outcome::Failed),
+            (ErrorCode::GroupAuthorizationFailed, Outcome::Denied),
+        ] {
+            assert_eq!(outcome_of(code), expected, "{code}");
+        }
     }
 }

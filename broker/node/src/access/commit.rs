@@ -35,6 +35,7 @@ use super::transaction::VERIFICATION_MAX;
 use crate::peers::hello::Purpose;
 use crate::peers::request::{PeerRequest, THIS_NODE};
 use crate::resources::{FixedPool, Held, Pool, Use};
+use crate::router::{FailedAttempt, Retry};
 use crate::tasks::Tasks;
 
 /// How long the records may take to be appended, and then how long the end of their transaction may take.
@@ -241,10 +242,10 @@ impl Access {
         partitions: &[(TransactionPartition, Batches)],
         deadline: Instant,
     ) -> Result<(), NotCommitted> {
-        let mut leaders = self.watch_leaders();
+        let mut attempts = self.read_attempts(deadline);
         for (TransactionPartition { topic, id, partition }, _) in partitions {
-            while self.node.markers.leader_of(*id, *partition).is_none() {
-                if !leaders.changed(deadline).await {
+            while self.node.router.leader(*id, *partition).is_none() {
+                if !attempts.retry_read().await {
                     let reason = format!("{topic}-{partition} has no leader");
                     return Err(NotCommitted { reason, ..ErrorCode::LeaderNotAvailable.into() });
                 }
@@ -294,7 +295,7 @@ impl Access {
         step: TransactionStep,
         deadline: Instant,
     ) -> Result<BegunTransaction, NotCommitted> {
-        let (mut leaders, mut is_retry) = (self.watch_leaders(), false);
+        let mut attempts = self.write_attempts(Retry::Idempotent, deadline);
         loop {
             let attempt = async {
                 let leader = self.transaction(Operation::Write, id)?.coordinator()?.0;
@@ -306,11 +307,11 @@ impl Access {
                 Ok(begun) => return Ok(begun),
                 Err(code) => code,
             };
-            if !code.is_retriable() || !leaders.changed(deadline).await {
-                let is_unknown = is_retry || code != ErrorCode::ProducerFenced;
-                return Err(NotCommitted { is_unknown, ..code.into() });
-            }
-            is_retry = true;
+            // The other errors do not show whether the coordinator has stored the step.
+            let is_unknown = code != ErrorCode::ProducerFenced;
+            let error = NotCommitted { is_unknown, ..code.into() };
+            let failed = FailedAttempt { error, is_unknown, is_temporary: code.is_retriable() };
+            attempts.retry_write(failed).await?;
         }
     }
 

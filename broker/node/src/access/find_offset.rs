@@ -8,6 +8,7 @@ use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, Topic
 
 use super::Topic;
 use crate::peer_request;
+use crate::router::Location;
 
 /// Finds the first committed record at or after a time, in a partition that the receiver leads.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -36,18 +37,13 @@ impl Topic<'_> {
         time: Option<Timestamp>,
     ) -> Result<FoundOffset, ErrorCode> {
         let (node, topic) = (self.node, self.image()?.id);
-        let local = node.partitions.get_by_id(topic, partition);
-        if local.is_some_and(|local| local.leadership().is_leader) {
-            return self.find_offset_here(partition, time).await;
-        }
-        let leader =
-            node.peers.leaders.get(topic, partition).ok_or(ErrorCode::LeaderNotAvailable)?;
-        let request = FindOffset { topic, partition, time };
-        let handle = |_| self.find_offset_here(partition, time);
-        match node.peers.handle_or_forward(self.caller, leader.node, request, handle).await {
-            // The other node has not responded.
-            Err(ErrorCode::CoordinatorNotAvailable) => Err(ErrorCode::LeaderNotAvailable),
-            found => found,
+        match node.router.locate(topic, partition) {
+            Location::Here(_) => self.find_offset_here(partition, time).await,
+            Location::At(leader) => {
+                let request = FindOffset { topic, partition, time };
+                node.router.read_at(self.caller, leader, &request).await
+            }
+            Location::Nowhere => Err(ErrorCode::LeaderNotAvailable),
         }
     }
 

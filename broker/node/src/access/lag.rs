@@ -51,10 +51,8 @@ pub fn lags(
     let image = node.follower.image();
     let mut inflater = Inflater::default();
     for (at, (tp, offset)) in positions.iter().enumerate() {
-        let leader =
-            image.topic(&tp.topic).and_then(|it| node.peers.leaders.get(it.id, tp.partition));
-        let leader = leader.map(|leader| leader.node);
-        let other = leader.filter(|it| *it != node.node_id && node.peers.is_alive(*it));
+        let leader = image.topic(&tp.topic).and_then(|it| node.router.leader(it.id, tp.partition));
+        let other = leader.filter(|it| *it != node.node_id);
         // Only the leader has the arrival times of records.
         let lag = lag_here(node, tp, *offset, with_times && other.is_none(), &mut inflater);
         if let Some(other) = other.filter(|_| with_times || lag.is_none()) {

@@ -28,7 +28,7 @@ use crate::indexes::row::keep_newest;
 use crate::indexes::{KEY_BYTES_MAX, Miss, is_indexed};
 use crate::limits::quotas::Account;
 use crate::peers::hello::Purpose;
-use crate::peers::request::{PeerError, PeerRequest};
+use crate::peers::request::PeerRequest;
 use crate::resources::{Held, Use};
 use crate::tasks::WorkTime;
 
@@ -139,7 +139,7 @@ impl Access {
         if !is_within_limits(keys) {
             return Err(scan("the keys are too many or too long for a lookup"));
         }
-        let (deadline, mut leaders) = (Instant::now() + UNAVAILABLE_MAX, self.watch_leaders());
+        let mut attempts = self.read_attempts(Instant::now() + UNAVAILABLE_MAX);
         let mut memory: Option<Held> = None;
         let is_planted = planted("a prepared statement outlives a permission");
         let operation = if is_planted { Operation::Describe } else { Operation::Read };
@@ -166,7 +166,7 @@ impl Access {
                         Some(held.map_err(|_| scan("other queries hold the memory for a lookup"))?);
                 }
                 Err(Miss::Unavailable(rejection)) => {
-                    if !leaders.changed(deadline).await {
+                    if !attempts.retry_read().await {
                         return Err(LookupError::Failed(rejection.code()));
                     }
                 }
@@ -214,12 +214,7 @@ impl Access {
         request: LookUp,
         account: &Account,
     ) -> Result<Found, Miss> {
-        let (response, time) =
-            match self.node.peers.ask_as(self.caller.clone(), leader, &request).await {
-                Ok(timed) => timed,
-                Err(PeerError::Refused(rejection)) => return Err(Miss::Unavailable(rejection)),
-                Err(PeerError::Unanswered(_)) => return Err(ErrorCode::LeaderNotAvailable.into()),
-            };
+        let (response, time) = self.node.router.read_at(&self.caller, leader, &request).await?;
         account.charge_time(time);
         let LookedUp { rows, held } = response?;
         let mut found = Found { held, ..Found::default() };

@@ -28,7 +28,8 @@ use crate::partition::committed::read_verified;
 use crate::partition::{Leadership, Partition, Waiter};
 use crate::peers::hello::Purpose;
 use crate::peers::reads::Read;
-use crate::peers::request::{PeerError, PeerRequest};
+use crate::peers::request::PeerRequest;
+use crate::router::Location;
 
 /// How many bytes are read at once; a single batch may be longer.
 pub const LOG_BYTES_MAX: usize = 1 << 20;
@@ -94,19 +95,19 @@ impl Topic<'_> {
     ) -> Result<RecordsRead, ErrorCode> {
         let (deadline, node) = (Instant::now() + wait, self.node);
         let left = || deadline.saturating_duration_since(Instant::now());
-        let mut leaders = node.peers.watch_leaders();
+        let mut attempts = node.router.read_attempts(deadline);
         loop {
             if let Some(read) = self.read_here(index, from, left()).await? {
                 return Ok(read);
             }
             let topic = self.image()?.id;
             let is_binary = node.follower.image().version >= ClusterVersion::V6;
-            let read = match node.peers.leader_elsewhere(topic, index) {
-                None => Err(ErrorCode::LeaderNotAvailable),
-                Some(leader) if is_binary => {
+            let read = match node.router.locate(topic, index) {
+                Location::Here(_) | Location::Nowhere => Err(ErrorCode::LeaderNotAvailable),
+                Location::At(leader) if is_binary => {
                     self.read_at(leader, (topic, index), &mut from, deadline).await
                 }
-                Some(leader) => {
+                Location::At(leader) => {
                     return self.read_as_json(leader, (topic, index), from, left()).await;
                 }
             };
@@ -115,7 +116,7 @@ impl Topic<'_> {
                 Ok(read) => read.is_out_of_range || read.from < read.high_watermark,
                 Err(code) => *code != ErrorCode::LeaderNotAvailable,
             };
-            if is_final || !leaders.changed(deadline).await {
+            if is_final || !attempts.retry_read().await {
                 // The topic may have been deleted meanwhile.
                 return self.image().and(read);
             }
@@ -190,14 +191,7 @@ impl Topic<'_> {
             },
             wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
         };
-        let read = self.node.peers.ask_as(self.caller.clone(), leader, &request).await;
-        read.map_err(|error| match error {
-            PeerError::Refused(refusal) => refusal.code(),
-            PeerError::Unanswered(error) => {
-                tracing::debug!(%topic, %index, %leader, %error, "cannot read from the leader");
-                ErrorCode::LeaderNotAvailable
-            }
-        })
+        self.node.router.read_at(self.caller, leader, &request).await
     }
 
     /// Reads from the replica on this node. Returns `None` if there is none, or if only the leader can

@@ -13,6 +13,7 @@ use super::Topic;
 use super::read::RecordsRead;
 use crate::peers::hello::Purpose;
 use crate::peers::request::PeerRequest;
+use crate::router::Location;
 
 /// The most bytes of a response, unless its only batch is longer.
 const CHUNK_BYTES_MAX: usize = 256 << 10;
@@ -47,17 +48,14 @@ impl Topic<'_> {
     ) -> Result<RecordsRead, ErrorCode> {
         let (node, topic) = (self.node, self.image()?.id);
         let request = ReadHeld { topic, partition, from, end };
-        let local = node.partitions.get_by_id(topic, partition);
-        if local.is_some_and(|local| local.leadership().is_leader) {
-            return self.read_held_here(request).await;
+        match node.router.locate(topic, partition) {
+            Location::Here(_) => self.read_held_here(request).await,
+            _ if node.follower.image().version < ClusterVersion::V6 => {
+                self.read(partition, StartOffset::At(from), Duration::ZERO).await
+            }
+            Location::At(leader) => node.router.read_at(self.caller, leader, &request).await,
+            Location::Nowhere => Err(ErrorCode::LeaderNotAvailable),
         }
-        if node.follower.image().version < ClusterVersion::V6 {
-            return self.read(partition, StartOffset::At(from), Duration::ZERO).await;
-        }
-        let leader =
-            node.peers.leaders.get(topic, partition).ok_or(ErrorCode::LeaderNotAvailable)?;
-        let handle = |request| self.read_held_here(request);
-        node.peers.handle_or_forward(self.caller, leader.node, request, handle).await
     }
 
     /// Handles a [`ReadHeld`]. A former leader may respond, since all replicas agree on these batches.

@@ -137,12 +137,8 @@ impl Access {
             .topic(&call.topic)
             .filter(|it| it.was_tiered && it.partition(call.partition).is_some());
         let topic = topic.ok_or("there is no such tiered partition")?.id;
-        let local = node.partitions.get_by_id(topic, call.partition);
-        let leader = if local.is_some_and(|it| it.leadership().is_leader) {
-            node.node_id
-        } else {
-            node.peers.leaders.get(topic, call.partition).ok_or("the partition has no leader")?.node
-        };
+        let leader = node.router.leader(topic, call.partition);
+        let leader = leader.ok_or("the partition has no leader that this node can reach")?;
         let is_known = leader == node.node_id || image.version >= ClusterVersion::V7;
         if matches!(call.step, LossStep::List) && !is_known {
             call.step = LossStep::Plan(None);

@@ -35,7 +35,7 @@ impl Controller {
         let decide = |image: &MetadataImage| {
             restore::import(image, source, &self.config, &self.balance(image))
         };
-        self.change_here(decide).await?.into_iter().flatten().collect()
+        self.change_here(decide).await.map_err(|failed| failed.error)?.into_iter().collect()
     }
 
     pub(crate) async fn advance_restore(&self, completed: Phase) -> Result<(), ControlError> {

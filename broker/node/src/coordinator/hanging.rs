@@ -162,7 +162,7 @@ impl HangingTransactions {
         let mut by_node: BTreeMap<NodeId, Vec<PartitionIndex>> = BTreeMap::new();
         if let Some(topic) = image.topic(TRANSACTIONS_TOPIC) {
             for index in (0..).map(PartitionIndex).take(topic.partitions.len()) {
-                let leader = self.markers.leader_of(topic.id, index)?;
+                let leader = self.markers.router.leader(topic.id, index)?;
                 by_node.entry(leader).or_default().push(index);
             }
         }

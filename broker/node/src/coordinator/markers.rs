@@ -36,6 +36,7 @@ use crate::partitions::Partitions;
 use crate::peers::Peers;
 use crate::peers::messages::PartitionId;
 use crate::peers::request::THIS_NODE;
+use crate::router::Router;
 use crate::{peer_request, tasks};
 
 /// The delay before markers are sent again; it doubles up to the maximum.
@@ -65,6 +66,7 @@ peer_request!(24, WriteMarkers -> Vec<bool>, WRITE_MAX);
 pub struct MarkerWriter {
     pub partitions: Arc<Partitions>,
     pub peers: Arc<Peers>,
+    pub router: Router,
     pub controller: Arc<Controller>,
     pub groups: Arc<CoordinatorRuntime<GroupShard>>,
     pub clock: Arc<Clock>,
@@ -114,7 +116,7 @@ impl MarkerWriter {
     ) -> Vec<TransactionPartition> {
         let mut by_leader: BTreeMap<Option<NodeId>, Vec<TransactionPartition>> = BTreeMap::new();
         for partition in partitions {
-            let leader = self.leader_of(partition.id, partition.partition);
+            let leader = self.router.leader(partition.id, partition.partition);
             by_leader.entry(leader).or_default().push(partition);
         }
         let mut remaining = by_leader.remove(&None).unwrap_or_default();
@@ -138,15 +140,6 @@ impl MarkerWriter {
         remaining
             .extend(writing.join_all().await.into_iter().flat_map(|remaining: Vec<_>| remaining));
         remaining
-    }
-
-    /// The live node that leads a partition.
-    pub(crate) fn leader_of(&self, topic: TopicId, index: PartitionIndex) -> Option<NodeId> {
-        let local = self.partitions.get_by_id(topic, index);
-        if local.is_some_and(|local| local.leadership().is_leader) {
-            return Some(self.peers.own_id());
-        }
-        self.peers.leader_elsewhere(topic, index)
     }
 
     /// Returns whether each marker is committed.

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
-use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId};
 use vltava_replication::leaders::Leader;
 
 use super::Peers;
@@ -27,20 +26,20 @@ pub(super) struct Events {
 /// Waits for changes in the leadership of any partition. Create it before the first attempt, so that it also
 /// reports a change during that attempt.
 #[derive(Debug)]
-pub struct LeaderWatch {
+pub(crate) struct LeaderWatch {
     changes: watch::Receiver<()>,
     pause: Duration,
     paused_until: Instant,
 }
 
 impl LeaderWatch {
-    fn new(changes: watch::Receiver<()>) -> Self {
+    pub(crate) fn new(changes: watch::Receiver<()>) -> Self {
         Self { changes, pause: Duration::ZERO, paused_until: Instant::now() }
     }
 
     /// Waits until another attempt may succeed, at most until `deadline`. Returns false, without waiting, if
     /// the deadline has already passed. Cancel-safe.
-    pub async fn changed(&mut self, deadline: Instant) -> bool {
+    pub(crate) async fn changed(&mut self, deadline: Instant) -> bool {
         let now = Instant::now();
         if now >= deadline {
             return false;
@@ -54,8 +53,7 @@ impl LeaderWatch {
         true
     }
 
-    /// Waits until `is_true` returns true, at most for `timeout`. Returns whether it has. Cancel-safe.
-    pub async fn until(mut self, timeout: Duration, is_true: impl Fn() -> bool) -> bool {
+    async fn until(mut self, timeout: Duration, is_true: impl Fn() -> bool) -> bool {
         let deadline = Instant::now() + timeout;
         while !is_true() {
             if !self.changed(deadline).await {
@@ -87,19 +85,19 @@ impl Peers {
     }
 
     /// Starts to watch the announcements of leaders, and the leadership of the local replicas.
-    pub fn watch_leaders(&self) -> LeaderWatch {
+    pub(crate) fn watch_leaders(&self) -> LeaderWatch {
         LeaderWatch::new(self.events.leadership_changed.subscribe())
+    }
+
+    /// Waits until a change of leaders makes `is_true` return true, at most for `timeout`. Returns whether
+    /// it has. Cancel-safe.
+    pub async fn await_leadership(&self, timeout: Duration, is_true: impl Fn() -> bool) -> bool {
+        self.watch_leaders().until(timeout, is_true).await
     }
 
     /// Wakes each [`LeaderWatch`]. The change must already be visible.
     pub(crate) fn on_leadership_changed(&self) {
         self.events.leadership_changed.send_replace(());
-    }
-
-    /// The announced leader of a partition, if it is another node and alive.
-    pub(crate) fn leader_elsewhere(&self, topic: TopicId, index: PartitionIndex) -> Option<NodeId> {
-        let leader = self.leaders.get(topic, index)?.node;
-        (leader != self.own_id && self.is_alive(leader)).then_some(leader)
     }
 
     /// Records an announcement. Returns whether it is newer than the known one.

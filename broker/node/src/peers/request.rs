@@ -97,6 +97,25 @@ pub enum PeerError {
     Unanswered(#[from] io::Error),
 }
 
+impl PeerError {
+    /// Whether the request may have reached the node, which has not responded.
+    pub(crate) fn is_response_lost(&self) -> bool {
+        matches!(self, Self::Unanswered(error) if error.kind() != io::ErrorKind::ConnectionRefused)
+    }
+
+    /// The code with which the node has rejected the request. Without a response, this logs the cause, and
+    /// returns `unanswered`.
+    pub(crate) fn code_or(&self, unanswered: ErrorCode, api: u8, node: NodeId) -> ErrorCode {
+        match self {
+            Self::Refused(refusal) => refusal.code(),
+            Self::Unanswered(error) => {
+                tracing::debug!(api, %node, %error, "cannot forward request");
+                unanswered
+            }
+        }
+    }
+}
+
 impl PeerRefusal {
     pub fn new(code: ErrorCode, reason: impl Into<String>) -> Self {
         Self { code: code.code(), reason: reason.into() }
@@ -179,7 +198,7 @@ impl Peers {
             return handle(request).await;
         }
         let response = self.ask_as(by.clone(), node, &request).await;
-        response.map_err(|error| forwarding_error(R::API, node, error))
+        response.map_err(|error| error.code_or(ErrorCode::CoordinatorNotAvailable, R::API, node))
     }
 
     /// Returns a boxed future, because an `async fn` would be compiled into every crate that awaits it.
@@ -279,16 +298,6 @@ pub fn newer(what: &str, error: &serde_json::Error) -> Newer {
     let newer = Newer::new(format!("a {what} ({error})"));
     tracing::warn!(error = %newer, "cannot decode a message from a node");
     newer
-}
-
-fn forwarding_error(api: u8, node: NodeId, error: PeerError) -> ErrorCode {
-    match error {
-        PeerError::Refused(refusal) => refusal.code(),
-        PeerError::Unanswered(error) => {
-            tracing::debug!(api, %node, %error, "cannot forward request");
-            ErrorCode::CoordinatorNotAvailable
-        }
-    }
 }
 
 /// The original caller of a request. A member of the cluster may send requests on behalf of anyone.

@@ -119,8 +119,12 @@ impl<'a> Leader<'a> {
                     it.at = Some(at);
                     self.partition.append(&it, &batch, now).map_err(|refused| refused.code())
                 });
-            let ack = appended.map_err(|code| refusal(code, at == start))?.ack;
-            ack.await.map_err(|code| refusal(code, false))?;
+            let ack = match appended {
+                Ok(appended) => appended.ack,
+                Err(code) if at == start => return Err(refusal(code)),
+                Err(code) => return Err(refusal(code).after_write()),
+            };
+            ack.await.map_err(|code| refusal(code).after_write())?;
             at = at + i64::from(batch.header.record_count);
             builder.clear();
         }
@@ -132,13 +136,11 @@ fn not_leader() -> Failure {
     Failure::NotDone(format!("the topic {SCHEMAS_TOPIC} has no leader"))
 }
 
-fn refusal(code: ErrorCode, is_unwritten: bool) -> Failure {
-    let reason = format!("cannot write to {SCHEMAS_TOPIC}: {}", code.name());
+fn refusal(code: ErrorCode) -> Failure {
     match code {
         ErrorCode::MessageTooLarge => {
             RegistryError::TooLarge(format!("raise max.message.bytes of {SCHEMAS_TOPIC}")).into()
         }
-        _ if is_unwritten => Failure::NotDone(reason),
-        _ => RegistryError::Unavailable(reason).into(),
+        _ => Failure::NotDone(format!("cannot write to {SCHEMAS_TOPIC}: {}", code.name())),
     }
 }

@@ -12,7 +12,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use vltava_metadata::audit::Outcome;
 use vltava_metadata::decide::statements::{
     Mode, NAME_BYTES_MAX, NewStatement, Refusal, begin_drop, check_name, define_limited,
@@ -457,23 +457,24 @@ impl Access {
             }
         }
         let asked = async {
+            let mut attempts = node.router.read_attempts(Instant::now() + WAIT);
             loop {
-                match ask_coordinator(node, text, StatementRequest::IsGroupUsed(text.clone())).await
-                {
-                    Ok(is_used) => return is_used,
-                    Err(_) => sleep(5 * PAUSE).await,
+                let request = StatementRequest::IsGroupUsed(text.clone());
+                let is_used = ask_coordinator(node, text, request).await;
+                if is_used.is_ok() || !attempts.retry_read().await {
+                    return is_used;
                 }
             }
         };
         match timeout(WAIT, asked).await {
-            Ok(false) => Ok(()),
-            Ok(true) => invalid(
+            Ok(Ok(false)) => Ok(()),
+            Ok(Ok(true)) => invalid(
                 format!(
                     "the consumer group {text} has members or offsets, and a pipeline uses the group with its name"
                 ),
                 "choose another name".to_owned(),
             ),
-            Err(_) => Err(StatementError::Failed(format!(
+            _ => Err(StatementError::Failed(format!(
                 "the coordinator of the group {text} is not available"
             ))),
         }

@@ -34,6 +34,7 @@ use crate::partition::committed::read_verified;
 use crate::partition::{AckFuture, Partition, Waiter};
 use crate::peers::appends::{Append, AppendSession, Appending, Refused};
 use crate::peers::reads::Read;
+use crate::router::Location;
 use crate::tiering::DownloadError;
 
 /// A pipeline's handle of a partition.
@@ -93,14 +94,11 @@ impl ClusterPartition {
         if let Some(way) = self.way.get() {
             return Ok(way);
         }
-        let is_led_here = self.local().is_some_and(|local| local.leadership().is_leader);
-        let way = if is_led_here {
-            Route::Here
-        } else {
-            let leader = node.peers.leaders.get(self.topic_id, self.tp.partition);
-            let leader = leader.map(|leader| leader.node).filter(|leader| *leader != node.node_id);
-            let leader = leader.ok_or(AppendError::Elsewhere(None))?;
-            Route::There(node.peers.begin_appends(leader, self.topic_id, self.tp.partition))
+        let (topic, index) = (self.topic_id, self.tp.partition);
+        let way = match node.router.locate(topic, index) {
+            Location::Here(_) => Route::Here,
+            Location::At(leader) => Route::There(node.peers.begin_appends(leader, topic, index)),
+            Location::Nowhere => return Err(AppendError::Elsewhere(None)),
         };
         Ok(self.way.get_or_init(|| way))
     }

@@ -37,12 +37,20 @@ pub(crate) struct RestError {
     pub(crate) message: Cow<'static, str>,
     /// For `Retry-After`, if it is known.
     pub(super) retry_seconds: Option<u64>,
+    /// The record may have been written nevertheless.
+    pub(super) is_unknown: bool,
 }
 
 impl RestError {
     pub(super) fn new(status: StatusCode, message: impl Into<Cow<'static, str>>) -> Self {
         let message = shortened(message.into(), MESSAGE_BYTES_MAX);
-        Self { status, code: status.as_u16().into(), message, retry_seconds: None }
+        Self {
+            status,
+            code: status.as_u16().into(),
+            message,
+            retry_seconds: None,
+            is_unknown: false,
+        }
     }
 
     pub(super) fn path_not_found() -> Self {
@@ -143,6 +151,10 @@ impl RestError {
     /// The error of a batch, with the message of Kafka's exception.
     pub(super) fn of_batch(failed: &NotCommitted) -> Self {
         let NotCommitted { code, is_unknown, ref reason } = *failed;
+        if is_unknown {
+            let error = Self::of_kafka(code, "It is not known whether the record was written.");
+            return Self { is_unknown, ..error };
+        }
         let text = match code {
             ErrorCode::UnknownTopicOrPartition => return Self::partition_not_found(),
             ErrorCode::OutOfOrderSequenceNumber => return Self::other_request(),
@@ -166,7 +178,6 @@ impl RestError {
             ErrorCode::NotEnoughReplicas => {
                 "Messages are rejected since there are fewer in-sync replicas than required."
             }
-            _ if is_unknown => "It is not known whether the record was written.",
             _ => return Self::of_kafka(code, &format!("The record was not written ({code}).")),
         };
         Self::of_kafka(code, text)
@@ -188,7 +199,13 @@ impl RestError {
             StatusCode::SERVICE_UNAVAILABLE => (KAFKA_RETRIABLE_ERROR, "Retriable Kafka error"),
             _ => (KAFKA_ERROR, "Kafka error"),
         };
-        Self { status, code, message: format!("{kind}: {text}").into(), retry_seconds: None }
+        Self {
+            status,
+            code,
+            message: format!("{kind}: {text}").into(),
+            retry_seconds: None,
+            is_unknown: false,
+        }
     }
 
     /// Whether a retry may succeed.
@@ -196,10 +213,11 @@ impl RestError {
         matches!(self.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE)
     }
 
-    /// The error of a whole request of which nothing was written: the first one, unless a later one is
-    /// temporary.
-    pub(super) fn or_temporary(first: Option<Self>, next: &Self) -> Self {
-        first.filter(|first| first.is_temporary() || !next.is_temporary()).unwrap_or(next.clone())
+    /// The error of a whole request without a written record: the first one, unless a later one has an
+    /// unknown outcome, or else is temporary.
+    pub(super) fn of_request(first: Option<Self>, next: &Self) -> Self {
+        let rank = |error: &Self| (error.is_unknown, error.is_temporary());
+        first.filter(|first| rank(first) >= rank(next)).unwrap_or_else(|| next.clone())
     }
 
     /// Sets the status of a response, if nothing was written.
@@ -230,7 +248,7 @@ impl From<RegistryError> for RestError {
         let status =
             StatusCode::from_u16((code / 100) as u16).expect("a code begins with a status");
         let message = shortened(error.to_string().into(), REGISTRY_MESSAGE_BYTES_MAX);
-        Self { status, code, message, retry_seconds: None }
+        Self { status, code, message, retry_seconds: None, is_unknown: false }
     }
 }
 
@@ -246,5 +264,29 @@ impl IntoResponse for RestError {
         let mut response = Json(self.to_json()).into_response();
         self.mark(&mut response);
         response
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_with_an_unknown_record_is_not_reported_as_not_written() {
+        let batch = |code: ErrorCode, is_unknown| {
+            RestError::of_batch(&NotCommitted { is_unknown, ..code.into() })
+        };
+        let invalid = batch(ErrorCode::InvalidTimestamp, false);
+        let no_leader = batch(ErrorCode::NotLeaderOrFollower, false);
+        let unknown = batch(ErrorCode::NotLeaderOrFollower, true);
+        for (errors, expected) in [
+            ([&invalid, &no_leader, &invalid], &no_leader),
+            ([&no_leader, &unknown, &no_leader], &unknown),
+            ([&RestError::busy(), &invalid, &unknown], &unknown),
+        ] {
+            let error =
+                errors.into_iter().fold(None, |first, it| Some(RestError::of_request(first, it)));
+            assert_eq!(error.as_ref(), Some(expected));
+        }
     }
 }

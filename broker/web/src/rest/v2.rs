@@ -219,7 +219,7 @@ fn produced(
     [key_schema_id, value_schema_id]: [Option<u32>; 2],
 ) -> Response {
     let errors = outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
-    let refused = errors.fold(None, |first, next| Some(RestError::or_temporary(first, next)));
+    let refused = errors.fold(None, |first, next| Some(RestError::of_request(first, next)));
     let refused = refused.filter(|_| outcomes.iter().all(Result::is_err));
     let body = to_json(&Produced {
         refused: refused.as_ref().map(Refused::from),

@@ -275,7 +275,7 @@ impl Stream {
 
     /// The line of an object that was not written.
     fn refuse(&mut self, error: &RestError) -> Vec<u8> {
-        self.refused = Some(RestError::or_temporary(self.refused.take(), error));
+        self.refused = Some(RestError::of_request(self.refused.take(), error));
         line(&error.to_json())
     }
 

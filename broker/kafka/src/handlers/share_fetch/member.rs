@@ -19,6 +19,7 @@ use vltava_node::access::{Access, Group};
 use vltava_node::listener::ClientConnection;
 use vltava_node::partition::Partition;
 use vltava_node::partition::committed::Isolation;
+use vltava_node::router::{FailedAttempt, Retry};
 use vltava_node::tasks;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, Timestamp};
@@ -34,9 +35,8 @@ use crate::sessions::share::{
     ConnectionKey, SessionKey, SessionPartition, ShareSession, ShareSessions,
 };
 
-/// How long requests are retried while the coordinator is changing, and the delay between attempts.
+/// How long requests are retried while the coordinator is changing.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The maximum number of ranges of candidates in one request, over all partitions. It keeps the request below
 /// the limit for peer requests.
 const CANDIDATES_MAX: usize = 20_000;
@@ -269,18 +269,20 @@ impl<'a> ShareMember<'a> {
         mut request: MemberRequest,
     ) -> Result<ShareResponse, ErrorCode> {
         let deadline = Instant::now() + RETRY_TIMEOUT;
+        let mut attempts = self.cx.write_attempts(Retry::Idempotent, deadline);
         loop {
-            match self.group.share(ShareRequest::Member(request.clone())).await {
-                Err(
-                    code @ (ErrorCode::NotCoordinator
-                    | ErrorCode::CoordinatorNotAvailable
-                    | ErrorCode::CoordinatorLoadInProgress),
-                ) if Instant::now() <= deadline => {
-                    request.is_retry |= code == ErrorCode::CoordinatorNotAvailable;
-                    tokio::time::sleep(RETRY_DELAY).await;
-                }
-                result => return result,
-            }
+            let (error, is_unknown) =
+                match self.group.share(ShareRequest::Member(request.clone())).await {
+                    Err(code @ ErrorCode::CoordinatorLoadInProgress) => (code, false),
+                    // A coordinator may resign after it has appended the acknowledgements.
+                    Err(
+                        code @ (ErrorCode::NotCoordinator | ErrorCode::CoordinatorNotAvailable),
+                    ) => (code, true),
+                    // The client needs the other errors in order to recover its session.
+                    result => return result,
+                };
+            attempts.retry_write(FailedAttempt { error, is_unknown, is_temporary: true }).await?;
+            request.is_retry = attempts.is_unknown();
         }
     }
 

@@ -3,7 +3,6 @@
 //! Without a leader, this node's copy answers queries: at once for what never changes, otherwise after the
 //! wait. Only a leader says that something does not exist.
 
-use std::io::ErrorKind;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -14,8 +13,8 @@ use vltava_protocol::ids::PartitionIndex;
 
 use super::{Result, Schemas};
 use crate::access::restoring;
-use crate::peers::request::PeerError;
 use crate::registry::{Failure, RegistryRequest};
+use crate::router::{FailedAttempt, Retry};
 
 /// How long a request waits for a leader.
 pub(super) const LEADER_WAIT: Duration = Duration::from_secs(5);
@@ -40,27 +39,27 @@ impl Schemas {
             if restoring::is_incomplete(&self.access.node) {
                 return Err(RegistryError::Unavailable("the cluster is being restored".to_owned()));
             }
-            let deadline = Instant::now() + wait;
-            let mut leaders = self.access.watch_leaders();
-            loop {
-                let error = match self.attempt(&request).await {
+            let retry = if request.is_idempotent() { Retry::Idempotent } else { Retry::IfRejected };
+            let mut attempts = self.access.write_attempts(retry, Instant::now() + wait);
+            let error = loop {
+                let failed = match self.attempt(&request).await {
                     Ok(response) => return Ok(response),
-                    Err(Failure::NotDone(reason)) => RegistryError::Unavailable(reason),
-                    Err(Failure::Refused(it)) if it.is_retriable() && request.is_idempotent() => it,
-                    Err(Failure::Refused(error)) => return Err(error),
+                    Err(failure) => classify(failure, &request),
                 };
-                let is_last = Instant::now() >= deadline;
-                if (is_last || request.reads_constant())
-                    && let Some(response) = self.ask_copy(&request).await
-                    && !(is_in_subject && request.is_denied_by(Ok(&response)))
+                if failed.is_temporary
+                    && request.reads_constant()
+                    && let Some(response) = self.ask_copy(&request, is_in_subject).await
                 {
                     return Ok(response);
                 }
-                if is_last {
-                    return Err(error);
+                if let Err(error) = attempts.retry_write(failed).await {
+                    break error;
                 }
-                leaders.changed(deadline).await;
+            };
+            if !error.is_retriable() {
+                return Err(error);
             }
+            self.ask_copy(&request, is_in_subject).await.ok_or(error)
         })
     }
 
@@ -92,12 +91,11 @@ impl Schemas {
         let caller = self.access.caller.clone();
         node.peers.ask_as(caller, leader, request).await.unwrap_or_else(|error| {
             let reason = format!("cannot reach node {leader}, which leads it: {error}");
-            Err(match error {
-                PeerError::Unanswered(error) if error.kind() != ErrorKind::ConnectionRefused => {
-                    RegistryError::Unavailable(reason).into()
-                }
-                _ => Failure::NotDone(reason),
-            })
+            if error.is_response_lost() {
+                Err(RegistryError::Unavailable(reason).into())
+            } else {
+                Err(Failure::NotDone(reason))
+            }
         })
     }
 
@@ -110,11 +108,44 @@ impl Schemas {
         self.access.node.registry.execute(self.access.limited(), request).await
     }
 
-    async fn ask_copy(&self, request: &RegistryRequest) -> Option<Response> {
+    async fn ask_copy(&self, request: &RegistryRequest, is_in_subject: bool) -> Option<Response> {
         let RegistryRequest::Query(query) = request else { return None };
         let copy = &self.access.node.registry.copy;
         copy.catch_up(&copy.partition()?).await.ok()?;
         // A replica that is being filled has no state yet, which is not the same as an empty one.
-        copy.read(|registry, applied| registry.answer(query).ok().filter(|_| applied.0 > 0))
+        let response = copy.read(|it, applied| it.answer(query).ok().filter(|_| applied.0 > 0));
+        response.filter(|it| !(is_in_subject && request.is_denied_by(Ok(it))))
+    }
+}
+
+fn classify(failure: Failure, request: &RegistryRequest) -> FailedAttempt<RegistryError> {
+    let (is_unknown, error) = match failure {
+        Failure::NotDone(reason) => (false, RegistryError::Unavailable(reason)),
+        Failure::Refused(error) => (error.is_retriable() && request.may_write(), error),
+    };
+    FailedAttempt { is_unknown, is_temporary: error.is_retriable(), error }
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_coordinator::registry::{Change, Query};
+
+    use super::*;
+    use crate::router::tests::error_after;
+
+    #[tokio::test(start_paused = true)]
+    async fn retry_of_a_change_that_may_be_stored_is_not_rejected() {
+        let unset = RegistryRequest::Change(Change::UnsetLevel(None));
+        let query = RegistryRequest::Query(Query::Fetch(Vec::new()));
+        let lost = Failure::Refused(RegistryError::Unavailable("no response".to_owned()));
+        let not_done = Failure::NotDone("no leader".to_owned());
+        for (request, first, code) in
+            [(&unset, &lost, 50_004), (&unset, &not_done, 40_408), (&query, &lost, 40_408)]
+        {
+            let missing = Failure::Refused(RegistryError::NoConfig("orders".to_owned()));
+            let failures = [first.clone(), missing].map(|it| classify(it, request));
+            let error = error_after(Retry::Idempotent, failures).await;
+            assert_eq!(error.map(|it| it.code()), Some(code), "{request:?}, {first:?}");
+        }
     }
 }
