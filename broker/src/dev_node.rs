@@ -169,6 +169,7 @@ impl DevNode {
             clock: self.clock.clone(),
             boot_id: None,
             is_disk_full: Some(self.is_disk_full.clone()),
+            simulated_disk: None,
             requests: Some(self.requests.clone()),
         }
     }

@@ -22,6 +22,8 @@ pub struct Faults {
     pub boot_id: Option<String>,
     /// While this is true, the disk is full.
     pub is_disk_full: Option<Arc<AtomicBool>>,
+    /// Has the logs instead of the data directory, which must exist for the other files.
+    pub simulated_disk: Option<Arc<dyn Disk>>,
     /// Intercepts the requests of Kafka clients.
     pub requests: Option<Arc<RequestFaults>>,
 }

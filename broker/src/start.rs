@@ -7,10 +7,8 @@
 //! clean, so that the next start knows that no page-cache topic has lost its latest records.
 
 use std::collections::BTreeMap;
-use std::fs::Permissions;
 use std::io;
 use std::net::SocketAddr;
-use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,7 +20,7 @@ use tokio::task::JoinSet;
 use vltava_kafka::connection::DRAIN_MS_MAX;
 use vltava_kafka::handlers;
 use vltava_metadata::config::ConfigError;
-use vltava_metadata::config::broker::{BrokerConfig, Flags};
+use vltava_metadata::config::broker::BrokerConfig;
 use vltava_metadata::config::listeners::Listener;
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::image::BrokerInfo;
@@ -36,7 +34,7 @@ use vltava_node::access::verdict::VerdictSource;
 use vltava_node::audit::Audit;
 use vltava_node::background::rollout::Rollout;
 use vltava_node::background::threads::Threads;
-use vltava_node::background::{audit, leader_balance, scrubber};
+use vltava_node::background::{audit, leader_balance};
 use vltava_node::backups::Backups;
 use vltava_node::clock::Clock;
 use vltava_node::controller::Controller;
@@ -45,8 +43,7 @@ use vltava_node::indexes::Indexes;
 use vltava_node::limits::producers::ProducerLimit;
 use vltava_node::limits::quotas::ClientQuotas;
 use vltava_node::listener::Server;
-use vltava_node::log_dir::version_file::VersionFile;
-use vltava_node::log_dir::{LogDir, LogDirConfig, LogDirError, OpenError, OpenedLogDir};
+use vltava_node::log_dir::{LogDir, LogDirError, OpenError, OpenedLogDir};
 use vltava_node::partition::{Partition, Waiter};
 use vltava_node::partitions::Partitions;
 use vltava_node::peers::Peers;
@@ -72,8 +69,7 @@ use vltava_node::workers::Workers;
 use vltava_node::{Node, tasks};
 use vltava_postgres::PostgresServer;
 use vltava_protocol::ids::NodeId;
-use vltava_storage::disk::Disk;
-use vltava_storage::disk::mapped::{DirLock, LockError, MappedDisk};
+use vltava_storage::disk::mapped::{DirLock, LockError};
 use vltava_streams::Runtime;
 use vltava_web::http::HttpServer;
 pub use vltava_web::rest::SealedTopics;
@@ -90,6 +86,7 @@ mod background;
 mod certificate;
 mod cluster;
 mod coordinators;
+mod directory;
 mod first_user;
 mod founding;
 mod listeners;
@@ -243,7 +240,7 @@ pub struct RunningNode {
     registering: cluster::Registering,
     peer_listener: Option<PeerListener>,
     threads: Threads,
-    lock: DirLock,
+    lock: Option<DirLock>,
 }
 
 /// Starts a node. When this returns, clients can connect.
@@ -280,10 +277,10 @@ async fn start_node(
     let flags = &config.flags;
     let (peer_listener, own_address) = cluster::bind(&config, &policy, &stage).await?;
     stage.set("recovering the data directory");
-    let (OpenedLogDir { log_dir, flusher }, lock) = open_directory(flags, &faults)?;
-    let others = [&pages[0], &pages[1], &pages[2], &pages[3], &peer_listener].map(Option::as_ref);
+    let (OpenedLogDir { log_dir, flusher }, lock) = directory::open(flags, &faults)?;
+    let addresses = listeners::addresses(&listeners, &pages, peer_listener.as_ref());
     let resources = Arc::new(Resources::new(&config));
-    let workers = workers(&config, listeners::addresses(&listeners, others), &clock, &resources)?;
+    let workers = workers(&config, addresses, &clock, &resources)?;
     let metrics = Arc::new(Metrics::new(handlers::name_of));
     let peers = cluster::peers(&log_dir, &config, &clock, &resources)?;
     let partitions = partitions(&config, &log_dir, &peers, &metrics);
@@ -479,27 +476,6 @@ fn controller(
         clock.clone(),
         config.clone(),
     ))
-}
-
-/// Locks and recovers the data directory.
-fn open_directory(flags: &Flags, faults: &Faults) -> Result<(OpenedLogDir, DirLock), StartError> {
-    let disk = MappedDisk::open(&flags.data_dir)
-        .map_err(|source| StartError::Disk { dir: flags.data_dir.clone(), source })?;
-    let lock = DirLock::acquire(&flags.data_dir)?;
-    let version = VersionFile::open(&flags.data_dir, faults.clock.now()).map_err(Obstacle::from)?;
-    // The directory contains records and the credentials of users.
-    if let Err(error) = std::fs::set_permissions(&flags.data_dir, Permissions::from_mode(0o700)) {
-        tracing::warn!(%error, "other users of this machine may be able to read the data directory");
-    }
-    obstacles::check_limits(&disk)?;
-    if let Err(error) = disk.keep_reserve() {
-        tracing::warn!(%error, "cannot reserve space for when the disk is full");
-    }
-    let mut config = LogDirConfig { version: version.into(), ..LogDirConfig::new(flags.node_id) };
-    config.boot_id = faults.boot_id.clone().unwrap_or(config.boot_id);
-    let opened = LogDir::open(faults.disk(disk), config)?;
-    opened.log_dir.note_fenced(scrubber::fenced_replicas(&flags.data_dir));
-    Ok((opened, lock))
 }
 
 /// Whether this build supports all records of the metadata so far. If not, a newer build is needed. Until

@@ -12,6 +12,7 @@ const LAYERS: [(&str, &[&str]); 3] =
     [("broker/node", NODE_LAYERS), ("broker/remote", REMOTE_LAYERS), ("streams", STREAMS_LAYERS)];
 
 const NODE_LAYERS: &[&str] = &[
+    "host",
     "tasks",
     "supervisor",
     "wakeups",

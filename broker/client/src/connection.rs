@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use vltava_protocol::api::KnownApi;
@@ -16,6 +15,7 @@ use vltava_protocol::messages::{
     ApiVersionsRequest, Decodable, Encodable, HeaderVersion, Request, RequestHeader, ResponseHeader,
 };
 
+use super::net::TcpStream;
 use super::security::ClientSecurity;
 use super::security::tls::{explain, explain_handshake};
 use super::stream::{Stream, TLS_ALERT};

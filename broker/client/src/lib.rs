@@ -20,6 +20,7 @@ mod error_text;
 pub mod features;
 pub mod group;
 pub mod http;
+pub mod net;
 mod offsets;
 mod producer;
 pub mod quotas;

@@ -5,8 +5,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
+
+use crate::net::TcpStream;
 
 /// The first bytes with which a TLS port answers a client that does not use TLS.
 pub const TLS_ALERT: [u8; 2] = [0x15, 3];

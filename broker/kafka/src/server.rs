@@ -4,12 +4,11 @@
 use std::io;
 use std::sync::Arc;
 
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tracing::{debug, warn};
 use vltava_node::access::handshakes::Handshakes;
 use vltava_node::listener::{
-    ClientConnection, Limits, ListenerSecurity, Server, Serving, Shutdown,
+    ClientConnection, Limits, ListenerSecurity, Server, Serving, Shutdown, TcpListener, TcpStream,
 };
 use vltava_node::security::tls::certificate_ended;
 use vltava_node::telemetry::metrics::ConnectionMetrics;
@@ -19,7 +18,7 @@ use crate::connection::{CloseCause, Connection, ConnectionConfig, Ended, Service
 /// Serves `listener`. `make` creates the service of each connection. At shutdown, requests in progress get at
 /// most [`DRAIN_MS_MAX`](crate::connection::DRAIN_MS_MAX).
 pub fn start<V: Service>(
-    listener: TcpListener,
+    listener: impl Into<TcpListener>,
     limits: watch::Receiver<Limits>,
     config: ConnectionConfig,
     security: ListenerSecurity,
@@ -29,8 +28,8 @@ pub fn start<V: Service>(
         (config.metrics.clone(), security.tls.clone(), security.needs_login);
     let serve =
         move |socket: TcpStream, peer: Arc<ClientConnection>, shutdown: Shutdown| -> Serving {
-            if peer.addr.ip().is_loopback() {
-                do_not_pace(&socket);
+            if let Some(socket) = socket.system().filter(|_| peer.addr.ip().is_loopback()) {
+                do_not_pace(socket);
             }
             let service = make(Arc::clone(&peer), shutdown.clone());
             let signal = async move { shutdown.requested().await };

@@ -51,6 +51,7 @@ pub mod backups;
 pub mod clock;
 pub mod controller;
 pub mod coordinator;
+pub mod host;
 pub mod indexes;
 pub mod limits;
 pub mod listener;

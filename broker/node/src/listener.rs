@@ -15,10 +15,11 @@ use std::time::{Duration, Instant};
 use rustix::net::sockopt::{
     set_ipv6_v6only, set_socket_keepalive, set_tcp_keepidle, set_tcp_keepintvl,
 };
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::TcpSocket;
 use tokio::sync::{Notify, watch};
 use tokio::task::{Id, JoinHandle, JoinSet};
 use tracing::{debug, error, info, warn};
+pub use vltava_client::net::{TcpListener, TcpStream};
 use vltava_metadata::config::value::ConnectionsPerIp;
 use vltava_metadata::limits::{Exceeded, UserLimits};
 use vltava_metadata::security::{Caller, Principal};
@@ -126,14 +127,14 @@ pub struct Server {
 /// Binds `addr` early, so that a port in use is detected before anything else starts. Port 0
 /// selects a free port. `[::]` means all addresses of both families, or those of IPv4 on a machine without
 /// IPv6.
-pub fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
+pub fn bind(addr: SocketAddr) -> io::Result<tokio::net::TcpListener> {
     bind_with(addr, TcpSocket::new_v6)
 }
 
 fn bind_with(
     mut addr: SocketAddr,
     new_v6: fn() -> io::Result<TcpSocket>,
-) -> io::Result<TcpListener> {
+) -> io::Result<tokio::net::TcpListener> {
     let socket = if addr.is_ipv4() {
         TcpSocket::new_v4()?
     } else if addr.ip() != Ipv6Addr::UNSPECIFIED {
@@ -266,12 +267,13 @@ impl Server {
     /// Serves `listener`. `serve` is called for each connection. If the limits are lowered later,
     /// existing connections stay open.
     pub fn start(
-        listener: TcpListener,
+        listener: impl Into<TcpListener>,
         limits: watch::Receiver<Limits>,
         metrics: ConnectionMetrics,
         security: ListenerSecurity,
         serve: impl Fn(TcpStream, Arc<ClientConnection>, Shutdown) -> Serving + Send + 'static,
     ) -> io::Result<Self> {
+        let listener = listener.into();
         let addr = listener.local_addr()?;
         let (end, signal) = watch::channel(None);
         let shutdown = Shutdown(signal);
@@ -498,6 +500,7 @@ async fn sleep_unless_zero(time: Duration) {
 
 /// Lets the kernel close a silent connection whose client has vanished.
 pub fn keep_alive(socket: &TcpStream) -> io::Result<()> {
+    let Some(socket) = socket.system() else { return Ok(()) };
     set_tcp_keepidle(socket, KEEPALIVE_INTERVAL)?;
     set_tcp_keepintvl(socket, KEEPALIVE_INTERVAL)?;
     Ok(set_socket_keepalive(socket, true)?)
@@ -562,11 +565,11 @@ mod tests {
 
     #[tokio::test]
     async fn an_accepted_socket_sends_at_once() {
-        let listener = bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let listener = TcpListener::bind_with("127.0.0.1:0".parse().unwrap(), bind).unwrap();
         let local = listener.local_addr().unwrap();
         let client = TcpStream::connect(local).await.unwrap();
         let (socket, peer) = listener.accept().await.unwrap();
         assert_eq!((peer, set_up(&socket).unwrap()), (client.local_addr().unwrap(), local));
-        assert!(socket.nodelay().unwrap());
+        assert!(socket.system().unwrap().nodelay().unwrap());
     }
 }

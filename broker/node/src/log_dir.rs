@@ -27,6 +27,7 @@ pub mod abandoned;
 pub mod append_quota;
 mod damaged;
 pub mod health;
+pub(crate) mod scans;
 pub mod version_file;
 
 pub use vltava_coordinator::snapshot::Snapshots;
@@ -35,6 +36,7 @@ use vltava_metadata::image::PartitionImage;
 
 use self::append_quota::AppendQuota;
 use self::health::{DiskHealth, DiskWatch};
+use self::scans::Scans;
 use self::version_file::VersionFile;
 use crate::telemetry::failures::Failures;
 
@@ -150,6 +152,7 @@ pub struct LogDir {
     /// Replicas that were out of service at the last stop, and the batch at which their verification
     /// continues.
     fenced: Mutex<BTreeMap<ReplicaId, LogIndex>>,
+    pub(crate) scans: Arc<Scans>,
     boot_id: String,
     /// The durable value of [`NodeState::directory_epoch`].
     saved_epoch: AtomicU64,
@@ -223,6 +226,7 @@ impl LogDir {
             suspects: Mutex::default(),
             damaged_controller: Mutex::default(),
             fenced: Mutex::default(),
+            scans: Arc::default(),
             boot_id,
             saved_epoch: AtomicU64::new(0),
             awaited: Mutex::default(),

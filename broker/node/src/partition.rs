@@ -27,7 +27,9 @@ use vltava_storage::log::{Durability, PartitionLog};
 use vltava_storage::producers::ProducerState;
 use vltava_storage::read_view::{ReadView, ViewCell};
 
+use crate::log_dir::LogDir;
 use crate::log_dir::append_quota::AppendQuota;
+use crate::log_dir::scans::Scans;
 use crate::peers::Peers;
 use crate::peers::outbox::CommitStreak;
 use crate::telemetry::failures::Failures;
@@ -124,6 +126,7 @@ pub struct Partition {
     compaction_failures: AtomicU64,
     catch_up_failures: Failures,
     integrity: Mutex<damage::Integrity>,
+    scans: Arc<Scans>,
 }
 
 impl Partition {
@@ -134,7 +137,7 @@ impl Partition {
         peers: Arc<Peers>,
         config: Arc<TopicConfig>,
         replica: Replica<Sender>,
-        append_quota: Arc<AppendQuota>,
+        log_dir: &LogDir,
         metrics: RaftMetrics,
     ) -> Arc<Self> {
         let view = replica.view().clone();
@@ -148,7 +151,7 @@ impl Partition {
             assignment: RwLock::new(image.replicas.clone().into()),
             newcomer: Mutex::default(),
             view,
-            append_quota,
+            append_quota: log_dir.append_quota.clone(),
             replica: ReplicaLock::new(replica),
             producer_charges: Mutex::default(),
             leadership: RwLock::new(leadership),
@@ -172,6 +175,7 @@ impl Partition {
             compaction_failures: AtomicU64::new(0),
             catch_up_failures: Failures::default(),
             integrity: Mutex::new(integrity),
+            scans: log_dir.scans.clone(),
         })
     }
 

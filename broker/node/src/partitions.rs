@@ -354,8 +354,8 @@ impl Partitions {
                 opened.lock().push(topic);
             }
         };
-        let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-        if changed.len() < 2 * cores {
+        let cores = crate::resources::cores();
+        if cores == 1 || changed.len() < 2 * cores {
             work();
         } else {
             std::thread::scope(|scope| {
@@ -487,7 +487,7 @@ impl Partitions {
             self.peers.clone(),
             config.clone(),
             replica,
-            self.log_dir.append_quota.clone(),
+            &self.log_dir,
             self.metrics.clone(),
         )
     }

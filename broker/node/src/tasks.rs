@@ -3,7 +3,6 @@
 //! Tokio compiles its task code four times for each type of future, and twice for each type of closure. A
 //! box erases the type, so that code exists once. It costs an allocation or two per task.
 
-use std::any::Any;
 use std::cell::RefCell;
 use std::fmt;
 use std::pin::Pin;
@@ -16,7 +15,8 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::{JoinError, JoinHandle, JoinSet};
 
-type Output = Box<dyn Any + Send>;
+use crate::host::{self, Output};
+
 type Callback = Box<dyn FnOnce(Duration) + Send>;
 
 thread_local! {
@@ -140,10 +140,14 @@ fn spawn_boxed(runtime: &Handle, task: Pin<Box<dyn Future<Output = ()> + Send>>)
 
 fn spawn_blocking_boxed(work: Box<dyn FnOnce() -> Output + Send>) -> JoinHandle<Output> {
     let measuring = MEASURING.with_borrow(Clone::clone);
-    tokio::task::spawn_blocking(move || match measuring {
+    let work = move || match measuring {
         Some(time) => time.measure(work),
         None => work(),
-    })
+    };
+    match host::current() {
+        Some(host) => host.spawn_blocking(Box::new(work)),
+        None => tokio::task::spawn_blocking(work),
+    }
 }
 
 #[cfg(test)]

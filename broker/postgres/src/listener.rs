@@ -13,8 +13,9 @@ use pgwire::messages::startup::{
     Authentication, GssEncRequest, NegotiateProtocolVersion, SslRequest, Startup,
 };
 use pgwire::messages::{DecodeContext, Message};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::watch;
+use vltava_client::net::TcpStream;
 use vltava_client::stream::Stream;
 use vltava_metadata::security::{Caller, Principal};
 use vltava_monitor::collect::Collector;

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use vltava_client::net::TcpListener;
 use vltava_metadata::MetadataImage;
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::broker::{Flags, HostPort, host_and_port};
@@ -88,7 +88,7 @@ fn bind_now(
 ) -> Result<(Option<TcpListener>, String), StartError> {
     let address = address(&config.flags)?;
     check_links(config, policy, address)?;
-    let listener = address.map(listeners::listen).transpose()?;
+    let listener = address.map(listeners::listen_or_simulate).transpose()?;
     let own_address = own_address(&config.flags, listener.as_ref())?;
     Ok((listener, own_address))
 }

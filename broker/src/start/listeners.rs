@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit};
-use tokio::net::TcpListener;
 use tokio::sync::watch;
+use vltava_client::net::TcpListener;
 use vltava_kafka::connection::ConnectionConfig;
 use vltava_kafka::context::Shared;
 use vltava_kafka::context::shared_metrics;
@@ -35,7 +35,7 @@ pub(super) type Bound = (TcpListener, Arc<Listener>);
 pub(super) fn bind(config: &BrokerConfig, policy: &Policy) -> Result<Vec<Bound>, StartError> {
     let listeners = config.listeners().expect("they were checked with the other keys");
     let bound = |(index, mut of): (usize, Listener)| {
-        let socket = listen(of.listen)?;
+        let socket = listen_or_simulate(of.listen)?;
         // The port of `--advertise` leads to the first listener. The others share only its host.
         if let Some((host, _)) = config.flags.advertise.as_ref().filter(|_| index > 0) {
             let port = socket.local_addr().unwrap_or(of.listen).port();
@@ -49,10 +49,15 @@ pub(super) fn bind(config: &BrokerConfig, policy: &Policy) -> Result<Vec<Bound>,
     Ok(listeners)
 }
 
-/// The addresses of the listeners for Kafka clients and of the `others`, with their actual ports.
-pub(super) fn addresses(kafka: &[Bound], others: [Option<&TcpListener>; 5]) -> Vec<SocketAddr> {
-    let sockets = kafka.iter().map(|(socket, _)| socket).chain(others.into_iter().flatten());
-    sockets.filter_map(|socket| socket.local_addr().ok()).collect()
+/// The addresses of all listeners, with their actual ports.
+pub(super) fn addresses(
+    kafka: &[Bound],
+    pages: &[Option<tokio::net::TcpListener>],
+    peers: Option<&TcpListener>,
+) -> Vec<SocketAddr> {
+    let sockets = kafka.iter().map(|(socket, _)| socket).chain(peers).map(TcpListener::local_addr);
+    let pages = pages.iter().flatten().map(tokio::net::TcpListener::local_addr);
+    sockets.chain(pages).flatten().collect()
 }
 
 /// This node's entry in the metadata. Clients get the address of its first listener if theirs is not listed
@@ -220,6 +225,12 @@ fn connections_by_descriptors() -> usize {
     limit.map_or(usize::MAX, |limit| usize::try_from(limit / 8 * 3).unwrap_or(usize::MAX))
 }
 
-pub(super) fn listen(addr: SocketAddr) -> Result<TcpListener, StartError> {
+/// Listens for Kafka clients or for nodes, which are all that the simulator has.
+pub(super) fn listen_or_simulate(addr: SocketAddr) -> Result<TcpListener, StartError> {
+    TcpListener::bind_with(addr, listener::bind)
+        .map_err(|source| StartError::Listen { addr, source })
+}
+
+pub(super) fn listen(addr: SocketAddr) -> Result<tokio::net::TcpListener, StartError> {
     listener::bind(addr).map_err(|source| StartError::Listen { addr, source })
 }

@@ -26,9 +26,10 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
+use vltava_client::net::TcpStream;
 use vltava_client::stream::Stream;
 use vltava_metadata::config::console_url::ConsoleUrl;
 use vltava_node::access::handshakes::Handshakes;
@@ -192,7 +193,7 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
         match accepted {
             Ok((stream, from)) => {
                 if let Some(guard) = shared.admit(from.ip().to_canonical()) {
-                    connections.spawn(serve(stream, guard, Arc::clone(&shared)));
+                    connections.spawn(serve(stream.into(), guard, Arc::clone(&shared)));
                 } else {
                     tracing::debug!(%from, "cannot admit an HTTP connection: all connections are busy");
                 }

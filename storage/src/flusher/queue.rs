@@ -130,17 +130,16 @@ impl FlushQueue {
     pub fn wait(&self) -> bool {
         let mut inner = self.inner.lock();
         loop {
-            if inner.poisoned {
-                return false;
-            }
-            if !inner.items.is_empty() {
-                return true;
-            }
-            if inner.closed {
-                return false;
+            if let Some(has_items) = inner.end_of_wait() {
+                return has_items;
             }
             self.filled.wait(&mut inner);
         }
+    }
+
+    /// The result of [`FlushQueue::wait`]; `None` if that would block.
+    pub fn try_wait(&self) -> Option<bool> {
+        self.inner.lock().end_of_wait()
     }
 
     /// Closes the queue: nothing more will be pushed, and [`FlushQueue::wait`] ends when it is empty.
@@ -213,6 +212,11 @@ impl Inner {
         self.rounds += 1;
         self.bytes -= completed_bytes;
         self.completed_bytes += completed_bytes;
+    }
+
+    fn end_of_wait(&self) -> Option<bool> {
+        let has_items = !self.poisoned && !self.items.is_empty();
+        (has_items || self.poisoned || self.closed).then_some(has_items)
     }
 
     /// If the queue is long, the items of the replicas with few bytes. So a small batch does not wait until a

@@ -5,8 +5,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
+use vltava_node::listener::TcpStream;
 use vltava_storage::slice::LogSlice;
 
 /// How much to copy or encrypt at a time.
@@ -33,11 +33,47 @@ pub trait Socket: AsyncRead + AsyncWrite + Unpin {
         slice: &LogSlice,
         sent: usize,
     ) -> Poll<io::Result<usize>> {
-        let bytes = slice.bytes()?;
-        let end = bytes.len().min(sent + TURN_BYTES);
-        Pin::new(self).poll_write(cx, &bytes[sent..end])
+        poll_copy(self, cx, slice, sent)
+    }
+}
+
+impl Socket for TcpStream {
+    fn poll_send(
+        &mut self,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+        more: bool,
+    ) -> Poll<io::Result<usize>> {
+        match self {
+            Self::System(socket) => socket.poll_send(cx, slices, more),
+            Self::Simulated(socket) => Pin::new(socket).poll_write_vectored(cx, slices),
+        }
+    }
+
+    fn poll_send_file(
+        &mut self,
+        cx: &mut Context<'_>,
+        slice: &LogSlice,
+        sent: usize,
+    ) -> Poll<io::Result<usize>> {
+        match self {
+            Self::System(socket) => socket.poll_send_file(cx, slice, sent),
+            Self::Simulated(socket) => poll_copy(socket, cx, slice, sent),
+        }
     }
 }
 
 /// Batches are encrypted from their memory-mapped file.
 impl Socket for TlsStream<TcpStream> {}
+
+/// Sends a part of `slice` after its first `sent` bytes through memory.
+fn poll_copy(
+    socket: &mut (impl AsyncWrite + Unpin + ?Sized),
+    cx: &mut Context<'_>,
+    slice: &LogSlice,
+    sent: usize,
+) -> Poll<io::Result<usize>> {
+    let bytes = slice.bytes()?;
+    let end = bytes.len().min(sent + TURN_BYTES);
+    Pin::new(socket).poll_write(cx, &bytes[sent..end])
+}

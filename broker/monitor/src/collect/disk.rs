@@ -97,6 +97,9 @@ impl Growth {
 
 /// Free and total bytes of the node's disk.
 pub(super) fn space(node: &Node) -> Option<(u64, u64)> {
+    if vltava_node::host::is_simulated() {
+        return None;
+    }
     let disk = rustix::fs::statvfs(&node.config.flags.data_dir).ok()?;
     Some((disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize))
 }

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
+use vltava_client::net::TcpStream;
 
 use super::Access;
 use crate::security::login::BY_CERTIFICATE;

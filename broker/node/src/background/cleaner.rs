@@ -212,7 +212,7 @@ impl Pace for Throttle {
         let due = Duration::try_from_secs_f64(self.bytes as f64 / self.bytes_per_second);
         let ahead = due.unwrap_or_default().saturating_sub(self.begun.elapsed());
         if ahead > Duration::from_millis(10) {
-            std::thread::sleep(ahead.min(Duration::from_secs(1)));
+            crate::host::block_for(ahead.min(Duration::from_secs(1)));
         }
         self.watchdog.note_progress();
         !self.watchdog.is_stopped()

@@ -11,16 +11,19 @@
 //! unwritten: the disk goes offline, and other nodes take over.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::io;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
-use std::thread::JoinHandle;
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use vltava_storage::disk::pacer::PART_BYTES_MIN;
 use vltava_storage::flush::Unwritten;
 use vltava_storage::flusher::{FlushError, FlushQueue, Flusher};
 
+use crate::host::{self, Thread};
 use crate::log_dir::append_quota::{AppendQuota, UNWRITTEN_BYTES_MAX};
 use crate::partitions::Partitions;
 use crate::supervisor::{Supervisor, Watchdog};
@@ -46,10 +49,10 @@ pub struct Threads {
     /// Whether all logs were closed, so that the disk may be marked clean.
     is_whole: Arc<AtomicBool>,
     queue: Arc<FlushQueue>,
-    flusher: Option<JoinHandle<()>>,
+    flusher: Option<Thread>,
     /// Ends after the flusher, which holds the other end of its channel.
-    write_back: Option<JoinHandle<()>>,
-    ticker: Option<JoinHandle<()>>,
+    write_back: Option<Thread>,
+    ticker: Option<Thread>,
 }
 
 impl Threads {
@@ -75,7 +78,8 @@ impl Threads {
             has_failed: false,
         };
         let watchdog = supervisor.watch("sync its logs");
-        let flusher = disk_thread("flusher", watchdog, partitions, |it| flushing.run(it))?;
+        let flusher =
+            disk_thread("flusher", watchdog, partitions, async |it| flushing.run(it).await)?;
         let queue = log_dir.queue.clone();
         let flusher = Some(flusher);
         let mut threads = Self { stop, is_whole, queue, flusher, write_back: None, ticker: None };
@@ -86,11 +90,13 @@ impl Threads {
         let (queue, append_quota) = (log_dir.queue.clone(), log_dir.append_quota.clone());
         let writing = WriteBack { parts, queue, append_quota, on_failure };
         let watchdog = supervisor.watch("write back its logs");
-        threads.write_back =
-            Some(disk_thread("write-back", watchdog, partitions, |it| writing.run(it))?);
+        threads.write_back = Some(disk_thread("write-back", watchdog, partitions, async |it| {
+            writing.run(it).await
+        })?);
         let (partitions, stop) = (partitions.clone(), threads.stop.clone());
         let watchdog = supervisor.watch("tick its replicas");
-        threads.ticker = Some(thread("ticker", move || tick(&partitions, &stop, &watchdog))?);
+        threads.ticker =
+            Some(Thread::spawn("ticker", async move || tick(&partitions, &stop, &watchdog).await)?);
         Ok(threads)
     }
 
@@ -104,7 +110,7 @@ impl Threads {
     fn end_ticker(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(ticker) = self.ticker.take() {
-            let _ = ticker.join();
+            ticker.join();
         }
     }
 }
@@ -114,25 +120,26 @@ impl Drop for Threads {
         self.end_ticker();
         self.queue.close();
         for thread in [self.flusher.take(), self.write_back.take()].into_iter().flatten() {
-            let _ = thread.join();
+            thread.join();
         }
     }
 }
 
-fn thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
-    std::thread::Builder::new().name(name.to_owned()).spawn(work)
-}
-
 /// Starts a thread whose panic takes the disk offline.
 fn disk_thread(
-    name: &str,
+    name: &'static str,
     watchdog: Watchdog,
     partitions: &Arc<Partitions>,
-    work: impl FnOnce(&Watchdog) + Send + 'static,
-) -> io::Result<JoinHandle<()>> {
+    work: impl AsyncFnOnce(&Watchdog) + Send + 'static,
+) -> io::Result<Thread> {
     let partitions = partitions.clone();
-    thread(name, move || {
-        if watchdog.survive(|| work(&watchdog)).is_none() {
+    Thread::spawn(name, async move || {
+        let mut work = pin!(work(&watchdog));
+        let has_panicked = poll_fn(|cx| match watchdog.survive(|| work.as_mut().poll(cx)) {
+            Some(polled) => polled.map(|()| false),
+            None => Poll::Ready(true),
+        });
+        if has_panicked.await {
             tracing::error!("the disk is offline until the next start");
             partitions.log_dir().queue.poison();
             partitions.log_dir().append_quota.freed();
@@ -158,10 +165,10 @@ struct Flushing {
 }
 
 impl Flushing {
-    fn run(mut self, watchdog: &Watchdog) {
-        while self.queue.wait() {
+    async fn run(mut self, watchdog: &Watchdog) {
+        while host::wait(|| self.queue.wait(), || self.queue.try_wait()).await {
             let _pass = watchdog.pass();
-            let should_continue = self.round();
+            let should_continue = self.round().await;
             for part in self.flusher.take_unwritten() {
                 let bytes = part.bytes();
                 if self.write_back.try_send(part).is_err() {
@@ -181,7 +188,7 @@ impl Flushing {
     }
 
     /// Runs one round. Returns whether there may be another.
-    fn round(&mut self) -> bool {
+    async fn round(&mut self) -> bool {
         let begun = Instant::now();
         match self.flusher.round() {
             Ok(round) => {
@@ -219,7 +226,7 @@ impl Flushing {
                 tracing::error!(%error, "cannot write a flush round; retrying");
                 self.has_failed = true;
                 *self.partitions.log_dir().flush_failure.lock() = Some(error.to_string());
-                std::thread::sleep(FLUSH_RETRY);
+                host::sleep(FLUSH_RETRY).await;
                 true
             }
             Err(error) => {
@@ -231,9 +238,9 @@ impl Flushing {
     }
 }
 
-fn tick(partitions: &Partitions, stop: &AtomicBool, watchdog: &Watchdog) {
+async fn tick(partitions: &Partitions, stop: &AtomicBool, watchdog: &Watchdog) {
     while !stop.load(Ordering::Relaxed) {
-        std::thread::sleep(TICK);
+        host::sleep(TICK).await;
         let _pass = watchdog.pass();
         // Elections need the ticks, so a panic causes no pause, and skips no other replica.
         watchdog.survive(|| partitions.check_disk());
@@ -256,9 +263,13 @@ struct WriteBack<F> {
 
 impl<F: Fn()> WriteBack<F> {
     /// Runs until the sender is dropped or the disk fails.
-    fn run(self, watchdog: &Watchdog) {
+    async fn run(self, watchdog: &Watchdog) {
         let mut begun = VecDeque::new();
-        while let Ok(first) = self.parts.recv() {
+        let attempt = || match self.parts.try_recv() {
+            Err(mpsc::TryRecvError::Empty) => None,
+            received => Some(received.ok()),
+        };
+        while let Some(first) = host::wait(|| self.parts.recv().ok(), attempt).await {
             let mut next = Some(first);
             loop {
                 let _pass = watchdog.pass();
@@ -339,7 +350,9 @@ mod tests {
         let writing =
             WriteBack { parts, queue: queue.clone(), append_quota: quota, on_failure: || {} };
         let watchdog = Supervisor::default().watch("write back");
-        tokio::task::spawn_blocking(move || writing.run(&watchdog)).await.unwrap();
+        let thread =
+            Thread::spawn("write-back", async move || writing.run(&watchdog).await).unwrap();
+        tokio::task::spawn_blocking(|| thread.join()).await.unwrap();
         waiting.await.unwrap();
         assert_eq!((queue.unwritten_bytes(), queue.is_poisoned()), (0, false));
     }

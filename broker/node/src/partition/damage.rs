@@ -8,9 +8,7 @@ use std::ops::{Deref, Range};
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Semaphore;
 use vltava_coordinator::replay::ReplayError;
 use vltava_metadata::image::PartitionImage;
 use vltava_protocol::ids::{NodeId, Offset, TopicId};
@@ -29,10 +27,6 @@ const SCAN_BYTES: usize = 1 << 20;
 /// How long a log counts as intact after a scan, and another node's replica as damaged after its report.
 const KNOWN_MAX: Duration = Duration::from_mins(1);
 
-/// Verifications read as fast as the disk allows, so they run one at a time.
-static VERIFYING: Semaphore = Semaphore::const_new(1);
-/// When a verification of any log has last begun a read.
-static LAST_READ: Mutex<Option<Instant>> = Mutex::new(None);
 /// Verifications make no progress if a read takes this long.
 const READ_MAX: Duration = Duration::from_secs(30);
 
@@ -236,7 +230,7 @@ impl Partition {
             return false;
         }
         let awaits_repair = self.would_keep_only_damage(&self.replica.lock());
-        let since_last_read = LAST_READ.lock().map(|at| at.elapsed());
+        let since_last_read = self.scans.last_read.lock().map(|at| at.elapsed());
         awaits_repair || !self.integrity.lock().makes_progress(since_last_read)
     }
 
@@ -390,8 +384,9 @@ async fn verify(partition: Weak<Partition>) {
 
 /// Like [`scan`], without pauses, once no other verification runs.
 async fn scan_in_turn(partition: &Weak<Partition>) -> bool {
-    let _turn = VERIFYING.acquire().await;
-    let note_read = |_, _| *LAST_READ.lock() = Some(Instant::now());
+    let Some(scans) = partition.upgrade().map(|it| it.scans.clone()) else { return false };
+    let _turn = scans.verifying.lock().await;
+    let note_read = |_, _| *scans.last_read.lock() = Some(Instant::now());
     scan(partition, Duration::ZERO, (Offset::ZERO, LogIndex(0)), note_read).await
 }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
+use vltava_client::net::TcpStream;
 use vltava_client::stream::{Stream, TLS_ALERT};
 use vltava_protocol::ids::NodeId;
 use vltava_replication::codec::FRAME_VERSION;

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
-use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
+use vltava_client::net::{TcpListener, TcpStream};
 use vltava_client::stream::Stream;
 use vltava_metadata::security;
 use vltava_protocol::ids::NodeId;
@@ -123,11 +123,12 @@ struct Shared<S> {
 
 impl PeerListener {
     pub fn start(
-        listener: TcpListener,
+        listener: impl Into<TcpListener>,
         peers: Arc<Peers>,
         service: Arc<impl PeerService>,
         failures: Arc<Failures>,
     ) -> Self {
+        let listener = listener.into();
         let memory = RequestMemory::of(peers.resources.read().pool(Use::PeerRequests));
         let shared = Arc::new(Shared {
             connections: ConnectionLimit::default(),

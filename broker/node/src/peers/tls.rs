@@ -25,9 +25,9 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
+use vltava_client::net::TcpStream;
 use vltava_client::stream::Stream;
 
 use super::directory_key::{DirectoryKey, KnownKeys, Proof, Side};

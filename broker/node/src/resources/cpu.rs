@@ -12,6 +12,7 @@ use std::time::Instant;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::{FixedPool, Held, Pool};
+use crate::host;
 use crate::tasks::spawn_blocking;
 
 /// The cores of a node.
@@ -57,7 +58,11 @@ impl CpuPool {
 
 /// The number of cores that this process may use.
 pub fn cores() -> usize {
-    std::thread::available_parallelism().map_or(1, NonZero::get)
+    if host::is_simulated() {
+        1
+    } else {
+        std::thread::available_parallelism().map_or(1, NonZero::get)
+    }
 }
 
 /// Runs `work` on the blocking pool, and propagates its panics. `held` is released when the work ends, which

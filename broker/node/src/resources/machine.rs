@@ -11,6 +11,9 @@ pub(super) fn memory_bytes() -> Option<usize> {
 /// The resident memory of this process without mapped files, in bytes. `None` on a system without Linux's
 /// `/proc`. It does not block.
 pub(crate) fn anonymous_bytes() -> Option<usize> {
+    if crate::host::is_simulated() {
+        return None;
+    }
     field_bytes(&std::fs::read_to_string("/proc/self/status").ok()?, "RssAnon:")
 }
 

@@ -16,7 +16,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Semaphore;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use vltava_metadata::decide::Damaged;
 use vltava_protocol::ids::NodeId;
@@ -34,9 +33,6 @@ use crate::tasks::{self, Task};
 const SEARCH_EVERY: Duration = Duration::from_hours(1);
 /// How many gaps of a log are retried between two searches.
 const GAPS_MAX: usize = 64;
-
-/// Searches read as fast as the disk allows, so they take turns.
-static SEARCHING: Semaphore = Semaphore::const_new(1);
 
 type Failure = Box<dyn Error + Send + Sync>;
 
@@ -192,7 +188,7 @@ impl Attempt {
         let files = tasks::spawn_blocking(move || files_of(&partitions, replica)).await??;
         let Some(mut search) = files.map(LogFiles::search) else { return Ok(()) };
         while !search.is_complete() {
-            let turn = SEARCHING.acquire().await;
+            let turn = self.partitions.log_dir().scans.searching.lock().await;
             let (found, rest) = tasks::spawn_blocking(move || (search.step(), search)).await?;
             drop(turn);
             search = rest;

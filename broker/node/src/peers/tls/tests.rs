@@ -39,7 +39,7 @@ async fn reaches(dialer: Option<&NodeTls>, listener: Option<&NodeTls>) -> bool {
     let accepted = tokio::spawn(async move {
         let (stream, _) = socket.accept().await.unwrap();
         let mut word = [0; 4];
-        let (mut stream, _) = accept(stream, listener.as_ref()).await?;
+        let (mut stream, _) = accept(stream.into(), listener.as_ref()).await?;
         stream.read_exact(&mut word).await?;
         stream.write_all(&word).await?;
         stream.flush().await
