@@ -91,7 +91,7 @@ impl Walker {
         if bytes.len() == length { Ok(bytes) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
     }
 
-    /// Copies the `length` bytes at `position`; fewer at the end of the file. Bytes that are in the window are
+    /// Copies the `length` bytes at `position`; fewer at the end of the file. Bytes in the window are
     /// not read again, or a walk over small batches would read the file twice.
     fn copy(&self, position: u64, length: usize) -> io::Result<Bytes> {
         let at = position.checked_sub(self.window_at).and_then(|at| usize::try_from(at).ok());

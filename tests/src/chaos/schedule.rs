@@ -105,7 +105,7 @@ pub enum Step {
         replica: usize,
         fault: Option<Fault>,
     },
-    /// The node is stopped while six new partitions get this much each. The fault happens while it catches up.
+    /// The node is stopped while six new partitions get this much each. The fault is during its catch-up.
     Backlog {
         node: usize,
         mebibytes: usize,
