@@ -12,6 +12,10 @@ use serde::{Deserialize, Serialize};
 use vltava_metadata::shell::{argument, word};
 
 pub(crate) use self::backups::is_backup_undecided;
+use self::evaluation::Evaluation;
+#[cfg(test)]
+pub(crate) use self::evaluation::failure_of_a_rule;
+pub(crate) use self::evaluation::is_incomplete;
 pub use self::groups::is_group_undecided;
 pub use self::nodes::unresponsive_node;
 pub use self::pipelines::restart_step;
@@ -34,6 +38,7 @@ mod certificates;
 mod clients;
 mod disks;
 mod effects;
+mod evaluation;
 mod exposure;
 mod groups;
 mod jumps;
@@ -202,49 +207,61 @@ impl Commands {
     }
 }
 
-/// All findings, the most urgent first. `down` are the nodes that are down.
+/// All findings, the most urgent first. `down` are the nodes that are down. A rule that panics gives a
+/// finding about that, and the others still run.
 pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<Finding> {
-    let mut found = Vec::new();
+    let mut all = Evaluation::default();
     for node in nodes {
-        found.extend(node.problems.iter().filter_map(|problem| {
-            abandoned::finding(node, problem)
-                .or_else(|| space::checkpoints(node, problem))
-                .or_else(|| health(node, problem, commands))
-        }));
-        if node.problems.iter().all(|problem| problem.kind != ProblemKind::DiskFull) {
-            found.extend(disks::filling(node.node, &node.disk, commands));
-            found.extend(space::blocked(node));
+        for problem in &node.problems {
+            all.add("the problems of nodes", || {
+                abandoned::finding(node, problem)
+                    .or_else(|| space::checkpoints(node, problem))
+                    .or_else(|| health(node, problem, commands))
+            });
         }
-        found.extend(tokens::outage(node));
-        found.extend(audit::incomplete(node, commands));
-        found.extend(node.uneven.iter().map(|topic| uneven::topic(topic, commands)));
-        let groups = node.groups.iter().filter(|group| group.kind != GroupKind::Pipeline);
-        found.extend(groups.flat_map(|it| groups::group(it, commands)));
-        found.extend(node.pipelines.iter().flat_map(|it| pipelines::pipeline(it, commands)));
+        if node.problems.iter().all(|problem| problem.kind != ProblemKind::DiskFull) {
+            all.add("disks", || disks::filling(node.node, &node.disk, commands));
+            all.add("disks", || space::blocked(node));
+        }
+        all.add("the identity provider", || tokens::outage(node));
+        all.add("the audit log", || audit::incomplete(node, commands));
+        all.add("topics", || node.uneven.iter().map(|topic| uneven::topic(topic, commands)));
+        for group in node.groups.iter().filter(|group| group.kind != GroupKind::Pipeline) {
+            all.add("groups", || groups::group(group, commands));
+        }
+        for pipeline in &node.pipelines {
+            all.add("pipelines", || pipelines::pipeline(pipeline, commands));
+        }
     }
-    for pipeline in &all_pipelines(nodes) {
-        found.extend(pipelines::unread_input(pipeline, nodes, commands));
-        found.extend(rejects::pipeline(pipeline, commands));
-        found.extend(jumps::pipeline(pipeline, commands));
-        found.extend(statements::pipeline(pipeline, commands));
-        found.extend(waits::waiting(pipeline, commands));
-        found.extend(waits::unattended(pipeline, nodes, commands));
-        found.extend(workers::pipeline(pipeline, commands));
+    for pipeline in &all.run("pipelines", |_| all_pipelines(nodes)).unwrap_or_default() {
+        all.add("pipelines", || pipelines::unread_input(pipeline, nodes, commands));
+        all.add("pipelines", || rejects::pipeline(pipeline, commands));
+        all.add("pipelines", || jumps::pipeline(pipeline, commands));
+        all.add("pipelines", || statements::pipeline(pipeline, commands));
+        all.add("pipelines", || waits::waiting(pipeline, commands));
+        all.add("pipelines", || waits::unattended(pipeline, nodes, commands));
+        all.add("workers", || workers::pipeline(pipeline, commands));
     }
-    found.extend(all_clients(nodes).iter().flat_map(|it| clients::client(it, commands)));
-    found.extend(transactions::all(nodes, commands));
-    found.extend(quotas::throttled(nodes, commands));
-    found.extend(limits::all(nodes, commands));
-    found.extend(schemas::all(nodes, commands));
-    found.extend(placement::apart_inputs(nodes, commands));
-    found.extend(not_finalized(nodes, commands, false));
-    found.extend(nodes::cluster(nodes, down, commands));
-    found.extend(backups::all(nodes, commands));
-    found.extend(tiering::all(nodes, commands));
-    found
-        .extend(nodes.iter().take(1).flat_map(|it| exposure::all(&it.observed.exposure, commands)));
-    backups::remove_effects_of_restore(&mut found, nodes, down);
-    effects::demote(&mut found, nodes);
+    for client in &all.run("clients", |_| all_clients(nodes)).unwrap_or_default() {
+        all.add("clients", || clients::client(client, commands));
+    }
+    all.add("transactions", || transactions::all(nodes, commands));
+    all.add("quotas", || quotas::throttled(nodes, commands));
+    all.add("limits", || limits::all(nodes, commands));
+    all.add("schemas", || schemas::all(nodes, commands));
+    all.add("the placement of partitions", || placement::apart_inputs(nodes, commands));
+    all.add("the upgrade", || not_finalized(nodes, commands, false));
+    all.add("nodes", || nodes::cluster(nodes, down, commands));
+    all.add("backups", || backups::all(nodes, commands));
+    all.add("tiered storage", || tiering::all(nodes, commands));
+    if let Some(node) = nodes.first() {
+        all.add("security", || exposure::all(&node.observed.exposure, commands));
+    }
+    all.run("backups", |found| backups::remove_effects_of_restore(found, nodes, down));
+    all.run("the effects of outages", |found| effects::demote(found, nodes));
+    let mut found = all.finish();
+    #[cfg(test)]
+    assert!(!is_incomplete(&found), "a rule has panicked");
     found.sort_unstable_by(|a, b| {
         (a.level, a.rule, &a.title, &a.about, &a.cause)
             .cmp(&(b.level, b.rule, &b.title, &b.about, &b.cause))

@@ -191,3 +191,12 @@ fn flood_of_findings_is_bounded_and_leaves_room_for_nodes() {
     assert!(scene.ledger.bytes() < BYTES_MAX + 40_000);
     assert!(scene.ledger.open(&(Rule::NodeDown, About::Node(3))).is_some());
 }
+
+#[test]
+fn no_alert_is_resolved_while_a_rule_panics() {
+    let (mut scene, failure) =
+        (Scene::with(&stuck(Level::Critical)), crate::rules::failure_of_a_rule());
+    assert_eq!(scene.run(99, &[&failure]), [(MessageKind::Trigger, Level::Warning)]);
+    let kinds: Vec<_> = scene.run(99, &[]).into_iter().map(|(kind, _)| kind).collect();
+    assert_eq!(kinds, [MessageKind::Resolve, MessageKind::Resolve]);
+}

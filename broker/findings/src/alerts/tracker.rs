@@ -10,7 +10,7 @@ use vltava_metadata::config::mute::Mute;
 use super::coverage::{Check, Observers, SETTLE_CHECKS};
 use super::ledger::{BYTES_MAX, Key, Ledger, bytes_of};
 use crate::mutes::mute_of;
-use crate::rules::{About, Finding, Level, Rule};
+use crate::rules::{About, Finding, Level, Rule, is_incomplete};
 
 /// A finding opens, or becomes more urgent, when so many checks in a row show it. Fewer may only have seen a
 /// client restart, or an election.
@@ -70,6 +70,7 @@ impl Tracker {
         found: Vec<Finding>,
         policy: &Policy<'_>,
     ) -> Outcome {
+        let is_incomplete = is_incomplete(&found);
         let mut by_key = BTreeMap::new();
         for mut finding in found.into_iter().filter(|it| check.trusts(it.rule, &it.about)) {
             finding.steps.truncate(1);
@@ -78,7 +79,13 @@ impl Tracker {
         let open = ledger.alerts().filter(|alert| alert.is_open()).map(|alert| alert.finding.key());
         let keys: BTreeSet<Key> = open.chain(by_key.keys().cloned()).collect();
         self.0.retain(|key, _| keys.contains(key));
-        let mut step = Step { bytes: ledger.bytes(), ledger, check, outcome: Outcome::default() };
+        let mut step = Step {
+            bytes: ledger.bytes(),
+            ledger,
+            check,
+            is_incomplete,
+            outcome: Outcome::default(),
+        };
         for key in keys {
             let finding = by_key.remove(&key);
             step.advance(self.0.entry(key.clone()).or_default(), &key, finding);
@@ -95,6 +102,8 @@ struct Step<'a> {
     /// The size of the ledger.
     bytes: usize,
     check: &'a Check<'a>,
+    /// Whether a rule has panicked.
+    is_incomplete: bool,
     outcome: Outcome,
 }
 
@@ -157,7 +166,7 @@ impl Step<'_> {
     }
 
     fn fall(&mut self, streak: &mut Streak, key: &Key, lesser: Option<Finding>) {
-        if !self.check.covers(key.0, &key.1) {
+        if self.is_incomplete || !self.check.covers(key.0, &key.1) {
             streak.falling = 0;
             return;
         }
