@@ -271,7 +271,8 @@ async fn start_node(
     obstacles::check_directory(&config.flags.data_dir)?;
     let (policy, clock) = (Policy::of(&config), faults.clock.clone());
     let listeners = listeners::bind(&config, &policy)?;
-    let tls = Tls::open(&config, &listeners, &clock)?;
+    let supervisor = Arc::new(Supervisor::default());
+    let tls = Tls::open(&config, &listeners, &clock, &supervisor)?;
     let (pages, stage) = Pages::bind(&mut config, tls.http.clone())?;
     let config = Arc::new(config);
     let flags = &config.flags;
@@ -282,9 +283,8 @@ async fn start_node(
     let resources = Arc::new(Resources::new(&config));
     let workers = workers(&config, addresses, &clock, &resources)?;
     let metrics = Arc::new(Metrics::new(handlers::name_of));
-    let peers = cluster::peers(&log_dir, &config, &clock, &resources)?;
+    let peers = cluster::peers(&log_dir, &config, &clock, &resources, &supervisor)?;
     let partitions = partitions(&config, &log_dir, &peers, &metrics);
-    let supervisor = Arc::new(Supervisor::default());
     let threads = Threads::start(flusher, &partitions, metrics.clone(), &supervisor);
     let threads = threads.map_err(StartError::Thread)?;
     let (peer_listener, peer_handlers) =
@@ -308,7 +308,7 @@ async fn start_node(
     let stores = open_stores(&config, &metrics)?;
     let node = Arc::new(Node {
         #[cfg(feature = "otlp")]
-        otlp: Otlp::start(flags.node_id, &metrics, &clock, &log_dir.failures),
+        otlp: Otlp::start(flags.node_id, &metrics, &clock, &log_dir.failures, &supervisor),
         node_id: flags.node_id,
         router: Router::new(partitions.clone(), peers.clone()),
         registry,
@@ -334,7 +334,7 @@ async fn start_node(
         verdict: VerdictSource::default(),
         policy,
         tls_hosts: certificate::advertised(flags, &listeners, &own_address),
-        identity_provider: IdentityProvider::start(&config).map_err(StartError::Tokens)?,
+        identity_provider: identity_provider(&config, &supervisor)?,
         issued: tls.issued.clone(),
         tls: tls.files.clone(),
         limits,
@@ -422,6 +422,13 @@ async fn lost_metadata(node: &Node, members: impl Fn() -> usize) -> StartError {
     }
     partitions.log_dir().lose_controller();
     StartError::LostMetadata
+}
+
+fn identity_provider(
+    config: &BrokerConfig,
+    supervisor: &Supervisor,
+) -> Result<Option<IdentityProvider>, StartError> {
+    IdentityProvider::start(config, supervisor).map_err(StartError::Tokens)
 }
 
 fn open_stores(config: &BrokerConfig, metrics: &Metrics) -> Result<Arc<Stores>, StartError> {

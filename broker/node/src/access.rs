@@ -38,6 +38,7 @@ use crate::partition::{Leadership, Partition};
 use crate::peers::keys::{KeyIds, MemberKeys};
 use crate::peers::messages::TransferLeadership;
 use crate::pipelines::moves_running_task;
+use crate::supervisor::Supervisor;
 use crate::telemetry::failures::Failures;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::metrics::clients::{ClientTraffic, RefusedRecords};
@@ -512,6 +513,11 @@ impl Access {
 
     pub fn failures(&self) -> Arc<Failures> {
         Arc::clone(&self.node.partitions.log_dir().failures)
+    }
+
+    /// Where a listener reports its panics.
+    pub fn supervisor(&self) -> Arc<Supervisor> {
+        Arc::clone(&self.node.supervisor)
     }
 
     pub fn metrics(&self) -> &Metrics {

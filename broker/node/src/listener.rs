@@ -29,6 +29,7 @@ use crate::access::Access;
 use crate::access::handshakes::Handshakes;
 use crate::limits::connections::{ConnectionLimit, SlotGuard};
 use crate::limits::quotas::ClientQuotas;
+use crate::supervisor::{Supervisor, Watchdog};
 use crate::tasks;
 use crate::telemetry::failures::Failures;
 use crate::telemetry::metrics::ConnectionMetrics;
@@ -113,6 +114,8 @@ pub struct ListenerSecurity {
     pub quotas: Option<Arc<ClientQuotas>>,
     /// Where the listener notes that it cannot accept connections.
     pub failures: Arc<Failures>,
+    /// Where it reports panics. Each closes only its connection.
+    pub supervisor: Arc<Supervisor>,
 }
 
 /// A running listener. Dropping it aborts its connections; [`Self::shutdown_within`] lets them finish.
@@ -278,6 +281,7 @@ impl Server {
         let (end, signal) = watch::channel(None);
         let shutdown = Shutdown(signal);
         let acceptor = Acceptor {
+            watchdog: security.supervisor.watch("serve clients"),
             limits,
             metrics,
             security,
@@ -310,6 +314,7 @@ impl Server {
 
 /// The state of the accepting task.
 struct Acceptor {
+    watchdog: Watchdog,
     limits: watch::Receiver<Limits>,
     security: ListenerSecurity,
     /// Connections that still have to log in, by client address.
@@ -329,7 +334,7 @@ impl Acceptor {
         listener: TcpListener,
         serve: impl Fn(TcpStream, Arc<ClientConnection>, Shutdown) -> Serving + Send,
     ) {
-        let shutdown = self.shutdown.clone();
+        let (shutdown, watchdog) = (self.shutdown.clone(), self.watchdog.clone());
         let mut signal = std::pin::pin!(shutdown.requested());
         loop {
             let connections_max = self.limits.borrow().connections_max;
@@ -338,17 +343,20 @@ impl Acceptor {
             tokio::select! {
                 () = &mut signal => break,
                 Some(ended) = self.connections.join_next_with_id() => {
-                    self.forget(ended.map_or_else(|failed| failed.id(), |(id, ())| id));
+                    let id = ended.map_or_else(|failed| failed.id(), |(id, ())| id);
+                    watchdog.survive(|| self.forget(id));
                 }
                 () = changed(&mut self.limits) => {}
                 accepted = listener.accept(), if has_capacity => match accepted {
                     Ok((socket, mut addr)) => {
                         // On `[::]`, a client with IPv4 has an address such as `::ffff:10.0.0.1`.
                         addr.set_ip(addr.ip().to_canonical());
-                        if let Some((delay, pause)) = self.charge(addr) {
+                        let pause = watchdog.survive(|| {
+                            let (delay, pause) = self.charge(addr)?;
                             self.admit(socket, addr, delay, &serve);
-                            sleep_unless_zero(pause).await;
-                        }
+                            Some(pause)
+                        });
+                        sleep_unless_zero(pause.flatten().unwrap_or_default()).await;
                     }
                     Err(error) => pause_after(&error, &self.security.failures).await,
                 },
@@ -414,10 +422,11 @@ impl Acceptor {
             warn!(connections = connections_max, "max.connections reached; new connections wait");
         }
         let (metrics, login_timeout) = (self.metrics.clone(), self.security.login_timeout);
+        let watchdog = self.watchdog.clone();
         let task = self.connections.spawn(async move {
             let serving = async {
                 sleep_unless_zero(delay).await;
-                serving.await;
+                watchdog.catch(serving).await;
             };
             tokio::select! {
                 () = serving => {}

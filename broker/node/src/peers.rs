@@ -48,6 +48,7 @@ use self::request::pool::Pool;
 use self::tls::NodeTls;
 use crate::clock::Clock;
 use crate::resources::{self, Resources, Use};
+use crate::supervisor::{Supervisor, Watchdog};
 use crate::tasks;
 
 mod addresses;
@@ -112,6 +113,7 @@ pub struct Peers {
     /// Whether the runtime has run a task since the last check for silence.
     has_run: Arc<AtomicBool>,
     runtime: Handle,
+    supervisor: RwLock<Arc<Supervisor>>,
 }
 
 /// Another node.
@@ -187,6 +189,7 @@ impl Peers {
             pauses: Mutex::default(),
             has_run: Arc::new(AtomicBool::new(true)),
             runtime: Handle::current(),
+            supervisor: RwLock::default(),
         })
     }
 
@@ -207,6 +210,20 @@ impl Peers {
     /// The memory for the records that are read from the disk for the followers on `node`.
     pub(crate) fn catch_up_memory(&self, node: NodeId) -> resources::Pool {
         self.resources.read().pool(Use::CatchUp).of(Some(&node.to_string()))
+    }
+
+    /// Sets the node's supervisor, which from now on reloads the secrets. To be called once, before any
+    /// connection or replica is opened.
+    pub fn set_supervisor(&self, supervisor: Arc<Supervisor>) {
+        if let Some(tls) = &self.tls {
+            tls.watch(&supervisor);
+        }
+        *self.supervisor.write() = supervisor;
+    }
+
+    /// See [`Supervisor::watch`]. It is for the tasks on [`Self::runtime`].
+    pub fn watchdog(&self, work: &'static str) -> Watchdog {
+        self.supervisor.read().watch(work)
     }
 
     /// Sets `cluster.node.timeout.ms`. To be called before any connection or replica is opened.

@@ -2,6 +2,7 @@
 //!
 //! A service is named by the words that follow "cannot" in a finding, such as "compact logs".
 //! Its loop alternates between a wait, which may last forever, and a *pass*, which must end.
+//! A task that belongs to an object, such as a link, is no service, but reports its panics in the same way.
 //!
 //! **Invariant:** a pass is canceled only when the node stops, so it can rely on running to its end. A panic
 //! never ends the process, which may be a user's program: the service starts again after a pause.
@@ -22,7 +23,7 @@ use tokio::time::{Instant, sleep};
 use crate::tasks::{self, Task};
 
 /// Bounds of the pause before a service starts again. It doubles with each panic that is still reported.
-const RESTART_PAUSE_MIN: Duration = Duration::from_secs(1);
+pub(crate) const RESTART_PAUSE_MIN: Duration = Duration::from_secs(1);
 const RESTART_PAUSE_MAX: Duration = Duration::from_mins(1);
 /// How long a panic is reported.
 const PANIC_REPORTED: Duration = Duration::from_mins(5);
@@ -72,11 +73,16 @@ impl Supervisor {
         });
     }
 
-    /// Registers a service that has its own thread, and catches its panics with [`Watchdog::survive`].
+    /// The watchdog for work that has its own threads or tasks, and catches its panics with
+    /// [`Watchdog::survive`] or [`Watchdog::catch`]. All callers with the same name share it.
     pub fn watch(&self, work: &'static str) -> Watchdog {
+        let mut watchdogs = self.watchdogs.lock();
+        if let Some(known) = watchdogs.iter().find(|watchdog| watchdog.0.work == work) {
+            return known.clone();
+        }
         let is_stopped = self.is_stopped.clone();
         let watchdog = Watchdog(Arc::new(Watched { work, is_stopped, times: Mutex::default() }));
-        self.watchdogs.lock().push(watchdog.clone());
+        watchdogs.push(watchdog.clone());
         watchdog
     }
 
@@ -108,14 +114,8 @@ impl Supervisor {
     ) {
         let watchdog = self.watch(work);
         let task = tasks::spawn(async move {
-            let mut pause = RESTART_PAUSE_MIN;
-            loop {
-                let attempt = AssertUnwindSafe(body(watchdog.clone())).catch_unwind();
-                let Err(panic) = attempt.await else { return };
-                let is_repeated = watchdog.note_panic(&*panic);
-                pause =
-                    if is_repeated { RESTART_PAUSE_MAX.min(2 * pause) } else { RESTART_PAUSE_MIN };
-                sleep(pause).await;
+            while watchdog.catch(body(watchdog.clone())).await.is_none() {
+                watchdog.pause().await;
             }
         });
         self.running.lock().push(Task(task));
@@ -144,6 +144,8 @@ struct Times {
     /// When the current pass has begun, or has last made progress. `None` between passes.
     progress: Option<Instant>,
     panic: Option<Instant>,
+    /// The pause after that panic.
+    pause: Duration,
 }
 
 impl Watchdog {
@@ -171,17 +173,45 @@ impl Watchdog {
         catch_unwind(AssertUnwindSafe(work)).map_err(|panic| self.note_panic(&*panic)).ok()
     }
 
-    /// Returns whether the previous panic is still reported.
-    fn note_panic(&self, panic: &(dyn std::any::Any + Send)) -> bool {
+    /// Like [`Self::survive`], for a future.
+    pub fn catch<F: Future>(&self, work: F) -> impl Future<Output = Option<F::Output>> {
+        let caught = AssertUnwindSafe(work).catch_unwind();
+        caught.map(move |result| result.map_err(|panic| self.note_panic(&*panic)).ok())
+    }
+
+    /// Waits before work that has panicked is repeated: from a second to a minute.
+    pub async fn pause(&self) {
+        let pause = self.0.times.lock().pause;
+        sleep(pause).await;
+    }
+
+    /// Starts a task that its service starts again when it has ended. After a panic, which is reported, it
+    /// ends only after a [pause](Self::pause).
+    pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) -> Task {
+        let (watchdog, work) = (self.clone(), work.boxed());
+        Task(tasks::spawn(async move {
+            if watchdog.catch(work).await.is_none() {
+                watchdog.pause().await;
+            }
+        }))
+    }
+
+    fn note_panic(&self, panic: &(dyn std::any::Any + Send)) {
         let text = panic.downcast_ref::<&str>().copied();
         let panic = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
         tracing::error!(work = self.0.work, panic, "a background service has panicked");
-        let previous = self.0.times.lock().panic.replace(Instant::now());
-        previous.is_some_and(|at| at.elapsed() < PANIC_REPORTED)
+        let mut times = self.0.times.lock();
+        let previous = times.panic.replace(Instant::now());
+        times.pause = match previous.map(|at| at.elapsed()) {
+            // Tasks that share a watchdog and panic together count once.
+            Some(since) if since < times.pause => times.pause,
+            Some(since) if since < PANIC_REPORTED => RESTART_PAUSE_MAX.min(2 * times.pause),
+            _ => RESTART_PAUSE_MIN,
+        };
     }
 
     fn failure(&self, now: Instant) -> Option<String> {
-        let Times { progress, panic } = *self.0.times.lock();
+        let Times { progress, panic, .. } = *self.0.times.lock();
         if progress.is_some_and(|at| now - at >= OVERDUE_AFTER) {
             Some(format!("{} in time", self.0.work))
         } else if panic.is_some_and(|at| now - at < PANIC_REPORTED) {
@@ -264,6 +294,17 @@ mod tests {
         assert_eq!(supervisor.failing(), ["hang in time"]);
         ended.recv().await.unwrap();
         assert!(supervisor.failing().is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn tasks_of_one_kind_share_one_report_and_one_pause() {
+        let (supervisor, begun) = (Supervisor::default(), Instant::now());
+        let spawn = |_| supervisor.watch("upload").spawn(async { panic!("a planned panic") });
+        for mut task in Vec::from_iter((0..10).map(spawn)) {
+            (&mut task.0).await.unwrap();
+        }
+        assert_eq!(begun.elapsed(), RESTART_PAUSE_MIN);
+        assert_eq!(supervisor.failing(), ["upload without a panic"]);
     }
 
     #[tokio::test]

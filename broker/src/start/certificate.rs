@@ -7,6 +7,7 @@ use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::broker::Flags;
 use vltava_metadata::config::listeners::Listener;
 use vltava_node::security::issued::IssuedCertificate;
+use vltava_node::supervisor::Supervisor;
 
 use super::listeners::Bound;
 use super::{StartError, cluster};
@@ -15,6 +16,7 @@ use super::{StartError, cluster};
 pub(super) fn issue(
     config: &BrokerConfig,
     listeners: &[Bound],
+    supervisor: &Supervisor,
 ) -> Result<Option<Arc<IssuedCertificate>>, StartError> {
     let encrypted = listeners.iter().map(|(_, it)| &**it).filter(|it| it.is_encrypted);
     let encrypted: Vec<_> = encrypted.collect();
@@ -24,7 +26,7 @@ pub(super) fn issue(
         return Ok(None);
     };
     let hosts = hosts(&config.flags, &encrypted);
-    Ok(Some(IssuedCertificate::open(dir.as_ref(), &config.flags.data_dir, hosts)?))
+    Ok(Some(IssuedCertificate::open(dir.as_ref(), &config.flags.data_dir, hosts, supervisor)?))
 }
 
 /// The names of the listeners with TLS, each with a host that it gives to clients.

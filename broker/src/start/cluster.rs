@@ -31,6 +31,7 @@ use vltava_node::peers::listener::PeerListener;
 use vltava_node::peers::tls::NodeTls;
 use vltava_node::pipelines::crash_file;
 use vltava_node::resources::Resources;
+use vltava_node::supervisor::Supervisor;
 use vltava_node::tasks;
 use vltava_protocol::ids::{METADATA_TOPIC, NodeId, PartitionIndex, TopicId, TopicPartition};
 use vltava_storage::ids::ReplicaId;
@@ -137,6 +138,7 @@ pub(super) fn peers(
     config: &BrokerConfig,
     clock: &Arc<Clock>,
     resources: &Arc<Resources>,
+    supervisor: &Arc<Supervisor>,
 ) -> Result<Arc<Peers>, StartError> {
     let tls = node_tls(config)?;
     let (node, crashes) = (log_dir.node(), crash_file::open(&config.flags.data_dir));
@@ -152,6 +154,7 @@ pub(super) fn peers(
     };
     let peers = Peers::new(own, clock.clone(), crashes, tls);
     peers.set_resources(resources.clone());
+    peers.set_supervisor(supervisor.clone());
     peers.set_timeout_ms(config.cluster_node_timeout_ms.unsigned_abs());
     peers.learn_keys(&node.controllers);
     peers.configure_addresses(config.flags.cluster.peers.clone());
@@ -252,12 +255,12 @@ fn start_group_zero(group_zero: &Arc<Partition>, peers: &Peers, cluster: &Cluste
     }
     let mut links = peers.opened_links();
     group_zero.start();
-    let group_zero = Arc::downgrade(group_zero);
+    let (group_zero, watchdog) = (Arc::downgrade(group_zero), peers.watchdog("elect a controller"));
     tasks::spawn(async move {
         while links.changed().await.is_ok()
             && let Some(group_zero) = group_zero.upgrade()
         {
-            group_zero.on_link_opened();
+            watchdog.survive(|| group_zero.on_link_opened());
         }
     });
 }
@@ -413,9 +416,19 @@ impl Registering {
         let (controller, cluster_id) = (controller.clone(), cluster.id.clone());
         let (follower, log_dir) = (follower.clone(), partitions.log_dir().clone());
         let peers = peers.clone();
+        let watchdog = peers.watchdog("register with its cluster");
         let registering = async move {
             let mut last_failure = String::new();
-            while let Err(error) = controller.register(&cluster_id, &members, &info).await {
+            loop {
+                let error =
+                    match watchdog.catch(controller.register(&cluster_id, &members, &info)).await {
+                        Some(Ok(())) => return End::Registered,
+                        Some(Err(error)) => error,
+                        None => {
+                            watchdog.pause().await;
+                            continue;
+                        }
+                    };
                 if follower.failure().is_some_and(|failure| failure.is_final()) {
                     return End::TooOld;
                 }
@@ -429,7 +442,6 @@ impl Registering {
                 }
                 tokio::time::sleep(REGISTER_PAUSE).await;
             }
-            End::Registered
         };
         let task = tasks::spawn(async move {
             let end = tokio::select! {

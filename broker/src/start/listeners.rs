@@ -201,6 +201,7 @@ pub(super) fn security(
         limits: node.limits.clone(),
         quotas: Some(node.quotas.clone()),
         failures: node.partitions.log_dir().failures.clone(),
+        supervisor: node.supervisor.clone(),
     }
 }
 

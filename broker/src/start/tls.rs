@@ -13,6 +13,7 @@ use vltava_node::access::handshakes::Handshakes;
 use vltava_node::clock::Clock;
 use vltava_node::security::issued::IssuedCertificate;
 use vltava_node::security::tls::{ListenerTls, TlsFiles};
+use vltava_node::supervisor::Supervisor;
 
 use super::listeners::{Bound, anonymous_caller};
 use super::{StartError, certificate};
@@ -34,6 +35,7 @@ impl Tls {
         config: &BrokerConfig,
         listeners: &[Bound],
         clock: &Arc<Clock>,
+        supervisor: &Supervisor,
     ) -> Result<Self, StartError> {
         let encrypted = listeners.iter().map(|(_, it)| &**it).filter(|it| it.is_encrypted);
         let encrypted: Vec<_> = encrypted.collect();
@@ -42,7 +44,7 @@ impl Tls {
         let Some(first) = first.or_else(|| config.http_ssl_enable.then_some("for HTTP")) else {
             return Ok(Self::default());
         };
-        let issued = certificate::issue(config, listeners)?;
+        let issued = certificate::issue(config, listeners, supervisor)?;
         let paths = config.ssl_keystore_location.iter().flatten().map(PathBuf::from);
         let paths: Vec<_> = paths.chain(issued.iter().map(|it| it.path().to_owned())).collect();
         if paths.is_empty() {
@@ -50,6 +52,7 @@ impl Tls {
         }
         let hosts = certificate::hosts(&config.flags, &encrypted);
         let files = TlsFiles::open(paths, hosts, clock.clone())?;
+        files.watch(supervisor);
         let mut kafka = HashMap::new();
         for listener in encrypted {
             warn_if_ignored(config, listener);

@@ -19,6 +19,23 @@ use vltava_protocol::ids::{NodeId, Timestamp};
 
 const TOPIC: &str = "__toys";
 
+pub(crate) async fn start_node(dir: &Path) -> RunningNode {
+    let flags = Flags {
+        node_id: NodeId(1),
+        data_dir: dir.to_owned(),
+        listen: "127.0.0.1:0".parse().unwrap(),
+        advertise: None,
+        advertise_external: None,
+        admin: None,
+        http: None,
+        registry: None,
+        postgres: None,
+        cluster: ClusterFlags::default(),
+    };
+    let config = BrokerConfig::new(flags, Settings::default()).unwrap();
+    start::start(config, start::SealedTopics::new()).await.unwrap()
+}
+
 struct Toys {
     running: RunningNode,
     runtime: Arc<CoordinatorRuntime<Toy>>,
@@ -26,20 +43,7 @@ struct Toys {
 
 impl Toys {
     async fn start(dir: &Path) -> Self {
-        let flags = Flags {
-            node_id: NodeId(1),
-            data_dir: dir.to_owned(),
-            listen: "127.0.0.1:0".parse().unwrap(),
-            advertise: None,
-            advertise_external: None,
-            admin: None,
-            http: None,
-            registry: None,
-            postgres: None,
-            cluster: ClusterFlags::default(),
-        };
-        let config = BrokerConfig::new(flags, Settings::default()).unwrap();
-        let running = start::start(config, start::SealedTopics::new()).await.unwrap();
+        let running = start_node(dir).await;
         let node = running.node();
         let (partitions, clock) = (node.partitions.clone(), node.clock.clone());
         let runtime = CoordinatorRuntime::new(
@@ -196,5 +200,26 @@ async fn loading_begins_with_the_snapshot() {
     let context = toys.context("a").await;
     assert_eq!(context.read(|toy| toy.committed.clone()).unwrap(), expected);
     drop(context);
+    toys.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn shard_that_panics_is_reported_and_loaded_again_with_all_its_appends() {
+    let dir = tempfile::tempdir().unwrap();
+    let toys = Toys::start(dir.path()).await;
+    toys.create().await;
+    for in_timer in [false, true] {
+        let (context, value) = (toys.context("a").await, in_timer.to_string());
+        let parked = context.submit(Ask::Wait(None)).unwrap();
+        // It is probably not committed at the panic.
+        drop(context.submit(Ask::Put("a", value.clone())).unwrap());
+        assert_eq!(toys.ask("a", Ask::Panic { in_timer }).await, Err(ErrorCode::NotCoordinator));
+        assert_eq!(parked.wait().await, Err(ErrorCode::NotCoordinator));
+        assert_eq!(toys.ask("a", Ask::Get("a")).await, Ok(Some(value)));
+        assert_eq!(
+            toys.running.node().supervisor.failing(),
+            ["run its coordinators without a panic"]
+        );
+    }
     toys.stop().await;
 }

@@ -13,6 +13,7 @@ mod fetch;
 mod groups;
 mod node;
 mod offsets;
+mod panics;
 mod produce;
 
 /// As in the binary: the generated decoders reserve what a request claims to hold.

@@ -28,11 +28,11 @@ use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::console_url::ConsoleUrl;
 use vltava_monitor::collect::Collector;
 use vltava_monitor::collect::visible::shows_records;
+use vltava_node::access::Access;
 use vltava_node::access::handshakes::Handshakes;
 use vltava_node::resources::{FixedPool, Pool};
 use vltava_node::security::tls::ListenerTls;
 use vltava_node::tasks::spawn_blocking;
-use vltava_node::telemetry::failures::Failures;
 use vltava_node::telemetry::metrics::Metrics;
 use vltava_query::Capacity;
 
@@ -99,8 +99,8 @@ pub fn start(
         .merge(console);
     let pages = pages.layer(from_fn(reserve_response));
     let pages = pages.layer(from_fn_with_state(Turns::default(), usage::measure));
-    let (tls, failures) = (tls.map(HttpTls::Running), collector.access().failures());
-    serve(listener, pages.merge(ready), cluster_id, exposure, proxied, tls, failures)
+    let (tls, access) = (tls.map(HttpTls::Running), Some(collector.access()));
+    serve(listener, pages.merge(ready), cluster_id, exposure, proxied, tls, access)
 }
 
 /// Serves `listener` while the node starts. Every request gets 503 and the current value of `stage`.
@@ -116,7 +116,7 @@ pub fn start_early(
     };
     let pages = Router::new().fallback(page);
     let (proxied, tls) = (proxied_url(config), tls.map(HttpTls::Starting));
-    serve(listener, pages, String::new(), Exposure::Nothing, proxied, tls, Arc::default())
+    serve(listener, pages, String::new(), Exposure::Nothing, proxied, tls, None)
 }
 
 fn proxied_url(config: &BrokerConfig) -> Option<ConsoleUrl> {
@@ -140,7 +140,7 @@ fn serve(
     exposure: Exposure,
     proxied: Option<ConsoleUrl>,
     tls: Option<HttpTls>,
-    failures: Arc<Failures>,
+    access: Option<&Access>,
 ) -> io::Result<HttpServer> {
     let config = HttpConfig {
         connections_max: connections_max(),
@@ -154,7 +154,8 @@ fn serve(
         error_response: refuse,
         tls,
         responses: ResponseMemory::default(),
-        failures,
+        failures: access.map(Access::failures).unwrap_or_default(),
+        supervisor: access.map(Access::supervisor).unwrap_or_default(),
         shutdown: HttpShutdown::default(),
     };
     let pages = pages.layer(Extension(config.shutdown.clone())).layer(from_fn(receive_json));

@@ -35,6 +35,7 @@ use vltava_metadata::config::console_url::ConsoleUrl;
 use vltava_node::access::handshakes::Handshakes;
 use vltava_node::limits::connections::{ConnectionLimit, Limit, Slot, SlotGuard};
 use vltava_node::security::tls::{ListenerTls, certificate_ended};
+use vltava_node::supervisor::Supervisor;
 use vltava_node::tasks;
 use vltava_node::telemetry::failures::Failures;
 use vltava_node::workers::CLUSTER_HEADER;
@@ -94,6 +95,8 @@ pub(crate) struct HttpConfig {
     pub(crate) responses: ResponseMemory,
     /// Where the listener notes that it cannot accept connections.
     pub(crate) failures: Arc<Failures>,
+    /// Where it reports panics. Each closes only its connection.
+    pub(crate) supervisor: Arc<Supervisor>,
     /// Signals the shutdown of the listener to pages that wait.
     pub(crate) shutdown: HttpShutdown,
 }
@@ -184,6 +187,7 @@ impl HttpServer {
 /// Serves new connections until shutdown, and then lets those that are open finish.
 async fn accept(listener: TcpListener, shared: Arc<Shared>) {
     let mut connections = JoinSet::new();
+    let watchdog = shared.config.supervisor.watch("serve HTTP clients");
     loop {
         while connections.try_join_next().is_some() {}
         let accepted = tokio::select! {
@@ -192,8 +196,13 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
         };
         match accepted {
             Ok((stream, from)) => {
-                if let Some(guard) = shared.admit(from.ip().to_canonical()) {
-                    connections.spawn(serve(stream.into(), guard, Arc::clone(&shared)));
+                if let Some(guard) =
+                    watchdog.survive(|| shared.admit(from.ip().to_canonical())).flatten()
+                {
+                    let (shared, watchdog) = (Arc::clone(&shared), watchdog.clone());
+                    connections.spawn(async move {
+                        watchdog.catch(serve(stream.into(), guard, shared)).await;
+                    });
                 } else {
                     tracing::debug!(%from, "cannot admit an HTTP connection: all connections are busy");
                 }

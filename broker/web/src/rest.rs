@@ -152,6 +152,7 @@ pub fn start(
         tls: tls.map(HttpTls::Running),
         responses: ResponseMemory::of(&access),
         failures: access.failures(),
+        supervisor: access.supervisor(),
         shutdown: HttpShutdown::default(),
     };
     let api = Api::new(access, sealed, config.shutdown.clone());

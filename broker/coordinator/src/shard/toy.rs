@@ -22,6 +22,8 @@ pub enum Ask {
     Get(&'static str),
     /// Waits until this time, or forever.
     Wait(Option<Timestamp>),
+    /// Removes all keys without a record, and then panics: at once, or when the timers run next.
+    Panic { in_timer: bool },
 }
 
 /// A map of strings.
@@ -33,6 +35,7 @@ pub struct Toy {
     pub cancelled: HashSet<Token>,
     pub elections: u32,
     next: u64,
+    panics_in_timer: bool,
 }
 
 /// A record as replay delivers it.
@@ -96,6 +99,12 @@ impl CoordinatorShard for Toy {
             Ask::Wait(until) => {
                 self.waiting.insert(token, until);
             }
+            Ask::Panic { in_timer } => {
+                self.committed.clear();
+                assert!(in_timer, "a planned panic");
+                self.panics_in_timer = true;
+                self.waiting.insert(token, Some(Timestamp(0)));
+            }
         }
     }
 
@@ -127,6 +136,7 @@ impl CoordinatorShard for Toy {
     }
 
     fn on_time(&mut self, now: Timestamp, out: &mut Vec<EffectOf<Self>>) {
+        assert!(!self.panics_in_timer, "a planned panic");
         let due = |until: &Option<Timestamp>| until.is_some_and(|until| until <= now);
         for (token, _) in self.waiting.extract_if(.., |_, until| due(until)) {
             out.push(Effect::Reply { token, response: Ok(None) });

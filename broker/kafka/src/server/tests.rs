@@ -116,3 +116,27 @@ async fn a_port_in_use_is_an_error_at_bind() {
     assert_eq!(bind(server.addr()).unwrap_err().kind(), io::ErrorKind::AddrInUse);
     server.shutdown_within(TIMEOUT).await;
 }
+
+#[tokio::test]
+async fn listener_reports_a_panic_and_accepts_the_next_connection() {
+    let connection = ConnectionConfig {
+        request_bytes_max: 1000,
+        idle_max: None,
+        receive_max: None,
+        memory: RequestMemory::new(None),
+        metrics: ConnectionMetrics::default(),
+    };
+    let limits = Limits { connections_max: 9, connections_per_ip_max: 9, overrides: overrides("") };
+    let (_, limits) = tokio::sync::watch::channel(limits);
+    let listener = bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let (security, has_panicked) =
+        (ListenerSecurity::default(), std::sync::atomic::AtomicBool::new(false));
+    let server = super::start(listener, limits, connection, security.clone(), move |_, _| {
+        assert!(has_panicked.swap(true, std::sync::atomic::Ordering::Relaxed), "a planned panic");
+        Echo
+    });
+    let server = server.unwrap();
+    assert!(!connect(&server).await.1);
+    assert!(connect(&server).await.1);
+    assert_eq!(security.supervisor.failing(), ["serve clients without a panic"]);
+}

@@ -116,6 +116,15 @@ struct Job {
 
 impl Job {
     async fn run(self: Arc<Self>) {
+        let watchdog = self.node.supervisor.watch("update an index");
+        while watchdog.catch(self.keep_updated()).await.is_none() {
+            // This also closes the files.
+            self.replica.status.send_replace(Status::Failed);
+            watchdog.pause().await;
+        }
+    }
+
+    async fn keep_updated(self: &Arc<Self>) {
         let (partition, status) = (self.replica.partition.tp(), &self.replica.status);
         let (mut discard, mut pause) = (false, RETRY_MIN);
         loop {

@@ -14,6 +14,8 @@
 //!
 //! A shard runs on the [agreed time](Clock::agreed), and never sees it jump. When the clock is corrected, the
 //! shard is deposed and takes over again, so its sessions and locks start anew as after a failover.
+//!
+//! After a panic, the state may differ from the log. It is dropped, and loaded again.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::future::Future;
@@ -40,6 +42,7 @@ use super::runtime::CoordinatorMetrics;
 use crate::clock::Clock;
 use crate::partition::admission::Writer;
 use crate::partition::{AckFuture, Leadership, Partition, Waiter};
+use crate::supervisor::{RESTART_PAUSE_MIN, Watchdog};
 use crate::tasks;
 
 /// The delay before loading is retried after a failure.
@@ -72,6 +75,7 @@ pub struct CoordinatorContext<S: CoordinatorShard> {
     snapshots: Snapshots,
     /// Wakes the task when the partition has changed, or when a deadline is earlier than its current one.
     waiter: Arc<Waiter>,
+    watchdog: Watchdog,
     inner: Mutex<Inner<S>>,
 }
 
@@ -92,6 +96,8 @@ struct Inner<S: CoordinatorShard> {
     /// The deadline that the task sleeps until.
     due: Option<Timestamp>,
     load_failure: Option<LoadFailure>,
+    /// The leader epoch and the end of the log at the last panic. The appends before it may still commit.
+    unloaded_at: Option<(LeaderEpoch, Offset)>,
     is_closed: bool,
 }
 
@@ -152,9 +158,11 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
             was_restoring: false,
             due: None,
             load_failure: None,
+            unloaded_at: None,
             is_closed: false,
         };
         Arc::new(Self {
+            watchdog: partition.watchdog("run its coordinators"),
             partition,
             make,
             worker,
@@ -200,13 +208,21 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
             return Err(ErrorCode::NotCoordinator);
         }
         let image = Arc::clone(&self.image.lock());
-        inner.state.update_metadata(&image);
         inner.next_token += 1;
         let token = Token(inner.next_token);
-        let mut log = ContextLog { partition: &self.partition, acks: &mut inner.acks };
-        inner.state.handle_for(sender, token, request, now, &mut log, &mut inner.replies);
-        self.start_work(inner);
-        self.schedule(inner);
+        let handled = self.watchdog.survive(|| {
+            inner.state.update_metadata(&image);
+            let mut log = ContextLog { partition: &self.partition, acks: &mut inner.acks };
+            inner.state.handle_for(sender, token, request, now, &mut log, &mut inner.replies);
+            self.start_work(inner);
+            self.schedule(inner);
+        });
+        if handled.is_none() {
+            self.unload(inner);
+            // Its records may be appended, so it fails like a parked request of a deposed shard.
+            let (context, reply) = (self.clone(), Some(oneshot::channel().1));
+            return Ok(Response::Deferred(DeferredResponse { context, token, reply }));
+        }
         if let Some(response) = inner.deliver(Some(token)) {
             return Ok(Response::Ready(response));
         }
@@ -300,6 +316,25 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
 
     /// Applies committed records and runs timers, until [`CoordinatorContext::close`].
     pub async fn run(self: Arc<Self>) {
+        while self.watchdog.catch(self.take_turns()).await.is_none() {
+            self.unload(&mut self.inner.lock());
+            // A shutdown waits for this task, so the pause does not grow.
+            tokio::time::sleep(RESTART_PAUSE_MIN).await;
+        }
+    }
+
+    /// Drops the state after a panic, without calling it. Parked requests get `NOT_COORDINATOR`.
+    fn unload(&self, inner: &mut Inner<S>) {
+        inner.state = CoordinatorState::new((self.make)());
+        inner.acks.clear();
+        inner.replies.clear();
+        inner.parked.clear();
+        let epoch = self.partition.leadership().epoch;
+        inner.unloaded_at = Some((epoch, self.partition.view().log_end_offset));
+        self.waiter.notify();
+    }
+
+    async fn take_turns(self: &Arc<Self>) {
         let mut led_since = None;
         loop {
             match self.turn(&mut led_since) {
@@ -425,11 +460,12 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
 
     fn read_rows(&self, until: Offset) {
         let view = self.partition.view();
-        let compacted = Snapshot::compact(&view, self.snapshots.newest(&view));
-        if let Err(error) = &compacted {
+        let compacted =
+            self.watchdog.survive(|| Snapshot::compact(&view, self.snapshots.newest(&view)));
+        if let Some(Err(error)) = &compacted {
             tracing::warn!(partition = %self.partition.tp(), %error, "cannot compact the coordinator's log");
         }
-        let rows = compacted.ok().map(|compacted| compacted.entries);
+        let rows = compacted.and_then(Result::ok).map(|compacted| compacted.entries);
         self.inner.lock().state.on_rows(until, rows);
         self.waiter.notify();
     }
@@ -456,10 +492,14 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         }
         // Read after the leadership: if that is confirmed, this high watermark covers all records of former
         // leaders.
-        if self.partition.view().high_watermark > inner.state.applied() {
+        let high_watermark = self.partition.view().high_watermark;
+        if high_watermark > inner.state.applied() {
             return Some(Turn::Replay(inner.state.applied()));
         }
-        if !leadership.is_leader || !leadership.confirmed {
+        let has_uncommitted_appends = inner
+            .unloaded_at
+            .is_some_and(|(epoch, end)| epoch == leadership.epoch && high_watermark < end);
+        if !leadership.is_leader || !leadership.confirmed || has_uncommitted_appends {
             return Some(Turn::Wait(None));
         }
         inner.load_failure = None;

@@ -77,7 +77,15 @@ impl MarkerWriter {
     pub fn worker(self: &Arc<Self>) -> Worker<TransactionShard> {
         let (writer, runtime) = (self.clone(), Handle::current());
         Arc::new(move |context, markers| {
-            drop(tasks::spawn_on(&runtime, writer.clone().write(context, markers)));
+            let (writer, watchdog) =
+                (writer.clone(), writer.peers.watchdog("write transaction markers"));
+            drop(tasks::spawn_on(&runtime, async move {
+                // The shard asks only once, and a repeated marker has no effect.
+                let write = || writer.clone().write(context.clone(), markers.clone());
+                while watchdog.catch(write()).await.is_none() {
+                    watchdog.pause().await;
+                }
+            }));
         })
     }
 

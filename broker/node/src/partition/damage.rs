@@ -342,16 +342,18 @@ pub async fn scan(
     while let Some(partition) = partition.upgrade() {
         on_step(scan.compacted, scan.replicated);
         let step = tasks::spawn_blocking(move || {
-            let files = if is_first { partition.scan_files() } else { Ok(()) };
-            let next = files.and_then(|()| partition.scan_step(scan));
-            next.inspect_err(|error| partition.on_read_error(error))
+            partition.peers.watchdog("verify its logs").survive(|| {
+                let files = if is_first { partition.scan_files() } else { Ok(()) };
+                let next = files.and_then(|()| partition.scan_step(scan));
+                next.inspect_err(|error| partition.on_read_error(error))
+            })
         });
         is_first = false;
         match step.await {
-            Ok(Ok(Some(next))) => scan = next,
-            Ok(Ok(None)) => return true,
+            Ok(Some(Ok(Some(next)))) => scan = next,
+            Ok(Some(Ok(None))) => return true,
             // Damage, a deleted partition, or an error of the disk that does not concern the data.
-            Ok(Err(_)) | Err(_) => return false,
+            Ok(Some(Err(_)) | None) | Err(_) => return false,
         }
         tokio::time::sleep(pause).await;
     }

@@ -18,6 +18,7 @@ use vltava_storage::state::Membership;
 use super::{AckFuture, Partition, Sender, wait};
 use crate::peers::Peers;
 use crate::peers::outbox::Urgency;
+use crate::supervisor::Watchdog;
 
 /// How long a node leads before it transfers the leadership to the preferred replica. A node that keeps
 /// failing must not interrupt clients each time.
@@ -36,6 +37,11 @@ pub struct ReplicaEnd {
 }
 
 impl Partition {
+    /// See [`Peers::watchdog`](crate::peers::Peers::watchdog).
+    pub(crate) fn watchdog(&self, work: &'static str) -> Watchdog {
+        self.peers.watchdog(work)
+    }
+
     /// Handles the failure of a node. If it was the leader, the first live replica in the order of preference
     /// starts an election at once, and the others a little later, without waiting for Raft's election
     /// timeout.

@@ -51,7 +51,7 @@ impl Leader {
             Peers::new(own, Arc::default(), Arc::default(), None),
             config,
             Replica::new(log, Durability::Fsync, GroupConfig::default(), queue),
-            log_dir.append_quota.clone(),
+            &log_dir,
             RaftMetrics::default(),
         );
         partition.start();

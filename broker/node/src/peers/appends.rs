@@ -240,13 +240,17 @@ impl Peers {
 
 /// Sends the appends for one node, until this node stops.
 async fn send(peers: Weak<Peers>, node: NodeId, mut appends: mpsc::Receiver<Outgoing>) {
+    let Some(watchdog) = peers.upgrade().map(|it| it.watchdog("append on other nodes")) else {
+        return;
+    };
     while let Some(first) = appends.recv().await {
         let waiting = Mutex::new(Waiting::new());
         let Some(first) = waiting.lock().add(first) else { continue };
         let failure = tokio::select! {
-            failure = carry(&peers, node, first, &mut appends, &waiting) => failure,
-            failure = watch(&peers, node, &waiting) => failure,
+            failure = watchdog.catch(carry(&peers, node, first, &mut appends, &waiting)) => failure,
+            failure = watchdog.catch(watch(&peers, node, &waiting)) => failure,
         };
+        let failure = failure.unwrap_or_else(|| io::ErrorKind::ConnectionAborted.into());
         tracing::debug!(%node, %failure, "the append connection closed");
         // End the sessions before their answers are dropped, so that no caller continues
         // with an ended session.

@@ -22,6 +22,7 @@ use super::intake::SILENT_TIMEOUTS;
 use super::outbox::{Lane, Outbox};
 use super::{Expected, Peers};
 use crate::clock::Clock;
+use crate::supervisor::RESTART_PAUSE_MIN;
 
 /// A node sends at least this often, to show that it is alive.
 pub(super) const PING_EVERY: Duration = Duration::from_millis(100);
@@ -41,7 +42,19 @@ pub(super) async fn run(
     outbox: Arc<Outbox>,
     mut address: watch::Receiver<String>,
 ) {
+    let Some(watchdog) = peers.upgrade().map(|it| it.watchdog("send to other nodes")) else {
+        return;
+    };
     let link = Link { peers, node, lane, outbox };
+    while watchdog.catch(keep_connected(&link, &mut address)).await.is_none() {
+        link.outbox.close();
+        // Elections need the link, so the pause does not grow.
+        tokio::time::sleep(RESTART_PAUSE_MIN).await;
+    }
+}
+
+async fn keep_connected(link: &Link, address: &mut watch::Receiver<String>) {
+    let (node, lane) = (link.node, link.lane);
     let (mut pause, mut last_failure) = (PAUSE_MIN, String::new());
     loop {
         let Some((own, tls)) = link.peers.upgrade().map(|peers| (peers.own(), peers.tls.clone()))

@@ -130,6 +130,7 @@ impl PeerListener {
     ) -> Self {
         let listener = listener.into();
         let memory = RequestMemory::of(peers.resources.read().pool(Use::PeerRequests));
+        let watchdog = peers.watchdog("serve other nodes");
         let shared = Arc::new(Shared {
             connections: ConnectionLimit::default(),
             memory,
@@ -144,9 +145,10 @@ impl PeerListener {
                 while connections.try_join_next().is_some() {}
                 match listener.accept().await {
                     Ok((stream, from)) => {
-                        let shared = shared.clone();
+                        let (shared, watchdog) = (shared.clone(), watchdog.clone());
                         connections.spawn(async move {
-                            match serve(&shared, stream, from.ip()).await {
+                            let served = watchdog.catch(serve(&shared, stream, from.ip())).await;
+                            match served.unwrap_or(Ok(())) {
                                 // The data cannot be decoded: the node has another version,
                                 // or the data is damaged.
                                 Err(error) if error.kind() == io::ErrorKind::Other => {

@@ -262,6 +262,9 @@ impl Drop for Reading {
 
 /// Connects to a node whenever there are requests for it.
 async fn run(peers: Weak<Peers>, node: NodeId, link: Arc<Link>) {
+    let Some(watchdog) = peers.upgrade().map(|it| it.watchdog("read from other nodes")) else {
+        return;
+    };
     loop {
         link.wait_for_requests().await;
         link.state.lock().heard = Instant::now();
@@ -272,10 +275,11 @@ async fn run(peers: Weak<Peers>, node: NodeId, link: Arc<Link>) {
             drop(known);
             link.exchange(stream).await
         };
-        let Err(error) = tokio::select! {
-            failure = exchange => failure,
-            failure = watch(&peers, node, &link) => failure,
+        let failure = tokio::select! {
+            failure = watchdog.catch(exchange) => failure,
+            failure = watchdog.catch(watch(&peers, node, &link)) => failure,
         };
+        let Err(error) = failure.unwrap_or_else(|| Err(io::ErrorKind::ConnectionAborted.into()));
         if error.kind() == io::ErrorKind::InvalidData {
             tracing::warn!(%node, %error, "cannot decode the records from a node");
         } else {

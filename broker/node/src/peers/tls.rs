@@ -12,7 +12,7 @@
 
 use std::future::pending;
 use std::path::PathBuf;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -33,7 +33,7 @@ use vltava_client::stream::Stream;
 use super::directory_key::{DirectoryKey, KnownKeys, Proof, Side};
 use crate::security::secrets::{self, ClusterSecret, SECRETS_MAX, SecretError};
 use crate::security::tls::provider;
-use crate::tasks;
+use crate::supervisor::{Supervisor, blocking};
 
 /// How often to check whether the secrets have changed.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -101,12 +101,18 @@ impl fmt::Debug for NodeTls {
 }
 
 impl NodeTls {
-    /// Reads the secrets in a file, and watches it. To be called on a tokio runtime.
+    /// Reads the secrets in a file.
     pub fn open(path: PathBuf, is_optional: bool, key: DirectoryKey) -> Result<Self, NodeTlsError> {
         let credentials = watch::Sender::new(Credentials::new(secrets::read(&path)?, Vec::new())?);
         let file = Arc::new(SecretFile { path, credentials, problem: Mutex::default() });
-        tasks::spawn(watch(Arc::downgrade(&file)));
         Ok(Self { file, is_optional, key: Arc::new(key), known_keys: Arc::default() })
+    }
+
+    /// Starts the service that checks the file for changes.
+    pub(super) fn watch(&self, supervisor: &Supervisor) {
+        supervisor.every("reload cluster.secret.file", POLL_INTERVAL, &self.file, |file| {
+            blocking(move || file.refresh())
+        });
     }
 
     /// The ids of the secrets in use, the newest last.
@@ -191,16 +197,6 @@ impl SecretFile {
                 secrets::ids(&kept).join(", ")
             )
         }))
-    }
-}
-
-/// Checks the file for changes, as long as it is in use.
-async fn watch(file: Weak<SecretFile>) {
-    loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        let Some(file) = file.upgrade() else { return };
-        // The panic hook logs a panic.
-        let _ = tasks::spawn_blocking(move || file.refresh()).await;
     }
 }
 

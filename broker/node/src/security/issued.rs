@@ -6,7 +6,7 @@
 
 use std::net::{IpAddr, Ipv6Addr, UdpSocket};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -21,7 +21,7 @@ use super::files::{PRIVATE, write_file};
 use super::setup::DIR;
 use super::tls::provider;
 use crate::clock::Clock;
-use crate::tasks;
+use crate::supervisor::{Supervisor, Watchdog, blocking};
 
 const FILE: &str = "broker.pem";
 /// The text before a generated certificate. PEM allows text before the first block.
@@ -62,13 +62,18 @@ struct State {
 }
 
 impl IssuedCertificate {
-    /// Issues the certificate if necessary, and continues to. `hosts` are the names and addresses that
-    /// clients are given; a wildcard address stands for all of this machine. To be called on a tokio runtime.
+    /// Issues the certificate if necessary, and starts the service that continues to. `hosts` are the names
+    /// and addresses that clients are given; a wildcard address stands for all of this machine.
     ///
     /// # Errors
     ///
     /// There is no certificate that `ca.pem` verifies, and none can be issued.
-    pub fn open(dir: &Path, data_dir: &Path, hosts: Vec<String>) -> Result<Arc<Self>, IssueError> {
+    pub fn open(
+        dir: &Path,
+        data_dir: &Path,
+        hosts: Vec<String>,
+        supervisor: &Supervisor,
+    ) -> Result<Arc<Self>, IssueError> {
         let issued = Arc::new(Self::new(dir, data_dir));
         // Clients verify with their own clocks, so a simulated one must not be used.
         let (names, now) = (names(&hosts), Clock::default().now());
@@ -76,7 +81,7 @@ impl IssuedCertificate {
             Err(error) if !issued.is_usable(now) => return Err(error),
             refreshed => issued.report(refreshed),
         }
-        tasks::spawn(watch(Arc::downgrade(&issued), hosts));
+        supervisor.run("renew its certificate", &(issued.clone(), hosts), renew);
         Ok(issued)
     }
 
@@ -158,19 +163,15 @@ impl IssuedCertificate {
     }
 }
 
-/// Keeps the certificate up to date, as long as it is in use.
-async fn watch(issued: Weak<IssuedCertificate>, hosts: Vec<String>) {
+/// Keeps the certificate up to date.
+async fn renew((issued, hosts): (Arc<IssuedCertificate>, Vec<String>), watchdog: Watchdog) {
     loop {
         let hosts = hosts.clone();
-        let Ok(names) = tasks::spawn_blocking(move || Arc::new(names(&hosts))).await else {
-            return;
-        };
+        let names = blocking(move || Arc::new(names(&hosts))).await;
         for _ in 0..POLLS_PER_ADDRESSES {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let (Some(issued), names) = (issued.upgrade(), names.clone()) else { return };
-            let check = move || issued.report(issued.refresh(&names, Clock::default().now()));
-            // The panic hook logs a panic.
-            let _ = tasks::spawn_blocking(check).await;
+            let (_pass, issued, names) = (watchdog.pass(), issued.clone(), names.clone());
+            blocking(move || issued.report(issued.refresh(&names, Clock::default().now()))).await;
         }
     }
 }

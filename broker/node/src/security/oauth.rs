@@ -23,7 +23,7 @@ use self::store::{KeyStore, Schedule};
 pub use self::token::TokenError;
 use self::token::{Expected, Verified};
 use super::logged_in::LoggedIn;
-use crate::tasks::{self, Task};
+use crate::supervisor::Supervisor;
 
 mod keys;
 mod source;
@@ -44,13 +44,12 @@ pub struct IdentityProvider {
     store: Arc<KeyStore>,
     /// By the SHA-256 of the token: HTTP clients send the same one with each request.
     cache: RwLock<HashMap<[u8; 32], Verified>>,
-    _fetching: Task,
 }
 
 impl IdentityProvider {
     /// Starts to fetch the keys, without waiting for them. `None` if no provider is configured. An error
     /// names the setting that is wrong. To be called on a tokio runtime.
-    pub fn start(config: &BrokerConfig) -> Result<Option<Self>, String> {
+    pub fn start(config: &BrokerConfig, supervisor: &Supervisor) -> Result<Option<Self>, String> {
         let keys_url = config.sasl_oauthbearer_jwks_endpoint_url.as_deref();
         let audiences = config.sasl_oauthbearer_expected_audience.clone();
         let client_ids = config.sasl_oauthbearer_expected_client_ids.clone();
@@ -92,8 +91,9 @@ impl IdentityProvider {
             name_claim: config.sasl_oauthbearer_sub_claim_name.clone(),
             skew_ms: i64::from(config.sasl_oauthbearer_clock_skew_seconds) * 1000,
         };
-        let fetching = Task(tasks::spawn(store.clone().run(schedule)));
-        Ok(Some(Self { expected, store, cache: RwLock::default(), _fetching: fetching }))
+        let work = "fetch the keys of the identity provider";
+        supervisor.run(work, &store, move |store, _| store.run(schedule));
+        Ok(Some(Self { expected, store, cache: RwLock::default() }))
     }
 
     /// Returns the user of a token that is valid at the wall clock time `now`. Cancel-safe.

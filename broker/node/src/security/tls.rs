@@ -7,7 +7,7 @@
 //! ```
 
 use std::path::PathBuf;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -23,7 +23,7 @@ pub use self::summary::{Role, Summary};
 use self::truststore::Truststore;
 use self::watched::Watched;
 use crate::clock::Clock;
-use crate::tasks;
+use crate::supervisor::{Supervisor, blocking};
 
 mod keystore;
 mod listener;
@@ -67,8 +67,8 @@ pub struct TlsFiles {
 }
 
 impl TlsFiles {
-    /// Reads the files that together contain the certificate chain and its key, and watches them. A later
-    /// certificate must stay valid for the `hosts`. To be called on a tokio runtime.
+    /// Reads the files that together contain the certificate chain and its key. A later certificate must
+    /// stay valid for the `hosts`.
     ///
     /// An expired certificate is no error: the node still holds its replicas, and serves other listeners.
     pub fn open(
@@ -80,9 +80,14 @@ impl TlsFiles {
         if let Err(reason) = keystore.current().check_validity(clock.now()) {
             tracing::error!(reason, "clients cannot verify the certificate of {KEYSTORE}");
         }
-        let files = Arc::new(Self { keystore, truststores: Mutex::default(), hosts, clock });
-        tasks::spawn(watch(Arc::downgrade(&files)));
-        Ok(files)
+        Ok(Arc::new(Self { keystore, truststores: Mutex::default(), hosts, clock }))
+    }
+
+    /// Starts the service that checks the files for changes.
+    pub fn watch(self: &Arc<Self>, supervisor: &Supervisor) {
+        supervisor.every("reload its certificates", POLL_INTERVAL, self, |files| {
+            blocking(move || files.refresh())
+        });
     }
 
     /// Prepares the handshakes of a listener. Its truststore is watched from now on.
@@ -146,16 +151,6 @@ impl TlsFiles {
         for truststore in truststores {
             truststore.refresh(|files, _| Truststore::read(files));
         }
-    }
-}
-
-/// Checks the files for changes, as long as they are in use.
-async fn watch(files: Weak<TlsFiles>) {
-    loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        let Some(files) = files.upgrade() else { return };
-        // Only the TLS library could panic here, and the panic hook logs that.
-        let _ = tasks::spawn_blocking(move || files.refresh()).await;
     }
 }
 

@@ -35,7 +35,7 @@ use crate::Node;
 use crate::peers::messages::StatementRequest;
 use crate::stream_port::offsets;
 use crate::supervisor::Watchdog;
-use crate::tasks::{self, Task};
+use crate::tasks::Task;
 
 /// The pause between two checks while there is work, and between two attempts.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -53,7 +53,7 @@ pub(super) async fn run(node: Arc<Node>, watchdog: Watchdog) {
         jobs.retain(|_, job| !job.0.is_finished());
         for fence in work(&node.follower.image()).into_iter().filter(|_| is_keeper(&node)) {
             let job = jobs.entry(fence.name.clone());
-            job.or_insert_with(|| Task(tasks::spawn(complete(node.clone(), fence))));
+            job.or_insert_with(|| watchdog.spawn(complete(node.clone(), fence)));
         }
         tokio::time::sleep(PAUSE).await;
     }

@@ -38,6 +38,7 @@ use super::failures::Failures;
 use super::metrics::Metrics;
 use crate::clock::Clock;
 use crate::security::outbound::{self, TIMEOUT};
+use crate::supervisor::Supervisor;
 
 mod metrics;
 
@@ -94,14 +95,18 @@ impl Otlp {
         metrics: &Arc<Metrics>,
         clock: &Arc<Clock>,
         failures: &Arc<Failures>,
+        supervisor: &Supervisor,
     ) -> Self {
         let Some(endpoint) = endpoint(failures) else { return Self::default() };
         let (queue, spans) = sync_channel(WAITING_MAX);
-        let exporter = Exporter::new(endpoint, node, metrics, clock, failures);
+        let mut exporter = Exporter::new(endpoint, node, metrics, clock, failures);
         let thread = std::thread::Builder::new().name("otlp".to_owned());
         let (ended, has_ended) = sync_channel(1);
+        let watchdog = supervisor.watch(EXPORT);
         let run = move || {
-            exporter.run(&spans);
+            while watchdog.survive(|| exporter.run(&spans)).is_none() && !watchdog.is_stopped() {
+                std::thread::sleep(SEND_EVERY);
+            }
             let _ = ended.send(());
         };
         if let Err(error) = thread.spawn(run) {
@@ -294,7 +299,7 @@ impl Exporter {
     }
 
     /// Ends with the broker.
-    fn run(mut self, queue: &Receiver<Span>) {
+    fn run(&mut self, queue: &Receiver<Span>) {
         let start = nanos(self.clock.now());
         let (mut spans, mut is_over) = (Vec::new(), false);
         let mut metrics_at = Instant::now() + self.metrics_every.min(SEND_EVERY);

@@ -15,7 +15,7 @@ use super::leader::{Led, tiered_replicas};
 use super::{retention, until_active};
 use crate::Node;
 use crate::supervisor::{Watchdog, blocking};
-use crate::tasks::{self, Task};
+use crate::tasks::Task;
 
 /// The pause between two scans is at least this. It grows with the replicas, which limits the CPU time.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -83,15 +83,15 @@ pub(super) async fn run(node: Arc<Node>, watchdog: Watchdog) {
         let uploaders = &node.tiering.uploads.uploaders;
         running.retain(|key, task| !task.0.is_finished() && uploaders.lock().contains_key(key));
         for (led, uploader) in due {
-            running.entry(led.key()).or_insert_with(|| Task(tasks::spawn(upload(led, uploader))));
+            running.entry(led.key()).or_insert_with(|| watchdog.spawn(upload(led, uploader)));
         }
         checking.retain(|_, task| !task.0.is_finished());
         for replica in unchecked {
             let key = replica.key();
-            checking.entry(key).or_insert_with(|| Task(tasks::spawn(retention::check(replica))));
+            checking.entry(key).or_insert_with(|| watchdog.spawn(retention::check(replica)));
         }
         if !disabled.is_empty() && dropping.as_ref().is_none_or(|task| task.0.is_finished()) {
-            dropping = Some(Task(tasks::spawn(drop_remote_records(node.clone(), disabled))));
+            dropping = Some(watchdog.spawn(drop_remote_records(node.clone(), disabled)));
         }
         tokio::time::sleep(INTERVAL.max(INTERVAL_PER_REPLICA * replicas)).await;
     }

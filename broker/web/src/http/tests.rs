@@ -26,6 +26,7 @@ fn config() -> HttpConfig {
         tls: None,
         responses: ResponseMemory::default(),
         failures: Arc::default(),
+        supervisor: Arc::default(),
         shutdown: HttpShutdown::default(),
     }
 }

@@ -15,14 +15,12 @@ use vltava_replication::replica::raft_node::GroupConfig;
 use vltava_replication::replica::{Output, Replica};
 use vltava_storage::disk::Disk;
 use vltava_storage::disk::sim::SimDisk;
-use vltava_storage::flusher::{FlushQueue, Flusher};
 use vltava_storage::ids::{LogIndex, ReplicaId};
 use vltava_storage::log::{Durability, LogConfig, PartitionLog};
 use vltava_storage::state::{LogStart, Membership, ReplicaState, VoteState};
-use vltava_storage::wal::{self, WalConfig};
 
 use super::*;
-use crate::log_dir::append_quota::AppendQuota;
+use crate::log_dir::{LogDir, LogDirConfig, OpenedLogDir};
 use crate::partition::Identity;
 use crate::peers::Peers;
 use crate::peers::identity::NodeIdentity;
@@ -36,9 +34,9 @@ const TERM: u64 = 2;
 fn leader(disk: &SimDisk, value_bytes: usize) -> Arc<Partition> {
     let [own, learners @ ..] = [1, 2, 3].map(ReplicaId);
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    let recovered = wal::recover(disk.clone(), WalConfig::default()).unwrap();
-    let queue = Arc::new(FlushQueue::default());
-    let mut flusher = Flusher::new(recovered, disk.clone(), queue.clone());
+    let opened = LogDir::open(disk.clone(), LogDirConfig::new(NodeId(1)));
+    let OpenedLogDir { log_dir, mut flusher } = opened.unwrap();
+    let queue = &log_dir.queue;
     let membership = Membership { learners: learners.into(), ..Membership::alone(own) };
     let (epoch, offset) = (LeaderEpoch(1), Offset::ZERO);
     let state = ReplicaState {
@@ -48,7 +46,7 @@ fn leader(disk: &SimDisk, value_bytes: usize) -> Arc<Partition> {
         ..ReplicaState::default()
     };
     let config = LogConfig { segment_bytes: 1000, ..LogConfig::default() };
-    let mut log = PartitionLog::create(disk.clone(), own, config, state).unwrap();
+    let mut log = PartitionLog::create(disk, own, config, state).unwrap();
     for index in 2..7 {
         let mut builder = BatchBuilder::new(Codec::None, None);
         builder.append(Timestamp(0), None, Some(&vec![b'v'; value_bytes]), &[]);
@@ -69,7 +67,7 @@ fn leader(disk: &SimDisk, value_bytes: usize) -> Arc<Partition> {
             &Layers::of_start(&Settings::default()),
         )),
         Replica::new(log, Durability::Fsync, GroupConfig::default(), queue.clone()),
-        AppendQuota::new(disk, queue.clone()),
+        &log_dir,
         RaftMetrics::default(),
     );
     partition.start();
