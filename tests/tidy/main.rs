@@ -19,8 +19,12 @@ const FUNCTION_LINES_MAX: usize = 100;
 /// The crates.
 const CRATES: [&str; 6] = ["benches", "broker", "protocol", "storage", "streams", "tests"];
 /// The only files with unsafe code.
-const UNSAFE_FILES: [&str; 3] =
-    ["broker/cli/src/allocator.rs", "broker/cli/src/name_lookup.rs", "storage/src/disk/mapped.rs"];
+const UNSAFE_FILES: [&str; 4] = [
+    "broker/cli/src/allocator.rs",
+    "broker/cli/src/name_lookup.rs",
+    "storage/src/disk/mapped.rs",
+    "tests/src/bin/simulate_nodes/system.rs",
+];
 /// The only files that name the raft crate, so that it can be replaced.
 const RAFT_FILES: [&str; 3] = [
     "broker/replication/src/replica/raft_node.rs",

@@ -3,6 +3,7 @@
 
 mod coordinators;
 mod fuzz_frames;
+mod nodes;
 mod recovery;
 mod replication;
 mod scenarios;
@@ -20,6 +21,7 @@ fn main() -> ExitCode {
     let mut suite = Suite::new(module_path!());
     coordinators::add(&mut suite);
     fuzz_frames::add(&mut suite);
+    nodes::add(&mut suite);
     recovery::add(&mut suite);
     replication::add(&mut suite);
     scenarios::add(&mut suite);

@@ -1,0 +1,139 @@
+//! The checks of a whole cluster. Those of single records are in the [ledger](crate::ledger).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde_json::Value;
+use vltava_client::{Aborted, ClientError, ConsumedRecord};
+use vltava_node::partition::Partition;
+use vltava_protocol::ids::Offset;
+
+use crate::workload::{PARTITIONS, TOPIC, Workload};
+use crate::world::{World, node_id};
+use crate::{ledger, system};
+
+/// How long a partition with a healthy majority may accept no write.
+const FAILOVER_MAX: Duration = Duration::from_secs(30);
+/// How long a cluster may take to become healthy after the last fault.
+pub(crate) const RECOVERY_MAX: Duration = Duration::from_mins(2);
+const HEALTH_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Starts the nodes that are down, and waits until all are registered.
+pub(crate) fn all_serve(world: &mut World) -> Result<(), String> {
+    world.run_until(RECOVERY_MAX, |world| {
+        let mut machines = 0..world.machines.len();
+        machines.clone().for_each(|index| world.start(index));
+        match machines.find(|index| world.node(*index).is_none()) {
+            Some(index) => Err(format!("node {} is not registered", node_id(index))),
+            None => Ok(()),
+        }
+    })
+}
+
+/// Each partition must commit a write that begins after now.
+pub(crate) fn all_commit(world: &mut World) -> Result<(), String> {
+    let since = system::now();
+    world.run_until(FAILOVER_MAX, |world| {
+        let ledger = world.ledger.borrow();
+        match PARTITIONS.into_iter().find(|it| !ledger.has_committed_since(*it, since)) {
+            Some(partition) => Err(format!("partition {partition} has committed no write")),
+            None => Ok(()),
+        }
+    })
+}
+
+/// Within `limit`, all replicas must be in sync, no partition may move, and the verdict may have no problem.
+pub(crate) fn becomes_healthy(world: &mut World, limit: Duration) -> Result<(), String> {
+    let end = system::now() + limit;
+    loop {
+        let asking = problem(world.workload());
+        let problem = match world.complete("ask for the cluster's health", RECOVERY_MAX, asking)? {
+            Ok(None) => return Ok(()),
+            Ok(Some(problem)) => problem,
+            Err(error) => error.to_string(),
+        };
+        if system::now() >= end {
+            return Err(format!("after {limit:?}, the cluster is not healthy: {problem}"));
+        }
+        tracing::info!(problem, "the cluster is not healthy yet");
+        world.run_for(HEALTH_INTERVAL)?;
+    }
+}
+
+async fn problem(mut workload: Workload) -> Result<Option<String>, ClientError> {
+    let mut client = workload.connect().await?;
+    let partitions = client.topic(TOPIC, false).await?.partitions;
+    if let Some(partition) = partitions.iter().find(|it| it.isr.len() < it.replicas.len()) {
+        return Ok(Some(format!("{partition:?} is not in sync")));
+    }
+    if let Some(moving) = client.moves().await?.first() {
+        return Ok(Some(format!("{moving:?} has not ended")));
+    }
+    let verdict: Value = serde_json::from_slice(&client.verdict(&[]).await?).expect("it is JSON");
+    let overview = &verdict["overview"];
+    let has_problems = overview["problems"].as_u64().expect("a verdict counts its problems") > 0;
+    Ok(has_problems.then(|| format!("the verdict has problems: {}", overview["findings"])))
+}
+
+/// Ends the writers. Then all nodes must have the same metadata, and each replica and each consumer every
+/// record that was acknowledged or read.
+pub(crate) fn all_agree(world: &mut World) -> Result<(), String> {
+    world.ledger.borrow_mut().is_closed = true;
+    world.run_until(FAILOVER_MAX, |world| {
+        let nodes = (0..world.machines.len()).map(|index| world.node(index));
+        let nodes: Vec<_> = nodes.collect::<Option<_>>().ok_or("a node is down")?;
+        let image = nodes[0].follower.image();
+        if let Some(node) = nodes.iter().find(|node| node.follower.image() != image) {
+            return Err(format!("nodes 1 and {} have different metadata", node.node_id));
+        }
+        let topic = image.topic(TOPIC).ok_or("the topic is lost")?;
+        let mut ledger = world.ledger.borrow_mut();
+        let mut logs = Vec::new();
+        for (partition, assigned) in PARTITIONS.into_iter().zip(&topic.partitions) {
+            for node in nodes.iter().filter(|node| assigned.replica_on(node.node_id).is_some()) {
+                let name = format!("partition {partition} on node {}", node.node_id);
+                let replica = node.partitions.get(TOPIC, partition);
+                let replica = replica.ok_or_else(|| format!("{name} is not open"))?;
+                let records = committed(&replica).map_err(|error| format!("{name}: {error}"))?;
+                let found: BTreeSet<_> =
+                    records.iter().filter_map(|it| ledger.observe(it)).collect();
+                logs.push((partition, name, found));
+            }
+        }
+        for (partition, name, found) in logs {
+            if let Some((id, offset)) = ledger.missing(partition, &found) {
+                return Err(format!("{name} lacks record {id} at offset {offset}"));
+            }
+            if let Some((id, offset)) = ledger.unconsumed(partition) {
+                return Err(format!(
+                    "no consumer has read record {id} at offset {offset} of {name}"
+                ));
+            }
+        }
+        Ok(())
+    })?;
+    ledger::check()
+}
+
+/// The committed records of a replica, from its disk.
+fn committed(replica: &Partition) -> Result<Vec<ConsumedRecord>, Box<dyn std::error::Error>> {
+    let (view, partition) = (replica.view(), replica.tp().partition);
+    let (mut position, mut records) = (Offset::ZERO, Vec::new());
+    while position < view.high_watermark {
+        let before = position;
+        for slice in view.read(position, view.high_watermark, 1 << 20, true)? {
+            let bytes = slice.bytes()?;
+            vltava_client::read(
+                partition,
+                &bytes,
+                Aborted::default(),
+                &mut position,
+                &mut records,
+            )?;
+        }
+        if position == before {
+            return Err(format!("cannot read beyond offset {position}").into());
+        }
+    }
+    Ok(records)
+}

@@ -1,0 +1,128 @@
+//! The course of a run: a cluster is founded, suffers faults under load, recovers, and is checked.
+
+use std::time::Duration;
+
+use clap::ValueEnum;
+use vltava_protocol::ids::LeaderEpoch;
+
+use crate::checks::{self, RECOVERY_MAX};
+use crate::faults::{self, Fault};
+use crate::history::Random;
+use crate::workload::{PARTITIONS, TOPIC};
+use crate::world::{World, node_id};
+
+/// The time of the overlapping faults.
+const FAULTS_TIME: Duration = Duration::from_secs(40);
+/// A third of the scenarios with a fixed course.
+const PHASE: Duration = Duration::from_secs(20);
+/// The time for the rest of a cluster to notice a fault. A write before that proves nothing.
+const DETECTION: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(crate) enum Scenario {
+    /// Three to five nodes with overlapping faults and a drain, and then with one lasting fault.
+    Faults,
+    /// Three nodes for a minute, in which a leader crashes and returns.
+    Failover,
+    /// Three nodes for a minute without faults, in which no leader may change and no problem appear.
+    Quiet,
+}
+
+impl Scenario {
+    /// Returns a summary of the run. Errors: the first violation.
+    pub(crate) fn run(self, seed: u64) -> Result<String, String> {
+        let mut random = Random::new(seed);
+        let nodes = if self == Self::Faults { 3 + random.index(3) } else { 3 };
+        let mut world = World::new(nodes, random.fork());
+        let result = self.run_in(&mut world, &mut random);
+        let ledger = world.ledger.clone();
+        world.end();
+        let (acknowledged, rejected) = (ledger.borrow().acknowledged, ledger.borrow().rejected());
+        result.map(|()| format!("{nodes} nodes, {acknowledged} acknowledged, {rejected} rejected"))
+    }
+
+    fn run_in(self, world: &mut World, random: &mut Random) -> Result<(), String> {
+        checks::all_serve(world)?;
+        let creating = world.workload().create_topic();
+        world.complete("create the topic", RECOVERY_MAX, creating)?;
+        for partition in PARTITIONS {
+            let (producer, consumer) = (world.workload(), world.workload());
+            world.clients.spawn(producer.produce(partition));
+            world.clients.spawn(consumer.consume(partition));
+        }
+        checks::all_commit(world)?;
+        match self {
+            Self::Faults => with_faults(world, random)?,
+            Self::Failover => with_failover(world)?,
+            Self::Quiet => without_faults(world)?,
+        }
+        checks::all_serve(world)?;
+        checks::becomes_healthy(world, RECOVERY_MAX)?;
+        checks::all_commit(world)?;
+        checks::all_agree(world)
+    }
+}
+
+fn with_faults(world: &mut World, random: &mut Random) -> Result<(), String> {
+    let nodes = world.machines.len();
+    if nodes > 3 {
+        let (node, delay) = (node_id(random.index(nodes)), random.millis(0..20_000));
+        let draining = world.workload().drain(node, random.millis(1_000..20_000));
+        world.clients.spawn(async move {
+            tokio::time::sleep(delay).await;
+            draining.await;
+        });
+    }
+    faults::inject(world, random, FAULTS_TIME)?;
+    // With a fault on one node, each partition has a healthy majority.
+    checks::all_serve(world)?;
+    let (fault, machine) = (Fault::random(random), random.index(nodes));
+    // A leader whose flusher stalls keeps its partitions.
+    if fault != Fault::StalledFlusher {
+        fault.begin(world, machine);
+        world.run_for(DETECTION)?;
+        let with_fault = |error| format!("with {fault:?} on node {}: {error}", node_id(machine));
+        checks::all_commit(world).map_err(with_fault)?;
+        fault.end(world, machine);
+    }
+    Ok(())
+}
+
+fn with_failover(world: &mut World) -> Result<(), String> {
+    world.run_for(PHASE)?;
+    let leads = |index: &usize| {
+        let replica = world.node(*index).and_then(|it| it.partitions.get(TOPIC, PARTITIONS[0]));
+        replica.is_some_and(|replica| replica.leadership().is_leader)
+    };
+    let leader = (0..world.machines.len()).find(leads).ok_or("the partition has no leader")?;
+    Fault::Crash.begin(world, leader);
+    checks::all_commit(world)?;
+    world.run_for(PHASE)?;
+    Fault::Crash.end(world, leader);
+    world.run_for(PHASE)
+}
+
+fn without_faults(world: &mut World) -> Result<(), String> {
+    world.run_for(DETECTION)?;
+    let before = epochs(world);
+    for _ in 0..3 {
+        world.run_for(PHASE)?;
+        checks::becomes_healthy(world, Duration::ZERO)?;
+    }
+    let after = epochs(world);
+    if after != before {
+        return Err(format!("the leader epochs have changed from {before:?} to {after:?}"));
+    }
+    Ok(())
+}
+
+/// The leader epochs of the topic and of the metadata, as each node knows them.
+fn epochs(world: &World) -> Vec<LeaderEpoch> {
+    let mut epochs = Vec::new();
+    for node in (0..world.machines.len()).filter_map(|index| world.node(index)) {
+        let replicas = PARTITIONS.into_iter().filter_map(|index| node.partitions.get(TOPIC, index));
+        let replicas = replicas.chain([node.controller.group_zero().clone()]);
+        epochs.extend(replicas.map(|replica| replica.leadership().epoch));
+    }
+    epochs
+}
