@@ -14,7 +14,8 @@ const FAILOVER_MAX: Duration = Duration::from_secs(30);
 pub(crate) fn leader_on_a_frozen_disk_is_replaced_and_reported() -> Tested {
     let directory = paths::fresh("frozen")?;
     let device = Volume::ext4(directory.path(), 512 << 20)?;
-    let volume = Volume::ext4(&device.path(), 256 << 20)?;
+    // With a journal, writes may block as well, and the whole node then counts as down.
+    let volume = Volume::ext4_without_journal(&device.path(), 256 << 20)?;
     let data = volume.path().join("data");
     let cluster = Cluster::start_with(BINARY, NODES, |options: BrokerOptions, node| {
         if node == 1 { options.data_dir(&data) } else { options }
