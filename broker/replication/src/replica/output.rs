@@ -9,6 +9,7 @@ use super::raft_node::ColdRead;
 
 /// Work that must be done outside the lock after calls. `W` is a waiter for a commit.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "each is an independent result of a call")]
 pub struct Output<W> {
     /// Messages to peers, in order per peer. They may be lost.
     pub messages: Messages,
