@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use vltava_protocol::ids::TopicId;
 use vltava_replication::replica::raft_node::{Batches, ColdRead};
 
 use super::Partition;
@@ -36,7 +37,12 @@ impl Partition {
         for read in reads {
             // Without a node, nothing could be sent. The replica asks again when the follower responds.
             let Some(node) = self.node_of(read.to) else { continue };
-            let task = catch_up(self.own.clone(), self.peers.catch_up_memory(node), read);
+            let mut memory = self.peers.catch_up_memory(node);
+            if self.topic_id() == TopicId::ZERO {
+                // A node needs the metadata first, so that log does not wait for the turns of all partitions.
+                memory = memory.of(None);
+            }
+            let task = catch_up(self.own.clone(), memory, read);
             drop(tasks::spawn_on(self.peers.runtime(), task));
         }
     }
