@@ -79,8 +79,9 @@ pub(crate) fn restart_replays_only_what_the_checkpoint_lacks() -> Tested {
 /// The state exceeds the memory, and its checkpoint the free space, either of the disk of the logs or of one
 /// that only `streams/` uses. Other topics must keep working, and a finding must name the pipeline.
 pub(crate) fn checkpoint_that_does_not_fit_waits(is_separate: bool) -> Tested {
-    const FREE_BYTES: u64 = 40 << 20;
-    let (logs, separate) = (Volume::tmpfs(256 << 20)?, Volume::tmpfs(128 << 20)?);
+    // With the margin, this is enough for only a part of the checkpoint.
+    const FREE_BYTES: u64 = 56 << 20;
+    let (logs, separate) = (Volume::tmpfs(384 << 20)?, Volume::tmpfs(256 << 20)?);
     let options = BrokerOptions::new(PIPELINES_BINARY)
         .argument("--ballast")
         .data_dir(&logs.path().join("data"))
@@ -116,8 +117,12 @@ pub(crate) fn checkpoint_that_does_not_fit_waits(is_separate: bool) -> Tested {
 
     volume.free(&filler)?;
     eventually("the finding ends", || Ok(blocked_checkpoints(&broker)?.is_none()))?;
-    send_all(&broker)?;
-    await_counts(&broker, 2)?;
+    let record = RawBatch::of(1, now_ms()).encode();
+    assert_eq!(requests::produce(&mut client, BALLAST, record)?.error_code, 0);
+    eventually(
+        "the next count",
+        || Ok(load::read(&mut client, COUNTED, 0)?.len() > KEYS as usize),
+    )?;
     let log = broker.stderr()?;
     assert!(!log.contains("it is deleted and rebuilt") && !log.contains("the disk is full"));
     Ok(())
