@@ -59,7 +59,8 @@ impl ApiError {
             | ErrorCode::TopicAuthorizationFailed
             | ErrorCode::TransactionalIdAuthorizationFailed
             | ErrorCode::ClusterAuthorizationFailed => Self::denied(),
-            ErrorCode::RequestTimedOut => Self::Unavailable(
+            // A coordinator may resign after it has appended the change.
+            ErrorCode::RequestTimedOut | ErrorCode::NotCoordinator => Self::Unavailable(
                 "The coordinator has not confirmed the change, but may have applied it.".to_owned(),
             ),
             ErrorCode::CoordinatorNotAvailable | ErrorCode::CoordinatorLoadInProgress => {
