@@ -148,8 +148,11 @@ async fn create_topic(owner: Access, name: &str) -> Result<(), ControlError> {
         assignments: Vec::new(),
         configs: vec![(DEAD_LETTERS_ENABLED.to_owned(), Some("true".to_owned()))],
     };
+    let node = owner.node.clone();
     match owner.create_topics(vec![topic], false).await.pop().expect("a result for each topic") {
         Ok(_) | Err(ControlError::Exists(_)) => Ok(()),
+        // The outcome is unknown, but it does not matter who has created the topic.
+        Err(ControlError::Log(_)) if node.follower.image().topic(name).is_some() => Ok(()),
         Err(error) => Err(error),
     }
 }

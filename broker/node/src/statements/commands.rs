@@ -491,10 +491,13 @@ impl Access {
             return Ok(());
         }
         let results = self.clone().create_topics(topics.clone(), validate_only).await;
+        let image = self.node().follower.image();
         for (NewTopic { name, .. }, result) in topics.iter().zip(results) {
             let span = span_of(name, create, plan);
             match result {
                 Ok(_) | Err(ControlError::Exists(_)) => {}
+                // The outcome is unknown, but it does not matter who has created the topic.
+                Err(ControlError::Log(_)) if image.topic(name).is_some() => {}
                 Err(ControlError::Denied(_)) => {
                     let right = MissingRight::new(Operation::Create, ResourceType::Topic, name);
                     return Err(self.denied(&right, span));
