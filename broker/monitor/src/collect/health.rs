@@ -234,10 +234,11 @@ fn memory_shortage(node: &Node) -> Option<HealthProblem> {
     })
 }
 
-/// The memory pools with a long wait. Rebuilds and compactions always take turns, so they are left out.
+/// The memory pools with a long wait. Rebuilds, compactions and the reads for followers always take turns, so
+/// they are left out.
 fn memory_waits(node: &Node) -> Option<HealthProblem> {
     let pools: Vec<&str> = Use::all()
-        .filter(|(of, _)| !matches!(of, Use::Rebuilds | Use::Compaction))
+        .filter(|(of, _)| !matches!(of, Use::Rebuilds | Use::Compaction | Use::CatchUp))
         .filter(|(of, _)| node.resources.pool(*of).longest_wait().as_secs() >= MEMORY_WAIT_SECONDS)
         .map(|(_, name)| name)
         .collect();
