@@ -12,7 +12,8 @@ use crate::producers::ProducerTable;
 
 /// Fewer expired producers are not worth a file.
 const UNSAVED_MIN: usize = 64;
-/// A log that is being written saves a snapshot when this part of its producers has expired.
+/// A log that is being written saves a snapshot when the remaining producers are at most this many
+/// times the expired ones.
 const WRITTEN_DIVISOR: usize = 2;
 /// A snapshot is never replaced by one of the same batch. So a log without new batches has only one attempt,
 /// and waits until the expired producers outnumber the others by this factor.
@@ -66,6 +67,8 @@ impl PartitionLog {
         let is_due = count >= count_min.max(UNSAVED_MIN) && saved_at != last;
         if is_due {
             self.write_producers();
+            // The flusher removes older snapshots as if the applied index were in the row.
+            self.save_applied();
         }
         is_due
     }
@@ -133,6 +136,18 @@ mod tests {
             assert!(after.is_superset(&before), "seed {seed}");
             assert!(after.len() <= before.len() * 3 / 2 + 20, "seed {seed}: {}", after.len());
         }
+    }
+
+    #[test]
+    fn applied_index_is_saved_with_the_snapshot() {
+        let mut harness = harness(1);
+        for step in 0..EXPIRATION_MS {
+            leak(&mut harness, step);
+        }
+        harness.apply_all();
+        harness.log.expire_producers(Timestamp(2 * EXPIRATION_MS));
+        assert!(harness.log.save_expiry());
+        assert_eq!(harness.log.saved_commit, harness.log.last_index());
     }
 
     #[test]
