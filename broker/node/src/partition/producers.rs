@@ -83,7 +83,7 @@ impl Partition {
             match holder {
                 Holder::User(user) => _ = of_users.insert(user, *expiration_ms),
                 Holder::Topic(topic) if *topic == self.tp().topic => {
-                    of_topic = Some(*expiration_ms)
+                    of_topic = Some(*expiration_ms);
                 }
                 Holder::Topic(_) => {}
             }
@@ -106,12 +106,15 @@ impl Partition {
         let charges = self.producer_charges.lock();
         let replica = self.replica.lock();
         let Some(table) = replica.log().map(PartitionLog::producer_table) else { return 0 };
+        let count = table.count_without_requests();
+        // Copying is much faster than the lookups, which need not block the replica.
+        let idle_times: Vec<(ProducerId, i64)> = table.idle_times(now).collect();
+        drop(replica);
+        census.protected += count - idle_times.len();
         let mut by_user: BTreeMap<Option<&Arc<str>>, IdleTimes> = BTreeMap::new();
-        for (producer, idle_ms) in table.idle_times(now) {
+        for (producer, idle_ms) in idle_times {
             by_user.entry(user_of(&charges, producer)).or_default().add(idle_ms);
         }
-        let count = table.count_without_requests();
-        census.protected += count - by_user.values().map(IdleTimes::count).sum::<usize>();
         for (user, times) in &by_user {
             let topic = || Holder::Topic(self.tp().topic.clone());
             census.add(user.cloned().map_or_else(topic, Holder::User), times);
@@ -126,10 +129,14 @@ impl Partition {
 
     fn remove_producers(&self, remove: impl FnOnce(&mut PartitionLog, &Charges)) {
         let mut charges = self.producer_charges.lock();
-        self.replica.lock().with_log(|log| {
+        let kept = self.replica.lock().with_log(|log| {
             remove(log, &charges);
-            charges.retain(|producer, _| log.producer_epoch(*producer).is_some());
+            log.producers().map(|state| state.producer).collect::<Vec<ProducerId>>()
         });
+        // The ids are in order. Searching them for each charge takes long, and need not block the replica.
+        if let Some(kept) = kept {
+            charges.retain(|producer, _| kept.binary_search(producer).is_ok());
+        }
         charges.shrink_to_fit();
     }
 }
