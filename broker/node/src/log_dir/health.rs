@@ -1,9 +1,9 @@
 //! Decides whether a disk is slow or stalled, from the progress of the work that waits for it.
 //!
 //! ```text
-//! healthy ── a sync or write-back has waited 5 s ──> slow <── one call blocks for 15 s, or returns ──> stalled
-//!    ^                                                 │
-//!    └──────── all waits stay below 1 s for 30 s ──────┘      twice as long after each relapse
+//! healthy ── a sync or write-back waits 5 s ──> slow <── one call blocks 15 s, or returns ──> stalled
+//!    ^                                           │
+//!    └──── all waits stay below 1 s for 30 s ────┘      twice as long after each relapse
 //! ```
 //!
 //! **Invariant:** a wait counts only while this node runs. A process that was suspended, or got no CPU time,
