@@ -203,7 +203,7 @@ fn failing_work(node: &Node, partitions: &[PartitionReader]) -> Option<HealthPro
         let path = node.config.flags.data_dir.display();
         failed.push(format!("lead partitions reliably, because the disk of {path} has been slow"));
     }
-    failed.extend(named("read records for a follower of", Partition::keeps_failing_catch_up));
+    failed.extend(named("read records for a follower of", PartitionReader::keeps_failing_catch_up));
     let rebuilds = node.pipelines.blocked_rebuilds();
     if rebuilds > 0 {
         failed.push(format!("complete the rebuild of {}", plural(rebuilds, "SQL pipeline")));

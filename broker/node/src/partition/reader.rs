@@ -131,6 +131,10 @@ impl PartitionReader {
         self.0.keeps_failing_compaction()
     }
 
+    pub fn keeps_failing_catch_up(&self) -> bool {
+        self.0.keeps_failing_catch_up()
+    }
+
     pub fn note_end(&self) {
         self.0.note_end();
     }
