@@ -7,6 +7,7 @@ use vltava_protocol::format::stable_hash;
 
 use super::point::{Key, Kind, Metric, Values};
 use super::reading::GroupReading;
+use crate::collect::groups;
 use crate::collect::progress::{self, GroupProgress, PartitionProgress};
 use crate::collect::time_lags::TimeLags;
 
@@ -44,9 +45,9 @@ impl GroupMeter {
     }
 
     fn measure(&mut self, node: &Node, now_ms: i64) {
-        let mut shards = led_shards(node);
+        let mut shards = groups::shards(node);
         let mut groups = progress::groups(node, |_| true);
-        let still_led = led_shards(node);
+        let still_led = groups::shards(node);
         shards.retain(|shard| still_led.contains(shard));
         progress::measure(node, groups.iter_mut().flat_map(|it| &mut it.partitions), false);
         // Before the times are measured, which takes a while and reads the ends of the logs again.
@@ -104,12 +105,6 @@ impl Position {
         }
         values
     }
-}
-
-/// The partitions of `__consumer_offsets` that this node leads and has loaded.
-fn led_shards(node: &Node) -> Vec<i32> {
-    let led = node.groups.contexts().into_iter().filter(|context| context.epoch().is_ok());
-    led.map(|context| context.partition().tp().partition.0).collect()
 }
 
 /// See [`GroupReading::lags`].
