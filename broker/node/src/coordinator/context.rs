@@ -210,7 +210,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         let image = Arc::clone(&self.image.lock());
         inner.next_token += 1;
         let token = Token(inner.next_token);
-        let handled = self.watchdog.survive(|| {
+        let handled = self.guarded(inner, |inner| {
             inner.state.update_metadata(&image);
             let mut log = ContextLog { partition: &self.partition, acks: &mut inner.acks };
             inner.state.handle_for(sender, token, request, now, &mut log, &mut inner.replies);
@@ -218,7 +218,6 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
             self.schedule(inner);
         });
         if handled.is_none() {
-            self.unload(inner);
             // Its records may be appended, so it fails like a parked request of a deposed shard.
             let (context, reply) = (self.clone(), Some(oneshot::channel().1));
             return Ok(Response::Deferred(DeferredResponse { context, token, reply }));
@@ -242,10 +241,12 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         let inner = &mut *guard;
         let now = self.now(inner);
         if self.check(inner).is_ok() {
-            let mut log = ContextLog { partition: &self.partition, acks: &mut inner.acks };
-            inner.state.on_topics_deleted(topics, now, &mut log, &mut inner.replies);
-            self.schedule(inner);
-            inner.deliver(None);
+            self.guarded(inner, |inner| {
+                let mut log = ContextLog { partition: &self.partition, acks: &mut inner.acks };
+                inner.state.on_topics_deleted(topics, now, &mut log, &mut inner.replies);
+                self.schedule(inner);
+                inner.deliver(None);
+            });
         }
     }
 
@@ -316,11 +317,33 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
 
     /// Applies committed records and runs timers, until [`CoordinatorContext::close`].
     pub async fn run(self: Arc<Self>) {
-        while self.watchdog.catch(self.take_turns()).await.is_none() {
-            self.unload(&mut self.inner.lock());
-            // A shutdown waits for this task, so the pause does not grow.
-            tokio::time::sleep(RESTART_PAUSE_MIN).await;
+        let mut led_since = None;
+        loop {
+            let turn =
+                self.guarded(&mut self.inner.lock(), |inner| self.turn(inner, &mut led_since));
+            match turn {
+                Some(Turn::Close) => return,
+                Some(Turn::Replay(from)) => self.replay_committed(from).await,
+                Some(Turn::Wait(None)) => self.waiter.notified().await,
+                Some(Turn::Wait(Some(due))) => {
+                    // Whether it timed out or was woken, the next turn handles it.
+                    let pause = tokio::time::timeout(self.clock.until(due), self.waiter.notified());
+                    let _ = pause.await;
+                }
+                // A shutdown waits for this task, so the pause after a panic does not grow.
+                None => tokio::time::sleep(RESTART_PAUSE_MIN).await,
+            }
         }
+    }
+
+    /// Runs `work`, which changes the state. After a panic, it returns `None`. The state is then dropped
+    /// before the lock is released, so no request sees a partial change.
+    fn guarded<T>(&self, inner: &mut Inner<S>, work: impl FnOnce(&mut Inner<S>) -> T) -> Option<T> {
+        let result = self.watchdog.survive(|| work(inner));
+        if result.is_none() {
+            self.unload(inner);
+        }
+        result
     }
 
     /// Drops the state after a panic, without calling it. Parked requests get `NOT_COORDINATOR`.
@@ -332,22 +355,6 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         let epoch = self.partition.leadership().epoch;
         inner.unloaded_at = Some((epoch, self.partition.view().log_end_offset));
         self.waiter.notify();
-    }
-
-    async fn take_turns(self: &Arc<Self>) {
-        let mut led_since = None;
-        loop {
-            match self.turn(&mut led_since) {
-                Turn::Close => return,
-                Turn::Replay(from) => self.replay_committed(from).await,
-                Turn::Wait(None) => self.waiter.notified().await,
-                Turn::Wait(Some(due)) => {
-                    // Whether it timed out or was woken, the next turn handles it.
-                    let pause = tokio::time::timeout(self.clock.until(due), self.waiter.notified());
-                    let _ = pause.await;
-                }
-            }
-        }
     }
 
     /// The time of the shard.
@@ -398,9 +405,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
     }
 
     /// Handles everything that may have changed since the last turn.
-    fn turn(self: &Arc<Self>, led_since: &mut Option<Instant>) -> Turn {
-        let mut guard = self.inner.lock();
-        let inner = &mut *guard;
+    fn turn(self: &Arc<Self>, inner: &mut Inner<S>, led_since: &mut Option<Instant>) -> Turn {
         let mut now = self.now(inner);
         self.drain_committed(inner, now);
         if inner.is_closed {
@@ -539,7 +544,11 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         let failure = match followed.await {
             Ok(Ok(())) => return,
             Ok(Err(error)) => error.to_string(),
-            Err(panic) => panic.to_string(),
+            Err(panic) => {
+                // A record may be partly applied.
+                self.inner.lock().state = CoordinatorState::new((self.make)());
+                panic.to_string()
+            }
         };
         let partition = self.partition.tp();
         tracing::error!(%partition, failure, "cannot load coordinator; will retry");
@@ -582,7 +591,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
     fn cancel(&self, token: Token) {
         let mut inner = self.inner.lock();
         if inner.parked.remove(&token).is_some() {
-            inner.state.cancel(token);
+            self.guarded(&mut inner, |inner| inner.state.cancel(token));
         }
     }
 }
