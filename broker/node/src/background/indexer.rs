@@ -236,8 +236,10 @@ impl Job {
         self.replica.status.send_modify(|_| {});
         if index.needs_save(&log) {
             self.check_space()?;
-            index.save(&log)?;
+            let saved = index.save(&log);
+            // An index that is too large must be deleted even if this write has not fit.
             self.check_size(index.disk_bytes(), view.size_bytes() + view.remote.bytes())?;
+            saved?;
             self.needs_merge.notify_one();
         }
         Ok(has_more)
