@@ -410,13 +410,13 @@ impl Acceptor {
         };
         self.accepted += 1;
         self.metrics.accepted.inc();
-        self.metrics.open.inc();
         let users = Arc::clone(&self.users);
         let peer = Arc::new(ClientConnection {
             users,
             ..ClientConnection::new(self.accepted, addr, local)
         });
         let serving = serve(socket, Arc::clone(&peer), self.shutdown.clone());
+        self.metrics.open.inc();
         let connections_max = self.limits.borrow().connections_max;
         if self.connections.len() + 1 == connections_max {
             warn!(connections = connections_max, "max.connections reached; new connections wait");
