@@ -41,7 +41,7 @@ pub(super) fn blocked(node: &NodeStats) -> impl Iterator<Item = Finding> {
 /// The finding for a problem, if that is about checkpoints. Their directory may have its own file system.
 pub(super) fn checkpoints(node: &NodeStats, problem: &HealthProblem) -> Option<Finding> {
     let cause = problem.line.strip_prefix(CHECKPOINT_LINE_START)?.trim_start_matches([':', ' ']);
-    let advice = "A checkpoint needs about three times the size of its state, and continues by itself once \
+    let advice = "A checkpoint needs about four times the size of its state, and continues by itself once \
         it can. To see the free space of its disk:";
     let command = format!("df -h {}", word(&format!("{}/streams", node.disk.path)));
     Some(Finding {
