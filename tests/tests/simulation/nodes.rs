@@ -5,9 +5,10 @@ use std::process::Command;
 use vltava_tests::harness::Suite;
 
 pub(super) fn add(suite: &mut Suite) {
-    suite.add(leader_crashes_and_returns).takes(5, 100);
-    suite.add(cluster_without_faults_is_quiet).takes(3, 100);
-    suite.add(faults_violate_no_invariant).takes(20, 100);
+    suite.add(leader_crashes_and_returns).takes(3, 100);
+    suite.add(cluster_without_faults_is_quiet).takes(2, 100);
+    suite.add(faults_violate_no_invariant).takes(12, 100);
+    suite.add(loss_of_acknowledged_records_is_detected).takes(1, 100);
 }
 
 /// The seed runs twice, like each multiple of ten, and must have the same history.
@@ -20,14 +21,25 @@ fn cluster_without_faults_is_quiet() {
 }
 
 fn faults_violate_no_invariant() {
-    simulate("faults", 10, 4);
+    simulate("faults", 10, 7);
+}
+
+fn loss_of_acknowledged_records_is_detected() {
+    let (has_passed, output) = run("lying-disks", 1, 1);
+    assert!(!has_passed && output.contains("has two records"), "{output}");
 }
 
 fn simulate(scenario: &str, first: u64, seeds: u64) {
+    let (has_passed, output) = run(scenario, first, seeds);
+    assert!(has_passed, "{output}");
+}
+
+/// Returns whether all seeds pass, and the output.
+fn run(scenario: &str, first: u64, seeds: u64) -> (bool, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_simulate_nodes"));
     command.args(["--scenario", scenario]);
     command.args(["--seed", &first.to_string(), "--seeds", &seeds.to_string()]);
     let output = command.output().expect("the program was built for this test");
     let [stdout, stderr] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
-    assert!(output.status.success(), "{stdout}{stderr}");
+    (output.status.success(), format!("{stdout}{stderr}"))
 }

@@ -26,6 +26,8 @@ pub(crate) enum Scenario {
     Failover,
     /// Three nodes for a minute without faults, in which no leader may change and no problem appear.
     Quiet,
+    /// All disks return to an earlier state, as if they had lied about their syncs. The run must fail.
+    LyingDisks,
 }
 
 impl Scenario {
@@ -55,6 +57,7 @@ impl Scenario {
             Self::Faults => with_faults(world, random)?,
             Self::Failover => with_failover(world)?,
             Self::Quiet => without_faults(world)?,
+            Self::LyingDisks => with_lying_disks(world)?,
         }
         checks::all_serve(world)?;
         checks::becomes_healthy(world, RECOVERY_MAX)?;
@@ -112,6 +115,16 @@ fn without_faults(world: &mut World) -> Result<(), String> {
     let after = epochs(world);
     if after != before {
         return Err(format!("the leader epochs have changed from {before:?} to {after:?}"));
+    }
+    Ok(())
+}
+
+fn with_lying_disks(world: &mut World) -> Result<(), String> {
+    let earlier: Vec<_> = world.machines.iter().map(|machine| machine.disk.fork()).collect();
+    checks::all_commit(world)?;
+    for (index, disk) in earlier.into_iter().enumerate() {
+        world.cut_power(index);
+        world.machines[index].disk = disk;
     }
     Ok(())
 }

@@ -42,7 +42,7 @@ pub(crate) fn node_id(index: usize) -> NodeId {
 
 /// The machine of a node.
 pub(crate) struct Machine {
-    disk: SimDisk,
+    pub(crate) disk: SimDisk,
     /// Counts the power cuts.
     boots: u64,
     pub(crate) running: Option<Running>,
