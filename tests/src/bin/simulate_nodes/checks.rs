@@ -8,6 +8,7 @@ use vltava_client::{Aborted, ClientError, ConsumedRecord};
 use vltava_node::partition::Partition;
 use vltava_protocol::ids::Offset;
 
+use crate::ledger::Writer;
 use crate::workload::{PARTITIONS, TOPIC, Workload};
 use crate::world::{World, node_id};
 use crate::{ledger, system};
@@ -30,13 +31,24 @@ pub(crate) fn all_serve(world: &mut World) -> Result<(), String> {
     })
 }
 
-/// Each partition must commit a write that begins after now.
+/// Each partition must commit a write of each kind of writer that begins after now.
 pub(crate) fn all_commit(world: &mut World) -> Result<(), String> {
+    all_commit_through(world, &[Writer::Kafka])?;
+    all_commit_through(world, &[Writer::Access])
+}
+
+/// Each partition must commit a write of one of `writers` that begins after now.
+pub(crate) fn all_commit_through(world: &mut World, writers: &[Writer]) -> Result<(), String> {
     let since = system::now();
     world.run_until(FAILOVER_MAX, |world| {
         let ledger = world.ledger.borrow();
-        match PARTITIONS.into_iter().find(|it| !ledger.has_committed_since(*it, since)) {
-            Some(partition) => Err(format!("partition {partition} has committed no write")),
+        let has_committed = |partition| {
+            writers.iter().any(|writer| ledger.has_committed_since(*writer, partition, since))
+        };
+        match PARTITIONS.into_iter().find(|partition| !has_committed(*partition)) {
+            Some(partition) => {
+                Err(format!("partition {partition} has committed no write through {writers:?}"))
+            }
             None => Ok(()),
         }
     })

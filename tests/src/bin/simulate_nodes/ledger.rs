@@ -14,6 +14,13 @@ use crate::system;
 pub(crate) type RecordId = u64;
 type Place = (PartitionIndex, Offset);
 
+/// The way in which a record is written.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Writer {
+    Kafka,
+    Access,
+}
+
 thread_local! {
     static VIOLATION: RefCell<Option<String>> = const { RefCell::new(None) };
 }
@@ -37,8 +44,8 @@ pub(crate) struct Ledger {
     records: BTreeMap<Place, RecordId>,
     rejected: BTreeSet<RecordId>,
     consumed: BTreeSet<RecordId>,
-    /// When the newest acknowledged record of each partition was created.
-    newest_acknowledged: BTreeMap<PartitionIndex, Duration>,
+    /// When the newest acknowledged record of each writer and partition was created.
+    newest_acknowledged: BTreeMap<(Writer, PartitionIndex), Duration>,
     pub(crate) acknowledged: usize,
     /// Whether the writers must end.
     pub(crate) is_closed: bool,
@@ -52,9 +59,15 @@ impl Ledger {
         (id, value(id, size).into())
     }
 
-    pub(crate) fn acknowledge(&mut self, id: RecordId, partition: PartitionIndex, offset: Offset) {
+    pub(crate) fn acknowledge(
+        &mut self,
+        writer: Writer,
+        id: RecordId,
+        partition: PartitionIndex,
+        offset: Offset,
+    ) {
         self.acknowledged += 1;
-        let newest = self.newest_acknowledged.entry(partition).or_default();
+        let newest = self.newest_acknowledged.entry((writer, partition)).or_default();
         *newest = self.created[id as usize].0.max(*newest);
         self.place(id, (partition, offset));
     }
@@ -105,8 +118,13 @@ impl Ledger {
     }
 
     /// Whether a record that was created after `time` has been acknowledged.
-    pub(crate) fn has_committed_since(&self, partition: PartitionIndex, time: Duration) -> bool {
-        self.newest_acknowledged.get(&partition).is_some_and(|newest| *newest > time)
+    pub(crate) fn has_committed_since(
+        &self,
+        writer: Writer,
+        partition: PartitionIndex,
+        time: Duration,
+    ) -> bool {
+        self.newest_acknowledged.get(&(writer, partition)).is_some_and(|newest| *newest > time)
     }
 
     /// A record of the partition that was acknowledged or read, and is not among `found`.

@@ -8,6 +8,7 @@ use vltava_protocol::ids::LeaderEpoch;
 use crate::checks::{self, RECOVERY_MAX};
 use crate::faults::{self, Fault};
 use crate::history::Random;
+use crate::ledger::Writer;
 use crate::workload::{PARTITIONS, TOPIC};
 use crate::world::{World, node_id};
 
@@ -68,14 +69,14 @@ impl Scenario {
 
 fn with_faults(world: &mut World, random: &mut Random) -> Result<(), String> {
     let nodes = world.machines.len();
-    if nodes > 3 {
+    let drain = (nodes > 3).then(|| {
         let (node, delay) = (node_id(random.index(nodes)), random.millis(0..20_000));
         let draining = world.workload().drain(node, random.millis(1_000..20_000));
         world.clients.spawn(async move {
             tokio::time::sleep(delay).await;
             draining.await;
-        });
-    }
+        })
+    });
     faults::inject(world, random, FAULTS_TIME)?;
     // With a fault on one node, each partition has a healthy majority.
     checks::all_serve(world)?;
@@ -85,10 +86,14 @@ fn with_faults(world: &mut World, random: &mut Random) -> Result<(), String> {
         fault.begin(world, machine);
         world.run_for(DETECTION)?;
         let with_fault = |error| format!("with {fault:?} on node {}: {error}", node_id(machine));
-        checks::all_commit(world).map_err(with_fault)?;
+        checks::all_commit_through(world, &[Writer::Kafka, Writer::Access]).map_err(with_fault)?;
         fault.end(world, machine);
     }
-    Ok(())
+    checks::all_serve(world)?;
+    world.run_until(RECOVERY_MAX, |_| match &drain {
+        Some(drain) if !drain.is_finished() => Err("cannot begin or end the drain".to_owned()),
+        _ => Ok(()),
+    })
 }
 
 fn with_failover(world: &mut World) -> Result<(), String> {

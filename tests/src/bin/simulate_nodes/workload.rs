@@ -18,7 +18,7 @@ use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, ProducerEpoch, Produc
 use vltava_protocol::record::{BatchBuilder, BatchFields, Codec};
 
 use crate::history::Random;
-use crate::ledger::{Ledger, RecordId};
+use crate::ledger::{Ledger, RecordId, Writer};
 
 pub(crate) const TOPIC: &str = "events";
 pub(crate) const PARTITIONS: [PartitionIndex; 3] =
@@ -92,7 +92,8 @@ impl Workload {
                 let sent = producer.send(&records).await?;
                 let base_offset = sent[0].base_offset.expect("acks=all has a response");
                 for (id, offset) in ids.into_iter().zip(base_offset.0..) {
-                    this.ledger.borrow_mut().acknowledge(id, partition, Offset(offset));
+                    let mut ledger = this.ledger.borrow_mut();
+                    ledger.acknowledge(Writer::Kafka, id, partition, Offset(offset));
                 }
                 sleep(this.random.millis(WRITE_PAUSE_MS)).await;
             }
@@ -140,7 +141,9 @@ impl Workload {
             let batch = builder.build(&fields).expect("it is not compressed");
             let deadline = Instant::now() + self.random.millis(200..5_000);
             match topic.append(partition, &batch, deadline).await {
-                Ok(offset) => self.ledger.borrow_mut().acknowledge(id, partition, offset),
+                Ok(offset) => {
+                    self.ledger.borrow_mut().acknowledge(Writer::Access, id, partition, offset);
+                }
                 Err(failure) if failure.is_unknown => {}
                 Err(_) => self.ledger.borrow_mut().reject(id),
             }
@@ -150,14 +153,17 @@ impl Workload {
     /// Drains a node for some time, so that its partitions move.
     pub(crate) async fn drain(mut self, node: NodeId, time: Duration) {
         let key = || "cluster.drain.nodes".to_owned();
-        for change in [ConfigChange::Set(key(), node.to_string()), ConfigChange::Delete(key())] {
-            let changes = [change];
-            self.retry(async |_, client| {
-                client.alter_config(&Resource::Cluster, &changes, false).await
-            })
-            .await;
-            sleep(time).await;
-        }
+        self.configure(ConfigChange::Set(key(), node.to_string())).await;
+        sleep(time).await;
+        self.configure(ConfigChange::Delete(key())).await;
+    }
+
+    async fn configure(&mut self, change: ConfigChange) {
+        let changes = [change];
+        self.retry(async |_, client| {
+            client.alter_config(&Resource::Cluster, &changes, false).await
+        })
+        .await;
     }
 
     fn record(&mut self, partition: PartitionIndex) -> (RecordId, Outgoing) {
