@@ -31,6 +31,17 @@ pub(crate) fn all_serve(world: &mut World) -> Result<(), String> {
     })
 }
 
+/// Waits until no node considers its disk slow.
+pub(crate) fn no_disk_is_slow(world: &mut World) -> Result<(), String> {
+    world.run_until(RECOVERY_MAX, |world| {
+        let mut nodes = (0..world.machines.len()).filter_map(|index| world.node(index));
+        match nodes.find(|node| node.partitions.log_dir().health().is_slow()) {
+            Some(node) => Err(format!("the disk of node {} is still slow", node.node_id)),
+            None => Ok(()),
+        }
+    })
+}
+
 /// Each partition must commit a write of each kind of writer that begins after now.
 pub(crate) fn all_commit(world: &mut World) -> Result<(), String> {
     all_commit_through(world, &[Writer::Kafka])?;

@@ -81,14 +81,15 @@ fn with_faults(world: &mut World, random: &mut Random) -> Result<(), String> {
     // With a fault on one node, each partition has a healthy majority.
     checks::all_serve(world)?;
     let (fault, machine) = (Fault::random(random), random.index(nodes));
-    // A leader whose flusher stalls keeps its partitions.
-    if fault != Fault::StalledFlusher {
-        fault.begin(world, machine);
-        world.run_for(DETECTION)?;
-        let with_fault = |error| format!("with {fault:?} on node {}: {error}", node_id(machine));
-        checks::all_commit_through(world, &[Writer::Kafka, Writer::Access]).map_err(with_fault)?;
-        fault.end(world, machine);
+    if fault == Fault::StalledFlusher {
+        // A leader yields only to nodes whose disks have recovered from the earlier faults.
+        checks::no_disk_is_slow(world)?;
     }
+    fault.begin(world, machine);
+    world.run_for(DETECTION)?;
+    let with_fault = |error| format!("with {fault:?} on node {}: {error}", node_id(machine));
+    checks::all_commit_through(world, &[Writer::Kafka, Writer::Access]).map_err(with_fault)?;
+    fault.end(world, machine);
     checks::all_serve(world)?;
     world.run_until(RECOVERY_MAX, |_| match &drain {
         Some(drain) if !drain.is_finished() => Err("cannot begin or end the drain".to_owned()),
