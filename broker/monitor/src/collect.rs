@@ -31,7 +31,7 @@ use vltava_streams::{InputRecord, Outcome};
 use self::alerting::Alerting;
 pub use self::alerting::{AnnounceStop, ExchangeAlerts};
 use self::disk_waits::Writer;
-pub use self::health::health_problems;
+pub use self::health::{all_problems, health_problems};
 use self::history::{Event, HistoryPart, LateGroups};
 use self::journal::Journal;
 use self::sampler::Sampler;

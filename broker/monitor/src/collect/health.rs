@@ -104,7 +104,6 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
     problems.extend(damaged_records(&others));
     problems.extend(failing_work(node, &others));
     problems.extend(memory_shortage(node).or_else(|| memory_waits(node)));
-    problems.extend(super::producers::problem(node));
     problems.extend(lost_producers(node));
     problems.extend(abandoned_replicas(node));
     problems.extend(paused_cleanup(&node.follower.image()));
@@ -112,6 +111,15 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
     if let Some(line) = node.partitions.limit_warning() {
         problems.push(HealthProblem { kind: ProblemKind::NearPartitionLimit, line });
     }
+    problems
+}
+
+/// The [`health_problems`], and those that name a pipeline or a user. `/health` needs no login, so it omits
+/// these.
+pub fn all_problems(node: &Node) -> Vec<HealthProblem> {
+    let mut problems = health_problems(node);
+    problems.extend(super::space::blocked_checkpoints(node));
+    problems.extend(super::producers::problem(node));
     problems
 }
 

@@ -21,7 +21,7 @@ use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId, TopicName};
 use super::cleanup::most_frequent_key;
 use super::disk::{self, Forecast};
 use super::formats::Formats;
-use super::health::{health_problems, other_leader};
+use super::health::{all_problems, other_leader};
 use super::progress::GroupProgress;
 use super::samples::{GroupCounts, PipelineCounts, Sample, Samples, TrafficCounts, Window};
 use super::schemas::SchemaAudit;
@@ -131,13 +131,11 @@ impl Sampler {
         let per_s =
             |of: fn(TrafficCounts) -> u64| window.per_s(of(total).saturating_sub(of(total_before)));
         let (leaderless, lasting_leaderless) = survey.leaderless(&mut state.leaderless_since, now);
-        let mut problems = health_problems(node);
-        problems.extend(super::space::blocked_checkpoints(node));
         state.stats = Arc::new(NodeStats {
             node: node.node_id.0,
             now_ms: node.clock.now().0,
             measured_ms: window.ms(),
-            problems,
+            problems: all_problems(node),
             records_in_per_s: per_s(|it| it.records_in),
             bytes_in_per_s: per_s(|it| it.bytes_in),
             bytes_out_per_s: per_s(|it| it.bytes_out),

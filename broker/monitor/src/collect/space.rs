@@ -16,8 +16,7 @@ pub(super) fn blocked_replicas(partitions: &[PartitionReader]) -> Option<SpaceNe
     blocked(partitions, |it| it.status().snapshot_needs, u64::saturating_add)
 }
 
-/// Checkpoints that lack space or keep failing. The problem names a pipeline, so `/health`, which needs no
-/// login, does not have it.
+/// Checkpoints that lack space or keep failing.
 pub(super) fn blocked_checkpoints(node: &Node) -> Option<HealthProblem> {
     // Problems are sent to other nodes, and release 1.0 shows a kind that it does not know as critical.
     if node.follower.image().version < ClusterVersion::V6 {

@@ -1,5 +1,6 @@
 //! A client that leaks producers, on a node with room for few of them.
 
+use vltava_monitor::collect::all_problems;
 use vltava_node::background::housekeeping::limit_producers;
 
 use super::*;
@@ -51,12 +52,13 @@ async fn leaked_producers_are_rejected_until_they_can_expire_early() {
     assert_eq!(produce(&mut client, leaked, 0).await, Ok(first));
     assert_eq!(produce(&mut client, late, 0).await, Err(ErrorCode::PolicyViolation.code()));
     let second = produce(&mut client, active, 1).await.unwrap();
-    let lines: Vec<_> = health_problems(node).into_iter().map(|problem| problem.line).collect();
+    let lines: Vec<_> = all_problems(node).into_iter().map(|problem| problem.line).collect();
     let line = "this node has too many producers: it has counted 20 within the last hour, 20 of them in \
                 topic t, and its memory.bytes is enough for 16; idle producers of user ANONYMOUS expire \
                 after 15 min, even if producer.id.expiration.ms is longer, so a later retry can be \
                 duplicated";
     assert!(lines.iter().any(|it| it == line), "{lines:?}");
+    assert!(health_problems(node).iter().all(|it| it.line != line), "it names a user");
 
     after(5);
     assert_eq!(count(), 1);
