@@ -70,6 +70,7 @@ use vltava_node::{Node, tasks};
 use vltava_postgres::PostgresServer;
 use vltava_protocol::ids::NodeId;
 use vltava_storage::disk::mapped::{DirLock, LockError};
+use vltava_storage::flusher::Flusher;
 use vltava_streams::Runtime;
 use vltava_web::http::HttpServer;
 pub use vltava_web::rest::SealedTopics;
@@ -285,22 +286,17 @@ async fn start_node(
     let metrics = Arc::new(Metrics::new(handlers::name_of));
     let peers = cluster::peers(&log_dir, &config, &clock, &resources, &supervisor)?;
     let partitions = partitions(&config, &log_dir, &peers, &metrics);
-    let threads = Threads::start(flusher, &partitions, metrics.clone(), &supervisor);
-    let threads = threads.map_err(StartError::Thread)?;
+    let threads = threads(flusher, &partitions, &metrics, &supervisor)?;
     let (peer_listener, peer_handlers) =
         cluster::listen(peer_listener, &peers, &partitions, flags, &own_address);
     let (cluster, group_zero) =
         cluster::take_part(&partitions, &peers, flags, &own_address, &stage).await?;
-    if cluster.controllers.len() == 1 {
-        wait_for_leader(&group_zero).await?;
-    }
+    wait_for_sole_leader(&cluster, &group_zero).await?;
     let (follower, following) = follow(&group_zero, partitions.clone());
     let can_follow = can_follow(&follower, &group_zero, &peers, &log_dir).await?;
     let controller = controller(group_zero, &follower, &partitions, &peers, &clock, &config);
     let live_config = Arc::new(LiveConfig::new(config.clone()));
-    let limits_clock = clock.clone();
-    let limits =
-        UserLimits::following(&live_config, resources.bytes(), move || limits_clock.steady());
+    let limits = user_limits(&live_config, &resources, clock.clone());
     let groups = coordinators::groups(&config, &partitions, &clock, limits.clone());
     let markers = coordinators::markers(&controller, &groups, &partitions, &peers, &clock);
     let registry =
@@ -353,8 +349,7 @@ async fn start_node(
     let info = listeners::broker_info(&node.config, &listeners, &own_address);
     let registering = observe_metadata(&node, &cluster, info, can_follow).await?;
     let services = Services::start(&node, &collector);
-    let servers = listeners::serve(listeners, |it, access| tls.of(it, access), &node, &faults);
-    let servers = servers.map_err(StartError::Thread)?;
+    let servers = listeners::serve(listeners, |it, access| tls.of(it, access), &node, &faults)?;
     stage.end().await;
     let pages = Pages::serve(pages, &node, &collector, &tls, sealed)?;
     Ok(RunningNode {
@@ -368,6 +363,10 @@ async fn start_node(
         threads,
         lock,
     })
+}
+
+fn user_limits(config: &LiveConfig, resources: &Resources, clock: Arc<Clock>) -> Arc<UserLimits> {
+    UserLimits::following(config, resources.bytes(), move || clock.steady())
 }
 
 /// Makes the node follow the metadata from now on, and registers it. Returns when it has the metadata at
@@ -460,6 +459,15 @@ fn partitions(
 }
 
 /// Starts to apply the metadata log.
+fn threads(
+    flusher: Flusher,
+    partitions: &Arc<Partitions>,
+    metrics: &Arc<Metrics>,
+    supervisor: &Supervisor,
+) -> Result<Threads, StartError> {
+    Threads::start(flusher, partitions, metrics.clone(), supervisor).map_err(StartError::Thread)
+}
+
 fn follow(group_zero: &Arc<Partition>, partitions: Arc<Partitions>) -> (Arc<Follower>, Following) {
     let follower = Arc::new(Follower::new(group_zero.clone(), partitions.clone()));
     let following = follower.start(move || partitions.stop_serving());
@@ -651,7 +659,14 @@ async fn end_threads(threads: Option<Arc<Runtime>>) {
     }
 }
 
-async fn wait_for_leader(group_zero: &Arc<Partition>) -> Result<(), StartError> {
+/// Waits until this node leads the metadata log, if the cluster has no other controller.
+async fn wait_for_sole_leader(
+    cluster: &Cluster,
+    group_zero: &Arc<Partition>,
+) -> Result<(), StartError> {
+    if cluster.controllers.len() != 1 {
+        return Ok(());
+    }
     let waiter = Waiter::new();
     group_zero.watch(&waiter);
     let confirmed = async {

@@ -118,7 +118,7 @@ pub(super) fn serve(
     tls_of: impl Fn(&Listener, &Access) -> Option<Handshakes>,
     node: &Arc<Node>,
     faults: &Faults,
-) -> io::Result<Vec<(Arc<Listener>, Server)>> {
+) -> Result<Vec<(Arc<Listener>, Server)>, StartError> {
     let settings = &node.config;
     // A negative value means no limit.
     let millis = |ms: i64| u64::try_from(ms).ok().map(Duration::from_millis);
@@ -158,7 +158,7 @@ pub(super) fn serve(
         let server = server::start(socket, limited.clone(), connection.clone(), security, service)?;
         Ok((listener, server))
     };
-    listeners.into_iter().map(start).collect()
+    listeners.into_iter().map(start).collect::<io::Result<_>>().map_err(StartError::Thread)
 }
 
 fn at_most(most: i32) -> usize {
