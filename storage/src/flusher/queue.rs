@@ -27,6 +27,7 @@ pub struct FlushQueue {
 }
 
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts of a queue")]
 struct Inner {
     items: VecDeque<FlushItem>,
     /// The bytes of the items, including those in an unfinished round.

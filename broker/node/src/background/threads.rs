@@ -91,7 +91,7 @@ impl Threads {
         let writing = WriteBack { parts, queue, append_quota, on_failure };
         let watchdog = supervisor.watch("write back its logs");
         threads.write_back = Some(disk_thread("write-back", watchdog, partitions, async |it| {
-            writing.run(it).await
+            writing.run(it).await;
         })?);
         let (partitions, stop) = (partitions.clone(), threads.stop.clone());
         let watchdog = supervisor.watch("tick its replicas");

@@ -40,7 +40,7 @@ pub(crate) fn leader_on_a_frozen_disk_is_replaced_and_reported() -> Tested {
     for node in [2, 1] {
         let report = busy.cluster.await_that(|cluster| {
             let mut doctor = vltava();
-            doctor.args(["doctor", "--admin", &cluster.brokers()[node - 1].admin().to_string()]);
+            doctor.args(["doctor", "--admin", cluster.brokers()[node - 1].admin()]);
             let report = process::run(&mut doctor, b"", TIMEOUT)?.stdout;
             Ok(report.contains("The disk of node 1 is failing").then_some(report))
         })?;
