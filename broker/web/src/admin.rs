@@ -283,8 +283,7 @@ mod tests {
             |(kind, line): &(_, &str)| HealthProblem { kind: *kind, line: (*line).into() };
         let health_problems = move || problems.iter().map(problem).collect();
         let pages = pages(Arc::default(), Arc::new(health_problems));
-        serve(listener, pages, String::new(), Exposure::Everything, None, None, Arc::default())
-            .unwrap()
+        serve(listener, pages, String::new(), Exposure::Everything, None, None, None).unwrap()
     }
 
     #[tokio::test]
@@ -305,8 +304,7 @@ mod tests {
         let pages = Router::new().route("/change", post(async || "done"));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let server =
-            serve(listener, pages, String::new(), Exposure::Everything, None, None, Arc::default())
-                .unwrap();
+            serve(listener, pages, String::new(), Exposure::Everything, None, None, None).unwrap();
         for (content_type, is_served) in
             [("application/json", true), ("text/plain", false), ("", false)]
         {
@@ -327,8 +325,7 @@ mod tests {
         let login = Router::new().route("/login", post(async |body: String| body));
         let pages = pages(Arc::default(), Arc::new(Vec::new)).merge(login);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        serve(listener, pages, String::new(), Exposure::Everything, None, None, Arc::default())
-            .unwrap()
+        serve(listener, pages, String::new(), Exposure::Everything, None, None, None).unwrap()
     }
 
     /// Sends the head of a request, and returns when the server waits for the body.
