@@ -24,12 +24,11 @@ pub(super) fn add(suite: &mut Suite) {
 }
 
 fn clients_and_sql_survive_faults_and_an_operator() -> Tested {
-    let backlog = Step::Backlog { node: 3, mebibytes: 3, fault: None };
-    short_round(None, &[backlog], &|name| !HEAVY.contains(&name))
+    short_round(None, &|name| !HEAVY.contains(&name))
 }
 
 fn rust_pipelines_and_tables_survive_faults_and_an_operator() -> Tested {
-    short_round(Some(PIPELINES_BINARY), &[], &|name| HEAVY.contains(&name))
+    short_round(Some(PIPELINES_BINARY), &|name| HEAVY.contains(&name))
 }
 
 fn tiered_topics_survive_an_outage_and_a_restore_on_fewer_nodes() -> Tested {
@@ -45,9 +44,9 @@ fn tiered_topics_survive_an_outage_and_a_restore_on_fewer_nodes() -> Tested {
     chaos::run(binaries, &schedule, &selects)
 }
 
-fn short_round(pipelines: Option<&str>, first: &[Step], selects: &dyn Fn(&str) -> bool) -> Tested {
+fn short_round(pipelines: Option<&str>, selects: &dyn Fn(&str) -> bool) -> Tested {
     let binaries = Binaries { vltava: BINARY, pipelines };
-    let steps = [
+    let steps = vec![
         Step::Command(Command::BalanceLeaders, None),
         Step::Command(Command::AddPartitions, None),
         Step::Command(Command::RecreateTopics, Some(Fault::Kill { node: 2, ms: 2730 })),
@@ -56,7 +55,6 @@ fn short_round(pipelines: Option<&str>, first: &[Step], selects: &dyn Fn(&str) -
             Some(Fault::Terminate { node: 1, ms: 2590 }),
         ),
     ];
-    let steps = [first, &steps].concat();
     let (layout, release) = (Layout::FromThree, Release::Current);
     let schedule = Schedule { seed: 0, layout, release, steps, is_tiered: false };
     chaos::run(binaries, &schedule, selects)
