@@ -1,9 +1,9 @@
 //! The threads of a node: those of the system, or those of a simulated [`Host`], which runs them all in one.
 //!
 //! The body of a thread is an async function, so that a host can interrupt it where it waits. On a thread of
-//! the system, [`wait`] and [`sleep`] block instead, and the body runs to its end in a single poll.
+//! the system, `wait` and `sleep` block instead, and the body runs to its end in a single poll.
 //!
-//! **Invariant:** the body of a thread awaits nothing but [`wait`] and [`sleep`]. Only the simulator sets a
+//! **Invariant:** the body of a thread awaits nothing but `wait` and `sleep`. Only the simulator sets a
 //! host.
 
 use std::any::Any;
