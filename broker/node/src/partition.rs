@@ -581,7 +581,9 @@ impl Partition {
     /// Publishes the leadership and whether the replica needs ticks. Returns whether the leadership has
     /// changed.
     fn publish(&self, replica: &Replica<Sender>) -> bool {
-        self.needs_ticks.store(replica.needs_ticks(), Ordering::Relaxed);
+        // After a move to a single voter, only a tick removes the former ones from the ISR.
+        let needs_ticks = replica.needs_ticks() || self.in_sync_count() > 1;
+        self.needs_ticks.store(needs_ticks, Ordering::Relaxed);
         self.rests.store(replica.rests(), Ordering::Relaxed);
         let (before, now) = (self.leadership(), self.leadership_of(replica));
         if before == now {

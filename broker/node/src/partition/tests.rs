@@ -104,6 +104,24 @@ async fn reader_responds_while_the_replica_is_stuck() {
     );
 }
 
+/// Otherwise their nodes would count as in sync as soon as they get new, empty replicas.
+#[tokio::test]
+async fn last_voter_removes_the_former_ones_from_the_isr() {
+    let partition = Leader::new().partition;
+    let voters = [ReplicaId(1000), ReplicaId(1001)];
+    let assignment = [(voters[0], NodeId(1)), (voters[1], NodeId(2))];
+    let epoch = partition.leadership().epoch;
+    let before_the_move = InSync::new(epoch, PATIENCE_TICKS, &assignment, &voters, |_| true);
+    *partition.in_sync.lock() = Some(Box::new(before_the_move));
+    partition.drive(|_, _| ());
+    for _ in 0..2 {
+        assert!(partition.is_tick_due());
+        partition.tick();
+    }
+    assert_eq!(partition.in_sync_nodes(), [NodeId(1)]);
+    assert!(!partition.is_tick_due());
+}
+
 #[tokio::test]
 async fn wait_for_capacity_ends_with_the_leadership() {
     let Leader { partition, log_dir, .. } = Leader::new();
