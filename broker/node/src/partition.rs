@@ -4,7 +4,7 @@
 //! Appends, ticks and completions take the partition's single lock, which is held only briefly and never
 //! across an await. Readers use the published view, and monitors a [`PartitionReader`].
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -21,7 +21,7 @@ use vltava_replication::in_sync::{InSync, PATIENCE_TICKS, RaftProgress};
 use vltava_replication::replica::compaction::CompactedReplicas;
 use vltava_replication::replica::message::PeerMessage;
 use vltava_replication::replica::raft_node::{MessageRefused, Role};
-use vltava_replication::replica::{Answer, AppendInfo, Output, Replica};
+use vltava_replication::replica::{Answer, AppendInfo, Replica};
 use vltava_storage::ids::{LogIndex, ReplicaId};
 use vltava_storage::log::{Durability, PartitionLog};
 use vltava_storage::producers::ProducerState;
@@ -34,7 +34,6 @@ use crate::peers::Peers;
 use crate::peers::outbox::CommitStreak;
 use crate::telemetry::failures::Failures;
 use crate::telemetry::metrics::{RaftMetrics, Traffic};
-use crate::wakeups;
 
 pub mod admission;
 mod arrivals;
@@ -61,7 +60,7 @@ pub use reader::PartitionReader;
 pub use waiting::{AckFuture, Waiter};
 
 use self::arrivals::Arrivals;
-use self::lock::{ReplicaGuard, ReplicaLock};
+use self::lock::ReplicaLock;
 pub(crate) use self::peers::election_ticks;
 
 /// The waiter for a commit.
@@ -94,7 +93,7 @@ pub struct Partition {
     view: Arc<ViewCell>,
     append_quota: Arc<AppendQuota>,
     replica: ReplicaLock,
-    producer_charges: Mutex<HashMap<ProducerId, producers::ProducerCharge>>,
+    producer_charges: Mutex<BTreeMap<ProducerId, producers::ProducerCharge>>,
     leadership: RwLock<Leadership>,
     config: RwLock<Arc<TopicConfig>>,
     watchers: Mutex<Vec<Weak<Waiter>>>,
@@ -125,6 +124,8 @@ pub struct Partition {
     /// The compactions that have failed in a row, other than for space or damage.
     compaction_failures: AtomicU64,
     catch_up_failures: Failures,
+    /// The followers whose last read has failed.
+    failed_reads: Mutex<BTreeSet<ReplicaId>>,
     integrity: Mutex<damage::Integrity>,
     scans: Arc<Scans>,
 }
@@ -174,6 +175,7 @@ impl Partition {
             compaction_needs: AtomicU64::new(0),
             compaction_failures: AtomicU64::new(0),
             catch_up_failures: Failures::default(),
+            failed_reads: Mutex::default(),
             integrity: Mutex::new(integrity),
             scans: log_dir.scans.clone(),
         })
@@ -479,7 +481,7 @@ impl Partition {
 
     /// Saves the applied position, so that the next start need not read the log again.
     pub fn save_applied(&self) {
-        self.replica.lock().with_log(PartitionLog::save_applied);
+        self.with_log(PartitionLog::save_applied);
     }
 
     /// Takes the replica out of service and closes its log. Returns whether the next start will find the log
@@ -507,11 +509,6 @@ impl Partition {
         self.is_retired.load(Ordering::Relaxed)
     }
 
-    /// Runs a call without output under the lock. It does not count as activity of a quiescent group.
-    pub(crate) fn with_replica<R>(&self, call: impl FnOnce(&mut Replica<Sender>) -> R) -> R {
-        call(&mut self.replica.lock())
-    }
-
     /// Waits for the lock, and returns whether that has timed out.
     pub(crate) fn stays_locked(&self, timeout: Duration) -> bool {
         self.replica.try_lock_for(timeout).is_none()
@@ -530,52 +527,6 @@ impl Partition {
     /// Ends the freeze of a backup.
     pub(crate) fn thaw(&self) {
         self.drive(Replica::thaw);
-    }
-
-    /// Runs a call under the lock, then sends answers and wakes waiters without it.
-    fn drive<R>(&self, call: impl FnOnce(&mut Replica<Sender>, &mut Output<Sender>) -> R) -> R {
-        self.drive_locked(self.replica.lock(), call)
-    }
-
-    fn drive_locked<R>(
-        &self,
-        mut replica: ReplicaGuard<'_>,
-        call: impl FnOnce(&mut Replica<Sender>, &mut Output<Sender>) -> R,
-    ) -> R {
-        let mut output = Output::default();
-        let before = position(&replica);
-        let result = call(&mut replica, &mut output);
-        let has_new_leadership = self.publish(&replica);
-        let after = position(&replica);
-        let has_moved = has_new_leadership || after != before;
-        if after.1 != before.1 {
-            self.announce_log_start(after.1);
-        }
-        if output.needs_flush {
-            wakeups::wake(replica.flush_queue());
-        }
-        // Under the lock, so that messages are sent in the order of the calls.
-        for peer in self.send(&mut output) {
-            replica.report_unreachable(peer, &mut output);
-            wakeups::wake(replica.flush_queue());
-        }
-        self.send(&mut output);
-        drop(replica);
-        if !output.reads.is_empty() {
-            self.read_cold(output.reads);
-        }
-        if output.has_failed_transfer {
-            // The follower may have refused damaged records.
-            self.verdict();
-        }
-        for (sender, answer) in output.answers {
-            // The producer may be gone, but its batch remains in the log.
-            let _ = sender.send(answer);
-        }
-        if has_moved {
-            self.wake();
-        }
-        result
     }
 
     /// Publishes the leadership and whether the replica needs ticks. Returns whether the leadership has

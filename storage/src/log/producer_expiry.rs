@@ -49,12 +49,8 @@ impl PartitionLog {
     }
 
     /// See [`ProducerTable::expire_early`].
-    pub fn expire_producers_early(
-        &mut self,
-        now: Timestamp,
-        expiration_ms: &dyn Fn(ProducerId) -> Option<i64>,
-    ) {
-        self.remove_producers(|table| table.expire_early(now, expiration_ms));
+    pub fn expire_producers_early(&mut self, now: Timestamp, candidates: &[(ProducerId, i64)]) {
+        self.remove_producers(|table| table.expire_early(now, candidates));
     }
 
     /// Requests a snapshot of the producers if many have expired since the last one, and returns whether it

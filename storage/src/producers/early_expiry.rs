@@ -22,16 +22,17 @@ impl ProducerTable {
         )
     }
 
-    /// Removes those of them that have been idle for their `expiration_ms`, if they have one.
-    pub fn expire_early(
-        &mut self,
-        now: Timestamp,
-        expiration_ms: &dyn Fn(ProducerId) -> Option<i64>,
-    ) {
-        self.entries.retain(|producer, entry| {
-            !may_expire_early(*producer, entry)
-                || expiration_ms(*producer).is_none_or(|ms| !is_idle(entry, now, ms))
-        });
+    /// Removes those of the `candidates` that may expire early, and have been idle for their expiration in
+    /// ms. A candidate may have written a batch since it was chosen.
+    pub fn expire_early(&mut self, now: Timestamp, candidates: &[(ProducerId, i64)]) {
+        for (producer, expiration_ms) in candidates {
+            let is_due = |entry: &Entry| {
+                may_expire_early(*producer, entry) && is_idle(entry, now, *expiration_ms)
+            };
+            if self.entries.get(producer).is_some_and(is_due) {
+                self.entries.remove(producer);
+            }
+        }
     }
 }
 
@@ -69,7 +70,8 @@ mod tests {
         let now = Timestamp(100);
         let times: Vec<_> = table.idle_times(now).map(|(producer, ms)| (producer.0, ms)).collect();
         assert_eq!(times, [(idle, 100), (active, 99), (replicated, 0), (spared, 100)]);
-        table.expire_early(now, &|producer| (producer.0 != spared).then_some(100));
+        let candidates = [idle, active, replicated, open, ended, task, 99];
+        table.expire_early(now, &candidates.map(|producer| (ProducerId(producer), 100)));
         let kept: Vec<_> = table.producers().map(|producer| producer.0).collect();
         assert_eq!(kept, [active, replicated, spared, open, ended, task]);
     }

@@ -22,6 +22,8 @@ const READ_BYTES: usize = 1 << 20;
 const BATCH_OVERHEAD_BYTES: usize = 192;
 /// A read that has not returned counts as one failure per interval. A failed one is repeated sooner.
 const FAILURE_INTERVAL: Duration = Duration::from_secs(10);
+/// The pause after a failed read. Otherwise each response of the follower would repeat it.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The name of the work among the partition's failures.
 const WORK: &str = "read records for a follower";
 
@@ -54,6 +56,7 @@ impl Partition {
 
     /// Reads and sends up to `bytes`, for which `held` was reserved. Blocks on the disk.
     fn read_and_send(&self, read: ColdRead, held: Held, bytes: usize) -> Option<Oversized> {
+        let follower = read.to;
         let started = self.replica.lock().start_read(read)?;
         let batches = match started.first_batch_bytes() {
             Ok(first) if first > bytes => {
@@ -64,6 +67,7 @@ impl Partition {
         };
         if let Err(error) = self.drive(|replica, output| replica.on_read(started, batches, output))
         {
+            self.failed_reads.lock().insert(follower);
             self.note_failed_read(&error.to_string());
             self.on_read_error(&error);
         }
@@ -78,6 +82,10 @@ impl Partition {
 
 /// Completes one read. It does not keep a deleted partition alive while it waits for memory.
 async fn catch_up(own: Weak<Partition>, memory: Pool, mut read: ColdRead) {
+    let follower = read.to;
+    if own.upgrade().is_some_and(|partition| partition.failed_reads.lock().remove(&follower)) {
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
     let mut bytes = READ_BYTES;
     loop {
         let held = memory.acquire(bytes).await;
@@ -95,6 +103,7 @@ async fn catch_up(own: Weak<Partition>, memory: Pool, mut read: ColdRead) {
             // A reservation never grows, because two reads that did so could wait for each other.
             Ok(Some(oversized)) => (read, bytes) = (oversized.read, oversized.bytes),
             Err(error) if error.is_panic() => {
+                partition.failed_reads.lock().insert(follower);
                 return partition.note_failed_read(&error.to_string());
             }
             Ok(None) | Err(_) => return,

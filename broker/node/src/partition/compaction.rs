@@ -36,7 +36,7 @@ impl Partition {
     /// Completes the newest segment if `max.compaction.lag.ms` has passed since its first record.
     pub fn roll_if_overdue(&self, now: Timestamp) {
         let lag_ms = self.config.read().max_compaction_lag_ms;
-        self.replica.lock().with_log(|log| log.roll_if_overdue(now, lag_ms));
+        self.with_log(|log| log.roll_if_overdue(now, lag_ms));
     }
 
     /// The disk space in bytes that a compaction waits for, if one does.
@@ -85,18 +85,18 @@ impl Partition {
         let Some(compaction) = begun else { return Ok(None) };
         let compacted = compaction.run(keys_max, pace)?;
         let (read_bytes, written_bytes) = (compacted.read_bytes, compacted.written_bytes);
-        let mut replica = self.replica.lock();
-        let is_done = replica.with_log(|log| log.finish_compaction(compacted, steady));
+        let is_done = self.with_log(|log| log.finish_compaction(compacted, steady));
         Ok((is_done == Some(true)).then_some(CompactionResult { read_bytes, written_bytes }))
     }
 
     /// Deletes what earlier compactions have replaced.
     pub fn release_compacted(&self, steady: Timestamp) {
-        self.replica.lock().release_compacted(steady, |replica| {
+        let is_away = |replica: ReplicaId| {
             let assignment = self.assignment.read();
             let host = assignment.iter().find(|(known, _)| *known == replica);
             host.is_some_and(|(_, node)| !self.peers.is_alive(*node))
-        });
+        };
+        self.with_replica(|replica| replica.release_compacted(steady, is_away));
     }
 
     /// Records how far another replica has compacted its log. Returns whether this node leads.

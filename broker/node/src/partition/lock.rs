@@ -2,9 +2,11 @@
 //!
 //! The lock is held during writes to the log, so a disk that hangs can hold it forever.
 //!
-//! **Invariant:** every release of the lock publishes the replica's [`Status`].
+//! **Invariants**
+//! - Every release of the lock publishes the replica's [`Status`].
+//! - Only [`calls`] can change the replica, so a panic cannot leave a partial change in service.
 
-use std::ops::{Deref, DerefMut};
+use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -14,6 +16,8 @@ use vltava_replication::replica::raft_node::RaftNode;
 use vltava_storage::log::PartitionLog;
 
 use super::Sender;
+
+mod calls;
 
 /// A lock is *stuck* if one holder keeps it during this many waits of this length. A single long wait would
 /// also time out while the process is suspended.
@@ -122,12 +126,6 @@ impl Deref for ReplicaGuard<'_> {
 
     fn deref(&self) -> &Self::Target {
         &self.locked.replica
-    }
-}
-
-impl DerefMut for ReplicaGuard<'_> {
-    fn deref_mut(&mut self) -> &mut Self::Target {
-        &mut self.locked.replica
     }
 }
 

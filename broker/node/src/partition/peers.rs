@@ -73,7 +73,7 @@ impl Partition {
 
     /// See [`Replica::set_first_candidate`].
     pub fn set_first_candidate(&self, first: ReplicaId) {
-        self.replica.lock().set_first_candidate(first);
+        self.with_replica(|replica| replica.set_first_candidate(first));
     }
 
     /// See [`Replica::on_link_opened`].

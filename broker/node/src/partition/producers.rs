@@ -2,9 +2,13 @@
 //!
 //! The log does not name users. So a producer is charged when it first writes through this node, and again
 //! after a restart or at a new leader. Lock order: the charges first, then the replica.
+//!
+//! Each batch of a producer needs both locks. So the work that looks up every producer, of which there may be
+//! millions, releases them after each slice.
 
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, HashSet};
+use std::ops::Bound;
 use std::sync::Arc;
 
 use vltava_metadata::limits::{Charge, Exceeded, Limit, UserLimits};
@@ -15,6 +19,9 @@ use vltava_storage::log::PartitionLog;
 use super::Partition;
 use crate::limits::producers::policy::{Census, Holder, IdleTimes};
 use crate::limits::producers::{CountedProducer, ProducerLimit};
+
+/// The most producers that are looked up or removed while a lock is held.
+pub(super) const PRODUCERS_PER_LOCK: usize = 1024;
 
 /// What one producer of a partition is charged to.
 #[derive(Debug)]
@@ -33,8 +40,6 @@ pub(crate) struct ProducerOwner<'a> {
     pub(crate) limits: &'a Arc<UserLimits>,
     pub(crate) node_limit: &'a ProducerLimit,
 }
-
-type Charges = HashMap<ProducerId, ProducerCharge>;
 
 impl Partition {
     /// Charges the producer of a batch to `owner`, unless it is charged already. Fails at a limit, but never
@@ -70,10 +75,11 @@ impl Partition {
 
     /// Removes expired producers, and releases their charges. Those of `tasks` do not expire.
     pub fn expire_producers(&self, now: Timestamp, tasks: &HashSet<ProducerId>) {
-        self.remove_producers(|log, _| {
+        self.with_log(|log| {
             log.expire_producers(now);
             log.expire_tasks(now, &|task| tasks.contains(&task));
         });
+        self.release_charges();
     }
 
     /// Removes the producers that have been idle for the expiration of their holder, in ms.
@@ -88,12 +94,17 @@ impl Partition {
                 Holder::Topic(_) => {}
             }
         }
-        self.remove_producers(|log, charges| {
-            log.expire_producers_early(now, &|producer| match user_of(charges, producer) {
-                Some(user) => of_users.get(user).copied(),
-                None => of_topic,
-            });
+        let mut due = Vec::new();
+        self.visit_idle_producers(now, |producer, user, idle_ms| {
+            let expiration_ms = user.map_or(of_topic, |user| of_users.get(user).copied());
+            due.extend(expiration_ms.filter(|ms| idle_ms >= *ms).map(|ms| (producer, ms)));
         });
+        for slice in due.chunks(PRODUCERS_PER_LOCK) {
+            self.with_log(|log| log.expire_producers_early(now, slice));
+        }
+        if !due.is_empty() {
+            self.release_charges();
+        }
     }
 
     /// The number of producers, without requests with an idempotency key.
@@ -103,44 +114,62 @@ impl Partition {
 
     /// Adds the producers to `census`, and returns their number.
     pub(crate) fn add_producers_to(&self, census: &mut Census, now: Timestamp) -> usize {
-        let charges = self.producer_charges.lock();
-        let replica = self.replica.lock();
-        let Some(table) = replica.log().map(PartitionLog::producer_table) else { return 0 };
-        let count = table.count_without_requests();
-        // Copying is much faster than the lookups, which need not block the replica.
-        let idle_times: Vec<(ProducerId, i64)> = table.idle_times(now).collect();
-        drop(replica);
-        census.protected += count - idle_times.len();
-        let mut by_user: BTreeMap<Option<&Arc<str>>, IdleTimes> = BTreeMap::new();
-        for (producer, idle_ms) in idle_times {
-            by_user.entry(user_of(&charges, producer)).or_default().add(idle_ms);
-        }
-        for (user, times) in &by_user {
+        let mut by_user: BTreeMap<Option<Arc<str>>, IdleTimes> = BTreeMap::new();
+        let count = self.visit_idle_producers(now, |_, user, idle_ms| {
+            by_user.entry(user.cloned()).or_default().add(idle_ms);
+        });
+        census.protected += count - by_user.values().map(IdleTimes::count).sum::<usize>();
+        for (user, times) in by_user {
             let topic = || Holder::Topic(self.tp().topic.clone());
-            census.add(user.cloned().map_or_else(topic, Holder::User), times);
+            census.add(user.map_or_else(topic, Holder::User), &times);
         }
         count
     }
 
     /// See [`PartitionLog::save_expiry`].
     pub(crate) fn save_expiry(&self) -> bool {
-        self.replica.lock().with_log(PartitionLog::save_expiry) == Some(true)
+        self.with_log(PartitionLog::save_expiry) == Some(true)
     }
 
-    fn remove_producers(&self, remove: impl FnOnce(&mut PartitionLog, &Charges)) {
-        let mut charges = self.producer_charges.lock();
-        let kept = self.replica.lock().with_log(|log| {
-            remove(log, &charges);
-            log.producers().map(|state| state.producer).collect::<Vec<ProducerId>>()
-        });
-        // The ids are in order. Searching them for each charge takes long, and need not block the replica.
-        if let Some(kept) = kept {
-            charges.retain(|producer, _| kept.binary_search(producer).is_ok());
+    /// Calls `visit` for each producer that may expire early, with its user and its idle time in ms. Returns
+    /// the number of all producers.
+    fn visit_idle_producers(
+        &self,
+        now: Timestamp,
+        mut visit: impl FnMut(ProducerId, Option<&Arc<str>>, i64),
+    ) -> usize {
+        let replica = self.replica.lock();
+        let Some(table) = replica.log().map(PartitionLog::producer_table) else { return 0 };
+        let count = table.count_without_requests();
+        // Copying is much faster than the lookups, which need not block the replica.
+        let idle_times: Vec<(ProducerId, i64)> = table.idle_times(now).collect();
+        drop(replica);
+        for slice in idle_times.chunks(PRODUCERS_PER_LOCK) {
+            let charges = self.producer_charges.lock();
+            for (producer, idle_ms) in slice {
+                let counted = charges.get(producer).and_then(|charge| charge.of_node.as_ref());
+                visit(*producer, counted.map(CountedProducer::user), *idle_ms);
+            }
         }
-        charges.shrink_to_fit();
+        count
     }
-}
 
-fn user_of(charges: &Charges, producer: ProducerId) -> Option<&Arc<str>> {
-    charges.get(&producer)?.of_node.as_ref().map(CountedProducer::user)
+    /// Releases the charges of the producers that the log no longer has.
+    fn release_charges(&self) {
+        let mut start = Bound::Unbounded;
+        loop {
+            let mut charges = self.producer_charges.lock();
+            let rest = charges.range((start, Bound::Unbounded)).map(|(producer, _)| *producer);
+            let mut slice: Vec<ProducerId> = rest.take(PRODUCERS_PER_LOCK).collect();
+            let Some(last) = slice.last() else { return };
+            start = Bound::Excluded(*last);
+            let replica = self.replica.lock();
+            let Some(log) = replica.log() else { return };
+            slice.retain(|producer| log.producer_epoch(*producer).is_none());
+            drop(replica);
+            for producer in slice {
+                charges.remove(&producer);
+            }
+        }
+    }
 }

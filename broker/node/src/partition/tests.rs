@@ -1,10 +1,16 @@
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::pin::pin;
 use std::sync::mpsc;
 
 use futures_util::FutureExt;
-use vltava_protocol::ids::{PartitionIndex, TopicName};
+use vltava_metadata::limits::UserLimits;
+use vltava_protocol::ids::{PartitionIndex, ProducerEpoch, Sequence, TopicName};
+use vltava_protocol::record::Codec;
+use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
+use vltava_protocol::record::validate::Validated;
 use vltava_replication::replica::raft_node::GroupConfig;
+use vltava_replication::replica::{AppendRefused, Output};
 use vltava_storage::disk::sim::SimDisk;
 use vltava_storage::flush::FlushItem;
 use vltava_storage::flusher::Flusher;
@@ -12,7 +18,11 @@ use vltava_storage::ids::FileId;
 use vltava_storage::segment_file::SegmentFile;
 use vltava_storage::state::Membership;
 
+use super::admission::{Appended, Writer};
+use super::producers::{PRODUCERS_PER_LOCK, ProducerOwner};
 use super::*;
+use crate::limits::producers::ProducerLimit;
+use crate::limits::producers::policy::{Census, EXPIRATION_MS_MIN, Holder};
 use crate::log_dir::append_quota::QUEUED_BYTES_MAX;
 use crate::log_dir::{LogDir, LogDirConfig, OpenedLogDir};
 use crate::peers::identity::NodeIdentity;
@@ -69,6 +79,78 @@ impl Leader {
             }
         }
     }
+}
+
+/// The first batch of a producer.
+fn batch_of(producer: i64) -> Validated {
+    let mut builder = BatchBuilder::new(Codec::None, None);
+    builder.append(Timestamp(0), None, Some(b"value"), &[]);
+    let fields = BatchFields {
+        producer_id: ProducerId(producer),
+        producer_epoch: ProducerEpoch(0),
+        base_sequence: Sequence(0),
+        ..BatchFields::default()
+    };
+    Validated::own(builder.build(&fields).unwrap())
+}
+
+fn append(partition: &Partition, batch: &Validated) -> Result<Appended, AppendRefused> {
+    partition.append(&partition.admit(Writer::Http).unwrap(), batch, Timestamp(0))
+}
+
+#[tokio::test]
+async fn panic_during_a_change_fences_the_replica_and_fails_its_waiters() {
+    for has_output in [true, false] {
+        let mut leader = Leader::new();
+        let partition = leader.partition.clone();
+        let admission = partition.admit(Writer::Http).unwrap();
+        let mut ack = append(&partition, &batch_of(1)).unwrap().ack;
+        let (epoch, batch) = (partition.leadership().epoch, batch_of(2));
+        let write_without_proposing = |log: &mut PartitionLog| {
+            log.write_ahead(epoch, &batch.batch, &batch.header, Timestamp(0)).unwrap();
+            panic!("a planned panic");
+        };
+        let result: Result<Option<()>, _> = catch_unwind(AssertUnwindSafe(|| {
+            if has_output {
+                partition.drive(|replica, _| replica.with_log(write_without_proposing))
+            } else {
+                partition.with_log(write_without_proposing)
+            }
+        }));
+        assert_eq!(result.unwrap_err().downcast_ref(), Some(&"a planned panic"));
+        assert!(partition.replica.status().is_fenced && partition.leadership().is_offline);
+        assert_eq!(ack.outcome(), Some(Err(ErrorCode::KafkaStorageError)));
+        let retried = partition.append(&admission, &batch, Timestamp(0));
+        assert!(matches!(retried, Err(AppendRefused::NotServing)), "{retried:?}");
+        leader.flush();
+        assert!(!leader.log_dir.queue.is_poisoned(), "the other replicas of the disk continue");
+    }
+}
+
+#[tokio::test]
+async fn producers_of_several_slices_expire_by_their_holder_and_lose_their_charges() {
+    let partition = Leader::new().partition;
+    let (limits, node_limit) = (Arc::new(UserLimits::default()), ProducerLimit::new(1 << 30));
+    let count = 2 * PRODUCERS_PER_LOCK + 2;
+    for producer in 0..count {
+        let (batch, user) = (batch_of(producer as i64), ["leak", "shop"][producer % 2]);
+        let owner =
+            ProducerOwner { user, is_limited: true, limits: &limits, node_limit: &node_limit };
+        partition.charge_producer(&batch.header, &owner, || true).unwrap();
+        append(&partition, &batch).unwrap();
+    }
+    let (now, mut census) = (Timestamp(EXPIRATION_MS_MIN), Census::default());
+    assert_eq!(partition.add_producers_to(&mut census, now), count);
+    assert_eq!((census.expirations(count).len(), census.expirations(count - 1).len()), (0, 2));
+
+    let expirations = [(Holder::User("leak".into()), EXPIRATION_MS_MIN)];
+    partition.expire_producers_early(Timestamp(now.0 - 1), &expirations);
+    assert_eq!(partition.producer_count(), count);
+    partition.expire_producers_early(now, &expirations);
+    let kept: Vec<_> = partition.producers().iter().map(|state| state.producer.0).collect();
+    assert_eq!(kept, Vec::from_iter((1..count as i64).step_by(2)));
+    let usage: Vec<_> = limits.usage().into_iter().map(|it| (it.user, it.used)).collect();
+    assert_eq!(usage, [("shop".into(), count / 2)]);
 }
 
 #[tokio::test]

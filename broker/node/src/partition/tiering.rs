@@ -63,8 +63,7 @@ impl Partition {
         let kept_from = keeper.kept_from();
         let has_bad_object = may_lack_store || keeper.suspects_objects();
         let (ms, bytes) = self.config().local_retention();
-        let mut replica = self.replica.lock();
-        let due = replica.with_log(|log| {
+        let due = self.with_log(|log| {
             log.set_has_bad_object(has_bad_object);
             log.apply_local_retention_before(kept_from, now, ms, bytes)
         });

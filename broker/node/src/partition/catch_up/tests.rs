@@ -112,11 +112,21 @@ fn read_for(partition: &Arc<Partition>, node: i32) -> impl Future<Output = ()> +
     let (index, hint_index) = (LogIndex(2), LogIndex(0));
     let body =
         PeerBody::AppendResponse { index, reject: false, hint_index, hint_term: 0, commit: index };
+    read_after(partition, node, body)
+}
+
+/// Returns the task of the read that this response of the learner on `node` causes.
+fn read_after(
+    partition: &Arc<Partition>,
+    node: i32,
+    body: PeerBody,
+) -> impl Future<Output = ()> + use<> {
     let message = PeerMessage { from: ReplicaId(node as u64), to: ReplicaId(1), term: TERM, body };
     let mut output = Output::default();
-    partition.replica.lock().step(message, &mut output).unwrap();
+    partition.with_replica(|replica| replica.step(message, &mut output)).unwrap();
     let memory = partition.peers.catch_up_memory(NodeId(node));
-    catch_up(Arc::downgrade(partition), memory, output.reads.remove(0))
+    let read = output.reads.into_iter().find(|read| read.to == ReplicaId(node as u64)).unwrap();
+    catch_up(Arc::downgrade(partition), memory, read)
 }
 
 /// Waits until no read for the node holds or awaits memory.
@@ -167,6 +177,19 @@ async fn stalled_node_does_not_delay_the_reads_for_another() {
     assert_eq!(stalled.waiting(), 1);
     drop(unsent);
     timeout(TIMEOUT, waiting).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_read_delays_only_the_next_read_for_its_follower() {
+    let disk = SimDisk::new(0);
+    let partition = leader(&disk, 1000);
+    drop(disk.crash());
+    let begun = tokio::time::Instant::now();
+    read_for(&partition, 2).await;
+    read_for(&partition, 3).await;
+    assert_eq!(begun.elapsed(), Duration::ZERO);
+    read_after(&partition, 2, PeerBody::HeartbeatResponse { commit: LogIndex(2) }).await;
+    assert_eq!(begun.elapsed(), RETRY_PAUSE);
 }
 
 #[tokio::test]
