@@ -212,7 +212,8 @@ impl Use {
             Self::PeerAppends | Self::PipelineRecords => {
                 PoolLimits { per_user: (total / 2).min(256 * MIB), ..whole }
             }
-            Self::CatchUp => PoolLimits { per_user: (total / 2).min(16 * MIB), ..whole },
+            // A cluster of five nodes must keep working while two of them have stalled.
+            Self::CatchUp => PoolLimits { per_user: (total / 3).min(16 * MIB), ..whole },
             // All downloads count as one user, so that readers leave memory to the uploads.
             Self::Tiering => PoolLimits { per_user: total / 2, ..whole },
             // The largest response must count in full.
@@ -283,6 +284,19 @@ mod tests {
             assert_eq!(pool.of(Some("eve")).has(query), mib >= 1200, "{mib}");
             let _eve = fill("eve");
             assert!(pool.has(query), "{mib}");
+        }
+    }
+
+    #[test]
+    fn two_stalled_nodes_leave_a_full_part_of_the_catch_up_to_a_third() {
+        for mib in [256_usize, 512, 1024, 8192] {
+            let resources = Resources::divide(mib * MIB, |_| None);
+            let fill = |node| resources.pool(Use::CatchUp).of(Some(node)).try_reserve(usize::MAX);
+            let held = ["2", "3", "4"].map(fill);
+            assert!(
+                held.iter().all(|it| it.as_ref().is_ok_and(|it| it.amount() > 2 * MIB)),
+                "{mib}"
+            );
         }
     }
 
