@@ -27,7 +27,7 @@ use vltava_metadata::decide::limits::Limited;
 use vltava_metadata::decide::security::{AclFilter, CredentialChanges};
 use vltava_metadata::decide::{
     self, ControlError, CreatedTopic, Decision, MorePartitions, NewTopic, Reassignment, TopicRef,
-    check, configs, security,
+    configs, security,
 };
 use vltava_metadata::image::{BrokerInfo, TopicKind};
 use vltava_metadata::records::MetadataRecord;
@@ -411,19 +411,20 @@ impl Controller {
     }
 
     /// Appends records that another node has decided on, unless the metadata log has grown
-    /// beyond `at` since.
+    /// beyond `at` since. From cluster version 7 on, `NOT_LEADER_OR_FOLLOWER` means that none was appended.
     pub async fn append_at(
         &self,
         at: Offset,
         records: &[MetadataRecord],
     ) -> Result<MetadataAppend, ControlError> {
         let _appending = self.appending.lock().await;
-        let epoch = self.wait_until_applied().await?;
+        let for_peer = |failed| change::for_peer(failed, self.image().version);
+        let epoch = self.wait_until_applied().await.map_err(change::rejected).map_err(for_peer)?;
         let end = self.group_zero.view().high_watermark;
         if end != at {
             return Ok(MetadataAppend::Behind { end });
         }
-        self.append_all(epoch, records).await?;
+        self.attempt_append(epoch, records).await.map_err(for_peer)?;
         Ok(MetadataAppend::Appended { end: self.group_zero.view().high_watermark })
     }
 
@@ -473,19 +474,7 @@ impl Controller {
         epoch: LeaderEpoch,
         records: &[MetadataRecord],
     ) -> Result<(), ControlError> {
-        let image = self.image();
-        if let Err(reason) = check::check(&image, records) {
-            tracing::error!(%reason, "rejected a metadata change that no node could apply");
-            return Err(ControlError::InvalidRecord(reason.to_string()));
-        }
-        let mut acks = Vec::with_capacity(records.len());
-        for batch in audit::batches(records) {
-            acks.push(self.append_batch(epoch, batch).await?);
-        }
-        for ack in acks {
-            ack.await.map_err(refusal)?;
-        }
-        Ok(())
+        self.attempt_append(epoch, records).await.map_err(|failed| failed.error)
     }
 
     /// Waits until the whole log is committed and applied to the image. Returns the epoch in which

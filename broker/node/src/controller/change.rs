@@ -7,12 +7,13 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use vltava_metadata::MetadataImage;
-use vltava_metadata::decide::{ControlError, Decision};
+use vltava_metadata::decide::{ControlError, Decision, check};
+use vltava_metadata::records::MetadataRecord;
+use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::NodeId;
+use vltava_protocol::ids::{LeaderEpoch, NodeId};
 
-use super::Controller;
+use super::{Controller, audit, refusal};
 use crate::partition::Leadership;
 use crate::peers::messages::{AppendMetadata, MetadataAppend};
 use crate::peers::request::PeerError;
@@ -23,6 +24,10 @@ const CONTROLLER_WAIT: Duration = Duration::from_secs(5);
 
 /// A leader is about to be elected, or cannot be reached yet.
 const NO_LEADER: ControlError = ControlError::Log(ErrorCode::NotController);
+
+/// The response of a node that has appended nothing, because it does not lead or is transferring its
+/// leadership. `NOT_CONTROLLER` does not say that: release 1.1 also returns it after an append.
+const NOT_APPENDED: ErrorCode = ErrorCode::NotLeaderOrFollower;
 
 /// The result of each item of a change.
 type Results<T> = Vec<Result<T, ControlError>>;
@@ -74,9 +79,30 @@ impl Controller {
         let epoch = self.wait_until_applied().await.map_err(rejected)?;
         let (records, results) = self.decided(&self.image(), decide).map_err(rejected)?;
         let failed = if records.is_empty() { rejected } else { unknown };
-        self.append_all(epoch, &records).await.map_err(failed)?;
+        self.attempt_append(epoch, &records).await?;
         self.wait_for_image().await.map_err(failed)?;
         Ok(results)
+    }
+
+    /// Appends records, and waits until they are committed.
+    pub(super) async fn attempt_append(
+        &self,
+        epoch: LeaderEpoch,
+        records: &[MetadataRecord],
+    ) -> Result<(), FailedAttempt<ControlError>> {
+        if let Err(reason) = check::check(&self.image(), records) {
+            tracing::error!(%reason, "rejected a metadata change that no node could apply");
+            return Err(rejected(ControlError::InvalidRecord(reason.to_string())));
+        }
+        let mut acks = Vec::with_capacity(records.len());
+        for batch in audit::batches(records) {
+            let appended = self.append_batch(epoch, batch).await;
+            acks.push(appended.map_err(|error| of_append(error, acks.len()))?);
+        }
+        for ack in acks {
+            ack.await.map_err(|code| unknown(refusal(code)))?;
+        }
+        Ok(())
     }
 
     /// Makes a change through the leader of group 0. Returns `None` if other changes came first, after they
@@ -116,7 +142,7 @@ impl Controller {
 }
 
 /// The attempt has appended nothing.
-fn rejected(error: ControlError) -> FailedAttempt<ControlError> {
+pub(super) fn rejected(error: ControlError) -> FailedAttempt<ControlError> {
     FailedAttempt { is_unknown: false, is_temporary: error == NO_LEADER, error }
 }
 
@@ -125,9 +151,30 @@ fn unknown(error: ControlError) -> FailedAttempt<ControlError> {
     FailedAttempt { is_unknown: true, ..rejected(error) }
 }
 
+/// The append of a batch has failed, after the `earlier` batches of its change were appended.
+fn of_append(error: ControlError, earlier: usize) -> FailedAttempt<ControlError> {
+    // After an error of the storage, this batch may be in the log too.
+    if earlier == 0 && error == NO_LEADER { rejected(error) } else { unknown(error) }
+}
+
+/// The error for the node that has sent the records. Release 1.1 would not retry after [`NOT_APPENDED`].
+pub(super) fn for_peer(
+    failed: FailedAttempt<ControlError>,
+    version: ClusterVersion,
+) -> ControlError {
+    if failed.error == NO_LEADER && !failed.is_unknown && version >= ClusterVersion::V7 {
+        ControlError::Log(NOT_APPENDED)
+    } else {
+        failed.error
+    }
+}
+
 fn of_peer(error: &PeerError, has_records: bool) -> FailedAttempt<ControlError> {
     let (code, may_be_appended) = match error {
-        // The leader's error does not say whether it has failed before or after its append.
+        PeerError::Refused(refusal) if refusal.code() == NOT_APPENDED => {
+            (ErrorCode::NotController, false)
+        }
+        // Any other error does not say whether the leader has failed before or after its append.
         PeerError::Refused(refusal) => (refusal.code(), true),
         PeerError::Unanswered(cause) if cause.kind() == ErrorKind::TimedOut => {
             (ErrorCode::RequestTimedOut, true)
@@ -142,6 +189,25 @@ fn of_peer(error: &PeerError, has_records: bool) -> FailedAttempt<ControlError> 
 mod tests {
     use super::*;
     use crate::router::tests::error_after;
+
+    #[tokio::test(start_paused = true)]
+    async fn handover_before_the_first_append_does_not_hide_a_rejection() {
+        let exists = || ControlError::Exists("orders".into());
+        let remote =
+            |failed, version| of_peer(&PeerError::Refused(for_peer(failed, version).into()), true);
+        let failed_disk = || ControlError::Log(ErrorCode::KafkaStorageError);
+        for (first, expected) in [
+            (of_append(NO_LEADER, 0), exists()),
+            (of_append(NO_LEADER, 1), NO_LEADER),
+            (remote(of_append(NO_LEADER, 0), ClusterVersion::V7), exists()),
+            (remote(of_append(NO_LEADER, 1), ClusterVersion::V7), NO_LEADER),
+            (remote(of_append(NO_LEADER, 0), ClusterVersion::V6), NO_LEADER),
+            (remote(of_append(failed_disk(), 0), ClusterVersion::V7), failed_disk()),
+        ] {
+            let error = error_after(Retry::Idempotent, [first.clone(), rejected(exists())]).await;
+            assert_eq!(error, Some(expected), "{first:?}");
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn rejection_is_reported_only_if_no_earlier_attempt_may_be_in_the_log() {
