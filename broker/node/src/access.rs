@@ -597,7 +597,9 @@ impl Group<'_> {
             self.access.check(Operation::Delete, Resource::Group(self.id))?;
         }
         let context = self.access.node.groups.context_of(self.id)?;
-        context.submit_in(epoch, self.access.sender(), (self.id.into(), request))
+        let response = context.submit_in(epoch, self.access.sender(), (self.id.into(), request))?;
+        self.access.note_accepted();
+        Ok(response)
     }
 
     /// The newest metadata, for a coordinator that computes assignments.

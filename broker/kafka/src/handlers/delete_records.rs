@@ -112,6 +112,7 @@ fn begin(
     let mut change = access.begin(describe);
     match append(&change, topic, partition, offset) {
         Ok((partition, start, ack)) => {
+            change.note_accepted();
             change.add("before_offset", || start.0);
             Ok(Deletion { partition, start, ack, change })
         }

@@ -5,6 +5,7 @@
 
 use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -48,9 +49,14 @@ pub struct Change {
     submitted_bytes: Option<usize>,
 }
 
-/// The rules that have decided the checks of a change.
+/// What has happened to a change so far.
 #[derive(Debug, Default)]
-pub(super) struct Trail(Mutex<Rules>);
+pub(super) struct Trail {
+    /// The rules that have decided its checks.
+    rules: Mutex<Rules>,
+    /// See [`Access::note_accepted`].
+    is_accepted: AtomicBool,
+}
 
 #[derive(Debug, Default)]
 struct Rules {
@@ -60,7 +66,7 @@ struct Rules {
 
 impl Trail {
     pub(super) fn note(&self, is_allowed: bool, rule: String) {
-        let mut rules = self.0.lock();
+        let mut rules = self.rules.lock();
         if !is_allowed {
             rules.denying = Some(rule);
         } else if rules.allowing.len() < RULES_MAX && !rules.allowing.contains(&rule) {
@@ -100,6 +106,14 @@ impl Access {
         };
         let access = Self { trail: Some(Arc::default()), ..self.clone() };
         Change { access, event: Some(Box::new(event)), is_routine, submitted_bytes: None }
+    }
+
+    /// Notes that a leader or a coordinator has accepted the change that this value belongs to, if any. The
+    /// change may then take effect although that leader or coordinator fails.
+    pub fn note_accepted(&self) {
+        if let Some(trail) = &self.trail {
+            trail.is_accepted.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Waits until the caller is within its quota of audit events. Changes through this value then wait no
@@ -222,7 +236,9 @@ impl Change {
 
     /// Ends the change with Kafka's error code.
     pub fn finish(mut self, result: Result<(), ErrorCode>) {
-        let outcome = result.map_or_else(outcome_of, |()| Outcome::Ok);
+        let trail = self.access.trail.as_ref();
+        let is_accepted = trail.is_some_and(|trail| trail.is_accepted.load(Ordering::Relaxed));
+        let outcome = result.map_or_else(|code| outcome_of(code, is_accepted), |()| Outcome::Ok);
         self.report(outcome, result.err().map(ErrorCode::name));
     }
 
@@ -233,7 +249,7 @@ impl Change {
 
     /// Whether one of its checks has found a permission missing.
     pub(crate) fn has_denial(&self) -> bool {
-        self.access.trail.as_ref().is_some_and(|trail| trail.0.lock().denying.is_some())
+        self.access.trail.as_ref().is_some_and(|trail| trail.rules.lock().denying.is_some())
     }
 
     /// Ends an attempt that turned out to be no change, such as a preview.
@@ -288,7 +304,7 @@ impl Change {
 
     fn completed(&self, event: Event, result: Outcome, error: Option<&str>) -> Event {
         let rules = self.access.trail.as_ref().map(|trail| {
-            let rules = trail.0.lock();
+            let rules = trail.rules.lock();
             match result {
                 Outcome::Denied => rules.denying.iter().cloned().collect(),
                 _ => rules.allowing.clone(),
@@ -349,14 +365,17 @@ impl Drop for Change {
 }
 
 /// What an error says about a change.
-fn outcome_of(code: ErrorCode) -> Outcome {
+fn outcome_of(code: ErrorCode, is_accepted: bool) -> Outcome {
     match code {
+        ErrorCode::RequestTimedOut | ErrorCode::KafkaStorageError => Outcome::Unknown,
         // A leader or a coordinator also responds with these if it fails after it has appended the change.
-        ErrorCode::RequestTimedOut
-        | ErrorCode::NotLeaderOrFollower
-        | ErrorCode::KafkaStorageError
+        ErrorCode::NotLeaderOrFollower
         | ErrorCode::NotCoordinator
-        | ErrorCode::CoordinatorNotAvailable => Outcome::Unknown,
+        | ErrorCode::CoordinatorNotAvailable
+            if is_accepted =>
+        {
+            Outcome::Unknown
+        }
         ErrorCode::ClusterAuthorizationFailed
         | ErrorCode::TopicAuthorizationFailed
         | ErrorCode::GroupAuthorizationFailed
@@ -377,7 +396,19 @@ mod tests {
             (ErrorCode::NonEmptyGroup, Outcome::Failed),
             (ErrorCode::GroupAuthorizationFailed, Outcome::Denied),
         ] {
-            assert_eq!(outcome_of(code), expected, "{code}");
+            assert_eq!(outcome_of(code, true), expected, "{code}");
+        }
+    }
+
+    #[test]
+    fn request_to_the_wrong_node_is_audited_as_failed() {
+        for (code, expected) in [
+            (ErrorCode::NotLeaderOrFollower, Outcome::Failed),
+            (ErrorCode::NotCoordinator, Outcome::Failed),
+            (ErrorCode::CoordinatorNotAvailable, Outcome::Failed),
+            (ErrorCode::RequestTimedOut, Outcome::Unknown),
+        ] {
+            assert_eq!(outcome_of(code, false), expected, "{code}");
         }
     }
 }

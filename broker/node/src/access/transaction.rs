@@ -173,7 +173,9 @@ impl Access {
             let image = self.node.follower.image();
             let topic = image.topic(topic).ok_or(ErrorCode::UnknownTopicOrPartition)?;
             topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
-            self.node.markers.end(topic.id, index, end)?.await
+            let committed = self.node.markers.end(topic.id, index, end)?;
+            change.note_accepted();
+            committed.await
         };
         let result = ended.await;
         change.finish(result);
