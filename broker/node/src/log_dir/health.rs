@@ -3,7 +3,7 @@
 //! ```text
 //! healthy ── a sync or write-back waits 5 s ──> slow <── one call blocks 15 s, or returns ──> stalled
 //!    ^                                           │
-//!    └──── all waits stay below 1 s for 30 s ────┘      twice as long after each relapse
+//!    └──── all calls stay below 1 s for 30 s ────┘      twice as long after each relapse
 //! ```
 //!
 //! **Invariant:** a wait counts only while this node runs. A process that was suspended, or got no CPU time,
@@ -23,8 +23,10 @@ const SLOW_AFTER: Duration = Duration::from_secs(5);
 const STALLED_AFTER: Duration = Duration::from_secs(15);
 /// A slow disk is reported as a problem after this time.
 const LASTING_AFTER: Duration = Duration::from_mins(2);
-/// A slow disk recovers only while all waits are shorter than this.
+/// A slow disk recovers only while all calls are shorter than this.
 const CALM_WAIT_MAX: Duration = Duration::from_secs(1);
+/// The same for the wait in the flusher's queue. A saturating load keeps that full on a healthy disk too.
+const CALM_BACKLOG_MAX: Duration = Duration::from_secs(4);
 /// Bounds of the time that a recovery takes. It doubles with each relapse, and a disk that has been healthy
 /// for the maximum begins at the minimum again.
 const RECOVERY_MIN: Duration = Duration::from_secs(30);
@@ -35,6 +37,7 @@ const CHECKS_PER_SCAN: u64 = 10;
 // A single pause must not end a recovery, and a node must give up its leaderships before it is unready.
 const _: () = assert!(STEP_MAX.as_millis() < CALM_WAIT_MAX.as_millis());
 const _: () = assert!(CALM_WAIT_MAX.as_secs() < SLOW_AFTER.as_secs());
+const _: () = assert!(CALM_BACKLOG_MAX.as_secs() < SLOW_AFTER.as_secs());
 const _: () = assert!(SLOW_AFTER.as_secs() < STALLED_AFTER.as_secs());
 // A disk that was slow only once recovers without a report.
 const _: () = assert!(STALLED_AFTER.as_secs() + RECOVERY_MIN.as_secs() < LASTING_AFTER.as_secs());
@@ -128,7 +131,7 @@ impl DiskWatch {
         let flush = call.max(length(self.backlog));
         let lock = self.locks.iter().map(|(_, wait)| wait.length).max().unwrap_or_default();
         self.health.blocked_for = call.max(lock);
-        let is_calm = flush.max(lock) < CALM_WAIT_MAX;
+        let is_calm = call.max(lock) < CALM_WAIT_MAX && flush < CALM_BACKLOG_MAX;
         self.calm_for = if is_calm { self.calm_for + step } else { Duration::ZERO };
         // The holder of a lock may also be computing, so only a stall counts.
         self.decide(step, flush >= SLOW_AFTER || self.health.is_stalled());

@@ -78,6 +78,26 @@ fn long_queue_makes_the_disk_slow_but_not_stalled() {
 }
 
 #[test]
+fn slow_disk_recovers_under_a_saturating_load_unless_its_queue_is_nearly_too_long() {
+    // Each tick completes one byte, so the newest one waits three seconds, or four and a half.
+    for (queued_bytes, is_slow) in [(30, false), (45, true)] {
+        let mut scene = Scene::new();
+        scene.time_until(Some(Work::WriteBack), DiskHealth::is_slow);
+        for round in 0..400 {
+            scene.now += TICK;
+            let progress = FlushProgress {
+                round: Some(round),
+                write_back: None,
+                completed_bytes: round,
+                queued_bytes,
+            };
+            scene.watch.check(scene.now, progress, &[]);
+        }
+        assert_eq!(scene.watch.health().is_slow(), is_slow, "{queued_bytes}");
+    }
+}
+
+#[test]
 fn recovery_takes_longer_after_each_relapse_until_the_disk_stays_healthy() {
     let mut scene = Scene::new();
     for (healthy_minutes, expected) in
