@@ -18,6 +18,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::{Mutex, RwLock};
 use vltava_protocol::ids::Timestamp;
 
+use crate::config::maxima::producers_without_early_expiry;
 pub use crate::config::maxima::{
     FULL_MEMORY_BYTES, Limit, Maxima, OVERRIDES, PRODUCER_MEMORY_BYTES, USER_PREFIX, scaled,
     with_producer_margin,
@@ -176,12 +177,18 @@ impl UserLimits {
         let limits = Arc::new(Self { clock: SteadyClock(Box::new(steady)), ..Self::default() });
         let changed = Arc::clone(&limits);
         let is_scaled = Arc::clone(&config.has_scaled_limits);
+        let has_early_expiry = Arc::clone(&config.has_early_expiry);
         config.subscribe(move |config| {
             let least = if is_scaled.load(Ordering::Relaxed) { 0 } else { FULL_MEMORY_BYTES };
             let memory_bytes = memory_bytes.max(least);
             changed.memory_bytes.store(memory_bytes, Ordering::Relaxed);
             let maxima = Maxima::of(config, memory_bytes);
-            changed.configure(maxima.expect("it was checked with the other keys"));
+            let mut maxima = maxima.expect("it was checked with the other keys");
+            if config.user_max_producers.is_none() && !has_early_expiry.load(Ordering::Relaxed) {
+                maxima =
+                    maxima.with(Limit::Producers, producers_without_early_expiry(memory_bytes));
+            }
+            changed.configure(maxima);
         });
         limits
     }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 
-use super::MetadataImage;
+use super::{ClusterVersion, MetadataImage};
 use crate::config::BrokerConfig;
 
 /// Called with the configuration at subscription and after each change. It must not block, and must not call
@@ -20,6 +20,8 @@ pub struct LiveConfig {
     subscribers: Mutex<Vec<Subscriber>>,
     /// A copy of [`MetadataImage::has_scaled_limits`]. Subscribers are called when it changes.
     pub(crate) has_scaled_limits: Arc<AtomicBool>,
+    /// Whether the cluster version lets nodes expire producers early. The same applies to its changes.
+    pub(crate) has_early_expiry: Arc<AtomicBool>,
 }
 
 impl LiveConfig {
@@ -29,6 +31,7 @@ impl LiveConfig {
             started,
             subscribers: Mutex::default(),
             has_scaled_limits: Arc::default(),
+            has_early_expiry: Arc::default(),
         }
     }
 
@@ -47,7 +50,10 @@ impl LiveConfig {
     /// Applies a change of the cluster's metadata.
     pub fn follow(&self, before: &MetadataImage, image: &MetadataImage) {
         let was_scaled = self.has_scaled_limits.swap(image.has_scaled_limits, Ordering::Relaxed);
+        let has_early_expiry = image.version >= ClusterVersion::V7;
+        let had_early_expiry = self.has_early_expiry.swap(has_early_expiry, Ordering::Relaxed);
         if was_scaled == image.has_scaled_limits
+            && had_early_expiry == has_early_expiry
             && Arc::ptr_eq(&image.cluster_config, &before.cluster_config)
             && Arc::ptr_eq(&image.broker_configs, &before.broker_configs)
         {

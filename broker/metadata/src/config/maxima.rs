@@ -157,6 +157,14 @@ fn default_producers(memory_bytes: usize) -> i64 {
     with_producer_margin(memory_bytes / PRODUCER_MEMORY_BYTES) as i64
 }
 
+/// The default of `user.max.producers` before cluster version 7, which is that of release 1.1. No other limit
+/// protects the nodes then, and a node that is rolled back must load all producers.
+pub(crate) fn producers_without_early_expiry(memory_bytes: usize) -> usize {
+    const MEMORY_PER_PRODUCER: usize = 4 << 10;
+    let full = memory_bytes.max(FULL_MEMORY_BYTES) / MEMORY_PER_PRODUCER;
+    scaled(full as i64, memory_bytes) as usize
+}
+
 /// No setting can raise this limit, so large nodes do not have it.
 fn idempotency_keys(memory_bytes: usize) -> i64 {
     if memory_bytes >= FULL_MEMORY_BYTES {
@@ -213,6 +221,24 @@ mod tests {
             image.apply(image.applied, MetadataRecord::Version { version }).unwrap();
             config.follow(&before, &image);
             assert_eq!(limits.max(Limit::Connections, "shop"), expected);
+        }
+    }
+
+    #[test]
+    fn default_of_producers_rises_only_with_cluster_version_7() {
+        let set = ["user.max.producers=9".to_owned()];
+        for (sets, expected) in [(&[][..], [65_536, 655_360]), (&set[..], [9, 9])] {
+            let settings = Settings::collect(None, [], sets).unwrap().settings;
+            let config = LiveConfig::new(Arc::new(BrokerConfig::new(flags(), settings).unwrap()));
+            let limits = UserLimits::following(&config, 512 << 20, || Timestamp(0));
+            let mut image = MetadataImage::default();
+            let maxima = [ClusterVersion::V6, ClusterVersion::V7].map(|version| {
+                let before = image.clone();
+                image.apply(image.applied, MetadataRecord::Version { version }).unwrap();
+                config.follow(&before, &image);
+                limits.max(Limit::Producers, "shop")
+            });
+            assert_eq!(maxima, expected);
         }
     }
 
