@@ -2,6 +2,8 @@
 //!
 //! The first `group.metrics.max` groups, by name, have their own lines. All others share one line, without
 //! the lag in time, which requires reading the log of each partition.
+//!
+//! While a coordinator is stuck or cannot load its log, the sums over groups are unknown, and have no sample.
 
 use std::fmt;
 
@@ -10,6 +12,7 @@ use vltava_coordinator::group::ids::GroupId;
 use vltava_coordinator::group::{Group, GroupShard};
 use vltava_node::Node;
 use vltava_node::telemetry::metrics::{Metric, Page};
+use vltava_protocol::ErrorCode;
 
 use crate::collect::progress;
 use crate::collect::progress::{GroupProgress, measure};
@@ -19,7 +22,7 @@ use crate::collect::progress::{GroupProgress, measure};
 struct Values {
     /// The number of groups in each state.
     states: Vec<(&'static str, u64)>,
-    counters: Counters,
+    counters: Option<Counters>,
     lines: Vec<Line>,
 }
 
@@ -42,17 +45,17 @@ impl Line {
 
 impl Values {
     fn of(node: &Node) -> Self {
-        let mut counters = Counters::default();
-        for context in node.groups.contexts() {
-            add(&mut counters, context.read(GroupShard::counters).unwrap_or_default());
-        }
+        let before = read_counters(node);
         let mut groups = progress::groups(node, |_| true);
+        // A coordinator may get stuck, or continue, while the groups are read.
+        let counters = before.and(read_counters(node));
         groups.sort_unstable_by(|a, b| a.id.cmp(&b.id));
         let mut names: Vec<_> = Group::state_names().collect();
         names.sort_unstable();
         names.dedup();
         let count = |state| (state, groups.iter().filter(|it| it.state == state).count() as u64);
-        let states = names.into_iter().map(count).collect();
+        let states =
+            if counters.is_some() { names.into_iter().map(count).collect() } else { Vec::new() };
         let groups_max = usize::try_from(node.config.group_metrics_max).unwrap_or(0);
         let mut others = groups.split_off(groups.len().min(groups_max));
         measure(node, groups.iter_mut().flat_map(|group| &mut group.partitions), true);
@@ -66,7 +69,7 @@ impl Values {
                 group: Some(group.id),
             })
             .collect();
-        if !others.is_empty() {
+        if counters.is_some() && !others.is_empty() {
             lines.push(Line {
                 group: None,
                 members: others.iter().map(|group| group.members).sum(),
@@ -78,12 +81,28 @@ impl Values {
     }
 }
 
-fn add(sum: &mut Counters, counters: Counters) {
-    sum.offset_commits += counters.offset_commits;
-    sum.offset_deletions += counters.offset_deletions;
-    sum.offsets_expired += counters.offsets_expired;
-    sum.rebalances += counters.rebalances;
-    sum.rebalances_completed += counters.rebalances_completed;
+fn read_counters(node: &Node) -> Option<Counters> {
+    let led = node.groups.contexts().into_iter().filter(|it| it.partition().leadership().is_leader);
+    sum_of(led.map(|context| context.read(GroupShard::counters)))
+}
+
+/// The sum of the counters of the coordinators. `None` if one of them is unavailable.
+fn sum_of(reads: impl Iterator<Item = Result<Counters, ErrorCode>>) -> Option<Counters> {
+    let mut sum = Counters::default();
+    for read in reads {
+        let counters = match read {
+            Ok(counters) => counters,
+            Err(ErrorCode::CoordinatorNotAvailable) => return None,
+            // It has resigned, or has not taken over yet.
+            Err(_) => continue,
+        };
+        sum.offset_commits += counters.offset_commits;
+        sum.offset_deletions += counters.offset_deletions;
+        sum.offsets_expired += counters.offsets_expired;
+        sum.rebalances += counters.rebalances;
+        sum.rebalances_completed += counters.rebalances_completed;
+    }
+    Some(sum)
 }
 
 const COUNTS: &[Metric<Counters>] = &[
@@ -99,7 +118,7 @@ pub(super) fn write(node: &Node, page: &mut Page<'_>) -> fmt::Result {
     let states = states.into_iter().map(|(state, count)| ([("state", state)], count));
     page.gauges("groups", "Groups", states)?;
     for (name, help, value) in COUNTS {
-        page.counter(name, help, value(&counters))?;
+        page.optional_counter(name, help, counters.as_ref().map(value))?;
     }
     let members = lines.iter().map(|line| (line.labels(), line.members));
     page.gauges("group_members", "Members of a group", members)?;
@@ -110,4 +129,18 @@ pub(super) fn write(node: &Node, page: &mut Page<'_>) -> fmt::Result {
     let name = "group_coordinator_load_duration_seconds";
     let help = "Time to load a coordinator after it became the leader";
     page.histogram(name, help, &node.groups.metrics().load_duration)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sum_is_unknown_while_a_coordinator_is_unavailable() {
+        let read = Ok(Counters { offset_commits: 2, ..Counters::default() });
+        let commits =
+            |code| sum_of([read, Err(code), read].into_iter()).map(|it| it.offset_commits);
+        assert_eq!(commits(ErrorCode::NotCoordinator), Some(4));
+        assert_eq!(commits(ErrorCode::CoordinatorNotAvailable), None);
+    }
 }

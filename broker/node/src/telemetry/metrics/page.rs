@@ -50,6 +50,12 @@ impl Page<'_> {
         value.map_or(Ok(()), |value| metric.encode_gauge(&value))
     }
 
+    /// Writes a counter without labels, which has no sample while its value is unknown.
+    pub fn optional_counter(&mut self, name: &str, help: &str, value: Option<u64>) -> fmt::Result {
+        let mut metric = self.0.encode_descriptor(name, help, None, MetricType::Counter)?;
+        value.map_or(Ok(()), |value| metric.encode_counter::<NoLabelSet, _, u64>(&value, None))
+    }
+
     /// Writes a counter with labels.
     pub fn counters<L: EncodeLabelSet, V: EncodeCounterValue>(
         &mut self,
