@@ -141,11 +141,16 @@ pub struct NoSpace {
 
 /// Checks that segments with `bytes` of batches fit on a disk. An attempt to write them would otherwise fill
 /// it, and make it refuse the records of all other logs.
+///
+/// Those logs grow meanwhile, so a margin must stay free. It is a part of `bytes`, and not of the disk: on a
+/// disk that is nearly full, a compaction must still be able to free space, and a small replica to catch up.
 pub(crate) fn check_space(disk: &dyn Disk, bytes: u64) -> Result<(), NoSpace> {
     /// Indexes and headers take less than one part in this many.
     const OVERHEAD_SHARE: u64 = 64;
-    let (needed_bytes, free_bytes) =
-        (bytes.saturating_add(bytes / OVERHEAD_SHARE), disk.free_bytes());
+    const MARGIN_SHARE: u64 = 8;
+    const MARGIN_BYTES_MAX: u64 = 1 << 30;
+    let extra_bytes = bytes / OVERHEAD_SHARE + MARGIN_BYTES_MAX.min(bytes / MARGIN_SHARE);
+    let (needed_bytes, free_bytes) = (bytes.saturating_add(extra_bytes), disk.free_bytes());
     if needed_bytes <= free_bytes { Ok(()) } else { Err(NoSpace { needed_bytes, free_bytes }) }
 }
 

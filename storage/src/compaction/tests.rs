@@ -634,8 +634,9 @@ fn compaction_without_space_writes_nothing_and_reports_what_it_needs() {
     history.log.disk.set_space(None);
     history.compact_all().unwrap();
     let written = history.log.log.compaction_state(Timestamp(0), 0).clean_bytes;
+    let with_margin = written + written / 8;
     assert!(
-        (written..written + written / 50).contains(&space.needed_bytes),
+        (with_margin..with_margin + written / 50).contains(&space.needed_bytes),
         "{space} for {written}"
     );
 }
