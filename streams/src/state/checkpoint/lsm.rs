@@ -37,6 +37,7 @@ use super::{
 mod block_index;
 mod block_size;
 mod long_keys;
+mod merging;
 pub(super) mod space;
 
 use block_index::{BlockIndex, FreeBytes};
@@ -100,6 +101,8 @@ struct LsmTree {
     has_found: AtomicBool,
     /// The ranges that were read since there was last nothing to merge.
     ranges: AtomicUsize,
+    /// A version of the tree, and the most that a file with only its current rows would need.
+    live_bytes: Mutex<Option<(u64, u64)>>,
     /// After the tree, so that it is dropped last.
     _claim: Claim,
 }
@@ -200,6 +203,7 @@ impl LsmDisk {
             summaries: Mutex::default(),
             has_found: AtomicBool::new(false),
             ranges: AtomicUsize::new(0),
+            live_bytes: Mutex::default(),
             _claim: claim,
         }))
     }
@@ -476,14 +480,12 @@ impl Tree for LsmTree {
     fn merge(&self) -> Result<bool, CheckpointError> {
         let (before, is_congested) = (self.sequence.get(), self.is_congested());
         if let Some(bytes) = guarded(|| Ok(self.next_merge_bytes()))? {
-            let _space = self.space.reserve(bytes)?;
             // No reader needs an old version of a row.
-            guarded(|| self.tree.read().compact(Arc::new(Leveled::default()), NOW))?;
+            self.merge_files(bytes, |tree| tree.compact(Arc::new(Leveled::default()), NOW))?;
         }
         if is_congested && self.sequence.get() == before {
             // The strategy has found nothing to merge, and writes would wait forever.
-            let _space = self.space.reserve(self.disk_bytes())?;
-            guarded(|| self.tree.read().major_compact(FILE_BYTES, NOW))?;
+            self.merge_files(self.disk_bytes(), |tree| tree.major_compact(FILE_BYTES, NOW))?;
         }
         let has_merged = self.sequence.get() != before;
         if !has_merged {

@@ -286,8 +286,10 @@ fn write_or_merge_that_does_not_fit_changes_no_file() {
     free.store((1 << 20) + 300_000, Relaxed);
     let tree = disk.create(log()).unwrap();
     let value = vec![7; 300_000];
-    let write = |bytes: usize, offset| {
-        Checkpoint::write(tree.clone(), vec![(b"key", Some(&value[..bytes]))], mark(offset))
+    let write = |bytes: usize, offset: i64| {
+        let key = format!("key {offset}");
+        let rows = vec![(key.as_bytes(), Some(&value[..bytes]))];
+        Checkpoint::write(tree.clone(), rows, mark(offset))
     };
     // Each of these fits, but a merge of them does not.
     let blocked_merge = (1..20).find_map(|offset| {
@@ -305,6 +307,22 @@ fn write_or_merge_that_does_not_fit_changes_no_file() {
     free.fetch_add(shortage.missing_bytes, Relaxed);
     assert!(tree.merge().unwrap());
     write(300_000, 99).unwrap();
+}
+
+#[test]
+fn merge_of_overwritten_rows_needs_space_only_for_the_current_ones() {
+    let directory = tempfile::tempdir().unwrap();
+    // Besides the sixteenth that stays free, there is space for one version of the row.
+    let space = Space::new(Box::new(|| Some(((1 << 20) + 300_000, 16 << 20))));
+    let tree = LsmDisk::new(directory.path(), 1 << 20).with_space(space).create(log()).unwrap();
+    for version in 1..20_u8 {
+        let value = vec![version; 200_000];
+        let rows = vec![(&b"key"[..], Some(&value[..]))];
+        Checkpoint::write(tree.clone(), rows, mark(version.into())).unwrap();
+        while tree.merge().unwrap() {}
+        assert!(tree.disk_bytes() < 1_000_000, "version {version}");
+        assert_eq!(tree.get(b"key").unwrap().unwrap(), value);
+    }
 }
 
 #[test]
