@@ -458,7 +458,6 @@ fn partitions(
     Arc::new(Partitions::new(node, config.clone(), log_dir.clone(), peers.clone(), raft))
 }
 
-/// Starts to apply the metadata log.
 fn threads(
     flusher: Flusher,
     partitions: &Arc<Partitions>,
@@ -468,6 +467,7 @@ fn threads(
     Threads::start(flusher, partitions, metrics.clone(), supervisor).map_err(StartError::Thread)
 }
 
+/// Starts to apply the metadata log.
 fn follow(group_zero: &Arc<Partition>, partitions: Arc<Partitions>) -> (Arc<Follower>, Following) {
     let follower = Arc::new(Follower::new(group_zero.clone(), partitions.clone()));
     let following = follower.start(move || partitions.stop_serving());
