@@ -170,6 +170,7 @@ impl DevNode {
             boot_id: None,
             is_disk_full: Some(self.is_disk_full.clone()),
             simulated_disk: None,
+            wrap_disk: None,
             requests: Some(self.requests.clone()),
         }
     }

@@ -395,8 +395,14 @@ impl Broker {
     /// Starts a broker and waits until clients can connect. It can be called from any thread. On an async
     /// runtime, it blocks the worker for tens of milliseconds, which [`Broker::start_async`] does not.
     pub fn start(config: Config) -> Result<Self, BrokerError> {
+        Self::start_with_faults(config, start::Faults::default())
+    }
+
+    /// Like [`Broker::start`], for the programs of this project's tests.
+    #[doc(hidden)]
+    pub fn start_with_faults(config: Config, faults: start::Faults) -> Result<Self, BrokerError> {
         let (ready, started) = mpsc::sync_channel(1);
-        let thread = spawn(config, move |outcome| drop(ready.try_send(outcome)))?;
+        let thread = spawn(config, faults, move |outcome| drop(ready.try_send(outcome)))?;
         Self::of(thread, started.recv().unwrap_or(Err(BrokerError::Panicked)))
     }
 
@@ -404,7 +410,8 @@ impl Broker {
     /// is dropped before that, the broker stops by itself.
     pub async fn start_async(config: Config) -> Result<Self, BrokerError> {
         let (ready, started) = oneshot::channel();
-        let thread = spawn(config, move |outcome| drop(ready.send(outcome)))?;
+        let thread =
+            spawn(config, start::Faults::default(), move |outcome| drop(ready.send(outcome)))?;
         Self::of(thread, started.await.unwrap_or(Err(BrokerError::Panicked)))
     }
 
@@ -560,9 +567,10 @@ struct Ready {
 /// Starts the broker's thread; `ready` is called once.
 fn spawn(
     config: Config,
+    faults: start::Faults,
     ready: impl FnOnce(Result<Ready, BrokerError>) + Send + 'static,
 ) -> Result<JoinHandle<Result<(), BrokerError>>, BrokerError> {
-    let work = move || match set_up(&config) {
+    let work = move || match set_up(&config, faults) {
         Err(error) => {
             ready(Err(error));
             Ok(())
@@ -611,7 +619,7 @@ struct Started {
     lines: Option<LogQueue>,
 }
 
-fn set_up(config: &Config) -> Result<Started, BrokerError> {
+fn set_up(config: &Config, faults: start::Faults) -> Result<Started, BrokerError> {
     let lines = match config.log_level.as_str() {
         OFF => None,
         level => match logging::init(level, LogFormat::Text) {
@@ -632,7 +640,8 @@ fn set_up(config: &Config) -> Result<Started, BrokerError> {
     }
     let runtime =
         builder.thread_name("vltava-worker").enable_all().build().map_err(BrokerError::SetUp)?;
-    let running = runtime.block_on(start::start(values, config.sealed.clone()))?;
+    let running =
+        runtime.block_on(start::start_with_faults(values, config.sealed.clone(), faults))?;
     // A node of a cluster can do little until most other nodes are up.
     if let Err(error) = runtime.block_on(running.registered()) {
         runtime.block_on(running.shutdown());

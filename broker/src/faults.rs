@@ -13,6 +13,8 @@ use vltava_node::clock::Clock;
 use vltava_storage::disk::pacer::Pacer;
 use vltava_storage::disk::{Disk, DiskFile, LogsMax};
 
+type WrapDisk = fn(Arc<dyn Disk>) -> Arc<dyn Disk>;
+
 /// What a test makes a node believe about its machine, and does to its requests.
 #[derive(Clone, Debug, Default)]
 pub struct Faults {
@@ -24,6 +26,8 @@ pub struct Faults {
     pub is_disk_full: Option<Arc<AtomicBool>>,
     /// Has the logs instead of the data directory, which must exist for the other files.
     pub simulated_disk: Option<Arc<dyn Disk>>,
+    /// Returns the disk that the node gets instead of its own.
+    pub wrap_disk: Option<WrapDisk>,
     /// Intercepts the requests of Kafka clients.
     pub requests: Option<Arc<RequestFaults>>,
 }
@@ -31,6 +35,10 @@ pub struct Faults {
 impl Faults {
     /// The disk that the node gets instead of `disk`.
     pub(crate) fn disk(&self, disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
+        let disk = match self.wrap_disk {
+            Some(wrap) => wrap(disk),
+            None => disk,
+        };
         match self.is_disk_full.clone() {
             None => disk,
             Some(is_full) => Arc::new(FillableDisk { disk, is_full }),

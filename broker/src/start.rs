@@ -80,6 +80,7 @@ use self::founding::{Cluster, Exclusion};
 use self::obstacles::Obstacle;
 pub use self::obstacles::check_directory;
 use self::pages::Pages;
+use self::stall_responder::{Sockets, StallResponder};
 use self::tls::Tls;
 pub use crate::faults::Faults;
 
@@ -94,6 +95,7 @@ mod listeners;
 mod obstacles;
 mod pages;
 mod stage;
+mod stall_responder;
 mod tls;
 
 /// How long the threads of the pipelines may take to stop.
@@ -235,6 +237,7 @@ pub struct RunningNode {
     node: Arc<Node>,
     /// With their listeners, as configured.
     servers: Vec<(Arc<Listener>, Server)>,
+    stall_responder: StallResponder,
     pages: Pages,
     services: Services,
     following: Following,
@@ -278,8 +281,8 @@ async fn start_node(
     let config = Arc::new(config);
     let flags = &config.flags;
     let (peer_listener, own_address) = cluster::bind(&config, &policy, &stage).await?;
-    stage.set("recovering the data directory");
-    let (OpenedLogDir { log_dir, flusher }, lock) = directory::open(flags, &faults)?;
+    let sockets = Sockets::duplicate(pages[0].as_ref(), peer_listener.as_ref())?;
+    let (OpenedLogDir { log_dir, flusher }, lock) = directory::open(flags, &faults, &stage)?;
     let addresses = listeners::addresses(&listeners, &pages, peer_listener.as_ref());
     let resources = Arc::new(Resources::new(&config));
     let workers = workers(&config, addresses, &clock, &resources)?;
@@ -350,9 +353,9 @@ async fn start_node(
     let registering = observe_metadata(&node, &cluster, info, can_follow).await?;
     let services = Services::start(&node, &collector);
     let servers = listeners::serve(listeners, |it, access| tls.of(it, access), &node, &faults)?;
-    stage.end().await;
-    let pages = Pages::serve(pages, &node, &collector, &tls, sealed)?;
+    let pages = Pages::serve(pages, stage, &node, &collector, &tls, sealed).await?;
     Ok(RunningNode {
+        stall_responder: StallResponder::start(&node, sockets, &tls).map_err(StartError::Thread)?,
         node,
         servers,
         pages,
@@ -616,6 +619,7 @@ impl RunningNode {
         }
         let ending = servers.into_iter().map(|(_, server)| server.shutdown_within(grace));
         ending.collect::<JoinSet<_>>().join_all().await;
+        drop(self.stall_responder);
         if let Some(admin) = pages.admin {
             // Do not wait: a metrics scraper may keep its connection open.
             admin.shutdown_within(Duration::ZERO).await;

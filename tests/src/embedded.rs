@@ -7,11 +7,12 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use clap::Parser;
+use vltava::start::Faults;
 use vltava::{Broker, Config};
 use vltava_node::security::setup::Setup;
 
 use crate::numbers::{event_time, parts};
-use crate::{ballast, fragile, numbers, pairs};
+use crate::{ballast, fragile, numbers, pairs, stalled_disk};
 
 #[derive(Parser)]
 enum Command {
@@ -110,7 +111,8 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
         let (key, value) = set.split_once('=').ok_or("--set takes KEY=VALUE")?;
         config = config.set(key, value);
     }
-    let broker = Broker::start(config)?;
+    let faults = Faults { wrap_disk: Some(stalled_disk::wrap), ..Faults::default() };
+    let broker = Broker::start_with_faults(config, faults)?;
     let _pipeline = numbers::topology().run_in(&broker)?;
     let _counting = counts.then(|| numbers::counts().run_in(&broker)).transpose()?;
     let _by_the_second = counts.then(|| numbers::seconds().run_in(&broker)).transpose()?;

@@ -8,4 +8,5 @@ pub mod fragile;
 pub mod harness;
 pub mod numbers;
 pub mod pairs;
+pub mod stalled_disk;
 pub mod under_test;

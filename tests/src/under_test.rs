@@ -8,6 +8,7 @@
 //! | `VLTAVA_CLOCK_JUMP_MS` | the wall clock jumps this far forward right after the start |
 //! | `VLTAVA_CLOCK_FILE` | the wall clock is further ahead by the changing number in this file |
 //! | `VLTAVA_BOOT_ID` | replaces the kernel's boot id, as after a power failure |
+//! | `VLTAVA_STALLS_DIR` | the files in this directory [stall the disk](crate::stalled_disk) |
 //! | `VLTAVA_NEWEST_VERSION` | the node acts as a build with this newest cluster version |
 //! | `VLTAVA_PLANTED_BUG` | the planted bug with this name is active, except in a release build |
 
@@ -20,22 +21,25 @@ use vltava_cli::serve::TestSetup;
 use vltava_metadata::ClusterVersion;
 use vltava_node::clock::Clock;
 
+use crate::stalled_disk;
+
 pub(crate) const NEWEST_VERSION: &str = "VLTAVA_NEWEST_VERSION";
 pub(crate) const CLOCK_FILE: &str = "VLTAVA_CLOCK_FILE";
 const CLOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
-const VARIABLES: [&str; 6] = [
+const VARIABLES: [&str; 7] = [
     "VLTAVA_CLOCK_AHEAD_MS",
     "VLTAVA_CLOCK_JUMP_MS",
     CLOCK_FILE,
     "VLTAVA_BOOT_ID",
     "VLTAVA_PLANTED_BUG",
     NEWEST_VERSION,
+    stalled_disk::STALLS_DIR,
 ];
 
 /// Runs the command that the arguments of this process name.
 pub fn main() -> ExitCode {
     simulate_version();
-    let [ahead_ms, jump_ms, clock_file, boot_id, bug, _] =
+    let [ahead_ms, jump_ms, clock_file, boot_id, bug, ..] =
         VARIABLES.map(|name| std::env::var(name).ok());
     if let Some(bug) = bug {
         vltava_streams::weighted::plant_in_process(bug);
@@ -50,7 +54,7 @@ pub fn main() -> ExitCode {
         std::thread::spawn(move || follow_file(&clock, &path, in_file_ms));
     }
     vltava_cli::main_with(TestSetup {
-        faults: Faults { clock, boot_id, ..Faults::default() },
+        faults: Faults { clock, boot_id, wrap_disk: Some(stalled_disk::wrap), ..Faults::default() },
         variables: &VARIABLES,
     })
 }

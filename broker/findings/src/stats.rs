@@ -111,6 +111,8 @@ pub struct Observed {
     pub two_replicas: usize,
     /// The nodes that run with an empty data directory, and wait for admission.
     pub waiting_nodes: Vec<i32>,
+    /// The nodes that their disk blocks completely, each with the line that its `/health` would have.
+    pub stalled_disks: Vec<(i32, String)>,
     pub outage: Outage,
     /// It is set only for a caller, so its findings open no alert, and no other node gets them.
     pub exposure: Exposure,

@@ -27,6 +27,7 @@ pub mod abandoned;
 pub mod append_quota;
 mod damaged;
 pub mod health;
+pub mod observed;
 pub(crate) mod scans;
 pub mod version_file;
 
@@ -36,6 +37,7 @@ use vltava_metadata::image::PartitionImage;
 
 use self::append_quota::AppendQuota;
 use self::health::{DiskHealth, DiskWatch};
+use self::observed::{ObservedDisk, PendingReads};
 use self::scans::Scans;
 use self::version_file::VersionFile;
 use crate::telemetry::failures::Failures;
@@ -139,6 +141,7 @@ pub struct LogDir {
     pub flush_failure: Mutex<Option<String>>,
     /// The checks of whether the disk is slow or stalled.
     pub(crate) watch: Mutex<DiskWatch>,
+    pub(crate) reads: Arc<PendingReads>,
     /// The failures of the node's background work.
     pub failures: Arc<Failures>,
     /// Single replicas that had lost the state of their producers when they were opened.
@@ -188,6 +191,8 @@ impl LogDir {
     /// Recovers the write-ahead files of `disk`.
     pub fn open(disk: Arc<dyn Disk>, config: LogDirConfig) -> Result<OpenedLogDir, LogDirError> {
         let LogDirConfig { node_id, boot_id, directory_id, wal, version } = config;
+        let reads = Arc::new(PendingReads::default());
+        let disk = ObservedDisk::wrap(disk, reads.clone());
         let recovered = wal::recover(disk.clone(), wal)?;
         let former = recovered.node.clone().unwrap_or_default();
         let is_new = former.cluster_id.is_empty() && recovered.replicas.is_empty();
@@ -222,6 +227,7 @@ impl LogDir {
             version,
             flush_failure: Mutex::default(),
             watch: Mutex::default(),
+            reads,
             lost_producers: Mutex::default(),
             suspects: Mutex::default(),
             damaged_controller: Mutex::default(),

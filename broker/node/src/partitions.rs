@@ -218,9 +218,18 @@ impl Partitions {
         }
     }
 
-    /// Records whether a node's disk is full or slow.
+    /// Records whether another node's disk is full or slow.
+    ///
+    /// Such a node cannot give up a partition whose lock is held by a write that hangs. Its links still work,
+    /// so quiescent followers would trust it. They wake, and elect another leader unless they hear from it.
     pub fn note_space(&self, node: NodeId, is_full: bool) {
+        let is_new = is_full && self.peers.has_space(node);
         self.peers.note_space(node, is_full);
+        if is_new && !self.log_dir.is_impaired() {
+            let partitions = self.all();
+            let followers = partitions.iter().filter(|it| it.leadership().leader == Some(node));
+            followers.for_each(|follower| follower.end_quiescence());
+        }
     }
 
     /// Transfers the leadership of all local partitions to in-sync replicas on nodes that may lead. Used when

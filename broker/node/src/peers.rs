@@ -36,6 +36,7 @@ use vltava_streams::CrashNotes;
 
 use self::addresses::AddressHistory;
 use self::appends::Appends;
+use self::disk_stall::DiskStall;
 use self::events::Events;
 use self::hello::{Hello, NO_CLUSTER_YET, Purpose, Refusal};
 use self::identity::NodeIdentity;
@@ -55,6 +56,7 @@ mod addresses;
 pub mod appends;
 pub mod clocks;
 pub mod directory_key;
+pub mod disk_stall;
 pub mod events;
 mod frame_writer;
 pub mod hello;
@@ -137,6 +139,8 @@ struct Peer {
     process: Mutex<Option<(String, u64)>>,
     /// The reason why it refuses this node, if it does.
     refusal: Mutex<Option<String>>,
+    /// Set instead of `refusal` if the reason is its own disk.
+    disk_stall: Mutex<Option<DiskStall>>,
     /// How far its clock is ahead of this node's steady one.
     clock_ahead_ms: Mutex<Option<i64>>,
     /// Its last report of its secrets and authorities.
@@ -394,6 +398,7 @@ impl Peers {
             relayed_at: Mutex::default(),
             process: Mutex::default(),
             refusal: Mutex::default(),
+            disk_stall: Mutex::default(),
             clock_ahead_ms: Mutex::default(),
             keys: Mutex::default(),
             requests: Arc::new(Pool::new(listener::REQUESTS_MAX)),
@@ -415,6 +420,8 @@ impl Peers {
             }
             nodes.clear();
         } else if let Some(peer) = self.nodes.read().get(&node) {
+            *peer.disk_stall.lock() = refusal.and_then(|refusal| refusal.disk_stall.clone());
+            let refusal = refusal.filter(|refusal| refusal.disk_stall.is_none());
             *peer.refusal.lock() = refusal.map(|refusal| refusal.reason.clone());
         }
     }
@@ -442,7 +449,7 @@ impl Peers {
             match self.ask(node, &heartbeat).await {
                 Ok(HeartbeatResponse::OldCopy) => {
                     let reason = "an older copy of the node's data".to_owned();
-                    self.on_answer(node, Some(&Refusal { reason, is_old_copy: true }));
+                    self.on_answer(node, Some(&Refusal::of_old_copy(reason)));
                 }
                 Ok(HeartbeatResponse::Replaced) => return true,
                 _ => {}

@@ -12,13 +12,16 @@ use vltava_storage::disk::Disk;
 use vltava_storage::disk::mapped::{DirLock, MappedDisk};
 
 use super::obstacles::{self, Obstacle};
+use super::stage::Stage;
 use super::{Faults, StartError};
 
 /// Locks and recovers the data directory. A simulated disk has no lock.
 pub(super) fn open(
     flags: &Flags,
     faults: &Faults,
+    stage: &Stage,
 ) -> Result<(OpenedLogDir, Option<DirLock>), StartError> {
+    stage.set("recovering the data directory");
     let dir = &flags.data_dir;
     let open_version = || VersionFile::open(dir, faults.clock.now()).map_err(Obstacle::from);
     let (disk, lock, version): (Arc<dyn Disk>, _, _) = if let Some(disk) = &faults.simulated_disk {

@@ -53,13 +53,16 @@ impl Pages {
         Ok((sockets, stage))
     }
 
-    pub(super) fn serve(
+    /// Ends the stage, and serves the sockets.
+    pub(super) async fn serve(
         [admin, http, registry, postgres]: [Option<TcpListener>; 4],
+        stage: Stage,
         node: &Arc<Node>,
         collector: &Collector,
         tls: &Tls,
         sealed: SealedTopics,
     ) -> Result<Self, StartError> {
+        stage.end().await;
         if admin.is_some() {
             vltava_monitor::metrics::register(node);
         }

@@ -32,7 +32,7 @@ impl Stage {
         let (text, receiver) = watch::channel("starting".to_owned());
         let serve = |listener: &TcpListener| {
             let duplicate = TcpListener::from_std(listener.as_fd().try_clone_to_owned()?.into())?;
-            admin::start_early(duplicate, config, tls, receiver)
+            admin::start_unavailable(duplicate, config, tls, receiver)
         };
         Ok(Self { text, server: admin.map(serve).transpose()? })
     }

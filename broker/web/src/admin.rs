@@ -6,7 +6,8 @@
 //! lists what is wrong, one problem per line.
 //!
 //! `/ready` is about this node alone: 200 `ready` once its replicas have caught up, and otherwise 503 with
-//! the reason. While the node starts, every path responds with 503 and what the start is doing.
+//! the reason. While the node starts, every path responds with 503 and what the start is doing. The same
+//! holds while its disk blocks all its threads.
 //!
 //! With an authorizer, all but these two need a login and a right (`admin/guard.rs`).
 
@@ -15,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody, to_bytes};
-use axum::extract::Request;
+use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
@@ -93,6 +94,7 @@ pub fn start(
     let proxied = proxied_url(access.config());
     let guard = from_fn_with_state(Guard { access, login }, guard::authorize);
     let pages = pages(metrics, problems)
+        .route_layer(from_fn_with_state(collector.clone(), unless_disk_hangs))
         .merge(pipelines)
         .merge(backups::routes())
         .layer(guard)
@@ -103,15 +105,15 @@ pub fn start(
     serve(listener, pages.merge(ready), cluster_id, exposure, proxied, tls, access)
 }
 
-/// Serves `listener` while the node starts. Every request gets 503 and the current value of `stage`.
-pub fn start_early(
+/// Serves `listener` while the node starts, or is blocked. Every request gets 503 and the current `reason`.
+pub fn start_unavailable(
     listener: TcpListener,
     config: &BrokerConfig,
     tls: Option<Arc<ListenerTls>>,
-    stage: watch::Receiver<String>,
+    reason: watch::Receiver<String>,
 ) -> io::Result<HttpServer> {
     let page = move || {
-        let line = format!("{}\n", stage.borrow().as_str());
+        let line = format!("{}\n", reason.borrow().as_str());
         std::future::ready((StatusCode::SERVICE_UNAVAILABLE, line))
     };
     let pages = Router::new().fallback(page);
@@ -205,6 +207,16 @@ async fn reserve_response(request: Request, next: Next) -> Response {
     let (head, body) = response.into_parts();
     let body = to_bytes(body, bytes).await.expect("a body of a known size is in memory");
     Response::from_parts(head, reservation.body(body))
+}
+
+/// Ends the wait for a page whose thread is blocked by the disk. `/metrics` reads records to compute lags.
+async fn unless_disk_hangs(
+    State(collector): State<Collector>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let response = collector.unless_disk_hangs(next.run(request)).await;
+    response.unwrap_or_else(|| refuse(StatusCode::SERVICE_UNAVAILABLE, "the disk has stalled"))
 }
 
 fn is_json(headers: &HeaderMap) -> bool {

@@ -5,6 +5,7 @@
 //! chaos --minutes 60             new seeds
 //! chaos --minutes 0 --seed 42    the steps of one round again, but with other timing
 //! chaos --minutes 0 --upgrade    one round that upgrades, rolls back, upgrades and finalizes
+//! chaos --step StallDisk,Write   only one step, whose description has these words, on three nodes
 //! chaos --restores               destroys the cluster several times in a round, and restores a random point
 //! chaos --tiering                keeps old records only in an S3 server, which has outages
 //! chaos --binary ./vltava        a release binary as the nodes
@@ -22,7 +23,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use clap::builder::PossibleValuesParser;
-use vltava_tests::chaos::schedule::Schedule;
+use vltava_tests::chaos::schedule::{Schedule, Step};
 use vltava_tests::chaos::{self, Binaries, disasters};
 use vltava_tests::harness::{Release, Tested, broker, report};
 
@@ -43,6 +44,10 @@ struct Arguments {
     /// The steps of a round, in addition to those that add, remove, upgrade or restore nodes.
     #[arg(long, default_value_t = 18)]
     steps: usize,
+    /// Run a step whose printed description contains these texts, such as `StallDisk,One,Sync`, on three
+    /// nodes and instead of all others. It can be repeated.
+    #[arg(long, value_name = "TEXTS", conflicts_with_all = ["steps", "upgrade", "restores", "disasters"])]
+    step: Vec<String>,
     /// Upgrade three nodes, roll them back, upgrade them again and finalize, instead of adding nodes.
     #[arg(long)]
     upgrade: bool,
@@ -99,16 +104,23 @@ fn run(arguments: &Arguments) -> Tested {
     } else {
         Schedule::new
     };
-    let plan = |seed| {
-        let schedule = plan(seed, arguments.steps);
-        if arguments.tiering { schedule.tiered() } else { schedule }
+    let plan = |seed| -> Tested<Schedule> {
+        let mut schedule = match &arguments.step[..] {
+            [] => plan(seed, arguments.steps),
+            patterns => Schedule::matching(seed, patterns)?,
+        };
+        if arguments.binary.is_some() || schedule.release == Release::First {
+            println!("no disk stalls in this round: only the tests' own build has that fault");
+            schedule.steps.retain(|step| !matches!(step, Step::StallDisk(_)));
+        }
+        Ok(if arguments.tiering { schedule.tiered() } else { schedule })
     };
     let plan_disasters = |seed| disasters::schedule::Schedule::new(seed, arguments.steps);
     if arguments.dry_run {
         if arguments.disasters {
             plan_disasters(first).disasters.iter().for_each(|faults| println!("{faults:?}"));
         } else {
-            plan(first).steps.iter().for_each(|step| println!("{step:?}"));
+            plan(first)?.steps.iter().for_each(|step| println!("{step:?}"));
         }
         return Ok(());
     }
@@ -116,7 +128,7 @@ fn run(arguments: &Arguments) -> Tested {
         if arguments.disasters {
             report::capture(|| disasters::run(own, &plan_disasters(seed)))?;
         } else {
-            let schedule = plan(seed);
+            let schedule = plan(seed)?;
             let only = &arguments.only;
             let selects = |name: &str| only.is_empty() || only.iter().any(|it| it == name);
             report::capture(|| chaos::run(binaries, &schedule, &selects))?;

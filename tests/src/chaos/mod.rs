@@ -4,6 +4,8 @@
 //! | --- | --- |
 //! | [`schedule`] | the steps of a round, which follow from its seed |
 //! | `nodes` | the processes of the cluster, and their faults |
+//! | `stalls` | disks that hang, and the check that the monitors respond meanwhile |
+//! | `leak` | a client that leaks producers |
 //! | `operator` | the commands of the operator |
 //! | `store`, `backups` | the store of the backups; its outages, and restores into new clusters |
 //! | `tiering` | the settings of tiered topics, and the check that their records leave the disks |
@@ -21,11 +23,13 @@
 
 mod backups;
 pub mod disasters;
+mod leak;
 mod memory;
 mod nodes;
 mod operator;
 pub mod schedule;
 mod site;
+mod stalls;
 mod store;
 mod tiering;
 mod watchdog;
@@ -138,6 +142,10 @@ impl Round<'_> {
                 let backlog = self.nodes.build_backlog(node, mebibytes)?;
                 fault.map_or(Ok(()), |fault| self.inject(fault))?;
                 self.nodes.await_caught_up(node, &backlog)
+            }
+            Step::StallDisk(stall) => self.stall_disks(stall),
+            Step::LeakProducers { thousands, fault } => {
+                self.leak_producers(1_000 * thousands, fault)
             }
             Step::Upgrade { node } => self.nodes.upgrade(node),
             Step::RollBack { node } => self.nodes.roll_back(node),

@@ -355,7 +355,7 @@ impl Nodes {
     }
 
     /// Waits until any node may fail.
-    fn await_redundant(&self) -> Tested {
+    pub(super) fn await_redundant(&self) -> Tested {
         self.await_partitions(|it| [it.isr_nodes.len(), it.replica_nodes.len()] == [REPLICAS; 2])?;
         self.cluster.await_that(|_| match self.site.run("cluster status")? {
             status if status.contains("any single node can be stopped") => Ok(Some(())),
@@ -431,6 +431,7 @@ fn options(site: &Site, options: BrokerOptions, node: usize) -> BrokerOptions {
     let addresses = &site.addresses[node - 1];
     let options = site.secure(options, addresses).argument("--http").argument(&addresses.http);
     let options = with_new_features(site, site.webhook.configure(options), node);
+    let options = site.stalls.attach(options, node);
     let options = options.set("num.partitions", &PARTITIONS.to_string());
     let options = options.set("connections.max.reauth.ms", &LOGIN_LIFETIME.as_millis().to_string());
     SETTINGS.iter().fold(options, |options, (key, value)| options.set(key, value))

@@ -7,6 +7,7 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use crate::harness::Release;
+use crate::stalled_disk::{DiskCall, Wait};
 
 /// The replicas of a partition, if there are enough nodes.
 pub const REPLICAS: usize = 3;
@@ -15,6 +16,14 @@ pub const NODES_MAX: usize = 5;
 const PAUSE_MS: RangeInclusive<u64> = 0..=3_000;
 /// The backlog of each partition in a step that is drawn. Together they far exceed a small `memory.bytes`.
 const BACKLOG_MEBIBYTES: usize = 128;
+/// How long disks stall. The shortest stall makes them count as stalled.
+const STALL_SECONDS: RangeInclusive<u64> = 20..=90;
+/// The delay of each call to a disk that is slow.
+const STALL_DELAY_MS: RangeInclusive<u64> = 4_000..=8_000;
+/// The producers that are leaked, counted once per partition. A small node keeps about 260,000.
+const LEAK_THOUSANDS: RangeInclusive<usize> = 10..=400;
+/// How many steps are drawn to find one that was asked for.
+const SEARCH_STEPS_MAX: usize = 1_000_000;
 /// The steps that are drawn between two restores.
 const STEPS_PER_RESTORE: usize = 4;
 
@@ -69,6 +78,25 @@ pub enum Fault {
     },
 }
 
+/// The calls of one kind wait, on one disk or on all.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DiskStall {
+    pub disks: Disks,
+    pub calls: DiskCall,
+    pub wait: Wait,
+    pub seconds: u64,
+}
+
+/// The disks that stall.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Disks {
+    /// Every partition has a majority without this node.
+    One {
+        node: usize,
+    },
+    All,
+}
+
 /// Something that the operator does over the network. `choice` selects among topics, settings or nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Command {
@@ -109,6 +137,12 @@ pub enum Step {
     Backlog {
         node: usize,
         mebibytes: usize,
+        fault: Option<Fault>,
+    },
+    StallDisk(DiskStall),
+    /// A client leaks so many producers, counted once per partition. The fault follows.
+    LeakProducers {
+        thousands: usize,
         fault: Option<Fault>,
     },
     DrainAndUndrain {
@@ -216,6 +250,28 @@ impl Schedule {
         Self { seed, layout, release: Release::Current, steps: planner.steps, is_tiered: false }
     }
 
+    /// Has one step on three nodes for each pattern: the first one drawn whose description, as a round prints
+    /// it, contains all parts of the pattern. Commas separate the parts.
+    ///
+    /// Errors: a pattern that no step has.
+    pub fn matching(seed: u64, patterns: &[String]) -> Result<Self, String> {
+        let layout = Layout::Fixed(REPLICAS);
+        let mut planner = Planner::new(seed, layout);
+        let mut find = |pattern: &String| {
+            let is_wanted = |step: &Step| {
+                let description = format!("{step:?}");
+                pattern.split(',').all(|part| description.contains(part))
+            };
+            let mut drawn = (0..SEARCH_STEPS_MAX).filter_map(|_| {
+                planner.draw();
+                planner.steps.pop()
+            });
+            drawn.find(is_wanted).ok_or_else(|| format!("no step matches {pattern:?}"))
+        };
+        let steps = patterns.iter().map(&mut find).collect::<Result<_, _>>()?;
+        Ok(Self { seed, layout, release: Release::Current, steps, is_tiered: false })
+    }
+
     /// Adds tiering, and lets every second fault happen during an outage of the store.
     #[must_use]
     pub fn tiered(mut self) -> Self {
@@ -277,7 +333,7 @@ const SHORT_FAULTS: [fn(&mut Planner) -> Option<Fault>; 6] = [
     },
 ];
 
-const CARDS: [Card; 22] = [
+const CARDS: [Card; 25] = [
     |it| SHORT_FAULTS[0](it).map(Step::Fault),
     |it| SHORT_FAULTS[1](it).map(Step::Fault),
     |it| SHORT_FAULTS[2](it).map(Step::Fault),
@@ -298,6 +354,17 @@ const CARDS: [Card; 22] = [
     |it| Some(Step::StoreOutage { fault: it.fault() }),
     Planner::damage,
     Planner::backlog,
+    |it| {
+        let node = it.node();
+        it.is_redundant.then(|| it.stall(Disks::One { node }))
+    },
+    |it| Some(it.stall(Disks::All)),
+    |it| {
+        Some(Step::LeakProducers {
+            thousands: it.random.random_range(LEAK_THOUSANDS),
+            fault: it.fault(),
+        })
+    },
     Planner::drain,
     Planner::drain,
 ];
@@ -394,6 +461,15 @@ impl Planner {
             mebibytes,
             fault: self.fault(),
         })
+    }
+
+    fn stall(&mut self, disks: Disks) -> Step {
+        let kinds = [DiskCall::Sync, DiskCall::Write, DiskCall::Read];
+        let calls = *kinds.choose(&mut self.random).expect("there are kinds");
+        let ms = self.random.random_range(STALL_DELAY_MS);
+        let wait = if self.random.random() { Wait::Block } else { Wait::Delay { ms } };
+        let seconds = self.random.random_range(STALL_SECONDS);
+        Step::StallDisk(DiskStall { disks, calls, wait, seconds })
     }
 
     fn drain(&mut self) -> Option<Step> {

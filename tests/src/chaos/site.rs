@@ -19,7 +19,8 @@ use vltava_node::security::setup::Setup;
 
 use super::Binaries;
 use super::memory::Memory;
-use super::schedule::Schedule;
+use super::schedule::{Schedule, Step};
+use super::stalls::Stalls;
 use super::store::Store;
 use super::webhook::Webhook;
 use crate::harness::broker::Addresses;
@@ -53,6 +54,7 @@ pub(super) struct Site {
     pub addresses: Vec<Addresses>,
     pub webhook: Webhook,
     pub memory: Memory,
+    pub stalls: Stalls,
     store: Store,
     topics: Mutex<Vec<Topic>>,
 }
@@ -117,6 +119,7 @@ impl Site {
         if has_rust_pipelines && old_binary.is_some() && release.real_pipelines().is_none() {
             return Err("cannot find `vltava-pipelines` next to the binary of release 1.0".into());
         }
+        let has_stalls = schedule.steps.iter().any(|step| matches!(step, Step::StallDisk(_)));
         Ok(Self {
             binary: binaries.vltava.to_owned(),
             old_binary,
@@ -127,6 +130,7 @@ impl Site {
             addresses: addresses.collect::<Tested<_>>()?,
             webhook: Webhook::start()?,
             memory: Memory::default(),
+            stalls: Stalls::new(if has_stalls { schedule.node_id_max() } else { 0 })?,
             store: Store::new(is_tiered)?,
             topics: Mutex::default(),
         })

@@ -5,6 +5,8 @@
 //! continued. Nor does the finding that a pipeline waits: the cause must have its own. Once the finding is
 //! gone, the workload has [`STALL`] again to continue.
 //!
+//! While the disk of a single node is stalled, no finding names a stall: the others are a healthy majority.
+//!
 //! A named stall must end too: after each step, the round waits two minutes for every counter.
 
 use std::collections::BTreeMap;
@@ -15,6 +17,7 @@ use std::time::{Duration, Instant};
 use serde::Deserialize;
 
 use super::site::{COMMAND_DEADLINE, Site};
+use super::stalls::STALL_RESPONSE;
 use super::workloads::{Counter, Progress, Workloads};
 use crate::harness::{Failed, Tested, Worker, now_ms, process};
 
@@ -72,6 +75,7 @@ pub(super) fn start(site: Arc<Site>, workloads: Arc<Workloads>) -> Worker {
     Worker::spawn(move |stop| {
         let (begun, mut watch) = (Instant::now(), Watch::default());
         while !stop.load(Ordering::Relaxed) {
+            watch.accepts_no_finding = site.stalls.is_minority_stalled();
             let sampled = watch.sample(workloads.progress()?, begun.elapsed(), || doctor(&site));
             sampled.inspect_err(|_| {
                 // The round may notice the failure only minutes later, after its audits.
@@ -86,7 +90,7 @@ pub(super) fn start(site: Arc<Site>, workloads: Arc<Workloads>) -> Worker {
     })
 }
 
-/// The findings of the first node that responds.
+/// The findings of the first node that sends them. If their disks block all nodes, that counts as a finding.
 fn doctor(site: &Site) -> Tested<Vec<Finding>> {
     let mut errors = String::new();
     for addresses in &site.addresses {
@@ -97,6 +101,10 @@ fn doctor(site: &Site) -> Tested<Vec<Finding>> {
         }
         errors += &output.stderr;
     }
+    if errors.contains(STALL_RESPONSE) {
+        let (level, title) = ("critical".to_owned(), STALL_RESPONSE.to_owned());
+        return Ok(vec![Finding { level, rule: String::new(), title, about: About::Cluster }]);
+    }
     Err(Failed::from(format!("no node responds to doctor:\n{errors}")))
 }
 
@@ -104,6 +112,7 @@ fn doctor(site: &Site) -> Tested<Vec<Finding>> {
 struct Watch {
     counters: BTreeMap<Counter, Watched>,
     longest: (String, Duration),
+    accepts_no_finding: bool,
 }
 
 struct Watched {
@@ -142,7 +151,8 @@ impl Watch {
             if now < watched.grown_at + STALL {
                 continue;
             }
-            if let Some(finding) = findings.iter().find(|finding| finding.names(counter)) {
+            let finding = findings.iter().find(|finding| finding.names(counter));
+            if let Some(finding) = finding.filter(|_| !self.accepts_no_finding) {
                 if watched.named_at.replace(now).is_none() {
                     *named.entry(&finding.title).or_default() += 1;
                 }
@@ -201,6 +211,17 @@ mod tests {
         ] {
             assert_eq!(passes(&[(30, 0, findings)]), names, "{findings}");
         }
+    }
+
+    #[test]
+    fn no_finding_names_a_stall_while_a_majority_is_healthy() {
+        let counter = Counter { workload: "own", what: String::new(), prefixes: &["own"] };
+        let mut watch = Watch { accepts_no_finding: true, ..Watch::default() };
+        let mut sample = |now| {
+            let doctor = || Ok(serde_json::from_str(LEADERLESS)?);
+            watch.sample([(counter.clone(), 0)].into(), now, doctor).is_ok()
+        };
+        assert!(sample(Duration::ZERO) && !sample(STALL));
     }
 
     #[test]

@@ -38,20 +38,11 @@ impl Volume {
 
     /// An ext4 file system in an image in `directory`, which uses only as much space there as was written.
     pub fn ext4(directory: &Path, bytes: u64) -> Tested<Self> {
-        Self::ext4_with(directory, bytes, ["-J", "size=8"])
-    }
-
-    /// Like [`Volume::ext4`], but its writes never wait for the commit of a journal.
-    pub fn ext4_without_journal(directory: &Path, bytes: u64) -> Tested<Self> {
-        Self::ext4_with(directory, bytes, ["-O", "^has_journal"])
-    }
-
-    fn ext4_with(directory: &Path, bytes: u64, journal: [&str; 2]) -> Tested<Self> {
         let image = directory.join("image");
         let file = std::fs::File::create(&image)?;
         file.set_len(bytes)?;
         let options = "nodiscard,lazy_itable_init=0,lazy_journal_init=0,packed_meta_blocks=1";
-        let arguments = ["-q", "-F", journal[0], journal[1], "-E", options].map(Path::new);
+        let arguments = ["-q", "-F", "-J", "size=8", "-E", options].map(Path::new);
         run("mkfs.ext4", &[&arguments[..], &[&image]].concat())?;
         // If `directory` fills up later, writes to files fail, but not the journal.
         fallocate(&file, FallocateFlags::empty(), 0, METADATA_BYTES)?;

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use super::{About, Commands, Finding, Level, Rule, sentence, step};
-use crate::health::{METADATA_LINE_START, ProblemKind};
+use super::{About, Commands, Finding, Level, Rule, health, sentence, step};
+use crate::health::{HealthProblem, METADATA_LINE_START, ProblemKind};
 use crate::stats::{NodeStats, Observed};
 use crate::text::{count, duration, plain_list, plural};
 
@@ -15,6 +15,7 @@ pub(super) fn cluster(nodes: &[NodeStats], down: &[i32], commands: &Commands) ->
     let outage = no_election(nodes, down, commands).or_else(|| leaderless(nodes, down, commands));
     let mut found = replication(nodes, down, &cut, commands);
     found.extend(outage);
+    found.extend(nodes.iter().take(1).flat_map(|it| stalled_disks(&it.observed, down, commands)));
     found.extend(links(&cut, commands));
     found.extend(nodes.iter().filter_map(webhook));
     found.extend(nodes.iter().filter_map(wrong_clock));
@@ -34,6 +35,20 @@ pub fn unresponsive_node(node: i32, for_ms: i64) -> Finding {
         steps: vec![step("For details, see its log:", "journalctl -u vltava -n 100".to_owned())],
         about: About::Node(node),
     }
+}
+
+/// The disks of nodes that are down because of them. A node that responds reports its disk itself.
+fn stalled_disks(observed: &Observed, down: &[i32], commands: &Commands) -> Vec<Finding> {
+    let finding = |(node, line): &(i32, String)| {
+        let problem = HealthProblem { kind: ProblemKind::DiskFailed, line: line.clone() };
+        health(&NodeStats { node: *node, ..NodeStats::default() }, &problem, commands)
+    };
+    observed
+        .stalled_disks
+        .iter()
+        .filter(|(node, _)| down.contains(node))
+        .filter_map(finding)
+        .collect()
 }
 
 /// `Node 3 is`, `Nodes 2 and 3 are`.
@@ -283,7 +298,6 @@ mod tests {
     use super::super::findings;
     use super::*;
     use crate::alerting::StoppedNode;
-    use crate::health::HealthProblem;
     use crate::stats::Outage;
 
     /// A node that does not reach these others, and so misses leaders.
@@ -323,6 +337,14 @@ mod tests {
             titles(&[node(2, &[1, 3])], &[1, 3]),
             ["Nodes 1 and 3 are unreachable, and no leader can be elected"]
         );
+    }
+
+    #[test]
+    fn disk_that_blocks_a_node_is_named_while_the_node_is_down() {
+        let mut nodes = [node(1, &[]), node(2, &[])];
+        nodes[0].observed.stalled_disks = vec![(3, "the disk has stalled".to_owned())];
+        assert_eq!(titles(&nodes, &[3]), ["The disk of node 3 is failing", "Node 3 is down"]);
+        assert!(titles(&nodes, &[]).is_empty());
     }
 
     #[test]

@@ -10,30 +10,34 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 use tokio::time::timeout;
+use vltava_node::log_dir::health::BLOCKED_AFTER;
 use vltava_node::tasks::spawn_blocking;
 
 use super::{Collector, QUERY_TIMEOUT};
 
-/// Nobody waits longer for work on a disk that has been blocked for this time.
-const DISK_WAIT_MAX: Duration = Duration::from_secs(2);
+/// How often the disk is checked, once the work has taken [`BLOCKED_AFTER`].
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 // A node must respond to another one even if its disk hangs.
-const _: () = assert!(DISK_WAIT_MAX.as_millis() < QUERY_TIMEOUT.as_millis());
+const _: () =
+    assert!(BLOCKED_AFTER.as_millis() + CHECK_INTERVAL.as_millis() < QUERY_TIMEOUT.as_millis());
 
 /// Lets one thread at a time write a file.
 pub(super) type Writer = Arc<Mutex<()>>;
 
 impl Collector {
     /// Waits for `work`, however long it takes while the disk makes progress. Returns `None` otherwise.
-    pub(super) async fn unless_disk_hangs<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    pub async fn unless_disk_hangs<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut work = pin!(work);
+        let mut wait = BLOCKED_AFTER;
         loop {
-            if let Ok(result) = timeout(DISK_WAIT_MAX, work.as_mut()).await {
+            if let Ok(result) = timeout(wait, work.as_mut()).await {
                 return Some(result);
             }
-            if self.shared.node.partitions.log_dir().health().blocked_for >= DISK_WAIT_MAX {
+            if self.shared.node.partitions.log_dir().health().is_blocked() {
                 return None;
             }
+            wait = CHECK_INTERVAL;
         }
     }
 

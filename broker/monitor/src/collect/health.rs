@@ -12,6 +12,7 @@ use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_node::Node;
 use vltava_node::partition::{Leadership, PartitionReader, Status};
 use vltava_node::partitions::Unopened;
+use vltava_node::peers::disk_stall::DiskStall;
 use vltava_node::resources::Use;
 use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId};
 
@@ -48,8 +49,8 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
     if node.partitions.is_disk_failed() {
         add(ProblemKind::DiskFailed, DISK_OFFLINE_LINE.to_owned());
     }
-    if let Some(line) = disk_stall(node) {
-        add(ProblemKind::DiskFailed, line);
+    if let Some(stall) = node.partitions.disk_stall() {
+        add(ProblemKind::DiskFailed, stall_line(&stall));
     }
     let (damaged, others): (Vec<_>, Vec<_>) =
         node.partitions.readers().into_iter().partition(|it| it.damaged_from().is_some());
@@ -124,14 +125,11 @@ pub fn all_problems(node: &Node) -> Vec<HealthProblem> {
 }
 
 /// The line for a disk that has stalled.
-fn disk_stall(node: &Node) -> Option<String> {
-    let health = node.partitions.log_dir().health();
-    health.is_stalled().then(|| {
-        let (path, seconds) = (node.config.flags.data_dir.display(), health.blocked_for.as_secs());
-        format!(
-            "the disk of {path} has stalled: a write or a sync has not returned for {seconds} s"
-        )
-    })
+pub(super) fn stall_line(stall: &DiskStall) -> String {
+    let DiskStall { path, blocked_s } = stall;
+    format!(
+        "the disk of {path} has stalled: a read, a write or a sync has not returned for {blocked_s} s"
+    )
 }
 
 /// Replicas that cannot be opened, with one problem for each kind of cause.

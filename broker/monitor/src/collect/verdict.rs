@@ -16,6 +16,7 @@ use vltava_node::access::verdict::PendingVerdict;
 use vltava_node::resources::FixedPool;
 use vltava_protocol::ids::{NodeId, PartitionIndex};
 
+use super::health::stall_line;
 use super::history::{Event, EventKind};
 use super::queries::Stats;
 use super::sampler::is_led;
@@ -34,6 +35,9 @@ impl Collector {
         };
         let (single_replicas, two_replicas) = (count(1), count(2));
         let outage = self.outage(&responses.parts);
+        let stalls = node.peers.disk_stalls();
+        let stalled_disks: Vec<_> =
+            stalls.iter().map(|(node, it)| (node.0, stall_line(it))).collect();
         for part in &mut responses.parts {
             let is_clock_wrong = wrong_clocks.contains(&NodeId(part.node));
             let waiting_nodes = node.peers.waiting_nodes().iter().map(|it| it.0).collect();
@@ -43,6 +47,7 @@ impl Collector {
                 single_replicas,
                 two_replicas,
                 waiting_nodes,
+                stalled_disks: stalled_disks.clone(),
                 outage,
                 ..Observed::default()
             };

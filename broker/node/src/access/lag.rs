@@ -111,6 +111,8 @@ fn lag_here(
     // A client can commit any number.
     let offset = offset.max(Offset::ZERO);
     let mut lag = in_records(&view, offset, &partition.config(), now);
+    // Each request would otherwise block one more thread, and one more connection of another node.
+    let with_time = with_time && !node.partitions.log_dir().health().is_blocked();
     let from = offset.max(view.log_start_offset);
     if with_time && from < view.local_start() {
         // The index gives a lower bound. In the last segment of the log, only markers may be left to read.

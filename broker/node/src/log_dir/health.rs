@@ -17,6 +17,8 @@ use vltava_storage::ids::ReplicaId;
 
 /// The most time that one check counts. Checks are 100 ms apart, unless this node was paused.
 const STEP_MAX: Duration = Duration::from_millis(200);
+/// Nobody who only monitors the node waits for a disk on which one call has blocked this long.
+pub const BLOCKED_AFTER: Duration = Duration::from_secs(2);
 /// A disk is slow once a sync or a write-back has waited this long.
 const SLOW_AFTER: Duration = Duration::from_secs(5);
 /// A disk is stalled while one call has blocked this long.
@@ -44,8 +46,8 @@ const _: () = assert!(STALLED_AFTER.as_secs() + RECOVERY_MIN.as_secs() < LASTING
 pub struct DiskHealth {
     /// For how long the disk has been slow or stalled. `None` if it is healthy.
     pub slow_for: Option<Duration>,
-    /// For how long the oldest unfinished call has blocked: a flush round, a write-back, or the holder of a
-    /// replica's lock.
+    /// For how long the oldest unfinished call has blocked: a flush round, a write-back, a read, or the
+    /// holder of a replica's lock.
     pub blocked_for: Duration,
 }
 
@@ -58,6 +60,11 @@ impl DiskHealth {
     /// Whether it has been slow for so long that an operator should know.
     pub fn stays_slow(self) -> bool {
         self.slow_for.is_some_and(|slow_for| slow_for >= LASTING_AFTER)
+    }
+
+    /// Whether a call has blocked for so long that the next one probably would, too.
+    pub fn is_blocked(self) -> bool {
+        self.blocked_for >= BLOCKED_AFTER
     }
 
     /// Whether the disk has stopped responding.
@@ -74,6 +81,7 @@ pub(crate) struct DiskWatch {
     checked_at: Option<Instant>,
     round: Option<Wait>,
     write_back: Option<Wait>,
+    read: Option<Wait>,
     /// The wait of the bytes that were last in the queue at some check, named by the total that includes
     /// them. The next one begins when they are durable.
     backlog: Option<Wait>,
@@ -112,25 +120,30 @@ impl DiskWatch {
     }
 
     /// Makes a check. `locks` has the locked replicas, each with a number that identifies the holder.
+    /// `read` identifies the oldest read that has not returned.
     pub(crate) fn check(
         &mut self,
         now: Instant,
         progress: FlushProgress,
         locks: &[(ReplicaId, u64)],
+        read: Option<u64>,
     ) -> DiskHealth {
         let gap = self.checked_at.replace(now).map_or(Duration::ZERO, |at| now - at);
         let step = gap.min(STEP_MAX);
         self.checks += 1;
         self.measure(step, progress, locks);
+        self.read = read.map(|id| Wait::after(self.read, id, step));
 
         let length = |wait: Option<Wait>| wait.map_or(Duration::ZERO, |wait| wait.length);
         let call = length(self.round).max(length(self.write_back));
         let flush = call.max(length(self.backlog));
         let lock = self.locks.iter().map(|(_, wait)| wait.length).max().unwrap_or_default();
-        self.health.blocked_for = call.max(lock);
-        let is_calm = flush.max(lock) < CALM_WAIT_MAX;
+        let other = lock.max(length(self.read));
+        self.health.blocked_for = call.max(other);
+        let is_calm = flush.max(other) < CALM_WAIT_MAX;
         self.calm_for = if is_calm { self.calm_for + step } else { Duration::ZERO };
-        // The holder of a lock may also be computing, so only a stall counts.
+        // The holder of a lock may also be computing, and a reader may have a low priority. So only a stall
+        // of theirs counts.
         self.decide(step, flush >= SLOW_AFTER || self.health.is_stalled());
         self.health
     }

@@ -1,5 +1,6 @@
 //! The other replicas of a partition: messages to them, which of them are in sync, and leadership transfers.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -60,6 +61,11 @@ impl Partition {
         if let Some(replica) = self.replica.lock_unless_stuck() {
             self.drive_locked(replica, |replica, output| replica.on_peer_gone(gone, rank, output));
         }
+    }
+
+    /// Makes a quiescent replica take the next tick, which wakes it. This does not wait for its lock.
+    pub(crate) fn end_quiescence(&self) {
+        self.rests.store(0, Ordering::Relaxed);
     }
 
     /// Handles the return of a node. It may have restarted and not know the leader.

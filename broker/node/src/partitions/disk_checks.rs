@@ -5,6 +5,7 @@ use vltava_storage::flusher::FlushProgress;
 use vltava_storage::ids::ReplicaId;
 
 use super::Partitions;
+use crate::peers::disk_stall::DiskStall;
 
 impl Partitions {
     /// Checks whether the disk is slow or stalled. Call this at every tick. It touches no file, and waits for
@@ -14,7 +15,8 @@ impl Partitions {
         let locks = if needs_locks { self.lock_holders() } else { Vec::new() };
         let before = self.log_dir.health();
         let progress = self.flush_progress();
-        let health = self.log_dir.watch.lock().check(Instant::now(), progress, &locks);
+        let read = self.log_dir.reads.oldest();
+        let health = self.log_dir.watch.lock().check(Instant::now(), progress, &locks, read);
 
         let path = self.config.flags.data_dir.display();
         if health.is_slow() && !before.is_slow() {
@@ -29,6 +31,15 @@ impl Partitions {
         if before.is_slow() && !health.is_slow() {
             tracing::info!(%path, "the disk is no longer slow");
         }
+    }
+
+    /// The stall of the disk, if it had one at the last check.
+    pub fn disk_stall(&self) -> Option<DiskStall> {
+        let health = self.log_dir.health();
+        health.is_stalled().then(|| DiskStall {
+            path: self.config.flags.data_dir.display().to_string(),
+            blocked_s: health.blocked_for.as_secs(),
+        })
     }
 
     /// The work that waits for the disk. A failed or a full disk is reported as such.

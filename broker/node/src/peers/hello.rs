@@ -20,6 +20,7 @@ use vltava_protocol::ids::NodeId;
 use vltava_replication::codec::FRAME_VERSION;
 
 use super::directory_key::{Proof, Side, proven_key};
+use super::disk_stall::DiskStall;
 use super::identity::{NodeIdentity, is_directory_id};
 use super::intake::Intake;
 use super::outbox::Lane;
@@ -88,11 +89,18 @@ pub struct Refusal {
     pub reason: String,
     /// Whether the refused node runs on an older copy of its data, and must not take part any more.
     pub is_old_copy: bool,
+    /// From cluster version 7 on: the disk that blocks the listener. Nothing is wrong with the dialer then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_stall: Option<DiskStall>,
 }
 
 impl Refusal {
     pub(super) fn new(reason: String) -> Self {
-        Self { reason, is_old_copy: false }
+        Self { reason, is_old_copy: false, disk_stall: None }
+    }
+
+    pub(super) fn of_old_copy(reason: String) -> Self {
+        Self { is_old_copy: true, ..Self::new(reason) }
     }
 }
 

@@ -173,7 +173,8 @@ impl Link {
             peers.on_answer(self.node, rejection);
         }
         // This also applies after a rejection: the address may now belong to a node of another cluster.
-        if is_control {
+        // Only the expected node reports a stall.
+        if is_control && rejection.is_none_or(|it| it.disk_stall.is_none()) {
             peers.try_next_address(self.node, address);
         }
     }

@@ -217,7 +217,7 @@ impl<S: PeerService> Shared<S> {
             "node {node} has reported a higher epoch before: unless this handshake was delayed, \
              it runs on an outdated copy of its data"
         );
-        Some(Refusal { reason, is_old_copy: true })
+        Some(Refusal::of_old_copy(reason))
     }
 }
 

@@ -176,7 +176,7 @@ async fn delayed_hello_is_not_mistaken_for_an_outdated_copy() {
         let (mut stream, hello) = handshake.expect("it reconnects");
         assert_eq!(hello.from.directory_epoch, epoch);
         peers.send_heartbeats(2, ReplicaId(1), KeyIds::default(), ClusterVersion::FIRST).await;
-        let refusal = Refusal { reason: String::new(), is_old_copy: true };
+        let refusal = Refusal::of_old_copy(String::new());
         hello::write(&mut stream, &Answer::Refused(refusal)).await.unwrap();
     }
     assert!(tokio::time::timeout(TIMEOUT, peers.is_old_copy()).await.unwrap());

@@ -12,9 +12,10 @@ enum Work {
     Round,
     WriteBack,
     Lock,
+    Read,
 }
 
-const ALL_WORK: [Work; 3] = [Work::Round, Work::WriteBack, Work::Lock];
+const ALL_WORK: [Work; 4] = [Work::Round, Work::WriteBack, Work::Lock, Work::Read];
 
 struct Scene {
     now: Instant,
@@ -38,7 +39,7 @@ impl Scene {
         };
         let lock = call(Work::Lock).filter(|_| self.watch.needs_locks());
         let locks = Vec::from_iter(lock.map(|holder| (ReplicaId(1), holder)));
-        self.watch.check(self.now, progress, &locks)
+        self.watch.check(self.now, progress, &locks, call(Work::Read))
     }
 
     /// Begins a call, and returns the time until the health satisfies `is_reached`.
@@ -51,7 +52,9 @@ impl Scene {
 
 #[test]
 fn call_that_hangs_makes_the_disk_slow_and_then_stalled() {
-    for (work, slow_after) in [(Work::Round, 5), (Work::WriteBack, 5), (Work::Lock, 15)] {
+    for (work, slow_after) in
+        [(Work::Round, 5), (Work::WriteBack, 5), (Work::Lock, 15), (Work::Read, 15)]
+    {
         let until = |state| Scene::new().time_until(Some(work), state).as_secs();
         assert_eq!(until(DiskHealth::is_slow), slow_after, "{work:?}");
         assert_eq!(until(DiskHealth::is_stalled), 15, "{work:?}");
@@ -71,7 +74,7 @@ fn long_queue_makes_the_disk_slow_but_not_stalled() {
                 completed_bytes: round,
                 queued_bytes,
             };
-            assert!(!scene.watch.check(scene.now, progress, &[]).is_stalled());
+            assert!(!scene.watch.check(scene.now, progress, &[], None).is_stalled());
         }
         assert_eq!(scene.watch.health().is_slow(), is_slow, "{queued_bytes}");
     }
@@ -105,7 +108,7 @@ fn health_follows_the_time_in_which_the_process_runs() {
         for _ in 0..1_000 {
             let is_long = !is_disk_good && random.random_ratio(1, 200);
             let checks = random.random_range(1..if is_long { 300 } else { 5 });
-            let work = ALL_WORK.get(random.random_range(0..4)).copied();
+            let work = ALL_WORK.get(random.random_range(0..5)).copied();
             scene.calls += 1;
             for check in 0..checks {
                 let is_suspended = random.random_ratio(1, 10);
@@ -120,7 +123,8 @@ fn health_follows_the_time_in_which_the_process_runs() {
                 assert!((least..=most).contains(&health.blocked_for), "{context:?}");
                 assert!(health.is_slow() || !health.is_stalled(), "{context:?}");
                 assert!(!(is_disk_good && health.is_slow()), "{context:?}");
-                assert!(health.is_slow() || least < SLOW_AFTER || unnoticed > 0, "{context:?}");
+                let is_flush = matches!(work, Some(Work::Round | Work::WriteBack));
+                assert!(health.is_slow() || least < SLOW_AFTER || !is_flush, "{context:?}");
                 assert!(before.is_slow() || !health.is_slow() || most >= SLOW_AFTER, "{context:?}");
                 since_certain = if least >= SECOND { 0 } else { since_certain.saturating_add(1) };
                 since_possible = if most >= SECOND { 0 } else { since_possible.saturating_add(1) };
