@@ -124,9 +124,9 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(moves::node_with_a_full_disk_leads_nothing).needs(&[Need::Mounts]).takes(15, 50);
     for (case, threads) in [("one_thread", 1), ("many_threads", 32)] {
         let test = stalls::leader_whose_write_hangs_is_replaced_and_reported;
-        suite.add_case(test, case, move |test| test(threads)).takes(25, 15);
+        suite.add_case(test, case, move |test| test(threads)).takes(30, 10);
     }
-    suite.add(stalls::read_that_hangs_is_reported).takes(25, 15);
+    suite.add(stalls::read_that_hangs_is_reported).takes(30, 10);
     suite
         .add(stalls::leader_on_a_frozen_disk_is_replaced_and_reported)
         .needs(&[Need::Mounts, Need::Program("fsfreeze", "util-linux")])

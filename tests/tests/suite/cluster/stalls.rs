@@ -7,7 +7,7 @@ use vltava_tests::harness::{
     BrokerOptions, Cluster, RawBatch, RawClient, Tested, Volume, http, now_ms, paths, process,
     requests, within,
 };
-use vltava_tests::stalled_disk::{DiskCall, DiskControl, Wait};
+use vltava_tests::stalled_disk::{CLIENT_TIMEOUT, DiskCall, DiskControl, Wait};
 
 use super::{NODES, TIMEOUT};
 use crate::suite::{BINARY, vltava};
@@ -24,7 +24,7 @@ pub(crate) fn leader_on_a_frozen_disk_is_replaced_and_reported() -> Tested {
     let cluster = Cluster::start_with(BINARY, NODES, |options: BrokerOptions, node| {
         if node == 1 { options.data_dir(&data) } else { options }
     })?;
-    let busy = LoadedCluster::start(cluster)?;
+    let busy = LoadedCluster::start_with(cluster, &[CLIENT_TIMEOUT])?;
     busy.await_in_sync()?;
     let leads = |cluster: &Cluster| -> Tested<bool> {
         let mut client = RawClient::connect(cluster.brokers()[1].bootstrap())?;
