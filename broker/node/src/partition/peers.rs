@@ -239,8 +239,27 @@ impl Partition {
             return false;
         }
         let Some(transferee) = self.transferee(is_usable) else { return false };
-        self.drive_locked(replica, |replica, output| replica.transfer_to(transferee, output));
+        let may_resign = self.target_elects_without_leader(replica.target(), is_usable);
+        self.drive_locked(replica, |replica, output| {
+            if may_resign {
+                replica.resign_if_blocked(output);
+            }
+            replica.transfer_to(transferee, output);
+        });
         true
+    }
+
+    /// Whether the other replicas can still elect a leader if they have applied a further step of a move. Its
+    /// voters are then the `target`, and perhaps still this leader.
+    fn target_elects_without_leader(
+        &self,
+        target: &[ReplicaId],
+        is_usable: impl Fn(NodeId) -> bool,
+    ) -> bool {
+        let others = target.iter().filter(|replica| **replica != self.identity.replica);
+        let can_vote = |node| is_usable(node) && self.peers.is_alive(node);
+        let votes = others.clone().filter(|it| self.node_of(**it).is_some_and(can_vote)).count();
+        2 * votes > others.count() + 1
     }
 
     fn transferee(&self, may_lead: impl Fn(NodeId) -> bool) -> Option<ReplicaId> {

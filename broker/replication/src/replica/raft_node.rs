@@ -418,7 +418,7 @@ impl RaftNode {
     }
 
     /// Becomes a follower without a leader, in the same term.
-    fn stand_down(&mut self) {
+    pub fn stand_down(&mut self) {
         let term = self.term();
         self.node.raft.become_follower(term, raft::INVALID_ID);
         self.draw_election_timeout();

@@ -328,3 +328,33 @@ fn no_replica_commits_until_a_frozen_leader_thaws_or_learns_of_a_lost_tail() {
         });
     }
 }
+
+#[test]
+fn leader_whose_disk_hangs_resigns_during_a_membership_change() {
+    let [stalled, other, _] = REPLICAS;
+    let mut group = Group::new();
+    group.settle();
+    let settle = |group: &mut Group| {
+        while let Some(event) = group.due.pop() {
+            if !matches!(event, Event::Durable(id) if id == stalled) {
+                group.handle(&event);
+            }
+        }
+    };
+    group.drive(stalled, |replica, output| {
+        replica.set_target(&REPLICAS, &[ReplicaId(4)], LogConfig::default());
+        replica.tick(|_| false, output);
+        replica.propose_log_start(Offset::ZERO, output).unwrap();
+    });
+    settle(&mut group);
+    group.drive(stalled, Replica::resign_if_blocked);
+    for _ in 0..100 {
+        for id in REPLICAS {
+            group.drive(id, |replica, output| replica.tick(|_| false, output));
+            settle(&mut group);
+        }
+    }
+    let raft = group.replicas[&other].group().unwrap();
+    assert!(raft.leader().is_some_and(|leader| leader != stalled));
+    assert_eq!(raft.log().committed(), raft.log().last_index());
+}

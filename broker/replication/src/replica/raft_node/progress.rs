@@ -72,6 +72,13 @@ impl RaftNode {
         }
     }
 
+    /// Whether this leader has entries after a membership change that it has not applied. Until its disk lets
+    /// it apply the change, it can neither commit them nor complete a transfer.
+    pub fn is_blocked_by_change(&self) -> bool {
+        self.role() == Role::Leader
+            && self.change_under_way().is_some_and(|change| change < self.log().last_index())
+    }
+
     /// Returns the first membership change that this leader has not applied. A change of an older
     /// term is committed together with the leader's first entry and not before, so the index of that
     /// entry is returned instead.
