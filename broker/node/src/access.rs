@@ -548,7 +548,9 @@ impl Topic<'_> {
             TopicKey::Name(name) => self.node.partitions.get(name, index),
             TopicKey::Id(id) => self.node.partitions.get_by_id(id, index),
         };
-        if let Some(partition) = local {
+        if let Some(partition) = local
+            && (!self.node.follower.is_ahead() || self.image()?.id == partition.topic_id())
+        {
             return Ok(partition);
         }
         // Its replicas are on other nodes, or it does not exist.

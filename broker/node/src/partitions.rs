@@ -132,6 +132,12 @@ impl Partitions {
         nth(registry.topics.get(registry.names.get(&id)?)?, partition)
     }
 
+    /// The local replica that `assigned` names. An older one of the same partition is still open while the
+    /// disk keeps this node from deleting it.
+    pub fn get_assigned(&self, assigned: &PartitionImage) -> Option<Arc<Partition>> {
+        self.by_replica(assigned.replica_on(self.node)?)
+    }
+
     pub fn metrics(&self) -> &RaftMetrics {
         &self.metrics
     }

@@ -140,7 +140,7 @@ pub(super) fn serve(
     let memory = connection.memory.clone();
     node.metrics.gather(&shared, move |shared, page| shared_metrics::write(shared, &memory, page));
     let of_users = shared.clone();
-    node.follower.subscribe(move |before, image| {
+    node.follower.subscribe_early(move |before, image| {
         if !Arc::ptr_eq(&before.users, &image.users) {
             of_users.sessions.follow(image);
         }

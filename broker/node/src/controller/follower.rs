@@ -4,10 +4,14 @@
 //! group 0 ──▶ committed records ──▶ image, published ──▶ subscribers, one by one ──▶ reached
 //! ```
 //!
+//! Subscribers open files, so a disk that hangs blocks them. Newer images are still published meanwhile, or the
+//! node would keep accepting deleted users, and would hide new topics from its clients.
+//!
 //! A log that this build cannot read stops the follower, not the node. The node stays reachable and reports
 //! the cause on `/health`, but serves no partitions.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -91,9 +95,12 @@ pub struct Follower {
     /// The newest image.
     image: RwLock<Arc<MetadataImage>>,
     is_restoring: AtomicBool,
+    is_ahead: AtomicBool,
     /// The last image that all subscribers have applied. Locked while they apply one; never across an await.
     followed: Mutex<Arc<MetadataImage>>,
     subscribers: RwLock<Vec<Subscriber>>,
+    /// Those that never wait for the disk. Locked while an image is published.
+    early_subscribers: Mutex<Vec<Subscriber>>,
     progress: watch::Sender<Progress>,
 }
 
@@ -124,8 +131,10 @@ impl Follower {
             partitions,
             image: RwLock::default(),
             is_restoring: AtomicBool::new(false),
+            is_ahead: AtomicBool::new(false),
             followed: Mutex::default(),
             subscribers: RwLock::default(),
+            early_subscribers: Mutex::default(),
             progress: watch::Sender::new(progress),
         }
     }
@@ -149,6 +158,12 @@ impl Follower {
         self.is_restoring.load(Ordering::Acquire)
     }
 
+    /// Whether images were published while the disk blocked the subscribers. A local replica may then belong
+    /// to a deleted topic whose name exists again. This takes no lock either.
+    pub fn is_ahead(&self) -> bool {
+        self.is_ahead.load(Ordering::Acquire)
+    }
+
     /// Calls `react` with the previous and the new image at each change: after earlier subscribers, and
     /// before the change is answered. It is also called right away, with an empty previous image, so that
     /// nothing is missed.
@@ -159,6 +174,17 @@ impl Follower {
         let followed = self.followed.lock();
         react(&MetadataImage::default(), &followed);
         self.subscribers.write().push(Box::new(react));
+    }
+
+    /// Like [`Self::subscribe`], but `react` is called as soon as an image is published, even if a disk that
+    /// hangs blocks the other subscribers. It must not wait for the disk, and is not [repeated](Self::repeat).
+    pub fn subscribe_early(
+        &self,
+        react: impl Fn(&MetadataImage, &MetadataImage) + Send + Sync + 'static,
+    ) {
+        let mut subscribers = self.early_subscribers.lock();
+        react(&MetadataImage::default(), &self.image());
+        subscribers.push(Box::new(react));
     }
 
     /// Calls all subscribers again with the current image, to retry what failed before. Opens files, so do
@@ -203,12 +229,8 @@ impl Follower {
         self.group_zero.watch(&waiter);
         loop {
             if self.group_zero.view().high_watermark > self.progress.borrow().reached {
-                // This reads files and may open ten thousand partitions, which must not block a worker.
-                let follower = self.clone();
                 let start = self.group_zero.view().log_start_offset;
-                let advanced = tasks::spawn_blocking(move || follower.advance()).await;
-                let result = advanced.unwrap_or_else(|p| Err(FollowError::Panic(p.to_string())));
-                let failure = result.err();
+                let failure = self.advance_or_publish().await.err();
                 let view = self.group_zero.view();
                 if failure.is_some() && view.log_start_offset > start {
                     // The leader has sent a snapshot, and what was being read is deleted.
@@ -235,40 +257,83 @@ impl Follower {
         }
     }
 
+    /// Runs [`Self::advance`]. While that waits for the disk, it publishes the images of newer records.
+    async fn advance_or_publish(self: &Arc<Self>) -> Result<(), FollowError> {
+        // This reads files and may open ten thousand partitions, which must not block a worker.
+        let follower = self.clone();
+        let mut advancing = pin!(tasks::spawn_blocking(move || follower.advance()));
+        loop {
+            if let Ok(advanced) = tokio::time::timeout(RETRY_AFTER, &mut advancing).await {
+                if self.progress.borrow().reached >= self.image().applied {
+                    self.is_ahead.store(false, Ordering::Release);
+                }
+                return advanced.unwrap_or_else(|panic| Err(FollowError::Panic(panic.to_string())));
+            }
+            if self.partitions.log_dir().health().is_blocked()
+                && self.group_zero.view().high_watermark > self.image().applied
+            {
+                self.is_ahead.store(true, Ordering::Release);
+                let follower = self.clone();
+                let publish = move || follower.publish_next(&follower.image(), |_, _| {});
+                // `advance` reads the same records later, and reports their errors.
+                drop(tasks::spawn_blocking(publish).await);
+            }
+        }
+    }
+
     /// Applies the committed records and calls the subscribers. Records before an error take effect.
     fn advance(&self) -> Result<(), FollowError> {
         let mut followed = self.followed.lock();
-        let mut image = MetadataImage::clone(&self.image());
-        let view = self.group_zero.view();
-        let is_behind_snapshot = image.applied < view.log_start_offset;
-        if is_behind_snapshot {
-            // The records in between are deleted, and the log starts with a snapshot.
-            image = MetadataImage::default();
+        let note = |image: &_, record: &_| self.partitions.note_record(image, record);
+        let (image, replayed) = self.publish_next(&followed, note);
+        if let Some(image) = image {
+            self.notify(&followed, &image);
+            self.progress.send_modify(|progress| progress.reached = image.applied);
+            *followed = image;
         }
+        replayed
+    }
+
+    /// Applies the committed records that follow `before`, each after a call of `note`. Returns the resulting
+    /// image, if it is usable, and the error that has ended it early. The image is published, unless a newer
+    /// one was.
+    fn publish_next(
+        &self,
+        before: &MetadataImage,
+        note: impl Fn(&MetadataImage, &MetadataRecord),
+    ) -> (Option<Arc<MetadataImage>>, Result<(), FollowError>) {
+        let view = self.group_zero.view();
+        // If the records in between are deleted, the log starts with a snapshot.
+        let is_behind_snapshot = before.applied < view.log_start_offset;
+        let mut image = if is_behind_snapshot { MetadataImage::default() } else { before.clone() };
         let from = image.applied;
         let replayed = skipped_records(&view, from).and_then(|passed| {
             replay::visit(&view, from, |offset, replayed| {
                 if passed.contains(&offset) {
                     return Ok(());
                 }
-                apply(&mut image, offset, replayed, |image, record| {
-                    self.partitions.note_record(image, record);
-                })
+                apply(&mut image, offset, replayed, &note)
             })
         });
         if replayed.is_ok() {
             image.reach(view.high_watermark);
         } else if is_behind_snapshot {
             // Topics missing from a partial snapshot would look deleted.
-            return replayed;
+            return (None, replayed);
         }
         let image = Arc::new(image);
-        self.is_restoring.store(image.is_restoring(), Ordering::Release);
-        *self.image.write() = image.clone();
-        self.notify(&followed, &image);
-        self.progress.send_modify(|progress| progress.reached = image.applied);
-        *followed = image;
-        replayed
+        self.publish(&image);
+        (Some(image), replayed)
+    }
+
+    fn publish(&self, image: &Arc<MetadataImage>) {
+        let subscribers = self.early_subscribers.lock();
+        let before = self.image();
+        if image.applied >= before.applied {
+            self.is_restoring.store(image.is_restoring(), Ordering::Release);
+            *self.image.write() = image.clone();
+            subscribers.iter().for_each(|react| react(&before, image));
+        }
     }
 
     fn notify(&self, before: &MetadataImage, now: &MetadataImage) {

@@ -195,7 +195,7 @@ impl Controller {
                 if partition.target.len() != 2 && !partition.is_moving() {
                     continue;
                 }
-                let Some(local) = self.partitions.get_by_id(topic.id, index) else { continue };
+                let Some(local) = self.partitions.get_assigned(partition) else { continue };
                 if partition.target.len() == 2 {
                     let own = self.peers.own_id();
                     local.drop_lost_voter(|id| image.may_drop_voter(partition, own, id));

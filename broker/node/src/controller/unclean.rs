@@ -412,7 +412,7 @@ impl Controller {
         let image = self.image();
         let recover = |(at, (topic, index)): (usize, &PartitionKey)| {
             let partition = image.topic_by_id(*topic)?.partition(*index)?;
-            let local = self.partitions.get_by_id(*topic, *index)?;
+            let local = self.partitions.get_assigned(partition)?;
             let bound = partition.offset_bound();
             let has_begun = local.recover_unclean(bound, |id| image.has_left(partition, id));
             let start = request.log_starts.get().and_then(|starts| starts.get(at).copied());

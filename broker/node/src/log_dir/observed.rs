@@ -20,7 +20,9 @@ use vltava_storage::disk::{Disk, DiskFile, LogsMax};
 pub enum DiskCall {
     /// A read of data that was not written recently.
     Read,
-    /// A change of a file or of a directory.
+    /// The creation of a directory, with which each new replica begins.
+    CreateDirectory,
+    /// Any other change of a file or of a directory.
     Write,
     /// A sync, or the wait for a write-back.
     Sync,
@@ -118,7 +120,7 @@ impl<O: Observer> Disk for ObservedDisk<O> {
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
-        self.observer.observe(DiskCall::Write, || self.disk.create_dir(path))
+        self.observer.observe(DiskCall::CreateDirectory, || self.disk.create_dir(path))
     }
 
     fn remove_dir(&self, path: &Path) -> io::Result<()> {

@@ -127,6 +127,7 @@ pub(super) fn add(suite: &mut Suite) {
         suite.add_case(test, case, move |test| test(threads)).takes(30, 10);
     }
     suite.add(stalls::read_that_hangs_is_reported).takes(30, 10);
+    suite.add(stalls::stalled_node_still_follows_the_metadata).takes(25, 10);
     suite
         .add(stalls::leader_on_a_frozen_disk_is_replaced_and_reported)
         .needs(&[Need::Mounts, Need::Program("fsfreeze", "util-linux")])

@@ -108,6 +108,33 @@ pub(crate) fn read_that_hangs_is_reported() -> Tested {
     await_healthy(&cluster, 1)
 }
 
+/// The node waits for its disk while it creates the replica of the first topic.
+pub(crate) fn stalled_node_still_follows_the_metadata() -> Tested {
+    let control = DiskControl::new()?;
+    let cluster = Cluster::start_with(BINARY, NODES, |options: BrokerOptions, node| {
+        if node == 1 { control.attach(options) } else { options }
+    })?;
+    let connect = |node: usize| RawClient::connect(cluster.brokers()[node - 1].bootstrap());
+    let before = requests::create_topic(&mut connect(2)?, "before", 1, &[])?;
+    cluster.await_in_sync(&before, NODES)?;
+
+    let _syncs = control.stall(DiskCall::Sync, Wait::Block)?;
+    let _directories = control.stall(DiskCall::CreateDirectory, Wait::Block)?;
+    let mut leader = requests::leader(&cluster.bootstrap(), &before, 0)?;
+    let produce = requests::produce_request(&before, 0, -1, RawBatch::of(1, now_ms()).encode());
+    leader.send(requests::PRODUCE_VERSION, &produce)?;
+    cluster.await_that(|_| {
+        let controller = connect(2)?.call(12, &requests::metadata_request(&[]))?.controller_id;
+        Ok((controller.0 > 1).then_some(()))
+    })?;
+    for name in ["first", "second"] {
+        let topic = cluster
+            .await_that(|_| requests::create_topic(&mut connect(2)?, name, 1, &[]).map(Some))?;
+        requests::await_elected(&mut connect(1)?, &topic)?;
+    }
+    Ok(())
+}
+
 /// Waits until `vltava doctor` at the `other` node names the disk of the `stalled` one, whose own monitors
 /// must respond, too.
 fn await_reported(cluster: &Cluster, stalled: usize, other: usize) -> Tested {
