@@ -169,18 +169,6 @@ pub enum Bug {
     UnencryptedPointAccepted,
     /// An object is accepted although another cluster with the same key has encrypted it.
     ObjectOfOtherClusterAccepted,
-    /// The router reports a rejection although an earlier attempt had an unknown outcome.
-    UnknownOutcomeForgotten,
-    /// A node with a slow or stalled disk keeps its leaderships.
-    StalledLeaderKept,
-    /// A leader reads for a follower that catches up without reserving memory.
-    CatchUpNotReserved,
-    /// A pass over moves and repairs is canceled after ten seconds.
-    PassCanceled,
-    /// A service is not started again after a panic.
-    ServiceNotRestarted,
-    /// An invalid setting removes all valid ones, including the list of drained nodes.
-    InvalidSettingUndrains,
 }
 
 #[cfg(feature = "planted-bugs")]
