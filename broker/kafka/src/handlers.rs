@@ -10,7 +10,7 @@
 
 use bytes::Bytes;
 use vltava_node::resources::{Pool, run_holding};
-use vltava_node::tasks;
+use vltava_node::{host, tasks};
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::messages::{RequestBody, StrBytes, decode_request};
 
@@ -336,6 +336,10 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 /// connections. The number of such requests at a time is limited.
 async fn run_on_blocking_pool(permits: Pool, work: Boxed<Stage>) -> Stage {
     let permit = permits.acquire(1).await;
+    if host::is_simulated() {
+        // The only thread must not block while the request waits.
+        return work.await;
+    }
     let runtime = tokio::runtime::Handle::current();
     run_holding(permit, move || runtime.block_on(work)).await
 }

@@ -39,6 +39,9 @@ pub trait Host {
 
     /// Lets `time` pass, and polls the threads meanwhile.
     fn block_for(&self, time: Duration);
+
+    /// Called before each poll of a [service](crate::supervisor). A panic here is a panic of that service.
+    fn before_poll(&self, service: &'static str);
 }
 
 /// Makes this thread run on `host` from now on; `None` for the system.

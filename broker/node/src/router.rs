@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use vltava_metadata::security::Caller;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId};
+use vltava_streams::weighted::planted;
 
 use crate::partition::Partition;
 use crate::partitions::Partitions;
@@ -132,6 +133,8 @@ impl<E: Clone> Attempts<E> {
         let FailedAttempt { error, is_unknown, is_temporary } = failed;
         if is_unknown {
             self.unknown = Some(error.clone());
+        } else if planted("an unknown outcome is forgotten") {
+            self.unknown = None;
         }
         let is_safe = !is_unknown || self.retry == Retry::Idempotent;
         if is_temporary && is_safe && self.leaders.changed(self.deadline).await {

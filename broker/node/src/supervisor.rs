@@ -8,7 +8,7 @@
 //! never ends the process, which may be a user's program: the service starts again after a pause.
 
 use std::fmt;
-use std::future::pending;
+use std::future::{pending, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,7 +19,9 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::task::JoinError;
 use tokio::time::{Instant, sleep};
+use vltava_streams::weighted::planted;
 
+use crate::host;
 use crate::tasks::{self, Task};
 
 /// Bounds of the pause before a service starts again. It doubles with each panic that is still reported.
@@ -114,12 +116,24 @@ impl Supervisor {
     ) {
         let watchdog = self.watch(work);
         let task = tasks::spawn(async move {
-            while watchdog.catch(body(watchdog.clone())).await.is_none() {
+            while watchdog.catch(hosted(work, body(watchdog.clone()))).await.is_none()
+                && !planted("a service is not restarted")
+            {
                 watchdog.pause().await;
             }
         });
         self.running.lock().push(Task(task));
     }
+}
+
+/// Lets a simulated host make a service panic wherever it has waited.
+fn hosted(work: &'static str, mut body: BoxFuture<'static, ()>) -> impl Future<Output = ()> {
+    poll_fn(move |cx| {
+        if let Some(host) = host::current() {
+            host.before_poll(work);
+        }
+        body.poll_unpin(cx)
+    })
 }
 
 impl fmt::Debug for Supervisor {

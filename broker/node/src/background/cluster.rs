@@ -7,6 +7,7 @@ use std::time::Duration;
 use vltava_metadata::MetadataImage;
 use vltava_metadata::image::PartitionImage;
 use vltava_metadata::restore::Phase;
+use vltava_streams::weighted::planted;
 
 use super::housekeeping::{DISK_POLL_INTERVAL, RETRY_EVERY, retries};
 use super::leader_balance;
@@ -28,7 +29,12 @@ pub fn start(node: &Arc<Node>) {
         |node, _| async move { leader_balance::balance(&node).await },
     );
     reconcile(node, "move and repair replicas", |node, watchdog| async move {
-        node.controller.reconcile(&watchdog).await;
+        let pass = node.controller.reconcile(&watchdog);
+        if planted("a pass is canceled") {
+            let _ = tokio::time::timeout(Duration::from_secs(10), pass).await;
+        } else {
+            pass.await;
+        }
     });
     supervisor.every(
         "store offset bounds",

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use vltava_protocol::ids::{CHANGELOG_PREFIX, NodeId, TopicName};
+use vltava_streams::weighted::planted;
 
 use crate::Node;
 use crate::partition::Partition;
@@ -125,7 +126,7 @@ async fn yield_all(node: &Node) {
     let is_slow = node.partitions.log_dir().health().is_slow();
     Partitions::transfer_each(&led, |partition| {
         if is_slow {
-            partition.yield_to_majority()
+            !planted("a stalled leader keeps leading") && partition.yield_to_majority()
         } else {
             partition.transfer_leadership(|other| node.peers.has_space(other))
         }

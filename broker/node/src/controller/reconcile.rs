@@ -14,6 +14,7 @@ use vltava_protocol::ids::{NodeId, PartitionIndex};
 use vltava_protocol::record::InternalKind;
 use vltava_remote::encryption::Keys;
 use vltava_remote::key_choice;
+use vltava_streams::weighted::planted;
 
 use super::{Controller, refusal};
 use crate::supervisor::{OVERDUE_AFTER, Watchdog};
@@ -171,7 +172,9 @@ impl Controller {
         let layers = image.layers(self.config.flags.node_id, &self.config.settings);
         // The live configuration may not have followed this image yet.
         let config = self.config.in_force(&layers);
-        let drained = config.drained_nodes();
+        let is_dropped = planted("an invalid setting undrains a node")
+            && self.config.effective(&layers).is_err();
+        let drained = if is_dropped { self.config.drained_nodes() } else { config.drained_nodes() };
         let nodes = image.brokers.keys().copied();
         let alive: BTreeSet<_> = nodes.filter(|node| self.peers.is_alive(*node)).collect();
         let may_receive = |node: &&NodeId| !drained.contains(node) && self.peers.has_space(**node);

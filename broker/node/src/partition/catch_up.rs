@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use vltava_protocol::ids::TopicId;
 use vltava_replication::replica::raft_node::{Batches, ColdRead};
+use vltava_streams::weighted::planted;
 
 use super::Partition;
 use crate::resources::{Held, Pool};
@@ -80,7 +81,8 @@ impl Partition {
 async fn catch_up(own: Weak<Partition>, memory: Pool, mut read: ColdRead) {
     let mut bytes = READ_BYTES;
     loop {
-        let held = memory.acquire(bytes).await;
+        let reserved = if planted("catch-up reserves no memory") { 0 } else { bytes };
+        let held = memory.acquire(reserved).await;
         let Some(partition) = own.upgrade() else { return };
         let reader = partition.clone();
         let mut reading =

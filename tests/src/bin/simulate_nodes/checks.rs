@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use serde_json::Value;
 use vltava_client::{Aborted, ClientError, ConsumedRecord};
 use vltava_node::partition::Partition;
 use vltava_protocol::ids::Offset;
@@ -11,10 +10,10 @@ use vltava_protocol::ids::Offset;
 use crate::ledger::Writer;
 use crate::workload::{PARTITIONS, TOPIC, Workload};
 use crate::world::{World, node_id};
-use crate::{ledger, system};
+use crate::{honesty, ledger, system};
 
 /// How long a partition with a healthy majority may accept no write.
-const FAILOVER_MAX: Duration = Duration::from_secs(30);
+pub(crate) const FAILOVER_MAX: Duration = Duration::from_secs(30);
 /// How long a cluster may take to become healthy after the last fault.
 pub(crate) const RECOVERY_MAX: Duration = Duration::from_mins(2);
 const HEALTH_INTERVAL: Duration = Duration::from_secs(2);
@@ -44,21 +43,19 @@ pub(crate) fn no_disk_is_slow(world: &mut World) -> Result<(), String> {
 
 /// Each partition must commit a write of each kind of writer that begins after now.
 pub(crate) fn all_commit(world: &mut World) -> Result<(), String> {
-    all_commit_through(world, &[Writer::Kafka])?;
-    all_commit_through(world, &[Writer::Access])
+    all_commit_through(world, Writer::Kafka)?;
+    all_commit_through(world, Writer::Access)
 }
 
-/// Each partition must commit a write of one of `writers` that begins after now.
-pub(crate) fn all_commit_through(world: &mut World, writers: &[Writer]) -> Result<(), String> {
+/// Each partition must commit a write of `writer` that begins after now.
+fn all_commit_through(world: &mut World, writer: Writer) -> Result<(), String> {
     let since = system::now();
     world.run_until(FAILOVER_MAX, |world| {
         let ledger = world.ledger.borrow();
-        let has_committed = |partition| {
-            writers.iter().any(|writer| ledger.has_committed_since(*writer, partition, since))
-        };
+        let has_committed = |partition| ledger.has_committed_since(writer, partition, since);
         match PARTITIONS.into_iter().find(|partition| !has_committed(*partition)) {
             Some(partition) => {
-                Err(format!("partition {partition} has committed no write through {writers:?}"))
+                Err(format!("partition {partition} has committed no write through {writer:?}"))
             }
             None => Ok(()),
         }
@@ -92,10 +89,9 @@ async fn problem(mut workload: Workload) -> Result<Option<String>, ClientError> 
     if let Some(moving) = client.moves().await?.first() {
         return Ok(Some(format!("{moving:?} has not ended")));
     }
-    let verdict: Value = serde_json::from_slice(&client.verdict(&[]).await?).expect("it is JSON");
-    let overview = &verdict["overview"];
-    let has_problems = overview["problems"].as_u64().expect("a verdict counts its problems") > 0;
-    Ok(has_problems.then(|| format!("the verdict has problems: {}", overview["findings"])))
+    let overview = honesty::without_panics(honesty::overview(&mut client).await?);
+    let has_problems = overview.problems > 0;
+    Ok(has_problems.then(|| format!("the verdict has problems: {:?}", overview.findings)))
 }
 
 /// Ends the writers. Then all nodes must have the same metadata, and each replica and each consumer every

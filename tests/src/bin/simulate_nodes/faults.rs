@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::history::Random;
 use crate::network::LinkFault;
+use crate::panics::PanicPlan;
 use crate::system;
 use crate::world::{World, ip, node_id};
 
@@ -16,6 +17,8 @@ pub(crate) enum Fault {
     Suspension,
     /// No flush round begins.
     StalledFlusher,
+    /// Its background services keep panicking.
+    Panics,
     /// All its connections break, once.
     Reset,
     /// The links to other nodes are silent in both directions. Clients still reach it.
@@ -38,6 +41,7 @@ impl Fault {
             Self::Stop,
             Self::Suspension,
             Self::StalledFlusher,
+            Self::Panics,
             Self::Reset,
             Self::Isolation,
             Self::SilentOutward,
@@ -78,6 +82,10 @@ impl Fault {
             match self {
                 Self::Suspension => running.process.is_suspended = is_active,
                 Self::StalledFlusher => running.process.stall(is_active.then_some("flusher")),
+                Self::Panics => {
+                    let plan = if is_active { PanicPlan::OneIn(3) } else { PanicPlan::None };
+                    running.process.panics().plan.set(plan);
+                }
                 _ => {}
             }
         }

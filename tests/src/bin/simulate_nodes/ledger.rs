@@ -8,7 +8,9 @@ use bytes::Bytes;
 use vltava_client::ConsumedRecord;
 use vltava_protocol::ids::{Offset, PartitionIndex};
 
+use crate::honesty::{Activity, Progress};
 use crate::system;
+use crate::transactions::Transactions;
 
 /// The number of a record, which is also the start of its value.
 pub(crate) type RecordId = u64;
@@ -47,6 +49,10 @@ pub(crate) struct Ledger {
     /// When the newest acknowledged record of each writer and partition was created.
     newest_acknowledged: BTreeMap<(Writer, PartitionIndex), Duration>,
     pub(crate) acknowledged: usize,
+    /// The number of writes through `Access` whose outcome is unknown.
+    pub(crate) unknown: usize,
+    pub(crate) progress: Progress,
+    pub(crate) transactions: Transactions,
     /// Whether the writers must end.
     pub(crate) is_closed: bool,
 }
@@ -67,6 +73,7 @@ impl Ledger {
         offset: Offset,
     ) {
         self.acknowledged += 1;
+        self.progress.note(Activity::Writes(writer, partition));
         let newest = self.newest_acknowledged.entry((writer, partition)).or_default();
         *newest = self.created[id as usize].0.max(*newest);
         self.place(id, (partition, offset));
@@ -88,6 +95,7 @@ impl Ledger {
     pub(crate) fn consume(&mut self, record: &ConsumedRecord) {
         let id = self.observe(record);
         self.consumed.extend(id);
+        self.progress.note(Activity::Reads(record.partition));
     }
 
     /// Notes a committed record, and returns its id if it has a valid one.

@@ -17,16 +17,25 @@ use tracing::Level;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 
+use self::bugs::Bug;
 use self::scenarios::Scenario;
 
+mod bounds;
+mod bugs;
 mod checks;
+mod directed;
 mod faults;
+mod groups;
 mod history;
+mod honesty;
 mod ledger;
+mod liveness;
 mod network;
+mod panics;
 mod process;
 mod scenarios;
 mod system;
+mod transactions;
 mod workload;
 mod world;
 
@@ -48,6 +57,9 @@ struct Arguments {
     /// Run the seeds that are multiples of this twice, and compare their histories.
     #[arg(long, default_value_t = 10, requires = "seeds")]
     twice_every: u64,
+    /// Plant this bug in the product. A release build has none.
+    #[arg(long, value_enum)]
+    bug: Option<Bug>,
     /// Print the logs from this level on.
     #[arg(long, conflicts_with = "seeds")]
     log: Option<Level>,
@@ -85,6 +97,7 @@ fn run_one(arguments: &Arguments, seed: u64) -> bool {
             report(panic);
             ledger::violate(panic.to_string());
         }));
+        arguments.bug.map_or(Ok(()), Bug::plant)?;
         arguments.scenario.run(seed)
     });
     if let Err(error) = std::fs::remove_dir_all(&directory) {
@@ -102,9 +115,12 @@ fn run_one(arguments: &Arguments, seed: u64) -> bool {
 /// seed needs a new process.
 fn run_many(arguments: &Arguments, seeds: std::ops::Range<u64>) -> bool {
     let scenario = arguments.scenario.to_possible_value().expect("no scenario is hidden");
+    let bug = arguments.bug.map(|bug| bug.to_possible_value().expect("no bug is hidden"));
     let mut failures = 0;
     for seed in seeds.clone() {
-        let options = ["--scenario", scenario.get_name(), "--seed", &seed.to_string()];
+        let number = seed.to_string();
+        let mut options = vec!["--scenario", scenario.get_name(), "--seed", &number];
+        options.extend(bug.iter().flat_map(|bug| ["--bug", bug.get_name()]));
         let result = run_child(&options).and_then(|first| {
             if !seed.is_multiple_of(arguments.twice_every) {
                 return Ok(first);

@@ -20,6 +20,7 @@ use vltava_node::host::{self, Host, Output};
 
 use crate::history::{self, Random};
 use crate::network::{Interface, Network};
+use crate::panics::Panics;
 use crate::system;
 
 /// The time between two turns of an idle process. Tokio does not tell when its next timer is due, so timers
@@ -59,6 +60,7 @@ impl Process {
             blocking: RefCell::default(),
             bodies: RefCell::default(),
             stalled: Cell::default(),
+            panics: Panics::default(),
         };
         Self {
             machine,
@@ -91,6 +93,10 @@ impl Process {
         self.threads.stalled.set(thread);
     }
 
+    pub(crate) fn panics(&self) -> &Panics {
+        &self.threads.panics
+    }
+
     pub(crate) fn next_turn(&self) -> Option<Duration> {
         (!self.is_suspended).then_some(self.next_turn)
     }
@@ -110,7 +116,8 @@ impl Process {
         host::set(Some(self.threads.clone()));
         net::set_network(Some(self.interface.clone()));
         let context = self.runtime.enter();
-        let is_busy = self.threads.run_blocking() | std::mem::take(&mut self.has_input);
+        let has_worked = system::count_allocations(self.machine, || self.threads.run_blocking());
+        let is_busy = has_worked | std::mem::take(&mut self.has_input);
         self.threads.poll_bodies(self.threads.stalled.get());
         drop(context);
         self.local.block_on(&self.runtime, async {
@@ -138,6 +145,7 @@ struct Threads {
     blocking: RefCell<Vec<(Duration, Work)>>,
     bodies: RefCell<Vec<(&'static str, Body)>>,
     stalled: Cell<Option<&'static str>>,
+    panics: Panics,
 }
 
 impl Threads {
@@ -184,5 +192,9 @@ impl Host for Threads {
     fn block_for(&self, time: Duration) {
         system::advance_to(system::now() + time);
         self.poll_bodies(None);
+    }
+
+    fn before_poll(&self, service: &'static str) {
+        self.panics.before_poll(service, &self.random);
     }
 }

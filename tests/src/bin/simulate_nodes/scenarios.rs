@@ -8,20 +8,19 @@ use vltava_protocol::ids::LeaderEpoch;
 use crate::checks::{self, RECOVERY_MAX};
 use crate::faults::{self, Fault};
 use crate::history::Random;
-use crate::ledger::Writer;
+use crate::liveness::{self, DETECTION};
 use crate::workload::{PARTITIONS, TOPIC};
 use crate::world::{World, node_id};
+use crate::{bounds, directed, honesty, panics, transactions};
 
 /// The time of the overlapping faults.
 const FAULTS_TIME: Duration = Duration::from_secs(40);
 /// A third of the scenarios with a fixed course.
 const PHASE: Duration = Duration::from_secs(20);
-/// The time for the rest of a cluster to notice a fault. A write before that proves nothing.
-const DETECTION: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum Scenario {
-    /// Three to five nodes with overlapping faults and a drain, and then with one lasting fault.
+    /// Three to five nodes with overlapping faults and a drain, and then with lasting faults of a minority.
     Faults,
     /// Three nodes for a minute, in which a leader crashes and returns.
     Failover,
@@ -29,19 +28,39 @@ pub(crate) enum Scenario {
     Quiet,
     /// All disks return to an earlier state, as if they had lied about their syncs. The run must fail.
     LyingDisks,
+    /// The clients cannot reach a leader, and the verdict cannot know that. The run must fail.
+    HiddenStall,
+    /// A node reaches a leader, but gets no responses.
+    LostResponses,
+    /// The flusher of a leader stalls.
+    StalledLeader,
+    /// A follower catches up by 12 MiB over a slow link.
+    Backlog,
+    /// A node replaces many damaged replicas while a peer is slow.
+    SlowRepair,
+    /// The services of four nodes panic, and then drain one of them.
+    Panics,
+    /// One of four nodes is drained, and then two settings contradict each other.
+    Contradiction,
 }
 
 impl Scenario {
     /// Returns a summary of the run. Errors: the first violation.
     pub(crate) fn run(self, seed: u64) -> Result<String, String> {
         let mut random = Random::new(seed);
-        let nodes = if self == Self::Faults { 3 + random.index(3) } else { 3 };
+        let nodes = match self {
+            Self::Faults => 3 + random.index(3),
+            Self::Panics | Self::Contradiction => 4,
+            _ => 3,
+        };
         let mut world = World::new(nodes, random.fork());
         let result = self.run_in(&mut world, &mut random);
         let ledger = world.ledger.clone();
         world.end();
         let (acknowledged, rejected) = (ledger.borrow().acknowledged, ledger.borrow().rejected());
-        result.map(|()| format!("{nodes} nodes, {acknowledged} acknowledged, {rejected} rejected"))
+        let unknown = ledger.borrow().unknown;
+        let writes = format!("{acknowledged} acknowledged, {rejected} rejected, {unknown} unknown");
+        result.map(|()| format!("{nodes} nodes, {writes}"))
     }
 
     fn run_in(self, world: &mut World, random: &mut Random) -> Result<(), String> {
@@ -54,16 +73,35 @@ impl Scenario {
             world.clients.spawn(consumer.consume(partition));
         }
         checks::all_commit(world)?;
+        let has_coordinators = matches!(self, Self::Faults | Self::Failover | Self::Quiet);
+        if has_coordinators {
+            transactions::start(world)?;
+        }
+        let watching = honesty::watch(world.workload());
+        world.clients.spawn(watching);
         match self {
             Self::Faults => with_faults(world, random)?,
             Self::Failover => with_failover(world)?,
             Self::Quiet => without_faults(world)?,
             Self::LyingDisks => with_lying_disks(world)?,
+            Self::HiddenStall => directed::hidden_stall(world)?,
+            Self::LostResponses => directed::lost_responses(world)?,
+            Self::StalledLeader => directed::stalled_leader(world)?,
+            Self::Backlog => directed::backlog(world)?,
+            Self::SlowRepair => directed::slow_repair(world)?,
+            Self::Panics => directed::services_panic(world)?,
+            Self::Contradiction => directed::contradiction(world)?,
         }
         checks::all_serve(world)?;
+        panics::all_restart(world)?;
         checks::becomes_healthy(world, RECOVERY_MAX)?;
         checks::all_commit(world)?;
-        checks::all_agree(world)
+        if has_coordinators {
+            transactions::coordinators_work(world)?;
+        }
+        checks::all_agree(world)?;
+        transactions::all_are_atomic(world)?;
+        bounds::all_released(world)
     }
 }
 
@@ -78,18 +116,9 @@ fn with_faults(world: &mut World, random: &mut Random) -> Result<(), String> {
         })
     });
     faults::inject(world, random, FAULTS_TIME)?;
-    // With a fault on one node, each partition has a healthy majority.
     checks::all_serve(world)?;
-    let (fault, machine) = (Fault::random(random), random.index(nodes));
-    if fault == Fault::StalledFlusher {
-        // A leader yields only to nodes whose disks have recovered from the earlier faults.
-        checks::no_disk_is_slow(world)?;
-    }
-    fault.begin(world, machine);
-    world.run_for(DETECTION)?;
-    let with_fault = |error| format!("with {fault:?} on node {}: {error}", node_id(machine));
-    checks::all_commit_through(world, &[Writer::Kafka, Writer::Access]).map_err(with_fault)?;
-    fault.end(world, machine);
+    let lasting = liveness::minority(world, random);
+    liveness::survives(world, &lasting)?;
     checks::all_serve(world)?;
     world.run_until(RECOVERY_MAX, |_| match &drain {
         Some(drain) if !drain.is_finished() => Err("cannot begin or end the drain".to_owned()),
@@ -99,11 +128,7 @@ fn with_faults(world: &mut World, random: &mut Random) -> Result<(), String> {
 
 fn with_failover(world: &mut World) -> Result<(), String> {
     world.run_for(PHASE)?;
-    let leads = |index: &usize| {
-        let replica = world.node(*index).and_then(|it| it.partitions.get(TOPIC, PARTITIONS[0]));
-        replica.is_some_and(|replica| replica.leadership().is_leader)
-    };
-    let leader = (0..world.machines.len()).find(leads).ok_or("the partition has no leader")?;
+    let leader = directed::leader(world, TOPIC)?;
     Fault::Crash.begin(world, leader);
     checks::all_commit(world)?;
     world.run_for(PHASE)?;

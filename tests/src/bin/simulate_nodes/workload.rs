@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use vltava_client::admin::{ConfigChange, NewTopic, Resource};
-use vltava_client::{Client, ClientError, Outgoing, Producer, ProducerOptions};
+use vltava_client::{Client, ClientError, ConsumedRecord, Outgoing, Producer, ProducerOptions};
 use vltava_metadata::security::Operation;
 use vltava_node::access::Access;
 use vltava_node::clock::Clock;
@@ -29,7 +29,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const FETCH_WAIT: Duration = Duration::from_secs(1);
 /// The pause between two writes of one writer.
-const WRITE_PAUSE_MS: Range<u64> = 0..1_000;
+pub(crate) const WRITE_PAUSE_MS: Range<u64> = 0..1_000;
 
 /// One client of the cluster.
 pub(crate) struct Workload {
@@ -39,6 +39,15 @@ pub(crate) struct Workload {
 }
 
 impl Workload {
+    /// Another client, with its own choices.
+    pub(crate) fn fork(&mut self) -> Self {
+        Self {
+            ledger: self.ledger.clone(),
+            brokers: self.brokers.clone(),
+            random: self.random.fork(),
+        }
+    }
+
     /// Connects to a random node.
     pub(crate) async fn connect(&mut self) -> Result<Client, ClientError> {
         let broker = self.random.index(self.brokers.len());
@@ -46,7 +55,7 @@ impl Workload {
     }
 
     /// Repeats `work`, each time with a new client, until it succeeds.
-    async fn retry<T>(
+    pub(crate) async fn retry<T>(
         &mut self,
         work: impl AsyncFn(&mut Self, &mut Client) -> Result<T, ClientError>,
     ) -> T {
@@ -63,12 +72,22 @@ impl Workload {
         }
     }
 
-    pub(crate) async fn create_topic(mut self) {
+    pub(crate) async fn create_topic(self) {
+        self.create(TOPIC, PARTITIONS.len(), ("internal.segment.bytes", SEGMENT_BYTES)).await;
+    }
+
+    /// Creates a topic with three replicas and one setting.
+    pub(crate) async fn create(
+        mut self,
+        name: &str,
+        partitions: usize,
+        (key, value): (&str, usize),
+    ) {
         let topics = [NewTopic {
-            name: TOPIC.to_owned(),
-            partitions: Some(PARTITIONS.len() as i32),
+            name: name.to_owned(),
+            partitions: Some(partitions as i32),
             replication_factor: Some(3),
-            configs: vec![("internal.segment.bytes".to_owned(), SEGMENT_BYTES.to_string())],
+            configs: vec![(key.to_owned(), value.to_string())],
         }];
         self.retry(async |_, client| match client.create_topics(&topics, false).await?.remove(0) {
             Err(ClientError::Refused { code, .. })
@@ -102,18 +121,27 @@ impl Workload {
         .await;
     }
 
-    /// Reads a partition from its start, and never ends.
-    pub(crate) async fn consume(mut self, partition: PartitionIndex) {
+    pub(crate) async fn consume(self, partition: PartitionIndex) {
+        self.read(TOPIC, partition, Ledger::consume).await;
+    }
+
+    /// Reads a partition from its start with `read_committed`, and never ends.
+    pub(crate) async fn read(
+        mut self,
+        topic: &str,
+        partition: PartitionIndex,
+        note: fn(&mut Ledger, &ConsumedRecord),
+    ) {
         let position = Cell::new(Offset::ZERO);
         self.retry::<Infallible>(async |this, client| {
-            let mut topic = client.topic(TOPIC, false).await?;
+            let mut topic = client.topic(topic, false).await?;
             let mut positions = BTreeMap::from([(partition, position.get())]);
             loop {
                 let read =
                     client.fetch_with_retries(&mut topic, &mut positions, FETCH_WAIT).await?;
                 position.set(positions[&partition]);
                 for record in &read.records {
-                    this.ledger.borrow_mut().consume(record);
+                    note(&mut this.ledger.borrow_mut(), record);
                 }
                 if read.records.is_empty() {
                     sleep(RETRY_PAUSE).await;
@@ -128,42 +156,51 @@ impl Workload {
     pub(crate) async fn append(mut self, access: Access) {
         while !self.ledger.borrow().is_closed {
             sleep(self.random.millis(WRITE_PAUSE_MS)).await;
-            let Ok(topic) = access.topic(Operation::Write, TOPIC) else { continue };
             let partition = PARTITIONS[self.random.index(PARTITIONS.len())];
-            let (id, record) = self.record(partition);
-            let mut fields = BatchFields::default();
-            if self.random.index(2) == 0 {
-                fields.producer_id = ProducerId(ProducerId::FIRST_OF_REQUESTS.0 + id as i64);
-                (fields.producer_epoch, fields.base_sequence) = (ProducerEpoch(0), Sequence(0));
-            }
-            let mut builder = BatchBuilder::new(Codec::None, None);
-            builder.append(record.timestamp, None, record.value.as_deref(), &[]);
-            let batch = builder.build(&fields).expect("it is not compressed");
+            let has_key = self.random.index(2) == 0;
             let deadline = Instant::now() + self.random.millis(200..5_000);
-            match topic.append(partition, &batch, deadline).await {
-                Ok(offset) => {
-                    self.ledger.borrow_mut().acknowledge(Writer::Access, id, partition, offset);
-                }
-                Err(failure) if failure.is_unknown => {}
-                Err(_) => self.ledger.borrow_mut().reject(id),
-            }
+            self.append_once(&access, partition, has_key, deadline).await;
+        }
+    }
+
+    /// Appends one record, if the topic exists.
+    pub(crate) async fn append_once(
+        &mut self,
+        access: &Access,
+        partition: PartitionIndex,
+        has_key: bool,
+        deadline: Instant,
+    ) {
+        let Ok(topic) = access.topic(Operation::Write, TOPIC) else { return };
+        let (id, record) = self.record(partition);
+        let mut fields = BatchFields::default();
+        if has_key {
+            fields.producer_id = ProducerId(ProducerId::FIRST_OF_REQUESTS.0 + id as i64);
+            (fields.producer_epoch, fields.base_sequence) = (ProducerEpoch(0), Sequence(0));
+        }
+        let mut builder = BatchBuilder::new(Codec::None, None);
+        builder.append(record.timestamp, None, record.value.as_deref(), &[]);
+        let batch = builder.build(&fields).expect("it is not compressed");
+        let result = topic.append(partition, &batch, deadline).await;
+        let mut ledger = self.ledger.borrow_mut();
+        match result {
+            Ok(offset) => ledger.acknowledge(Writer::Access, id, partition, offset),
+            Err(failure) if failure.is_unknown => ledger.unknown += 1,
+            Err(_) => ledger.reject(id),
         }
     }
 
     /// Drains a node for some time, so that its partitions move.
     pub(crate) async fn drain(mut self, node: NodeId, time: Duration) {
         let key = || "cluster.drain.nodes".to_owned();
-        self.configure(ConfigChange::Set(key(), node.to_string())).await;
+        self.configure(&Resource::Cluster, ConfigChange::Set(key(), node.to_string())).await;
         sleep(time).await;
-        self.configure(ConfigChange::Delete(key())).await;
+        self.configure(&Resource::Cluster, ConfigChange::Delete(key())).await;
     }
 
-    async fn configure(&mut self, change: ConfigChange) {
+    pub(crate) async fn configure(&mut self, resource: &Resource, change: ConfigChange) {
         let changes = [change];
-        self.retry(async |_, client| {
-            client.alter_config(&Resource::Cluster, &changes, false).await
-        })
-        .await;
+        self.retry(async |_, client| client.alter_config(resource, &changes, false).await).await;
     }
 
     fn record(&mut self, partition: PartitionIndex) -> (RecordId, Outgoing) {

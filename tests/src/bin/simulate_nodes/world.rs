@@ -22,12 +22,16 @@ use crate::history::{self, Random};
 use crate::ledger::{self, Ledger};
 use crate::network::Network;
 use crate::process::Process;
-use crate::system;
 use crate::workload::Workload;
+use crate::{bounds, system, transactions};
 
 const KAFKA_PORT: u16 = 9092;
 const PEER_PORT: u16 = 9093;
-const SETTINGS: [&str; 1] = ["memory.bytes=536870912"];
+const SETTINGS: [&str; 3] = [
+    "memory.bytes=536870912",
+    "offsets.topic.num.partitions=2",
+    "transaction.state.log.num.partitions=2",
+];
 /// The time between two checks of a condition.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -237,11 +241,11 @@ impl World {
     }
 }
 
-/// The life of a node, as in `vltava serve`, with a writer inside.
+/// The life of a node, as in `vltava serve`, with its writers and checks inside.
 async fn serve(
     config: BrokerConfig,
     faults: Faults,
-    workload: Workload,
+    mut workload: Workload,
     node: Rc<RefCell<Option<Arc<Node>>>>,
     stop: Rc<Notify>,
 ) -> Result<(), StartError> {
@@ -250,7 +254,11 @@ async fn serve(
         () = stop.notified() => return Ok(()),
     };
     let access = Access::new(running.node().clone(), Caller::system("simulator"));
-    let writer = spawn_local(workload.append(access));
+    let tasks = [
+        spawn_local(transactions::write(workload.fork(), access.clone())),
+        spawn_local(workload.append(access)),
+        spawn_local(bounds::watch(running.node().clone())),
+    ];
     let serving = async {
         running.registered().await?;
         node.replace(Some(running.node().clone()));
@@ -261,7 +269,7 @@ async fn serve(
         () = stop.notified() => Ok(()),
     };
     node.take();
-    writer.abort();
+    tasks.iter().for_each(JoinHandle::abort);
     running.shutdown().await;
     result
 }

@@ -1,0 +1,80 @@
+//! The liveness mode, as in TigerBeetle's simulator: a majority of the nodes is healthy, and the faults of
+//! the others do not end. Random faults alone would hide a stall, because the next fault often resolves it.
+
+use std::time::Duration;
+
+use vltava_metadata::image::PartitionImage;
+use vltava_protocol::ids::NodeId;
+use vltava_storage::ids::ReplicaId;
+
+use crate::checks::{self, FAILOVER_MAX};
+use crate::faults::Fault;
+use crate::history::Random;
+use crate::ledger::Writer;
+use crate::system;
+use crate::workload::{PARTITIONS, TOPIC};
+use crate::world::{World, node_id};
+
+/// The time for the rest of a cluster to notice a fault. A write before that proves nothing.
+pub(crate) const DETECTION: Duration = Duration::from_secs(5);
+/// How long a partition without a majority stays so, for the check of [honesty](crate::honesty).
+const OUTAGE: Duration = Duration::from_secs(45);
+
+/// Random faults for a random minority of the machines.
+pub(crate) fn minority(world: &World, random: &mut Random) -> Vec<(Fault, usize)> {
+    let mut machines: Vec<_> = (0..world.machines.len()).collect();
+    let count = 1 + random.index((machines.len() - 1) / 2);
+    let choose = |_| (Fault::random(random), machines.swap_remove(random.index(machines.len())));
+    (0..count).map(choose).collect()
+}
+
+/// Begins the `faults` in a cluster whose nodes all serve. Each partition with a majority on the other
+/// machines must commit a write within 30 seconds. Only then do the faults end.
+pub(crate) fn survives(world: &mut World, faults: &[(Fault, usize)]) -> Result<(), String> {
+    if faults.iter().any(|(fault, _)| *fault == Fault::StalledFlusher) {
+        // A leader yields only to nodes whose disks have recovered from the earlier faults.
+        checks::no_disk_is_slow(world)?;
+    }
+    let faulty: Vec<_> = faults.iter().map(|(_, machine)| node_id(*machine)).collect();
+    let healthy = (0..world.machines.len()).filter(|index| !faulty.contains(&node_id(*index)));
+    let witness = healthy.into_iter().find_map(|index| world.node(index));
+    let witness = witness.ok_or("no healthy node serves")?;
+    for (fault, machine) in faults {
+        fault.begin(world, *machine);
+    }
+    world.run_for(DETECTION)?;
+    let (since, mut has_outage) = (system::now(), false);
+    let committed = world.run_until(FAILOVER_MAX.saturating_sub(DETECTION), |world| {
+        let (image, ledger) = (witness.follower.image(), world.ledger.borrow());
+        let topic = image.topic(TOPIC).ok_or("the topic is lost")?;
+        for (partition, assigned) in PARTITIONS.into_iter().zip(&topic.partitions) {
+            let has_committed = |writer| ledger.has_committed_since(writer, partition, since);
+            if !has_majority(assigned, &faulty) {
+                has_outage = true;
+            } else if !has_committed(Writer::Kafka) && !has_committed(Writer::Access) {
+                return Err(format!("partition {partition} has committed no write"));
+            }
+        }
+        Ok(())
+    });
+    let described: Vec<_> = faults.iter().map(|(fault, _)| fault).zip(&faulty).collect();
+    committed.map_err(|error| format!("with the lasting faults {described:?}: {error}"))?;
+    if has_outage {
+        world.run_for(OUTAGE)?;
+    }
+    for (fault, machine) in faults {
+        fault.end(world, *machine);
+    }
+    Ok(())
+}
+
+/// Whether the healthy nodes have a majority of the replicas, both before and after the current move.
+fn has_majority(partition: &PartitionImage, faulty: &[NodeId]) -> bool {
+    let all = partition.replicas.iter().map(|(replica, _)| *replica);
+    let before: Vec<_> = all.filter(|replica| !partition.adding.contains(replica)).collect();
+    let is_healthy =
+        |replica: &&ReplicaId| partition.node_of(**replica).is_some_and(|it| !faulty.contains(&it));
+    [&before, &partition.target]
+        .iter()
+        .all(|it| 2 * it.iter().filter(is_healthy).count() > it.len())
+}
