@@ -19,9 +19,9 @@ use vltava_storage::read_view::ReadView;
 use vltava_storage::scan::{Batch, Inflater, PageCache};
 
 use super::Access;
-use crate::Node;
 pub use crate::peers::messages::Lag;
 use crate::peers::messages::Lags;
+use crate::{Node, host};
 
 /// The maximum number of positions in one request. With the longest topic names, that is 600 kB.
 const POSITIONS_MAX: usize = 2_000;
@@ -60,7 +60,8 @@ pub fn lags(
         }
         lags.push(lag);
     }
-    if elsewhere.is_empty() {
+    // The only thread of a simulation cannot block until other nodes have responded.
+    if elsewhere.is_empty() || host::is_simulated() {
         return lags;
     }
     let answers = node.peers.runtime().block_on(async {

@@ -149,7 +149,7 @@ pub(crate) fn slow_repair(world: &mut World) -> Result<(), String> {
             replica.on_damage("the simulator reports damage");
         }
     });
-    world.run_until(RECOVERY_MAX, |_| {
+    world.run_until(2 * FAILOVER_MAX, |_| {
         let image = node.follower.image();
         let topic = image.topic(DAMAGED).ok_or("the topic is lost")?;
         let is_assigned = |replica| topic.partitions.iter().any(|it| it.node_of(replica).is_some());
@@ -169,9 +169,9 @@ pub(crate) fn services_panic(world: &mut World) -> Result<(), String> {
         running.for_each(|running| running.process.panics().plan.set(plan));
     };
     plan(world, PanicPlan::EachOnce);
-    world.run_for(3 * DETECTION)?;
+    world.run_for(2 * DETECTION)?;
     plan(world, PanicPlan::None);
-    panics::all_restart(world)?;
+    panics::all_restart(world, DETECTION)?;
     world.run_for(DETECTION)?;
     let mut workload = world.workload();
     let asking = async move { workload.retry(async |_, it| honesty::overview(it).await).await };
@@ -203,6 +203,9 @@ pub(crate) fn contradiction(world: &mut World) -> Result<(), String> {
     const MAX_KEY: &str = "log.cleaner.max.compaction.lag.ms";
     let set = |key: &str, value: &str| ConfigChange::Set(key.to_owned(), value.to_owned());
     let drained = 0;
+    // With these partitions, an empty node that is not drained would get replicas.
+    let creating = world.workload().create("more", 6, ("segment.bytes", 1 << 20));
+    world.complete("create more partitions", RECOVERY_MAX, creating)?;
     drain(world, drained)?;
     let controller = metadata_leader(world)?;
     configure(world, controller, Resource::Broker(node_id(controller)), set(MIN_KEY, "2"))?;
@@ -211,14 +214,14 @@ pub(crate) fn contradiction(world: &mut World) -> Result<(), String> {
     configure(world, other, Resource::Cluster, set(MAX_KEY, "1"))?;
     let node = serving(world, controller)?;
     world.clients.spawn(async move {
-        for _ in 0..4 * DETECTION.as_secs() {
+        for _ in 0..3 * DETECTION.as_secs() {
             if hosts_replica(&node, drained) {
                 ledger::violate(format!("the drained node {} has a replica", node_id(drained)));
             }
             sleep(Duration::from_secs(1)).await;
         }
     });
-    world.run_for(5 * DETECTION)?;
+    world.run_for(3 * DETECTION)?;
     for key in [MAX_KEY, DRAIN_KEY] {
         configure(world, other, Resource::Cluster, ConfigChange::Delete(key.to_owned()))?;
     }
@@ -264,9 +267,11 @@ fn serving(world: &World, machine: usize) -> Result<Arc<Node>, String> {
 
 /// Waits until the first partition of a topic has a leader, and returns its machine.
 pub(crate) fn leader(world: &mut World, topic: &str) -> Result<usize, String> {
-    find(world, |node| {
-        node.partitions.get(topic, FIRST).is_some_and(|it| it.leadership().is_leader)
-    })
+    find(world, |node| leads_partition(node, topic, FIRST))
+}
+
+pub(crate) fn leads_partition(node: &Node, topic: &str, partition: PartitionIndex) -> bool {
+    node.partitions.get(topic, partition).is_some_and(|replica| replica.leadership().is_leader)
 }
 
 fn metadata_leader(world: &mut World) -> Result<usize, String> {

@@ -8,6 +8,7 @@ use vltava_protocol::ids::NodeId;
 use vltava_storage::ids::ReplicaId;
 
 use crate::checks::{self, FAILOVER_MAX};
+use crate::directed::leads_partition;
 use crate::faults::Fault;
 use crate::history::Random;
 use crate::ledger::Writer;
@@ -31,7 +32,9 @@ pub(crate) fn minority(world: &World, random: &mut Random) -> Vec<(Fault, usize)
 /// Begins the `faults` in a cluster whose nodes all serve. Each partition with a majority on the other
 /// machines must commit a write within 30 seconds. Only then do the faults end.
 pub(crate) fn survives(world: &mut World, faults: &[(Fault, usize)]) -> Result<(), String> {
-    if faults.iter().any(|(fault, _)| *fault == Fault::StalledFlusher) {
+    let stalled = faults.iter().filter(|(fault, _)| *fault == Fault::StalledFlusher);
+    let stalled: Vec<_> = stalled.filter_map(|(_, machine)| world.node(*machine)).collect();
+    if !stalled.is_empty() {
         // A leader yields only to nodes whose disks have recovered from the earlier faults.
         checks::no_disk_is_slow(world)?;
     }
@@ -53,6 +56,9 @@ pub(crate) fn survives(world: &mut World, faults: &[(Fault, usize)]) -> Result<(
                 has_outage = true;
             } else if !has_committed(Writer::Kafka) && !has_committed(Writer::Access) {
                 return Err(format!("partition {partition} has committed no write"));
+            } else if stalled.iter().any(|node| leads_partition(node, TOPIC, partition)) {
+                // Its followers commit without it, but only until the queue of its flusher is full.
+                return Err(format!("a node with a stalled flusher leads partition {partition}"));
             }
         }
         Ok(())

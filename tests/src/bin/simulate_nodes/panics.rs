@@ -3,8 +3,8 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::panic::resume_unwind;
+use std::time::Duration;
 
-use crate::checks::RECOVERY_MAX;
 use crate::history::Random;
 use crate::world::{World, node_id};
 
@@ -50,9 +50,9 @@ impl Panics {
     }
 }
 
-/// Waits until each service that has panicked runs again.
-pub(crate) fn all_restart(world: &mut World) -> Result<(), String> {
-    world.run_until(RECOVERY_MAX, |world| {
+/// Within `limit`, each service that has panicked must run again.
+pub(crate) fn all_restart(world: &mut World, limit: Duration) -> Result<(), String> {
+    world.run_until(limit, |world| {
         for (index, machine) in world.machines.iter().enumerate() {
             let Some(running) = &machine.running else { continue };
             let services = running.process.panics().services.borrow();

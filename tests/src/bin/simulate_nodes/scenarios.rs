@@ -93,7 +93,7 @@ impl Scenario {
             Self::Contradiction => directed::contradiction(world)?,
         }
         checks::all_serve(world)?;
-        panics::all_restart(world)?;
+        panics::all_restart(world, RECOVERY_MAX)?;
         checks::becomes_healthy(world, RECOVERY_MAX)?;
         checks::all_commit(world)?;
         if has_coordinators {
