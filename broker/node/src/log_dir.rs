@@ -28,6 +28,7 @@ pub mod append_quota;
 mod damaged;
 pub mod health;
 pub(crate) mod scans;
+pub(crate) mod small_file;
 pub mod version_file;
 
 pub use vltava_coordinator::snapshot::Snapshots;

@@ -20,14 +20,16 @@ pub(super) fn open(
     faults: &Faults,
 ) -> Result<(OpenedLogDir, Option<DirLock>), StartError> {
     let dir = &flags.data_dir;
-    let open_version = || VersionFile::open(dir, faults.clock.now()).map_err(Obstacle::from);
+    let open_version = |disk: Arc<dyn Disk>| {
+        VersionFile::open(disk, dir, faults.clock.now()).map_err(Obstacle::from)
+    };
     let (disk, lock, version): (Arc<dyn Disk>, _, _) = if let Some(disk) = &faults.simulated_disk {
-        (disk.clone(), None, open_version()?)
+        (disk.clone(), None, open_version(disk.clone())?)
     } else {
         let disk = MappedDisk::open(dir)
             .map_err(|source| StartError::Disk { dir: dir.clone(), source })?;
         let lock = DirLock::acquire(dir)?;
-        let version = open_version()?;
+        let version = open_version(disk.clone())?;
         // The directory contains records and the credentials of users.
         if let Err(error) = std::fs::set_permissions(dir, Permissions::from_mode(0o700)) {
             tracing::warn!(%error, "other users of this machine may be able to read the data directory");
@@ -41,6 +43,6 @@ pub(super) fn open(
     let mut config = LogDirConfig { version: version.into(), ..LogDirConfig::new(flags.node_id) };
     config.boot_id = faults.boot_id.clone().unwrap_or(config.boot_id);
     let opened = LogDir::open(faults.disk(disk), config)?;
-    opened.log_dir.note_fenced(scrubber::fenced_replicas(dir));
+    opened.log_dir.note_fenced(scrubber::fenced_replicas(&*opened.log_dir.disk));
     Ok((opened, lock))
 }

@@ -109,7 +109,8 @@ mod tests {
         assert!(refusal(dir.path()).unwrap().contains("it contains x-0/."));
         write(dir.path().join(KAFKA_FILE), "version=1").unwrap();
         assert!(refusal(dir.path()).unwrap().contains("it contains meta.properties."));
-        VersionFile::open(dir.path(), vltava_protocol::ids::Timestamp(0)).unwrap();
+        let disk = MappedDisk::open(dir.path()).unwrap();
+        VersionFile::open(disk, dir.path(), vltava_protocol::ids::Timestamp(0)).unwrap();
         create_dir(dir.path().join(WAL_DIR)).unwrap();
         assert_eq!(refusal(dir.path()), None, "it is ours");
     }

@@ -93,7 +93,7 @@ pub(super) fn run(args: &RepairArgs) -> Result<(), CommandError> {
     let disk: Arc<dyn Disk> = disk;
     let config = WalConfig::default();
     let recovered = wal::recover(disk.clone(), config).map_err(CommandError::failed)?;
-    let damaged = find(&disk, &recovered, &unloadable_replicas(&args.data_dir))?;
+    let damaged = find(&disk, &recovered, &unloadable_replicas(&*disk))?;
     drop(recovered);
     if damaged.is_empty() {
         return output::line(NOTHING_FOUND);

@@ -7,7 +7,6 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,9 +15,11 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use vltava_protocol::format::from_json;
 use vltava_protocol::ids::Offset;
+use vltava_storage::disk::Disk;
 use vltava_storage::ids::{LogIndex, ReplicaId};
 
 use crate::Node;
+use crate::log_dir::small_file::{self, Durability};
 use crate::partition::damage::scan;
 use crate::partitions::Partitions;
 use crate::supervisor::{Watchdog, blocking};
@@ -34,11 +35,9 @@ const SAVE_EVERY: Duration = Duration::from_secs(10);
 /// the previous one. The progress is also saved when the node stops.
 pub fn start(node: &Arc<Node>) {
     let interval = Duration::from_millis(node.config.log_scrub_interval_ms.unsigned_abs());
-    let path = node.config.flags.data_dir.join(FILE_NAME);
     let scrubber = Arc::new(Scrubber {
         partitions: Arc::clone(&node.partitions),
-        progress: Mutex::new(Progress::load(&path)),
-        path,
+        progress: Mutex::new(Progress::load(&*node.partitions.log_dir().disk)),
         has_save_failed: Mutex::new(false),
     });
     node.partitions.log_dir().suspects.lock().extend(&scrubber.progress.lock().damaged);
@@ -51,26 +50,25 @@ pub fn start(node: &Arc<Node>) {
     supervisor.on_stop(move || scrubber.save());
 }
 
-/// The replicas that were out of service when the node last saved its progress in `data_dir`.
-pub fn fenced_replicas(data_dir: &Path) -> BTreeSet<ReplicaId> {
-    saved(data_dir).map(|progress| progress.fenced).unwrap_or_default()
+/// The replicas that were out of service when the node last saved its progress on `disk`.
+pub fn fenced_replicas(disk: &dyn Disk) -> BTreeSet<ReplicaId> {
+    saved(disk).map(|progress| progress.fenced).unwrap_or_default()
 }
 
 /// The replicas that needed a truncation for their state to load when the node last saved its progress.
-pub fn unloadable_replicas(data_dir: &Path) -> BTreeSet<ReplicaId> {
-    saved(data_dir).map(|progress| progress.unloadable).unwrap_or_default()
+pub fn unloadable_replicas(disk: &dyn Disk) -> BTreeSet<ReplicaId> {
+    saved(disk).map(|progress| progress.unloadable).unwrap_or_default()
 }
 
-fn saved(data_dir: &Path) -> Option<Progress> {
+fn saved(disk: &dyn Disk) -> Option<Progress> {
     // The scrubber reports an unreadable file when it starts.
-    let text = std::fs::read(data_dir.join(FILE_NAME)).unwrap_or_default();
+    let text = small_file::read(disk, FILE_NAME).unwrap_or_default();
     from_json(&text).ok()
 }
 
 struct Scrubber {
     partitions: Arc<Partitions>,
     progress: Mutex<Progress>,
-    path: PathBuf,
     /// Whether the last save has failed. The lock is held during a save.
     has_save_failed: Mutex<bool>,
 }
@@ -138,12 +136,11 @@ impl Scrubber {
         progress.fenced = replicas.filter(is_fenced).collect();
         let unloadable = self.partitions.all().into_iter().filter(|it| it.needs_truncation());
         progress.unloadable = unloadable.map(|partition| partition.replica_id()).collect();
-        let saved = progress.save(&self.path);
+        let saved = progress.save(&*self.partitions.log_dir().disk);
         if let Err(error) = &saved
             && !*has_failed
         {
-            let path = self.path.display();
-            tracing::warn!(%path, %error, "cannot save the progress of the check of all records");
+            tracing::warn!(file = FILE_NAME, %error, "cannot save the progress of the check of all records");
         }
         *has_failed = saved.is_err();
         if *has_failed {
@@ -187,24 +184,20 @@ impl Progress {
         Self { age_ms: 0, counted_at: Instant::now(), position, damaged, fenced, unloadable }
     }
 
-    fn load(path: &Path) -> Self {
-        match std::fs::read(path).and_then(|text| Ok(from_json::<Self>(&text)?)) {
+    fn load(disk: &dyn Disk) -> Self {
+        match small_file::read(disk, FILE_NAME).and_then(|text| Ok(from_json::<Self>(&text)?)) {
             Ok(progress) => progress,
             Err(error) if error.kind() == ErrorKind::NotFound => Self::new(None),
             Err(error) => {
-                let path = path.display();
-                tracing::warn!(%path, %error, "cannot read the saved progress; checking all records now");
+                tracing::warn!(file = FILE_NAME, %error, "cannot read the saved progress; checking all records now");
                 Self::new(Some(Position::default()))
             }
         }
     }
 
-    #[allow(clippy::disallowed_methods, reason = "this file may be lost, unlike those of a log")]
-    fn save(mut self, path: &Path) -> io::Result<()> {
+    fn save(mut self, disk: &dyn Disk) -> io::Result<()> {
         self.age_ms = u64::try_from(self.age().as_millis()).unwrap_or(u64::MAX);
-        let new = path.with_extension("new");
-        std::fs::write(&new, serde_json::to_vec(&self)?)?;
-        std::fs::rename(new, path)
+        small_file::replace(disk, FILE_NAME, &serde_json::to_vec(&self)?, Durability::Unsynced)
     }
 
     fn age(&self) -> Duration {
@@ -227,25 +220,26 @@ impl Progress {
 
 #[cfg(test)]
 mod tests {
+    use vltava_storage::disk::sim::SimDisk;
+
     use super::*;
 
     const DAY: Duration = Duration::from_hours(24);
     const WEEK: Duration = Duration::from_hours(7 * 24);
 
-    fn restarted(progress: Progress, path: &Path) -> Progress {
-        progress.save(path).unwrap();
-        Progress::load(path)
+    fn restarted(progress: Progress, disk: &SimDisk) -> Progress {
+        progress.save(disk).unwrap();
+        Progress::load(disk)
     }
 
     #[tokio::test(start_paused = true)]
     async fn daily_restarts_neither_postpone_nor_restart_a_round() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join(FILE_NAME);
-        let mut progress = Progress::load(&path);
+        let disk = SimDisk::new(0);
+        let mut progress = Progress::load(&disk);
         for days_left in (1..=7_u32).rev() {
             assert_eq!(progress.until_due(WEEK), DAY * days_left);
             tokio::time::advance(DAY).await;
-            progress = restarted(progress, &path);
+            progress = restarted(progress, &disk);
         }
         assert_eq!(progress.until_due(WEEK), Duration::ZERO);
         assert_eq!(progress.begin_round(), Position::default());
@@ -253,16 +247,17 @@ mod tests {
         let position = Position { replica: ReplicaId(7), offset: i64::MAX, index: 9 };
         progress.position = Some(position);
         tokio::time::advance(DAY).await;
-        progress = restarted(progress, &path);
+        progress = restarted(progress, &disk);
         assert_eq!(progress.until_due(WEEK), Duration::ZERO);
         assert_eq!(progress.begin_round(), position);
         progress.position = None;
-        assert_eq!(restarted(progress, &path).until_due(WEEK), DAY * 6);
+        assert_eq!(restarted(progress, &disk).until_due(WEEK), DAY * 6);
     }
 
     #[tokio::test]
     async fn unreadable_file_begins_a_round_at_once() {
-        let empty = tempfile::NamedTempFile::new().unwrap();
-        assert_eq!(Progress::load(empty.path()).until_due(WEEK), Duration::ZERO);
+        let disk = SimDisk::new(0);
+        small_file::replace(&disk, FILE_NAME, b"", Durability::Unsynced).unwrap();
+        assert_eq!(Progress::load(&disk).until_due(WEEK), Duration::ZERO);
     }
 }

@@ -9,21 +9,24 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use vltava_metadata::ClusterVersion;
 use vltava_protocol::ids::Timestamp;
+use vltava_storage::disk::Disk;
 use vltava_storage::paths::WAL_DIR;
 
-use crate::security::setup::write_file;
+use super::small_file::{self, Durability};
 
 const NAME: &str = "version";
 
-/// The version of a data directory. The default has no file, for simulated disks.
+/// The version of a data directory. The default has no file, for unit tests.
 #[derive(Debug, Default)]
 pub struct VersionFile {
-    path: Option<PathBuf>,
+    /// The disk with the file, and the path of its root for messages.
+    place: Option<(Arc<dyn Disk>, PathBuf)>,
     /// Locked during a write.
     writing: Mutex<()>,
     content: Mutex<Content>,
@@ -90,20 +93,22 @@ pub enum VersionError {
 impl VersionFile {
     /// Checks that this build can open a directory, which may be empty or missing. Writes nothing.
     pub fn check(dir: &Path) -> Result<(), VersionError> {
-        read(dir).map(drop)
+        // In this order, because another process may be creating first the file and then the data.
+        let has_data = dir.join(WAL_DIR).is_dir();
+        parse(dir, has_data, std::fs::read(dir.join(NAME))).map(drop)
     }
 
     /// Like [`VersionFile::check`], and creates the file in a new directory. The caller must hold the lock of
-    /// the directory.
-    pub fn open(dir: &Path, now: Timestamp) -> Result<Self, VersionError> {
-        let (path, found) = (dir.join(NAME), read(dir)?);
+    /// the directory `dir`, which is the root of `disk`.
+    pub fn open(disk: Arc<dyn Disk>, dir: &Path, now: Timestamp) -> Result<Self, VersionError> {
+        let found = read(&*disk, dir)?;
         let build_version = ClusterVersion::newest();
         let content = match found {
             Some(found) if found.build_version == build_version => found,
             Some(found) => {
                 let content = Content { build_version, build_since_ms: now.0, ..found };
                 // A node must be able to start on a full disk.
-                if let Err(error) = write(&path, &content) {
+                if let Err(error) = write(&*disk, dir, &content) {
                     tracing::warn!(%error, "cannot store the time of the upgrade");
                 }
                 content
@@ -117,11 +122,15 @@ impl VersionFile {
                     build_version,
                     build_since_ms: now.0,
                 };
-                write(&path, &content)?;
+                write(&*disk, dir, &content)?;
                 content
             }
         };
-        Ok(Self { path: Some(path), writing: Mutex::default(), content: Mutex::new(content) })
+        Ok(Self {
+            place: Some((disk, dir.to_owned())),
+            writing: Mutex::default(),
+            content: Mutex::new(content),
+        })
     }
 
     /// Fails if this build does not support `version`.
@@ -150,7 +159,7 @@ impl VersionFile {
         if version > content.cluster_version {
             content.cluster_version = version;
             version.first_release().clone_into(&mut content.first_release);
-            self.path.iter().try_for_each(|path| write(path, &content))?;
+            self.place.iter().try_for_each(|(disk, dir)| write(&**disk, dir, &content))?;
             *self.content.lock() = content;
             tracing::info!(
                 %version, "stored the cluster version; older releases now reject this directory"
@@ -160,11 +169,27 @@ impl VersionFile {
     }
 }
 
-/// The content of the file if this build supports it; `None` for a new directory.
-fn read(dir: &Path) -> Result<Option<Content>, VersionError> {
-    // In this order, because another process may be creating first the file and then the data.
-    let (has_data, path) = (dir.join(WAL_DIR).is_dir(), dir.join(NAME));
-    let content: Content = match std::fs::read(&path) {
+fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Content>, VersionError> {
+    let names = disk.list(Path::new(""));
+    let names = names.map_err(|source| VersionError::Io { path: dir.to_owned(), source })?;
+    let file = match small_file::read(disk, NAME) {
+        // A disk opens files for writing too, but root may have copied this one from another node.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            std::fs::read(dir.join(NAME))
+        }
+        file => file,
+    };
+    parse(dir, names.iter().any(|name| name == WAL_DIR), file)
+}
+
+/// The content of the `file` in `dir` if this build supports it; `None` for a new directory.
+fn parse(
+    dir: &Path,
+    has_data: bool,
+    file: io::Result<Vec<u8>>,
+) -> Result<Option<Content>, VersionError> {
+    let path = dir.join(NAME);
+    let content: Content = match file {
         Ok(bytes) => serde_json::from_slice(&bytes)
             .map_err(|source| VersionError::Invalid { path, source })?,
         Err(source) if source.kind() != io::ErrorKind::NotFound => {
@@ -187,22 +212,28 @@ fn read(dir: &Path) -> Result<Option<Content>, VersionError> {
     Ok(Some(content))
 }
 
-fn write(path: &Path, content: &Content) -> Result<(), VersionError> {
+fn write(disk: &dyn Disk, dir: &Path, content: &Content) -> Result<(), VersionError> {
     let line = serde_json::to_string(content).expect("strings and numbers are JSON") + "\n";
-    write_file(path, 0o644, line.as_bytes())
-        .map_err(|source| VersionError::Io { path: path.to_owned(), source })
+    small_file::replace(disk, NAME, line.as_bytes(), Durability::Synced)
+        .map_err(|source| VersionError::Io { path: dir.join(NAME), source })
 }
 
 #[cfg(test)]
 #[allow(clippy::disallowed_methods, reason = "these files are those of other builds")]
 mod tests {
+    use vltava_storage::disk::mapped::MappedDisk;
+
     use super::*;
+
+    fn open(dir: &Path, now: Timestamp) -> Result<VersionFile, VersionError> {
+        VersionFile::open(MappedDisk::open(dir).unwrap(), dir, now)
+    }
 
     #[test]
     fn new_directory_gets_the_file_once() {
         let dir = tempfile::tempdir().unwrap();
         for now in [7, 8] {
-            let file = VersionFile::open(dir.path(), Timestamp(now)).unwrap();
+            let file = open(dir.path(), Timestamp(now)).unwrap();
             assert!(matches!(file.raise(ClusterVersion::NEXT), Err(VersionError::Unsupported(_))));
         }
         let expected =
@@ -219,7 +250,7 @@ mod tests {
             r#"{"cluster_version":5,"first_release":"1.0","build_version":5,"build_since_ms":7}"#;
         std::fs::write(&path, old).unwrap();
 
-        let file = VersionFile::open(dir.path(), Timestamp(8)).unwrap();
+        let file = open(dir.path(), Timestamp(8)).unwrap();
         let opened =
             r#"{"cluster_version":5,"first_release":"1.0","build_version":7,"build_since_ms":8}"#;
         assert_eq!(stored().trim(), opened);
@@ -254,8 +285,9 @@ mod tests {
             if let Some(content) = content {
                 std::fs::write(&path, content).unwrap();
             }
-            let error = VersionFile::open(dir.path(), Timestamp(7)).unwrap_err().to_string();
+            let error = open(dir.path(), Timestamp(7)).unwrap_err().to_string();
             assert!(error.contains(expected), "{content:?}: {error}");
+            assert_eq!(VersionFile::check(dir.path()).unwrap_err().to_string(), error);
             assert_eq!(std::fs::read_to_string(&path).ok().as_deref(), content);
         }
     }
