@@ -4,7 +4,10 @@ use std::process::Command;
 
 use vltava_tests::harness::Suite;
 
+mod operations;
+
 pub(super) fn add(suite: &mut Suite) {
+    operations::add(suite);
     suite.add(leader_crashes_and_returns).takes(3, 100);
     suite.add(cluster_without_faults_is_quiet).takes(2, 100);
     suite.add(faults_violate_no_invariant).takes(12, 100);

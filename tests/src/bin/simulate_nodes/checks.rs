@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use vltava_client::{Aborted, ClientError, ConsumedRecord};
 use vltava_node::partition::Partition;
-use vltava_protocol::ids::Offset;
 
 use crate::ledger::Writer;
 use crate::workload::{PARTITIONS, TOPIC, Workload};
@@ -21,7 +20,7 @@ const HEALTH_INTERVAL: Duration = Duration::from_secs(2);
 /// Starts the nodes that are down, and waits until all are registered.
 pub(crate) fn all_serve(world: &mut World) -> Result<(), String> {
     world.run_until(RECOVERY_MAX, |world| {
-        let mut machines = 0..world.machines.len();
+        let mut machines = world.members().into_iter();
         machines.clone().for_each(|index| world.start(index));
         match machines.find(|index| world.node(*index).is_none()) {
             Some(index) => Err(format!("node {} is not registered", node_id(index))),
@@ -66,18 +65,20 @@ fn all_commit_through(world: &mut World, writer: Writer) -> Result<(), String> {
 pub(crate) fn becomes_healthy(world: &mut World, limit: Duration) -> Result<(), String> {
     let end = system::now() + limit;
     loop {
-        let asking = problem(world.workload());
-        let problem = match world.complete("ask for the cluster's health", RECOVERY_MAX, asking)? {
-            Ok(None) => return Ok(()),
-            Ok(Some(problem)) => problem,
-            Err(error) => error.to_string(),
-        };
+        let Some(problem) = problem_now(world)? else { return Ok(()) };
         if system::now() >= end {
             return Err(format!("after {limit:?}, the cluster is not healthy: {problem}"));
         }
         tracing::info!(problem, "the cluster is not healthy yet");
         world.run_for(HEALTH_INTERVAL)?;
     }
+}
+
+/// Why the cluster is not healthy, according to a random node.
+pub(crate) fn problem_now(world: &mut World) -> Result<Option<String>, String> {
+    let asking = problem(world.workload());
+    let problem = world.complete("ask for the cluster's health", RECOVERY_MAX, asking)?;
+    Ok(problem.unwrap_or_else(|error| Some(error.to_string())))
 }
 
 async fn problem(mut workload: Workload) -> Result<Option<String>, ClientError> {
@@ -99,11 +100,14 @@ async fn problem(mut workload: Workload) -> Result<Option<String>, ClientError> 
 pub(crate) fn all_agree(world: &mut World) -> Result<(), String> {
     world.ledger.borrow_mut().is_closed = true;
     world.run_until(FAILOVER_MAX, |world| {
-        let nodes = (0..world.machines.len()).map(|index| world.node(index));
+        let nodes = world.members().into_iter().map(|index| world.node(index));
         let nodes: Vec<_> = nodes.collect::<Option<_>>().ok_or("a node is down")?;
         let image = nodes[0].follower.image();
         if let Some(node) = nodes.iter().find(|node| node.follower.image() != image) {
-            return Err(format!("nodes 1 and {} have different metadata", node.node_id));
+            return Err(format!(
+                "nodes {} and {} have different metadata",
+                nodes[0].node_id, node.node_id
+            ));
         }
         let topic = image.topic(TOPIC).ok_or("the topic is lost")?;
         let mut ledger = world.ledger.borrow_mut();
@@ -137,7 +141,7 @@ pub(crate) fn all_agree(world: &mut World) -> Result<(), String> {
 /// The committed records of a replica, from its disk.
 fn committed(replica: &Partition) -> Result<Vec<ConsumedRecord>, Box<dyn std::error::Error>> {
     let (view, partition) = (replica.view(), replica.tp().partition);
-    let (mut position, mut records) = (Offset::ZERO, Vec::new());
+    let (mut position, mut records) = (view.log_start_offset, Vec::new());
     while position < view.high_watermark {
         let before = position;
         for slice in view.read(position, view.high_watermark, 1 << 20, true)? {

@@ -6,7 +6,7 @@ use crate::history::Random;
 use crate::network::LinkFault;
 use crate::panics::PanicPlan;
 use crate::system;
-use crate::world::{World, ip, node_id};
+use crate::world::{CLIENTS, World, ip, node_id};
 
 /// Something that happens to the machine of one node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -59,7 +59,8 @@ impl Fault {
             Self::PowerCut => world.cut_power(machine),
             Self::Stop => world.stop(machine),
             Self::Reset => {
-                for other in (0..=world.machines.len()).filter(|other| *other != machine) {
+                let others = (0..world.machines.len()).filter(|other| *other != machine);
+                for other in others.chain([CLIENTS]) {
                     world.network.reset(ip(machine), ip(other));
                 }
             }

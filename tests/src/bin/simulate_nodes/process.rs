@@ -31,6 +31,9 @@ const BUSY_MICROS: Range<u64> = 100..2_000;
 /// How long blocking work waits for its start.
 const BLOCKING_MICROS: Range<u64> = 10..3_000;
 
+/// The name by which the blocking work of a process is [stalled](Process::stall).
+pub(crate) const BLOCKING_POOL: &str = "blocking pool";
+
 thread_local! {
     static RUNNING: Cell<Option<IpAddr>> = const { Cell::new(None) };
 }
@@ -151,6 +154,10 @@ struct Threads {
 impl Threads {
     /// Runs the blocking work that is due, and returns whether there was any.
     fn run_blocking(&self) -> bool {
+        if self.stalled.get() == Some(BLOCKING_POOL) {
+            let later = system::now() + Duration::from_micros(IDLE_MICROS.end);
+            self.blocking.borrow_mut().iter_mut().for_each(|(at, _)| *at = later);
+        }
         let is_due = |(at, _): &mut (Duration, Work)| *at <= system::now();
         let due: Vec<_> = self.blocking.borrow_mut().extract_if(.., is_due).collect();
         let has_work = !due.is_empty();

@@ -5,13 +5,16 @@ use std::time::Duration;
 use clap::ValueEnum;
 use vltava_protocol::ids::LeaderEpoch;
 
+use crate::case::Case;
 use crate::checks::{self, RECOVERY_MAX};
 use crate::faults::{self, Fault};
 use crate::history::Random;
 use crate::liveness::{self, DETECTION};
 use crate::workload::{PARTITIONS, TOPIC};
 use crate::world::{World, node_id};
-use crate::{bounds, directed, honesty, panics, transactions};
+use crate::{
+    bounds, damage, directed, disks, honesty, members, operator, panics, recoveries, transactions,
+};
 
 /// The time of the overlapping faults.
 const FAULTS_TIME: Duration = Duration::from_secs(40);
@@ -42,6 +45,18 @@ pub(crate) enum Scenario {
     Panics,
     /// One of four nodes is drained, and then two settings contradict each other.
     Contradiction,
+    /// An operator moves partitions, and adds and removes nodes, during faults.
+    Operator,
+    /// One disk at a time is lost, outdated, full, failing or damaged, during other faults.
+    Disks,
+    /// Two of three disks are lost or damaged, and an operator accepts the plans of the recovery.
+    Recovery,
+    /// One of the fixed cases of damaged records. The seed selects it.
+    Damage,
+    /// One of the fixed cases of nodes that are suspended, replaced, added or removed. The seed selects it.
+    Members,
+    /// One of the fixed cases of recoveries. The seed selects it.
+    Disasters,
 }
 
 impl Scenario {
@@ -49,21 +64,41 @@ impl Scenario {
     pub(crate) fn run(self, seed: u64) -> Result<String, String> {
         let mut random = Random::new(seed);
         let nodes = match self {
-            Self::Faults => 3 + random.index(3),
+            Self::Faults | Self::Operator | Self::Disks => 3 + random.index(3),
             Self::Panics | Self::Contradiction => 4,
             _ => 3,
         };
         let mut world = World::new(nodes, random.fork());
-        let result = self.run_in(&mut world, &mut random);
+        let case = self.case(seed);
+        let name = case.map(|case| case.prepare(&mut world)).unwrap_or_default();
+        let result = self.run_in(&mut world, &mut random, case).map_err(|it| format!("{name}{it}"));
         let ledger = world.ledger.clone();
         world.end();
         let (acknowledged, rejected) = (ledger.borrow().acknowledged, ledger.borrow().rejected());
         let unknown = ledger.borrow().unknown;
         let writes = format!("{acknowledged} acknowledged, {rejected} rejected, {unknown} unknown");
-        result.map(|()| format!("{nodes} nodes, {writes}"))
+        result.map(|()| format!("{name}{nodes} nodes, {writes}"))
     }
 
-    fn run_in(self, world: &mut World, random: &mut Random) -> Result<(), String> {
+    fn case(self, seed: u64) -> Option<&'static Case> {
+        let cases = match self {
+            Self::Operator => operator::RANDOM,
+            Self::Disks => disks::RANDOM,
+            Self::Recovery => recoveries::RANDOM,
+            Self::Damage => damage::CASES,
+            Self::Members => members::CASES,
+            Self::Disasters => recoveries::CASES,
+            _ => return None,
+        };
+        Some(&cases[seed as usize % cases.len()])
+    }
+
+    fn run_in(
+        self,
+        world: &mut World,
+        random: &mut Random,
+        case: Option<&Case>,
+    ) -> Result<(), String> {
         checks::all_serve(world)?;
         let creating = world.workload().create_topic();
         world.complete("create the topic", RECOVERY_MAX, creating)?;
@@ -73,7 +108,10 @@ impl Scenario {
             world.clients.spawn(consumer.consume(partition));
         }
         checks::all_commit(world)?;
-        let has_coordinators = matches!(self, Self::Faults | Self::Failover | Self::Quiet);
+        let has_coordinators = matches!(
+            self,
+            Self::Faults | Self::Failover | Self::Quiet | Self::Operator | Self::Disks
+        );
         if has_coordinators {
             transactions::start(world)?;
         }
@@ -91,6 +129,7 @@ impl Scenario {
             Self::SlowRepair => directed::slow_repair(world)?,
             Self::Panics => directed::services_panic(world)?,
             Self::Contradiction => directed::contradiction(world)?,
+            _ => (case.expect("the other scenarios have cases").course)(world, random)?,
         }
         checks::all_serve(world)?;
         panics::all_restart(world, RECOVERY_MAX)?;

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use vltava_client::admin::{ConfigChange, NewTopic, Resource};
-use vltava_client::{Client, ClientError, ConsumedRecord, Outgoing, Producer, ProducerOptions};
+use vltava_client::{
+    Client, ClientError, ConsumedRecord, EARLIEST, Outgoing, Producer, ProducerOptions,
+};
 use vltava_metadata::security::Operation;
 use vltava_node::access::Access;
 use vltava_node::clock::Clock;
@@ -139,6 +141,11 @@ impl Workload {
             loop {
                 let read =
                     client.fetch_with_retries(&mut topic, &mut positions, FETCH_WAIT).await?;
+                if !read.out_of_range.is_empty() {
+                    // A partition that has restarted empty begins at a later offset.
+                    let first = client.list_offsets(&topic, &[partition], EARLIEST).await?;
+                    positions.insert(partition, first[&partition].max(position.get()));
+                }
                 position.set(positions[&partition]);
                 for record in &read.records {
                     note(&mut this.ledger.borrow_mut(), record);

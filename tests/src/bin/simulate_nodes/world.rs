@@ -4,19 +4,23 @@ use std::cell::RefCell;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::task::{JoinHandle, spawn_local};
 use vltava::start::{Faults, SealedTopics, StartError, start_with_faults};
+use vltava_metadata::ClusterVersion;
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::broker::{ClusterFlags, Flags};
 use vltava_metadata::config::settings::Settings;
 use vltava_metadata::security::Caller;
 use vltava_node::Node;
 use vltava_node::access::Access;
+use vltava_node::log_dir::LogDirError;
 use vltava_protocol::ids::NodeId;
 use vltava_storage::disk::sim::SimDisk;
+use vltava_storage::wal::WalError;
 
 use crate::history::{self, Random};
 use crate::ledger::{self, Ledger};
@@ -35,9 +39,17 @@ const SETTINGS: [&str; 3] = [
 /// The time between two checks of a condition.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The address of the machine with this index. The clients have the one after the nodes.
+/// The index of the clients' machine.
+pub(crate) const CLIENTS: usize = 99;
+
+/// The address of the machine with this index.
 pub(crate) fn ip(index: usize) -> IpAddr {
     [10, 0, 0, index as u8 + 1].into()
+}
+
+/// The address at which clients reach the node on a machine.
+pub(crate) fn broker(index: usize) -> String {
+    SocketAddr::new(ip(index), KAFKA_PORT).to_string()
 }
 
 pub(crate) fn node_id(index: usize) -> NodeId {
@@ -50,6 +62,34 @@ pub(crate) struct Machine {
     /// Counts the power cuts.
     boots: u64,
     pub(crate) running: Option<Running>,
+    /// The disks that the operator has moved aside.
+    pub(crate) former_disks: Vec<SimDisk>,
+    /// Whether only the reserve of the disk is left.
+    pub(crate) is_full: Arc<AtomicBool>,
+    /// Whether the node starts with `--join` instead of `--peers`.
+    joins: bool,
+    /// Whether the operator has removed the node, and never starts it again.
+    pub(crate) is_removed: bool,
+    /// Whether a fault entitles the node to exit with an error. The next start then follows its advice.
+    pub(crate) may_fail: bool,
+    /// The error with which its last process has ended.
+    pub(crate) failure: Rc<RefCell<Option<StartError>>>,
+}
+
+impl Machine {
+    fn new(disk: SimDisk) -> Self {
+        Self {
+            disk,
+            boots: 0,
+            running: None,
+            former_disks: Vec::new(),
+            is_full: Arc::default(),
+            joins: false,
+            is_removed: false,
+            may_fail: false,
+            failure: Rc::default(),
+        }
+    }
 }
 
 /// The process of a node.
@@ -66,6 +106,10 @@ pub(crate) struct World {
     pub(crate) machines: Vec<Machine>,
     pub(crate) clients: Process,
     pub(crate) ledger: Rc<RefCell<Ledger>>,
+    /// Further settings of the nodes that start from now on, as `key=value`.
+    pub(crate) settings: Vec<&'static str>,
+    /// The number of nodes that have founded the cluster.
+    founders: usize,
     random: Random,
 }
 
@@ -73,18 +117,46 @@ impl World {
     /// The machines for a new cluster, whose nodes are not started yet.
     pub(crate) fn new(nodes: usize, mut random: Random) -> Self {
         let network = Network::new(random.fork());
-        let machine = |_| {
-            let disk = SimDisk::new(random.within(0..u64::MAX));
-            Machine { disk, boots: 0, running: None }
-        };
+        let machine = |_| Machine::new(SimDisk::new(random.within(0..u64::MAX)));
         let machines = (0..nodes).map(machine).collect();
-        let clients = Process::new(ip(nodes), &network, random.fork());
-        Self { network, machines, clients, ledger: Rc::default(), random }
+        let clients = Process::new(ip(CLIENTS), &network, random.fork());
+        Self {
+            network,
+            machines,
+            clients,
+            ledger: Rc::default(),
+            settings: Vec::new(),
+            founders: nodes,
+            random,
+        }
+    }
+
+    /// The machines whose nodes were not removed.
+    pub(crate) fn members(&self) -> Vec<usize> {
+        (0..self.machines.len()).filter(|index| !self.machines[*index].is_removed).collect()
+    }
+
+    /// Adds a machine whose node joins the cluster when it is started. Returns its index.
+    pub(crate) fn add_machine(&mut self) -> usize {
+        let disk = SimDisk::new(self.random.within(0..u64::MAX));
+        self.machines.push(Machine { joins: true, ..Machine::new(disk) });
+        self.machines.len() - 1
+    }
+
+    /// Ends the process of a node, and gives it an empty disk. Returns the old one.
+    pub(crate) fn replace_disk(&mut self, index: usize) -> SimDisk {
+        tracing::info!(node = %node_id(index), "the node gets an empty disk");
+        self.kill(index);
+        let data_dir = self.config(index).flags.data_dir;
+        std::fs::remove_dir_all(data_dir).expect("the current directory is our own");
+        let machine = &mut self.machines[index];
+        machine.joins = true;
+        machine.failure.take();
+        std::mem::replace(&mut machine.disk, SimDisk::new(self.random.within(0..u64::MAX)))
     }
 
     pub(crate) fn workload(&mut self) -> Workload {
-        let address = |index| SocketAddr::new(ip(index), KAFKA_PORT).to_string();
-        let brokers = (0..self.machines.len()).map(address).collect();
+        let brokers = self.members().into_iter().map(broker).collect();
         Workload { ledger: self.ledger.clone(), brokers, random: self.random.fork() }
     }
 
@@ -93,27 +165,44 @@ impl World {
         self.machines[index].running.as_ref()?.node.borrow().clone()
     }
 
-    /// Starts the node on a machine, unless it runs.
+    /// Starts the node on a machine, unless it runs or was removed.
     pub(crate) fn start(&mut self, index: usize) {
-        if self.machines[index].running.is_some() {
+        if self.machines[index].running.is_some() || self.machines[index].is_removed {
             return;
+        }
+        if let Some(failure) = self.machines[index].failure.take() {
+            self.follow_advice(index, &failure);
         }
         let (config, workload) = (self.config(index), self.workload());
         let machine = &mut self.machines[index];
         let faults = Faults {
             boot_id: Some(format!("boot-{}", machine.boots)),
             simulated_disk: Some(Arc::new(machine.disk.clone())),
+            is_disk_full: Some(machine.is_full.clone()),
             ..Faults::default()
         };
         let process = Process::new(ip(index), &self.network, self.random.fork());
         let (node, stop) = (Rc::default(), Rc::default());
         let serving = serve(config, faults, workload, Rc::clone(&node), Rc::clone(&stop));
-        let main = process.spawn(async move {
-            if let Err(error) = serving.await {
-                ledger::violate(format!("node {} has failed: {error}", node_id(index)));
-            }
-        });
+        let failure = machine.failure.clone();
+        let main = process.spawn(async move { drop(failure.replace(serving.await.err())) });
         machine.running = Some(Running { process, main, node, stop });
+    }
+
+    /// Does what an operator is told to do before the next start of a node that has failed.
+    fn follow_advice(&mut self, index: usize, failure: &StartError) {
+        match failure {
+            StartError::LostMetadata
+            | StartError::LogDir(LogDirError::Wal(WalError::Io { .. })) => {}
+            // A removed node must not return, and the advice may be to keep the directory for now.
+            StartError::Out(reason, advice)
+                if reason.contains("was removed") || !advice.starts_with("move") => {}
+            StartError::Out(..) | StartError::LogDir(LogDirError::Wal(_)) => {
+                let disk = self.replace_disk(index);
+                self.machines[index].former_disks.push(disk);
+            }
+            _ => ledger::violate(format!("node {} has failed: {failure}", node_id(index))),
+        }
     }
 
     /// Asks a node to stop. Its process ends when it has done so.
@@ -209,6 +298,13 @@ impl World {
         for index in 0..self.machines.len() {
             if self.machines[index].running.as_ref().is_some_and(|it| it.main.is_finished()) {
                 self.kill(index);
+                let machine = &self.machines[index];
+                if let Some(error) = &*machine.failure.borrow() {
+                    tracing::info!(node = %node_id(index), %error, "the node has exited");
+                    if !machine.may_fail {
+                        ledger::violate(format!("node {} has failed: {error}", node_id(index)));
+                    }
+                }
             }
         }
     }
@@ -220,7 +316,14 @@ impl World {
 
     fn config(&self, index: usize) -> BrokerConfig {
         let peer = |index| (node_id(index), SocketAddr::new(ip(index), PEER_PORT).to_string());
-        let peers = (0..self.machines.len()).map(peer).collect();
+        let mut cluster = ClusterFlags::default();
+        if self.machines[index].joins {
+            let others = self.members().into_iter().filter(|other| *other != index);
+            cluster.join = Some(others.map(|other| peer(other).1).collect::<Vec<_>>().join(","));
+            cluster.listen_peers = Some(SocketAddr::new(ip(index), PEER_PORT));
+        } else {
+            cluster.peers = (0..self.founders).map(peer).collect();
+        }
         let flags = Flags {
             node_id: node_id(index),
             // The path is relative, because nodes send it to each other.
@@ -232,10 +335,16 @@ impl World {
             http: None,
             registry: None,
             postgres: None,
-            cluster: ClusterFlags { peers, ..ClusterFlags::default() },
+            cluster,
         };
         std::fs::create_dir_all(&flags.data_dir).expect("the current directory is our own");
-        let settings = Settings::collect(None, [], &SETTINGS.map(str::to_owned));
+        let mut settings: Vec<_> =
+            SETTINGS.iter().chain(&self.settings).map(|it| (*it).to_owned()).collect();
+        if ClusterVersion::newest() == ClusterVersion::FIRST {
+            // The release with that version has no such setting.
+            settings.retain(|it| !it.starts_with("memory.bytes="));
+        }
+        let settings = Settings::collect(None, [], &settings);
         let settings = settings.expect("the settings are valid").settings;
         BrokerConfig::new(flags, settings).expect("the settings are valid")
     }

@@ -1,0 +1,136 @@
+//! Fixed cases in which a node is suspended, replaced, added or removed.
+
+use std::time::Duration;
+
+use vltava_client::admin::NewTopic;
+use vltava_storage::disk::sim::SimDisk;
+
+use crate::case::Case;
+use crate::checks::{self, RECOVERY_MAX};
+use crate::disks::{self, COPY_AGE};
+use crate::faults::Fault;
+use crate::history::Random;
+use crate::operator;
+use crate::workload::{PARTITIONS, TOPIC};
+use crate::world::{World, broker, node_id};
+
+pub(crate) const CASES: &[Case] = &[
+    Case::new("suspended leader is replaced", suspended_leader),
+    Case::new("wiped node is refilled and votes again", wiped_node),
+    Case::new("older copy of a disk is rejected", copy_of_stopped_node),
+    Case::new("copy of a running node is rejected", copy_of_running_node),
+    Case::new("new node joins and leads partitions", new_node),
+    Case::new("drained node can be removed", drained_node),
+    Case::new("any node may stop once all replicas are in sync", operator::stop_when_in_sync),
+];
+
+fn suspended_leader(world: &mut World, _: &mut Random) -> Result<(), String> {
+    let leader = operator::leader(world, PARTITIONS[0])?;
+    Fault::Suspension.begin(world, leader);
+    checks::all_commit(world)?;
+    Fault::Suspension.end(world, leader);
+    Ok(())
+}
+
+fn wiped_node(world: &mut World, _: &mut Random) -> Result<(), String> {
+    world.replace_disk(1);
+    checks::all_commit(world)?;
+    world.start(1);
+    // A consumer resets its position if a node denies that its topic exists.
+    let mut client = world.workload();
+    client.brokers = vec![broker(1)];
+    let first_response = async move {
+        client.retry(async |_, client| client.cluster(None, false).await).await.topics
+    };
+    let topics = world.complete("reach the new node", RECOVERY_MAX, first_response)?;
+    if topics.iter().all(|topic| topic.name != TOPIC) {
+        return Err("the new node serves clients before it has the metadata".to_owned());
+    }
+    checks::becomes_healthy(world, RECOVERY_MAX)?;
+    // Its vote counts: the others are no majority now.
+    world.kill(0);
+    checks::all_commit(world)
+}
+
+/// The others remember the newer starts of the node across their own restarts.
+fn copy_of_stopped_node(world: &mut World, _: &mut Random) -> Result<(), String> {
+    disks::stop(world, 2)?;
+    let copy = world.machines[2].disk.fork();
+    for machine in [2, 2, 2, 0, 1] {
+        disks::restart(world, machine)?;
+        checks::becomes_healthy(world, RECOVERY_MAX)?;
+    }
+    is_rejected(world, copy)
+}
+
+/// The node has not been started since the copy was made, as with a snapshot of its machine.
+fn copy_of_running_node(world: &mut World, _: &mut Random) -> Result<(), String> {
+    let copy = world.machines[2].disk.fork();
+    world.run_for(COPY_AGE)?;
+    is_rejected(world, copy)
+}
+
+/// The third node is rejected with this copy, however often it starts. It then gets an empty disk.
+fn is_rejected(world: &mut World, copy: SimDisk) -> Result<(), String> {
+    world.kill(2);
+    world.machines[2].disk = copy;
+    for _ in 0..4 {
+        fails_to_start(world, 2, "an outdated copy of its data")?;
+    }
+    checks::all_commit(world)?;
+    world.replace_disk(2);
+    Ok(())
+}
+
+fn fails_to_start(world: &mut World, machine: usize, reason: &str) -> Result<(), String> {
+    world.machines[machine].may_fail = true;
+    world.start(machine);
+    let is_rejected = |world: &mut World| match world.machines[machine].running {
+        Some(_) => Err(format!("node {} is not rejected", node_id(machine))),
+        None => Ok(()),
+    };
+    world.run_until(RECOVERY_MAX, is_rejected)?;
+    world.machines[machine].may_fail = false;
+    let failure = world.machines[machine].failure.take().map(|it| it.to_string());
+    if failure.as_ref().is_none_or(|it| !it.contains(reason)) {
+        return Err(format!("node {} has exited with {failure:?}", node_id(machine)));
+    }
+    Ok(())
+}
+
+fn new_node(world: &mut World, _: &mut Random) -> Result<(), String> {
+    let machine = world.add_machine();
+    checks::all_serve(world)?;
+    let mut client = world.workload();
+    client.brokers = vec![broker(machine)];
+    let topics =
+        [NewTopic { name: "later".to_owned(), partitions: Some(8), ..NewTopic::default() }];
+    let creating = async move {
+        client.retry(async |_, client| client.create_topics(&topics, false).await?.remove(0)).await
+    };
+    world.complete("create a topic", RECOVERY_MAX, creating)?;
+    world.run_until(Duration::from_secs(10), |world| {
+        let replicas = world.node(machine).map(|it| it.partitions.all()).unwrap_or_default();
+        let leads =
+            replicas.iter().any(|it| &*it.tp().topic == "later" && it.leadership().is_leader);
+        leads.then_some(()).ok_or_else(|| "the new node leads no partition".to_owned())
+    })
+}
+
+fn drained_node(world: &mut World, _: &mut Random) -> Result<(), String> {
+    world.add_machine();
+    checks::all_serve(world)?;
+    let removal = operator::begin_removal(world, 0);
+    operator::end_removal(world, 0, &removal)?;
+    checks::all_commit(world)?;
+    world.machines[0].is_removed = false;
+    world.machines[0].failure.take();
+    fails_to_start(world, 0, "node 1 was removed from the cluster")?;
+    world.machines[0].is_removed = true;
+    let image = world.node(1).ok_or("node 2 is down")?.follower.image();
+    let mut partitions = image.topics().flat_map(|topic| topic.partitions.iter());
+    match partitions.find(|it| it.replicas.len() != 3 || it.replica_on(node_id(0)).is_some()) {
+        Some(partition) => Err(format!("after the removal of node 1, there is {partition:?}")),
+        None => Ok(()),
+    }
+}
