@@ -4,7 +4,6 @@
 //! [`plan`] turns a seed into faults, [`world`] runs them, and [`checker`] verifies the invariants.
 //! [`groups`] and [`transactions`] add coordinators and their clients, and [`expiry`] gives them wrong
 //! clocks. [`store`] takes backups and restores them. [`script`] runs hand-written scenarios.
-//! [`recovery`] is a separate simulator of disasters and of the operator who recovers from them.
 
 pub mod checker;
 pub mod cluster;
@@ -16,7 +15,6 @@ pub mod network;
 pub mod plan;
 #[cfg(feature = "planted-bugs")]
 pub mod planted;
-pub mod recovery;
 pub mod script;
 pub mod simulate;
 pub mod store;

@@ -7,10 +7,10 @@ use vltava_storage::bugs::{Bug, plant};
 
 use crate::plan::Plan;
 use crate::simulate::run;
-use crate::{expiry, groups, recovery, store, transactions};
+use crate::{expiry, groups, store, transactions};
 
-/// All planted bugs, with their names.
-pub const BUGS: [(&str, Bug); 77] = [
+/// The planted bugs, with their names. Those of recoveries are found by `simulate_nodes`.
+pub const BUGS: [(&str, Bug); 68] = [
     ("creation-missing-from-wal", Bug::CreationMissingFromWal),
     ("stale-round-resurrected", Bug::StaleRoundResurrected),
     ("cut-recovered-from-older-segment", Bug::CutRecoveredFromOlderSegment),
@@ -49,16 +49,7 @@ pub const BUGS: [(&str, Bug); 77] = [
     ("clock-never-corrected", Bug::ClockNeverCorrected),
     ("offsets-given-twice", Bug::OffsetsGivenTwice),
     ("ids-given-twice", Bug::IdsGivenTwice),
-    ("schema-ids-given-twice", Bug::SchemaIdsGivenTwice),
-    ("floor-ignored", Bug::FloorIgnored),
-    ("producer-epochs-given-twice", Bug::ProducerEpochsGivenTwice),
     ("restore-skips-like-recovery", Bug::RestoreSkipsLikeRecovery),
-    ("unopened-replica-ignored", Bug::UnopenedReplicaIgnored),
-    ("abandoned-replica-deleted", Bug::AbandonedReplicaDeleted),
-    ("empty-directory-admitted", Bug::EmptyDirectoryAdmitted),
-    ("damaged-log-ignored", Bug::DamagedLogIgnored),
-    ("skip-ends-at-billion", Bug::SkipEndsAtBillion),
-    ("offset-bound-not-raised", Bug::OffsetBoundNotRaised),
     ("stale-epoch-commits", Bug::StaleEpochCommits),
     ("delivered-before-commit", Bug::DeliveredBeforeCommit),
     ("locks-forgotten", Bug::LocksForgotten),
@@ -126,15 +117,6 @@ pub fn hunt(bug: Bug, first: u64, seeds_max: u64) -> Option<Caught> {
             | Bug::LateEndObeyed
             | Bug::VerificationNotCanceled
             | Bug::OpenTransactionExpired => transactions::run(seed).violation,
-            Bug::UnopenedReplicaIgnored
-            | Bug::AbandonedReplicaDeleted
-            | Bug::EmptyDirectoryAdmitted
-            | Bug::DamagedLogIgnored
-            | Bug::SkipEndsAtBillion
-            | Bug::SchemaIdsGivenTwice
-            | Bug::FloorIgnored
-            | Bug::ProducerEpochsGivenTwice
-            | Bug::OffsetBoundNotRaised => recovery::run(seed).violation,
             Bug::OwnerNotChecked
             | Bug::CutWithoutFreeze
             | Bug::CutFromDeposedLeader

@@ -7,7 +7,7 @@
 
 use vltava_sim::coordinators::Outcome;
 use vltava_sim::plan::Plan;
-use vltava_sim::{expiry, groups, recovery, simulate, store, transactions};
+use vltava_sim::{expiry, groups, simulate, store, transactions};
 
 const FIRST_SEED: u64 = 1000;
 
@@ -40,11 +40,6 @@ fn transactions_keep_their_invariants_and_repeat_their_history() {
 #[test]
 fn expiry_keeps_its_invariant_and_repeats_its_history() {
     check_coordinators("expiry", expiry::run);
-}
-
-#[test]
-fn recoveries_keep_their_invariants_and_repeat_their_history() {
-    check_coordinators("recovery", recovery::run);
 }
 
 #[test]

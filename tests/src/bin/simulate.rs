@@ -16,7 +16,7 @@ use clap::{Parser, ValueEnum};
 use vltava_sim::coverage::Coverage;
 use vltava_sim::plan::Plan;
 use vltava_sim::simulate::{Outcome, run, scenario, shrink};
-use vltava_sim::{coordinators, expiry, groups, recovery, store, transactions};
+use vltava_sim::{coordinators, expiry, groups, store, transactions};
 
 /// The fewest steps of a history that counts toward `--seeds`.
 const STEPS_MIN: u64 = 2000;
@@ -68,8 +68,6 @@ enum Subject {
     Transactions,
     /// The expiry of offsets and transactional ids, with a wrong clock on one node.
     Expiry,
-    /// Lost disks, damaged files, and an operator who accepts every plan of a recovery.
-    Recovery,
     /// Backups to a faulty object store, and restores from it.
     Store,
     /// A tiered topic in such a store, with and without backups.
@@ -94,13 +92,12 @@ fn main() -> ExitCode {
         Subject::StreamsGroups => coordinate(&arguments, first, groups::run_streams),
         Subject::Transactions => coordinate(&arguments, first, transactions::run),
         Subject::Expiry => coordinate(&arguments, first, expiry::run),
-        Subject::Recovery => coordinate(&arguments, first, recovery::run),
         Subject::Store => coordinate(&arguments, first, store::run),
         Subject::Tiering => coordinate(&arguments, first, store::tiered::run),
     }
 }
 
-/// Runs histories of coordinators, recoveries or backups. Their scenarios are not shortened.
+/// Runs histories of coordinators or backups. Their scenarios are not shortened.
 fn coordinate(
     arguments: &Arguments,
     first: u64,

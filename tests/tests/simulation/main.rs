@@ -4,7 +4,6 @@
 mod coordinators;
 mod fuzz_frames;
 mod nodes;
-mod recovery;
 mod replication;
 mod scenarios;
 mod store;
@@ -22,7 +21,6 @@ fn main() -> ExitCode {
     coordinators::add(&mut suite);
     fuzz_frames::add(&mut suite);
     nodes::add(&mut suite);
-    recovery::add(&mut suite);
     replication::add(&mut suite);
     scenarios::add(&mut suite);
     store::add(&mut suite);

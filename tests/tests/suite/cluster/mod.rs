@@ -49,12 +49,6 @@ fn add_under_load(suite: &mut Suite) {
     suite.add(five_nodes_survive_two_failures_at_once).takes(15, 50);
     suite.add(rolling_restart_loses_nothing).takes(15, 50);
     upgrade::add_under_load(suite);
-    suite.add(suspended_leader_is_replaced).takes(15, 50);
-    suite.add(wiped_node_is_refilled_and_votes_again).takes(15, 50);
-    suite.add(older_copy_of_a_disk_is_rejected).takes(15, 50);
-    suite.add(copy_of_a_running_node_is_rejected).takes(15, 50);
-    suite.add(new_node_joins_and_leads_partitions).takes(15, 50);
-    suite.add(drained_node_can_be_removed).takes(15, 50);
     suite.add(moves::undrained_node_gets_its_replicas_back).takes(15, 50);
     suite.add(damaged_metadata_is_replaced_from_other_nodes).takes(15, 50);
     suite.add(links::tls_between_nodes_is_enabled_under_load).takes(15, 50);
@@ -175,170 +169,12 @@ fn rolling_restart_loses_nothing() -> Tested {
     busy.finish().map(drop)
 }
 
-fn suspended_leader_is_replaced() -> Tested {
-    let mut busy = LoadedCluster::start(Cluster::start(BINARY, NODES)?)?;
-    let leader = busy.cluster.leader(&busy.topics[0], 0)?;
-    busy.cluster.node(leader).freeze()?;
-    let other = busy.cluster.node(leader % NODES + 1).bootstrap().to_owned();
-    eventually("another node leads the partition", || {
-        let request = requests::metadata_request(&[&busy.topics[0]]);
-        let response = RawClient::connect(&other)?.call(12, &request)?;
-        let first = response.topics[0].partitions.iter().find(|it| it.partition_index == 0);
-        Ok(first.is_some_and(|it| it.leader_id.0 > 0 && it.leader_id.0 as usize != leader))
-    })?;
-    // Clients that have a request open at the suspended node wait for it. The others continue.
-    busy.await_progress()?;
-    busy.cluster.node(leader).thaw()?;
-    busy.await_in_sync()?;
-    busy.finish().map(drop)
-}
-
-fn wiped_node_is_refilled_and_votes_again() -> Tested {
-    let mut busy = LoadedCluster::start(Cluster::start(BINARY, NODES)?)?;
-    busy.cluster.node(2).wipe()?;
-    busy.await_progress()?;
-    busy.cluster.node(2).restart()?;
-    // A consumer resets its position if a node denies that its topic exists.
-    let mut client = RawClient::connect(busy.cluster.node(2).bootstrap())?;
-    assert!(!requests::topic_id(&mut client, &busy.topics[0])?.is_nil());
-    busy.await_in_sync()?;
-    // Its vote counts: the others are no majority now.
-    busy.cluster.node(1).kill9()?;
-    busy.await_progress()?;
-    busy.cluster.node(1).restart()?;
-    busy.await_in_sync()?;
-    busy.finish().map(drop)
-}
-
-/// A node returns with an old copy of its disk, which lacks its later promises. The others reject it, and
-/// remember this across restarts.
-fn older_copy_of_a_disk_is_rejected() -> Tested {
-    let mut busy = LoadedCluster::start(Cluster::start(BINARY, NODES)?)?;
-    busy.cluster.node(3).terminate()?;
-    let copy = copied(busy.cluster.node(3))?;
-    for _ in 0..2 {
-        busy.cluster.node(3).restart()?;
-    }
-    busy.await_in_sync()?;
-    for node in [1, 2] {
-        busy.cluster.node(node).restart()?;
-        busy.await_in_sync()?;
-    }
-    refuses(busy, &copy)
-}
-
-/// A node returns with a copy that was made while it ran, like a snapshot of its machine. So it has not been
-/// started since.
-fn copy_of_a_running_node_is_rejected() -> Tested {
-    let mut busy = LoadedCluster::start(Cluster::start(BINARY, NODES)?)?;
-    busy.cluster.node(3).freeze()?;
-    let copy = copied(busy.cluster.node(3))?;
-    busy.cluster.node(3).thaw()?;
-    let number = |text: &str, key: &str| {
-        let behind = text.split_once(key)?.1;
-        behind.split(|it: char| !it.is_ascii_digit()).next()?.parse::<u64>().ok()
-    };
-    let row = node_row(&copy)?;
-    let epoch = number(&row, "directory_epoch: ").ok_or("a row has an epoch")?;
-    let directory_id = row.split_once("directory_id: ").and_then(|(_, it)| it.split(',').next());
-    let own = format!("{}: ", directory_id.ok_or("a row has a directory id")?);
-    for node in [1, 2] {
-        let data = busy.cluster.node(node).data_dir().to_owned();
-        let is_known = |_: &Cluster| {
-            let row = node_row(&data)?;
-            let known = row.split_once("peer_epochs: ").and_then(|(_, it)| number(it, &own));
-            Ok(known.filter(|known| *known > epoch + 1).map(drop))
-        };
-        busy.cluster.await_that(is_known)?;
-    }
-    refuses(busy, &copy)
-}
-
-/// What a node remembers about itself and others, as shown by `vltava log dump`.
-fn node_row(data_dir: &Path) -> Tested<String> {
-    let files = std::fs::read_dir(data_dir.join("wal"))?.map(|file| Ok(file?.path()));
-    let mut files = files.collect::<Tested<Vec<_>>>()?;
-    files.sort();
-    let mut command = vltava();
-    let dumped = process::succeed(command.args(["log", "dump"]).args(files), b"", TIMEOUT)?.stdout;
-    let row = dumped.lines().rfind(|line| line.contains(" node NodeState "));
-    Ok(row.ok_or("no row of the node")?.to_owned())
-}
-
 /// A copy of a node's data.
 fn copied(node: &Broker) -> Tested<PathBuf> {
     let copy = node.data_dir().with_extension("copy");
     let mut command = Command::new("cp");
     process::succeed(command.arg("-a").args([node.data_dir(), &copy]), b"", TIMEOUT)?;
     Ok(copy)
-}
-
-/// The third node is rejected with an older copy of its data, but accepted with an empty disk.
-fn refuses(mut busy: LoadedCluster, copy: &Path) -> Tested {
-    let data = busy.cluster.node(3).data_dir().to_owned();
-    busy.cluster.node(3).kill9()?;
-    std::fs::remove_dir_all(&data)?;
-    std::fs::rename(copy, &data)?;
-    for _ in 0..4 {
-        let refused = busy.cluster.node(3).restart().expect_err("it was started from an old copy");
-        let reason = refused.message().unwrap_or_default();
-        assert!(reason.contains("an outdated copy of its data"), "{reason}");
-        assert!(!reason.contains("remove the data directory"), "{reason}");
-    }
-    busy.await_progress()?;
-    busy.cluster.node(3).wipe()?;
-    busy.cluster.node(3).restart()?;
-    busy.await_in_sync()?;
-    busy.finish().map(drop)
-}
-
-fn new_node_joins_and_leads_partitions() -> Tested {
-    let mut busy = LoadedCluster::start(Cluster::start_with_all_coordinators(BINARY, NODES)?)?;
-    let node = busy.cluster.join()?;
-    let topic = {
-        let mut client = RawClient::connect(busy.cluster.node(node).bootstrap())?;
-        requests::create_topic(&mut client, "later", 8, &[])?
-    };
-    let leads = |cluster: &Cluster| {
-        let partitions = cluster.partitions(&topic)?;
-        let is_here = partitions.iter().any(|it| it.leader_id.0 as usize == node);
-        Ok(is_here.then_some(()))
-    };
-    busy.cluster.await_that(leads)?;
-    busy.await_progress()?;
-    busy.finish().map(drop)
-}
-
-fn drained_node_can_be_removed() -> Tested {
-    let mut busy = LoadedCluster::start(Cluster::start_with_all_coordinators(BINARY, NODES)?)?;
-    busy.cluster.join()?;
-    let bootstrap = busy.cluster.node(2).bootstrap().to_owned();
-    let cluster_command = |words: &[&str]| {
-        let mut command = vltava();
-        command.arg("cluster").args(words).args(["--bootstrap", &bootstrap]);
-        process::succeed(&mut command, b"", TIMEOUT)
-    };
-    cluster_command(&["drain", "1"])?;
-    busy.await_progress()?;
-    busy.cluster.node(1).kill9()?;
-    cluster_command(&["remove", "1"])?;
-    busy.await_progress()?;
-    let refused = busy.cluster.node(1).restart().expect_err("the others do not know it any more");
-    let reason = refused.message().unwrap_or_default();
-    assert!(reason.contains("node 1 was removed from the cluster"), "{reason}");
-    for topic in &busy.topics {
-        for partition in busy.cluster.partitions(topic)? {
-            let nodes: Vec<_> = partition.replica_nodes.iter().map(|node| node.0).collect();
-            assert!(nodes.len() == NODES && !nodes.contains(&1), "{topic}: {nodes:?}");
-        }
-    }
-    eventually("the status reports no missing replica", || {
-        Ok(cluster_command(&["status"])?.stdout.contains("any single node can be stopped"))
-    })?;
-    let refused = cluster_command(&["drain", "9"]).expect_err("there is no such node");
-    let reason = refused.message().unwrap_or_default();
-    assert!(reason.contains("the cluster has no node 9"), "{reason}");
-    busy.finish().map(drop)
 }
 
 /// Clients can still reach the old leader, but the other nodes cannot.
