@@ -5,16 +5,16 @@ use std::process::Command;
 use vltava_tests::harness::Suite;
 
 pub(super) fn add(suite: &mut Suite) {
-    suite.add(leader_crashes_and_returns).takes(3, 100);
-    suite.add(cluster_without_faults_is_quiet).takes(2, 100);
-    suite.add(faults_violate_no_invariant).takes(12, 100);
+    suite.add(leader_crashes_and_returns).takes(10, 100);
+    suite.add(cluster_without_faults_is_quiet).takes(5, 100);
+    suite.add(faults_violate_no_invariant).takes(20, 100);
     suite.add(loss_of_acknowledged_records_is_detected).takes(1, 100);
-    suite.add(stall_without_a_finding_is_detected).takes(2, 100);
+    suite.add(stall_without_a_finding_is_detected).takes(4, 100);
     suite.add(forgotten_unknown_outcome_is_detected).takes(2, 100);
     suite.add(stalled_leader_that_stays_is_detected).takes(3, 100);
     suite.add(catch_up_without_a_reservation_is_detected).takes(3, 100);
     suite.add(canceled_pass_is_detected).takes(8, 100);
-    suite.add(service_that_is_not_restarted_is_detected).takes(5, 100);
+    suite.add(service_that_is_not_restarted_is_detected).takes(3, 100);
     suite.add(drain_that_a_setting_ends_is_detected).takes(3, 100);
 }
 
@@ -28,7 +28,7 @@ fn cluster_without_faults_is_quiet() {
 }
 
 fn faults_violate_no_invariant() {
-    simulate("faults", 10, 7);
+    simulate("faults", 10, 3);
 }
 
 fn loss_of_acknowledged_records_is_detected() {

@@ -12,14 +12,30 @@ use crate::directed::leads_partition;
 use crate::faults::Fault;
 use crate::history::Random;
 use crate::ledger::Writer;
-use crate::system;
 use crate::workload::{PARTITIONS, TOPIC};
 use crate::world::{World, node_id};
+use crate::{system, transactions};
 
 /// The time for the rest of a cluster to notice a fault. A write before that proves nothing.
 pub(crate) const DETECTION: Duration = Duration::from_secs(5);
 /// How long a partition without a majority stays so, for the check of [honesty](crate::honesty).
 const OUTAGE: Duration = Duration::from_secs(45);
+const ROUNDS: usize = 4;
+
+/// Several minorities get lasting faults, one after the other. Each time, the coordinators must also work
+/// if all partitions have a healthy majority.
+pub(crate) fn rounds(world: &mut World, random: &mut Random) -> Result<(), String> {
+    for _ in 0..ROUNDS {
+        let faults = minority(world, random);
+        let has_outage = begin(world, &faults)?;
+        if !has_outage {
+            transactions::coordinators_work(world).map_err(|error| with(&faults, &error))?;
+        }
+        end(world, &faults);
+        checks::all_serve(world)?;
+    }
+    Ok(())
+}
 
 /// Random faults for a random minority of the machines.
 pub(crate) fn minority(world: &World, random: &mut Random) -> Vec<(Fault, usize)> {
@@ -29,9 +45,16 @@ pub(crate) fn minority(world: &World, random: &mut Random) -> Vec<(Fault, usize)
     (0..count).map(choose).collect()
 }
 
-/// Begins the `faults` in a cluster whose nodes all serve. Each partition with a majority on the other
-/// machines must commit a write within 30 seconds. Only then do the faults end.
+/// The `faults` last until each partition with a healthy majority has committed a write.
 pub(crate) fn survives(world: &mut World, faults: &[(Fault, usize)]) -> Result<(), String> {
+    begin(world, faults)?;
+    end(world, faults);
+    Ok(())
+}
+
+/// Begins the `faults` in a cluster whose nodes all serve. Each partition with a majority on the other
+/// machines must commit a write within 30 seconds. Returns whether a partition of any topic has no majority.
+fn begin(world: &mut World, faults: &[(Fault, usize)]) -> Result<bool, String> {
     let stalled = faults.iter().filter(|(fault, _)| *fault == Fault::StalledFlusher);
     let stalled: Vec<_> = stalled.filter_map(|(_, machine)| world.node(*machine)).collect();
     if !stalled.is_empty() {
@@ -63,15 +86,24 @@ pub(crate) fn survives(world: &mut World, faults: &[(Fault, usize)]) -> Result<(
         }
         Ok(())
     });
-    let described: Vec<_> = faults.iter().map(|(fault, _)| fault).zip(&faulty).collect();
-    committed.map_err(|error| format!("with the lasting faults {described:?}: {error}"))?;
+    committed.map_err(|error| with(faults, &error))?;
     if has_outage {
         world.run_for(OUTAGE)?;
     }
+    let image = witness.follower.image();
+    let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
+    Ok(partitions.any(|partition| !has_majority(partition, &faulty)))
+}
+
+fn end(world: &mut World, faults: &[(Fault, usize)]) {
     for (fault, machine) in faults {
         fault.end(world, *machine);
     }
-    Ok(())
+}
+
+fn with(faults: &[(Fault, usize)], error: &str) -> String {
+    let faults: Vec<_> = faults.iter().map(|(fault, index)| (fault, node_id(*index))).collect();
+    format!("with the lasting faults {faults:?}: {error}")
 }
 
 /// Whether the healthy nodes have a majority of the replicas, both before and after the current move.

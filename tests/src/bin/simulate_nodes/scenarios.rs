@@ -28,6 +28,8 @@ pub(crate) enum Scenario {
     Quiet,
     /// All disks return to an earlier state, as if they had lied about their syncs. The run must fail.
     LyingDisks,
+    /// Five nodes, of which several minorities get lasting faults, one after the other.
+    Liveness,
     /// The clients cannot reach a leader, and the verdict cannot know that. The run must fail.
     HiddenStall,
     /// A node reaches a leader, but gets no responses.
@@ -51,6 +53,7 @@ impl Scenario {
         let nodes = match self {
             Self::Faults => 3 + random.index(3),
             Self::Panics | Self::Contradiction => 4,
+            Self::Liveness => 5,
             _ => 3,
         };
         let mut world = World::new(nodes, random.fork());
@@ -73,7 +76,8 @@ impl Scenario {
             world.clients.spawn(consumer.consume(partition));
         }
         checks::all_commit(world)?;
-        let has_coordinators = matches!(self, Self::Faults | Self::Failover | Self::Quiet);
+        let has_coordinators =
+            matches!(self, Self::Faults | Self::Failover | Self::Quiet | Self::Liveness);
         if has_coordinators {
             transactions::start(world)?;
         }
@@ -84,6 +88,7 @@ impl Scenario {
             Self::Failover => with_failover(world)?,
             Self::Quiet => without_faults(world)?,
             Self::LyingDisks => with_lying_disks(world)?,
+            Self::Liveness => liveness::rounds(world, random)?,
             Self::HiddenStall => directed::hidden_stall(world)?,
             Self::LostResponses => directed::lost_responses(world)?,
             Self::StalledLeader => directed::stalled_leader(world)?,
