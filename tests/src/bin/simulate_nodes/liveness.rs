@@ -1,4 +1,4 @@
-//! The liveness mode, as in TigerBeetle's simulator: a majority of the nodes is healthy, and the faults of
+//! The liveness mode: a majority of the nodes is healthy, and the faults of
 //! the others do not end. Random faults alone would hide a stall, because the next fault often resolves it.
 
 use std::time::Duration;
@@ -62,8 +62,8 @@ fn begin(world: &mut World, faults: &[(Fault, usize)]) -> Result<bool, String> {
         checks::no_disk_is_slow(world)?;
     }
     let faulty: Vec<_> = faults.iter().map(|(_, machine)| node_id(*machine)).collect();
-    let healthy = (0..world.machines.len()).filter(|index| !faulty.contains(&node_id(*index)));
-    let witness = healthy.into_iter().find_map(|index| world.node(index));
+    let mut healthy = (0..world.machines.len()).filter(|index| !faulty.contains(&node_id(*index)));
+    let witness = healthy.find_map(|index| world.node(index));
     let witness = witness.ok_or("no healthy node serves")?;
     for (fault, machine) in faults {
         fault.begin(world, *machine);
