@@ -217,5 +217,5 @@ fn damaged_controller(world: &mut World, _: &mut Random) -> Result<(), String> {
     world.machines[leader].may_fail = true;
     checks::all_serve(world)?;
     disks::restart(world, leader)?;
-    disks::become_healthy(world)
+    operator::become_healthy(world)
 }

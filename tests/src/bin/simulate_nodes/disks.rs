@@ -8,16 +8,15 @@ use std::time::Duration;
 use vltava_client::Aborted;
 use vltava_protocol::ids::PartitionIndex;
 use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, verify_crc};
-use vltava_storage::disk::Disk;
 use vltava_storage::disk::sim::{self, FaultPlan, SimDisk};
-use vltava_storage::paths::{ABANDONED_DIR, LOGS_DIR};
+use vltava_storage::paths::LOGS_DIR;
 
 use crate::case::Case;
 use crate::checks::{self, RECOVERY_MAX};
 use crate::faults;
 use crate::history::Random;
 use crate::ledger::Place;
-use crate::operator::some_members;
+use crate::operator::{become_healthy, some_members};
 use crate::world::{World, node_id};
 
 pub(crate) const RANDOM: &[Case] = &[Case::new("random disk faults", with_faults).scrubbed()];
@@ -143,29 +142,6 @@ impl DiskFault {
         }
         Ok(None)
     }
-}
-
-/// Waits until the cluster is healthy. Meanwhile, the operator restarts the nodes that exit, and deletes
-/// abandoned replicas.
-pub(crate) fn become_healthy(world: &mut World) -> Result<(), String> {
-    const ATTEMPTS: u32 = 24;
-    let mut result = Ok(());
-    for _ in 0..ATTEMPTS {
-        checks::all_serve(world)?;
-        for machine in &world.machines {
-            let disk = &machine.disk;
-            if !disk.list(Path::new(ABANDONED_DIR)).unwrap_or_default().is_empty() {
-                disk.remove_dir(Path::new(ABANDONED_DIR)).map_err(|error| error.to_string())?;
-            }
-        }
-        result = checks::problem_now(world)?.map_or(Ok(()), Err);
-        if result.is_ok() {
-            break;
-        }
-        world.run_for(RECOVERY_MAX / ATTEMPTS)?;
-    }
-    result
-        .map_err(|problem| format!("after {RECOVERY_MAX:?}, the cluster is not healthy: {problem}"))
 }
 
 /// Flips a bit, if the file still exists.

@@ -1,5 +1,6 @@
 //! An operator who moves partitions, and adds and removes nodes, as `docs/operate/cluster.md` describes.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,8 @@ use vltava_protocol::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
 };
 use vltava_protocol::messages::{AlterPartitionReassignmentsRequest, BrokerId, StrBytes};
+use vltava_storage::disk::Disk;
+use vltava_storage::paths::ABANDONED_DIR;
 
 use crate::case::Case;
 use crate::checks::{self, RECOVERY_MAX};
@@ -52,7 +55,7 @@ fn with_changes(world: &mut World, random: &mut Random) -> Result<(), String> {
         }
         checks::all_serve(world)?;
     }
-    Ok(())
+    become_healthy(world)
 }
 
 /// Each partition gets any number of replicas, twice, and then three. No move waits for the one before.
@@ -79,7 +82,7 @@ fn move_during_faults(world: &mut World, random: &mut Random) -> Result<(), Stri
 pub(crate) fn stop_when_in_sync(world: &mut World, random: &mut Random) -> Result<(), String> {
     let partition = PARTITIONS[random.index(PARTITIONS.len())];
     let target = some_members(world, random, REPLICAS);
-    checks::becomes_healthy(world, RECOVERY_MAX)?;
+    become_healthy(world)?;
     reassign(world, partition, &target[..1])?;
     world.run_for(Duration::from_secs(1))?;
     // A slow link prolongs each step of the change of the membership.
@@ -114,6 +117,29 @@ pub(crate) fn stop_when_in_sync(world: &mut World, random: &mut Random) -> Resul
     checks::all_commit(world).map_err(context)?;
     fault.end(world, victim);
     Ok(())
+}
+
+/// Waits until the cluster is healthy. Meanwhile, the operator restarts the nodes that exit, and deletes
+/// abandoned replicas, which a changed move or a recovery leaves behind.
+pub(crate) fn become_healthy(world: &mut World) -> Result<(), String> {
+    const ATTEMPTS: u32 = 24;
+    let mut result = Ok(());
+    for _ in 0..ATTEMPTS {
+        checks::all_serve(world)?;
+        for machine in &world.machines {
+            let disk = &machine.disk;
+            if !disk.list(Path::new(ABANDONED_DIR)).unwrap_or_default().is_empty() {
+                disk.remove_dir(Path::new(ABANDONED_DIR)).map_err(|error| error.to_string())?;
+            }
+        }
+        result = checks::problem_now(world)?.map_or(Ok(()), Err);
+        if result.is_ok() {
+            break;
+        }
+        world.run_for(RECOVERY_MAX / ATTEMPTS)?;
+    }
+    result
+        .map_err(|problem| format!("after {RECOVERY_MAX:?}, the cluster is not healthy: {problem}"))
 }
 
 /// Up to `count` different machines, in a random order.

@@ -452,7 +452,7 @@ impl Recovery {
         if let Some(place) = self.intact.difference(&intact_records(world)).next() {
             return Err(format!("the last intact copy of {place:?} was deleted"));
         }
-        disks::become_healthy(world)
+        operator::become_healthy(world)
     }
 }
 

@@ -31,6 +31,8 @@ pub(crate) enum Scenario {
     Quiet,
     /// All disks return to an earlier state, as if they had lied about their syncs. The run must fail.
     LyingDisks,
+    /// Five nodes, of which several minorities get lasting faults, one after the other.
+    Liveness,
     /// The clients cannot reach a leader, and the verdict cannot know that. The run must fail.
     HiddenStall,
     /// A node reaches a leader, but gets no responses.
@@ -66,6 +68,7 @@ impl Scenario {
         let nodes = match self {
             Self::Faults | Self::Operator | Self::Disks => 3 + random.index(3),
             Self::Panics | Self::Contradiction => 4,
+            Self::Liveness => 5,
             _ => 3,
         };
         let mut world = World::new(nodes, random.fork());
@@ -110,7 +113,12 @@ impl Scenario {
         checks::all_commit(world)?;
         let has_coordinators = matches!(
             self,
-            Self::Faults | Self::Failover | Self::Quiet | Self::Operator | Self::Disks
+            Self::Faults
+                | Self::Failover
+                | Self::Quiet
+                | Self::Liveness
+                | Self::Operator
+                | Self::Disks
         );
         if has_coordinators {
             transactions::start(world)?;
@@ -122,6 +130,7 @@ impl Scenario {
             Self::Failover => with_failover(world)?,
             Self::Quiet => without_faults(world)?,
             Self::LyingDisks => with_lying_disks(world)?,
+            Self::Liveness => liveness::rounds(world, random)?,
             Self::HiddenStall => directed::hidden_stall(world)?,
             Self::LostResponses => directed::lost_responses(world)?,
             Self::StalledLeader => directed::stalled_leader(world)?,

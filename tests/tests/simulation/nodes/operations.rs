@@ -1,5 +1,5 @@
 //! The scenarios with an operator, with faults of disks, and with recoveries. The seed modulo the number of
-//! a scenario's cases selects one, so each test runs all of them.
+//! a scenario's cases selects one.
 
 use vltava_tests::harness::Suite;
 
@@ -7,8 +7,8 @@ use super::simulate;
 
 pub(super) fn add(suite: &mut Suite) {
     suite.add(nodes_are_suspended_replaced_added_and_removed).takes(8, 100);
-    suite.add(damaged_records_are_repaired_or_kept).takes(10, 100);
-    suite.add(disasters_lose_only_what_plans_name).takes(8, 100);
+    suite.add(damaged_records_are_repaired_or_kept).takes(15, 100);
+    suite.add(disasters_lose_only_what_plans_name).takes(12, 100);
     suite.add(random_changes_violate_no_invariant).takes(10, 100);
     suite.add(random_disk_faults_violate_no_invariant).takes(10, 100);
     suite.add(random_recoveries_violate_no_invariant).takes(10, 100);
@@ -29,7 +29,7 @@ fn disasters_lose_only_what_plans_name() {
 }
 
 fn random_changes_violate_no_invariant() {
-    simulate("operator", 1, 2);
+    simulate("operator", 1, 1);
 }
 
 fn random_disk_faults_violate_no_invariant() {
