@@ -88,6 +88,8 @@ fn main() -> ExitCode {
 fn run_one(arguments: &Arguments, seed: u64) -> bool {
     // The few files that bypass the simulated disks.
     let directory = std::env::temp_dir().join(format!("vltava-nodes-{}", std::process::id()));
+    // A run that was killed may have had the same process id.
+    let _ = std::fs::remove_dir_all(&directory);
     let entered =
         std::fs::create_dir(&directory).and_then(|()| std::env::set_current_dir(&directory));
     if let Err(error) = entered {
