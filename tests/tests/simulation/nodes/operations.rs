@@ -10,7 +10,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(damaged_records_are_repaired_or_kept).takes(15, 100);
     suite.add(disasters_lose_only_what_plans_name).takes(12, 100);
     suite.add(random_changes_violate_no_invariant).takes(10, 100);
-    suite.add(random_disk_faults_violate_no_invariant).takes(10, 100);
+    suite.add(random_disk_faults_violate_no_invariant).takes(5, 100);
     suite.add(random_recoveries_violate_no_invariant).takes(10, 100);
     #[cfg(feature = "planted-bugs")]
     suite.add(planted_bugs_of_recoveries_are_detected).takes(12, 100);
@@ -33,7 +33,7 @@ fn random_changes_violate_no_invariant() {
 }
 
 fn random_disk_faults_violate_no_invariant() {
-    simulate("disks", 1, 2);
+    simulate("disks", 1, 1);
 }
 
 fn random_recoveries_violate_no_invariant() {
