@@ -29,6 +29,7 @@ mod damaged;
 pub mod health;
 pub mod observed;
 pub(crate) mod scans;
+pub(crate) mod small_file;
 pub mod version_file;
 
 pub use vltava_coordinator::snapshot::Snapshots;
