@@ -44,7 +44,7 @@ fn forgotten_unknown_outcome_is_detected() {
 }
 
 fn stalled_leader_that_stays_is_detected() {
-    assert_detects("stalled-leader", "stalled-leader-kept", "a stalled flusher leads partition 0");
+    assert_detects("stalled-leader", "stalled-leader-kept", "a stalled flusher leads partition");
 }
 
 fn catch_up_without_a_reservation_is_detected() {

@@ -1,5 +1,6 @@
-//! The liveness mode: a majority of the nodes is healthy, and the faults of
-//! the others do not end. Random faults alone would hide a stall, because the next fault often resolves it.
+//! The liveness mode: a majority of the nodes is healthy, and the faults of the others do not end.
+//!
+//! Random faults alone would hide a stall, because the next fault often resolves it.
 
 use std::time::Duration;
 
