@@ -20,7 +20,8 @@ pub struct LiveConfig {
     subscribers: Mutex<Vec<Subscriber>>,
     /// A copy of [`MetadataImage::has_scaled_limits`]. Subscribers are called when it changes.
     pub(crate) has_scaled_limits: Arc<AtomicBool>,
-    /// Whether the cluster version lets nodes expire producers early. The same applies to its changes.
+    /// Whether the cluster version allows the early expiry of producers. Subscribers are called when it
+    /// changes.
     pub(crate) has_early_expiry: Arc<AtomicBool>,
 }
 

@@ -148,7 +148,7 @@ async fn producers_of_several_slices_expire_by_their_holder_and_lose_their_charg
     assert_eq!(partition.producer_count(), count);
     partition.expire_producers_early(now, &expirations);
     let kept: Vec<_> = partition.producers().iter().map(|state| state.producer.0).collect();
-    assert_eq!(kept, Vec::from_iter((1..count as i64).step_by(2)));
+    assert_eq!(kept, (1..count as i64).step_by(2).collect::<Vec<_>>());
     let usage: Vec<_> = limits.usage().into_iter().map(|it| (it.user, it.used)).collect();
     assert_eq!(usage, [("shop".into(), count / 2)]);
 }
