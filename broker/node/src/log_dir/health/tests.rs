@@ -94,7 +94,7 @@ fn slow_disk_recovers_under_a_saturating_load_unless_its_queue_is_nearly_too_lon
                 completed_bytes: round,
                 queued_bytes,
             };
-            scene.watch.check(scene.now, progress, &[]);
+            scene.watch.check(scene.now, progress, &[], None);
         }
         assert_eq!(scene.watch.health().is_slow(), is_slow, "{queued_bytes}");
     }
