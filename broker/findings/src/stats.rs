@@ -111,7 +111,7 @@ pub struct Observed {
     pub two_replicas: usize,
     /// The nodes that run with an empty data directory, and wait for admission.
     pub waiting_nodes: Vec<i32>,
-    /// The nodes that their disk blocks completely, each with the line that its `/health` would have.
+    /// The nodes that are blocked completely by their disks, each with the line that describes the stall.
     pub stalled_disks: Vec<(i32, String)>,
     pub outage: Outage,
     /// It is set only for a caller, so its findings open no alert, and no other node gets them.

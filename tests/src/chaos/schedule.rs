@@ -257,7 +257,7 @@ impl Schedule {
     pub fn matching(seed: u64, patterns: &[String]) -> Result<Self, String> {
         let layout = Layout::Fixed(REPLICAS);
         let mut planner = Planner::new(seed, layout);
-        let mut find = |pattern: &String| {
+        let find = |pattern: &String| {
             let is_wanted = |step: &Step| {
                 let description = format!("{step:?}");
                 pattern.split(',').all(|part| description.contains(part))
@@ -268,7 +268,7 @@ impl Schedule {
             });
             drawn.find(is_wanted).ok_or_else(|| format!("no step matches {pattern:?}"))
         };
-        let steps = patterns.iter().map(&mut find).collect::<Result<_, _>>()?;
+        let steps = patterns.iter().map(find).collect::<Result<_, _>>()?;
         Ok(Self { seed, layout, release: Release::Current, steps, is_tiered: false })
     }
 

@@ -91,15 +91,21 @@ pub(crate) fn read_that_hangs_is_reported() -> Tested {
     let mut leader = requests::leader(&cluster.bootstrap(), &topic, 0)?;
     let batch = RawBatch::of(1, now_ms()).encode();
     assert_eq!(requests::produce(&mut leader, &topic, batch)?.error_code, 0);
-    // A node reads from its disk only what its process has not written.
+    let connect = |cluster: &Cluster| RawClient::connect(cluster.brokers()[0].bootstrap());
+    let await_record = |cluster: &Cluster| {
+        cluster.await_that(|cluster| {
+            let fetched = requests::fetch(&mut connect(cluster)?, &topic, 0)?;
+            Ok(fetched.records.filter(|it| !it.is_empty()).map(drop))
+        })
+    };
+    // A node reads from its disk only what its process has not written. The other two nodes may have
+    // acknowledged the record without it.
+    await_record(&cluster)?;
     cluster.node(1).terminate()?;
     cluster.node(1).restart()?;
-    let connect = || RawClient::connect(cluster.brokers()[0].bootstrap());
-    cluster.await_that(|_| {
-        Ok(requests::fetch(&mut connect()?, &topic, 0)?.records.filter(|it| !it.is_empty()))
-    })?;
+    await_record(&cluster)?;
 
-    let mut reader = connect()?;
+    let mut reader = connect(&cluster)?;
     let stall = control.stall(DiskCall::Read, Wait::Block)?;
     reader.send(requests::FETCH_VERSION, &requests::fetch_request(&topic, 0))?;
     await_reported(&cluster, 1, 2)?;
