@@ -40,6 +40,9 @@ impl Partitions {
             // The queue may wait for space.
             let completed_bytes = progress.completed_bytes + progress.queued_bytes;
             FlushProgress { completed_bytes, queued_bytes: 0, ..progress }
+        } else if self.log_dir.flush_failure.lock().is_some() {
+            // The retries count as one round, or each of them would begin a new wait.
+            FlushProgress { round: Some(u64::MAX), ..progress }
         } else {
             progress
         }

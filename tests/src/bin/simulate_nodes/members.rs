@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use vltava_client::admin::NewTopic;
-use vltava_storage::disk::sim::SimDisk;
+use vltava_storage::disk::sim::{self, FaultPlan, SimDisk};
 
 use crate::case::Case;
 use crate::checks::{self, RECOVERY_MAX};
@@ -22,6 +22,7 @@ pub(crate) const CASES: &[Case] = &[
     Case::new("new node joins and leads partitions", new_node),
     Case::new("drained node can be removed", drained_node),
     Case::new("any node may stop once all replicas are in sync", operator::stop_when_in_sync),
+    Case::new("leaders whose writes fail are replaced", failing_writes),
 ];
 
 fn suspended_leader(world: &mut World, _: &mut Random) -> Result<(), String> {
@@ -29,6 +30,22 @@ fn suspended_leader(world: &mut World, _: &mut Random) -> Result<(), String> {
     Fault::Suspension.begin(world, leader);
     checks::all_commit(world)?;
     Fault::Suspension.end(world, leader);
+    Ok(())
+}
+
+/// No sync fails, so the disk stays online. Whether a leader steps down by itself depends on its first
+/// failed write, so the node must also consider its disk slow.
+fn failing_writes(world: &mut World, _: &mut Random) -> Result<(), String> {
+    let leader = operator::leader(world, PARTITIONS[0])?;
+    let disk = world.machines[leader].disk.clone();
+    disk.fail(FaultPlan::from(disk.op_count(), sim::Fault::Io));
+    world.run_for(Duration::from_secs(10))?;
+    let partitions = &world.node(leader).ok_or("the node is down")?.partitions;
+    if !partitions.log_dir().is_impaired() && !partitions.is_disk_failed() {
+        return Err("a node whose writes fail may keep its leaderships".to_owned());
+    }
+    checks::all_commit(world)?;
+    world.kill(leader);
     Ok(())
 }
 
