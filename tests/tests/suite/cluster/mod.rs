@@ -49,6 +49,8 @@ fn add_under_load(suite: &mut Suite) {
     suite.add(five_nodes_survive_two_failures_at_once).takes(15, 50);
     suite.add(rolling_restart_loses_nothing).takes(15, 50);
     upgrade::add_under_load(suite);
+    suite.add(wiped_node_is_refilled_and_votes_again).takes(15, 50);
+    suite.add(drained_node_can_be_removed).takes(15, 50);
     suite.add(moves::undrained_node_gets_its_replicas_back).takes(15, 50);
     suite.add(damaged_metadata_is_replaced_from_other_nodes).takes(15, 50);
     suite.add(links::tls_between_nodes_is_enabled_under_load).takes(15, 50);
@@ -169,12 +171,61 @@ fn rolling_restart_loses_nothing() -> Tested {
     busy.finish().map(drop)
 }
 
+fn wiped_node_is_refilled_and_votes_again() -> Tested {
+    let mut busy = LoadedCluster::start(Cluster::start(BINARY, NODES)?)?;
+    busy.cluster.node(2).wipe()?;
+    busy.await_progress()?;
+    busy.cluster.node(2).restart()?;
+    // A consumer resets its position if a node denies that its topic exists.
+    let mut client = RawClient::connect(busy.cluster.node(2).bootstrap())?;
+    assert!(!requests::topic_id(&mut client, &busy.topics[0])?.is_nil());
+    busy.await_in_sync()?;
+    // Its vote counts: the others are no majority now.
+    busy.cluster.node(1).kill9()?;
+    busy.await_progress()?;
+    busy.cluster.node(1).restart()?;
+    busy.await_in_sync()?;
+    busy.finish().map(drop)
+}
+
 /// A copy of a node's data.
 fn copied(node: &Broker) -> Tested<PathBuf> {
     let copy = node.data_dir().with_extension("copy");
     let mut command = Command::new("cp");
     process::succeed(command.arg("-a").args([node.data_dir(), &copy]), b"", TIMEOUT)?;
     Ok(copy)
+}
+
+fn drained_node_can_be_removed() -> Tested {
+    let mut busy = LoadedCluster::start(Cluster::start_with_all_coordinators(BINARY, NODES)?)?;
+    busy.cluster.join()?;
+    let bootstrap = busy.cluster.node(2).bootstrap().to_owned();
+    let cluster_command = |words: &[&str]| {
+        let mut command = vltava();
+        command.arg("cluster").args(words).args(["--bootstrap", &bootstrap]);
+        process::succeed(&mut command, b"", TIMEOUT)
+    };
+    cluster_command(&["drain", "1"])?;
+    busy.await_progress()?;
+    busy.cluster.node(1).kill9()?;
+    cluster_command(&["remove", "1"])?;
+    busy.await_progress()?;
+    let refused = busy.cluster.node(1).restart().expect_err("the others do not know it any more");
+    let reason = refused.message().unwrap_or_default();
+    assert!(reason.contains("node 1 was removed from the cluster"), "{reason}");
+    for topic in &busy.topics {
+        for partition in busy.cluster.partitions(topic)? {
+            let nodes: Vec<_> = partition.replica_nodes.iter().map(|node| node.0).collect();
+            assert!(nodes.len() == NODES && !nodes.contains(&1), "{topic}: {nodes:?}");
+        }
+    }
+    eventually("the status reports no missing replica", || {
+        Ok(cluster_command(&["status"])?.stdout.contains("any single node can be stopped"))
+    })?;
+    let refused = cluster_command(&["drain", "9"]).expect_err("there is no such node");
+    let reason = refused.message().unwrap_or_default();
+    assert!(reason.contains("the cluster has no node 9"), "{reason}");
+    busy.finish().map(drop)
 }
 
 /// Clients can still reach the old leader, but the other nodes cannot.

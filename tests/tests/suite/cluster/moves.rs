@@ -51,10 +51,6 @@ pub(crate) fn check_ids_counts_a_node_that_is_down() -> Tested {
 pub(crate) fn undrained_node_gets_its_replicas_back() -> Tested {
     let busy = LoadedCluster::start(Cluster::start(BINARY, NODES)?)?;
     busy.await_in_sync()?;
-    let rejected =
-        cluster_command(&busy.cluster, &["drain", "9"]).expect_err("there is no such node");
-    let reason = rejected.message().unwrap_or_default();
-    assert!(reason.contains("the cluster has no node 9"), "{reason}");
     let reported = cluster_command(&busy.cluster, &["drain", "3"])?;
     assert!(reported.contains("lose a replica"), "{reported}");
     assert!(reported.contains("node 3 is empty"), "{reported}");
