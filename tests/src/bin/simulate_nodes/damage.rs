@@ -89,7 +89,7 @@ fn all_damaged(world: &mut World, _: &mut Random) -> Result<(), String> {
     checks::all_commit(world)?;
     for machine in ALL {
         let replica = operator::replica(world, machine, PARTITION);
-        let is_kept = batch(world, machine, 0)?.path == damaged[machine].path;
+        let is_kept = world.machines[machine].disk.tree().contains_key(&damaged[machine].path);
         if !is_kept || replica.is_none_or(|it| it.leadership().is_offline) {
             return Err(format!("the replica of node {} is out of service", node_id(machine)));
         }

@@ -109,7 +109,8 @@ fn fails_to_start(world: &mut World, machine: usize, reason: &str) -> Result<(),
     world.run_until(RECOVERY_MAX, is_rejected)?;
     world.machines[machine].may_fail = false;
     let failure = world.machines[machine].failure.take().map(|it| it.to_string());
-    if failure.as_ref().is_none_or(|it| !it.contains(reason)) {
+    // No advice may lose data.
+    if failure.as_ref().is_none_or(|it| !it.contains(reason) || it.contains("remove the data")) {
         return Err(format!("node {} has exited with {failure:?}", node_id(machine)));
     }
     Ok(())

@@ -257,7 +257,7 @@ fn damaged_log(world: &mut World, _: &mut Random) -> Result<(), String> {
     world.run_for(LAG)?;
 
     let stall = |world: &World, what| {
-        world.machines[damaged].running.iter().for_each(|it| it.process.stall(what))
+        world.machines[damaged].running.iter().for_each(|it| it.process.stall(what));
     };
     stall(world, Some(BLOCKING_POOL));
     let plan = recovery.accept_next_plan(world, false)?.ok_or("there is no plan")?;
