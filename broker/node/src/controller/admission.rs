@@ -213,7 +213,7 @@ impl Controller {
 
 /// Whether the replica on `node` may have acknowledged records that no other one has. A live `leader` has all
 /// of them. A partner must be complete even if it leads, which it does until it notices that it is alone.
-pub fn may_need(
+fn may_need(
     image: &MetadataImage,
     partition: &PartitionImage,
     node: NodeId,

@@ -39,19 +39,19 @@ pub struct VerifyReplica {
 
 /// What the node of a damaged replica knows about its partition.
 #[derive(Debug)]
-pub struct Situation {
-    pub own: NodeId,
-    pub is_in_service: bool,
+struct Situation {
+    own: NodeId,
+    is_in_service: bool,
     /// The node that leads. Of two replicas, neither can lead alone, but each has all that was acknowledged:
     /// then it is the other one.
-    pub source: Option<NodeId>,
-    pub are_all_in_sync: bool,
-    pub others: Vec<(NodeId, Verdict)>,
+    source: Option<NodeId>,
+    are_all_in_sync: bool,
+    others: Vec<(NodeId, Verdict)>,
 }
 
 /// The next step for a damaged replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Step {
+enum Step {
     Wait,
     /// To an intact replica, since a damaged leader can fill no other.
     TransferLeadership,
@@ -71,7 +71,7 @@ impl Situation {
     }
 
     /// `awaits_batches` is whether single batches may still repair the replica.
-    pub fn step(&self, awaits_batches: bool) -> Step {
+    fn step(&self, awaits_batches: bool) -> Step {
         // Of several damaged replicas, the one on the lowest node is first, so that a majority stays.
         let stays = |(node, verdict): &(NodeId, Verdict)| match verdict {
             Verdict::Intact => true,

@@ -306,7 +306,7 @@ impl Partition {
 ///
 /// Batches after the known commit may have been acknowledged too: a replica that has restarted learns that
 /// only from a leader. They can be truncated, so they are read while the result of `lock` is held.
-pub fn verify_batches<W, R: Deref<Target = Replica<W>>>(
+fn verify_batches<W, R: Deref<Target = Replica<W>>>(
     view: &ReadView,
     lock: impl FnOnce() -> R,
     range: Range<LogIndex>,

@@ -41,10 +41,7 @@ impl LogReport {
     }
 
     /// The report of a replica that could not be opened, from the search for its intact part.
-    pub fn of_damaged(
-        replica: ReplicaId,
-        intact: Result<Option<IntactPart>, RecoverError>,
-    ) -> Self {
+    fn of_damaged(replica: ReplicaId, intact: Result<Option<IntactPart>, RecoverError>) -> Self {
         match intact {
             Ok(Some(intact)) => {
                 let term = u64::try_from(intact.epoch.0).unwrap_or_default();

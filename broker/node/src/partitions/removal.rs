@@ -26,21 +26,21 @@ use crate::peers::messages::PartitionId;
 
 /// The local replicas whose records other replicas are known to have.
 #[derive(Debug, Default)]
-pub struct Evidence {
+pub(super) struct Evidence {
     /// Those that completed moves have left behind.
     moved: BTreeMap<PartitionId, Vec<ReplicaId>>,
     /// Those that completed moves have made voters. Founders are voters from the start. Any other replica,
     /// such as that on a replaced disk, may still be a learner.
     promoted: HashSet<ReplicaId>,
     /// The damaged ones that this node is replacing.
-    pub repaired: Vec<ReplicaId>,
+    repaired: Vec<ReplicaId>,
     deleted_topics: HashSet<TopicId>,
 }
 
 impl Evidence {
     /// Learns from a record that is about to be applied to `image`. If replicas are replaced after a move,
     /// one that the move has left behind may be the last copy again.
-    pub fn learn(&mut self, own: NodeId, image: &MetadataImage, record: &MetadataRecord) {
+    fn learn(&mut self, own: NodeId, image: &MetadataImage, record: &MetadataRecord) {
         match record {
             MetadataRecord::Replicas { id, partition, replicas, target, starts_empty, .. } => {
                 let key = (*id, PartitionIndex(*partition));
@@ -87,7 +87,7 @@ impl Evidence {
     }
 
     /// Whether a replica that `image` no longer contains may be deleted. This uses up the evidence.
-    pub fn allows_deletion(
+    fn allows_deletion(
         &mut self,
         image: &MetadataImage,
         replica: ReplicaId,
