@@ -256,10 +256,10 @@ impl<W> Replica<W> {
         self.guarded(output, |replica, _| replica.active().transfer_to(target));
     }
 
-    /// Steps down if a transfer [would wait for the disk](super::raft_node::RaftNode::is_blocked_by_change).
+    /// Steps down if a transfer [would wait for the disk](RaftNode::is_blocked_by_change).
     /// The others then elect a leader after their timeout.
     pub fn resign_if_blocked(&mut self, output: &mut Output<W>) {
-        if self.group().is_some_and(|group| group.is_blocked_by_change()) {
+        if self.group().is_some_and(RaftNode::is_blocked_by_change) {
             self.wake();
             self.guarded(output, |replica, _| replica.active().stand_down());
         }
