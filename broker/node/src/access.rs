@@ -548,7 +548,9 @@ impl Topic<'_> {
             TopicKey::Name(name) => self.node.partitions.get(name, index),
             TopicKey::Id(id) => self.node.partitions.get_by_id(id, index),
         };
-        if let Some(partition) = local {
+        if let Some(partition) = local
+            && (!self.node.follower.is_ahead() || self.image()?.id == partition.topic_id())
+        {
             return Ok(partition);
         }
         // Its replicas are on other nodes, or it does not exist.
@@ -597,7 +599,9 @@ impl Group<'_> {
             self.access.check(Operation::Delete, Resource::Group(self.id))?;
         }
         let context = self.access.node.groups.context_of(self.id)?;
-        context.submit_in(epoch, self.access.sender(), (self.id.into(), request))
+        let response = context.submit_in(epoch, self.access.sender(), (self.id.into(), request))?;
+        self.access.note_accepted();
+        Ok(response)
     }
 
     /// The newest metadata, for a coordinator that computes assignments.

@@ -19,12 +19,14 @@ use vltava_node::security::setup::Setup;
 
 use super::Binaries;
 use super::memory::Memory;
-use super::schedule::Schedule;
+use super::schedule::{Schedule, Step};
+use super::stalls::Stalls;
 use super::store::Store;
 use super::webhook::Webhook;
 use crate::harness::broker::Addresses;
 use crate::harness::timeline::{Span, Timeline};
 use crate::harness::{BrokerOptions, RawClient, Release, Tested, paths, process, requests};
+use crate::stalled_disk::CLIENT_TIMEOUT;
 
 /// The partitions of a new topic.
 pub(super) const PARTITIONS: i32 = crate::numbers::audit::PARTITIONS;
@@ -53,6 +55,7 @@ pub(super) struct Site {
     pub addresses: Vec<Addresses>,
     pub webhook: Webhook,
     pub memory: Memory,
+    pub stalls: Stalls,
     store: Store,
     topics: Mutex<Vec<Topic>>,
 }
@@ -117,6 +120,7 @@ impl Site {
         if has_rust_pipelines && old_binary.is_some() && release.real_pipelines().is_none() {
             return Err("cannot find `vltava-pipelines` next to the binary of release 1.0".into());
         }
+        let has_stalls = schedule.steps.iter().any(|step| matches!(step, Step::StallDisk(_)));
         Ok(Self {
             binary: binaries.vltava.to_owned(),
             old_binary,
@@ -127,6 +131,7 @@ impl Site {
             addresses: addresses.collect::<Tested<_>>()?,
             webhook: Webhook::start()?,
             memory: Memory::default(),
+            stalls: Stalls::new(if has_stalls { schedule.node_id_max() } else { 0 })?,
             store: Store::new(is_tiered)?,
             topics: Mutex::default(),
         })
@@ -220,7 +225,11 @@ impl Site {
         {
             self.run(&format!("acl allow User:{name} {operations} --{resource} {name}*"))?;
         }
-        Ok(User { name: name.to_owned(), bootstrap: self.login() })
+        Ok(User {
+            name: name.to_owned(),
+            bootstrap: self.login(),
+            has_stalls: self.stalls.are_planned(),
+        })
     }
 
     /// Creates a topic, which the operator changes from now on. `configs` have the form `key=value`.
@@ -293,6 +302,8 @@ impl Site {
 pub(super) struct User {
     pub name: String,
     pub bootstrap: String,
+    /// Whether disks stall in this round.
+    has_stalls: bool,
 }
 
 impl User {
@@ -308,6 +319,9 @@ impl User {
             // Clients find new partitions only by asking, by default every five minutes.
             .set("topic.metadata.refresh.interval.ms", "3000")
             .set("metadata.max.age.ms", "900000");
+        if self.has_stalls {
+            config.set(CLIENT_TIMEOUT.0, CLIENT_TIMEOUT.1);
+        }
         config
     }
 

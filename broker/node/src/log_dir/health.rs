@@ -3,7 +3,7 @@
 //! ```text
 //! healthy ── a sync or write-back waits 5 s ──> slow <── one call blocks 15 s, or returns ──> stalled
 //!    ^                                           │
-//!    └──── all waits stay below 1 s for 30 s ────┘      twice as long after each relapse
+//!    └──── all calls stay below 1 s for 30 s ────┘      twice as long after each relapse
 //! ```
 //!
 //! **Invariant:** a wait counts only while this node runs. A process that was suspended, or got no CPU time,
@@ -17,14 +17,18 @@ use vltava_storage::ids::ReplicaId;
 
 /// The most time that one check counts. Checks are 100 ms apart, unless this node was paused.
 const STEP_MAX: Duration = Duration::from_millis(200);
+/// Nobody who only monitors the node waits for a disk on which one call has blocked this long.
+pub const BLOCKED_AFTER: Duration = Duration::from_secs(2);
 /// A disk is slow once a sync or a write-back has waited this long.
 const SLOW_AFTER: Duration = Duration::from_secs(5);
 /// A disk is stalled while one call has blocked this long.
 const STALLED_AFTER: Duration = Duration::from_secs(15);
 /// A slow disk is reported as a problem after this time.
 const LASTING_AFTER: Duration = Duration::from_mins(2);
-/// A slow disk recovers only while all waits are shorter than this.
+/// A slow disk recovers only while all calls are shorter than this.
 const CALM_WAIT_MAX: Duration = Duration::from_secs(1);
+/// The same for the wait in the flusher's queue. A saturating load keeps that full on a healthy disk too.
+const CALM_BACKLOG_MAX: Duration = Duration::from_secs(4);
 /// Bounds of the time that a recovery takes. It doubles with each relapse, and a disk that has been healthy
 /// for the maximum begins at the minimum again.
 const RECOVERY_MIN: Duration = Duration::from_secs(30);
@@ -35,6 +39,7 @@ const CHECKS_PER_SCAN: u64 = 10;
 // A single pause must not end a recovery, and a node must give up its leaderships before it is unready.
 const _: () = assert!(STEP_MAX.as_millis() < CALM_WAIT_MAX.as_millis());
 const _: () = assert!(CALM_WAIT_MAX.as_secs() < SLOW_AFTER.as_secs());
+const _: () = assert!(CALM_BACKLOG_MAX.as_secs() < SLOW_AFTER.as_secs());
 const _: () = assert!(SLOW_AFTER.as_secs() < STALLED_AFTER.as_secs());
 // A disk that was slow only once recovers without a report.
 const _: () = assert!(STALLED_AFTER.as_secs() + RECOVERY_MIN.as_secs() < LASTING_AFTER.as_secs());
@@ -44,8 +49,8 @@ const _: () = assert!(STALLED_AFTER.as_secs() + RECOVERY_MIN.as_secs() < LASTING
 pub struct DiskHealth {
     /// For how long the disk has been slow or stalled. `None` if it is healthy.
     pub slow_for: Option<Duration>,
-    /// For how long the oldest unfinished call has blocked: a flush round, a write-back, or the holder of a
-    /// replica's lock.
+    /// For how long the oldest unfinished call has blocked: a flush round, a write-back, a read, or the
+    /// holder of a replica's lock.
     pub blocked_for: Duration,
 }
 
@@ -58,6 +63,11 @@ impl DiskHealth {
     /// Whether it has been slow for so long that an operator should know.
     pub fn stays_slow(self) -> bool {
         self.slow_for.is_some_and(|slow_for| slow_for >= LASTING_AFTER)
+    }
+
+    /// Whether a call has blocked for so long that the next one probably would, too.
+    pub fn is_blocked(self) -> bool {
+        self.blocked_for >= BLOCKED_AFTER
     }
 
     /// Whether the disk has stopped responding.
@@ -74,6 +84,7 @@ pub(crate) struct DiskWatch {
     checked_at: Option<Instant>,
     round: Option<Wait>,
     write_back: Option<Wait>,
+    read: Option<Wait>,
     /// The wait of the bytes that were last in the queue at some check, named by the total that includes
     /// them. The next one begins when they are durable.
     backlog: Option<Wait>,
@@ -112,25 +123,30 @@ impl DiskWatch {
     }
 
     /// Makes a check. `locks` has the locked replicas, each with a number that identifies the holder.
+    /// `read` identifies the oldest read that has not returned.
     pub(crate) fn check(
         &mut self,
         now: Instant,
         progress: FlushProgress,
         locks: &[(ReplicaId, u64)],
+        read: Option<u64>,
     ) -> DiskHealth {
         let gap = self.checked_at.replace(now).map_or(Duration::ZERO, |at| now - at);
         let step = gap.min(STEP_MAX);
         self.checks += 1;
         self.measure(step, progress, locks);
+        self.read = read.map(|id| Wait::after(self.read, id, step));
 
         let length = |wait: Option<Wait>| wait.map_or(Duration::ZERO, |wait| wait.length);
         let call = length(self.round).max(length(self.write_back));
         let flush = call.max(length(self.backlog));
         let lock = self.locks.iter().map(|(_, wait)| wait.length).max().unwrap_or_default();
-        self.health.blocked_for = call.max(lock);
-        let is_calm = flush.max(lock) < CALM_WAIT_MAX;
+        let other = lock.max(length(self.read));
+        self.health.blocked_for = call.max(other);
+        let is_calm = call.max(other) < CALM_WAIT_MAX && flush < CALM_BACKLOG_MAX;
         self.calm_for = if is_calm { self.calm_for + step } else { Duration::ZERO };
-        // The holder of a lock may also be computing, so only a stall counts.
+        // The holder of a lock may also be computing, and a reader may have a low priority. So only a stall
+        // of theirs counts.
         self.decide(step, flush >= SLOW_AFTER || self.health.is_stalled());
         self.health
     }

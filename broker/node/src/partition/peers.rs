@@ -1,5 +1,6 @@
 //! The other replicas of a partition: messages to them, which of them are in sync, and leadership transfers.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -62,6 +63,11 @@ impl Partition {
         }
     }
 
+    /// Makes a quiescent replica take the next tick, which wakes it. This does not wait for its lock.
+    pub(crate) fn end_quiescence(&self) {
+        self.rests.store(0, Ordering::Relaxed);
+    }
+
     /// Handles the return of a node. It may have restarted and not know the leader.
     pub fn on_node_back(&self, node: NodeId) {
         if self.leadership().is_leader
@@ -73,7 +79,7 @@ impl Partition {
 
     /// See [`Replica::set_first_candidate`].
     pub fn set_first_candidate(&self, first: ReplicaId) {
-        self.replica.lock().set_first_candidate(first);
+        self.with_replica(|replica| replica.set_first_candidate(first));
     }
 
     /// See [`Replica::on_link_opened`].
@@ -233,8 +239,27 @@ impl Partition {
             return false;
         }
         let Some(transferee) = self.transferee(is_usable) else { return false };
-        self.drive_locked(replica, |replica, output| replica.transfer_to(transferee, output));
+        let may_resign = self.target_elects_without_leader(replica.target(), is_usable);
+        self.drive_locked(replica, |replica, output| {
+            if may_resign {
+                replica.resign_if_blocked(output);
+            }
+            replica.transfer_to(transferee, output);
+        });
         true
+    }
+
+    /// Whether the other replicas can still elect a leader if they have applied a further step of a move. Its
+    /// voters are then the `target`, and perhaps still this leader.
+    fn target_elects_without_leader(
+        &self,
+        target: &[ReplicaId],
+        is_usable: impl Fn(NodeId) -> bool,
+    ) -> bool {
+        let others = target.iter().filter(|replica| **replica != self.identity.replica);
+        let can_vote = |node| is_usable(node) && self.peers.is_alive(node);
+        let votes = others.clone().filter(|it| self.node_of(**it).is_some_and(can_vote)).count();
+        2 * votes > others.count() + 1
     }
 
     fn transferee(&self, may_lead: impl Fn(NodeId) -> bool) -> Option<ReplicaId> {

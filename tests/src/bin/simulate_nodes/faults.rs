@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use crate::history::Random;
 use crate::network::LinkFault;
+use crate::panics::PanicPlan;
 use crate::system;
-use crate::world::{World, ip, node_id};
+use crate::world::{CLIENTS, World, ip, node_id};
 
 /// Something that happens to the machine of one node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -16,6 +17,8 @@ pub(crate) enum Fault {
     Suspension,
     /// No flush round begins.
     StalledFlusher,
+    /// Its background services keep panicking.
+    Panics,
     /// All its connections break, once.
     Reset,
     /// The links to other nodes are silent in both directions. Clients still reach it.
@@ -38,6 +41,7 @@ impl Fault {
             Self::Stop,
             Self::Suspension,
             Self::StalledFlusher,
+            Self::Panics,
             Self::Reset,
             Self::Isolation,
             Self::SilentOutward,
@@ -55,7 +59,8 @@ impl Fault {
             Self::PowerCut => world.cut_power(machine),
             Self::Stop => world.stop(machine),
             Self::Reset => {
-                for other in (0..=world.machines.len()).filter(|other| *other != machine) {
+                let others = (0..world.machines.len()).filter(|other| *other != machine);
+                for other in others.chain([CLIENTS]) {
                     world.network.reset(ip(machine), ip(other));
                 }
             }
@@ -78,6 +83,10 @@ impl Fault {
             match self {
                 Self::Suspension => running.process.is_suspended = is_active,
                 Self::StalledFlusher => running.process.stall(is_active.then_some("flusher")),
+                Self::Panics => {
+                    let plan = if is_active { PanicPlan::OneIn(3) } else { PanicPlan::None };
+                    running.process.panics().plan.set(plan);
+                }
                 _ => {}
             }
         }

@@ -20,6 +20,7 @@ use vltava_node::host::{self, Host, Output};
 
 use crate::history::{self, Random};
 use crate::network::{Interface, Network};
+use crate::panics::Panics;
 use crate::system;
 
 /// The time between two turns of an idle process. Tokio does not tell when its next timer is due, so timers
@@ -29,6 +30,9 @@ const IDLE_MICROS: Range<u64> = 1_000..20_000;
 const BUSY_MICROS: Range<u64> = 100..2_000;
 /// How long blocking work waits for its start.
 const BLOCKING_MICROS: Range<u64> = 10..3_000;
+
+/// The name by which the blocking work of a process is [stalled](Process::stall).
+pub(crate) const BLOCKING_POOL: &str = "blocking pool";
 
 thread_local! {
     static RUNNING: Cell<Option<IpAddr>> = const { Cell::new(None) };
@@ -59,6 +63,7 @@ impl Process {
             blocking: RefCell::default(),
             bodies: RefCell::default(),
             stalled: Cell::default(),
+            panics: Panics::default(),
         };
         Self {
             machine,
@@ -91,6 +96,10 @@ impl Process {
         self.threads.stalled.set(thread);
     }
 
+    pub(crate) fn panics(&self) -> &Panics {
+        &self.threads.panics
+    }
+
     pub(crate) fn next_turn(&self) -> Option<Duration> {
         (!self.is_suspended).then_some(self.next_turn)
     }
@@ -110,7 +119,8 @@ impl Process {
         host::set(Some(self.threads.clone()));
         net::set_network(Some(self.interface.clone()));
         let context = self.runtime.enter();
-        let is_busy = self.threads.run_blocking() | std::mem::take(&mut self.has_input);
+        let has_worked = system::count_allocations(self.machine, || self.threads.run_blocking());
+        let is_busy = has_worked | std::mem::take(&mut self.has_input);
         self.threads.poll_bodies(self.threads.stalled.get());
         drop(context);
         self.local.block_on(&self.runtime, async {
@@ -138,11 +148,16 @@ struct Threads {
     blocking: RefCell<Vec<(Duration, Work)>>,
     bodies: RefCell<Vec<(&'static str, Body)>>,
     stalled: Cell<Option<&'static str>>,
+    panics: Panics,
 }
 
 impl Threads {
     /// Runs the blocking work that is due, and returns whether there was any.
     fn run_blocking(&self) -> bool {
+        if self.stalled.get() == Some(BLOCKING_POOL) {
+            let later = system::now() + Duration::from_micros(IDLE_MICROS.end);
+            self.blocking.borrow_mut().iter_mut().for_each(|(at, _)| *at = later);
+        }
         let is_due = |(at, _): &mut (Duration, Work)| *at <= system::now();
         let due: Vec<_> = self.blocking.borrow_mut().extract_if(.., is_due).collect();
         let has_work = !due.is_empty();
@@ -184,5 +199,9 @@ impl Host for Threads {
     fn block_for(&self, time: Duration) {
         system::advance_to(system::now() + time);
         self.poll_bodies(None);
+    }
+
+    fn before_poll(&self, service: &'static str) {
+        self.panics.before_poll(service, &self.random);
     }
 }
