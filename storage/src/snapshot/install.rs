@@ -86,6 +86,8 @@ pub struct SnapshotInstall {
     active: SegmentId,
     /// The part being written.
     writing: Option<(usize, Arc<Segment>, Arc<SegmentFile>)>,
+    /// The first parts, which are complete, verified and durable.
+    verified: Vec<Arc<Segment>>,
     checked: Option<VerifiedSnapshot>,
 }
 
@@ -119,6 +121,7 @@ impl SnapshotInstall {
             parts,
             active: ids.next_segment(),
             writing: None,
+            verified: Vec::new(),
             checked: None,
         })
     }
@@ -140,6 +143,8 @@ impl SnapshotInstall {
 
     /// Writes the next [missing](SnapshotInstall::missing) chunk. Bytes beyond the end in the manifest are
     /// ignored, because the leader's segment may have grown meanwhile.
+    ///
+    /// The last chunk of a segment also verifies and syncs it. So no call takes longer in a larger snapshot.
     pub fn write_chunk(
         &mut self,
         base_index: LogIndex,
@@ -156,10 +161,26 @@ impl SnapshotInstall {
         file.file.write_at(position, &[IoSlice::new(data)])?;
         file.file.start_write_back(position..position + data.len() as u64);
         self.parts[part].1 = position + data.len() as u64;
+        if self.parts[part].1 == self.described[part].end_position {
+            self.writing = None;
+            self.verify_first(part + 1)?;
+        }
         Ok(())
     }
 
-    /// Verifies every received batch, and makes all files durable.
+    /// Verifies and syncs those of the first `count` parts that have not been verified yet.
+    fn verify_first(&mut self, count: usize) -> Result<(), InstallError> {
+        for part in self.verified.len()..count {
+            let segment = match part.checked_sub(self.manifest.segments.len()) {
+                Some(compacted) => self.check_compacted(compacted)?,
+                None => self.check(part)?,
+            };
+            self.verified.push(segment);
+        }
+        Ok(())
+    }
+
+    /// Completes the verification of all received batches, and makes all files durable.
     pub fn finish(&mut self) -> Result<(), InstallError> {
         if let Some((base_index, position)) = self.missing() {
             return Err(InstallError::Chunk { base_index, position });
@@ -167,12 +188,9 @@ impl SnapshotInstall {
         if self.checked.is_some() {
             return Ok(());
         }
-        self.writing = None;
-        let mut segments = Vec::with_capacity(self.manifest.segments.len() + 1);
-        for part in 0..self.manifest.segments.len() {
-            segments.push(self.check(part)?);
-        }
-        let compacted = self.check_compacted()?;
+        self.verify_first(self.parts.len())?;
+        let mut segments = self.verified.clone();
+        let compacted = self.save_compacted(segments.split_off(self.manifest.segments.len()))?;
         let remote = self.save_remote()?;
         let (index, epoch) = (self.manifest.index, self.manifest.epoch);
         let snapshot = ProducerTable::decode(&self.manifest.producers)?
@@ -259,6 +277,7 @@ impl SnapshotInstall {
     /// Removes the received data. Otherwise, the next start removes it.
     pub fn abandon(mut self) {
         self.writing = None;
+        self.verified.clear();
         self.checked = None;
         if self.manifest.remote.was_used() {
             self.disk.remove(&self.dir.join(remote_file_name(self.generation))).ok();
@@ -315,18 +334,20 @@ impl SnapshotInstall {
         Ok(file)
     }
 
-    /// Verifies the compacted part, and makes it durable with its list.
-    fn check_compacted(&self) -> Result<Option<LoadedSet>, InstallError> {
+    /// Verifies a segment of the compacted part, and syncs it with its index.
+    fn check_compacted(&self, at: usize) -> Result<Arc<Segment>, InstallError> {
+        let set = self.manifest.compacted.as_ref().expect("its segments are among the parts");
+        let (list, set) = (self.generation, set.renamed(self.generation));
+        let id = FileId { replica: self.replica, segment: SegmentId::compacted(list, at) };
+        self.disk.open(&segment_path(id), set.segments[at].end_position)?.sync()?;
+        let interval = self.config.index_interval_bytes;
+        open_segment(&self.disk, self.replica, list, &set, at, interval).map_err(read_error)
+    }
+
+    /// Writes and syncs the list of the compacted part, if there is one.
+    fn save_compacted(&self, segments: Vec<Arc<Segment>>) -> io::Result<Option<LoadedSet>> {
         let Some(set) = &self.manifest.compacted else { return Ok(None) };
         let (list, set) = (self.generation, set.renamed(self.generation));
-        let mut segments = Vec::with_capacity(set.segments.len());
-        for (at, described) in set.segments.iter().enumerate() {
-            let id = FileId { replica: self.replica, segment: SegmentId::compacted(list, at) };
-            self.disk.open(&segment_path(id), described.end_position)?.sync()?;
-            let interval = self.config.index_interval_bytes;
-            let segment = open_segment(&self.disk, self.replica, list, &set, at, interval);
-            segments.push(segment.map_err(read_error)?);
-        }
         let path = self.dir.join(list_file_name(list));
         side_file::write(&*self.disk, &path, &set.encode())?.sync()?;
         Ok(Some(LoadedSet { list, set, segments }))

@@ -206,17 +206,22 @@ fn damage_in_transit_is_detected() {
     let manifest = described(&leader);
     for flipped in 0..20 {
         let mut install = SnapshotInstall::begin(&follower.log, manifest.clone()).unwrap();
-        let mut chunks = 0;
-        while let Some((base_index, position)) = install.missing() {
+        let mut flipped_segment = None;
+        for chunk in 0.. {
+            // Only the first 16 bytes of a batch are not covered by its checksum, and their content is known.
+            let (base_index, position) = install.missing().expect("the damage is detected");
+            assert!(flipped_segment.is_none_or(|it| it == base_index), "before the next segment");
             let mut data = leader.log.read_segment(base_index, position, 100).unwrap().to_vec();
-            if chunks == flipped {
+            if chunk == flipped {
                 data[50] ^= 1;
+                flipped_segment = Some(base_index);
             }
-            chunks += 1;
-            install.write_chunk(base_index, position, &data).unwrap();
+            if let Err(error) = install.write_chunk(base_index, position, &data) {
+                assert!(matches!(error, InstallError::Damaged { .. }), "chunk {flipped}");
+                break;
+            }
         }
-        // Only the first 16 bytes of a batch are not covered by its checksum, and their content is known.
-        assert!(matches!(install.finish(), Err(InstallError::Damaged { .. })), "chunk {flipped}");
+        assert!(flipped_segment.is_some());
         install.abandon();
         follower.check();
     }

@@ -201,8 +201,7 @@ impl SnapshotReceived {
         }
         self.idle_ticks = 0;
         if let Err(error) = self.install.write_chunk(base_index, position, data) {
-            tracing::warn!(from = %self.from, %error, "cannot write a chunk of a snapshot");
-            return ChunkOutcome::Rejected;
+            return self.reject(&error);
         }
         match self.install.missing() {
             Some(_) => ChunkOutcome::More,
@@ -214,11 +213,17 @@ impl SnapshotReceived {
     pub(super) fn finish(&mut self) -> ChunkOutcome {
         match self.install.finish() {
             Ok(()) => ChunkOutcome::Complete,
-            Err(error) => {
-                tracing::warn!(from = %self.from, %error, "cannot verify a received snapshot");
-                ChunkOutcome::Rejected
-            }
+            Err(error) => self.reject(&error),
         }
+    }
+
+    fn reject(&self, error: &InstallError) -> ChunkOutcome {
+        if let InstallError::Io(_) = error {
+            tracing::warn!(from = %self.from, %error, "cannot write a received snapshot");
+        } else {
+            tracing::warn!(from = %self.from, %error, "cannot verify a received snapshot");
+        }
+        ChunkOutcome::Rejected
     }
 
     /// Returns a request to repeat, if it is due, or `Err` if the transfer has
