@@ -18,9 +18,6 @@ use crate::harness::{BrokerOptions, Tested, paths};
 
 /// The environment variable that names the directory.
 pub(crate) const STALLS_DIR: &str = "VLTAVA_STALLS_DIR";
-/// A setting of librdkafka. A blocked node neither responds nor closes its connections, so a producer turns
-/// to the new leader only once its requests have timed out, by default after a minute.
-pub const CLIENT_TIMEOUT: (&str, &str) = ("socket.timeout.ms", "5000");
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What happens to each call.

@@ -19,9 +19,10 @@ const FUNCTION_LINES_MAX: usize = 100;
 /// The crates.
 const CRATES: [&str; 6] = ["benches", "broker", "protocol", "storage", "streams", "tests"];
 /// The only files with unsafe code.
-const UNSAFE_FILES: [&str; 4] = [
+const UNSAFE_FILES: [&str; 5] = [
     "broker/cli/src/allocator.rs",
     "broker/cli/src/name_lookup.rs",
+    "broker/client/src/net/open_sockets.rs",
     "storage/src/disk/mapped.rs",
     "tests/src/bin/simulate_nodes/system.rs",
 ];

@@ -13,6 +13,10 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{ToSocketAddrs, lookup_host};
 
+pub use self::open_sockets::{Listing, OpenSockets};
+
+mod open_sockets;
+
 thread_local! {
     static NETWORK: RefCell<Option<Rc<dyn Network>>> = const { RefCell::new(None) };
 }
@@ -98,7 +102,11 @@ impl From<tokio::net::TcpListener> for TcpListener {
 /// One end of a connection.
 #[derive(Debug)]
 pub enum TcpStream {
-    System(tokio::net::TcpStream),
+    System {
+        /// Must be dropped before the socket, and is therefore declared first.
+        listing: Option<Listing>,
+        socket: tokio::net::TcpStream,
+    },
     Simulated(Box<dyn SimulatedStream>),
 }
 
@@ -106,7 +114,7 @@ impl TcpStream {
     /// Connects to an address. A simulated network has no host names.
     pub async fn connect(address: impl ToSocketAddrs) -> io::Result<Self> {
         if NETWORK.with_borrow(Option::is_none) {
-            return tokio::net::TcpStream::connect(address).await.map(Self::System);
+            return tokio::net::TcpStream::connect(address).await.map(Self::from);
         }
         let address = lookup_host(address).await?.next().ok_or(io::ErrorKind::NotFound)?;
         let opening = NETWORK.with_borrow(|it| it.as_ref().map(|network| network.connect(address)));
@@ -116,21 +124,21 @@ impl TcpStream {
     /// The system's socket, for options and calls that a simulated one does not have.
     pub fn system(&self) -> Option<&tokio::net::TcpStream> {
         match self {
-            Self::System(stream) => Some(stream),
+            Self::System { socket, .. } => Some(socket),
             Self::Simulated(_) => None,
         }
     }
 
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         match self {
-            Self::System(stream) => stream.local_addr(),
+            Self::System { socket, .. } => socket.local_addr(),
             Self::Simulated(stream) => Ok(stream.local_addr()),
         }
     }
 
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         match self {
-            Self::System(stream) => stream.peer_addr(),
+            Self::System { socket, .. } => socket.peer_addr(),
             Self::Simulated(stream) => Ok(stream.peer_addr()),
         }
     }
@@ -148,7 +156,7 @@ impl TcpStream {
 
 impl From<tokio::net::TcpStream> for TcpStream {
     fn from(stream: tokio::net::TcpStream) -> Self {
-        Self::System(stream)
+        Self::System { listing: None, socket: stream }
     }
 }
 
@@ -159,7 +167,7 @@ impl AsyncRead for TcpStream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Self::System(stream) => Pin::new(stream).poll_read(cx, buffer),
+            Self::System { socket, .. } => Pin::new(socket).poll_read(cx, buffer),
             Self::Simulated(stream) => Pin::new(stream).poll_read(cx, buffer),
         }
     }
@@ -172,7 +180,7 @@ impl AsyncWrite for TcpStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            Self::System(stream) => Pin::new(stream).poll_write(cx, bytes),
+            Self::System { socket, .. } => Pin::new(socket).poll_write(cx, bytes),
             Self::Simulated(stream) => Pin::new(stream).poll_write(cx, bytes),
         }
     }
@@ -183,7 +191,7 @@ impl AsyncWrite for TcpStream {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            Self::System(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
+            Self::System { socket, .. } => Pin::new(socket).poll_write_vectored(cx, slices),
             Self::Simulated(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
         }
     }
@@ -194,14 +202,14 @@ impl AsyncWrite for TcpStream {
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Self::System(stream) => Pin::new(stream).poll_flush(cx),
+            Self::System { socket, .. } => Pin::new(socket).poll_flush(cx),
             Self::Simulated(stream) => Pin::new(stream).poll_flush(cx),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Self::System(stream) => Pin::new(stream).poll_shutdown(cx),
+            Self::System { socket, .. } => Pin::new(socket).poll_shutdown(cx),
             Self::Simulated(stream) => Pin::new(stream).poll_shutdown(cx),
         }
     }

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use rustix::net::sockopt::{
@@ -19,6 +19,7 @@ use tokio::net::TcpSocket;
 use tokio::sync::{Notify, watch};
 use tokio::task::{Id, JoinHandle, JoinSet};
 use tracing::{debug, error, info, warn};
+use vltava_client::net::OpenSockets;
 pub use vltava_client::net::{TcpListener, TcpStream};
 use vltava_metadata::config::value::ConnectionsPerIp;
 use vltava_metadata::limits::{Exceeded, UserLimits};
@@ -125,6 +126,15 @@ pub struct Server {
     /// Starts the shutdown, with the grace period for the connections.
     end: watch::Sender<Option<Duration>>,
     accepting: JoinHandle<()>,
+    disconnector: Disconnector,
+}
+
+/// Ends the connections of a [`Server`] from any thread, also while the runtime is blocked.
+#[derive(Clone, Debug)]
+pub struct Disconnector {
+    /// Weak, so that the port closes as soon as the server stops accepting.
+    listener: Weak<TcpListener>,
+    sockets: OpenSockets,
 }
 
 /// Binds `addr` early, so that a port in use is detected before anything else starts. Port 0
@@ -276,8 +286,10 @@ impl Server {
         security: ListenerSecurity,
         serve: impl Fn(TcpStream, Arc<ClientConnection>, Shutdown) -> Serving + Send + 'static,
     ) -> io::Result<Self> {
-        let listener = listener.into();
+        let listener = Arc::new(listener.into());
         let addr = listener.local_addr()?;
+        let disconnector =
+            Disconnector { listener: Arc::downgrade(&listener), sockets: OpenSockets::default() };
         let (end, signal) = watch::channel(None);
         let shutdown = Shutdown(signal);
         let acceptor = Acceptor {
@@ -289,12 +301,18 @@ impl Server {
             users: Arc::default(),
             shutdown: shutdown.clone(),
             connections: JoinSet::new(),
+            sockets: disconnector.sockets.clone(),
             addresses: HashMap::new(),
             per_ip: HashMap::new(),
             accepted: 0,
         };
         let accepting = tasks::spawn(acceptor.run(listener, serve));
-        Ok(Self { addr, end, accepting })
+        Ok(Self { addr, end, accepting, disconnector })
+    }
+
+    /// Returns a handle that can end all connections.
+    pub fn disconnector(&self) -> Disconnector {
+        self.disconnector.clone()
     }
 
     /// The bound address, with the actual port.
@@ -312,6 +330,17 @@ impl Server {
     }
 }
 
+impl Disconnector {
+    /// Ends all connections, including those that wait to be accepted, and returns their number.
+    pub fn disconnect_all(&self) -> usize {
+        let open = self.sockets.shut_down();
+        let listener = self.listener.upgrade();
+        let Some(TcpListener::System(listener)) = listener.as_deref() else { return open };
+        // The socket does not block, so accepting fails once no connection waits.
+        open + (0..BACKLOG).map_while(|_| rustix::net::accept(listener).ok()).count()
+    }
+}
+
 /// The state of the accepting task.
 struct Acceptor {
     watchdog: Watchdog,
@@ -323,6 +352,7 @@ struct Acceptor {
     metrics: ConnectionMetrics,
     shutdown: Shutdown,
     connections: JoinSet<()>,
+    sockets: OpenSockets,
     addresses: HashMap<Id, IpAddr>,
     per_ip: HashMap<IpAddr, usize>,
     accepted: u64,
@@ -331,7 +361,7 @@ struct Acceptor {
 impl Acceptor {
     async fn run(
         mut self,
-        listener: TcpListener,
+        listener: Arc<TcpListener>,
         serve: impl Fn(TcpStream, Arc<ClientConnection>, Shutdown) -> Serving + Send,
     ) {
         let (shutdown, watchdog) = (self.shutdown.clone(), self.watchdog.clone());
@@ -385,7 +415,7 @@ impl Acceptor {
 
     fn admit(
         &mut self,
-        socket: TcpStream,
+        mut socket: TcpStream,
         addr: SocketAddr,
         delay: Duration,
         serve: &impl Fn(TcpStream, Arc<ClientConnection>, Shutdown) -> Serving,
@@ -415,6 +445,7 @@ impl Acceptor {
             users,
             ..ClientConnection::new(self.accepted, addr, local)
         });
+        self.sockets.add(&mut socket);
         let serving = serve(socket, Arc::clone(&peer), self.shutdown.clone());
         self.metrics.open.inc();
         let connections_max = self.limits.borrow().connections_max;

@@ -2,6 +2,7 @@
 //!
 //! Appends run on those threads, so they block once the file system blocks writes. The responder has its own
 //! thread, and duplicates of the two listening sockets. It accepts connections only during such a stall.
+//! It also disconnects the Kafka clients, which would otherwise wait for their own timeouts.
 //!
 //! **Invariant:** it touches no file, and waits for nothing that the node's runtime may hold.
 
@@ -17,6 +18,8 @@ use tokio::runtime::Builder;
 use tokio::sync::watch;
 use vltava_client::net;
 use vltava_metadata::ClusterVersion;
+use vltava_metadata::config::listeners::Listener;
+use vltava_node::listener::{Disconnector, Server};
 use vltava_node::security::tls::ListenerTls;
 use vltava_node::{Node, host, tasks};
 use vltava_web::admin;
@@ -32,6 +35,9 @@ const BLOCKED_CHECKS: u32 = 15;
 /// It ends once the runtime has run a task before each of this many consecutive checks. A disk that is merely
 /// slow blocks the runtime again at once.
 const RUNNING_CHECKS: u32 = 3;
+/// While only some threads are blocked, the node still serves other partitions. So it disconnects its clients
+/// only once in this many checks.
+const CHECKS_PER_DISCONNECT: u32 = 25;
 /// The response of the admin port. Anybody can read it, so it has no path.
 const RESPONSE: &str =
     "the disk has stalled, so this node cannot serve requests; another node has the details";
@@ -66,12 +72,19 @@ pub(super) struct StallResponder(Option<(mpsc::Sender<()>, JoinHandle<()>)>);
 
 impl StallResponder {
     /// Starts the thread, unless the node has neither socket, or is simulated.
-    pub(super) fn start(node: &Arc<Node>, sockets: Sockets, tls: &Tls) -> io::Result<Self> {
+    pub(super) fn start(
+        node: &Arc<Node>,
+        sockets: Sockets,
+        servers: &[(Arc<Listener>, Server)],
+        tls: &Tls,
+    ) -> Result<Self, StartError> {
         if host::is_simulated() || sockets.admin.is_none() && sockets.peers.is_none() {
             return Ok(Self(None));
         }
         let (stop, stopped) = mpsc::channel();
-        let responder = Responder { node: node.clone(), sockets, tls: tls.http.clone(), stopped };
+        let clients = servers.iter().map(|(_, server)| server.disconnector()).collect();
+        let responder =
+            Responder { node: node.clone(), sockets, clients, tls: tls.http.clone(), stopped };
         let watchdog = node.supervisor.watch("report a stall of its disk");
         let run = move || {
             while responder.await_blocked_runtime() {
@@ -80,8 +93,8 @@ impl StallResponder {
                 }
             }
         };
-        let thread = std::thread::Builder::new().name("stall-responder".to_owned()).spawn(run)?;
-        Ok(Self(Some((stop, thread))))
+        let thread = std::thread::Builder::new().name("stall-responder".to_owned()).spawn(run);
+        Ok(Self(Some((stop, thread.map_err(StartError::Thread)?))))
     }
 }
 
@@ -97,6 +110,8 @@ impl Drop for StallResponder {
 struct Responder {
     node: Arc<Node>,
     sockets: Sockets,
+    /// One for each Kafka listener.
+    clients: Vec<Disconnector>,
     tls: Option<Arc<ListenerTls>>,
     /// Disconnected when the node stops.
     stopped: mpsc::Receiver<()>,
@@ -106,8 +121,20 @@ impl Responder {
     /// Returns false if the node stops first.
     fn await_blocked_runtime(&self) -> bool {
         let (mut probe, mut blocked_checks) = (None, 0);
+        let mut checks_until_disconnect = 0_u32;
         while self.stopped.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
             let health = self.node.partitions.log_dir().health();
+            checks_until_disconnect = checks_until_disconnect.saturating_sub(1);
+            if health.blocks_requests() && checks_until_disconnect == 0 {
+                checks_until_disconnect = CHECKS_PER_DISCONNECT;
+                let connections = self.disconnect_clients();
+                if connections > 0 {
+                    tracing::warn!(
+                        connections,
+                        "disconnected the clients, because the disk blocks requests"
+                    );
+                }
+            }
             // A node whose disk works gets no tasks from here.
             if health.blocked_for.is_zero() && probe.is_none() {
                 continue;
@@ -161,8 +188,18 @@ impl Responder {
                 (probe, running_checks) = (self.probe(), running_checks + 1);
             } else {
                 running_checks = 0;
+                self.disconnect_clients();
             }
         }
+    }
+
+    /// Makes the Kafka clients ask another node for the new leaders. Returns the number of ended connections.
+    /// The clients of a single node have no other, and keep their requests.
+    fn disconnect_clients(&self) -> usize {
+        if self.node.follower.image().brokers.len() < 2 {
+            return 0;
+        }
+        self.clients.iter().map(Disconnector::disconnect_all).sum()
     }
 
     /// Gives the node's runtime a task that does nothing.

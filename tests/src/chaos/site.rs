@@ -26,7 +26,6 @@ use super::webhook::Webhook;
 use crate::harness::broker::Addresses;
 use crate::harness::timeline::{Span, Timeline};
 use crate::harness::{BrokerOptions, RawClient, Release, Tested, paths, process, requests};
-use crate::stalled_disk::CLIENT_TIMEOUT;
 
 /// The partitions of a new topic.
 pub(super) const PARTITIONS: i32 = crate::numbers::audit::PARTITIONS;
@@ -225,11 +224,7 @@ impl Site {
         {
             self.run(&format!("acl allow User:{name} {operations} --{resource} {name}*"))?;
         }
-        Ok(User {
-            name: name.to_owned(),
-            bootstrap: self.login(),
-            has_stalls: self.stalls.are_planned(),
-        })
+        Ok(User { name: name.to_owned(), bootstrap: self.login() })
     }
 
     /// Creates a topic, which the operator changes from now on. `configs` have the form `key=value`.
@@ -302,8 +297,6 @@ impl Site {
 pub(super) struct User {
     pub name: String,
     pub bootstrap: String,
-    /// Whether disks stall in this round.
-    has_stalls: bool,
 }
 
 impl User {
@@ -319,9 +312,6 @@ impl User {
             // Clients find new partitions only by asking, by default every five minutes.
             .set("topic.metadata.refresh.interval.ms", "3000")
             .set("metadata.max.age.ms", "900000");
-        if self.has_stalls {
-            config.set(CLIENT_TIMEOUT.0, CLIENT_TIMEOUT.1);
-        }
         config
     }
 

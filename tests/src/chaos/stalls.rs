@@ -38,10 +38,6 @@ impl Stalls {
         }
     }
 
-    pub(super) fn are_planned(&self) -> bool {
-        !self.controls.is_empty()
-    }
-
     pub(super) fn is_minority_stalled(&self) -> bool {
         self.is_minority_stalled.load(Ordering::Relaxed)
     }

@@ -31,11 +31,6 @@ pub struct LoadedCluster {
 impl LoadedCluster {
     /// Creates the topics and starts the clients.
     pub fn start(cluster: Cluster) -> Tested<Self> {
-        Self::start_with(cluster, &[])
-    }
-
-    /// Like [`Self::start`], with further settings of the producers.
-    pub fn start_with(cluster: Cluster, settings: &[(&str, &str)]) -> Tested<Self> {
         let mut client = RawClient::connect(&cluster.bootstrap())?;
         let mut create = |durability| {
             let configs = [("durability", durability), ("segment.bytes", "1048576")];
@@ -49,11 +44,7 @@ impl LoadedCluster {
             burst: BURST,
             pause: PAUSE,
         };
-        let mut config = load::producer_config(&cluster.bootstrap());
-        for (key, value) in settings {
-            config.set(*key, *value);
-        }
-        let load = Load::start_with(&config, &shape)?;
+        let load = Load::start_with(&load::producer_config(&cluster.bootstrap()), &shape)?;
         let group = requests::unique("readers");
         let members = Members::start(&cluster.bootstrap(), &group, &topics, MEMBERS)?;
         load.await_more(SOME, RECOVERY_DEADLINE)?;

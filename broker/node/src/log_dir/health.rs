@@ -52,6 +52,8 @@ pub struct DiskHealth {
     /// For how long the oldest unfinished call has blocked: a flush round, a write-back, a read, or the
     /// holder of a replica's lock.
     pub blocked_for: Duration,
+    /// The same for the holders of the replicas' locks alone.
+    locked_for: Duration,
 }
 
 impl DiskHealth {
@@ -73,6 +75,12 @@ impl DiskHealth {
     /// Whether the disk has stopped responding.
     pub fn is_stalled(self) -> bool {
         self.blocked_for >= STALLED_AFTER
+    }
+
+    /// Whether a call has stalled under a replica's lock. The requests for that replica block their threads,
+    /// so they cannot even time out.
+    pub fn blocks_requests(self) -> bool {
+        self.locked_for >= STALLED_AFTER
     }
 }
 
@@ -143,6 +151,7 @@ impl DiskWatch {
         let lock = self.locks.iter().map(|(_, wait)| wait.length).max().unwrap_or_default();
         let other = lock.max(length(self.read));
         self.health.blocked_for = call.max(other);
+        self.health.locked_for = lock;
         let is_calm = call.max(other) < CALM_WAIT_MAX && flush < CALM_BACKLOG_MAX;
         self.calm_for = if is_calm { self.calm_for + step } else { Duration::ZERO };
         // The holder of a lock may also be computing, and a reader may have a low priority. So only a stall

@@ -7,7 +7,7 @@ use vltava_tests::harness::{
     BrokerOptions, Cluster, RawBatch, RawClient, Tested, Volume, http, now_ms, paths, process,
     requests, within,
 };
-use vltava_tests::stalled_disk::{CLIENT_TIMEOUT, DiskCall, DiskControl, Wait};
+use vltava_tests::stalled_disk::{DiskCall, DiskControl, Wait};
 
 use super::{NODES, TIMEOUT};
 use crate::suite::{BINARY, vltava};
@@ -24,7 +24,7 @@ pub(crate) fn leader_on_a_frozen_disk_is_replaced_and_reported() -> Tested {
     let cluster = Cluster::start_with(BINARY, NODES, |options: BrokerOptions, node| {
         if node == 1 { options.data_dir(&data) } else { options }
     })?;
-    let busy = LoadedCluster::start_with(cluster, &[CLIENT_TIMEOUT])?;
+    let busy = LoadedCluster::start(cluster)?;
     busy.await_in_sync()?;
     let leads = |cluster: &Cluster| -> Tested<bool> {
         let mut client = RawClient::connect(cluster.brokers()[1].bootstrap())?;
@@ -73,6 +73,8 @@ pub(crate) fn leader_whose_write_hangs_is_replaced_and_reported(threads: usize) 
         Ok((now > 0 && now as usize != leader).then_some(()))
     })?;
     await_reported(&cluster, leader, other)?;
+    // A client would otherwise wait for its own timeout.
+    writer.expect_closed()?;
 
     drop(stall);
     await_healthy(&cluster, leader)?;
