@@ -128,7 +128,7 @@ pub fn all_problems(node: &Node) -> Vec<HealthProblem> {
 pub(super) fn stall_line(stall: &DiskStall) -> String {
     let DiskStall { path, blocked_s } = stall;
     format!(
-        "the disk of {path} has stalled: a read, a write or a sync has not returned for {blocked_s} s"
+        "the disk of {path} has stalled: a read, a write or a sync has not completed for {blocked_s} s"
     )
 }
 

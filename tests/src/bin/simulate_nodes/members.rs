@@ -110,7 +110,8 @@ fn fails_to_start(world: &mut World, machine: usize, reason: &str) -> Result<(),
     world.machines[machine].may_fail = false;
     let failure = world.machines[machine].failure.take().map(|it| it.to_string());
     // No advice may lose data.
-    if failure.as_ref().is_none_or(|it| !it.contains(reason) || it.contains("remove the data")) {
+    let keeps_data = |text: &str| text.contains("keep it") || text.contains("keep the data");
+    if !failure.as_ref().is_some_and(|it| it.contains(reason) && keeps_data(it)) {
         return Err(format!("node {} has exited with {failure:?}", node_id(machine)));
     }
     Ok(())

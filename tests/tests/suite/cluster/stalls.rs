@@ -116,29 +116,27 @@ pub(crate) fn read_that_hangs_is_reported() -> Tested {
     await_healthy(&cluster, 1)
 }
 
-/// The node waits for its disk while it creates the replica of the first topic.
+/// The node waits for its disk while it creates the replica of the first topic. It must not lead the metadata,
+/// because a new leader sends nothing more to a follower that has not responded.
 pub(crate) fn stalled_node_still_follows_the_metadata() -> Tested {
-    let control = DiskControl::new()?;
+    let controls = (0..NODES).map(|_| DiskControl::new()).collect::<Tested<Vec<_>>>()?;
     let cluster = Cluster::start_with(BINARY, NODES, |options: BrokerOptions, node| {
-        if node == 1 { control.attach(options) } else { options }
+        controls[node - 1].attach(options)
     })?;
     let connect = |node: usize| RawClient::connect(cluster.brokers()[node - 1].bootstrap());
-    let before = requests::create_topic(&mut connect(2)?, "before", 1, &[])?;
+    let before = requests::create_topic(&mut connect(1)?, "before", 1, &[])?;
     cluster.await_in_sync(&before, NODES)?;
+    let controller = connect(1)?.call(12, &requests::metadata_request(&[]))?.controller_id;
+    let controller = usize::try_from(controller.0)?;
+    let stalled = controller % NODES + 1;
 
-    let _syncs = control.stall(DiskCall::Sync, Wait::Block)?;
-    let _directories = control.stall(DiskCall::CreateDirectory, Wait::Block)?;
-    let mut leader = requests::leader(&cluster.bootstrap(), &before, 0)?;
-    let produce = requests::produce_request(&before, 0, -1, RawBatch::of(1, now_ms()).encode());
-    leader.send(requests::PRODUCE_VERSION, &produce)?;
-    cluster.await_that(|_| {
-        let controller = connect(2)?.call(12, &requests::metadata_request(&[]))?.controller_id;
-        Ok((controller.0 > 1).then_some(()))
-    })?;
+    let _syncs = controls[stalled - 1].stall(DiskCall::Sync, Wait::Block)?;
+    let _directories = controls[stalled - 1].stall(DiskCall::CreateDirectory, Wait::Block)?;
     for name in ["first", "second"] {
-        let topic = cluster
-            .await_that(|_| requests::create_topic(&mut connect(2)?, name, 1, &[]).map(Some))?;
-        requests::await_elected(&mut connect(1)?, &topic)?;
+        let topic = cluster.await_that(|_| {
+            requests::create_topic(&mut connect(controller)?, name, 1, &[]).map(Some)
+        })?;
+        requests::await_elected(&mut connect(stalled)?, &topic)?;
     }
     Ok(())
 }
