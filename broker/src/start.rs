@@ -315,7 +315,7 @@ async fn start_node(
         groups,
         transactions: coordinators::transactions(&config, &markers, limits.clone()),
         markers,
-        pipelines: Arc::new(Pipelines::new(&config, &resources)),
+        pipelines: Arc::new(Pipelines::new(&config, &resources, &supervisor)),
         indexes: Indexes::default(),
         workers,
         backups: Backups::new(partitions.clone(), &stores, &cluster.id),

@@ -11,13 +11,14 @@
 //! **The broker has priority.** These threads have a lower priority than those that serve clients. If
 //! `cpu_share` is below 1, each thread sleeps in proportion to the time that it has used.
 
+use std::any::Any;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, VecDeque};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Wake, Waker};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -67,6 +68,8 @@ const RETRY: Duration = Duration::from_millis(100);
 const REST_MIN: Duration = Duration::from_millis(1);
 /// If ready jobs wait this long without any of them getting a turn, another thread starts.
 const STARVED_AFTER: Duration = Duration::from_millis(100);
+/// The pause of a job after a panic, before it [recovers](Job::recover) or is dropped.
+const PANIC_PAUSE: Duration = Duration::from_secs(1);
 /// The most threads, however many are blocked.
 const THREADS_MAX: usize = 64;
 /// The fewest and the most threads for checkpoints. With two, a write need not wait for a merge.
@@ -165,6 +168,12 @@ pub(crate) trait Job: Send {
     /// Does what is possible at `now` without blocking. `waker` requests the next turn.
     fn turn(&mut self, now: Instant, waker: &Waker) -> Turn;
 
+    /// Discards what a turn that has panicked may have left incomplete. Returns whether the job continues.
+    /// Otherwise it is dropped, which suits a job that another one starts again.
+    fn recover(&mut self, _now: Instant) -> bool {
+        false
+    }
+
     /// Lets the simulator inspect the tasks.
     #[cfg(test)]
     fn task(&self) -> Option<&crate::runtime::stateful::StatefulExecutor> {
@@ -190,6 +199,9 @@ pub(crate) struct Spawner {
     started: Option<Instant>,
 }
 
+/// Gets the payload of a panic.
+type PanicHandler = Arc<dyn Fn(&(dyn Any + Send)) + Send + Sync>;
+
 /// State shared by the threads.
 struct Queue {
     config: RuntimeConfig,
@@ -199,6 +211,7 @@ struct Queue {
     changed: Condvar,
     /// The same for the thread that watches for starved jobs.
     starved: Condvar,
+    on_panic: OnceLock<PanicHandler>,
 }
 
 #[derive(Default)]
@@ -225,6 +238,8 @@ struct Slot {
     is_queued: bool,
     /// The time of its timer, if one is set.
     timer: Option<Instant>,
+    /// The end of its pause, if its last turn has panicked.
+    recovers_at: Option<Instant>,
 }
 
 /// Requests a job's next turn. Repeated calls have no further effect.
@@ -272,6 +287,15 @@ impl Runtime {
         Ok(runtime)
     }
 
+    /// Calls `handler` with each panic of the runtime's own code. A panic of a user's closure is an error of its
+    /// task instead. Only the first call has an effect.
+    pub fn on_panic(&self, handler: impl Fn(&(dyn Any + Send)) + Send + Sync + 'static) {
+        let handler: PanicHandler = Arc::new(handler);
+        for queue in [&self.spawner.queue, &self.spawner.disk_queue] {
+            queue.on_panic.get_or_init(|| handler.clone());
+        }
+    }
+
     pub(crate) fn spawner(&self) -> &Spawner {
         &self.spawner
     }
@@ -314,9 +338,10 @@ impl Spawner {
             drop(state);
             drop(job);
         } else {
+            let waker = waker.clone();
             state
                 .jobs
-                .insert(id, Slot { job, waker: waker.clone(), is_queued: false, timer: None });
+                .insert(id, Slot { job, waker, is_queued: false, timer: None, recovers_at: None });
             state.push_ready(queue, id);
         }
         waker.into()
@@ -404,7 +429,14 @@ impl QueueState {
 impl Queue {
     fn new(config: RuntimeConfig, kept: Arc<StateBudget>) -> Arc<Self> {
         let state = Mutex::new(QueueState { threads: config.threads, ..QueueState::default() });
-        Arc::new(Self { config, kept, state, changed: Condvar::new(), starved: Condvar::new() })
+        Arc::new(Self {
+            config,
+            kept,
+            state,
+            changed: Condvar::new(),
+            starved: Condvar::new(),
+            on_panic: OnceLock::new(),
+        })
     }
 
     fn start_thread(self: &Arc<Self>, name: &str) -> io::Result<JoinHandle<()>> {
@@ -450,17 +482,7 @@ impl Queue {
     fn turn(&self, id: usize, mut slot: Slot, now: impl Fn() -> Instant) {
         // Unlike a store, a swap lets this turn see everything that was written before the job was woken.
         slot.waker.is_ready.swap(false, Ordering::AcqRel);
-        let waker = Waker::from(slot.waker.clone());
-        let job = &mut slot.job;
-        let turn =
-            catch_unwind(AssertUnwindSafe(|| job.turn(now(), &waker))).unwrap_or_else(|panic| {
-                // In the simulator, a violated assertion must fail the test, and not restart the task.
-                if cfg!(test) && self.config.threads == 0 {
-                    std::panic::resume_unwind(panic);
-                }
-                tracing::error!("a job of the stream runtime panicked and is dropped");
-                Turn::Done
-            });
+        let turn = self.run_job(&mut slot, &now);
         if turn == Turn::Done {
             // Not under the lock: dropping the job can wake others.
             return drop(slot);
@@ -484,6 +506,31 @@ impl Queue {
         } else if is_ready {
             state.push_ready(self, id);
         }
+    }
+
+    /// Runs one turn of a job, unless it pauses after a panic.
+    fn run_job(&self, slot: &mut Slot, now: impl Fn() -> Instant) -> Turn {
+        let (start, waker) = (now(), Waker::from(slot.waker.clone()));
+        if let Some(at) = slot.recovers_at.filter(|at| start < *at) {
+            return Turn::WaitUntil(at);
+        }
+        let turn = AssertUnwindSafe(|| {
+            if slot.recovers_at.take().is_some() && !slot.job.recover(start) {
+                return Turn::Done;
+            }
+            slot.job.turn(start, &waker)
+        });
+        catch_unwind(turn).unwrap_or_else(|panic| {
+            // In the simulator, a violated assertion must fail the test, and not restart the task.
+            if cfg!(test) && self.config.threads == 0 {
+                std::panic::resume_unwind(panic);
+            }
+            match self.on_panic.get() {
+                Some(handler) => handler(&*panic),
+                None => tracing::error!("a job of the stream runtime has panicked"),
+            }
+            Turn::WaitUntil(*slot.recovers_at.insert(now() + PANIC_PAUSE))
+        })
     }
 
     /// Sleeps in proportion to the time that a turn has used.

@@ -37,6 +37,8 @@ mod replicas;
 
 /// The pause before a coordinator that has failed starts again.
 const RESTART_PAUSE: Duration = Duration::from_secs(10);
+/// The name under which the supervisor reports the coordinator.
+const SERVICE: &str = "coordinate backups";
 
 /// The part of this node in the backups. It checks no permissions.
 pub struct Backups {
@@ -143,7 +145,7 @@ impl fmt::Debug for Backups {
 /// Runs a coordinator whenever this node leads group 0.
 pub fn start(node: &Arc<Node>) {
     // The status of the coordinator shows whether it is late.
-    node.supervisor.run("coordinate backups", node, |node, _| follow_leadership(node));
+    node.supervisor.run(SERVICE, node, |node, _| follow_leadership(node));
 }
 
 async fn follow_leadership(node: Arc<Node>) {
@@ -207,7 +209,11 @@ async fn run_coordinator(node: &Arc<Node>, term: &Term) {
     loop {
         let leader = Leader { node: node.clone(), epoch: term.epoch };
         let (store, handle) = (store.clone(), term.handle.clone());
-        let work = Box::pin(async move { coordinator::run(&leader, &*store, &handle).await });
+        let watchdog = node.supervisor.watch(SERVICE);
+        let work =
+            Box::pin(
+                async move { watchdog.catch(coordinator::run(&leader, &*store, &handle)).await },
+            );
         if let Err(error) = node.backups.coordinator_thread.run(work).await {
             tracing::error!(%error, "the coordinator of backups has failed, and will restart");
         }

@@ -20,6 +20,7 @@ use vltava_streams::{Pipeline, PipelineWatch, Runtime, RuntimeConfig, TaskBudget
 use self::statements::StatementStates;
 use crate::controller::follower::Follower;
 use crate::resources::{Resources, Use};
+use crate::supervisor::{Supervisor, Watchdog};
 
 pub mod crash_file;
 mod statements;
@@ -31,6 +32,7 @@ pub struct Pipelines {
     /// Wakes the task that starts and stops the pipelines of statements.
     changed: Notify,
     pub(crate) query_disk: Arc<QueryDisk>,
+    watchdog: Watchdog,
 }
 
 #[derive(Default)]
@@ -74,13 +76,14 @@ impl State {
 impl Pipelines {
     /// Creates an empty registry, and removes the files of earlier queries. The threads start with the first
     /// pipeline.
-    pub fn new(config: &BrokerConfig, resources: &Resources) -> Self {
+    pub fn new(config: &BrokerConfig, resources: &Resources, supervisor: &Supervisor) -> Self {
         let queries = config.flags.data_dir.join(QUERY_DIR);
         Self {
             config: runtime_config(config, resources),
             state: Mutex::default(),
             changed: Notify::new(),
             query_disk: QueryDisk::new(queries, config.sql_query_disk_bytes.unsigned_abs()),
+            watchdog: supervisor.watch("run pipelines"),
         }
     }
 
@@ -94,6 +97,8 @@ impl Pipelines {
             return Ok(runtime.clone());
         }
         let runtime = Arc::new(Runtime::start(self.config.clone())?);
+        let watchdog = self.watchdog.clone();
+        runtime.on_panic(move |panic| watchdog.note_panic(panic));
         state.runtime = Some(runtime.clone());
         Ok(runtime)
     }

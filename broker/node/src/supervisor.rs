@@ -210,7 +210,8 @@ impl Watchdog {
         }))
     }
 
-    fn note_panic(&self, panic: &(dyn std::any::Any + Send)) {
+    /// Logs and reports a panic that the caller has caught.
+    pub(crate) fn note_panic(&self, panic: &(dyn std::any::Any + Send)) {
         let text = panic.downcast_ref::<&str>().copied();
         let panic = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
         tracing::error!(work = self.0.work, panic, "a background service has panicked");

@@ -183,6 +183,12 @@ impl Common {
         state.discard();
     }
 
+    fn discard_after_panic(&self, now: Instant) {
+        let mut state = self.state.lock();
+        state.pause(now);
+        self.discard(&mut state, "its write or its merge has panicked");
+    }
+
     fn on_error(&self, state: &mut State, verb: &str, error: &CheckpointError) {
         let (pipeline, changelog) = (self.pipeline.name(), &self.tp);
         tracing::error!(
@@ -260,6 +266,12 @@ enum Unwritten {
 }
 
 impl Job for Writer {
+    fn recover(&mut self, now: Instant) -> bool {
+        self.common.state.lock().is_writing = false;
+        self.common.discard_after_panic(now);
+        true
+    }
+
     fn turn(&mut self, now: Instant, _: &Waker) -> Turn {
         let common = &self.common;
         let mut state = common.state.lock();
@@ -417,6 +429,11 @@ impl Writer {
 struct Merger(Arc<Common>);
 
 impl Job for Merger {
+    fn recover(&mut self, now: Instant) -> bool {
+        self.0.discard_after_panic(now);
+        true
+    }
+
     fn turn(&mut self, now: Instant, _: &Waker) -> Turn {
         let state = self.0.state.lock();
         if state.is_closed {

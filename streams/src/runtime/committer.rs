@@ -61,6 +61,12 @@ impl Committer {
 }
 
 impl Job for Committer {
+    fn recover(&mut self, _: Instant) -> bool {
+        self.under_way = None;
+        // A stop waits for this job, so it must not keep failing then.
+        !self.pipeline.is_ending()
+    }
+
     fn turn(&mut self, now: Instant, waker: &Waker) -> Turn {
         if self.pipeline.is_killed() {
             return Turn::Done;

@@ -33,6 +33,11 @@ impl Purger {
 }
 
 impl Job for Purger {
+    fn recover(&mut self, _: Instant) -> bool {
+        self.asked = None;
+        true
+    }
+
     fn turn(&mut self, now: Instant, waker: &Waker) -> Turn {
         if self.pipeline.is_killed() || self.pipeline.is_ending() {
             return Turn::Done;

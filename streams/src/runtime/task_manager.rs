@@ -319,6 +319,14 @@ impl TaskManager {
 }
 
 impl Job for TaskManager {
+    fn recover(&mut self, _: Instant) -> bool {
+        self.new = None;
+        self.growing = None;
+        self.grown.clear();
+        self.resuming = None;
+        true
+    }
+
     fn turn(&mut self, now: Instant, waker: &Waker) -> Turn {
         if self.pipeline.is_killed() || self.pipeline.is_ending() {
             return Turn::Done;

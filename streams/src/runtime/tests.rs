@@ -70,6 +70,51 @@ fn a_job_gets_the_turns_that_it_asks_for() {
     assert!(turns.recv().is_err(), "a job that is done goes away");
 }
 
+/// Wakes itself and panics in its first turn.
+struct Panicking {
+    can_recover: bool,
+    has_recovered: bool,
+    events: mpsc::Sender<&'static str>,
+}
+
+impl Job for Panicking {
+    fn recover(&mut self, _: Instant) -> bool {
+        self.has_recovered = true;
+        self.can_recover
+    }
+
+    fn turn(&mut self, _: Instant, waker: &Waker) -> Turn {
+        waker.wake_by_ref();
+        assert!(self.has_recovered, "a planned panic");
+        self.events.send("continued").unwrap();
+        Turn::Done
+    }
+}
+
+impl Drop for Panicking {
+    fn drop(&mut self) {
+        self.events.send("dropped").unwrap();
+    }
+}
+
+#[test]
+fn panic_of_a_job_is_reported_and_followed_by_a_pause() {
+    let cases: [(_, &[_]); 2] =
+        [(true, &["reported", "continued", "dropped"]), (false, &["reported", "dropped"])];
+    for (can_recover, expected) in cases {
+        let runtime = Runtime::start(config(1)).unwrap();
+        let (events, received) = mpsc::channel();
+        let reports = events.clone();
+        runtime.on_panic(move |_| reports.send("reported").unwrap());
+        let begun = Instant::now();
+        runtime.spawner().spawn(Box::new(Panicking { can_recover, has_recovered: false, events }));
+        for event in expected {
+            assert_eq!(received.recv(), Ok(*event));
+        }
+        assert!(begun.elapsed() >= PANIC_PAUSE);
+    }
+}
+
 /// Uses CPU time, turn after turn.
 struct Busy {
     turns: usize,

@@ -227,10 +227,13 @@ impl Follower {
         let deadline = Instant::now() + MORE_WAIT;
         let waiter = Waiter::new();
         self.group_zero.watch(&waiter);
+        let watchdog = self.group_zero.watchdog("apply the metadata");
         loop {
             if self.group_zero.view().high_watermark > self.progress.borrow().reached {
                 let start = self.group_zero.view().log_start_offset;
+                let pass = watchdog.pass();
                 let failure = self.advance_or_publish().await.err();
+                drop(pass);
                 let view = self.group_zero.view();
                 if failure.is_some() && view.log_start_offset > start {
                     // The leader has sent a snapshot, and what was being read is deleted.

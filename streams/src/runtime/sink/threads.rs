@@ -73,6 +73,10 @@ impl SinkThreads {
 }
 
 impl Job for SinkThreads {
+    fn recover(&mut self, _: Instant) -> bool {
+        true
+    }
+
     fn turn(&mut self, now: Instant, _: &Waker) -> Turn {
         if self.pipeline.is_killed() || self.pipeline.is_ending() {
             return Turn::Done;
