@@ -25,6 +25,7 @@ use self::bucket::Bucket;
 use self::directory::Directory;
 use self::http::Http;
 pub use self::threads::Threads;
+use crate::resources::FixedPool;
 use crate::security::outbound;
 use crate::security::secrets::{self, SecretError};
 use crate::telemetry::metrics::StoreMetrics;
@@ -42,8 +43,6 @@ const LISTED_MAX: usize = 2_000_000;
 const CANDIDATES_MAX: usize = 100;
 /// The maximum number of keys. An old key is needed for as long as its objects exist.
 const KEYS_MAX: usize = 1_000;
-/// The maximum number of threads that a mount can block.
-const FILE_OPERATIONS_MAX: usize = 16;
 /// The time limit of a request without data.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The slowest transfer that does not time out.
@@ -77,7 +76,8 @@ impl Stores {
         metrics: StoreMetrics,
         variables: Vec<(String, String)>,
     ) -> Arc<Self> {
-        let file_operations = Arc::new(Semaphore::new(FILE_OPERATIONS_MAX));
+        let file_operations =
+            Arc::new(Semaphore::new(FixedPool::StoreFileOperations.limits(1).total));
         Arc::new(Self {
             threads: Threads::background("store", THREADS),
             keys,

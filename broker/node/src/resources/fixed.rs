@@ -1,6 +1,7 @@
 //! The table of the pools whose sizes do not follow `memory.bytes`. Most count requests or threads.
 //!
 //! The owner of a pool creates it from its row. It exists once per node, unless its row says otherwise.
+//! A limit for one connection or one address is no pool, and neither is a division of a pool.
 
 use vltava_remote::upload::UPLOADS_MAX;
 
@@ -106,6 +107,8 @@ fixed_pools! {
     Uploads: UPLOADS_MAX, UPLOADS_MAX, 0;
     /// The objects that are being checked before local retention deletes their records.
     ObjectChecks: 8, 8, 0;
+    /// The operations on a store that is a directory, and so the threads that a hanging mount can block.
+    StoreFileOperations: 16, 16, 0;
 
     /// For each other node: the connections for requests, and those for backups.
     PeerRequests: 8, 8, 0;
