@@ -456,11 +456,10 @@ impl Planner {
 
     fn backlog(&mut self) -> Option<Step> {
         let mebibytes = BACKLOG_MEBIBYTES;
-        self.is_redundant.then(|| Step::Backlog {
-            node: self.node(),
-            mebibytes,
-            fault: self.fault(),
-        })
+        // Even nodes have little memory, so one of them must be among the leaders.
+        let odd: Vec<_> = self.members.iter().copied().filter(|node| node % 2 == 1).collect();
+        let node = *odd.choose(&mut self.random).filter(|_| self.is_redundant)?;
+        Some(Step::Backlog { node, mebibytes, fault: self.fault() })
     }
 
     fn stall(&mut self, disks: Disks) -> Step {
