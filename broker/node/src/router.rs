@@ -114,6 +114,22 @@ impl Router {
         response.map_err(|error| error.code_or(ErrorCode::LeaderNotAvailable, R::API, leader))
     }
 
+    /// Calls `handle` if this node is the `leader`, and otherwise sends the request to it, on behalf of `by`.
+    ///
+    /// Errors: as for [`Self::read_at`]. A request that has got no response may have taken effect.
+    pub async fn handle_at<R: PeerRequest, F: Future<Output = Result<R::Response, ErrorCode>>>(
+        &self,
+        by: &Caller,
+        leader: NodeId,
+        request: R,
+        handle: impl FnOnce(R) -> F,
+    ) -> Result<R::Response, ErrorCode> {
+        if leader == self.peers.own_id() {
+            return handle(request).await;
+        }
+        self.read_at(by, leader, &request).await
+    }
+
     /// Starts the attempts of a write. Call this before the first one, so that a change of leaders during
     /// it is not missed. No retry starts after `deadline`, but each attempt must limit its own time.
     pub fn write_attempts<E>(&self, retry: Retry, deadline: Instant) -> Attempts<E> {

@@ -58,7 +58,7 @@ impl Access {
             ));
         }
         let (request, handle) = (ExpirePoints(request), |it| self.expire_points_here(it));
-        let response = node.peers.handle_or_forward(&self.caller, leader, request, handle).await;
+        let response = node.router.handle_at(&self.caller, leader, request, handle).await;
         response.map_err(|code| {
             format!("the request to node {leader} has failed ({}): repeat the command", code.name())
         })?

@@ -144,7 +144,7 @@ impl Access {
             call.step = LossStep::Plan(None);
         }
         let handle = |call| self.call_loss_here(call);
-        let response = node.peers.handle_or_forward(&self.caller, leader, call, handle).await;
+        let response = node.router.handle_at(&self.caller, leader, call, handle).await;
         response
             .map_err(|code| format!("the request to node {leader} has failed: {}", code.name()))?
     }

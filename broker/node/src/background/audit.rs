@@ -155,7 +155,7 @@ async fn append(node: &Arc<Node>, events: Vec<Event>) -> Result<(), String> {
     let leader = leader.ok_or_else(|| format!("{AUDIT_TOPIC} has no leader"))?;
     let here =
         |it: AppendAudit| node.audit.appender.append(&node.partitions, it.events, node.clock.now());
-    let sent = node.peers.handle_or_forward(&THIS_NODE, leader, AppendAudit { events }, here).await;
+    let sent = node.router.handle_at(&THIS_NODE, leader, AppendAudit { events }, here).await;
     sent.map_err(|code| {
         format!("node {leader} leads {AUDIT_TOPIC}, and fails with {}", code.name())
     })

@@ -9,6 +9,7 @@ use vltava_protocol::ids::TopicPartition;
 use super::PIPELINES;
 use crate::Node;
 use crate::peers::messages::QueryPipeline;
+use crate::router::Location;
 
 /// Asks the pipeline of this name on the node that leads `log`.
 pub(super) async fn ask(
@@ -19,9 +20,9 @@ pub(super) async fn ask(
 ) -> Result<String, ErrorCode> {
     let image = node.follower.image();
     let topic = image.topic(log.topic.as_str()).ok_or(ErrorCode::UnknownTopicOrPartition)?;
-    let leader = node.peers.leaders.get(topic.id, log.partition);
-    let leader = leader.map(|leader| leader.node).filter(|leader| *leader != node.node_id);
-    let leader = leader.ok_or(ErrorCode::LeaderNotAvailable)?;
+    let Location::At(leader) = node.router.locate(topic.id, log.partition) else {
+        return Err(ErrorCode::LeaderNotAvailable);
+    };
     let query = RawValue::from_string(query).map_err(|_| ErrorCode::InvalidRequest)?;
     match node.peers.ask_as(PIPELINES, leader, &QueryPipeline { pipeline, query }).await {
         Ok(answer) => Ok(answer.ok_or(ErrorCode::NotLeaderOrFollower)?.get().to_owned()),

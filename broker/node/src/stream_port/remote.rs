@@ -4,20 +4,19 @@ use std::sync::Arc;
 
 use vltava_metadata::security::{Caller, Operation};
 use vltava_protocol::ErrorCode;
-use vltava_replication::leaders::NOBODY;
 use vltava_streams::log_access::remote::{ReadError, RemoteRead};
 
 use super::partition_access::ClusterPartition;
 use crate::Node;
 use crate::access::{Access, restoring};
 use crate::peers::reads::{Opened, Read};
+use crate::router::Location;
 
 /// Starts a read at the node that has announced itself as the leader.
 pub(super) fn begin_read(node: &Node, read: Read) -> Box<dyn RemoteRead> {
-    let leader = node.peers.leaders.get(read.topic, read.partition).map(|leader| leader.node);
-    match leader.filter(|leader| ![NOBODY, node.node_id].contains(leader)) {
-        Some(leader) => node.peers.read(leader, read, None),
-        None => Box::new(ReadError::NoLeader),
+    match node.router.locate(read.topic, read.partition) {
+        Location::At(leader) => node.peers.read(leader, read, None),
+        Location::Here(_) | Location::Nowhere => Box::new(ReadError::NoLeader),
     }
 }
 
