@@ -32,7 +32,7 @@ use crate::state::RemoteFile;
 /// Why a snapshot cannot be installed.
 #[derive(Debug, thiserror::Error)]
 pub enum InstallError {
-    /// The disk has failed or is full. The received data is kept; the chunk can be sent again.
+    /// The disk has failed or is full.
     #[error("disk: {0}")]
     Io(#[from] io::Error),
     /// The snapshot does not fit next to the log. Nothing was written.

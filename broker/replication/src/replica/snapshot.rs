@@ -11,6 +11,7 @@
 //! another one when the transfer would count as stalled.
 
 use std::collections::BTreeMap;
+use std::io;
 
 use bytes::Bytes;
 use vltava_storage::bugs::{Bug, planted};
@@ -26,6 +27,9 @@ use super::raft_node::ReceivedSnapshot;
 pub(super) const CHUNK_BYTES_MAX: u64 = 1 << 20;
 /// Ticks without a request or a chunk after which a transfer is abandoned.
 const STALL_TICKS_MAX: u32 = 100;
+/// A follower requests nothing while it verifies and syncs a segment. It gets one more tick for each of
+/// this many bytes.
+const VERIFIED_BYTES_PER_TICK: u64 = 1 << 20;
 /// Ticks without a chunk after which it is requested again.
 const RETRY_TICKS: u32 = 10;
 
@@ -41,16 +45,27 @@ pub(super) struct SnapshotsSent {
 struct Sent {
     index: LogIndex,
     idle_ticks: u32,
+    /// The size of the segment that the last chunk has completed, or zero.
+    verified_bytes: u64,
     /// Whether the peer has requested a chunk.
     has_begun: bool,
     /// How far the peer's log matches, once it has installed the snapshot.
     matched: Option<LogIndex>,
 }
 
+impl Sent {
+    fn has_stalled(&self) -> bool {
+        let verification = self.verified_bytes / VERIFIED_BYTES_PER_TICK;
+        u64::from(self.idle_ticks) > u64::from(STALL_TICKS_MAX) + verification
+    }
+}
+
 impl SnapshotsSent {
     /// Keeps the segments of the snapshot at `index`, which was offered to `peer`.
     pub(super) fn offered(&mut self, peer: ReplicaId, index: LogIndex, log: &mut PartitionLog) {
-        self.peers.insert(peer, Sent { index, idle_ticks: 0, has_begun: false, matched: None });
+        let sent =
+            Sent { index, idle_ticks: 0, verified_bytes: 0, has_begun: false, matched: None };
+        self.peers.insert(peer, sent);
         log.hold_for(Holder::Follower(peer));
     }
 
@@ -73,7 +88,11 @@ impl SnapshotsSent {
         let sent = self.peers.get_mut(&peer).filter(|sent| sent.index == index);
         let data = sent.and_then(|sent| {
             (sent.idle_ticks, sent.has_begun) = (0, true);
-            log.read_segment(base_index, position, CHUNK_BYTES_MAX).ok()
+            let data = log.read_segment(base_index, position, CHUNK_BYTES_MAX).ok()?;
+            let bytes = data.len() as u64;
+            let is_last = (1..CHUNK_BYTES_MAX).contains(&bytes);
+            sent.verified_bytes = if is_last { position + bytes } else { 0 };
+            Some(data)
         });
         PeerBody::Chunk { index, base_index, position, data: data.unwrap_or_default() }
     }
@@ -83,6 +102,7 @@ impl SnapshotsSent {
         let Some(sent) = self.peers.get_mut(&peer) else { return };
         if sent.matched.is_none_or(|before| before < matched) {
             (sent.matched, sent.idle_ticks) = (Some(matched), 0);
+            sent.verified_bytes = 0;
         }
         if matched >= self.committed {
             self.ended(peer, log);
@@ -96,7 +116,7 @@ impl SnapshotsSent {
         for sent in self.peers.values_mut() {
             sent.idle_ticks += 1;
         }
-        let idle = self.peers.extract_if(.., |_, sent| sent.idle_ticks > STALL_TICKS_MAX);
+        let idle = self.peers.extract_if(.., |_, sent| sent.has_stalled());
         let stalled = idle.filter_map(|(peer, sent)| {
             log.release_for(Holder::Follower(peer));
             sent.matched.is_none().then_some((peer, sent.has_begun))
@@ -218,7 +238,7 @@ impl SnapshotReceived {
     }
 
     fn reject(&self, error: &InstallError) -> ChunkOutcome {
-        if let InstallError::Io(_) = error {
+        if matches!(error, InstallError::Io(error) if error.kind() != io::ErrorKind::InvalidData) {
             tracing::warn!(from = %self.from, %error, "cannot write a received snapshot");
         } else {
             tracing::warn!(from = %self.from, %error, "cannot verify a received snapshot");
