@@ -287,8 +287,8 @@ impl Runtime {
         Ok(runtime)
     }
 
-    /// Calls `handler` with each panic of the runtime's own code. A panic of a user's closure is an error of its
-    /// task instead. Only the first call has an effect.
+    /// Calls `handler` with each panic of the runtime's own code. A panic of a user's closure is an error
+    /// of its task instead. Only the first call has an effect.
     pub fn on_panic(&self, handler: impl Fn(&(dyn Any + Send)) + Send + Sync + 'static) {
         let handler: PanicHandler = Arc::new(handler);
         for queue in [&self.spawner.queue, &self.spawner.disk_queue] {

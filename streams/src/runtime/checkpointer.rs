@@ -11,6 +11,7 @@
 //! After any failure the checkpoint is discarded, and built again after a pause. While its disk has too
 //! little space, or that of the logs is full, it is kept but does not advance.
 
+use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
@@ -183,13 +184,7 @@ impl Common {
         state.discard();
     }
 
-    fn discard_after_panic(&self, now: Instant) {
-        let mut state = self.state.lock();
-        state.pause(now);
-        self.discard(&mut state, "its write or its merge has panicked");
-    }
-
-    fn on_error(&self, state: &mut State, verb: &str, error: &CheckpointError) {
+    fn on_error(&self, state: &mut State, verb: &str, error: &dyn Display) {
         let (pipeline, changelog) = (self.pipeline.name(), &self.tp);
         tracing::error!(
             pipeline, %changelog, %error, "cannot {verb} a checkpoint: it is deleted and rebuilt from the changelog"
@@ -203,7 +198,7 @@ impl Common {
     }
 
     /// Discards the checkpoint of a generation after an error, and delays the next one.
-    fn fail(&self, generation: u64, verb: &str, error: &CheckpointError, now: Instant) {
+    fn fail(&self, generation: u64, verb: &str, error: &dyn Display, now: Instant) {
         let mut state = self.state.lock();
         if state.progress.generation == generation {
             state.pause(now);
@@ -211,6 +206,11 @@ impl Common {
             state.set_error(Some(&format!("cannot {verb} its checkpoint: {error}")), is_blocked);
             self.on_error(&mut state, verb, error);
         }
+    }
+
+    fn fail_after_panic(&self, verb: &str, now: Instant) {
+        let generation = self.state.lock().progress.generation;
+        self.fail(generation, verb, &"the job has panicked", now);
     }
 }
 
@@ -267,8 +267,10 @@ enum Unwritten {
 
 impl Job for Writer {
     fn recover(&mut self, now: Instant) -> bool {
-        self.common.state.lock().is_writing = false;
-        self.common.discard_after_panic(now);
+        self.common.fail_after_panic("write", now);
+        let mut state = self.common.state.lock();
+        state.is_writing = false;
+        state.wake_task();
         true
     }
 
@@ -430,7 +432,7 @@ struct Merger(Arc<Common>);
 
 impl Job for Merger {
     fn recover(&mut self, now: Instant) -> bool {
-        self.0.discard_after_panic(now);
+        self.0.fail_after_panic("merge", now);
         true
     }
 
