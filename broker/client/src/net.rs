@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{ToSocketAddrs, lookup_host};
 
-pub use self::open_sockets::{Listing, OpenSockets};
+pub use self::open_sockets::{OpenSockets, SystemStream};
 
 mod open_sockets;
 
@@ -102,11 +102,7 @@ impl From<tokio::net::TcpListener> for TcpListener {
 /// One end of a connection.
 #[derive(Debug)]
 pub enum TcpStream {
-    System {
-        /// Must be dropped before the socket, and is therefore declared first.
-        listing: Option<Listing>,
-        socket: tokio::net::TcpStream,
-    },
+    System(SystemStream),
     Simulated(Box<dyn SimulatedStream>),
 }
 
@@ -124,21 +120,21 @@ impl TcpStream {
     /// The system's socket, for options and calls that a simulated one does not have.
     pub fn system(&self) -> Option<&tokio::net::TcpStream> {
         match self {
-            Self::System { socket, .. } => Some(socket),
+            Self::System(stream) => Some(stream.socket()),
             Self::Simulated(_) => None,
         }
     }
 
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         match self {
-            Self::System { socket, .. } => socket.local_addr(),
+            Self::System(stream) => stream.socket().local_addr(),
             Self::Simulated(stream) => Ok(stream.local_addr()),
         }
     }
 
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         match self {
-            Self::System { socket, .. } => socket.peer_addr(),
+            Self::System(stream) => stream.socket().peer_addr(),
             Self::Simulated(stream) => Ok(stream.peer_addr()),
         }
     }
@@ -156,7 +152,7 @@ impl TcpStream {
 
 impl From<tokio::net::TcpStream> for TcpStream {
     fn from(stream: tokio::net::TcpStream) -> Self {
-        Self::System { listing: None, socket: stream }
+        Self::System(SystemStream::new(stream))
     }
 }
 
@@ -167,7 +163,7 @@ impl AsyncRead for TcpStream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Self::System { socket, .. } => Pin::new(socket).poll_read(cx, buffer),
+            Self::System(stream) => Pin::new(stream.socket_mut()).poll_read(cx, buffer),
             Self::Simulated(stream) => Pin::new(stream).poll_read(cx, buffer),
         }
     }
@@ -180,7 +176,7 @@ impl AsyncWrite for TcpStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            Self::System { socket, .. } => Pin::new(socket).poll_write(cx, bytes),
+            Self::System(stream) => Pin::new(stream.socket_mut()).poll_write(cx, bytes),
             Self::Simulated(stream) => Pin::new(stream).poll_write(cx, bytes),
         }
     }
@@ -191,7 +187,7 @@ impl AsyncWrite for TcpStream {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            Self::System { socket, .. } => Pin::new(socket).poll_write_vectored(cx, slices),
+            Self::System(stream) => Pin::new(stream.socket_mut()).poll_write_vectored(cx, slices),
             Self::Simulated(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
         }
     }
@@ -202,14 +198,14 @@ impl AsyncWrite for TcpStream {
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Self::System { socket, .. } => Pin::new(socket).poll_flush(cx),
+            Self::System(stream) => Pin::new(stream.socket_mut()).poll_flush(cx),
             Self::Simulated(stream) => Pin::new(stream).poll_flush(cx),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Self::System { socket, .. } => Pin::new(socket).poll_shutdown(cx),
+            Self::System(stream) => Pin::new(stream.socket_mut()).poll_shutdown(cx),
             Self::Simulated(stream) => Pin::new(stream).poll_shutdown(cx),
         }
     }

@@ -124,10 +124,11 @@ impl Router {
         request: R,
         handle: impl FnOnce(R) -> F,
     ) -> Result<R::Response, ErrorCode> {
-        if leader == self.peers.own_id() {
-            return handle(request).await;
-        }
-        self.read_at(by, leader, &request).await
+        let response = self.peers.handle_or_forward(by, leader, request, handle).await;
+        response.map_err(|code| match code {
+            ErrorCode::CoordinatorNotAvailable => ErrorCode::LeaderNotAvailable,
+            other => other,
+        })
     }
 
     /// Starts the attempts of a write. Call this before the first one, so that a change of leaders during

@@ -35,9 +35,10 @@ const BLOCKED_CHECKS: u32 = 15;
 /// It ends once the runtime has run a task before each of this many consecutive checks. A disk that is merely
 /// slow blocks the runtime again at once.
 const RUNNING_CHECKS: u32 = 3;
-/// While only some threads are blocked, the node still serves other partitions. So it disconnects its clients
-/// only once in this many checks.
-const CHECKS_PER_DISCONNECT: u32 = 25;
+/// While only some threads are blocked, the node still serves other partitions. So it disconnects its
+/// clients again only after this many checks, and twice as many each time: a client that finds no other
+/// leader returns, and blocks one more thread.
+const DISCONNECT_CHECKS_MIN: u64 = 25;
 /// The response of the admin port. Anybody can read it, so it has no path.
 const RESPONSE: &str =
     "the disk has stalled, so this node cannot serve requests; another node has the details";
@@ -121,12 +122,14 @@ impl Responder {
     /// Returns false if the node stops first.
     fn await_blocked_runtime(&self) -> bool {
         let (mut probe, mut blocked_checks) = (None, 0);
-        let mut checks_until_disconnect = 0_u32;
+        let (mut stalled_checks, mut disconnect_at) = (0, 0);
         while self.stopped.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
             let health = self.node.partitions.log_dir().health();
-            checks_until_disconnect = checks_until_disconnect.saturating_sub(1);
-            if health.blocks_requests() && checks_until_disconnect == 0 {
-                checks_until_disconnect = CHECKS_PER_DISCONNECT;
+            stalled_checks += 1;
+            if !health.blocks_requests() {
+                (stalled_checks, disconnect_at) = (0, 0);
+            } else if stalled_checks >= disconnect_at {
+                disconnect_at = 2 * disconnect_at + DISCONNECT_CHECKS_MIN;
                 let connections = self.disconnect_clients();
                 if connections > 0 {
                     tracing::warn!(

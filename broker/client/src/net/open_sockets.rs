@@ -1,6 +1,6 @@
 //! Lets another thread end connections whose tasks cannot run.
 //!
-//! **Invariant:** a listed descriptor is open. A [`TcpStream`] drops its [`Listing`] before its socket.
+//! **Invariant:** a listed descriptor is open. A [`SystemStream`] leaves the list before it closes its socket.
 #![allow(unsafe_code, reason = "duplicates of the descriptors would halve the number of clients")]
 
 use std::collections::BTreeSet;
@@ -16,24 +16,47 @@ use super::TcpStream;
 #[derive(Clone, Debug, Default)]
 pub struct OpenSockets(Arc<Mutex<BTreeSet<RawFd>>>);
 
+/// A socket of the system, which can be listed in [`OpenSockets`].
+#[derive(Debug)]
+pub struct SystemStream {
+    /// Must be dropped before the socket, and is therefore declared first.
+    listing: Option<Listing>,
+    socket: tokio::net::TcpStream,
+}
+
 /// The entry of one connection in [`OpenSockets`], which is removed when this is dropped.
 #[derive(Debug)]
-pub struct Listing {
+struct Listing {
     sockets: OpenSockets,
     descriptor: RawFd,
+}
+
+impl SystemStream {
+    pub(super) fn new(socket: tokio::net::TcpStream) -> Self {
+        Self { listing: None, socket }
+    }
+
+    pub(super) fn socket(&self) -> &tokio::net::TcpStream {
+        &self.socket
+    }
+
+    /// The socket, for reads and writes. The caller must not replace it.
+    pub fn socket_mut(&mut self) -> &mut tokio::net::TcpStream {
+        &mut self.socket
+    }
 }
 
 impl OpenSockets {
     /// Lists `stream` until it is dropped. A simulated stream is not listed.
     pub fn add(&self, stream: &mut TcpStream) {
-        if let TcpStream::System { listing: listing @ None, socket } = stream {
+        if let TcpStream::System(SystemStream { listing: listing @ None, socket }) = stream {
             let descriptor = socket.as_raw_fd();
             self.0.lock().insert(descriptor);
             *listing = Some(Listing { sockets: self.clone(), descriptor });
         }
     }
 
-    /// Shuts down all listed connections, and returns their number. Both ends then read the end of the stream.
+    /// Shuts down all listed connections, and returns their number. Both ends then read end of file.
     pub fn shut_down(&self) -> usize {
         let mut descriptors = self.0.lock();
         let count = descriptors.len();

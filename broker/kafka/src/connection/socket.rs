@@ -45,7 +45,7 @@ impl Socket for TcpStream {
         more: bool,
     ) -> Poll<io::Result<usize>> {
         match self {
-            Self::System { socket, .. } => socket.poll_send(cx, slices, more),
+            Self::System(stream) => stream.socket_mut().poll_send(cx, slices, more),
             Self::Simulated(socket) => Pin::new(socket).poll_write_vectored(cx, slices),
         }
     }
@@ -57,7 +57,7 @@ impl Socket for TcpStream {
         sent: usize,
     ) -> Poll<io::Result<usize>> {
         match self {
-            Self::System { socket, .. } => socket.poll_send_file(cx, slice, sent),
+            Self::System(stream) => stream.socket_mut().poll_send_file(cx, slice, sent),
             Self::Simulated(socket) => poll_copy(socket, cx, slice, sent),
         }
     }

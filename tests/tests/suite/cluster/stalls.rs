@@ -116,8 +116,8 @@ pub(crate) fn read_that_hangs_is_reported() -> Tested {
     await_healthy(&cluster, 1)
 }
 
-/// The node waits for its disk while it creates the replica of the first topic. It must not lead the metadata,
-/// because a new leader sends nothing more to a follower that has not responded.
+/// The node waits for its disk while it creates the replica of the first topic. It must not lead the
+/// metadata, because a new leader sends nothing more to a follower that has not responded.
 pub(crate) fn stalled_node_still_follows_the_metadata() -> Tested {
     let controls = (0..NODES).map(|_| DiskControl::new()).collect::<Tested<Vec<_>>>()?;
     let cluster = Cluster::start_with(BINARY, NODES, |options: BrokerOptions, node| {
