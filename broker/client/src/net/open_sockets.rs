@@ -1,6 +1,6 @@
 //! Lets another thread end connections whose tasks cannot run.
 //!
-//! **Invariant:** a listed descriptor is open. A [`SystemStream`] leaves the list before it closes its socket.
+//! **Invariant:** a listed descriptor is open. A [`SystemStream`] leaves the list before it closes.
 #![allow(unsafe_code, reason = "duplicates of the descriptors would halve the number of clients")]
 
 use std::collections::BTreeSet;

@@ -4,8 +4,8 @@
 //! group 0 ──▶ committed records ──▶ image, published ──▶ subscribers, one by one ──▶ reached
 //! ```
 //!
-//! Subscribers open files, so a disk that hangs blocks them. Newer images are still published meanwhile, or the
-//! node would keep accepting deleted users, and would hide new topics from its clients.
+//! Subscribers open files, so a disk that hangs blocks them. Newer images are still published meanwhile, or
+//! the node would keep accepting deleted users, and would hide new topics from its clients.
 //!
 //! A log that this build cannot read stops the follower, not the node. The node stays reachable and reports
 //! the cause on `/health`, but serves no partitions.
@@ -177,7 +177,8 @@ impl Follower {
     }
 
     /// Like [`Self::subscribe`], but `react` is called as soon as an image is published, even if a disk that
-    /// hangs blocks the other subscribers. It must not wait for the disk, and is not [repeated](Self::repeat).
+    /// hangs blocks the other subscribers. It must not wait for the disk, and is not
+    /// [repeated](Self::repeat).
     pub fn subscribe_early(
         &self,
         react: impl Fn(&MetadataImage, &MetadataImage) + Send + Sync + 'static,

@@ -285,3 +285,22 @@ impl SnapshotReceived {
 /// Nothing has arrived for too long.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Stalled;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn transfer_stalls_later_after_a_large_segment() {
+        let sent = |idle_ticks, verified_bytes| Sent {
+            index: LogIndex(1),
+            idle_ticks,
+            verified_bytes,
+            has_begun: true,
+            matched: None,
+        };
+        assert!(sent(STALL_TICKS_MAX + 1, 32 << 10).has_stalled());
+        assert!(!sent(10 * STALL_TICKS_MAX, 1 << 30).has_stalled());
+        assert!(sent(12 * STALL_TICKS_MAX, 1 << 30).has_stalled());
+    }
+}
