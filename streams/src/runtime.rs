@@ -525,9 +525,10 @@ impl Queue {
             if cfg!(test) && self.config.threads == 0 {
                 std::panic::resume_unwind(panic);
             }
-            match self.on_panic.get() {
-                Some(handler) => handler(&*panic),
-                None => tracing::error!("a job of the stream runtime has panicked"),
+            if let Some(handler) = self.on_panic.get() {
+                handler(&*panic);
+            } else {
+                tracing::error!("a job of the stream runtime has panicked");
             }
             Turn::WaitUntil(*slot.recovers_at.insert(now() + PANIC_PAUSE))
         })
