@@ -122,6 +122,10 @@ pub(super) fn add(suite: &mut Suite) {
         let test = stalls::leader_whose_write_hangs_is_replaced_and_reported;
         suite.add_case(test, case, move |test| test(threads)).takes(30, 10);
     }
+    suite
+        .add(stalls::busy_cores_and_healthy_disks_cause_no_finding_and_no_election)
+        .takes(25, 200)
+        .extended();
     suite.add(stalls::read_that_hangs_is_reported).takes(30, 10);
     suite.add(stalls::stalled_node_still_follows_the_metadata).takes(25, 10);
     suite

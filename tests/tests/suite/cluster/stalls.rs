@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use vltava_tests::harness::backlog::Backlog;
 use vltava_tests::harness::cluster::LoadedCluster;
 use vltava_tests::harness::{
     BrokerOptions, Cluster, RawBatch, RawClient, Tested, Volume, http, now_ms, paths, process,
-    requests, within,
+    requests, rounds, within,
 };
 use vltava_tests::stalled_disk::{DiskCall, DiskControl, Wait};
 
@@ -14,6 +15,7 @@ use crate::suite::{BINARY, vltava};
 
 /// Another node must lead and acknowledge records within this time.
 const FAILOVER_MAX: Duration = Duration::from_secs(30);
+const BULK_PARTITIONS: i32 = 3;
 
 /// The journal makes writes block, too, so the node may or may not keep a thread for its requests.
 pub(crate) fn leader_on_a_frozen_disk_is_replaced_and_reported() -> Tested {
@@ -139,6 +141,47 @@ pub(crate) fn stalled_node_still_follows_the_metadata() -> Tested {
         requests::await_elected(&mut connect(stalled)?, &topic)?;
     }
     Ok(())
+}
+
+/// `VLTAVA_TEST_SCALE=45` runs it for fifteen minutes.
+pub(crate) fn busy_cores_and_healthy_disks_cause_no_finding_and_no_election() -> Tested {
+    let cluster = Cluster::start_with(BINARY, NODES, |options: BrokerOptions, _| {
+        options.set("log.retention.check.interval.ms", "1000")
+    })?;
+    let busy = LoadedCluster::start(cluster)?;
+    let cluster = &busy.cluster;
+    let mut client = RawClient::connect(&cluster.bootstrap())?;
+    let configs = [("segment.bytes", "33554432"), ("retention.bytes", "134217728")];
+    let bulk = requests::create_topic(&mut client, "bulk", BULK_PARTITIONS, &configs)?;
+    cluster.await_in_sync(&bulk, NODES)?;
+    busy.await_in_sync()?;
+    let names: Vec<&str> = busy.topics.iter().chain([&bulk]).map(String::as_str).collect();
+    let mut leaders = || -> Tested<Vec<_>> {
+        let response = client.call(12, &requests::metadata_request(&names))?;
+        let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+        let leaders = partitions.map(|it| (it.leader_id, it.leader_epoch));
+        Ok(leaders.chain([(response.controller_id, 0)]).collect())
+    };
+    let first_leaders = leaders()?;
+
+    let end = Instant::now() + Duration::from_secs(20 * u64::from(rounds(1)));
+    let (mut checks, mut written_mib) = (0, 0);
+    std::thread::scope(|scope| -> Tested {
+        for _ in 0..std::thread::available_parallelism()?.get() {
+            scope.spawn(|| while Instant::now() < end {});
+        }
+        while Instant::now() < end {
+            Backlog::write(cluster, &bulk, BULK_PARTITIONS, 16 << 20)?;
+            written_mib += 16 * BULK_PARTITIONS;
+            checks += 1;
+            let report = doctor(cluster, checks % NODES + 1)?;
+            assert!(report.contains("No problems found"), "{report}");
+            assert_eq!(leaders()?, first_leaders);
+        }
+        Ok(())
+    })?;
+    println!("{written_mib} MiB were written, and {checks} checks found no problem");
+    busy.finish().map(drop)
 }
 
 /// Waits until `vltava doctor` at the `other` node names the disk of the `stalled` one, whose own monitors
