@@ -267,11 +267,14 @@ impl Peers {
         let nodes = self.nodes.read();
         let Some(peer) = nodes.get(&node) else { return };
         self.crashes.hear(node, &member.crashes);
-        let before = peer.process.lock().replace(member.process());
+        let mut process = peer.process.lock();
+        let before = process.replace(member.process());
         if before != Some(member.process()) {
+            // Under the lock, or another link of the new process could deliver its announcements first.
             if before.is_some() {
                 self.leaders.depose(node);
             }
+            drop(process);
             peer.on_reported(member);
         }
     }

@@ -57,6 +57,25 @@ impl LeaderTable {
         known.values_mut().filter(|it| it.node == node).for_each(|it| it.node = NOBODY);
     }
 
+    /// Records an announcement from the link of the leader that it names. It also replaces an equal one
+    /// that was [deposed](Self::depose): that may be from the leader's new process, if a third node has
+    /// passed it on before this one knew of the restart.
+    pub fn hear_from_leader(&self, leader: Leader) -> bool {
+        let mut known = self.known.write();
+        match known.get_mut(&(leader.topic, leader.partition)) {
+            Some(it)
+                if (it.epoch, it.version, it.node) == (leader.epoch, leader.version, NOBODY) =>
+            {
+                *it = leader;
+                true
+            }
+            _ => {
+                drop(known);
+                self.hear(leader)
+            }
+        }
+    }
+
     /// Returns the newest announcement for a partition.
     pub fn get(&self, topic: TopicId, partition: PartitionIndex) -> Option<Leader> {
         self.known.read().get(&(topic, partition)).cloned()
@@ -104,6 +123,11 @@ mod tests {
         assert_eq!(table.get(topic, partition).map(|it| it.node), Some(NOBODY));
         assert!(!table.hear(leader(6, 0, 2)), "from before its restart");
         assert!(table.hear(leader(7, 0, 2)));
+        table.depose(NodeId(2));
+        assert!(!table.hear_from_leader(leader(6, 0, 2)));
+        assert!(table.hear_from_leader(leader(7, 0, 2)), "a third node had passed it on");
+        assert!(!table.hear_from_leader(leader(7, 0, 2)));
+        assert_eq!(table.get(topic, partition), Some(leader(7, 0, 2)));
         table.forget(topic);
         assert_eq!(table.get(topic, partition), None);
     }

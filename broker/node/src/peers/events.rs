@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
+use vltava_protocol::ids::NodeId;
 use vltava_replication::leaders::Leader;
 
 use super::Peers;
@@ -107,6 +108,15 @@ impl Peers {
             self.on_leadership_changed();
         }
         is_news
+    }
+
+    /// Records an announcement that has arrived over the link of `sender`.
+    pub(super) fn hear_leader_from(&self, sender: NodeId, leader: Leader) {
+        if leader.node != sender {
+            self.hear_leader(leader);
+        } else if self.leaders.hear_from_leader(leader) {
+            self.on_leadership_changed();
+        }
     }
 }
 

@@ -367,7 +367,7 @@ async fn receive(
                 shared.peers.record_clock(from.0, sent_at);
             }
             for leader in leaders {
-                shared.peers.hear_leader(leader);
+                shared.peers.hear_leader_from(from.0, leader);
             }
             if !messages.is_empty() {
                 wakeups::coalesce(|| shared.service.on_messages(from.0, messages));
