@@ -1,7 +1,8 @@
 //! The services that have their own threads.
 //!
 //! ```text
-//! ticker      ticks the replicas that need it          touches no files, never waits for a replica
+//! ticker      ticks the replicas that need it          may write for an election, or wait for a lock
+//! disk-watch  checks whether the disk hangs            touches no files, never waits for a replica
 //! flusher     makes appends durable, in rounds         syncs for all replicas
 //! write-back  makes the kernel write the data of       blocks while the disk is busy
 //!             page-cache topics
@@ -52,7 +53,8 @@ pub struct Threads {
     flusher: Option<Thread>,
     /// Ends after the flusher, which holds the other end of its channel.
     write_back: Option<Thread>,
-    ticker: Option<Thread>,
+    /// The ticker and the disk watch.
+    timers: Vec<Thread>,
 }
 
 impl Threads {
@@ -82,7 +84,8 @@ impl Threads {
             disk_thread("flusher", watchdog, partitions, async |it| flushing.run(it).await)?;
         let queue = log_dir.queue.clone();
         let flusher = Some(flusher);
-        let mut threads = Self { stop, is_whole, queue, flusher, write_back: None, ticker: None };
+        let mut threads =
+            Self { stop, is_whole, queue, flusher, write_back: None, timers: Vec::new() };
         let on_failure = {
             let partitions = partitions.clone();
             move || partitions.on_disk_failed()
@@ -93,31 +96,54 @@ impl Threads {
         threads.write_back = Some(disk_thread("write-back", watchdog, partitions, async |it| {
             writing.run(it).await;
         })?);
-        let (partitions, stop) = (partitions.clone(), threads.stop.clone());
-        let watchdog = supervisor.watch("tick its replicas");
-        threads.ticker =
-            Some(Thread::spawn("ticker", async move || tick(&partitions, &stop, &watchdog).await)?);
+        threads.start_timer("ticker", supervisor.watch("tick its replicas"), partitions, tick)?;
+        // The ticker may hang with the disk, so it cannot make this check.
+        let check_disk = |partitions: &Partitions, _: &Watchdog| partitions.check_disk();
+        threads.start_timer(
+            "disk-watch",
+            supervisor.watch("check its disk"),
+            partitions,
+            check_disk,
+        )?;
         Ok(threads)
+    }
+
+    /// Starts a thread that calls `pass` once per [`TICK`]. A panic causes no pause, because elections need
+    /// the ticks.
+    fn start_timer(
+        &mut self,
+        name: &'static str,
+        watchdog: Watchdog,
+        partitions: &Arc<Partitions>,
+        pass: fn(&Partitions, &Watchdog),
+    ) -> io::Result<()> {
+        let (partitions, stop) = (partitions.clone(), self.stop.clone());
+        self.timers.push(Thread::spawn(name, async move || {
+            while !stop.load(Ordering::Relaxed) {
+                host::sleep(TICK).await;
+                let _pass = watchdog.pass();
+                watchdog.survive(|| pass(&partitions, &watchdog));
+            }
+        })?);
+        Ok(())
     }
 
     /// Stops the ticker, closes the logs, then stops the other threads. So no closed log is ticked, and the
     /// flusher outlives all open logs.
     pub fn close(mut self, partitions: &Partitions) {
-        self.end_ticker();
+        self.end_timers();
         self.is_whole.store(partitions.close(), Ordering::Relaxed);
     }
 
-    fn end_ticker(&mut self) {
+    fn end_timers(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
-        if let Some(ticker) = self.ticker.take() {
-            ticker.join();
-        }
+        self.timers.drain(..).for_each(Thread::join);
     }
 }
 
 impl Drop for Threads {
     fn drop(&mut self) {
-        self.end_ticker();
+        self.end_timers();
         self.queue.close();
         for thread in [self.flusher.take(), self.write_back.take()].into_iter().flatten() {
             thread.join();
@@ -238,16 +264,11 @@ impl Flushing {
     }
 }
 
-async fn tick(partitions: &Partitions, stop: &AtomicBool, watchdog: &Watchdog) {
-    while !stop.load(Ordering::Relaxed) {
-        host::sleep(TICK).await;
-        let _pass = watchdog.pass();
-        // Elections need the ticks, so a panic causes no pause, and skips no other replica.
-        watchdog.survive(|| partitions.check_disk());
-        watchdog.survive(|| partitions.detect_silent_nodes());
-        for partition in partitions.due_for_tick() {
-            watchdog.survive(|| partition.tick());
-        }
+fn tick(partitions: &Partitions, watchdog: &Watchdog) {
+    // A panic skips no other replica.
+    watchdog.survive(|| partitions.detect_silent_nodes());
+    for partition in partitions.due_for_tick() {
+        watchdog.survive(|| partition.tick());
     }
 }
 
