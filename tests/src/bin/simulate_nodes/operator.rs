@@ -9,6 +9,7 @@ use tokio::time::sleep;
 use vltava_client::admin::{ConfigChange, Resource};
 use vltava_client::{Client, ClientError, ClusterPartition, Versions};
 use vltava_node::partition::Partition;
+use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{NodeId, PartitionIndex};
 use vltava_protocol::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
@@ -212,10 +213,15 @@ async fn await_move(operator: &mut Workload, partition: PartitionIndex, machines
         nodes.len() == machines.len() && machines.iter().all(|it| nodes.contains(&node_id(*it)))
     };
     let watch = async |_: &mut Workload, client: &mut Client| loop {
-        let found = describe(client, partition).await?;
         let moves = client.moves().await?;
+        let found = describe(client, partition).await?;
         let is_moving = moves.iter().any(|it| it.topic == TOPIC && it.partition == partition);
-        if has_all(&found.replicas) && has_all(&found.isr) && !is_moving {
+        // The cluster may have moved the partition on, to fill a node beyond the first three.
+        let is_moved_on = found.replicas.iter().any(|it| it.0 > REPLICAS as i32)
+            && found.replicas.len() == machines.len();
+        let is_in_sync = found.isr.len() == found.replicas.len()
+            && found.isr.iter().all(|it| found.replicas.contains(it));
+        if (has_all(&found.replicas) || is_moved_on) && is_in_sync && !is_moving {
             return Ok(());
         }
         sleep(POLL_INTERVAL).await;
@@ -247,7 +253,15 @@ pub(crate) fn begin_removal(world: &mut World, machine: usize) -> JoinHandle<()>
         let remove = async |_: &mut Workload, client: &mut Client| loop {
             let topics = client.cluster(None, false).await?.topics;
             if !topics.iter().flat_map(|it| &it.partitions).any(|it| it.replicas.contains(&node)) {
-                return client.unregister_broker(node).await;
+                return match client.unregister_broker(node).await {
+                    // The response to an earlier attempt was lost.
+                    Err(ClientError::Refused { code, .. })
+                        if code == ErrorCode::BrokerIdNotRegistered.code() =>
+                    {
+                        Ok(())
+                    }
+                    result => result,
+                };
             }
             sleep(POLL_INTERVAL).await;
         };
