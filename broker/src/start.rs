@@ -355,7 +355,7 @@ async fn start_node(
     let servers = listeners::serve(listeners, |it, access| tls.of(it, access), &node, &faults)?;
     let pages = Pages::serve(pages, stage, &node, &collector, &tls, sealed).await?;
     Ok(RunningNode {
-        stall_responder: StallResponder::start(&node, sockets, &servers, &tls)?,
+        stall_responder: StallResponder::start(&node, sockets, &servers, &pages, &tls)?,
         node,
         servers,
         pages,

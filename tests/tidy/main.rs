@@ -22,7 +22,7 @@ const CRATES: [&str; 6] = ["benches", "broker", "protocol", "storage", "streams"
 const UNSAFE_FILES: [&str; 5] = [
     "broker/cli/src/allocator.rs",
     "broker/cli/src/name_lookup.rs",
-    "broker/client/src/net/open_sockets.rs",
+    "broker/client/src/net/disconnector.rs",
     "storage/src/disk/mapped.rs",
     "tests/src/bin/simulate_nodes/system.rs",
 ];

@@ -13,9 +13,9 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{ToSocketAddrs, lookup_host};
 
-pub use self::open_sockets::{OpenSockets, SystemStream};
+pub use self::disconnector::{Disconnector, SystemStream};
 
-mod open_sockets;
+mod disconnector;
 
 thread_local! {
     static NETWORK: RefCell<Option<Rc<dyn Network>>> = const { RefCell::new(None) };

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use rustix::net::sockopt::{
@@ -19,8 +19,7 @@ use tokio::net::TcpSocket;
 use tokio::sync::{Notify, watch};
 use tokio::task::{Id, JoinHandle, JoinSet};
 use tracing::{debug, error, info, warn};
-use vltava_client::net::OpenSockets;
-pub use vltava_client::net::{TcpListener, TcpStream};
+pub use vltava_client::net::{Disconnector, TcpListener, TcpStream};
 use vltava_metadata::config::value::ConnectionsPerIp;
 use vltava_metadata::limits::{Exceeded, UserLimits};
 use vltava_metadata::security::{Caller, Principal};
@@ -127,14 +126,6 @@ pub struct Server {
     end: watch::Sender<Option<Duration>>,
     accepting: JoinHandle<()>,
     disconnector: Disconnector,
-}
-
-/// Ends the connections of a [`Server`] from any thread, also while the runtime is blocked.
-#[derive(Clone, Debug)]
-pub struct Disconnector {
-    /// Weak, so that the port closes as soon as the server stops accepting.
-    listener: Weak<TcpListener>,
-    sockets: OpenSockets,
 }
 
 /// Binds `addr` early, so that a port in use is detected before anything else starts. Port 0
@@ -288,8 +279,7 @@ impl Server {
     ) -> io::Result<Self> {
         let listener = Arc::new(listener.into());
         let addr = listener.local_addr()?;
-        let disconnector =
-            Disconnector { listener: Arc::downgrade(&listener), sockets: OpenSockets::default() };
+        let disconnector = Disconnector::new(&listener);
         let (end, signal) = watch::channel(None);
         let shutdown = Shutdown(signal);
         let acceptor = Acceptor {
@@ -301,7 +291,7 @@ impl Server {
             users: Arc::default(),
             shutdown: shutdown.clone(),
             connections: JoinSet::new(),
-            sockets: disconnector.sockets.clone(),
+            disconnector: disconnector.clone(),
             addresses: HashMap::new(),
             per_ip: HashMap::new(),
             accepted: 0,
@@ -330,17 +320,6 @@ impl Server {
     }
 }
 
-impl Disconnector {
-    /// Ends all connections, including those that wait to be accepted, and returns their number.
-    pub fn disconnect_all(&self) -> usize {
-        let open = self.sockets.shut_down();
-        let listener = self.listener.upgrade();
-        let Some(TcpListener::System(listener)) = listener.as_deref() else { return open };
-        // The socket does not block, so accepting fails once no connection waits.
-        open + (0..BACKLOG).map_while(|_| rustix::net::accept(listener).ok()).count()
-    }
-}
-
 /// The state of the accepting task.
 struct Acceptor {
     watchdog: Watchdog,
@@ -352,7 +331,7 @@ struct Acceptor {
     metrics: ConnectionMetrics,
     shutdown: Shutdown,
     connections: JoinSet<()>,
-    sockets: OpenSockets,
+    disconnector: Disconnector,
     addresses: HashMap<Id, IpAddr>,
     per_ip: HashMap<IpAddr, usize>,
     accepted: u64,
@@ -445,7 +424,7 @@ impl Acceptor {
             users,
             ..ClientConnection::new(self.accepted, addr, local)
         });
-        self.sockets.add(&mut socket);
+        self.disconnector.add(&mut socket);
         let serving = serve(socket, Arc::clone(&peer), self.shutdown.clone());
         self.metrics.open.inc();
         let connections_max = self.limits.borrow().connections_max;

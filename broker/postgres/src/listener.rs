@@ -21,7 +21,7 @@ use vltava_metadata::security::{Caller, Principal};
 use vltava_monitor::collect::Collector;
 use vltava_node::access::handshakes::Handshakes;
 use vltava_node::listener::{
-    ClientConnection, Limits, ListenerSecurity, Server, Serving, Shutdown, keep_alive,
+    ClientConnection, Disconnector, Limits, ListenerSecurity, Server, Serving, Shutdown, keep_alive,
 };
 use vltava_node::resources::{FixedPool, Pool};
 use vltava_node::security::tls::{ClientCertificate, certificate_ended};
@@ -92,6 +92,11 @@ impl PostgresServer {
     /// The bound address, with the actual port.
     pub fn addr(&self) -> SocketAddr {
         self.server.addr()
+    }
+
+    /// Returns a handle that can end all connections.
+    pub fn disconnector(&self) -> Disconnector {
+        self.server.disconnector()
     }
 
     /// Ends all queries and idle sessions, and aborts the other statements after `grace`.

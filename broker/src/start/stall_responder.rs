@@ -2,7 +2,7 @@
 //!
 //! Appends run on those threads, so they block once the file system blocks writes. The responder has its own
 //! thread, and duplicates of the two listening sockets. It accepts connections only during such a stall.
-//! It also disconnects the Kafka clients, which would otherwise wait for their own timeouts.
+//! It also disconnects the clients, which would otherwise wait for their own timeouts, if they have any.
 //!
 //! **Invariant:** it touches no file, and waits for nothing that the node's runtime may hold.
 
@@ -22,9 +22,12 @@ use vltava_metadata::config::listeners::Listener;
 use vltava_node::listener::{Disconnector, Server};
 use vltava_node::security::tls::ListenerTls;
 use vltava_node::{Node, host, tasks};
+use vltava_postgres::PostgresServer;
 use vltava_web::admin;
+use vltava_web::http::HttpServer;
 
 use super::StartError;
+use super::pages::Pages;
 use super::tls::Tls;
 
 /// The time between two checks. They are counted instead of the time, which also passes while the process is
@@ -77,13 +80,16 @@ impl StallResponder {
         node: &Arc<Node>,
         sockets: Sockets,
         servers: &[(Arc<Listener>, Server)],
+        pages: &Pages,
         tls: &Tls,
     ) -> Result<Self, StartError> {
         if host::is_simulated() || sockets.admin.is_none() && sockets.peers.is_none() {
             return Ok(Self(None));
         }
         let (stop, stopped) = mpsc::channel();
-        let clients = servers.iter().map(|(_, server)| server.disconnector()).collect();
+        let mut clients: Vec<_> = servers.iter().map(|(_, server)| server.disconnector()).collect();
+        clients.extend(pages.postgres.iter().map(PostgresServer::disconnector));
+        clients.extend(pages.rest.iter().chain(&pages.registry).map(HttpServer::disconnector));
         let responder =
             Responder { node: node.clone(), sockets, clients, tls: tls.http.clone(), stopped };
         let watchdog = node.supervisor.watch("report a stall of its disk");
@@ -111,7 +117,7 @@ impl Drop for StallResponder {
 struct Responder {
     node: Arc<Node>,
     sockets: Sockets,
-    /// One for each Kafka listener.
+    /// One for each port of clients, except the admin port.
     clients: Vec<Disconnector>,
     tls: Option<Arc<ListenerTls>>,
     /// Disconnected when the node stops.
@@ -196,7 +202,7 @@ impl Responder {
         }
     }
 
-    /// Makes the Kafka clients ask another node for the new leaders. Returns the number of ended connections.
+    /// Makes the clients turn to another node. Returns the number of ended connections.
     /// The clients of a single node have no other, and keep their requests.
     fn disconnect_clients(&self) -> usize {
         if self.node.follower.image().brokers.len() < 2 {

@@ -29,7 +29,7 @@ use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
-use vltava_client::net::TcpStream;
+use vltava_client::net::{self, Disconnector, TcpStream};
 use vltava_client::stream::Stream;
 use vltava_metadata::config::console_url::ConsoleUrl;
 use vltava_node::access::handshakes::Handshakes;
@@ -128,6 +128,7 @@ pub struct HttpServer {
     addr: SocketAddr,
     shutdown: HttpShutdown,
     serving: JoinHandle<()>,
+    disconnector: Disconnector,
 }
 
 /// What all connections of a listener share.
@@ -165,7 +166,15 @@ impl HttpServer {
         let (connections, is_local) = (ConnectionLimit::default(), addr.ip().is_loopback());
         let in_progress = Arc::new(InProgress::new(config.connections_max));
         let shared = Arc::new(Shared { pages, config, connections, in_progress, is_local });
-        Ok(Self { addr, shutdown, serving: tasks::spawn(accept(listener, shared)) })
+        let listener = Arc::new(listener.into());
+        let disconnector = Disconnector::new(&listener);
+        let serving = tasks::spawn(accept(listener, disconnector.clone(), shared));
+        Ok(Self { addr, shutdown, serving, disconnector })
+    }
+
+    /// Returns a handle that can end all connections.
+    pub fn disconnector(&self) -> Disconnector {
+        self.disconnector.clone()
     }
 
     /// The bound address, with the actual port.
@@ -185,7 +194,7 @@ impl HttpServer {
 }
 
 /// Serves new connections until shutdown, and then lets those that are open finish.
-async fn accept(listener: TcpListener, shared: Arc<Shared>) {
+async fn accept(listener: Arc<net::TcpListener>, disconnector: Disconnector, shared: Arc<Shared>) {
     let mut connections = JoinSet::new();
     let watchdog = shared.config.supervisor.watch("serve HTTP clients");
     loop {
@@ -195,13 +204,14 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
             () = shared.config.shutdown.requested() => break,
         };
         match accepted {
-            Ok((stream, from)) => {
+            Ok((mut stream, from)) => {
                 if let Some(guard) =
                     watchdog.survive(|| shared.admit(from.ip().to_canonical())).flatten()
                 {
+                    disconnector.add(&mut stream);
                     let (shared, watchdog) = (Arc::clone(&shared), watchdog.clone());
                     connections.spawn(async move {
-                        watchdog.catch(serve(stream.into(), guard, shared)).await;
+                        watchdog.catch(serve(stream, guard, shared)).await;
                     });
                 } else {
                     tracing::debug!(%from, "cannot admit an HTTP connection: all connections are busy");

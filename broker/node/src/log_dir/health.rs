@@ -52,8 +52,8 @@ pub struct DiskHealth {
     /// For how long the oldest unfinished call has blocked: a flush round, a write-back, a read, or the
     /// holder of a replica's lock.
     pub blocked_for: Duration,
-    /// The same for the holders of the replicas' locks alone.
-    locked_for: Duration,
+    /// The same for the calls that requests make themselves: reads, and those under a replica's lock.
+    request_blocked_for: Duration,
 }
 
 impl DiskHealth {
@@ -77,10 +77,10 @@ impl DiskHealth {
         self.blocked_for >= STALLED_AFTER
     }
 
-    /// Whether a call has stalled under a replica's lock. The requests for that replica block their threads,
-    /// so they cannot even time out.
+    /// Whether a read has stalled, or a call under a replica's lock. Requests then block their threads, so they
+    /// cannot even time out.
     pub fn blocks_requests(self) -> bool {
-        self.locked_for >= STALLED_AFTER
+        self.request_blocked_for >= STALLED_AFTER
     }
 }
 
@@ -151,7 +151,7 @@ impl DiskWatch {
         let lock = self.locks.iter().map(|(_, wait)| wait.length).max().unwrap_or_default();
         let other = lock.max(length(self.read));
         self.health.blocked_for = call.max(other);
-        self.health.locked_for = lock;
+        self.health.request_blocked_for = other;
         let is_calm = call.max(other) < CALM_WAIT_MAX && flush < CALM_BACKLOG_MAX;
         self.calm_for = if is_calm { self.calm_for + step } else { Duration::ZERO };
         // The holder of a lock may also be computing, and a reader may have a low priority. So only a stall
