@@ -275,6 +275,9 @@ fn replication(
         } else if !is_down {
             let cause = format!("{partitions}. The other nodes are sending the missing records.");
             (format!("Node {node} is catching up"), cause, "To see how long it takes:")
+        } else if nodes.iter().any(|it| it.observed.stalled_disks.iter().any(|it| it.0 == node)) {
+            let advice = "Check its disk: a restart does not help. To see what is affected:";
+            (format!("Node {node} is down"), format!("{partitions}."), advice)
         } else if nodes.len() > down.len() {
             let advice =
                 "Restart it, or check its network if it is running. To see what is affected:";
