@@ -216,8 +216,9 @@ async fn await_move(operator: &mut Workload, partition: PartitionIndex, machines
         let moves = client.moves().await?;
         let found = describe(client, partition).await?;
         let is_moving = moves.iter().any(|it| it.topic == TOPIC && it.partition == partition);
-        // The cluster may have moved the partition on, to fill a node beyond the first three.
-        let is_moved_on = found.replicas.iter().any(|it| it.0 > REPLICAS as i32)
+        // With further nodes, the cluster may have moved the partition on, to balance them.
+        let nodes = client.cluster(None, false).await?.nodes;
+        let is_moved_on = nodes.iter().any(|node| node.id.0 > REPLICAS as i32)
             && found.replicas.len() == machines.len();
         let is_in_sync = found.isr.len() == found.replicas.len()
             && found.isr.iter().all(|it| found.replicas.contains(it));
