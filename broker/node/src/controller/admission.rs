@@ -226,7 +226,9 @@ fn may_need(
     let Some(replica) = partition.replica_on(node) else { return false };
     let is_led = leader.is_some_and(|it| it != node && partition.replica_on(it).is_some());
     let has_other_copy = partner_of(partition, node).map_or(is_led, |(partner, _)| {
-        complete_partners.contains(&partner) && !image.may_have_continued_alone(replica, partner)
+        // If the partner leads, it is the one that has continued alone, and no recovery would be offered.
+        let may_be_ahead = !is_led && image.may_have_continued_alone(replica, partner);
+        complete_partners.contains(&partner) && !may_be_ahead
     });
     !has_other_copy
 }
@@ -291,6 +293,11 @@ mod tests {
         let pair = PartitionImage::new(vec![(ReplicaId(1), NodeId(1)), (ReplicaId(2), NodeId(2))]);
         let mut image = MetadataImage::default();
         image.reach(vltava_storage::log::next_after_loss(image.applied));
-        assert!(may_need(&image, &pair, NodeId(1), None, &BTreeSet::from([ReplicaId(2)])));
+        let complete = BTreeSet::from([ReplicaId(2)]);
+        assert!(may_need(&image, &pair, NodeId(1), None, &complete));
+        assert!(
+            !may_need(&image, &pair, NodeId(1), Some(NodeId(2)), &complete),
+            "unless that leads"
+        );
     }
 }
