@@ -139,6 +139,10 @@ impl Disaster {
         let with = |fate| {
             failing.into_iter().zip(self.fates).filter(move |it| it.1 == fate).map(|it| it.0)
         };
+        // A power cut can bring back a replica that was deleted before the disaster.
+        let kept = ALL.into_iter().filter(|it| with(Fate::LostDisk).all(|lost| lost != *it));
+        let batches = kept.flat_map(|it| disks::batches_on(world, &world.machines[it].disk));
+        let undeleted: BTreeSet<_> = batches.map(|batch| batch.place).collect();
         for (machine, fate) in failing.into_iter().zip(self.fates) {
             if fate == Fate::DamagedMetadata {
                 // After a power cut, the write-ahead files would undo the damage.
@@ -151,6 +155,7 @@ impl Disaster {
         with(Fate::DamagedMetadata)
             .try_for_each(|machine| disks::damage_metadata(world, machine))?;
         let mut recovery = Recovery::begin(world, survivor);
+        recovery.intact.retain(|place| undeleted.contains(place));
         Fault::Isolation.end(world, survivor);
         if random.index(3) == 0 {
             world.cut_power(survivor);
@@ -384,8 +389,9 @@ impl Recovery {
         if !plan.partitions.iter().any(PartitionPlan::is_recovered) {
             return Ok(Some(plan));
         }
+        let mut checked = Ok(());
         for planned in plan.partitions.iter().filter(|it| it.topic == TOPIC && it.is_recovered()) {
-            self.check_plan(world, planned)?;
+            checked = checked.and(self.check_plan(world, planned));
             // Before version 6, a plan has offsets only for the replicas of the node that makes it.
             let lost_from = planned.lost_from.unwrap_or(Offset::ZERO);
             let doubtful_from = planned.uncommitted_from().unwrap_or(lost_from);
@@ -394,6 +400,10 @@ impl Recovery {
             tracing::info!(partition = %planned.partition, lost, "the operator gives up records");
         }
         let executed = self.call(world, RecoveryCall { accepted: Some(plan.id()), ..call })?;
+        // A partition may have got a leader and new records since the plan, which is then rejected.
+        if executed.is_some() {
+            checked?;
+        }
         let planned = executed.iter().flat_map(|it| &it.partitions);
         let recovered = planned.filter(|it| it.topic == TOPIC && it.is_recovered());
         self.recovered.extend(recovered.map(|it| it.partition));
