@@ -153,13 +153,30 @@ impl Controller {
             for (index, partition) in (0..).zip(&topic.partitions) {
                 let leader = self.peers.leaders.get(topic.id, PartitionIndex(index));
                 let leader = leader.map(|it| it.node).filter(|it| self.peers.is_alive(*it));
-                if may_need(image, partition, node, leader, complete_partners) {
+                if may_need(image, partition, node, leader, complete_partners)
+                    && !self.continues_alone_here(partition, node, complete_partners)
+                {
                     needing.push((&topic.name, index));
                 }
             }
         }
         let (topic, index) = needing.first()?;
         Some((format!("{topic}-{index}"), needing.len()))
+    }
+
+    /// Whether the complete partner of `node` is on this node, and leads as the only voter. Lost metadata has
+    /// then removed the replica on `node`. No recovery would end the wait, because the partition has a leader.
+    fn continues_alone_here(
+        &self,
+        partition: &PartitionImage,
+        node: NodeId,
+        complete_partners: &BTreeSet<ReplicaId>,
+    ) -> bool {
+        let Some((partner, _)) = partner_of(partition, node) else { return false };
+        let Some(local) = self.partitions.by_replica(partner) else { return false };
+        complete_partners.contains(&partner)
+            && local.leadership().is_leader
+            && local.voters() == [partner]
     }
 
     /// The first call starts the verifications. Together they may take longer than a verdict is valid, so a
@@ -226,9 +243,7 @@ fn may_need(
     let Some(replica) = partition.replica_on(node) else { return false };
     let is_led = leader.is_some_and(|it| it != node && partition.replica_on(it).is_some());
     let has_other_copy = partner_of(partition, node).map_or(is_led, |(partner, _)| {
-        // If the partner leads, it is the one that has continued alone, and no recovery would be offered.
-        let may_be_ahead = !is_led && image.may_have_continued_alone(replica, partner);
-        complete_partners.contains(&partner) && !may_be_ahead
+        complete_partners.contains(&partner) && !image.may_have_continued_alone(replica, partner)
     });
     !has_other_copy
 }
@@ -293,11 +308,6 @@ mod tests {
         let pair = PartitionImage::new(vec![(ReplicaId(1), NodeId(1)), (ReplicaId(2), NodeId(2))]);
         let mut image = MetadataImage::default();
         image.reach(vltava_storage::log::next_after_loss(image.applied));
-        let complete = BTreeSet::from([ReplicaId(2)]);
-        assert!(may_need(&image, &pair, NodeId(1), None, &complete));
-        assert!(
-            !may_need(&image, &pair, NodeId(1), Some(NodeId(2)), &complete),
-            "unless that leads"
-        );
+        assert!(may_need(&image, &pair, NodeId(1), None, &BTreeSet::from([ReplicaId(2)])));
     }
 }

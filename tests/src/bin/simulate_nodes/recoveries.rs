@@ -48,6 +48,7 @@ pub(crate) const CASES: &[Case] = &[
     Case::new("single replica waits for its volume, and then restarts empty", single_replica),
     Case::new("damaged log is the longest, and is reported late", damaged_log),
     Case::new("learner of a canceled move has the last intact copy", canceled_move),
+    Case::new("lost metadata has moved a partition from two replicas to one", lost_shrink),
 ];
 
 const ALL: [usize; 3] = [0, 1, 2];
@@ -110,6 +111,19 @@ fn late_return(world: &mut World, random: &mut Random) -> Result<(), String> {
         has_early_identifiers: true,
         is_near_a_billion: false,
         lost_move: None,
+    };
+    disaster.run(world, random)
+}
+
+/// The remaining replica leads, so the node of the other one must be admitted without a plan.
+fn lost_shrink(world: &mut World, random: &mut Random) -> Result<(), String> {
+    reassign(world, PARTITIONS[2], &[2, 0])?;
+    let disaster = Disaster {
+        survivor: 1,
+        fates: [Fate::LostDisk, Fate::DamagedMetadata],
+        has_early_identifiers: true,
+        is_near_a_billion: false,
+        lost_move: Some(vec![0]),
     };
     disaster.run(world, random)
 }
