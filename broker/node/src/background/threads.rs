@@ -128,7 +128,7 @@ impl Threads {
         Ok(())
     }
 
-    /// Stops the ticker, closes the logs, then stops the other threads. So no closed log is ticked, and the
+    /// Stops the timers, closes the logs, then stops the other threads. So no closed log is ticked, and the
     /// flusher outlives all open logs.
     pub fn close(mut self, partitions: &Partitions) {
         self.end_timers();

@@ -77,8 +77,8 @@ impl DiskHealth {
         self.blocked_for >= STALLED_AFTER
     }
 
-    /// Whether a read has stalled, or a call under a replica's lock. Requests then block their threads, so they
-    /// cannot even time out.
+    /// Whether a read has stalled, or a call under a replica's lock. Requests then block their threads, so
+    /// they cannot even time out.
     pub fn blocks_requests(self) -> bool {
         self.request_blocked_for >= STALLED_AFTER
     }
