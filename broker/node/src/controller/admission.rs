@@ -165,7 +165,8 @@ impl Controller {
     }
 
     /// Whether the complete partner of `node` is on this node, and leads as the only voter. Lost metadata has
-    /// then removed the replica on `node`. No recovery would end the wait, because the partition has a leader.
+    /// then removed the replica on `node`. No recovery would end the wait, because the partition has a
+    /// leader.
     fn continues_alone_here(
         &self,
         partition: &PartitionImage,

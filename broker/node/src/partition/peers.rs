@@ -57,7 +57,7 @@ impl Partition {
             (*gone, order.position(|(it, _)| it == self.identity.replica))
         };
         let rank = rank.unwrap_or_default() as u32;
-        // The ticker calls this, and has other replicas to tick. A stuck replica cannot take part in an election.
+        // The ticker calls this, and has other work. A stuck replica cannot take part in an election.
         if let Some(replica) = self.replica.lock_unless_stuck() {
             self.drive_locked(replica, |replica, output| replica.on_peer_gone(gone, rank, output));
         }
