@@ -244,6 +244,8 @@ impl Nodes {
             // Otherwise each restore, and each verification of a backup, would read these records.
             create += " --config backup.enable=false";
         }
+        // Otherwise the cluster may move these replicas to a node that has just joined.
+        self.site.run("config alter cluster --set cluster.balance.enable=false")?;
         self.site.run(&create)?;
         if self.members.len() > REPLICAS {
             let hosts = self.others(node).take(REPLICAS - 1).chain([node]);
@@ -262,6 +264,7 @@ impl Nodes {
     pub(super) fn await_caught_up(&self, node: usize, backlog: &Backlog) -> Tested {
         backlog.await_on(&self.site.addresses[node - 1].plain)?;
         self.await_redundant()?;
+        self.site.run("config alter cluster --delete cluster.balance.enable")?;
         self.site.run(&format!("topic delete {}", backlog.topic)).map(drop)
     }
 
