@@ -40,6 +40,7 @@ use vltava_node::access::transaction::{AbortTransaction, VerifyTransaction};
 use vltava_node::audit::topic::AppendAudit;
 use vltava_node::background::rollout::{self, ReportReplicas};
 use vltava_node::backups::BackupStep;
+use vltava_node::controller::admission::LeadsAlone;
 use vltava_node::controller::repair::VerifyReplica;
 use vltava_node::controller::repair::batches::{BatchCopy, CopyBatch};
 use vltava_node::controller::unclean::DescribeLogs;
@@ -293,6 +294,7 @@ static HANDLERS: &[Handler] = &[
     handler!(|cx, it: RejectRecords| reject_records(cx.node()?, &it)).up_to(LIST_BYTES_MAX),
     handler!(|cx, it: CanRebuild| can_rebuild(cx.node()?, it).await),
     handler!(|cx, it: LocalOffsets| local_offsets(cx.node()?, it)),
+    handler!(|cx, it: LeadsAlone| it.respond(&cx.node()?.partitions)),
 ];
 
 /// Reports whether a pipeline runs on this node.

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use vltava_metadata::decide::{self, ControlError};
 use vltava_metadata::image::PartitionImage;
 use vltava_metadata::{ClusterVersion, MetadataImage};
@@ -21,12 +22,30 @@ use vltava_storage::node::MetadataReplica;
 use super::Controller;
 use super::repair::VerifyReplica;
 use crate::partition::damage::Verdict;
+use crate::partitions::Partitions;
+use crate::peer_request;
 use crate::peers::identity::NodeIdentity;
+use crate::peers::request::PeerError;
 
 /// How long a node must be gone before another machine may take its id: longer than a restart takes.
 const KEEPS_ID: Duration = Duration::from_mins(1);
 /// How long a node counts as waiting after a rejection. It asks again every second, unless a member hangs.
 const WAITS_MAX: Duration = Duration::from_mins(1);
+
+peer_request!(67, LeadsAlone -> bool, Duration::from_secs(3));
+
+/// Asks whether a replica leads as the only voter of its group. It needs cluster version 7.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct LeadsAlone {
+    pub replica: ReplicaId,
+}
+
+impl LeadsAlone {
+    /// The response of the node that has these `partitions`.
+    pub fn respond(self, partitions: &Partitions) -> bool {
+        partitions.by_replica(self.replica).is_some_and(|it| it.leads_alone())
+    }
+}
 
 /// The last rejection of each node because of its empty directory.
 #[derive(Debug, Default)]
@@ -46,6 +65,9 @@ struct Partners {
     complete: BTreeSet<ReplicaId>,
     /// Their nodes respond, but have no verdict yet.
     pending: BTreeSet<ReplicaId>,
+    /// They lead as the only voters, so lost metadata has removed the node's replica. No recovery would end
+    /// the node's wait for them, because their partitions have leaders.
+    alone: BTreeSet<ReplicaId>,
 }
 
 impl Partners {
@@ -129,7 +151,7 @@ impl Controller {
         partners: &Partners,
     ) -> Option<ControlError> {
         let expected = &partners.complete | &partners.pending;
-        if let Some((first, count)) = self.needing_disk(image, node, &expected) {
+        if let Some((first, count)) = self.needing_disk(image, node, &expected, &partners.alone) {
             return Some(ControlError::DiskNeeded {
                 node,
                 first,
@@ -137,7 +159,7 @@ impl Controller {
                 member: self.peers.own_id(),
             });
         }
-        let (first, count) = self.needing_disk(image, node, &partners.complete)?;
+        let (first, count) = self.needing_disk(image, node, &partners.complete, &partners.alone)?;
         Some(ControlError::PartnersUnverified { node, first, count })
     }
 
@@ -147,37 +169,23 @@ impl Controller {
         image: &MetadataImage,
         node: NodeId,
         complete_partners: &BTreeSet<ReplicaId>,
+        alone: &BTreeSet<ReplicaId>,
     ) -> Option<(String, usize)> {
+        let continuing = complete_partners & alone;
         let mut needing = Vec::new();
         for topic in image.topics() {
             for (index, partition) in (0..).zip(&topic.partitions) {
                 let leader = self.peers.leaders.get(topic.id, PartitionIndex(index));
                 let leader = leader.map(|it| it.node).filter(|it| self.peers.is_alive(*it));
-                if may_need(image, partition, node, leader, complete_partners)
-                    && !self.continues_alone_here(partition, node, complete_partners)
-                {
+                let continues =
+                    partner_of(partition, node).is_some_and(|(it, _)| continuing.contains(&it));
+                if !continues && may_need(image, partition, node, leader, complete_partners) {
                     needing.push((&topic.name, index));
                 }
             }
         }
         let (topic, index) = needing.first()?;
         Some((format!("{topic}-{index}"), needing.len()))
-    }
-
-    /// Whether the complete partner of `node` is on this node, and leads as the only voter. Lost metadata has
-    /// then removed the replica on `node`. No recovery would end the wait, because the partition has a
-    /// leader.
-    fn continues_alone_here(
-        &self,
-        partition: &PartitionImage,
-        node: NodeId,
-        complete_partners: &BTreeSet<ReplicaId>,
-    ) -> bool {
-        let Some((partner, _)) = partner_of(partition, node) else { return false };
-        let Some(local) = self.partitions.by_replica(partner) else { return false };
-        complete_partners.contains(&partner)
-            && local.leadership().is_leader
-            && local.voters() == [partner]
     }
 
     /// The first call starts the verifications. Together they may take longer than a verdict is valid, so a
@@ -206,9 +214,10 @@ impl Controller {
     ) -> Partners {
         let image = self.image();
         let partitions = image.topics().flat_map(|topic| topic.partitions.iter());
-        let replicas: Vec<_> = partitions.filter_map(|it| partner_of(it, node)).collect();
+        let pairs: Vec<_> =
+            partitions.filter_map(|it| it.replica_on(node).zip(partner_of(it, node))).collect();
         let (mut partners, mut silent) = (Partners::default(), BTreeSet::new());
-        for (replica, host) in replicas {
+        for (replaced, (replica, host)) in pairs {
             let is_own = host == self.peers.own_id();
             if !is_own && (!self.peers.is_alive(host) || silent.contains(&host)) {
                 continue;
@@ -224,8 +233,33 @@ impl Controller {
                 continue;
             };
             partners.add(replica, verdict, verified.contains(&replica));
+            if image.may_have_continued_alone(replaced, replica) {
+                match self.leads_alone(&image, replica, host).await {
+                    Ok(true) => _ = partners.alone.insert(replica),
+                    Ok(false) => {}
+                    Err(_) => _ = silent.insert(host),
+                }
+            }
         }
         partners
+    }
+
+    /// Whether a replica is known to lead as the only voter. Before cluster version 7, only its own node
+    /// knows that.
+    async fn leads_alone(
+        &self,
+        image: &MetadataImage,
+        replica: ReplicaId,
+        host: NodeId,
+    ) -> Result<bool, PeerError> {
+        let request = LeadsAlone { replica };
+        if host == self.peers.own_id() {
+            Ok(request.respond(&self.partitions))
+        } else if image.version >= ClusterVersion::V7 {
+            self.peers.ask(host, &request).await
+        } else {
+            Ok(false)
+        }
     }
 }
 

@@ -158,6 +158,15 @@ impl Partition {
         self.replica.lock().group().map_or_else(Vec::new, RaftNode::established_voters)
     }
 
+    /// Whether this replica leads, and no other one votes, not even in a joint configuration.
+    pub(crate) fn leads_alone(&self) -> bool {
+        let Some(replica) = self.replica.lock_unless_stuck() else { return false };
+        let membership = replica.membership();
+        self.leadership().is_leader
+            && membership.voters == [self.identity.replica]
+            && membership.outgoing.is_empty()
+    }
+
     /// Whether this replica votes, and so is neither being filled nor has lost the end of its log.
     pub fn is_complete(&self) -> bool {
         self.voters().contains(&self.identity.replica) && !self.replica.lock().abstains()
