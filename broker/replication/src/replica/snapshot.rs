@@ -89,9 +89,9 @@ impl SnapshotsSent {
         let data = sent.and_then(|sent| {
             (sent.idle_ticks, sent.has_begun) = (0, true);
             let data = log.read_segment(base_index, position, CHUNK_BYTES_MAX).ok()?;
-            let bytes = data.len() as u64;
-            let is_last = (1..CHUNK_BYTES_MAX).contains(&bytes);
-            sent.verified_bytes = if is_last { position + bytes } else { 0 };
+            let end = position + data.len() as u64;
+            let continues = log.read_segment(base_index, end, 1).is_ok_and(|it| !it.is_empty());
+            sent.verified_bytes = if data.is_empty() || continues { 0 } else { end };
             Some(data)
         });
         PeerBody::Chunk { index, base_index, position, data: data.unwrap_or_default() }
