@@ -264,8 +264,8 @@ impl Nodes {
     pub(super) fn await_caught_up(&self, node: usize, backlog: &Backlog) -> Tested {
         backlog.await_on(&self.site.addresses[node - 1].plain)?;
         self.await_redundant()?;
-        self.site.run("config alter cluster --delete cluster.balance.enable")?;
-        self.site.run(&format!("topic delete {}", backlog.topic)).map(drop)
+        self.site.run(&format!("topic delete {}", backlog.topic))?;
+        self.site.run("config alter cluster --delete cluster.balance.enable").map(drop)
     }
 
     pub(super) fn restart_one_by_one(&mut self) -> Tested {
