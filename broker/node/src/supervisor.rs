@@ -12,6 +12,7 @@ use std::future::{pending, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -183,14 +184,19 @@ impl Watchdog {
     }
 
     /// Runs `work` on this thread. Returns `None` after a panic, which is logged and reported.
+    #[inline]
     pub fn survive<T>(&self, work: impl FnOnce() -> T) -> Option<T> {
         catch_unwind(AssertUnwindSafe(work)).map_err(|panic| self.note_panic(&*panic)).ok()
     }
 
     /// Like [`Self::survive`], for a future.
     pub fn catch<F: Future>(&self, work: F) -> impl Future<Output = Option<F::Output>> {
-        let caught = AssertUnwindSafe(work).catch_unwind();
-        caught.map(move |result| result.map_err(|panic| self.note_panic(&*panic)).ok())
+        // Each poll of a connection passes through here, and combinators would add three calls to it.
+        let mut work = Box::pin(work);
+        poll_fn(move |cx| match self.survive(|| work.as_mut().poll(cx)) {
+            Some(poll) => poll.map(Some),
+            None => Poll::Ready(None),
+        })
     }
 
     /// Waits before work that has panicked is repeated: from a second to a minute.

@@ -130,6 +130,7 @@ impl Deref for ReplicaGuard<'_> {
 }
 
 impl Drop for ReplicaGuard<'_> {
+    #[inline]
     fn drop(&mut self) {
         let status = Status::of(&self.locked.replica);
         if status != self.locked.published {
