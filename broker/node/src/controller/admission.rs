@@ -65,8 +65,8 @@ struct Partners {
     complete: BTreeSet<ReplicaId>,
     /// Their nodes respond, but have no verdict yet.
     pending: BTreeSet<ReplicaId>,
-    /// They lead as the only voters, so lost metadata has removed the node's replica. No recovery would end
-    /// the node's wait for them, because their partitions have leaders.
+    /// They are complete and lead as the only voters, so lost metadata has removed the node's replica. No
+    /// recovery would end the node's wait for them, because their partitions have leaders.
     alone: BTreeSet<ReplicaId>,
 }
 
@@ -217,6 +217,8 @@ impl Controller {
         let pairs: Vec<_> =
             partitions.filter_map(|it| it.replica_on(node).zip(partner_of(it, node))).collect();
         let (mut partners, mut silent) = (Partners::default(), BTreeSet::new());
+        // These nodes are not asked again who leads alone, but their verifications still count.
+        let mut late = BTreeSet::new();
         for (replaced, (replica, host)) in pairs {
             let is_own = host == self.peers.own_id();
             if !is_own && (!self.peers.is_alive(host) || silent.contains(&host)) {
@@ -233,11 +235,14 @@ impl Controller {
                 continue;
             };
             partners.add(replica, verdict, verified.contains(&replica));
-            if image.may_have_continued_alone(replaced, replica) {
+            if partners.complete.contains(&replica)
+                && image.may_have_continued_alone(replaced, replica)
+                && !late.contains(&host)
+            {
                 match self.leads_alone(&image, replica, host).await {
                     Ok(true) => _ = partners.alone.insert(replica),
                     Ok(false) => {}
-                    Err(_) => _ = silent.insert(host),
+                    Err(_) => _ = late.insert(host),
                 }
             }
         }

@@ -158,13 +158,12 @@ impl Partition {
         self.replica.lock().group().map_or_else(Vec::new, RaftNode::established_voters)
     }
 
-    /// Whether this replica leads, and no other one votes, not even in a joint configuration.
+    /// Whether this replica leads as the only voter, and would still be that after a restart.
     pub(crate) fn leads_alone(&self) -> bool {
         let Some(replica) = self.replica.lock_unless_stuck() else { return false };
-        let membership = replica.membership();
-        self.leadership().is_leader
-            && membership.voters == [self.identity.replica]
-            && membership.outgoing.is_empty()
+        replica.leading().is_some()
+            && replica.group().is_some_and(RaftNode::is_lone_voter)
+            && replica.is_membership_durable()
     }
 
     /// Whether this replica votes, and so is neither being filled nor has lost the end of its log.

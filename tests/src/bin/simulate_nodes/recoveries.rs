@@ -115,9 +115,11 @@ fn late_return(world: &mut World, random: &mut Random) -> Result<(), String> {
     disaster.run(world, random)
 }
 
-/// The remaining replica leads, so the node of the other one must be admitted without a plan.
+/// The remaining replica leads, so the node of the other one must be admitted without a plan, also by a
+/// third node.
 fn lost_shrink(world: &mut World, random: &mut Random) -> Result<(), String> {
     reassign(world, PARTITIONS[2], &[2, 0])?;
+    world.unnamed = Some(0);
     let disaster = Disaster {
         survivor: 1,
         fates: [Fate::LostDisk, Fate::DamagedMetadata],

@@ -108,6 +108,8 @@ pub(crate) struct World {
     pub(crate) ledger: Rc<RefCell<Ledger>>,
     /// Further settings of the nodes that start from now on, as `key=value`.
     pub(crate) settings: Vec<&'static str>,
+    /// A machine that `--join` does not name.
+    pub(crate) unnamed: Option<usize>,
     /// The number of nodes that have founded the cluster.
     founders: usize,
     random: Random,
@@ -126,6 +128,7 @@ impl World {
             clients,
             ledger: Rc::default(),
             settings: Vec::new(),
+            unnamed: None,
             founders: nodes,
             random,
         }
@@ -318,7 +321,8 @@ impl World {
         let peer = |index| (node_id(index), SocketAddr::new(ip(index), PEER_PORT).to_string());
         let mut cluster = ClusterFlags::default();
         if self.machines[index].joins {
-            let others = self.members().into_iter().filter(|other| *other != index);
+            let is_named = |other: &usize| *other != index && Some(*other) != self.unnamed;
+            let others = self.members().into_iter().filter(is_named);
             cluster.join = Some(others.map(|other| peer(other).1).collect::<Vec<_>>().join(","));
             cluster.listen_peers = Some(SocketAddr::new(ip(index), PEER_PORT));
         } else {
