@@ -45,7 +45,7 @@ const TRANSFER_BATCH_TIMEOUT: Duration = Duration::from_millis(500);
 const TRANSFER_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
-struct Registry {
+struct PartitionTable {
     topics: HashMap<TopicName, LocalReplicas>,
     names: HashMap<TopicId, TopicName>,
     replicas: HashMap<ReplicaId, Arc<Partition>>,
@@ -60,7 +60,7 @@ pub struct Partitions {
     config: Arc<BrokerConfig>,
     log_dir: Arc<LogDir>,
     peers: Arc<Peers>,
-    registry: RwLock<Registry>,
+    table: RwLock<PartitionTable>,
     metrics: RaftMetrics,
     /// The settings from which the topics' configurations were last computed, to detect changes.
     layers: Mutex<Option<Layers>>,
@@ -101,14 +101,14 @@ impl Partitions {
         peers: Arc<Peers>,
         metrics: RaftMetrics,
     ) -> Self {
-        let (registry, layers) = (RwLock::default(), Mutex::new(None));
+        let (table, layers) = (RwLock::default(), Mutex::new(None));
         let producer_expiration_ms = AtomicI64::new(config.producer_id_expiration_ms.into());
         Self {
             node,
             config,
             log_dir,
             peers,
-            registry,
+            table,
             metrics,
             layers,
             producer_expiration_ms,
@@ -122,14 +122,14 @@ impl Partitions {
 
     /// A partition by its topic's name.
     pub fn get(&self, topic: &str, partition: PartitionIndex) -> Option<Arc<Partition>> {
-        let registry = self.registry.read();
-        nth(registry.topics.get(topic)?, partition)
+        let table = self.table.read();
+        nth(table.topics.get(topic)?, partition)
     }
 
     /// A partition by its topic's id.
     pub fn get_by_id(&self, id: TopicId, partition: PartitionIndex) -> Option<Arc<Partition>> {
-        let registry = self.registry.read();
-        nth(registry.topics.get(registry.names.get(&id)?)?, partition)
+        let table = self.table.read();
+        nth(table.topics.get(table.names.get(&id)?)?, partition)
     }
 
     /// The local replica that `assigned` names. An older one of the same partition is still open while the
@@ -148,15 +148,15 @@ impl Partitions {
     }
 
     pub fn all(&self) -> Vec<Arc<Partition>> {
-        self.registry.read().replicas.values().cloned().collect()
+        self.table.read().replicas.values().cloned().collect()
     }
 
     /// Waits until the leaders of a topic's local replicas have announced themselves, so that its creator
     /// can use it at once; at most for `timeout`. Between its election and then, a leader refuses requests.
     pub async fn await_leaders(&self, topic: TopicId, timeout: Duration) {
         let partitions: Vec<_> = {
-            let registry = self.registry.read();
-            let replicas = registry.names.get(&topic).and_then(|name| registry.topics.get(name));
+            let table = self.table.read();
+            let replicas = table.names.get(&topic).and_then(|name| table.topics.get(name));
             replicas.into_iter().flatten().flatten().cloned().collect()
         };
         let are_settled = || {
@@ -186,19 +186,19 @@ impl Partitions {
 
     /// The partitions whose replicas need the current tick.
     pub fn due_for_tick(&self) -> Vec<Arc<Partition>> {
-        let registry = self.registry.read();
-        let partitions = registry.replicas.values();
+        let table = self.table.read();
+        let partitions = table.replicas.values();
         partitions.filter(|partition| partition.is_tick_due()).cloned().collect()
     }
 
     /// The partition of a local replica, including group 0.
     pub fn by_replica(&self, replica: ReplicaId) -> Option<Arc<Partition>> {
-        self.registry.read().replicas.get(&replica).cloned()
+        self.table.read().replicas.get(&replica).cloned()
     }
 
     /// Registers a partition that does not belong to a topic: group 0.
     pub fn insert_group(&self, partition: Arc<Partition>) {
-        self.registry.write().replicas.insert(partition.replica_id(), partition);
+        self.table.write().replicas.insert(partition.replica_id(), partition);
     }
 
     /// Handles the failure of another node: the partitions that it led need a new leader.
@@ -328,7 +328,7 @@ impl Partitions {
     /// files are constantly closed and reopened, and elections are slow.
     pub fn limit_warning(&self) -> Option<String> {
         let LogsMax { logs, limit } = self.log_dir.disk.room()?;
-        let partitions = self.registry.read().replicas.len();
+        let partitions = self.table.read().replicas.len();
         (partitions >= logs / 10 * 9).then(|| {
             format!(
                 "this node has {partitions} of at most {logs} partitions: raise the limit that \
@@ -517,7 +517,7 @@ impl Partitions {
         });
         let was = |index: usize| was.and_then(|was| was.partitions.get(index));
         // Every request needs the table, so it is not locked during the wait for a replica's lock.
-        let existing = self.registry.read().topics.get(&topic.name).cloned().unwrap_or_default();
+        let existing = self.table.read().topics.get(&topic.name).cloned().unwrap_or_default();
         for (index, (partition, image)) in existing.iter().zip(&topic.partitions).enumerate() {
             if let Some(partition) = partition
                 && was(index) != Some(image)
@@ -525,18 +525,18 @@ impl Partitions {
                 partition.apply_image(image, config.clone(), self.producer_expiration_ms());
             }
         }
-        let mut registry = self.registry.write();
-        let replicas = registry.topics.entry(topic.name.clone()).or_default();
+        let mut table = self.table.write();
+        let replicas = table.topics.entry(topic.name.clone()).or_default();
         replicas.resize(topic.partitions.len(), None);
         for partition in &partitions {
             let index = partition.tp().partition.0 as usize;
             replicas[index] = Some(partition.clone());
         }
-        registry.names.insert(topic.id, topic.name.clone());
+        table.names.insert(topic.id, topic.name.clone());
         for partition in &partitions {
-            registry.replicas.insert(partition.replica_id(), partition.clone());
+            table.replicas.insert(partition.replica_id(), partition.clone());
         }
-        drop(registry);
+        drop(table);
         for partition in partitions {
             partition.start();
         }
@@ -615,11 +615,11 @@ fn nth(replicas: &LocalReplicas, partition: PartitionIndex) -> Option<Arc<Partit
 
 impl std::fmt::Debug for Partitions {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let registry = self.registry.read();
+        let table = self.table.read();
         f.debug_struct("Partitions")
             .field("node", &self.node)
-            .field("topics", &registry.topics.len())
-            .field("replicas", &registry.replicas.len())
+            .field("topics", &table.topics.len())
+            .field("replicas", &table.replicas.len())
             .finish_non_exhaustive()
     }
 }

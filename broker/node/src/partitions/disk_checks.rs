@@ -60,8 +60,8 @@ impl Partitions {
     }
 
     fn lock_holders(&self) -> Vec<(ReplicaId, u64)> {
-        let registry = self.registry.read();
-        let replicas = registry.replicas.iter();
+        let table = self.table.read();
+        let replicas = table.replicas.iter();
         replicas.filter_map(|(id, partition)| Some((*id, partition.lock_holder()?))).collect()
     }
 }

@@ -148,18 +148,18 @@ impl Partitions {
         }
         for topic in before.topics_gone_in(image) {
             self.peers.leaders.forget(topic.id);
-            let mut registry = self.registry.write();
-            registry.topics.remove(&topic.name);
-            registry.names.remove(&topic.id);
+            let mut table = self.table.write();
+            table.topics.remove(&topic.name);
+            table.names.remove(&topic.id);
         }
         for &(topic, index, replica) in &absent {
-            let mut registry = self.registry.write();
-            let replicas = registry.topics.get_mut(&topic.name);
+            let mut table = self.table.write();
+            let replicas = table.topics.get_mut(&topic.name);
             if let Some(place) = replicas.and_then(|it| it.get_mut(index.0 as usize)) {
                 *place = None;
             }
-            let partition = registry.replicas.remove(&replica);
-            drop(registry);
+            let partition = table.replicas.remove(&replica);
+            drop(table);
             if let Some(partition) = partition {
                 partition.retire();
             }
