@@ -46,7 +46,7 @@ use vltava_node::controller::repair::batches::{BatchCopy, CopyBatch};
 use vltava_node::controller::unclean::DescribeLogs;
 use vltava_node::coordinator::hanging::{CheckTransactions, check_here};
 use vltava_node::coordinator::markers::WriteMarkers;
-use vltava_node::partition::damage::Verdict;
+use vltava_node::partition::damage::Verification;
 use vltava_node::partitions::Partitions;
 use vltava_node::peers::appends::{Append, Appending, Refused};
 use vltava_node::peers::identity::NodeIdentity;
@@ -262,7 +262,7 @@ static HANDLERS: &[Handler] = &[
     }),
     handler!(|cx, _: ReportReplicas| rollout::report(cx.node()?, cx.from.node_id()).await),
     handler!(|cx, it: VerifyReplica| {
-        cx.node()?.partitions.by_replica(it.replica).map_or(Verdict::Unknown, |partition| {
+        cx.node()?.partitions.by_replica(it.replica).map_or(Verification::Unknown, |partition| {
             // If the sender has a replica of this partition, that one is damaged.
             partition.note_damage_on(cx.from.node_id());
             partition.verdict()

@@ -10,8 +10,8 @@ use vltava_client::acls::{ANY, Acl};
 use vltava_client::admin::Resource;
 use vltava_client::{Client, ClientError};
 use vltava_metadata::security::acl::{
-    AclBinding, AclRules, CLUSTER_NAME, PatternType, Permission, ResourceType, SUBJECT_PREFIX,
-    Verdict, WILDCARD, command,
+    AclBinding, AclRules, Authorization, CLUSTER_NAME, PatternType, Permission, ResourceType,
+    SUBJECT_PREFIX, WILDCARD, command,
 };
 use vltava_metadata::security::{Caller, Operation, Principal};
 
@@ -305,15 +305,15 @@ async fn explain(args: RuleArgs) -> Result<(), CommandError> {
             _ if super_users.contains(&args.principal) => {
                 (true, "the principal is in super.users".to_owned())
             }
-            Verdict::Allowed(rule) => (true, rule.to_string()),
-            Verdict::Denied(rule) => {
+            Authorization::Allowed(rule) => (true, rule.to_string()),
+            Authorization::Denied(rule) => {
                 (false, format!("{rule}. A deny rule overrides all allow rules"))
             }
-            Verdict::NoRule if is_open && kind != ResourceType::Cluster => (
+            Authorization::NoRule if is_open && kind != ResourceType::Cluster => (
                 true,
                 "there is no rule for it, and allow.everyone.if.no.acl.found is set".to_owned(),
             ),
-            Verdict::Unmatched | Verdict::NoRule => {
+            Authorization::Unmatched | Authorization::NoRule => {
                 (false, format!("no rule allows it. To grant it: {grant}{option}"))
             }
         };

@@ -29,7 +29,7 @@ use self::document::{Document, Element};
 use self::graph::Graph;
 use crate::limits::MAX_DEPTH;
 use crate::scan::compact;
-use crate::{Column, DataError, Import, SchemaError, Value, Verdict};
+use crate::{Column, CompatibilityReport, DataError, Import, SchemaError, Value};
 
 /// A thread keeps its buffers only after a payload of at most this size.
 const MAX_RETAINED_PAYLOAD_BYTES: usize = 64 << 10;
@@ -63,7 +63,7 @@ impl JsonSchema {
         self.graph.root_json().get("title")?.as_str()
     }
 
-    pub(crate) fn can_read(&self, writer: &Self) -> Result<Verdict, SchemaError> {
+    pub(crate) fn can_read(&self, writer: &Self) -> Result<CompatibilityReport, SchemaError> {
         compare::compare(&writer.graph, &self.graph)
     }
 

@@ -35,13 +35,13 @@ mod json;
 pub mod limits;
 mod print;
 mod protobuf;
+mod report;
 pub mod scan;
 mod schema;
 mod temporal;
 #[cfg(test)]
 mod tests;
 mod tree;
-mod verdict;
 mod versions;
 pub mod wire;
 
@@ -50,6 +50,6 @@ pub use column::{Column, Resolution, Type, Value};
 pub use error::{DataError, SchemaError};
 pub use float::Rounding;
 pub use flow::{Flow, Loss, Step};
+pub use report::{CompatibilityReport, Difference};
 pub use schema::{Import, MessageId, Schema, SchemaType};
-pub use verdict::{Difference, Verdict};
 pub use versions::{Changes, ReaderVersion};

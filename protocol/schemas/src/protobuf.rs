@@ -40,7 +40,9 @@ use self::resolve::Resolver;
 use self::syntax::File;
 use crate::error::excerpt;
 use crate::versions::VisitField;
-use crate::{Branches, Column, DataError, Import, MessageId, SchemaError, Value, Verdict};
+use crate::{
+    Branches, Column, CompatibilityReport, DataError, Import, MessageId, SchemaError, Value,
+};
 
 type Parsed<T> = Result<T, SchemaError>;
 
@@ -117,7 +119,7 @@ impl ProtobufSchema {
         STANDARD.encode(descriptor::write(&file, &self.model))
     }
 
-    pub(crate) fn can_read(&self, writer: &Self) -> Parsed<Verdict> {
+    pub(crate) fn can_read(&self, writer: &Self) -> Parsed<CompatibilityReport> {
         compare::can_read(self, writer)
     }
 

@@ -13,8 +13,8 @@ use crate::limits::{MAX_IMPORTED_BYTES, MAX_SCHEMA_BYTES, NAME_BYTES, NAME_BYTES
 use crate::protobuf::ProtobufSchema;
 use crate::versions::{FieldChange, VisitField};
 use crate::{
-    Branches, Column, DataError, Difference, Resolution, SchemaError, Value, Verdict, avro, json,
-    protobuf,
+    Branches, Column, CompatibilityReport, DataError, Difference, Resolution, SchemaError, Value,
+    avro, json, protobuf,
 };
 
 /// The format of a schema. Serde uses the names of [`SchemaType::name`].
@@ -235,7 +235,7 @@ impl Schema {
     /// is the new schema; for `FORWARD`, the old one.
     ///
     /// Fails with [`SchemaError::TooComplex`] or [`SchemaError::TooDeep`] if that stays unknown.
-    pub fn can_read(&self, writer: &Self) -> Result<Verdict, SchemaError> {
+    pub fn can_read(&self, writer: &Self) -> Result<CompatibilityReport, SchemaError> {
         match (&self.0, &writer.0) {
             (Format::Avro(reader), Format::Avro(writer)) => reader.can_read(writer),
             (Format::Json(reader), Format::Json(writer)) => reader.can_read(writer),
@@ -248,7 +248,7 @@ impl Schema {
                     sentence: format!("the reader is {reader}, and the writer is {writer}"),
                     remedy: "keep the format, or use another subject".to_owned(),
                 };
-                Ok(Verdict { problems: vec![problem], warnings: Vec::new() })
+                Ok(CompatibilityReport { problems: vec![problem], warnings: Vec::new() })
             }
         }
     }

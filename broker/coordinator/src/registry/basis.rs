@@ -264,21 +264,21 @@ impl Basis {
                 } else {
                     format!("version {version} (reader) and the new schema (writer)")
                 };
-                let verdict = parse(source).and_then(|old| {
+                let report = parse(source).and_then(|old| {
                     Ok(if is_backward { new.can_read(&old) } else { old.can_read(&new) }?)
                 });
-                let verdict = verdict.unwrap_or_else(|error| {
+                let report = report.unwrap_or_else(|error| {
                     let remedy = "set the compatibility level to NONE to register it unchecked";
                     result.problems.push(format!("cannot compare {roles}: {error}; {remedy}"));
-                    vltava_schemas::Verdict::default()
+                    vltava_schemas::CompatibilityReport::default()
                 });
                 let sentence = |it: &vltava_schemas::Difference| {
                     format!("{} under {}, between {roles}: {it}", it.kind, level.name())
                 };
-                result.problems.extend(verdict.problems.iter().map(sentence));
+                result.problems.extend(report.problems.iter().map(sentence));
                 let is_strict = is_strict && self.has_logical_types();
                 let warnings = if is_strict { &mut result.problems } else { &mut result.warnings };
-                warnings.extend(verdict.warnings.iter().map(sentence));
+                warnings.extend(report.warnings.iter().map(sentence));
                 result.warnings.truncate(SENTENCES_MAX);
             }
             if !result.problems.is_empty() {

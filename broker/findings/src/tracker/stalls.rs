@@ -62,11 +62,11 @@ struct Partition {
     /// Since when it has had records, and has not moved.
     waiting_since: Option<i64>,
     unfetched_since: Option<i64>,
-    verdict: Verdict,
+    stall: StallState,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-enum Verdict {
+enum StallState {
     #[default]
     Undecided,
     Fine,
@@ -88,7 +88,7 @@ impl Partition {
     fn update(&mut self, state: &PartitionState, group: &Observation, is_settled: bool, now: i64) {
         if state.position != self.position {
             (self.position, self.moved_at) = (state.position, Some(now));
-            (self.waiting_since, self.verdict) = (None, Verdict::Fine);
+            (self.waiting_since, self.stall) = (None, StallState::Fine);
         }
         let is_member = |id: &u64| group.members.iter().any(|member| member.id == *id);
         let owner = match group.consumers {
@@ -112,13 +112,13 @@ impl Partition {
         self.unfetched_since = is_unfetched.then(|| self.unfetched_since.unwrap_or(now));
         let is_empty = state.unread.is_some_and(|it| it == 0 || state.has_record == Some(false));
         if is_settled && (is_empty || self.is_unused) {
-            self.verdict = Verdict::Fine;
+            self.stall = StallState::Fine;
         }
     }
 
     fn stalled_since(&self) -> Option<i64> {
-        match self.verdict {
-            Verdict::Stalled { since } => Some(since),
+        match self.stall {
+            StallState::Stalled { since } => Some(since),
             _ => None,
         }
     }
@@ -145,7 +145,7 @@ impl Stalls {
 
     /// Ends all stalls, because nobody uses the group.
     pub(super) fn dismiss(&mut self) {
-        self.partitions.values_mut().for_each(|partition| partition.verdict = Verdict::Fine);
+        self.partitions.values_mut().for_each(|partition| partition.stall = StallState::Fine);
     }
 
     /// Returns how many records the group has done since the last observation; `None` if nothing has moved.
@@ -223,7 +223,7 @@ impl Stalls {
                 Consumers::Queue => false,
             };
             if is_excused {
-                partition.verdict = Verdict::Fine;
+                partition.stall = StallState::Fine;
             }
         }
     }
@@ -257,7 +257,7 @@ impl Stalls {
                 || is_overdue && now - since >= RESTART_MS
                 || partition.has_outlasted(failing_since) && now - since >= restarts_ms
             {
-                partition.verdict = Verdict::Stalled { since };
+                partition.stall = StallState::Stalled { since };
             }
         }
         self.describe(group, members, attempts_began_at, now)
@@ -374,7 +374,7 @@ impl Stalls {
 
     /// Whether a partition has been neither seen to move nor to be empty.
     pub(super) fn is_undecided(&self) -> bool {
-        self.partitions.values().any(|partition| partition.verdict == Verdict::Undecided)
+        self.partitions.values().any(|partition| partition.stall == StallState::Undecided)
     }
 }
 

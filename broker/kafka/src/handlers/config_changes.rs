@@ -27,7 +27,7 @@ pub const CLIENT_METRICS: i8 = 16;
 pub const GROUP: i8 = 32;
 
 /// The result of changing one resource.
-type Verdict = Result<(), ControlError>;
+type ChangeResult = Result<(), ControlError>;
 
 /// The result for one resource, as the responses of both APIs carry it.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    fn of(verdict: Verdict) -> Self {
+    fn of(verdict: ChangeResult) -> Self {
         let error = verdict.err();
         Self {
             error_code: error.as_ref().map_or(ErrorCode::None, ControlError::code).code(),
@@ -109,7 +109,7 @@ pub async fn execute(
     for one in &asked {
         *named.entry(one.resource.clone()).or_default() += 1;
     }
-    let mut verdicts: Vec<Option<Verdict>> = Vec::with_capacity(asked.len());
+    let mut verdicts: Vec<Option<ChangeResult>> = Vec::with_capacity(asked.len());
     let mut changes = Vec::new();
     for one in asked {
         let is_repeated = named[&one.resource] > 1;
@@ -126,7 +126,7 @@ pub async fn execute(
         }
     }
     let mut decided = by_controller(cx, changes, validate_only).await.into_iter();
-    let outcome = |verdict: Option<Verdict>| {
+    let outcome = |verdict: Option<ChangeResult>| {
         let verdict = verdict.or_else(|| decided.next()).expect("a result for each change");
         if let Err(error) = &verdict {
             cx.count(error.code());
@@ -140,7 +140,7 @@ async fn by_controller(
     cx: &RequestContext,
     changes: Vec<ConfigChange>,
     validate_only: bool,
-) -> Vec<Verdict> {
+) -> Vec<ChangeResult> {
     if changes.is_empty() {
         return Vec::new();
     }
@@ -180,7 +180,7 @@ fn change_loggers(
     name: &str,
     operations: &[(String, ConfigOperation)],
     validate_only: bool,
-) -> Verdict {
+) -> ChangeResult {
     let change = cx.begin_if(!validate_only, || {
         let level = |(logger, operation): &(String, ConfigOperation)| match operation {
             ConfigOperation::Set(level) => format!("{logger}={level:.5}"),
@@ -199,7 +199,7 @@ fn set_levels(
     name: &str,
     operations: &[(String, ConfigOperation)],
     validate_only: bool,
-) -> Verdict {
+) -> ChangeResult {
     access.cluster(Operation::AlterConfigs).map_err(ControlError::Denied)?;
     let own = access.node_id();
     match name.parse::<i32>() {

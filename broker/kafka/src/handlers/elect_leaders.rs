@@ -51,7 +51,7 @@ const UNCLEAN: i8 = 1;
 const ELECTION_MAX: Duration = Duration::from_secs(5);
 
 /// An error code and its message.
-type Verdict = (ErrorCode, Option<String>);
+type ElectionResult = (ErrorCode, Option<String>);
 
 /// A partition with its topic.
 type Partition = (Arc<TopicImage>, PartitionIndex);
@@ -60,7 +60,7 @@ type Partition = (Arc<TopicImage>, PartitionIndex);
 struct Election {
     kind: i8,
     /// The error, if the whole request fails.
-    refusal: Option<Verdict>,
+    refusal: Option<ElectionResult>,
     /// The partitions that an unclean election has recovered.
     recovered: BTreeSet<PartitionKey>,
 }
@@ -121,7 +121,7 @@ pub async fn handle(cx: &RequestContext, request: ElectLeadersRequest) -> ElectL
 async fn elect_unclean(
     cx: &RequestContext,
     request: &ElectLeadersRequest,
-) -> Result<BTreeSet<PartitionKey>, Verdict> {
+) -> Result<BTreeSet<PartitionKey>, ElectionResult> {
     let metadata = cx.metadata();
     let image = metadata.image(Operation::Alter, Resource::Cluster).map_err(|code| (code, None))?;
     let mut asked = HashSet::new();
@@ -144,7 +144,7 @@ async fn elect_unclean(
 
 /// Makes the plan of a recovery, or executes it if the call has its id. The plan is empty if nothing needs a
 /// recovery.
-async fn recover(cx: &RequestContext, call: &[u8]) -> Result<Plan, Verdict> {
+async fn recover(cx: &RequestContext, call: &[u8]) -> Result<Plan, ElectionResult> {
     cx.cluster(Operation::Alter).map_err(|code| (code, None))?;
     let call = RecoveryCall::decode(call).ok_or((ErrorCode::InvalidRequest, None))?;
     if let Some(offset) = call.skip {
@@ -185,7 +185,7 @@ async fn recover(cx: &RequestContext, call: &[u8]) -> Result<Plan, Verdict> {
     cx.elect_unclean(&keys(&find()), accepted).await.map_err(|error| rejection(&error))
 }
 
-fn rejection(error: &ControlError) -> Verdict {
+fn rejection(error: &ControlError) -> ElectionResult {
     (error.code(), Some(error.to_string()))
 }
 
@@ -216,7 +216,7 @@ fn has_controller(cx: &RequestContext) -> bool {
     cx.controller_id().is_some_and(|leader| cx.is_alive(leader))
 }
 
-async fn recover_metadata(cx: &RequestContext) -> Verdict {
+async fn recover_metadata(cx: &RequestContext) -> ElectionResult {
     // A leader that has lost its followers takes a while to notice.
     tokio::time::sleep(ELECTION_MAX).await;
     if has_controller(cx) {
@@ -229,7 +229,7 @@ async fn recover_metadata(cx: &RequestContext) -> Verdict {
 }
 
 /// The result for a name that is not a topic: skips a metadata record if `offset` is given.
-async fn skip_record(cx: &RequestContext, name: &str, offset: Option<Offset>) -> Verdict {
+async fn skip_record(cx: &RequestContext, name: &str, offset: Option<Offset>) -> ElectionResult {
     let Some(offset) = offset else {
         let unknown = format!("No such topic as {}", shortened(name));
         return (ErrorCode::UnknownTopicOrPartition, Some(unknown));
@@ -303,7 +303,7 @@ async fn elect(
     topic: &TopicImage,
     index: i32,
     election: &Election,
-) -> Verdict {
+) -> ElectionResult {
     let Some(partition) = topic.partition(PartitionIndex(index)) else {
         let unknown = format!("No such partition as {}-{index}", topic.name);
         return (ErrorCode::UnknownTopicOrPartition, Some(unknown));
@@ -328,7 +328,7 @@ async fn elect(
 }
 
 /// Kafka's result for this leader, if no election takes place.
-fn verdict(leader: Option<NodeId>, preferred: Option<NodeId>, kind: i8) -> Verdict {
+fn verdict(leader: Option<NodeId>, preferred: Option<NodeId>, kind: i8) -> ElectionResult {
     let (code, text) = match (leader, kind) {
         (Some(leader), PREFERRED) if Some(leader) != preferred => {
             (ErrorCode::PreferredLeaderNotAvailable, "The preferred leader was not available.")
@@ -347,7 +347,7 @@ fn verdict(leader: Option<NodeId>, preferred: Option<NodeId>, kind: i8) -> Verdi
     (code, Some(text.to_owned()))
 }
 
-fn on_the_wire(index: i32, (code, text): Verdict) -> PartitionResult {
+fn on_the_wire(index: i32, (code, text): ElectionResult) -> PartitionResult {
     PartitionResult::default()
         .with_partition_id(index)
         .with_error_code(code.code())

@@ -220,7 +220,7 @@ pub mod command {
 
 /// The result of checking an operation against the rules.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verdict<'a> {
+pub enum Authorization<'a> {
     Allowed(&'a AclBinding),
     Denied(&'a AclBinding),
     /// There are rules for the resource, and none of them matches.
@@ -379,10 +379,10 @@ impl AclRules {
         operation: Operation,
         resource: ResourceType,
         name: &str,
-    ) -> Verdict<'_> {
+    ) -> Authorization<'_> {
         let is_audit =
             (operation, resource, name) == (Operation::Read, ResourceType::Topic, AUDIT_TOPIC);
-        let mut verdict = if is_audit { Verdict::Unmatched } else { Verdict::NoRule };
+        let mut verdict = if is_audit { Authorization::Unmatched } else { Authorization::NoRule };
         for rule in self.of(resource, name) {
             let AclBinding { name: named, pattern, permission, .. } = &rule.binding;
             let applies = !is_audit
@@ -390,9 +390,11 @@ impl AclRules {
                 || *pattern == PatternType::Literal && named == name;
             let is_match = applies && rule.is_of(caller) && rule.matches(operation);
             match (is_match, rule.binding.permission) {
-                (true, Permission::Deny) => return Verdict::Denied(&rule.binding),
-                (true, Permission::Allow) => verdict = Verdict::Allowed(&rule.binding),
-                (false, _) if verdict == Verdict::NoRule => verdict = Verdict::Unmatched,
+                (true, Permission::Deny) => return Authorization::Denied(&rule.binding),
+                (true, Permission::Allow) => verdict = Authorization::Allowed(&rule.binding),
+                (false, _) if verdict == Authorization::NoRule => {
+                    verdict = Authorization::Unmatched
+                }
                 (false, _) => {}
             }
         }
@@ -404,7 +406,10 @@ impl AclRules {
         let uses = topic.map(|topic| {
             [operation, Operation::Write].map(|it| self.decide(caller, it, resource, topic))
         });
-        uses.into_iter().flatten().find(|it| matches!(it, Verdict::Allowed(_))).unwrap_or(verdict)
+        uses.into_iter()
+            .flatten()
+            .find(|it| matches!(it, Authorization::Allowed(_)))
+            .unwrap_or(verdict)
     }
 
     /// Like [`AclRules::decide`], for all names that start with `prefix`: one allow must cover them all, and
@@ -415,10 +420,10 @@ impl AclRules {
         operation: Operation,
         resource: ResourceType,
         prefix: &str,
-    ) -> Verdict<'_> {
+    ) -> Authorization<'_> {
         let kinds = [PatternType::Literal, PatternType::Prefixed];
         let patterns = kinds.into_iter().filter_map(|pattern| self.patterns(resource, pattern));
-        let mut verdict = Verdict::NoRule;
+        let mut verdict = Authorization::NoRule;
         for rule in patterns.flat_map(|patterns| patterns.rules.values().flatten()) {
             let AclBinding { name, pattern, permission, .. } = &rule.binding;
             let covers = match pattern {
@@ -429,9 +434,11 @@ impl AclRules {
                 continue;
             }
             match (rule.is_of(caller) && rule.matches(operation), permission) {
-                (true, Permission::Deny) => return Verdict::Denied(&rule.binding),
-                (true, Permission::Allow) if covers => verdict = Verdict::Allowed(&rule.binding),
-                _ if verdict == Verdict::NoRule => verdict = Verdict::Unmatched,
+                (true, Permission::Deny) => return Authorization::Denied(&rule.binding),
+                (true, Permission::Allow) if covers => {
+                    verdict = Authorization::Allowed(&rule.binding)
+                }
+                _ if verdict == Authorization::NoRule => verdict = Authorization::Unmatched,
                 _ => {}
             }
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use vltava_metadata::image::{AUDIT_TOPIC, BrokerInfo, TopicImage};
 use vltava_metadata::security::acl::{
-    CLUSTER_NAME, ResourceType, SUBJECT_PREFIX, Verdict, WILDCARD, command,
+    Authorization, CLUSTER_NAME, ResourceType, SUBJECT_PREFIX, WILDCARD, command,
 };
 use vltava_metadata::security::refusals::{self, Report};
 use vltava_metadata::security::{Caller, Operation, Policy, Principal, Resource, TopicKey};
@@ -155,9 +155,9 @@ impl<'a> Metadata<'a> {
                 ResourceType::Topic,
                 prefix,
             ) {
-                Verdict::Allowed(_) => true,
-                Verdict::Denied(_) | Verdict::Unmatched => false,
-                Verdict::NoRule => self.policy.allows_without_acl,
+                Authorization::Allowed(_) => true,
+                Authorization::Denied(_) | Authorization::Unmatched => false,
+                Authorization::NoRule => self.policy.allows_without_acl,
             }
     }
 
@@ -194,9 +194,11 @@ impl<'a> Metadata<'a> {
             return false;
         }
         match acls.decide(self.caller, operation, kind, &name) {
-            Verdict::Allowed(_) => true,
-            Verdict::Denied(_) | Verdict::Unmatched => false,
-            Verdict::NoRule => self.policy.allows_without_acl && kind != ResourceType::Cluster,
+            Authorization::Allowed(_) => true,
+            Authorization::Denied(_) | Authorization::Unmatched => false,
+            Authorization::NoRule => {
+                self.policy.allows_without_acl && kind != ResourceType::Cluster
+            }
         }
     }
 

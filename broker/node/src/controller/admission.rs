@@ -21,7 +21,7 @@ use vltava_storage::node::MetadataReplica;
 
 use super::Controller;
 use super::repair::VerifyReplica;
-use crate::partition::damage::Verdict;
+use crate::partition::damage::Verification;
 use crate::partitions::Partitions;
 use crate::peer_request;
 use crate::peers::identity::NodeIdentity;
@@ -71,11 +71,11 @@ struct Partners {
 }
 
 impl Partners {
-    fn add(&mut self, replica: ReplicaId, verdict: Verdict, was_complete: bool) {
+    fn add(&mut self, replica: ReplicaId, verdict: Verification, was_complete: bool) {
         let set = match verdict {
-            Verdict::Damaged => return,
-            Verdict::Unknown if !was_complete => &mut self.pending,
-            Verdict::Unknown | Verdict::Intact => &mut self.complete,
+            Verification::Damaged => return,
+            Verification::Unknown if !was_complete => &mut self.pending,
+            Verification::Unknown | Verification::Intact => &mut self.complete,
         };
         set.insert(replica);
     }
@@ -225,9 +225,9 @@ impl Controller {
                 continue;
             }
             let verdict = if skipped.contains(&replica) {
-                Verdict::Unknown
+                Verification::Unknown
             } else if is_own {
-                self.partitions.by_replica(replica).map_or(Verdict::Unknown, |it| it.verdict())
+                self.partitions.by_replica(replica).map_or(Verification::Unknown, |it| it.verdict())
             } else if let Ok(verdict) = self.peers.ask(host, &VerifyReplica { replica }).await {
                 verdict
             } else {
@@ -304,10 +304,10 @@ mod tests {
     #[test]
     fn partner_stays_complete_unless_damage_is_found() {
         for (verdict, was_complete, expected) in [
-            (Verdict::Intact, false, (1, 0)),
-            (Verdict::Unknown, false, (0, 1)),
-            (Verdict::Unknown, true, (1, 0)),
-            (Verdict::Damaged, true, (0, 0)),
+            (Verification::Intact, false, (1, 0)),
+            (Verification::Unknown, false, (0, 1)),
+            (Verification::Unknown, true, (1, 0)),
+            (Verification::Damaged, true, (0, 0)),
         ] {
             let mut partners = Partners::default();
             partners.add(ReplicaId(2), verdict, was_complete);

@@ -22,13 +22,13 @@ use vltava_storage::ids::ReplicaId;
 
 use self::batches::Attempt;
 use super::Controller;
-use crate::partition::damage::Verdict;
+use crate::partition::damage::Verification;
 use crate::peer_request;
 use crate::supervisor::Watchdog;
 
 pub mod batches;
 
-peer_request!(51, VerifyReplica -> Verdict, Duration::from_secs(3));
+peer_request!(51, VerifyReplica -> Verification, Duration::from_secs(3));
 
 /// Asks for the [verdict](crate::partition::Partition::verdict) on a replica. The sender's replica of that
 /// partition, if it still has one, is damaged.
@@ -46,7 +46,7 @@ struct Situation {
     /// then it is the other one.
     source: Option<NodeId>,
     are_all_in_sync: bool,
-    others: Vec<(NodeId, Verdict)>,
+    others: Vec<(NodeId, Verification)>,
 }
 
 /// The next step for a damaged replica.
@@ -62,21 +62,21 @@ enum Step {
 
 impl Situation {
     fn is_intact(&self, node: NodeId) -> bool {
-        self.others.contains(&(node, Verdict::Intact))
+        self.others.contains(&(node, Verification::Intact))
     }
 
     /// Whether the replica on `node` has no known damage.
     fn may_fill(&self, node: NodeId) -> bool {
-        !self.others.contains(&(node, Verdict::Damaged))
+        !self.others.contains(&(node, Verification::Damaged))
     }
 
     /// `awaits_batches` is whether single batches may still repair the replica.
     fn step(&self, awaits_batches: bool) -> Step {
         // Of several damaged replicas, the one on the lowest node is first, so that a majority stays.
-        let stays = |(node, verdict): &(NodeId, Verdict)| match verdict {
-            Verdict::Intact => true,
-            Verdict::Damaged => *node > self.own,
-            Verdict::Unknown => false,
+        let stays = |(node, verdict): &(NodeId, Verification)| match verdict {
+            Verification::Intact => true,
+            Verification::Damaged => *node > self.own,
+            Verification::Unknown => false,
         };
         match self.source {
             Some(source) if source == self.own && self.is_in_service => Step::TransferLeadership,
@@ -215,7 +215,7 @@ impl Controller {
     ) -> Situation {
         let own = self.peers.own_id();
         let verify = |(replica, node): (ReplicaId, NodeId)| async move {
-            let mut verdict = Verdict::Unknown;
+            let mut verdict = Verification::Unknown;
             if self.peers.is_alive(node) {
                 verdict = self.peers.ask(node, &VerifyReplica { replica }).await.unwrap_or(verdict);
             }
@@ -276,13 +276,13 @@ mod tests {
         }
 
         /// The first request only starts the scan.
-        fn verdict(&mut self) -> Verdict {
+        fn verdict(&mut self) -> Verification {
             let was_scanned = self.votes() && std::mem::replace(&mut self.is_scanned, true);
             self.is_known |= was_scanned && !self.damaged.is_empty();
             match (was_scanned, self.is_known) {
-                (false, _) => Verdict::Unknown,
-                (true, true) => Verdict::Damaged,
-                (true, false) => Verdict::Intact,
+                (false, _) => Verification::Unknown,
+                (true, true) => Verification::Damaged,
+                (true, false) => Verification::Intact,
             }
         }
     }
@@ -340,7 +340,9 @@ mod tests {
             is_in_service: true,
             source: Some(NodeId(1)),
             are_all_in_sync: false,
-            others: others.zip([Verdict::Damaged, Verdict::Unknown, Verdict::Intact]).collect(),
+            others: others
+                .zip([Verification::Damaged, Verification::Unknown, Verification::Intact])
+                .collect(),
         };
         assert_eq!([2, 3, 4].map(|node| situation.may_fill(NodeId(node))), [false, true, true]);
     }

@@ -32,7 +32,7 @@ const READ_MAX: Duration = Duration::from_secs(30);
 
 /// Whether a replica could refill another one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Verdict {
+pub enum Verification {
     /// It votes, and a recent scan has verified all its records.
     Intact,
     /// It is in service with damaged records.
@@ -220,7 +220,8 @@ impl Partition {
         let only_removes = has_leaver && target.iter().all(|it| voters.contains(it));
         // Without a majority of the target, the move cannot continue, and each verification would expire.
         let present = target.iter().filter(|it| !is_away(**it)).count();
-        only_removes && (2 * present <= target.len() || self.verdict_on_log() != Verdict::Intact)
+        only_removes
+            && (2 * present <= target.len() || self.verdict_on_log() != Verification::Intact)
     }
 
     /// Whether this node leads, and the move of the partition waits for a repair, or for a verification that
@@ -235,22 +236,22 @@ impl Partition {
     }
 
     /// Returns what is known about this replica. If that is nothing, starts to verify it in the background.
-    pub fn verdict(&self) -> Verdict {
-        if self.is_complete() { self.verdict_on_log() } else { Verdict::Unknown }
+    pub fn verdict(&self) -> Verification {
+        if self.is_complete() { self.verdict_on_log() } else { Verification::Unknown }
     }
 
-    fn verdict_on_log(&self) -> Verdict {
+    fn verdict_on_log(&self) -> Verification {
         if self.damaged_records().is_some() {
-            return Verdict::Damaged;
+            return Verification::Damaged;
         }
         let mut integrity = self.integrity.lock();
         if integrity.verified_at.is_some_and(|at| at.elapsed() < KNOWN_MAX) {
-            return Verdict::Intact;
+            return Verification::Intact;
         }
         if !std::mem::replace(&mut integrity.is_verifying, true) {
             self.peers.runtime().spawn(verify(self.own.clone()));
         }
-        Verdict::Unknown
+        Verification::Unknown
     }
 
     /// Reads the whole log, and returns the first error, if any. Blocks on the disk.

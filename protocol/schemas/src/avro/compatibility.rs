@@ -10,13 +10,13 @@ use std::mem::discriminant;
 use super::{AvroSchema, Enum, Field, Kind, Logical, Node, NodeId, Record};
 use crate::error::excerpt;
 use crate::limits::{Budget, Exhausted};
-use crate::{Difference, SchemaError, Verdict};
+use crate::{CompatibilityReport, Difference, SchemaError};
 
 /// A path shows at most this many of its last steps.
 const PATH_STEPS: usize = 32;
 
 impl AvroSchema {
-    pub(crate) fn can_read(&self, writer: &Self) -> Result<Verdict, SchemaError> {
+    pub(crate) fn can_read(&self, writer: &Self) -> Result<CompatibilityReport, SchemaError> {
         let mut comparison = Comparison {
             readers: &self.nodes,
             writers: &writer.nodes,
@@ -24,7 +24,7 @@ impl AvroSchema {
             seen: HashSet::new(),
             current: 0,
             budget: Budget::for_schemas(),
-            verdict: Verdict::default(),
+            report: CompatibilityReport::default(),
         };
         let root = self.nodes[self.root].named.as_ref().map_or("", |named| named.name.parts().1);
         comparison.add(self.root, writer.root, root)?;
@@ -32,7 +32,7 @@ impl AvroSchema {
             comparison.compare(reader, writer)?;
             comparison.current += 1;
         }
-        Ok(comparison.verdict)
+        Ok(comparison.report)
     }
 }
 
@@ -52,7 +52,7 @@ struct Comparison<'a> {
     /// The pair that is being compared.
     current: usize,
     budget: Budget,
-    verdict: Verdict,
+    report: CompatibilityReport,
 }
 
 /// How well a reader's type matches a writer's, before their members are compared. Best first.
@@ -215,7 +215,7 @@ impl<'a> Comparison<'a> {
                 format!("what is written as {written} is read as {read}, without conversion");
             let remedy = "keep the logical type, and add a field for the new one";
             let warning = self.difference("LOGICAL_TYPE_CHANGED", "", sentence, remedy)?;
-            self.verdict.add_warning(warning);
+            self.report.add_warning(warning);
         }
         Ok(())
     }
@@ -228,7 +228,7 @@ impl<'a> Comparison<'a> {
         remedy: &str,
     ) -> Result<(), Exhausted> {
         let problem = self.difference(kind, step, sentence, remedy)?;
-        self.verdict.add_problem(problem);
+        self.report.add_problem(problem);
         Ok(())
     }
 

@@ -180,9 +180,9 @@ fn evolution_follows_the_rules_of_resolution() {
         (LIST, LIST, ""),
     ];
     for (writer, reader, expected) in cases {
-        let verdict = parse(reader).can_read(&parse(writer)).unwrap();
-        let kinds: String = verdict.problems.iter().map(|problem| problem.kind).collect();
-        assert_eq!((&*kinds, verdict.warnings.len()), (*expected, 0), "{writer} as {reader}");
+        let report = parse(reader).can_read(&parse(writer)).unwrap();
+        let kinds: String = report.problems.iter().map(|problem| problem.kind).collect();
+        assert_eq!((&*kinds, report.warnings.len()), (*expected, 0), "{writer} as {reader}");
     }
 }
 
@@ -192,9 +192,9 @@ fn problem_has_path_and_remedy() {
         let item = format!("{{'type':'record','name':'Item','fields':[{fields}]}}");
         parse(&with_field(&format!("['null',{{'type':'array','items':{item}}}]")))
     };
-    let verdict = items("{'name':'price','type':'int'}").can_read(&items("")).unwrap();
+    let report = items("{'name':'price','type':'int'}").can_read(&items("")).unwrap();
     assert_eq!(
-        verdict.problems[0].to_string(),
+        report.problems[0].to_string(),
         "R.a[].price: the writer lacks this field, and the reader has no default for it; \
          give the field a default"
     );
@@ -210,9 +210,9 @@ fn changed_unit_or_scale_is_compatible_with_a_warning() {
         (&decimal(9, 2), &decimal(9, 4), "with scale 2 is read as a decimal with scale 4"),
     ];
     for (writer, reader, expected) in cases {
-        let verdict = parse(&with_field(reader)).can_read(&parse(&with_field(writer))).unwrap();
-        let [warning] = &verdict.warnings[..] else { panic!("{verdict:?}") };
-        assert!(verdict.is_compatible() && warning.sentence.contains(expected), "{verdict:?}");
+        let report = parse(&with_field(reader)).can_read(&parse(&with_field(writer))).unwrap();
+        let [warning] = &report.warnings[..] else { panic!("{report:?}") };
+        assert!(report.is_compatible() && warning.sentence.contains(expected), "{report:?}");
     }
     assert_eq!(parse(&decimal(12, 2)).can_read(&parse(&decimal(9, 2))).unwrap().warnings, []);
 }

@@ -20,15 +20,15 @@ use self::shape::{Part, Shape};
 use super::graph::{Graph, Types, pointer_step};
 use super::pattern::Memory;
 use crate::limits::{Budget, Exhausted};
-use crate::verdict::MAX_DIFFERENCES;
-use crate::{Difference, SchemaError, Verdict};
+use crate::report::MAX_DIFFERENCES;
+use crate::{CompatibilityReport, Difference, SchemaError};
 
 /// Deeper pairs wait in the queue, so that long chains of references need no stack.
 const MAX_RECURSION: usize = 24;
 /// What a pair takes from the budget, which thereby bounds memory.
 const PAIR_STEPS: usize = 8;
 
-pub(super) fn compare(writer: &Graph, reader: &Graph) -> Result<Verdict, SchemaError> {
+pub(super) fn compare(writer: &Graph, reader: &Graph) -> Result<CompatibilityReport, SchemaError> {
     let mut comparison = Comparison {
         pairs: Vec::new(),
         ids: HashMap::new(),
@@ -135,10 +135,10 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    fn explain(mut self, root: usize) -> Compared<Verdict> {
+    fn explain(mut self, root: usize) -> Compared<CompatibilityReport> {
         let grade = self.pairs[root].grade;
         if grade == Grade::Compatible {
-            return Ok(Verdict::default());
+            return Ok(CompatibilityReport::default());
         }
         self.budget = Budget::for_schemas();
         self.overlap_budget = Budget::for_schemas();
@@ -151,12 +151,12 @@ impl<'a> Comparison<'a> {
             }
         }
         let differences = self.report.map(|report| report.differences).unwrap_or_default();
-        let mut verdict = Verdict::default();
+        let mut result = CompatibilityReport::default();
         if grade == Grade::Doubtful {
-            verdict.warnings = differences;
+            result.warnings = differences;
         } else if differences.is_empty() {
             // The explanations of recursive alternatives can point at each other.
-            verdict.add_problem(Difference {
+            result.add_problem(Difference {
                 kind: "COMBINED_TYPE_SUBSCHEMAS_CHANGED",
                 path: "#".to_owned(),
                 sentence: "an alternative of the writer has no counterpart in the reader"
@@ -164,9 +164,9 @@ impl<'a> Comparison<'a> {
                 remedy: "keep each alternative".to_owned(),
             });
         } else {
-            verdict.problems = differences;
+            result.problems = differences;
         }
-        Ok(verdict)
+        Ok(result)
     }
 
     /// The grade of a pair, which does not count for the current one.

@@ -101,8 +101,8 @@ fn change_in_an_import_is_reported_with_its_name() {
         let imports = [Import { name: "money.json", text: &json(money) }];
         JsonSchema::parse(&json("{'items':{'$ref':'money.json'}}"), &imports).unwrap()
     };
-    let verdict = version("{'maximum':5}").can_read(&version("{'maximum':9}")).unwrap();
-    assert_eq!(verdict.problems[0].path, "money.json#/maximum");
+    let report = version("{'maximum':5}").can_read(&version("{'maximum':9}")).unwrap();
+    assert_eq!(report.problems[0].path, "money.json#/maximum");
 }
 
 #[test]

@@ -13,20 +13,20 @@ use super::syntax::Label;
 use super::wire::WireType;
 use crate::error::excerpt;
 use crate::limits::Budget;
-use crate::{Difference, SchemaError, Verdict};
+use crate::{CompatibilityReport, Difference, SchemaError};
 
 const NEW_NUMBER: &str = "keep the type, or add a field with a new number";
 
 pub(super) fn can_read(
     reader: &ProtobufSchema,
     writer: &ProtobufSchema,
-) -> Result<Verdict, SchemaError> {
+) -> Result<CompatibilityReport, SchemaError> {
     let mut comparison = Comparison {
         reader: &reader.model,
         writer: &writer.model,
         queue: VecDeque::new(),
         seen: HashSet::new(),
-        verdict: Verdict::default(),
+        report: CompatibilityReport::default(),
         budget: Budget::for_schemas(),
     };
     if reader.file.package != writer.file.package {
@@ -38,7 +38,7 @@ pub(super) fn can_read(
     while let Some((reader, writer)) = comparison.queue.pop_front() {
         comparison.messages(reader, writer)?;
     }
-    Ok(comparison.verdict)
+    Ok(comparison.report)
 }
 
 struct Comparison<'a> {
@@ -47,7 +47,7 @@ struct Comparison<'a> {
     /// Pairs of the reader's and the writer's message.
     queue: VecDeque<(usize, usize)>,
     seen: HashSet<(usize, usize)>,
-    verdict: Verdict,
+    report: CompatibilityReport,
     budget: Budget,
 }
 
@@ -206,7 +206,7 @@ impl Comparison<'_> {
 
     fn problem(&mut self, kind: &'static str, path: &[&str], sentence: String, remedy: &str) {
         let path = path.iter().map(|step| excerpt(step)).collect::<Vec<_>>().join(".");
-        self.verdict.add_problem(Difference { kind, path, sentence, remedy: remedy.to_owned() });
+        self.report.add_problem(Difference { kind, path, sentence, remedy: remedy.to_owned() });
     }
 }
 

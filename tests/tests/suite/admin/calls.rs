@@ -30,15 +30,15 @@ pub(crate) const APPEND: i8 = 2;
 pub(crate) const SUBTRACT: i8 = 3;
 
 /// An error code and its message.
-pub(crate) type Verdict = (i16, Option<String>);
+pub(crate) type AdminResult = (i16, Option<String>);
 
 /// No error.
-pub(crate) fn fine() -> Verdict {
+pub(crate) fn fine() -> AdminResult {
     (0, None)
 }
 
 /// An error with this message.
-pub(crate) fn refused(code: i16, text: &str) -> Verdict {
+pub(crate) fn refused(code: i16, text: &str) -> AdminResult {
     (code, Some(text.to_owned()))
 }
 
@@ -125,7 +125,7 @@ pub(crate) fn alter(
     kind: i8,
     name: &str,
     operations: &[(&str, i8, Option<&str>)],
-) -> Tested<Verdict> {
+) -> Tested<AdminResult> {
     let request = IncrementalAlterConfigsRequest::default()
         .with_resources(vec![resource(kind, name, operations)]);
     let response = client.call(1, &request)?;
@@ -152,7 +152,7 @@ pub(crate) fn replace(
     kind: i8,
     name: &str,
     configs: &[(&str, Option<&str>)],
-) -> Tested<Verdict> {
+) -> Tested<AdminResult> {
     let config = |&(name, value): &(&str, Option<&str>)| {
         legacy::AlterableConfig::default().with_name(text(name)).with_value(value.map(text))
     };

@@ -6,7 +6,7 @@ use kafka_protocol::messages::{CreateTopicsResponse, DeleteTopicsRequest};
 use uuid::Uuid;
 use vltava_tests::harness::{Broker, RawClient, Shared, Suite, Tested, requests};
 
-use super::calls::{Verdict, assigned, counts, create, fine, message_of, refused};
+use super::calls::{AdminResult, assigned, counts, create, fine, message_of, refused};
 
 const UNKNOWN_TOPIC_OR_PARTITION: i16 = 3;
 const REQUEST_TIMED_OUT: i16 = 7;
@@ -33,7 +33,7 @@ pub(super) fn add(suite: &mut Suite, broker: &Shared<Broker>) {
     suite.add_with(broker, topic_deleted_twice_in_a_request_is_invalid_request);
 }
 
-fn verdicts(response: &CreateTopicsResponse) -> Vec<(String, Verdict)> {
+fn verdicts(response: &CreateTopicsResponse) -> Vec<(String, AdminResult)> {
     let verdict =
         |topic: &kafka_protocol::messages::create_topics_response::CreatableTopicResult| {
             let verdict = (topic.error_code, message_of(topic.error_message.as_ref()));
@@ -393,7 +393,7 @@ fn delete(topics: &[DeleteTopicState], timeout_ms: i32) -> DeleteTopicsRequest {
 fn deletions(
     client: &mut RawClient,
     topics: &[DeleteTopicState],
-) -> Tested<Vec<(Option<String>, Uuid, Verdict)>> {
+) -> Tested<Vec<(Option<String>, Uuid, AdminResult)>> {
     let response = client.call(6, &delete(topics, requests::TIMEOUT_MS))?;
     let mut answers: Vec<_> = response
         .responses

@@ -6,7 +6,7 @@ use kafka_protocol::messages::{ElectLeadersRequest, ListPartitionReassignmentsRe
 use vltava_protocol::messages::extensions::RECOVERY_TAG;
 use vltava_tests::harness::{Broker, RawBatch, RawClient, Shared, Suite, Tested, now_ms, requests};
 
-use super::calls::{Verdict, create_partitions, fine, grow, message_of, refused};
+use super::calls::{AdminResult, create_partitions, fine, grow, message_of, refused};
 
 pub(super) fn add(suite: &mut Suite, broker: &Shared<Broker>) {
     suite.add_with(broker, invalid_partition_increase_is_rejected);
@@ -164,7 +164,7 @@ fn elect(kind: i8, topics: Option<&[(&str, &[i32])]>) -> ElectLeadersRequest {
 /// The topic, partition, error code and message of each result.
 fn results(
     response: &kafka_protocol::messages::ElectLeadersResponse,
-) -> Vec<(String, i32, Verdict)> {
+) -> Vec<(String, i32, AdminResult)> {
     let mut all = Vec::new();
     for topic in &response.replica_election_results {
         for result in &topic.partition_result {

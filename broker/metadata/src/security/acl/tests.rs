@@ -35,7 +35,7 @@ fn prefix_is_allowed_exactly_if_all_its_names_are() {
         let names: Vec<_> =
             (0..all.len()).filter(|at| chosen >> at & 1 == 1).map(|at| all[at]).collect();
         let rules = reading(&names);
-        let allows = |verdict: Verdict<'_>| matches!(verdict, Verdict::Allowed(_));
+        let allows = |verdict: Authorization<'_>| matches!(verdict, Authorization::Allowed(_));
         let each = |name| allows(rules.decide(&ada, Operation::Read, ResourceType::Topic, name));
         let whole = allows(rules.decide_prefix(&ada, Operation::Read, ResourceType::Topic, "ab"));
         assert_eq!(whole, ["ab", "abc", "abcd", "abx"].into_iter().all(each), "{names:?}");
@@ -54,7 +54,7 @@ fn subject_needs_a_rule_for_subjects_for_all_topics_or_for_its_topic() {
     ] {
         let (rules, name) = (reading(names), format!("{SUBJECT_PREFIX}{subject}"));
         let verdict = rules.decide(&user("ada", "::1"), operation, ResourceType::Topic, &name);
-        assert_eq!(matches!(verdict, Verdict::Allowed(_)), expected, "{names:?}");
+        assert_eq!(matches!(verdict, Authorization::Allowed(_)), expected, "{names:?}");
     }
 }
 
@@ -124,8 +124,8 @@ fn acls_combine_as_in_kafka() {
         let mut acls = AclRules::default();
         rules.iter().cloned().for_each(|rule| acls.insert(rule));
         let verdict = match acls.decide(&caller, operation, ResourceType::Topic, "orders") {
-            Verdict::NoRule => None,
-            verdict => Some(matches!(verdict, Verdict::Allowed(_))),
+            Authorization::NoRule => None,
+            verdict => Some(matches!(verdict, Authorization::Allowed(_))),
         };
         assert_eq!(verdict, expected, "{operation:?} by {rules:?}");
         for rule in &rules {
@@ -222,12 +222,12 @@ fn index_agrees_with_a_linear_search() {
                 });
                 let caller = user("a", "10.0.0.1");
                 match acls.decide(&caller, *operation, ResourceType::Topic, name) {
-                    Verdict::NoRule => assert!(rules.is_empty()),
-                    Verdict::Unmatched => {
+                    Authorization::NoRule => assert!(rules.is_empty()),
+                    Authorization::Unmatched => {
                         assert!(!rules.is_empty() && !is_allowed && !is_denied);
                     }
-                    Verdict::Denied(_) => assert!(is_denied),
-                    Verdict::Allowed(_) => assert!(is_allowed && !is_denied),
+                    Authorization::Denied(_) => assert!(is_denied),
+                    Authorization::Allowed(_) => assert!(is_allowed && !is_denied),
                 }
             }
         }
@@ -256,7 +256,7 @@ fn range_matches_the_addresses_with_its_prefix() {
             let caller = Caller { principal: Principal::User("a".into()), host };
             matches!(
                 acls.decide(&caller, Operation::Read, ResourceType::Topic, "t"),
-                Verdict::Allowed(_)
+                Authorization::Allowed(_)
             )
         };
         for at in 0..width {

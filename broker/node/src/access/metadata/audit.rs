@@ -1,7 +1,7 @@
 //! Reports checks of rights to the audit log, with the rules that have decided them.
 
 use vltava_metadata::audit::{Event, Kind, Outcome};
-use vltava_metadata::security::acl::{ResourceType, SUBJECT_PREFIX, Verdict};
+use vltava_metadata::security::acl::{Authorization, ResourceType, SUBJECT_PREFIX};
 use vltava_metadata::security::refusals::shortened;
 use vltava_metadata::security::{Operation, Resource};
 
@@ -90,8 +90,8 @@ impl Metadata<'_> {
         let named = self.name_of(resource);
         match named.map(|(kind, name)| self.image.acls.decide(self.caller, operation, kind, &name))
         {
-            Some(Verdict::Allowed(_)) if !is_allowed => "no right to a secret".to_owned(),
-            Some(Verdict::Allowed(rule) | Verdict::Denied(rule)) => {
+            Some(Authorization::Allowed(_)) if !is_allowed => "no right to a secret".to_owned(),
+            Some(Authorization::Allowed(rule) | Authorization::Denied(rule)) => {
                 shortened(&rule.to_string()).into_owned()
             }
             _ if is_allowed => "allow.everyone.if.no.acl.found".to_owned(),

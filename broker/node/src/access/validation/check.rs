@@ -85,12 +85,12 @@ struct Part {
     /// The last prefix that was accepted, if the prefix alone decides.
     accepted: Option<[u8; PREFIX_LEN]>,
     /// The verdict on each schema. If the subject depends on the message type, also on each of those.
-    verdicts: BTreeMap<(SchemaKey, Option<MessageId>), Verdict>,
+    verdicts: BTreeMap<(SchemaKey, Option<MessageId>), CheckResult>,
     /// For a Protobuf payload whose message indexes are in the header.
     scratch: Vec<u8>,
 }
 
-type Verdict = Result<Arc<Resolved>, Fault>;
+type CheckResult = Result<Arc<Resolved>, Fault>;
 
 #[derive(Clone, Debug)]
 enum Fault {
@@ -224,7 +224,7 @@ impl Part {
 }
 
 impl Lookups<'_> {
-    fn find(&mut self, question: Question) -> Verdict {
+    fn find(&mut self, question: Question) -> CheckResult {
         let Question { key, subject } = &question;
         if let Some(answer) = self.answers.get(&question) {
             return answer.clone().ok_or_else(|| {
@@ -243,9 +243,9 @@ impl Lookups<'_> {
 
 /// The known verdict, or else that of `judge`.
 fn verdict<K: Ord>(
-    verdicts: &mut BTreeMap<K, Verdict>,
+    verdicts: &mut BTreeMap<K, CheckResult>,
     key: K,
-    judge: impl FnOnce() -> Verdict,
+    judge: impl FnOnce() -> CheckResult,
 ) -> Result<&Arc<Resolved>, Fault> {
     let is_full = verdicts.len() >= SCHEMAS_MAX;
     let verdict = match verdicts.entry(key) {

@@ -181,9 +181,9 @@ async fn compare(
 impl Reading {
     fn of(reader: &Schema, writer: &Schema) -> Self {
         match reader.can_read(writer) {
-            Ok(verdict) => Self {
-                problems: verdict.problems.iter().map(ToString::to_string).collect(),
-                warnings: verdict.warnings.iter().map(ToString::to_string).collect(),
+            Ok(report) => Self {
+                problems: report.problems.iter().map(ToString::to_string).collect(),
+                warnings: report.warnings.iter().map(ToString::to_string).collect(),
                 error: None,
             },
             Err(error) => Self::unknown(&error),

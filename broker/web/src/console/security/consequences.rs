@@ -8,7 +8,7 @@ use vltava_findings::text::{self, name, plural};
 use vltava_metadata::MetadataImage;
 use vltava_metadata::security::acl::command::word;
 use vltava_metadata::security::acl::{
-    AclBinding, PatternType, Permission, ResourceType, SECRET_PREFIX, USER, Verdict, WILDCARD,
+    AclBinding, Authorization, PatternType, Permission, ResourceType, SECRET_PREFIX, USER, WILDCARD,
 };
 use vltava_metadata::security::{Caller, Operation, Policy, Principal, Resource};
 use vltava_node::access::{Access, Metadata};
@@ -96,7 +96,8 @@ impl<'a> Transition<'a> {
         // Whether a resource has rules depends neither on the caller nor on the operation.
         let is_open = |image: &MetadataImage, name: &str| {
             let caller = self.access.caller();
-            image.acls.decide(caller, Operation::Describe, rule.resource, name) == Verdict::NoRule
+            image.acls.decide(caller, Operation::Describe, rule.resource, name)
+                == Authorization::NoRule
         };
         let changes = |name: &str| is_open(&self.before, name) != is_open(&self.after, name);
         let sample = sample_name(rule);
@@ -148,7 +149,7 @@ impl<'a> Transition<'a> {
         if is_special {
             warnings.push(format!("{principal} includes clients that have not logged in."));
         }
-        if let Verdict::Denied(denial) = self.verdict_after(rule) {
+        if let Authorization::Denied(denial) = self.verdict_after(rule) {
             let (operation, denial) = (word(&rule.operation), name(&denial.to_string()));
             warnings.push(format!("Allowing {operation} has no effect while {denial} exists."));
         } else if rule.resource == ResourceType::Cluster && rule.operation.implies(Operation::Alter)
@@ -165,7 +166,7 @@ impl<'a> Transition<'a> {
         if self.policy.is_unlimited(&sample_caller(rule)) {
             return Some(format!("{principal} is a super user, to whom no ACL applies."));
         }
-        let Verdict::Allowed(other) = self.verdict_after(rule) else { return None };
+        let Authorization::Allowed(other) = self.verdict_after(rule) else { return None };
         let verb = if rule.permission == Permission::Allow { "keeps" } else { "gets" };
         let other = name(&other.to_string());
         (!is_secret(rule)).then(|| format!("{principal} {verb} this permission, through {other}."))
@@ -179,14 +180,14 @@ impl<'a> Transition<'a> {
     }
 
     /// A rule that decides for only some of the addresses of `rule` does not count.
-    fn verdict_after(&self, rule: &AclBinding) -> Verdict<'_> {
+    fn verdict_after(&self, rule: &AclBinding) -> Authorization<'_> {
         let (caller, name) = (sample_caller(rule), sample_name(rule));
         let covers = |other: &AclBinding| {
             other.addresses().is_none_or(|all| rule.addresses().is_some_and(|it| all.covers(it)))
         };
         match self.after.acls.decide(&caller, rule.operation, rule.resource, &name) {
-            Verdict::Allowed(other) | Verdict::Denied(other) if !covers(other) => {
-                Verdict::Unmatched
+            Authorization::Allowed(other) | Authorization::Denied(other) if !covers(other) => {
+                Authorization::Unmatched
             }
             verdict => verdict,
         }

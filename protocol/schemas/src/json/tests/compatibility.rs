@@ -66,12 +66,12 @@ fn expanded(text: &str) -> String {
 #[test]
 fn change_gets_the_verdict_of_confluents_registry() {
     for [writer, reader, expected] in CASES {
-        let verdict = schema(&expanded(reader)).can_read(&schema(&expanded(writer))).unwrap();
+        let report = schema(&expanded(reader)).can_read(&schema(&expanded(writer))).unwrap();
         let kinds: Vec<_> =
-            verdict.problems.iter().chain(&verdict.warnings).map(|it| it.kind).collect();
+            report.problems.iter().chain(&report.warnings).map(|it| it.kind).collect();
         assert_eq!(kinds.join(" "), *expected, "{writer} {reader}");
         assert_eq!(
-            verdict.is_compatible(),
+            report.is_compatible(),
             expected.is_empty() || expected.starts_with("UNCHECKED")
         );
     }
@@ -83,11 +83,11 @@ fn problem_inside_a_nullable_object_names_field_and_remedy() {
         let object = format!("{{'type':'object','properties':{properties}}}");
         schema(&format!("{{'properties':{{'payer':{{'oneOf':[{{'type':'null'}},{object}]}}}}}}"))
     };
-    let verdict = version("{'iban':{'type':'string'}}").can_read(&version("{}")).unwrap();
+    let report = version("{'iban':{'type':'string'}}").can_read(&version("{}")).unwrap();
     let expected = "#/properties/payer/oneOf/1/properties/iban: only the reader declares \"iban\", \
         and the writer's open object may have any value there; close the object with \
         \"additionalProperties\": false in all versions, or set the compatibility level to NONE";
-    assert_eq!(verdict.problems.iter().map(ToString::to_string).collect::<Vec<_>>(), [expected]);
+    assert_eq!(report.problems.iter().map(ToString::to_string).collect::<Vec<_>>(), [expected]);
 }
 
 #[test]

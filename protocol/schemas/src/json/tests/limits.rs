@@ -38,8 +38,8 @@ fn deepest_schemas_and_payloads_fit_into_half_of_a_stack() {
         }
 
         let long = |last| schema(&chain(1000, "{'anyOf':[{'items':NEXT}]}", last));
-        let verdict = long("{'const':1}").can_read(&long("{'const':2}")).unwrap();
-        assert_eq!(verdict.problems[0].path, "#/$defs/1000/const");
+        let report = long("{'const':1}").can_read(&long("{'const':2}")).unwrap();
+        assert_eq!(report.problems[0].path, "#/$defs/1000/const");
     };
     std::thread::Builder::new().stack_size(1 << 20).spawn(test).unwrap().join().unwrap();
 }
@@ -71,12 +71,12 @@ fn large_unions_are_compared_unless_all_their_branches_differ() {
         let branches: Vec<_> = values.map(|it| of.replace('N', &it.to_string())).collect();
         schema(&format!("{{'anyOf':[{}]}}", branches.join(",")))
     };
-    let verdict = union(0..2001, "{'const':N}").can_read(&union(1..2001, "{'const':N}"));
-    assert!(verdict.unwrap().is_compatible());
+    let report = union(0..2001, "{'const':N}").can_read(&union(1..2001, "{'const':N}"));
+    assert!(report.unwrap().is_compatible());
     // Long names make each pair costly.
     let costly = format!("{{'required':['{}'],'minProperties':N}}", "a".repeat(8000));
-    let verdict = union(200..330, &costly).can_read(&union(0..130, &costly));
-    assert_eq!(verdict, Err(SchemaError::TooComplex));
+    let report = union(200..330, &costly).can_read(&union(0..130, &costly));
+    assert_eq!(report, Err(SchemaError::TooComplex));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde_json::{Map, Value, json};
 
-use crate::Verdict;
+use crate::CompatibilityReport;
 use crate::json::JsonSchema;
 
 const SCHEMAS: usize = 400;
@@ -178,7 +178,7 @@ fn compatible_reader_without_warnings_accepts_each_document_of_the_writer() {
         let writer = compile(&original, draft);
         assert_eq!(
             compile(&original, draft).can_read(&writer).unwrap(),
-            Verdict::default(),
+            CompatibilityReport::default(),
             "{original}"
         );
         let documents = (0..DOCUMENTS).map(|_| generator.document(2).to_string());
@@ -190,13 +190,13 @@ fn compatible_reader_without_warnings_accepts_each_document_of_the_writer() {
                 generator.change(&mut changed);
             }
             let reader = compile(&changed, draft);
-            let verdict = reader.can_read(&writer).unwrap();
+            let report = reader.can_read(&writer).unwrap();
             let refused = documents.iter().find(|it| reader.check(it.as_bytes()).is_err());
-            if verdict == Verdict::default() {
+            if report == CompatibilityReport::default() {
                 assert_eq!(refused, None, "{draft}\n{original}\n{changed}");
                 counts[0] += 1;
             } else {
-                counts[if verdict.is_compatible() { 1 } else { 2 }] +=
+                counts[if report.is_compatible() { 1 } else { 2 }] +=
                     usize::from(refused.is_some());
             }
         }

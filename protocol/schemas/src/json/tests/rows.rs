@@ -56,7 +56,7 @@ fn defined_schema_has_its_columns_and_can_grow() {
     let defined = |columns| JsonSchema::parse(&define("Row", columns).unwrap(), &[]).unwrap();
     let (all, fewer) = (defined(&columns), defined(&columns[..9]));
     assert_eq!((all.columns().unwrap(), all.name()), (columns.clone(), Some("Row")));
-    assert_eq!(all.can_read(&fewer).unwrap(), crate::Verdict::default());
+    assert_eq!(all.can_read(&fewer).unwrap(), crate::CompatibilityReport::default());
     assert!(define("Row", &[columns[0].clone(), columns[0].clone()]).is_err());
 }
 

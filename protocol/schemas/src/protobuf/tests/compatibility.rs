@@ -4,8 +4,8 @@ use super::{parse, proto3, schema};
 
 /// The kinds of the problems, if `reader` has to read `writer`.
 fn problems(writer: &str, reader: &str) -> String {
-    let verdict = schema(reader).can_read(&schema(writer)).unwrap();
-    verdict.problems.iter().map(|problem| problem.kind).collect::<Vec<_>>().join(" ")
+    let report = schema(reader).can_read(&schema(writer)).unwrap();
+    report.problems.iter().map(|problem| problem.kind).collect::<Vec<_>>().join(" ")
 }
 
 #[test]

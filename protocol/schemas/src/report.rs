@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-/// A verdict lists at most this many problems, and as many warnings.
+/// A report lists at most this many problems, and as many warnings.
 pub(crate) const MAX_DIFFERENCES: usize = 50;
 
 /// Whether one schema, the *reader*, can read all that another one, the *writer*, describes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Verdict {
+pub struct CompatibilityReport {
     /// What the reader cannot read. Empty if it is compatible.
     pub problems: Vec<Difference>,
     /// What it reads with another meaning, such as a timestamp in another unit. In JSON Schema: what
@@ -15,7 +15,7 @@ pub struct Verdict {
     pub warnings: Vec<Difference>,
 }
 
-impl Verdict {
+impl CompatibilityReport {
     /// Whether there is no problem. Warnings do not count.
     pub fn is_compatible(&self) -> bool {
         self.problems.is_empty()
