@@ -24,13 +24,12 @@
 //! | `ids`, `kind`, `client`, `counters`, `history`, `timers`, `rejection` | small, common types |
 //! | `assignment`, `assignor`, `share`, `streams`, `config`, `missed` | logic that needs no shard |
 //! | `records`, `request`, `response` | what goes into and out of a shard |
-//! | `accounts`, `store`, `context` | a group's access to the shard |
+//! | `usage`, `store`, `context` | a group's access to the shard |
 //! | `classic`, `roster`, `modern`, `streams_group` | the groups |
 //! | `offsets`, `transactions`, `expiry`, `describe`, `refusal`, `summary` | operations on any group |
 //! | `pipelines` | which requests may change the offsets of a pipeline |
 //! | `limits` | what a request may add, and for whom it counts |
 
-mod accounts;
 pub mod assignment;
 pub mod assignor;
 pub mod classic;
@@ -61,6 +60,7 @@ pub mod streams_group;
 pub mod summary;
 mod timers;
 mod transactions;
+mod usage;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -344,7 +344,7 @@ impl GroupShard {
         out: &mut Vec<Effect>,
         act: impl FnOnce(&mut ClassicGroup, &mut GroupContext<'_>),
     ) {
-        self.store.accounts.touch(group_id);
+        self.store.usages.touch(group_id);
         let (groups, mut cx) = self.parts(now, out);
         if let Some(Group::Classic(group)) = groups.get_mut(group_id) {
             act(group, &mut cx);
@@ -359,7 +359,7 @@ impl GroupShard {
         out: &mut Vec<Effect>,
         act: impl FnOnce(&mut ModernGroup, &mut GroupContext<'_>),
     ) {
-        self.store.accounts.touch(group_id);
+        self.store.usages.touch(group_id);
         let (groups, mut cx) = self.parts(now, out);
         if let Some(Group::Modern(group)) = groups.get_mut(group_id) {
             act(group, &mut cx);
@@ -374,7 +374,7 @@ impl GroupShard {
         out: &mut Vec<Effect>,
         act: impl FnOnce(&mut StreamsGroup, &mut GroupContext<'_>),
     ) {
-        self.store.accounts.touch(group_id);
+        self.store.usages.touch(group_id);
         let (groups, mut cx) = self.parts(now, out);
         if let Some(Group::Streams(group)) = groups.get_mut(group_id) {
             act(group, &mut cx);
@@ -455,7 +455,7 @@ impl CoordinatorShard for GroupShard {
                     if let Some(user) = new_owner {
                         self.set_owner(&id, user, out);
                     }
-                    self.store.accounts.touch(&id);
+                    self.store.usages.touch(&id);
                     self.settle(out);
                     outcome
                 }

@@ -35,7 +35,7 @@ use vltava_storage::bugs::{Bug, planted};
 
 use self::connections::Connections;
 use self::decide::Decision;
-use self::limits::Accounts;
+use self::limits::TransactionUsages;
 use self::records::{TransactionMetadata, TransactionRecord, TransactionState, TransactionalId};
 use self::request::{MarkersToWrite, TransactionRequest, TransactionResponse};
 use super::shard::{CoordinatorShard, EffectOf, Sender, Token};
@@ -91,7 +91,7 @@ pub struct TransactionShard {
     parked: BTreeSet<Token>,
     /// Requests that wait for the markers of an earlier transaction, each with its user if that has limits.
     waiting: BTreeMap<TransactionalId, Vec<(Token, TransactionRequest, Option<Text>)>>,
-    accounts: Accounts,
+    usages: TransactionUsages,
     connections: Connections,
     timers: Timers<Timer>,
     /// When this shard last began to lead.
@@ -110,7 +110,7 @@ impl TransactionShard {
             awaiting: VecDeque::new(),
             parked: BTreeSet::new(),
             waiting: BTreeMap::new(),
-            accounts: Accounts::default(),
+            usages: TransactionUsages::default(),
             connections: Connections::default(),
             timers: Timers::default(),
             elected_at: Timestamp::NONE,
@@ -121,7 +121,7 @@ impl TransactionShard {
     /// The same shard with limits, which it shares with the other shards of its node.
     #[must_use]
     pub fn with_limits(mut self, limits: Arc<UserLimits>) -> Self {
-        self.accounts.limits = limits;
+        self.usages.limits = limits;
         self
     }
 
@@ -188,7 +188,7 @@ impl TransactionShard {
             },
         };
         if let (Some(user), Decision::Change(next, _)) = (user, &mut decision)
-            && self.accounts.admit(user, &id, current, next).is_err()
+            && self.usages.admit(user, &id, current, next).is_err()
         {
             decision = Decision::Reply(TransactionResponse::Failed(ErrorCode::PolicyViolation));
         }
@@ -253,7 +253,7 @@ impl TransactionShard {
     ) {
         let old = self.ids.get(&id).map(|it| &**it);
         let was_open = old.is_some_and(|it| it.state == TransactionState::Ongoing);
-        self.accounts.replace(old, metadata.as_ref());
+        self.usages.replace(old, metadata.as_ref());
         let value = metadata.map(Arc::new);
         self.last = self.last.next();
         self.ids.append(id.clone(), value.clone(), self.last);
@@ -339,7 +339,7 @@ impl TransactionShard {
 
     /// Counts the usage of all owners from the appended state.
     fn recount(&mut self) {
-        self.accounts.recount(self.ids.range(&TransactionalId::default()).map(|(_, it)| &**it));
+        self.usages.recount(self.ids.range(&TransactionalId::default()).map(|(_, it)| &**it));
     }
 
     fn schedule_expiry(&mut self, now: Timestamp) {
@@ -391,7 +391,7 @@ impl CoordinatorShard for TransactionShard {
     fn on_lost(&mut self, out: &mut Vec<Effect>) {
         self.leading = false;
         self.ids.forget_pending();
-        self.accounts.recount(std::iter::empty());
+        self.usages.recount(std::iter::empty());
         self.awaiting.clear();
         self.connections = Connections::default();
         self.timers.clear();

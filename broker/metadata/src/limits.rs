@@ -60,9 +60,9 @@ pub struct UserLimits {
     maxima: RwLock<Maxima>,
     memory_bytes: AtomicUsize,
     is_short: AtomicBool,
-    /// The usage at the start of the last shortage. It outlives the accounts.
+    /// The usage at the start of the last shortage. It outlives the charges.
     used_before: RwLock<BTreeMap<Key, usize>>,
-    accounts: Mutex<BTreeMap<Key, Weak<Account>>>,
+    usages: Mutex<BTreeMap<Key, Weak<UserUsage>>>,
     refusals: Mutex<Refusals>,
     clock: SteadyClock,
 }
@@ -71,7 +71,7 @@ pub struct UserLimits {
 struct SteadyClock(Box<dyn Fn() -> Timestamp + Send + Sync>);
 
 /// The sum of the charges of one user for one limit. It exists as long as any of them does.
-struct Account {
+struct UserUsage {
     limits: Arc<UserLimits>,
     key: Key,
     used: AtomicUsize,
@@ -79,7 +79,7 @@ struct Account {
 
 /// A part of a user's usage.
 pub struct Charge {
-    account: Arc<Account>,
+    usage: Arc<UserUsage>,
     amount: usize,
 }
 
@@ -161,7 +161,7 @@ impl UserLimits {
             memory_bytes: AtomicUsize::new(usize::MAX),
             is_short: AtomicBool::new(false),
             used_before: RwLock::default(),
-            accounts: Mutex::default(),
+            usages: Mutex::default(),
             refusals: Mutex::default(),
             clock: SteadyClock(Box::new(|| Timestamp(0))),
         }
@@ -251,14 +251,14 @@ impl UserLimits {
     /// A new charge of 0.
     pub fn charge(self: &Arc<Self>, limit: Limit, user: &str) -> Charge {
         let key = (limit, Arc::from(user));
-        let mut accounts = self.accounts.lock();
-        let account = accounts.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
+        let mut usages = self.usages.lock();
+        let usage = usages.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
             let (limits, used) = (Arc::clone(self), AtomicUsize::new(0));
-            let account = Arc::new(Account { limits, key: key.clone(), used });
-            accounts.insert(key, Arc::downgrade(&account));
-            account
+            let usage = Arc::new(UserUsage { limits, key: key.clone(), used });
+            usages.insert(key, Arc::downgrade(&usage));
+            usage
         });
-        Charge { account, amount: 0 }
+        Charge { usage, amount: 0 }
     }
 
     /// Counts a refusal and remembers it for the findings. Logs one a minute for each user and limit.
@@ -287,12 +287,12 @@ impl UserLimits {
 
     /// The usage of all users that have charges, by limit and user.
     pub fn usage(&self) -> Vec<Usage> {
-        // An account takes the lock when it is dropped.
-        let accounts: Vec<_> = self.accounts.lock().values().filter_map(Weak::upgrade).collect();
-        let usage = accounts.iter().map(|account| Usage {
-            limit: account.key.0,
-            user: account.key.1.clone(),
-            used: account.used.load(Ordering::Relaxed),
+        // A `UserUsage` takes the lock when it is dropped.
+        let usages: Vec<_> = self.usages.lock().values().filter_map(Weak::upgrade).collect();
+        let usage = usages.iter().map(|usage| Usage {
+            limit: usage.key.0,
+            user: usage.key.1.clone(),
+            used: usage.used.load(Ordering::Relaxed),
         });
         usage.filter(|usage| usage.used > 0).collect()
     }
@@ -314,12 +314,12 @@ impl UserLimits {
 impl Charge {
     /// How much more the user may have.
     pub fn room(&self) -> usize {
-        let Account { limits, key: (limit, user), used } = &*self.account;
+        let UserUsage { limits, key: (limit, user), used } = &*self.usage;
         limits.current_max(*limit, user).saturating_sub(used.load(Ordering::Relaxed))
     }
 
     pub fn user(&self) -> &str {
-        &self.account.key.1
+        &self.usage.key.1
     }
 
     pub fn amount(&self) -> usize {
@@ -332,13 +332,13 @@ impl Charge {
         if more == 0 {
             return Ok(());
         }
-        let Account { limits, key: (limit, user), used } = &*self.account;
+        let UserUsage { limits, key: (limit, user), used } = &*self.usage;
         limits.check(*limit, user, used.load(Ordering::Relaxed).saturating_add(more))
     }
 
     /// Like [`Self::check`], but allows twice the limit, even during a shortage.
     pub fn check_doubled(&self, more: usize) -> Result<(), Exceeded> {
-        let Account { limits, key: (limit, user), used } = &*self.account;
+        let UserUsage { limits, key: (limit, user), used } = &*self.usage;
         let wanted = used.load(Ordering::Relaxed).saturating_add(more);
         if wanted.div_ceil(2) <= limits.max(*limit, user) { Ok(()) } else { self.check(more) }
     }
@@ -347,7 +347,7 @@ impl Charge {
     pub fn set(&mut self, amount: usize) {
         if amount != self.amount {
             // Wraps around for a smaller amount.
-            self.account.used.fetch_add(amount.wrapping_sub(self.amount), Ordering::Relaxed);
+            self.usage.used.fetch_add(amount.wrapping_sub(self.amount), Ordering::Relaxed);
             self.amount = amount;
         }
     }
@@ -366,12 +366,12 @@ impl Drop for Charge {
     }
 }
 
-impl Drop for Account {
+impl Drop for UserUsage {
     fn drop(&mut self) {
-        let mut accounts = self.limits.accounts.lock();
-        // A new account may have replaced this one already.
-        if accounts.get(&self.key).is_some_and(|account| account.strong_count() == 0) {
-            accounts.remove(&self.key);
+        let mut usages = self.limits.usages.lock();
+        // A new entry may have replaced this one already.
+        if usages.get(&self.key).is_some_and(|usage| usage.strong_count() == 0) {
+            usages.remove(&self.key);
         }
     }
 }
@@ -384,7 +384,7 @@ impl fmt::Debug for SteadyClock {
 
 impl fmt::Debug for Charge {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Charge").field(&self.account.key).field(&self.amount).finish()
+        f.debug_tuple("Charge").field(&self.usage.key).field(&self.amount).finish()
     }
 }
 
@@ -410,7 +410,7 @@ mod tests {
         drop((first, other));
         assert_eq!(limits.usage(), [Usage { limit: Limit::Groups, user: "a".into(), used: 2 }]);
         drop(second);
-        assert!(limits.accounts.lock().is_empty());
+        assert!(limits.usages.lock().is_empty());
     }
 
     #[test]

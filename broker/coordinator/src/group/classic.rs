@@ -25,12 +25,12 @@ use vltava_protocol::ids::{Timestamp, TopicName};
 use self::member::Member;
 use self::state::State;
 use self::subscription::{CONSUMER, read_topics};
-use super::accounts::{MEMBER_BYTES, member_weight};
 use super::client::Protocol;
 use super::history::History;
 use super::ids::{GroupId, InstanceId, MemberId, Text};
 use super::records::GroupMetadata;
 use super::response::JoinedMember;
+use super::usage::{MEMBER_BYTES, member_weight};
 
 #[derive(Clone, Debug)]
 pub struct ClassicGroup {

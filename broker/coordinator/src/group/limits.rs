@@ -8,16 +8,16 @@ use vltava_metadata::limits::{Exceeded, Limit};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::TopicPartition;
 
-use super::accounts::{
-    Account, ENTRY_BYTES, GROUP_BYTES, Weight, member_weight, offset_weight, subscription_weight,
-    thread_weight,
-};
 use super::ids::{GroupId, InstanceId, MemberId};
 use super::records::{GroupRecord, OffsetKey};
 use super::request::{JoinRequest, ModernHeartbeat, OffsetCommitRequest, SyncRequest};
 use super::response::Rejection;
 use super::share::administer::ShareChange;
 use super::streams::member::StreamsHeartbeat;
+use super::usage::{
+    ENTRY_BYTES, GROUP_BYTES, GroupUsage, Weight, member_weight, offset_weight,
+    subscription_weight, thread_weight,
+};
 use super::{Effect, Group, GroupRequest, GroupResponse, GroupShard};
 use crate::shard::Sender;
 
@@ -68,15 +68,15 @@ impl GroupShard {
     /// Checks that the owner of a group has room. Returns whether `user` would be a new owner.
     fn check_owner(&self, user: &str, id: &GroupId, growth: usize) -> Result<bool, Exceeded> {
         let group = self.groups.get(id);
-        if let Some(account) = self.store.accounts.all.get(id).filter(|_| group.is_some()) {
-            return account.bytes.check(growth).map(|()| false);
+        if let Some(usage) = self.store.usages.all.get(id).filter(|_| group.is_some()) {
+            return usage.bytes.check(growth).map(|()| false);
         }
         if group.is_none() {
             self.limits.check(Limit::NameBytes, user, id.len())?;
         }
-        let account = Account::new(&self.limits, user, self.store.weight_of(id));
-        account.count.check(1)?;
-        account.bytes.check(account.stored + group.map_or(GROUP_BYTES, Group::weight) + growth)?;
+        let usage = GroupUsage::new(&self.limits, user, self.store.weight_of(id));
+        usage.count.check(1)?;
+        usage.bytes.check(usage.stored + group.map_or(GROUP_BYTES, Group::weight) + growth)?;
         Ok(true)
     }
 
@@ -205,22 +205,22 @@ impl GroupShard {
 
     /// Counts a group from its records.
     pub(super) fn recount(&mut self, id: &GroupId) {
-        self.store.accounts.all.remove(id);
+        self.store.usages.all.remove(id);
         if let Some(user) = self.store.owners.get(id) {
-            let account = Account::new(&self.limits, user, self.store.weight_of(id));
-            self.store.accounts.all.insert(id.clone(), account);
-            self.store.accounts.touch(id);
+            let usage = GroupUsage::new(&self.limits, user, self.store.weight_of(id));
+            self.store.usages.all.insert(id.clone(), usage);
+            self.store.usages.touch(id);
         }
     }
 
     /// Updates the charges at the end of a step. Returns the groups that are gone, but still have an owner.
     pub(super) fn update_charges(&mut self) -> Vec<GroupId> {
-        let (accounts, mut gone) = (&mut self.store.accounts, Vec::new());
-        for id in accounts.touched.drain(..) {
-            let Some(account) = accounts.all.get_mut(&id) else { continue };
+        let (usages, mut gone) = (&mut self.store.usages, Vec::new());
+        for id in usages.touched.drain(..) {
+            let Some(usage) = usages.all.get_mut(&id) else { continue };
             let group = self.groups.get(&id);
-            account.bytes.set(group.map_or(0, |group| group.weight() + account.stored));
-            account.count.set(usize::from(group.is_some()));
+            usage.bytes.set(group.map_or(0, |group| group.weight() + usage.stored));
+            usage.count.set(usize::from(group.is_some()));
             gone.extend(group.is_none().then_some(id));
         }
         gone
@@ -230,7 +230,7 @@ impl GroupShard {
     /// the log would refuse this one too, and so on forever. Those owners stay until the next election.
     pub(super) fn settle(&mut self, out: &mut Vec<Effect>) {
         let mut gone = self.update_charges();
-        gone.retain(|id| self.store.accounts.all.remove(id).is_some());
+        gone.retain(|id| self.store.usages.all.remove(id).is_some());
         let tombstones = gone.into_iter().map(|id| GroupRecord::Owner(id, None));
         self.store.append_in_batches(tombstones.collect(), out);
     }

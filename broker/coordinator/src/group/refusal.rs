@@ -75,7 +75,7 @@ impl GroupShard {
     /// Removes a group and its timers.
     pub(crate) fn forget_group(&mut self, group_id: &GroupId) {
         let Some(group) = self.groups.remove(group_id) else { return };
-        self.store.accounts.touch(group_id);
+        self.store.usages.touch(group_id);
         self.timers.cancel(&Timer::Join(group_id.clone()));
         self.timers.cancel(&Timer::Sync(group_id.clone()));
         self.timers.cancel(&Timer::Lock(group_id.clone()));

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicPartition};
 
-use super::accounts::{Accounts, Weight};
 use super::classic::member::Member;
 use super::ids::{GroupId, MemberId, Text};
 use super::records::modern::{ModernKey, ModernValue};
@@ -18,6 +17,7 @@ use super::records::{
     CommittedOffset, GroupMetadata, GroupRecord, OffsetKey, PendingKey, PendingOffset,
 };
 use super::response::GroupResponse;
+use super::usage::{GroupUsages, Weight};
 use super::{Effect, Group, Token};
 use crate::timeline_map::{Seq, TimelineMap};
 
@@ -36,7 +36,7 @@ pub(crate) struct GroupStore {
     /// The user toward whose limits each group counts.
     pub(crate) owners: TimelineMap<GroupId, Text>,
     /// Only on a leader: the usage of each group that has an owner.
-    pub(crate) accounts: Accounts,
+    pub(crate) usages: GroupUsages,
     last: Seq,
     awaiting: VecDeque<(Seq, AfterCommit)>,
     parked: BTreeMap<Token, ParkedRequest>,
@@ -201,23 +201,23 @@ impl GroupStore {
         self.last = self.last.next();
         let seq = self.last;
         for record in &records {
-            let accounts = &mut self.accounts;
+            let usages = &mut self.usages;
             let id = record.group_id();
             match record.clone() {
                 GroupRecord::Offset(key, value) => {
-                    accounts.replace(id, &key, &self.offsets, value.as_ref());
+                    usages.replace(id, &key, &self.offsets, value.as_ref());
                     self.offsets.append(key, value, seq);
                 }
                 GroupRecord::Group(key, value) => {
-                    accounts.replace(id, &key, &self.metadata, value.as_ref());
+                    usages.replace(id, &key, &self.metadata, value.as_ref());
                     self.metadata.append(key, value, seq);
                 }
                 GroupRecord::Pending(key, value) => {
-                    accounts.replace(id, &key, &self.pending, value.as_ref());
+                    usages.replace(id, &key, &self.pending, value.as_ref());
                     self.pending.append(key, value, seq);
                 }
                 GroupRecord::Modern(key, value) => {
-                    accounts.replace(id, &key, &self.modern, value.as_ref());
+                    usages.replace(id, &key, &self.modern, value.as_ref());
                     self.modern.append(key, value, seq);
                 }
                 GroupRecord::Owner(key, value) => self.owners.append(key, value, seq),
@@ -327,7 +327,7 @@ impl GroupStore {
         self.pending.forget_pending();
         self.modern.forget_pending();
         self.owners.forget_pending();
-        self.accounts = Accounts::default();
+        self.usages = GroupUsages::default();
         self.awaiting.clear();
         for token in std::mem::take(&mut self.parked).into_keys() {
             let response = GroupResponse::Failed(ErrorCode::NotCoordinator);

@@ -26,7 +26,6 @@ use vltava_storage::bugs::{Bug, planted};
 
 use self::describe::Endpoints;
 pub use self::describe::{TaskInputs, describe_topology};
-use super::accounts::ITEM_BYTES;
 use super::assignment::MemberAssignment;
 use super::client::Client;
 use super::ids::{GroupId, InstanceId, MemberId};
@@ -40,6 +39,7 @@ use super::streams::layout::{Cause, Layout, NotReady};
 use super::streams::member::StreamsMember;
 use super::streams::task::{Role, Task, TaskOffsets, Tasks};
 use super::streams::topology::Topology;
+use super::usage::ITEM_BYTES;
 
 /// Kafka's name of the only assignor.
 pub const ASSIGNOR: &str = "sticky";

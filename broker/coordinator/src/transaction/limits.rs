@@ -13,18 +13,18 @@ use crate::group::ids::Text;
 
 /// The usage of each owner in one shard. Only a leader has any.
 #[derive(Debug, Default)]
-pub(super) struct Accounts {
+pub(super) struct TransactionUsages {
     pub(super) limits: Arc<UserLimits>,
-    owners: BTreeMap<Text, Account>,
+    owners: BTreeMap<Text, TransactionUsage>,
 }
 
 #[derive(Debug)]
-struct Account {
+struct TransactionUsage {
     ids: Charge,
     partitions: Charge,
 }
 
-impl Account {
+impl TransactionUsage {
     fn new(limits: &Arc<UserLimits>, user: &str) -> Self {
         let [ids, partitions] = [Limit::TransactionalIds, Limit::TransactionPartitions]
             .map(|limit| limits.charge(limit, user));
@@ -32,7 +32,7 @@ impl Account {
     }
 }
 
-impl Accounts {
+impl TransactionUsages {
     /// Checks a change that `user` asks for. A new id gets `user` as its owner, and so does one without an
     /// owner that gets more partitions.
     pub(super) fn admit(
@@ -44,17 +44,17 @@ impl Accounts {
     ) -> Result<(), Exceeded> {
         let added =
             next.partitions.len().saturating_sub(current.map_or(0, |it| it.partitions.len()));
-        if let Some(account) = next.owner.as_ref().and_then(|owner| self.owners.get(owner)) {
-            return account.partitions.check(added);
+        if let Some(usage) = next.owner.as_ref().and_then(|owner| self.owners.get(owner)) {
+            return usage.partitions.check(added);
         }
         if current.is_none() {
             self.limits.check(Limit::NameBytes, user, id.len())?;
         } else if added == 0 {
             return Ok(());
         }
-        let account = Account::new(&self.limits, user);
-        account.ids.check(1)?;
-        account.partitions.check(next.partitions.len())?;
+        let usage = TransactionUsage::new(&self.limits, user);
+        usage.ids.check(1)?;
+        usage.partitions.check(next.partitions.len())?;
         next.owner = Some(user.into());
         Ok(())
     }
@@ -66,16 +66,16 @@ impl Accounts {
         new: Option<&TransactionMetadata>,
     ) {
         if let Some(TransactionMetadata { owner: Some(owner), partitions, .. }) = new {
-            let new = || Account::new(&self.limits, owner);
-            let account = self.owners.entry(owner.clone()).or_insert_with(new);
-            account.ids.set(account.ids.amount() + 1);
-            account.partitions.set(account.partitions.amount() + partitions.len());
+            let new = || TransactionUsage::new(&self.limits, owner);
+            let usage = self.owners.entry(owner.clone()).or_insert_with(new);
+            usage.ids.set(usage.ids.amount() + 1);
+            usage.partitions.set(usage.partitions.amount() + partitions.len());
         }
         if let Some(TransactionMetadata { owner: Some(owner), partitions, .. }) = old {
-            let account = self.owners.get_mut(owner).expect("every state was counted");
-            account.ids.set(account.ids.amount() - 1);
-            account.partitions.set(account.partitions.amount() - partitions.len());
-            if account.ids.amount() == 0 {
+            let usage = self.owners.get_mut(owner).expect("every state was counted");
+            usage.ids.set(usage.ids.amount() - 1);
+            usage.partitions.set(usage.partitions.amount() - partitions.len());
+            if usage.ids.amount() == 0 {
                 self.owners.remove(owner);
             }
         }

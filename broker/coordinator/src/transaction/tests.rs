@@ -85,8 +85,7 @@ impl Scene {
     fn fail_over(&mut self) {
         self.appended.clear();
         self.act(|shard, _, out| shard.on_lost(out));
-        let mut next =
-            TransactionShard::new(EXPIRY).with_limits(self.shard.accounts.limits.clone());
+        let mut next = TransactionShard::new(EXPIRY).with_limits(self.shard.usages.limits.clone());
         for record in &self.log {
             let (key, value) = record.encode();
             let producer = ProducerId::NONE;
@@ -535,7 +534,7 @@ fn usage_equals_a_recount_in_random_histories() {
     let limits = Arc::new(UserLimits::new(maxima.with(Limit::TransactionPartitions, 4)));
     for seed in 0..30 {
         let (mut rng, mut scene) = (ChaCha8Rng::seed_from_u64(seed), Scene::new());
-        scene.shard.accounts.limits = Arc::clone(&limits);
+        scene.shard.usages.limits = Arc::clone(&limits);
         for step in 0..200 {
             match rng.random_range(0..20) {
                 0 => scene.fail_over(),

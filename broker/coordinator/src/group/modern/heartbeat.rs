@@ -13,7 +13,6 @@ use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Timestamp, TopicName};
 
 use super::ModernGroup;
-use crate::group::accounts::{subscription_weight, topics_weight};
 use crate::group::assignment::{Assignment, MemberAssignment, Target};
 use crate::group::config::GroupConfig;
 use crate::group::context::GroupContext;
@@ -26,6 +25,7 @@ use crate::group::rejection::{Rejection, reject};
 use crate::group::request::{LEAVE, LEAVE_STATIC, ModernHeartbeat};
 use crate::group::response::{GroupResponse, HeartbeatResponse};
 use crate::group::roster::Membership;
+use crate::group::usage::{subscription_weight, topics_weight};
 use crate::group::{CoordinatorShard, Effect, Group, GroupShard, Token};
 
 /// A changed member, and how it relates to the group.
@@ -306,7 +306,7 @@ impl ModernGroup {
         };
         let has_subscribed = cause == Some(Cause::MetadataChanged);
         let has_room =
-            cx.store.accounts.may_follow_topics(&self.roster.id, self.pattern_growth(resolved));
+            cx.store.usages.may_follow_topics(&self.roster.id, self.pattern_growth(resolved));
         let resolved = if has_room { resolved } else { &[] };
         if has_room && self.roster.session.checked < Some(metadata.applied) {
             let has_other_topics = self.resolve(resolved, cx.now, records);

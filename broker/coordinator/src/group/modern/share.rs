@@ -9,7 +9,6 @@ use vltava_protocol::ids::{Timestamp, TopicId, TopicName};
 use vltava_storage::bugs::{Bug, planted};
 
 use super::ModernGroup;
-use crate::group::accounts::ENTRY_BYTES;
 use crate::group::assignment::{Assigned, MemberAssignment, MemberState, Target};
 use crate::group::context::GroupContext;
 use crate::group::ids::{GroupId, MemberId, TopicIdPartition};
@@ -26,6 +25,7 @@ use crate::group::share::request::{MemberRequest, ShareRequest, ShareResponse};
 use crate::group::share::settings::ShareSettings;
 use crate::group::store::GroupStore;
 use crate::group::timers::Timer;
+use crate::group::usage::ENTRY_BYTES;
 use crate::group::{Effect, Group, GroupShard, Token};
 
 /// How much of a group's partitions is loaded in one step: at most about 20,000 runs.
@@ -314,7 +314,7 @@ impl ModernGroup {
         let added = request.partitions.iter().filter(|it| !known.contains_key(&it.id)).count();
         // Only a member adds partitions to the state. One without room for them can still acknowledge.
         let standing = if self.roster.members().contains_key(&request.member_id)
-            && cx.store.accounts.may_follow_topics(&id, added * (ENTRY_BYTES + id.len()))
+            && cx.store.usages.may_follow_topics(&id, added * (ENTRY_BYTES + id.len()))
         {
             Standing::Member(target.as_deref())
         } else {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use vltava_protocol::ids::Timestamp;
 
 use super::{ModernState, Roster, RosterMember};
-use crate::group::accounts::ITEM_BYTES;
 use crate::group::assignment::{MemberAssignment, MemberState};
 use crate::group::context::GroupContext;
 use crate::group::history::Cause;
@@ -14,6 +13,7 @@ use crate::group::ids::MemberId;
 use crate::group::records::GroupRecord;
 use crate::group::records::modern::{ModernValue, Part};
 use crate::group::timers::Timer;
+use crate::group::usage::ITEM_BYTES;
 
 impl<M: RosterMember> Roster<M> {
     pub(crate) fn next_epoch(
@@ -49,7 +49,7 @@ impl<M: RosterMember> Roster<M> {
         let added = targets.values().map(BTreeSet::len).sum::<usize>().saturating_sub(had);
         // An item is once in a target, and twice in a current assignment. A first member needs an epoch.
         if self.target_epoch > 0
-            && !cx.store.accounts.may_follow_topics(&self.id, 3 * ITEM_BYTES * added)
+            && !cx.store.usages.may_follow_topics(&self.id, 3 * ITEM_BYTES * added)
         {
             return;
         }

@@ -12,11 +12,11 @@ use vltava_protocol::messages::streams::{
 };
 
 use super::{ASSIGNOR, StreamsGroup, layout_of};
-use crate::group::accounts::ITEM_BYTES;
 use crate::group::ids::MemberId;
 use crate::group::streams::member::StreamsMember;
 use crate::group::streams::task::{TaskOffsets, Tasks, to_lists};
 use crate::group::streams::topology::Topology;
+use crate::group::usage::ITEM_BYTES;
 use crate::wire::put_structure;
 
 /// The partitions at each endpoint. The threads of a process have one entry, because older clients keep only

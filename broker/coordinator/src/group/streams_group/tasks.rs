@@ -101,7 +101,7 @@ impl StreamsGroup {
             let offsets: TaskOffsets = list.iter().filter_map(existing).collect();
             let bytes = local.reports_weight + report_weight(&offsets) - report_weight(kept);
             let growth = bytes.saturating_sub(local.reports_weight);
-            if bytes <= REPORTS_WEIGHT_MAX && cx.store.accounts.may_follow_topics(group, growth) {
+            if bytes <= REPORTS_WEIGHT_MAX && cx.store.usages.may_follow_topics(group, growth) {
                 *kept = offsets;
                 local.reports_weight = bytes;
             } else {

@@ -17,13 +17,13 @@ use vltava_protocol::ids::{
 use vltava_protocol::record::TransactionResult;
 use vltava_protocol::version::ClusterVersion;
 
-use crate::group::accounts::{MEMBER_BYTES, Weight, member_weight};
 use crate::group::assignment::Assignment;
 use crate::group::client::{Client, Protocol};
 use crate::group::ids::{GroupId, MemberId};
 use crate::group::kind::Kind;
 use crate::group::request::*;
 use crate::group::streams::member::StreamsHeartbeat;
+use crate::group::usage::{MEMBER_BYTES, Weight, member_weight};
 use crate::group::{
     CoordinatorShard, Effect, Group, GroupConfig, GroupRecord, GroupResponse, GroupShard, Seq,
     Token,
@@ -321,7 +321,7 @@ fn usage_equals_a_recount_in_random_histories() {
                     let log = std::mem::take(&mut replica.log);
                     let next = Replica::new(&limits, log, replica.now);
                     let follower = std::mem::replace(replica, next).shard;
-                    assert!(follower.store.accounts.all.is_empty());
+                    assert!(follower.store.usages.all.is_empty());
                 }
             }
             let mut expected = BTreeMap::new();

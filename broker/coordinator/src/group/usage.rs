@@ -30,16 +30,16 @@ pub(crate) const ENTRY_BYTES: usize = 256;
 /// A string or a partition in a set.
 pub(crate) const ITEM_BYTES: usize = 48;
 
-/// The accounts of the groups that have an owner.
+/// The usage of each group that has an owner.
 #[derive(Debug, Default)]
-pub(crate) struct Accounts {
-    pub(crate) all: BTreeMap<GroupId, Account>,
+pub(crate) struct GroupUsages {
+    pub(crate) all: BTreeMap<GroupId, GroupUsage>,
     /// The groups that may have changed in this step.
     pub(crate) touched: Vec<GroupId>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Account {
+pub(crate) struct GroupUsage {
     /// The weight of the group's records.
     pub(crate) stored: usize,
     pub(crate) bytes: Charge,
@@ -47,14 +47,14 @@ pub(crate) struct Account {
     pub(crate) count: Charge,
 }
 
-impl Account {
+impl GroupUsage {
     pub(crate) fn new(limits: &Arc<UserLimits>, user: &str, stored: usize) -> Self {
         let charge = |limit| limits.charge(limit, user);
         Self { stored, bytes: charge(Limit::GroupBytes), count: charge(Limit::Groups) }
     }
 }
 
-impl Accounts {
+impl GroupUsages {
     /// Whether a group may grow with the topics of its members. No request says by how much, and a rebalance
     /// looks like such growth, too. So it continues beyond the owner's limit, up to twice as much.
     pub(crate) fn may_follow_topics(&self, group_id: &str, bytes: usize) -> bool {
@@ -78,9 +78,9 @@ impl Accounts {
         map: &TimelineMap<K, V>,
         new: Option<&V>,
     ) {
-        let Some(account) = self.all.get_mut(group_id) else { return };
+        let Some(usage) = self.all.get_mut(group_id) else { return };
         let weight = |value: Option<&V>| value.map_or(0, |value| value.weight(key));
-        account.stored = account.stored + weight(new) - weight(map.get(key));
+        usage.stored = usage.stored + weight(new) - weight(map.get(key));
         self.touch(group_id);
     }
 }
