@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_node::access::Access;
-use vltava_node::limits::quotas::Account;
+use vltava_node::limits::quotas::ClientQuota;
 use vltava_protocol::api::ApiKey;
 use vltava_protocol::frame::FRAME_LENGTH_BYTES;
 use vltava_protocol::messages::ResponseFrame;
@@ -36,7 +36,7 @@ const SPARED_REQUESTS: u8 = 10;
 /// The quotas of a connection. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct Throttle {
-    account: Option<Arc<Account>>,
+    quota: Option<Arc<ClientQuota>>,
     /// How many requests have started, up to 255.
     started: u8,
     /// Whether `request_percentage` causes no wait before or after the latest request.
@@ -48,7 +48,7 @@ impl Throttle {
     /// that has logged in.
     pub(crate) fn next_check(&mut self, access: &Access, next: &[u8]) -> Option<Instant> {
         if !access.has_quotas() {
-            self.account = None;
+            self.quota = None;
             return None;
         }
         let (api_key, version, client_id) = peek(next)?;
@@ -56,24 +56,24 @@ impl Throttle {
             || api_key == ApiKey::AlterClientQuotas as i16;
         self.is_spared = (is_about_quotas || self.started < SPARED_REQUESTS)
             && access.metadata().may(Operation::AlterConfigs, Resource::Cluster);
-        let account =
-            self.account.get_or_insert_with(|| access.account(&String::from_utf8_lossy(client_id)));
+        let quota =
+            self.quota.get_or_insert_with(|| access.quota(&String::from_utf8_lossy(client_id)));
         if api_key == ApiKey::Produce as i16 {
-            account.join(QuotaKey::ProducerByteRate);
+            quota.join(QuotaKey::ProducerByteRate);
         } else if is_unrefusable_mutation(api_key, version) {
-            account.join(QuotaKey::ControllerMutationRate);
+            quota.join(QuotaKey::ControllerMutationRate);
         }
         if !self.is_spared {
-            account.join(QuotaKey::RequestPercentage);
+            quota.join(QuotaKey::RequestPercentage);
         } else if is_about_quotas {
             return None;
         }
-        account.next_check()
+        quota.next_check()
     }
 
     /// `None` while the cluster has no quotas.
-    pub(crate) fn account(&self) -> Option<&Arc<Account>> {
-        self.account.as_ref()
+    pub(crate) fn quota(&self) -> Option<&Arc<ClientQuota>> {
+        self.quota.as_ref()
     }
 
     /// Counts a request that is about to start.
@@ -88,20 +88,20 @@ impl Throttle {
         bytes: usize,
         begin: impl FnOnce() -> Boxed<Stage>,
     ) -> Boxed<Stage> {
-        let Some(account) = &self.account else { return begin() };
+        let Some(quota) = &self.quota else { return begin() };
         if api == ApiKey::Produce {
-            account.charge(QuotaKey::ProducerByteRate, (FRAME_LENGTH_BYTES + bytes) as f64);
-            account.throttle(QuotaKey::ProducerByteRate);
+            quota.charge(QuotaKey::ProducerByteRate, (FRAME_LENGTH_BYTES + bytes) as f64);
+            quota.throttle(QuotaKey::ProducerByteRate);
         }
         let stage = begin();
-        if account.window(QuotaKey::RequestPercentage).is_none() {
+        if quota.window(QuotaKey::RequestPercentage).is_none() {
             return stage;
         }
-        let account = account.clone();
+        let quota = quota.clone();
         Box::pin(async move {
-            match account.metered(stage).await {
+            match quota.metered(stage).await {
                 Stage::Ordered(rest) => {
-                    Stage::Ordered(Box::pin(async move { account.metered(rest).await }))
+                    Stage::Ordered(Box::pin(async move { quota.metered(rest).await }))
                 }
                 done @ Stage::Done(_) => done,
             }
@@ -111,23 +111,22 @@ impl Throttle {
     /// Whether a Fetch or ShareFetch must return at once and without records: it is the first one of its
     /// connection, and the quota is used up. Later ones have waited for their turn before they start.
     pub(crate) fn denies_records(&self) -> bool {
-        self.account.as_ref().is_some_and(|account| account.join(QuotaKey::ConsumerByteRate))
+        self.quota.as_ref().is_some_and(|quota| quota.join(QuotaKey::ConsumerByteRate))
     }
 
     /// Lowers a limit on the records of a response, so that the wait after it is about one window.
     pub(crate) fn limit_records(&self, bytes_max: usize) -> usize {
-        let window =
-            self.account.as_ref().and_then(|account| account.window(QuotaKey::ConsumerByteRate));
+        let window = self.quota.as_ref().and_then(|quota| quota.window(QuotaKey::ConsumerByteRate));
         window.map_or(bytes_max, |window| bytes_max.min(window as usize))
     }
 
     /// How long the client has to wait after the response that is being built.
     pub(crate) fn time_ms(&self) -> i32 {
-        let Some(account) = &self.account else { return 0 };
+        let Some(quota) = &self.quota else { return 0 };
         if !self.is_spared {
-            account.throttle(QuotaKey::RequestPercentage);
+            quota.throttle(QuotaKey::RequestPercentage);
         }
-        i32::try_from(account.remaining().as_nanos().div_ceil(1_000_000)).unwrap_or(i32::MAX)
+        i32::try_from(quota.remaining().as_nanos().div_ceil(1_000_000)).unwrap_or(i32::MAX)
     }
 
     /// Charges a response, and writes the wait into it. The handlers of Produce and ApiVersions do that
@@ -138,12 +137,12 @@ impl Throttle {
         version: i16,
         frame: ResponseFrame<Part>,
     ) -> ResponseFrame<Part> {
-        let Some(account) = &self.account else { return frame };
+        let Some(quota) = &self.quota else { return frame };
         match api {
             ApiKey::Produce | ApiKey::ApiVersions => return frame,
             ApiKey::Fetch | ApiKey::ShareFetch => {
-                account.charge(QuotaKey::ConsumerByteRate, frame.bytes() as f64);
-                account.throttle(QuotaKey::ConsumerByteRate);
+                quota.charge(QuotaKey::ConsumerByteRate, frame.bytes() as f64);
+                quota.throttle(QuotaKey::ConsumerByteRate);
             }
             _ => {}
         }

@@ -16,7 +16,7 @@ use vltava_client::stream::Stream;
 use vltava_metadata::quotas::QuotaKey;
 use vltava_node::access::Access;
 use vltava_node::access::handshakes::Handshakes;
-use vltava_node::limits::quotas::Account;
+use vltava_node::limits::quotas::ClientQuota;
 use vltava_node::limits::request_memory::UNCOUNTED_BYTES;
 use vltava_node::listener::Shutdown;
 use vltava_node::resources::{Held, Use};
@@ -54,7 +54,7 @@ pub(crate) struct Connection {
     stream: Stream,
     /// It is anonymous until the login.
     access: Access,
-    account: Option<Arc<Account>>,
+    quota: Option<Arc<ClientQuota>>,
     shutdown: Shutdown,
     cancel: (watch::Sender<()>, watch::Receiver<()>),
     input: BytesMut,
@@ -70,7 +70,7 @@ impl Connection {
         Self {
             stream,
             access,
-            account: None,
+            quota: None,
             shutdown,
             cancel: watch::channel(()),
             input: BytesMut::new(),
@@ -110,8 +110,8 @@ impl Connection {
     }
 
     /// Applies the limits and the quotas of a user from now on.
-    pub(crate) fn log_in(&mut self, access: Access, account: Arc<Account>) {
-        (self.access, self.account) = (access, Some(account));
+    pub(crate) fn log_in(&mut self, access: Access, quota: Arc<ClientQuota>) {
+        (self.access, self.quota) = (access, Some(quota));
     }
 
     /// The signal that [interrupts](Self::interrupted) the current statement.
@@ -182,9 +182,9 @@ impl Connection {
 
     /// Waits while the user's quota of processing time is used up.
     pub(crate) async fn await_quota(&mut self) {
-        if let Some(account) = self.account.as_ref().filter(|_| self.access.has_quotas()) {
-            account.throttle(QuotaKey::RequestPercentage);
-            account.wait().await;
+        if let Some(quota) = self.quota.as_ref().filter(|_| self.access.has_quotas()) {
+            quota.throttle(QuotaKey::RequestPercentage);
+            quota.wait().await;
         }
     }
 

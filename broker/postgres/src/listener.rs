@@ -215,13 +215,13 @@ impl Shared {
         revoked: impl Future<Output = SqlError>,
     ) {
         let collector = self.collector.acting_as(caller);
-        let account = collector.access().account(CLIENT_ID);
-        connection.log_in(collector.access().clone(), Arc::clone(&account));
+        let quota = collector.access().quota(CLIENT_ID);
+        connection.log_in(collector.access().clone(), Arc::clone(&quota));
         let key = self.cancel_keys.register(connection.cancel_signal());
         connection.send(&Authentication::Ok);
         connection.send(&key.message());
         let front_end = FrontEnd { client_id: CLIENT_ID, shutdown: self.shutdown.clone() };
         let client = Client::new(collector, &self.capacity, front_end);
-        account.metered(Box::pin(session::serve(connection, client, parameters, revoked))).await;
+        quota.metered(Box::pin(session::serve(connection, client, parameters, revoked))).await;
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
 use vltava_monitor::collect::Collector;
-use vltava_node::limits::quotas::Account;
+use vltava_node::limits::quotas::ClientQuota;
 use vltava_node::resources::Held;
 use vltava_node::tasks::{WorkTime, spawn, spawn_blocking};
 use vltava_sql::answer::Line;
@@ -25,10 +25,10 @@ use crate::FrontEnd;
 const SHORT_TEXT_BYTES_MAX: usize = 1024;
 
 /// Runs the statements of one connection. The front end must wait for the quota of processing time, and run
-/// its task with [`Account::metered`].
+/// its task with [`ClientQuota::metered`].
 pub struct Client {
     pub(super) collector: Collector,
-    pub(super) account: Arc<Account>,
+    pub(super) quota: Arc<ClientQuota>,
     capacity: Capacity,
     front_end: FrontEnd,
 }
@@ -46,9 +46,9 @@ pub struct Response {
 impl Client {
     /// A client with the permissions of the collector's caller.
     pub fn new(collector: Collector, capacity: &Capacity, front_end: FrontEnd) -> Self {
-        let account = collector.access().account(front_end.client_id);
+        let quota = collector.access().quota(front_end.client_id);
         let capacity = capacity.of_caller(collector.access());
-        Self { collector, account, capacity, front_end }
+        Self { collector, quota, capacity, front_end }
     }
 
     /// Parses statements that are separated by semicolons.
@@ -93,7 +93,7 @@ impl Client {
         let lookup = prepared.lookup.lock().clone();
         let mut must_scan = None;
         if let Some(lookup) = lookup {
-            match lookup.execute(self.collector.access(), &self.account, &arguments).await {
+            match lookup.execute(self.collector.access(), &self.quota, &arguments).await {
                 Some(Reused::Done(lines, memory)) => {
                     return Ok(Response {
                         ready: lines.into_iter(),
@@ -136,11 +136,9 @@ impl Client {
 
     /// Writes all records or none. It continues if the future is dropped, so that no transaction stays open.
     pub async fn commit(&self, writes: Writes) -> Result<(), SqlError> {
-        let (access, account) = (self.collector.access().clone(), Arc::clone(&self.account));
+        let (access, quota) = (self.collector.access().clone(), Arc::clone(&self.quota));
         let (sender, outcome) = oneshot::channel();
-        drop(spawn(
-            async move { drop(sender.send(account.metered(writes.commit(&access)).await)) },
-        ));
+        drop(spawn(async move { drop(sender.send(quota.metered(writes.commit(&access)).await)) }));
         outcome.await.unwrap_or_else(|_| Err(unknown_outcome("the commit was interrupted")))
     }
 

@@ -39,8 +39,8 @@ pub(super) fn locate(
         keys.exact.iter().map(|key| (key.clone(), BTreeSet::new())).collect();
     let encoded = keys.exact.first().filter(|_| write.has_key_schema());
     let prefix = encoded.and_then(|key| key.get(..SCHEMA_PREFIX_BYTES)).unwrap_or_default();
-    let search = session.access().look_up_all(topic, &keys, &session.account);
-    let found = session.wait(session.account.metered(search))?;
+    let search = session.access().look_up_all(topic, &keys, &session.quota);
+    let found = session.wait(session.quota.metered(search))?;
     let held = match found {
         Ok(found) if !write.has_key_schema() => {
             for found in &found.records {

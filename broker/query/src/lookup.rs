@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use vltava_metadata::image::TopicImage;
 use vltava_node::access::Access;
 use vltava_node::access::look_up::{Found, Keys, LookupError};
-use vltava_node::limits::quotas::Account;
+use vltava_node::limits::quotas::ClientQuota;
 use vltava_node::resources::{Held, Use};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{TopicName, TopicPartition};
@@ -73,7 +73,7 @@ impl Reusable {
     pub(super) async fn execute(
         &self,
         access: &Access,
-        account: &Account,
+        quota: &ClientQuota,
         arguments: &[Argument],
     ) -> Option<Reused> {
         if !self.is_current(access) {
@@ -81,7 +81,7 @@ impl Reusable {
         }
         let (lookup, topic) = (&self.lookup, &self.lookup.topic);
         let LookupKeys { exact, prefixes } = lookup.keys(arguments)?;
-        let found = match access.look_up(topic, &Keys { exact, prefixes }, account).await {
+        let found = match access.look_up(topic, &Keys { exact, prefixes }, quota).await {
             Ok(found) => found,
             Err(LookupError::MustScan(reason)) => return Some(Reused::MustScan(reason)),
             Err(LookupError::Failed(code)) => {
@@ -114,8 +114,8 @@ pub(super) fn search(session: &mut Session, plan: &Plan) -> Result<FoundTables, 
         let found = match session.must_scan.take().map_or(keys, Err) {
             Ok(LookupKeys { exact, prefixes }) => {
                 let keys = Keys { exact, prefixes };
-                let search = session.access().look_up(topic, &keys, &session.account);
-                session.wait(session.account.metered(search))?
+                let search = session.access().look_up(topic, &keys, &session.quota);
+                session.wait(session.quota.metered(search))?
             }
             Err(reason) => Err(LookupError::MustScan(reason)),
         };

@@ -18,7 +18,7 @@ use vltava_metadata::security::{Operation, Resource};
 use vltava_monitor::collect::Collector;
 use vltava_monitor::collect::visible::{RECORDS_HIDDEN, shows_records};
 use vltava_node::access::Access;
-use vltava_node::limits::quotas::Account;
+use vltava_node::limits::quotas::ClientQuota;
 use vltava_node::resources::{Exhausted, Held, Use};
 use vltava_node::tasks::spawn_blocking;
 use vltava_schemas::wire::SchemaKey;
@@ -99,7 +99,7 @@ pub(super) struct Session {
     refused_schemas: BTreeSet<SchemaKey>,
     /// The time of work for which it has not paused yet.
     worked: Duration,
-    pub(super) account: Arc<Account>,
+    pub(super) quota: Arc<ClientQuota>,
     has_reported_quota: bool,
     /// Why the lookup of its statement has already given way to a scan.
     pub(super) must_scan: Option<String>,
@@ -117,7 +117,7 @@ impl Session {
         let access = collector.access();
         let (runtime, worked) = (Handle::current(), Duration::ZERO);
         let session = Self {
-            account: access.account(front_end.client_id),
+            quota: access.quota(front_end.client_id),
             has_reported_quota: false,
             must_scan: None,
             collector,
@@ -222,7 +222,7 @@ impl Session {
         let started = cpu_time();
         let done = work();
         let took = cpu_time().saturating_sub(started);
-        self.account.charge_time(took);
+        self.quota.charge_time(took);
         self.worked += took;
         if self.worked >= PAUSE_MIN {
             // Not in `wait`, or a client could avoid the pause by leaving.
@@ -236,18 +236,18 @@ impl Session {
     /// Charges records that were read, once the caller's quota admits more.
     pub(super) fn charge_read(&mut self, bytes: usize) -> Result<(), Stop> {
         self.await_quota(QuotaKey::ConsumerByteRate)?;
-        self.account.charge(QuotaKey::ConsumerByteRate, bytes as f64);
+        self.quota.charge(QuotaKey::ConsumerByteRate, bytes as f64);
         Ok(())
     }
 
     /// Charges records that will be written.
     pub(super) fn charge_write(&self, bytes: usize) {
-        self.account.charge(QuotaKey::ProducerByteRate, bytes as f64);
+        self.quota.charge(QuotaKey::ProducerByteRate, bytes as f64);
     }
 
     /// Waits while a quota is used up, and says so once.
     pub(super) fn await_quota(&mut self, key: QuotaKey) -> Result<(), Stop> {
-        let delay = self.account.throttle(key);
+        let delay = self.quota.throttle(key);
         if delay.is_zero() {
             return Ok(());
         }
@@ -255,7 +255,7 @@ impl Session {
             self.send(&Line::Warning(format!("the quota {} slows this down", key.name())))?;
             self.flush()?;
         }
-        self.wait(self.account.wait())
+        self.wait(self.quota.wait())
     }
 
     /// Reserves the place of a query, and so its memory. The memory of its `lookups` becomes a part of that.

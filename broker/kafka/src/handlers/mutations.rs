@@ -9,7 +9,7 @@ use vltava_metadata::decide::{ControlError, PARTITIONS_PER_REQUEST_MAX};
 use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::{Operation, Resource, TopicKey};
 use vltava_node::access::Metadata;
-use vltava_node::limits::quotas::Account;
+use vltava_node::limits::quotas::ClientQuota;
 use vltava_protocol::ErrorCode;
 
 use crate::context::RequestContext;
@@ -19,7 +19,7 @@ const KEY: QuotaKey = QuotaKey::ControllerMutationRate;
 
 /// What the topics of a request were charged.
 pub(super) struct Mutations<'a> {
-    account: Option<&'a Account>,
+    quota: Option<&'a ClientQuota>,
     is_strict: bool,
     may_wait: bool,
     /// The partitions of each topic; `None` if it is refused.
@@ -34,22 +34,22 @@ impl<'a> Mutations<'a> {
         mut topics: Vec<T>,
         partitions: impl Fn(&T) -> usize,
     ) -> (Self, Vec<T>) {
-        let account = cx.throttle.account().map(|account| &**account);
-        let account = account.filter(|account| account.window(KEY).is_some());
+        let quota = cx.throttle.quota().map(|quota| &**quota);
+        let quota = quota.filter(|quota| quota.window(KEY).is_some());
         let is_strict = !is_unrefusable_mutation(cx.api_key, cx.api_version);
         let mut charged = Vec::new();
-        if let Some(account) = account {
+        if let Some(quota) = quota {
             topics.retain(|topic| {
                 let cost = partitions(topic).min(PARTITIONS_PER_REQUEST_MAX);
-                let is_admitted = cost == 0 || !is_strict || !account.is_in_debt(KEY);
+                let is_admitted = cost == 0 || !is_strict || !quota.is_in_debt(KEY);
                 if is_admitted {
-                    account.charge(KEY, cost as f64);
+                    quota.charge(KEY, cost as f64);
                 }
                 charged.push(is_admitted.then_some(cost));
                 is_admitted
             });
         }
-        (Self { account, is_strict, may_wait: true, charged }, topics)
+        (Self { quota, is_strict, may_wait: true, charged }, topics)
     }
 
     /// An automatic creation must not delay its connection, which also carries records or heartbeats.
@@ -62,7 +62,7 @@ impl<'a> Mutations<'a> {
         self,
         results: Vec<Result<R, ControlError>>,
     ) -> Vec<Result<R, ControlError>> {
-        let Some(account) = self.account else { return results };
+        let Some(quota) = self.quota else { return results };
         let mut results = results.into_iter();
         let settle = |cost: &Option<usize>| {
             let Some(cost) = cost else {
@@ -72,7 +72,7 @@ impl<'a> Mutations<'a> {
             let result = results.next().expect("each admitted topic has a result");
             // After a timeout, the change continues.
             if result.as_ref().is_err_and(|error| error.code() != ErrorCode::RequestTimedOut) {
-                account.charge(KEY, -(*cost as f64));
+                quota.charge(KEY, -(*cost as f64));
             }
             result
         };
@@ -80,9 +80,9 @@ impl<'a> Mutations<'a> {
         let must_wait = |cost: &Option<usize>| cost.is_none_or(|cost| cost > 0 && !self.is_strict);
         if self.charged.iter().any(must_wait) {
             if self.may_wait {
-                account.throttle(KEY);
+                quota.throttle(KEY);
             } else {
-                account.note_refusal(KEY);
+                quota.note_refusal(KEY);
             }
         }
         settled

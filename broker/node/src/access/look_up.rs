@@ -26,7 +26,7 @@ pub use crate::indexes::Keys;
 pub use crate::indexes::row::FoundRecord;
 use crate::indexes::row::keep_newest;
 use crate::indexes::{KEY_BYTES_MAX, Miss, is_indexed};
-use crate::limits::quotas::Account;
+use crate::limits::quotas::ClientQuota;
 use crate::peers::hello::Purpose;
 use crate::peers::request::PeerRequest;
 use crate::resources::{Held, Use};
@@ -96,15 +96,15 @@ impl PeerRequest for LookUp {
 }
 
 impl Access {
-    /// Finds the current records of keys. It checks the Read permission, waits for the quotas of `account`,
-    /// and charges the size of the records. The caller must use [`Account::metered`]. Cancel-safe.
+    /// Finds the current records of keys. It checks the Read permission, waits until `quota` admits it,
+    /// and charges the size of the records. The caller must use [`ClientQuota::metered`]. Cancel-safe.
     pub async fn look_up(
         &self,
         topic: &str,
         keys: &Keys,
-        account: &Account,
+        quota: &ClientQuota,
     ) -> Result<Found, LookupError> {
-        let mut found = self.look_up_all(topic, keys, account).await?;
+        let mut found = self.look_up_all(topic, keys, quota).await?;
         keep_newest(&mut found.records);
         Ok(found)
     }
@@ -114,14 +114,14 @@ impl Access {
         &self,
         topic: &str,
         keys: &Keys,
-        account: &Account,
+        quota: &ClientQuota,
     ) -> Result<Found, LookupError> {
-        account.throttle(QuotaKey::RequestPercentage);
-        account.throttle(QuotaKey::ConsumerByteRate);
-        account.wait().await;
-        let mut found = Box::pin(self.search_with_retries(topic, keys, account)).await?;
+        quota.throttle(QuotaKey::RequestPercentage);
+        quota.throttle(QuotaKey::ConsumerByteRate);
+        quota.wait().await;
+        let mut found = Box::pin(self.search_with_retries(topic, keys, quota)).await?;
         let bytes: usize = found.records.iter().map(|record| record.row.len()).sum();
-        account.charge(QuotaKey::ConsumerByteRate, bytes as f64);
+        quota.charge(QuotaKey::ConsumerByteRate, bytes as f64);
         if let Some(memory) = &mut found.memory {
             memory.shrink_to(bytes + size_of_val(found.records.as_slice()));
         }
@@ -133,7 +133,7 @@ impl Access {
         &self,
         topic: &str,
         keys: &Keys,
-        account: &Account,
+        quota: &ClientQuota,
     ) -> Result<Found, LookupError> {
         let scan = |reason: &str| LookupError::MustScan(reason.to_owned());
         if !is_within_limits(keys) {
@@ -150,7 +150,7 @@ impl Access {
                 return Err(scan("the topic has no index"));
             }
             let bytes_max = if memory.is_some() { RESULT_BYTES_MAX } else { UNRESERVED_BYTES_MAX };
-            match self.search_leaders(&image, keys, bytes_max, account).await {
+            match self.search_leaders(&image, keys, bytes_max, quota).await {
                 Ok(found) => return Ok(Found { memory, ..found }),
                 Err(Miss::Scan(reason)) => return Err(LookupError::MustScan(reason)),
                 Err(Miss::TooLarge) if memory.is_some() => {
@@ -180,7 +180,7 @@ impl Access {
         topic: &TopicImage,
         keys: &Keys,
         bytes_max: usize,
-        account: &Account,
+        quota: &ClientQuota,
     ) -> Result<Found, Miss> {
         let mut by_leader: BTreeMap<NodeId, Vec<PartitionIndex>> = BTreeMap::new();
         for index in (0..topic.partitions.len() as i32).map(PartitionIndex) {
@@ -197,7 +197,7 @@ impl Access {
         for (leader, partitions) in by_leader {
             let (keys, prefixes) = (encode(&keys.exact), encode(&keys.prefixes));
             let request = LookUp { topic: topic.id, partitions, keys, prefixes, bytes_max };
-            searches.push(Box::pin(self.search_remote(leader, request, account)));
+            searches.push(Box::pin(self.search_remote(leader, request, quota)));
         }
         searches.push(Box::pin(self.search_local(topic.id, &local, keys, bytes_max)));
         while !searches.is_empty() {
@@ -212,10 +212,10 @@ impl Access {
         &self,
         leader: NodeId,
         request: LookUp,
-        account: &Account,
+        quota: &ClientQuota,
     ) -> Result<Found, Miss> {
         let (response, time) = self.node.router.read_at(&self.caller, leader, &request).await?;
-        account.charge_time(time);
+        quota.charge_time(time);
         let LookedUp { rows, held } = response?;
         let mut found = Found { held, ..Found::default() };
         for (partition, row) in rows {

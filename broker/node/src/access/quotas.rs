@@ -3,16 +3,20 @@
 use std::sync::Arc;
 
 use super::Access;
-use crate::limits::quotas::Account;
+use crate::limits::quotas::ClientQuota;
 
 impl Access {
-    /// Whether any quota is set. If not, nobody needs an account.
+    /// Whether any quota is set. If not, nobody needs a [`ClientQuota`].
     pub fn has_quotas(&self) -> bool {
         self.node.quotas.is_on()
     }
 
-    /// A new account of the caller, for a client with this id.
-    pub fn account(&self, client_id: &str) -> Arc<Account> {
-        Arc::new(Account::new(self.node.quotas.clone(), self.caller.principal.name(), client_id))
+    /// The quotas of the caller, for a client with this id.
+    pub fn quota(&self, client_id: &str) -> Arc<ClientQuota> {
+        Arc::new(ClientQuota::new(
+            self.node.quotas.clone(),
+            self.caller.principal.name(),
+            client_id,
+        ))
     }
 }

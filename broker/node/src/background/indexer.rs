@@ -24,7 +24,7 @@ use crate::Node;
 use crate::access::tiers::download;
 use crate::indexes::index::{Index, IndexError};
 use crate::indexes::{IndexedReplica, Status, is_indexed};
-use crate::limits::quotas::{Account, PIPELINES_CLIENT_ID};
+use crate::limits::quotas::{ClientQuota, PIPELINES_CLIENT_ID};
 use crate::resources::{FixedPool, Pool};
 use crate::supervisor::Watchdog;
 use crate::tasks::{self, Task};
@@ -75,15 +75,15 @@ async fn reconcile(node: Arc<Node>, changed: Arc<Notify>, watchdog: Watchdog) {
             let known = before.remove(&id).filter(|it| Arc::ptr_eq(&it.0.partition, &partition));
             let start = || {
                 let owner = image.topic_owner(topic.id);
-                let account =
-                    owner.map(|user| Account::new(node.quotas.clone(), user, PIPELINES_CLIENT_ID));
+                let quota = owner
+                    .map(|user| ClientQuota::new(node.quotas.clone(), user, PIPELINES_CLIENT_ID));
                 // Without owners, topics take turns.
                 let owner = owner.map_or_else(|| topic.name.to_string(), ToString::to_string);
                 let job = Arc::new(Job {
                     node: node.clone(),
                     replica: IndexedReplica::new(partition),
                     partitions: topic.partitions.len() as i32,
-                    account,
+                    quota,
                     turns: turns.of(Some(owner.as_str())),
                     steps: steps.of(Some(owner.as_str())),
                     merges: merges.of(Some(owner.as_str())),
@@ -105,7 +105,7 @@ struct Job {
     replica: Arc<IndexedReplica>,
     partitions: i32,
     owner: String,
-    account: Option<Account>,
+    quota: Option<ClientQuota>,
     turns: Pool,
     steps: Pool,
     merges: Pool,
@@ -199,7 +199,7 @@ impl Job {
             let step = self.step_within_quota(index.clone()).await;
             if let Err(IndexError::Log(ReadError::Remote { offset })) = step {
                 let partition = &self.replica.partition;
-                let owner = match self.account {
+                let owner = match self.quota {
                     Some(_) => Principal::User(self.owner.as_str().into()),
                     None => Principal::System("indexes"),
                 };
@@ -216,11 +216,11 @@ impl Job {
 
     async fn step_within_quota(self: &Arc<Self>, index: Arc<Index>) -> Result<bool, IndexError> {
         let step = self.on_thread(&self.steps, move |job| job.step(&index));
-        let Some(account) = &self.account else { return step.await };
+        let Some(quota) = &self.quota else { return step.await };
         let _turn = self.turns.acquire(1).await;
-        account.throttle(QuotaKey::RequestPercentage);
-        account.wait().await;
-        account.metered(step).await
+        quota.throttle(QuotaKey::RequestPercentage);
+        quota.wait().await;
+        quota.metered(step).await
     }
 
     /// Returns whether there are more records to read.

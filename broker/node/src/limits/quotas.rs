@@ -1,14 +1,14 @@
 //! Enforces [client quotas](vltava_metadata::quotas) on this node.
 //!
 //! ```text
-//! connection, HTTP request or query ──▶ Account ──▶ Bucket: one for all clients that share a quota
+//! connection, HTTP request or query ──▶ ClientQuota ──▶ Bucket: one for all clients that share a quota
 //! ```
 //!
 //! Work is charged after it was admitted, and whoever leaves a bucket in debt waits until that debt is paid.
 //! So the clients of a bucket take turns, and a request that is larger than the quota still succeeds. Nothing
 //! here survives a restart.
 //!
-//! **Invariant:** buckets that no account uses are dropped once they are refilled, and a user cannot leave
+//! **Invariant:** buckets that no client uses are dropped once they are refilled, and a user cannot leave
 //! many more than `IDLE_BUCKETS_MAX` of them behind by changing its client id.
 
 use std::collections::{HashMap, HashSet};
@@ -22,15 +22,15 @@ use tokio::time::Instant;
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::quotas::{NAME_BYTES_MAX, Name, Quota, QuotaEntity, QuotaKey, Quotas};
 
-pub use self::account::Account;
 pub(crate) use self::audit::AuditQuota;
 use self::bucket::{Bucket, Shape};
 pub use self::bucket::{Throttled, ThrottledName};
+pub use self::client::ClientQuota;
 pub(crate) use self::pipelines::PipelineQuota;
 
-mod account;
 mod audit;
 mod bucket;
+mod client;
 mod idempotency;
 mod pipelines;
 
@@ -61,7 +61,7 @@ pub struct ClientQuotas {
     controller_windows: Windows,
     /// Whether any quota is set.
     is_on: AtomicBool,
-    /// Rises with each change of the quotas, so that accounts look for their buckets again.
+    /// Rises with each change of the quotas, so that clients look for their buckets again.
     generation: AtomicU64,
     table: Mutex<Table>,
     /// `max.connection.creation.rate`, if it is set.
@@ -167,7 +167,7 @@ impl ClientQuotas {
         }
     }
 
-    /// Whether any user, client id or address has a quota. If not, clients need no [`Account`].
+    /// Whether any user, client id or address has a quota. If not, clients need no [`ClientQuota`].
     pub fn is_on(&self) -> bool {
         self.is_on.load(Ordering::Relaxed)
     }

@@ -81,7 +81,7 @@ impl Runner<'_> {
         inspect: fn(&Plan) -> Option<T>,
     ) -> Result<Option<T>, Stop> {
         let found = self.session.access().inspect_writer(topic, inspect);
-        self.session.wait(self.session.account.metered(found))
+        self.session.wait(self.session.quota.metered(found))
     }
 
     fn indexable_table(&mut self, name: &Name) -> Result<Declaration, Stop> {

@@ -127,7 +127,7 @@ async fn admit(
     from.admit(access)?;
     if ["/health", "/metrics"].contains(&route) {
         // These pages have their own threads.
-        usage.account(access);
+        usage.quota(access);
         return Ok(());
     }
     usage.keep_turn(access, Turn::Page).await?;

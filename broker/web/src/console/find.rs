@@ -55,7 +55,7 @@ async fn search(
     {
         return Err(ApiError::missing("topic", topic));
     }
-    let account = cx.admit_reading().await?;
+    let quota = cx.admit_reading().await?;
     let text = given(query.text);
     if let Some(text) = &text
         && let Err(error) = Pattern::check(cx.access(), text.clone()).await
@@ -82,7 +82,7 @@ async fn search(
         includes_remote: version
             .map_or_else(Since::default, |(version, _)| Since::new(version, query.remote)),
     };
-    let charge = SearchCharge::start(&account, cx.access().metadata().brokers().len());
+    let charge = SearchCharge::start(&quota, cx.access().metadata().brokers().len());
     let responses = cx.collector.query_all(search).await;
     charge.end(responses.parts.iter().map(|part| part.took_us));
     let (missing, mut parts) = (responses.missing(), responses.parts);
@@ -101,7 +101,7 @@ async fn search(
         .filter(|it| topic.as_ref().is_none_or(|name| it.name == **name));
     let leaderless = searched.map(|topic| cx.collector.leaderless(topic, &missing)).sum();
     let found = SearchResult { leaderless, ..SearchResult::merge(parts, limit) };
-    Ok(charged(&account, Json(found).into_response()))
+    Ok(charged(&quota, Json(found).into_response()))
 }
 
 async fn record(
@@ -109,10 +109,10 @@ async fn record(
     Query(query): Query<RecordQuery>,
 ) -> Result<Response, ApiError> {
     cx.check_records()?;
-    let account = cx.admit_reading().await?;
+    let quota = cx.admit_reading().await?;
     let traced = trace(&cx.collector, query).await.map_err(|error| match error {
         TraceError::NotFound(text) => ApiError::NotFound(text.to_owned()),
         TraceError::Unavailable(text) => ApiError::Unavailable(text.to_owned()),
     })?;
-    Ok(charged(&account, Json(traced).into_response()))
+    Ok(charged(&quota, Json(traced).into_response()))
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use axum::body::HttpBody;
 use axum::response::Response;
 use vltava_metadata::quotas::QuotaKey;
-use vltava_node::limits::quotas::Account;
+use vltava_node::limits::quotas::ClientQuota;
 
 use super::context::RequestContext;
 use super::error::ApiError;
@@ -18,35 +18,35 @@ use crate::http::quota;
 impl RequestContext {
     /// Waits until the user's quotas admit a request for records, unless that takes long. A user's reads run
     /// one at a time, so each is charged before the next one is admitted.
-    pub(super) async fn admit_reading(&self) -> Result<Arc<Account>, ApiError> {
+    pub(super) async fn admit_reading(&self) -> Result<Arc<ClientQuota>, ApiError> {
         if !self.is_reading.swap(true, Ordering::Relaxed) {
             self.usage.keep_turn(self.access(), Turn::Read).await.map_err(ApiError::OverQuota)?;
         }
-        let account = quota::account(self.access());
+        let quota = quota::of_request(self.access());
         for key in [QuotaKey::RequestPercentage, QuotaKey::ConsumerByteRate] {
-            quota::admit(&account, key).await.map_err(ApiError::OverQuota)?;
+            quota::admit(&quota, key).await.map_err(ApiError::OverQuota)?;
         }
-        Ok(account)
+        Ok(quota)
     }
 
     /// Waits until the user's quota admits the creation or deletion of partitions, and charges them.
     pub(super) async fn admit_mutation(&self, partitions: usize) -> Result<(), ApiError> {
-        let (account, key) = (quota::account(self.access()), QuotaKey::ControllerMutationRate);
-        quota::admit(&account, key).await.map_err(ApiError::OverQuota)?;
-        account.charge(key, partitions as f64);
+        let (quota, key) = (quota::of_request(self.access()), QuotaKey::ControllerMutationRate);
+        quota::admit(&quota, key).await.map_err(ApiError::OverQuota)?;
+        quota.charge(key, partitions as f64);
         Ok(())
     }
 }
 
 /// Charges the body of a response with records.
-pub(super) fn charged(account: &Account, response: Response) -> Response {
-    account.charge(QuotaKey::ConsumerByteRate, response.body().size_hint().lower() as f64);
+pub(super) fn charged(quota: &ClientQuota, response: Response) -> Response {
+    quota.charge(QuotaKey::ConsumerByteRate, response.body().size_hint().lower() as f64);
     response
 }
 
 /// Charges the processing time of a search on all nodes when it is dropped, so also if its client leaves.
 pub(super) struct SearchCharge<'a> {
-    account: &'a Account,
+    quota: &'a ClientQuota,
     started: Instant,
     nodes: u32,
     /// The sum of what the nodes have reported.
@@ -54,8 +54,8 @@ pub(super) struct SearchCharge<'a> {
 }
 
 impl<'a> SearchCharge<'a> {
-    pub(super) fn start(account: &'a Account, nodes: usize) -> Self {
-        Self { account, started: Instant::now(), nodes: nodes as u32, took: None }
+    pub(super) fn start(quota: &'a ClientQuota, nodes: usize) -> Self {
+        Self { quota, started: Instant::now(), nodes: nodes as u32, took: None }
     }
 
     /// `took_us` is what each node has reported.
@@ -68,6 +68,6 @@ impl Drop for SearchCharge<'_> {
     fn drop(&mut self) {
         let took = self.took.unwrap_or_else(|| self.started.elapsed() * self.nodes);
         // A search sleeps as long as it works.
-        self.account.charge_time(took / 2);
+        self.quota.charge_time(took / 2);
     }
 }

@@ -128,15 +128,15 @@ async fn records(
     let topic = readable(&cx, &name)?;
     let partitions = params.partitions(topic.partitions.len())?;
     let query = params.query(&topic, partitions.clone())?;
-    let account = cx.admit_reading().await?;
+    let quota = cx.admit_reading().await?;
     if let Some(text) = &query.text
         && let Err(error) = Pattern::check(cx.access(), text.clone()).await
     {
         let error = format!("This regular expression is not valid: {error}.");
         return Err(ApiError::field("text", error));
     }
-    let page = read(&cx, &topic, &query, SearchCharge::start(&account, nodes(&cx))).await?;
-    Ok(charged(&account, Json(PageResponse { page, partitions }).into_response()))
+    let page = read(&cx, &topic, &query, SearchCharge::start(&quota, nodes(&cx))).await?;
+    Ok(charged(&quota, Json(PageResponse { page, partitions }).into_response()))
 }
 
 /// One record, with more of its value.
@@ -153,8 +153,8 @@ async fn record(
         return Err(ApiError::field("partition", "A record is in one partition."));
     }
     let query = Browse { value_bytes: SINGLE_BYTES_MAX, ..params.query(&topic, partitions)? };
-    let account = cx.admit_reading().await?;
-    let page = read(&cx, &topic, &query, SearchCharge::start(&account, 1)).await?;
+    let quota = cx.admit_reading().await?;
+    let page = read(&cx, &topic, &query, SearchCharge::start(&quota, 1)).await?;
     if !page.unread.is_empty() {
         return Err(ApiError::Unavailable("The record's partition cannot be read now.".to_owned()));
     }
@@ -162,7 +162,7 @@ async fn record(
     let missing = "There is no record at this offset. It was deleted or compacted, is not written \
                    yet, or is the marker of a transaction.";
     let record = record.ok_or_else(|| ApiError::NotFound(missing.to_owned()))?;
-    Ok(charged(&account, Json(record).into_response()))
+    Ok(charged(&quota, Json(record).into_response()))
 }
 
 fn nodes(cx: &RequestContext) -> usize {

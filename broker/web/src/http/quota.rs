@@ -6,7 +6,7 @@ use std::time::Duration;
 use vltava_metadata::limits::{Exceeded, Limit};
 use vltava_metadata::quotas::QuotaKey;
 use vltava_node::access::Access;
-use vltava_node::limits::quotas::{Account, HTTP_CLIENT_ID};
+use vltava_node::limits::quotas::{ClientQuota, HTTP_CLIENT_ID};
 use vltava_node::resources::Exhausted;
 
 /// A request waits at most this long for its quota. Waiting occupies one of few connections.
@@ -54,17 +54,17 @@ impl OverQuota {
     }
 }
 
-/// The account of a request.
-pub(crate) fn account(access: &Access) -> Arc<Account> {
-    access.account(HTTP_CLIENT_ID)
+/// The quotas of a request.
+pub(crate) fn of_request(access: &Access) -> Arc<ClientQuota> {
+    access.quota(HTTP_CLIENT_ID)
 }
 
 /// Waits until the quota of this key admits a request, unless that takes long.
-pub(crate) async fn admit(account: &Account, key: QuotaKey) -> Result<(), OverQuota> {
-    let delay = account.throttle(key);
+pub(crate) async fn admit(quota: &ClientQuota, key: QuotaKey) -> Result<(), OverQuota> {
+    let delay = quota.throttle(key);
     if delay > WAIT_MAX {
         return Err(OverQuota { cause: Cause::Quota { key }, seconds: delay.as_secs() + 1 });
     }
-    account.wait().await;
+    quota.wait().await;
     Ok(())
 }

@@ -10,7 +10,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use vltava_metadata::quotas::QuotaKey;
 use vltava_node::access::Access;
-use vltava_node::limits::quotas::Account;
+use vltava_node::limits::quotas::ClientQuota;
 use vltava_node::resources::Held;
 use vltava_node::tasks::WorkTime;
 
@@ -22,7 +22,7 @@ use super::quota::{self, OverQuota};
 #[derive(Debug, Default)]
 pub(crate) struct Usage {
     /// Not set while the cluster has no quotas.
-    account: OnceLock<Arc<Account>>,
+    quota: OnceLock<Arc<ClientQuota>>,
     work: WorkTime,
     turns: Turns,
     /// The memory for responses to the caller. It is set with the first turn.
@@ -36,7 +36,7 @@ pub(crate) async fn measure(
     next: Next,
 ) -> Response {
     let usage = Arc::new(Usage {
-        account: OnceLock::new(),
+        quota: OnceLock::new(),
         work: WorkTime::default(),
         turns,
         responses: OnceLock::new(),
@@ -51,20 +51,20 @@ impl Usage {
         extensions.get().expect("the router adds it to every request")
     }
 
-    /// The account of the caller, if the cluster has quotas. From now on, the request is charged to it.
-    pub(crate) fn account(&self, access: &Access) -> Option<&Arc<Account>> {
+    /// The quotas of the caller, if the cluster has any. From now on, the request is charged to them.
+    pub(crate) fn quota(&self, access: &Access) -> Option<&Arc<ClientQuota>> {
         let open = || {
-            let account = quota::account(access);
-            let charged = Arc::clone(&account);
+            let quota = quota::of_request(access);
+            let charged = Arc::clone(&quota);
             self.work.on_end(move |time| charged.charge_time(time));
-            account
+            quota
         };
-        access.has_quotas().then(|| self.account.get_or_init(open))
+        access.has_quotas().then(|| self.quota.get_or_init(open))
     }
 
     /// Waits for a turn of the caller, unless that takes long.
     pub(crate) async fn turn(&self, access: &Access, turn: Turn) -> Result<Held, OverQuota> {
-        self.account(access);
+        self.quota(access);
         self.responses.get_or_init(|| ResponseMemory::of(access));
         self.turns.take(access, turn).await
     }
@@ -79,23 +79,23 @@ impl Usage {
 
     /// Waits until the caller's quota of this key admits the request, unless that takes long.
     pub(crate) async fn admit(&self, access: &Access, key: QuotaKey) -> Result<(), OverQuota> {
-        let Some(account) = self.account(access) else { return Ok(()) };
-        quota::admit(account, key).await
+        let Some(quota) = self.quota(access) else { return Ok(()) };
+        quota::admit(quota, key).await
     }
 
     /// Waits until a stream of records may continue, however long that takes. Cancel-safe.
     pub(crate) async fn pace(&self, access: &Access) {
-        let Some(account) = self.account(access) else { return };
-        account.charge_time(self.work.take());
-        account.throttle(QuotaKey::RequestPercentage);
-        account.throttle(QuotaKey::ProducerByteRate);
-        account.wait().await;
+        let Some(quota) = self.quota(access) else { return };
+        quota.charge_time(self.work.take());
+        quota.throttle(QuotaKey::RequestPercentage);
+        quota.throttle(QuotaKey::ProducerByteRate);
+        quota.wait().await;
     }
 
     /// Charges bytes of records.
     pub(crate) fn charge(&self, key: QuotaKey, bytes: usize) {
-        if let Some(account) = self.account.get() {
-            account.charge(key, bytes as f64);
+        if let Some(quota) = self.quota.get() {
+            quota.charge(key, bytes as f64);
         }
     }
 

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use vltava_metadata::quotas::QuotaKey;
 use vltava_streams::log_access::quota::{Admission, TaskQuota, Usage};
 
-use super::{Account, ClientQuotas, PIPELINES_CLIENT_ID};
+use super::{ClientQuota, ClientQuotas, PIPELINES_CLIENT_ID};
 
 const KEYS: [QuotaKey; 3] =
     [QuotaKey::ProducerByteRate, QuotaKey::ConsumerByteRate, QuotaKey::RequestPercentage];
@@ -32,7 +32,7 @@ pub(crate) struct PipelineQuota {
 /// What the tasks of one user share.
 #[derive(Debug)]
 pub(super) struct Owner {
-    account: Account,
+    quota: ClientQuota,
     /// Tokio grants this lock in the order of the requests.
     queue: Arc<Mutex<()>>,
 }
@@ -43,8 +43,8 @@ impl PipelineQuota {
         let mut owners = quotas.pipeline_owners.lock();
         let known = owners.get(user).and_then(Weak::upgrade);
         let owner = known.unwrap_or_else(|| {
-            let account = Account::new(quotas.clone(), user, PIPELINES_CLIENT_ID);
-            let owner = Arc::new(Owner { account, queue: Arc::default() });
+            let quota = ClientQuota::new(quotas.clone(), user, PIPELINES_CLIENT_ID);
+            let owner = Arc::new(Owner { quota, queue: Arc::default() });
             owners.retain(|_, other| other.strong_count() > 0);
             owners.insert(user.to_owned(), Arc::downgrade(&owner));
             owner
@@ -56,11 +56,11 @@ impl PipelineQuota {
 impl TaskQuota for PipelineQuota {
     fn admit(&mut self, waker: &Waker) -> Admission {
         if self.waiting.is_empty() {
-            let account = &self.owner.account;
-            if !self.quotas.is_on() || KEYS.iter().all(|key| account.window(*key).is_none()) {
+            let quota = &self.owner.quota;
+            if !self.quotas.is_on() || KEYS.iter().all(|key| quota.window(*key).is_none()) {
                 return Admission::Unlimited;
             }
-            if !KEYS.iter().any(|key| account.is_in_debt(*key)) {
+            if !KEYS.iter().any(|key| quota.is_in_debt(*key)) {
                 return Admission::Granted;
             }
             self.waiting.spawn_on(self.owner.clone().wait_for_turn(), &self.runtime);
@@ -76,10 +76,10 @@ impl TaskQuota for PipelineQuota {
     }
 
     fn charge(&mut self, usage: Usage) {
-        let account = &self.owner.account;
-        account.charge(QuotaKey::ConsumerByteRate, usage.read_bytes as f64);
-        account.charge(QuotaKey::ProducerByteRate, usage.written_bytes as f64);
-        account.charge_time(usage.cpu_time);
+        let quota = &self.owner.quota;
+        quota.charge(QuotaKey::ConsumerByteRate, usage.read_bytes as f64);
+        quota.charge(QuotaKey::ProducerByteRate, usage.written_bytes as f64);
+        quota.charge_time(usage.cpu_time);
         drop(self.turn.take());
     }
 }
@@ -88,9 +88,9 @@ impl Owner {
     async fn wait_for_turn(self: Arc<Self>) -> OwnedMutexGuard<()> {
         let turn = self.queue.clone().lock_owned().await;
         for key in KEYS {
-            self.account.throttle(key);
+            self.quota.throttle(key);
         }
-        self.account.wait().await;
+        self.quota.wait().await;
         turn
     }
 }

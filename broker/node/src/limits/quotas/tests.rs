@@ -35,9 +35,9 @@ fn set(node: &ClientQuotas, key: QuotaKey, rows: &[Row<'_>]) {
     node.follow(&Arc::new(quotas));
 }
 
-fn produce(account: &Account, bytes: f64) -> Duration {
-    account.charge(PRODUCE, bytes);
-    account.throttle(PRODUCE)
+fn produce(quota: &ClientQuota, bytes: f64) -> Duration {
+    quota.charge(PRODUCE, bytes);
+    quota.throttle(PRODUCE)
 }
 
 /// Clients of one user send as fast as they may. Some reconnect with a new id instead of waiting.
@@ -55,18 +55,18 @@ async fn greedy_clients_get_their_rate_in_random_histories() {
             let (node, log) = (node.clone(), log.clone());
             let mut random = ChaCha8Rng::seed_from_u64(random.next_u64());
             running.spawn(async move {
-                let mut account = Account::new(node.clone(), "ada", "first");
+                let mut quota = ClientQuota::new(node.clone(), "ada", "first");
                 loop {
-                    account.join(PRODUCE);
-                    account.wait().await;
+                    quota.join(PRODUCE);
+                    quota.wait().await;
                     if start.elapsed() >= RUN {
                         return;
                     }
                     let bytes = 1 + random.next_u64() % rate;
                     log.lock().push((start.elapsed().as_secs_f64(), client, bytes as f64));
-                    produce(&account, bytes as f64);
+                    produce(&quota, bytes as f64);
                     if client % 2 == 1 {
-                        account = Account::new(node.clone(), "ada", &bytes.to_string());
+                        quota = ClientQuota::new(node.clone(), "ada", &bytes.to_string());
                     }
                 }
             });
@@ -104,30 +104,31 @@ async fn clients_share_a_bucket_if_they_agree_in_the_parts_of_its_entity() {
         ("", "*", [false, true]),
     ] {
         let node = node(&[(user, client_id, 100.0)]);
-        assert_eq!(produce(&Account::new(node.clone(), "ada", "a"), 300.0), 2 * SECOND);
+        assert_eq!(produce(&ClientQuota::new(node.clone(), "ada", "a"), 300.0), 2 * SECOND);
         let others = [("ada", "b"), ("bob", "a")];
-        let delayed = others.map(|(user, id)| Account::new(node.clone(), user, id).join(PRODUCE));
+        let delayed =
+            others.map(|(user, id)| ClientQuota::new(node.clone(), user, id).join(PRODUCE));
         assert_eq!(delayed, expected, "{user} {client_id}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn unused_quota_is_saved_up_to_all_windows() {
-    let account = Account::new(node(&[("ada", "", 100.0)]), "ada", "a");
-    assert_eq!(produce(&account, 100.0), Duration::ZERO);
+    let quota = ClientQuota::new(node(&[("ada", "", 100.0)]), "ada", "a");
+    assert_eq!(produce(&quota, 100.0), Duration::ZERO);
     advance(100 * SECOND).await;
-    assert_eq!(produce(&account, 1_100.0), Duration::ZERO);
-    assert_eq!(produce(&account, 100.0), SECOND);
+    assert_eq!(produce(&quota, 1_100.0), Duration::ZERO);
+    assert_eq!(produce(&quota, 100.0), SECOND);
 }
 
 #[tokio::test(start_paused = true)]
 async fn change_of_a_quota_shortens_a_wait_and_never_prolongs_it() {
     let node = node(&[("ada", "", 100.0)]);
-    let account = Account::new(node.clone(), "ada", "a");
-    assert_eq!(produce(&account, 1_700.0), 16 * SECOND);
+    let quota = ClientQuota::new(node.clone(), "ada", "a");
+    assert_eq!(produce(&quota, 1_700.0), 16 * SECOND);
     for (rows, seconds) in [(&[("ada", "", 400.0)][..], 4), (&[("ada", "", 1.0)], 4), (&[], 0)] {
         set(&node, PRODUCE, rows);
-        assert_eq!(account.remaining(), seconds * SECOND, "{rows:?}");
+        assert_eq!(quota.remaining(), seconds * SECOND, "{rows:?}");
     }
     assert!(!node.is_on() && node.throttled().is_empty());
 }
@@ -136,7 +137,7 @@ async fn change_of_a_quota_shortens_a_wait_and_never_prolongs_it() {
 async fn changing_client_ids_take_bounded_memory() {
     let node = node(&[("", "*", 100.0)]);
     let buckets = || node.table.lock().buckets.len();
-    let send = |user, id: &str| produce(&Account::new(node.clone(), user, id), 200.0);
+    let send = |user, id: &str| produce(&ClientQuota::new(node.clone(), user, id), 200.0);
     let delays: Vec<_> = (0..5_000).map(|id| send("eve", &id.to_string())).collect();
     assert!(buckets() <= 2 * IDLE_BUCKETS_MAX + 1, "{}", buckets());
     assert!(delays[0] == SECOND && delays[4_999] > 1_000 * SECOND);
@@ -150,12 +151,12 @@ async fn changing_client_ids_take_bounded_memory() {
 async fn extreme_rates_and_amounts_do_not_overflow() {
     for key in [PRODUCE, QuotaKey::RequestPercentage, QuotaKey::ControllerMutationRate] {
         let node = node(&[]);
-        let account = Account::new(node.clone(), "ada", "a");
+        let quota = ClientQuota::new(node.clone(), "ada", "a");
         for (rate, is_delayed) in [(f64::MIN_POSITIVE, true), (f64::MAX, false)] {
             set(&node, key, &[("*", "", rate)]);
-            (0..20).for_each(|_| account.charge(key, 1e9));
-            assert_eq!(!account.throttle(key).is_zero(), is_delayed);
-            assert_eq!(account.next_check().is_some(), is_delayed);
+            (0..20).for_each(|_| quota.charge(key, 1e9));
+            assert_eq!(!quota.throttle(key).is_zero(), is_delayed);
+            assert_eq!(quota.next_check().is_some(), is_delayed);
         }
     }
 }
@@ -165,14 +166,14 @@ async fn processing_time_includes_blocking_work_and_its_wait_is_limited() {
     const KEY: QuotaKey = QuotaKey::RequestPercentage;
     let node = node(&[]);
     set(&node, KEY, &[("ada", "", 50.0)]);
-    let account = Account::new(node.clone(), "ada", "a");
-    account.charge_time(2 * SECOND);
-    assert_eq!(account.throttle(KEY), 3 * SECOND);
+    let quota = ClientQuota::new(node.clone(), "ada", "a");
+    quota.charge_time(2 * SECOND);
+    assert_eq!(quota.throttle(KEY), 3 * SECOND);
     let work = || std::thread::sleep(Duration::from_millis(5));
-    account.metered(async { crate::tasks::spawn_blocking(work).await.unwrap() }).await;
-    assert!(account.throttle(KEY) >= 3 * SECOND + Duration::from_millis(10));
-    account.charge_time(1_000 * SECOND);
-    assert_eq!(account.throttle(KEY), 11 * SECOND);
+    quota.metered(async { crate::tasks::spawn_blocking(work).await.unwrap() }).await;
+    assert!(quota.throttle(KEY) >= 3 * SECOND + Duration::from_millis(10));
+    quota.charge_time(1_000 * SECOND);
+    assert_eq!(quota.throttle(KEY), 11 * SECOND);
 }
 
 #[tokio::test(start_paused = true)]
@@ -204,11 +205,11 @@ async fn node_accepts_connections_at_its_rate() {
 #[tokio::test(start_paused = true)]
 async fn statistics_count_overlapping_delays_once_and_expire() {
     let node = node(&[("ada", "", 100.0)]);
-    let account = Account::new(node.clone(), "ada", "a");
-    assert!(produce(&account, 100.0).is_zero() && node.throttled().is_empty());
-    assert_eq!([produce(&account, 100.0), produce(&account, 100.0)], [SECOND, 2 * SECOND]);
+    let quota = ClientQuota::new(node.clone(), "ada", "a");
+    assert!(produce(&quota, 100.0).is_zero() && node.throttled().is_empty());
+    assert_eq!([produce(&quota, 100.0), produce(&quota, 100.0)], [SECOND, 2 * SECOND]);
     advance(5 * SECOND).await;
-    assert_eq!(produce(&account, 400.0), SECOND);
+    assert_eq!(produce(&quota, 400.0), SECOND);
     advance(5 * SECOND).await;
     let (_, _, Throttled { times, since, delayed, .. }) = node.throttled().remove(0);
     assert_eq!((times, since, delayed), (3, 10 * SECOND, 3 * SECOND));
@@ -220,7 +221,7 @@ async fn statistics_count_overlapping_delays_once_and_expire() {
 #[tokio::test(start_paused = true)]
 async fn default_client_id_is_shared_between_users_except_over_http() {
     let node = node(&[("", "*", 100.0)]);
-    let send = |user, id| produce(&Account::new(node.clone(), user, id), 200.0);
+    let send = |user, id| produce(&ClientQuota::new(node.clone(), user, id), 200.0);
     assert_eq!([send("eve", "a"), send("ada", "a")], [SECOND, 3 * SECOND]);
     assert_eq!([send("eve", HTTP_CLIENT_ID), send("ada", HTTP_CLIENT_ID)], [SECOND, SECOND]);
 }
@@ -229,7 +230,7 @@ async fn default_client_id_is_shared_between_users_except_over_http() {
 async fn client_that_has_left_is_not_reported_with_a_quota_that_it_no_longer_has() {
     for raised in [&[("*", "", 900.0)][..], &[("*", "", 100.0), ("ada", "", 900.0)]] {
         let node = node(&[("*", "", 100.0)]);
-        produce(&Account::new(node.clone(), "ada", "a"), 1e6);
+        produce(&ClientQuota::new(node.clone(), "ada", "a"), 1e6);
         assert_eq!(node.throttled().len(), 1);
         set(&node, PRODUCE, raised);
         assert_eq!(node.throttled(), []);
@@ -276,7 +277,7 @@ async fn downloads_get_the_rate_of_all_clients_of_their_user() {
     set(&node, key, &[("*", "", 100.0), ("ada", "backfill", 400.0), ("eve", "*", 100.0)]);
     let admitted = |bytes| ["ada", "bob", "eve"].map(|user| node.charge_download(user, bytes));
     assert_eq!(admitted(900), [false, false, true]);
-    assert!(!Account::new(node.clone(), "bob", "a").is_in_debt(key));
+    assert!(!ClientQuota::new(node.clone(), "bob", "a").is_in_debt(key));
     advance(SECOND).await;
     assert_eq!(admitted(0), [true, false, true]);
 }

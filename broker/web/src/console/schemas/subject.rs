@@ -96,7 +96,7 @@ pub(super) async fn subject(
     Query(params): Query<SubjectParams>,
 ) -> Result<Response, ApiError> {
     let (registry, subject) = (cx.access().schemas(), names::subject(&params.subject)?);
-    let account = cx.admit_reading().await?;
+    let quota = cx.admit_reading().await?;
     let mut versions = registry.versions(&subject, Deleted::Include).await?;
     versions.reverse();
     let latest = versions.iter().find(|it| !it.is_deleted).or(versions.first());
@@ -138,7 +138,7 @@ pub(super) async fn subject(
         referenced_by_count,
         comparison,
     };
-    Ok(charged(&account, Json(page).into_response()))
+    Ok(charged(&quota, Json(page).into_response()))
 }
 
 /// The compatibility level of a subject or of the registry, and whether it is inherited.

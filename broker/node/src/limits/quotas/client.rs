@@ -27,7 +27,7 @@ const KEYS: [QuotaKey; 4] = [
 /// Charges the work of one client to its buckets, and knows how long it has to wait. It follows changes of
 /// the quotas. Its methods must not get [`QuotaKey::ConnectionCreationRate`].
 #[derive(Debug)]
-pub struct Account {
+pub struct ClientQuota {
     quotas: Arc<ClientQuotas>,
     user: Arc<str>,
     client_id: Arc<str>,
@@ -57,7 +57,7 @@ impl KeyState {
     }
 }
 
-impl Account {
+impl ClientQuota {
     pub fn new(quotas: Arc<ClientQuotas>, user: &str, client_id: &str) -> Self {
         let (user, client_id) = (user.into(), shortened(client_id).into());
         Self { quotas, user, client_id, work: WorkTime::default(), state: Mutex::default() }
