@@ -41,7 +41,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use vltava_node::limits::request_memory::{Held, RequestMemory};
+use vltava_node::limits::request_memory::{RequestMemory, RequestReservation};
 use vltava_node::security::login::LoggedIn;
 use vltava_node::telemetry::metrics::{ConnectionMetrics, Histogram};
 use vltava_protocol::messages::ResponseFrame;
@@ -245,7 +245,7 @@ pub struct Connection<S, V> {
 /// A request whose order is not fixed yet, and the memory reserved for its frame.
 struct Starting {
     stage: Boxed<Stage>,
-    _held: Held,
+    _held: RequestReservation,
 }
 
 impl<S, V> Connection<S, V>

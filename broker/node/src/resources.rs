@@ -15,7 +15,7 @@ use vltava_protocol::record::memory::BatchMemory;
 pub use self::cpu::{CpuPool, cores, pause, run_holding};
 pub use self::fixed::FixedPool;
 pub(crate) use self::machine::anonymous_bytes;
-pub use self::pool::{Exhausted, Held, Pool, PoolLimits};
+pub use self::pool::{Exhausted, Pool, PoolLimits, Reservation};
 
 mod cpu;
 mod fixed;
@@ -273,7 +273,7 @@ mod tests {
             let (pool, query) = (resources.pool(Use::Queries), resources.query_bytes());
             let sample_and_write = query / 4 + MIB / 4;
             assert!(3 * query + sample_and_write <= pool.total(), "{mib}");
-            let fill = |user: &str| -> Vec<Held> {
+            let fill = |user: &str| -> Vec<Reservation> {
                 std::iter::from_fn(|| pool.of(Some(user)).try_reserve(MIB / 4).ok()).collect()
             };
             let _ada = fill("ada");

@@ -36,7 +36,7 @@ use self::guard::Guard;
 use self::secrets::SecretFile;
 pub use self::stats::{Problem, WorkerStats};
 use crate::clock::Clock;
-use crate::resources::{Held, Pool, Resources, Use};
+use crate::resources::{Pool, Reservation, Resources, Use};
 use crate::security::outbound;
 use crate::tasks::{self, Task};
 use crate::telemetry::metrics::Histogram;
@@ -258,7 +258,7 @@ impl fmt::Debug for DirectWorker {
 struct Call {
     answer: oneshot::Receiver<Result<Answer, Error>>,
     /// The answer counts until the task has applied it, and drops this.
-    held: Option<Held>,
+    held: Option<Reservation>,
     _task: Task,
 }
 

@@ -19,7 +19,7 @@ use vltava_node::access::handshakes::Handshakes;
 use vltava_node::limits::quotas::ClientQuota;
 use vltava_node::limits::request_memory::UNCOUNTED_BYTES;
 use vltava_node::listener::Shutdown;
-use vltava_node::resources::{Held, Use};
+use vltava_node::resources::{Reservation, Use};
 use vltava_node::security::tls::ClientCertificate;
 use vltava_sql::{SqlError, SqlState};
 
@@ -60,7 +60,7 @@ pub(crate) struct Connection {
     input: BytesMut,
     output: BytesMut,
     /// The memory of the last message, if that is large.
-    held: Option<Held>,
+    held: Option<Reservation>,
     /// Whether a message could not be encoded, so that the output is unusable.
     is_broken: bool,
 }

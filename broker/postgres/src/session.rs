@@ -26,7 +26,7 @@ use pgwire::messages::extendedquery::{
 use pgwire::messages::response::{CommandComplete, EmptyQueryResponse, ReadyForQuery};
 use pgwire::messages::startup::ParameterStatus;
 use tokio::time::Instant;
-use vltava_node::resources::{Held, Pool, Use};
+use vltava_node::resources::{Pool, Reservation, Use};
 use vltava_query::Client;
 use vltava_sql::{SqlError, SqlState};
 
@@ -296,7 +296,7 @@ impl Session {
     }
 
     /// Reserves the memory of something that is kept under this name.
-    fn reserve(&self, name: &str, bytes: usize) -> Result<Option<Held>, SqlError> {
+    fn reserve(&self, name: &str, bytes: usize) -> Result<Option<Reservation>, SqlError> {
         if name.is_empty() && bytes <= UNNAMED_BYTES_FREE {
             return Ok(None);
         }

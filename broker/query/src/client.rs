@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use vltava_monitor::collect::Collector;
 use vltava_node::limits::quotas::ClientQuota;
-use vltava_node::resources::Held;
+use vltava_node::resources::Reservation;
 use vltava_node::tasks::{WorkTime, spawn, spawn_blocking};
 use vltava_sql::answer::Line;
 use vltava_sql::ast::Statement;
@@ -40,7 +40,7 @@ pub struct Response {
     /// `None` once the last line is ready.
     chunks: Option<mpsc::Receiver<Vec<Line>>>,
     /// For the rows of a lookup.
-    _memory: Option<Held>,
+    _memory: Option<Reservation>,
 }
 
 impl Client {
@@ -169,7 +169,7 @@ impl Client {
         Session::new(self.collector.clone(), self.capacity.clone(), self.front_end.clone())
     }
 
-    async fn reserve_thread(&self) -> Result<Held, SqlError> {
+    async fn reserve_thread(&self) -> Result<Reservation, SqlError> {
         let deadline = tokio::time::Instant::now() + ADMISSION_WAIT;
         self.capacity.pool(Activity::Thread).reserve(1, deadline).await.map_err(|_| {
             let help = "close a cursor, try again, or use another node";

@@ -8,7 +8,7 @@ use vltava_metadata::image::TopicImage;
 use vltava_node::access::Access;
 use vltava_node::access::look_up::{Found, Keys, LookupError};
 use vltava_node::limits::quotas::ClientQuota;
-use vltava_node::resources::{Held, Use};
+use vltava_node::resources::{Reservation, Use};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{TopicName, TopicPartition};
 use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Record};
@@ -37,13 +37,13 @@ pub(super) struct Reusable {
     lookup: Lookup,
     topic: Weak<TopicImage>,
     bound_at: Instant,
-    _memory: Held,
+    _memory: Reservation,
 }
 
 /// The result of [`Reusable::execute`].
 pub(super) enum Reused {
     /// The whole response and its memory.
-    Done(Vec<Line>, Held),
+    Done(Vec<Line>, Reservation),
     MustScan(String),
     Failed(SqlError),
 }

@@ -19,7 +19,7 @@ use vltava_monitor::collect::Collector;
 use vltava_monitor::collect::visible::{RECORDS_HIDDEN, shows_records};
 use vltava_node::access::Access;
 use vltava_node::limits::quotas::ClientQuota;
-use vltava_node::resources::{Exhausted, Held, Use};
+use vltava_node::resources::{Exhausted, Reservation, Use};
 use vltava_node::tasks::spawn_blocking;
 use vltava_schemas::wire::SchemaKey;
 use vltava_sql::answer::Line;
@@ -77,8 +77,8 @@ impl From<RunError> for Stop {
 
 /// Allows a query or a sample to run until it is dropped.
 pub(super) struct Place {
-    _permit: Held,
-    memory: Vec<Held>,
+    _permit: Reservation,
+    memory: Vec<Reservation>,
 }
 
 /// A request in progress. Its methods block.
@@ -259,8 +259,9 @@ impl Session {
     }
 
     /// Reserves the place of a query, and so its memory. The memory of its `lookups` becomes a part of that.
-    pub(super) fn admit(&self, is_stream: bool, lookups: Vec<Held>) -> Result<Place, Stop> {
-        let bytes = self.query_bytes().saturating_sub(lookups.iter().map(Held::amount).sum());
+    pub(super) fn admit(&self, is_stream: bool, lookups: Vec<Reservation>) -> Result<Place, Stop> {
+        let bytes =
+            self.query_bytes().saturating_sub(lookups.iter().map(Reservation::amount).sum());
         let mut place = if is_stream {
             self.reserve(Activity::Stream, "queries with EMIT CHANGES", bytes, SHORT_ADMISSION_WAIT)
         } else {

@@ -2,7 +2,7 @@
 
 use vltava_node::access::Access;
 use vltava_node::access::append::NotCommitted;
-use vltava_node::resources::Held;
+use vltava_node::resources::Reservation;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::TopicId;
 use vltava_sql::write::Record;
@@ -23,7 +23,7 @@ pub(super) struct Staged {
     /// The partition count with which the keys were located, if the topic is a table.
     pub(super) partition_count: Option<i32>,
     pub(super) records: Vec<Record>,
-    pub(super) memory: Held,
+    pub(super) memory: Reservation,
 }
 
 impl Writes {

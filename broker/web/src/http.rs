@@ -44,7 +44,7 @@ use self::admission::InProgress;
 pub(crate) use self::origin_guard::{Exposure, name_of};
 use self::requester::CurrentLogin;
 pub(crate) use self::requester::Requester;
-pub(crate) use self::response_memory::{Reservation, ResponseMemory};
+pub(crate) use self::response_memory::{ResponseMemory, ResponseReservation};
 use self::socket::Socket;
 
 pub(crate) mod admission;

@@ -44,7 +44,7 @@ use crate::http::routing::{get, post};
 use crate::http::usage::{self, Usage};
 use crate::http::{
     Exposure, HttpConfig, HttpServer, HttpShutdown, HttpTls, LINGER_TIMEOUT, Requester,
-    Reservation, ResponseMemory,
+    ResponseMemory, ResponseReservation,
 };
 
 mod body;
@@ -186,7 +186,7 @@ impl Api {
     }
 
     /// Reserves memory for a response.
-    async fn reserve(&self, bytes: usize) -> Result<Reservation, RestError> {
+    async fn reserve(&self, bytes: usize) -> Result<ResponseReservation, RestError> {
         ResponseMemory::of(&self.access).reserve(bytes).await.ok_or_else(RestError::busy)
     }
 

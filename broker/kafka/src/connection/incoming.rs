@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt};
-use vltava_node::limits::request_memory::{Held, RequestMemory, UNCOUNTED_BYTES};
+use vltava_node::limits::request_memory::{RequestMemory, RequestReservation, UNCOUNTED_BYTES};
 use vltava_node::resources;
 use vltava_protocol::frame::{FRAME_LENGTH_BYTES, FrameDecoder, FrameError};
 
@@ -41,7 +41,7 @@ const _: () = assert!(BUFFER_BYTES_MAX <= UNCOUNTED_BYTES);
 #[derive(Debug)]
 pub(super) struct Frame {
     pub(super) bytes: Bytes,
-    pub(super) held: Held,
+    pub(super) held: RequestReservation,
 }
 
 /// The reading half of a connection.
@@ -50,17 +50,17 @@ pub(super) struct Incoming {
     memory: RequestMemory,
     buffer: BytesMut,
     /// The memory reserved for keeping a large buffer.
-    kept: Option<resources::Held>,
+    kept: Option<resources::Reservation>,
     /// The size of the next buffer.
     buffer_bytes: usize,
     small_reads: u32,
     /// The length of the last frame, up to [`FRAME_AT_ONCE_BYTES_MAX`].
     frame_bytes: usize,
     /// The memory reserved for the frame that is being received.
-    held: Held,
+    held: RequestReservation,
     /// How much of that frame had arrived at the last check.
     seen: usize,
-    growing: Option<Pin<Box<dyn Future<Output = Held> + Send>>>,
+    growing: Option<Pin<Box<dyn Future<Output = RequestReservation> + Send>>>,
 }
 
 /// The result of reading from the socket.
@@ -81,7 +81,7 @@ impl Incoming {
             buffer_bytes: BUFFER_BYTES_MIN,
             small_reads: 0,
             frame_bytes: 0,
-            held: Held::default(),
+            held: RequestReservation::default(),
             seen: 0,
             growing: None,
         }

@@ -527,7 +527,7 @@ async fn stalled_large_request_releases_memory_to_others() {
         fixture.client.write_all(&request[..1 << 19]).await.unwrap();
         tokio::task::yield_now().await;
     }
-    assert!(memory.is_contended(&Held::default()));
+    assert!(memory.is_contended(&RequestReservation::default()));
     let mut good = fixture_with(1 << 20, &config);
     good.client.write_all(&request).await.unwrap();
     assert_eq!(good.receive().await, 1);

@@ -12,7 +12,7 @@ use vltava_coordinator::group::streams::member::StreamsHeartbeat;
 use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_metadata::decide::{ControlError, NewTopic};
 use vltava_metadata::security::Operation;
-use vltava_node::resources::Held;
+use vltava_node::resources::Reservation;
 use vltava_node::tasks;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
@@ -102,7 +102,11 @@ fn start_creation(cx: &RequestContext, group_id: String, topics: Vec<TopicInfo>)
 }
 
 /// Creates as many topics as possible. The error describes the first one that is still missing.
-async fn create(cx: &RequestContext, topics: Vec<NewTopic>, memory: Held) -> Result<(), String> {
+async fn create(
+    cx: &RequestContext,
+    topics: Vec<NewTopic>,
+    memory: Reservation,
+) -> Result<(), String> {
     let (mut access, wait) = (cx.access.clone(), Duration::from_millis(CREATION_WAIT_MS.into()));
     if tokio::time::timeout(wait, access.admit_changes()).await.is_err() {
         return Err("the user has reached a limit of the audit log".to_owned());

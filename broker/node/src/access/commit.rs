@@ -34,7 +34,7 @@ use super::append::{BATCH_BYTES_MAX, NotCommitted, RECORD_OVERHEAD_BYTES, check_
 use super::transaction::VERIFICATION_MAX;
 use crate::peers::hello::Purpose;
 use crate::peers::request::{PeerRequest, THIS_NODE};
-use crate::resources::{FixedPool, Held, Pool, Use};
+use crate::resources::{FixedPool, Pool, Reservation, Use};
 use crate::router::{FailedAttempt, Retry};
 use crate::tasks::Tasks;
 
@@ -148,7 +148,7 @@ impl Access {
     fn divide_records(
         &self,
         records: Vec<StatementRecords>,
-        copies: &mut Vec<Held>,
+        copies: &mut Vec<Reservation>,
     ) -> Result<Vec<(TransactionPartition, Batches)>, NotCommitted> {
         let mut topics: BTreeMap<TopicId, (Vec<i32>, Vec<Record>)> = BTreeMap::new();
         for (id, count, records) in records {

@@ -29,7 +29,7 @@ use crate::indexes::{KEY_BYTES_MAX, Miss, is_indexed};
 use crate::limits::quotas::ClientQuota;
 use crate::peers::hello::Purpose;
 use crate::peers::request::PeerRequest;
-use crate::resources::{Held, Use};
+use crate::resources::{Reservation, Use};
 use crate::tasks::WorkTime;
 
 /// The most keys and prefixes of a lookup, and their total size.
@@ -55,7 +55,7 @@ pub struct Found {
     /// The partitions in which an open transaction holds back the newest records.
     pub held: Vec<HeldRange>,
     /// The reservation for a large result. Keep it for as long as the records.
-    pub memory: Option<Held>,
+    pub memory: Option<Reservation>,
 }
 
 /// Why a lookup has no result.
@@ -140,7 +140,7 @@ impl Access {
             return Err(scan("the keys are too many or too long for a lookup"));
         }
         let mut attempts = self.read_attempts(Instant::now() + UNAVAILABLE_MAX);
-        let mut memory: Option<Held> = None;
+        let mut memory: Option<Reservation> = None;
         let is_planted = planted("a prepared statement outlives a permission");
         let operation = if is_planted { Operation::Describe } else { Operation::Read };
         loop {

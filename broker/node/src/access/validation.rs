@@ -35,7 +35,7 @@ use super::Access;
 use super::schemas::{RegistryError, Schemas};
 use crate::partition::Partition;
 use crate::partition::admission::Admission;
-use crate::resources::{Held, Use};
+use crate::resources::{Reservation, Use};
 use crate::{Node, tasks};
 
 mod check;
@@ -243,7 +243,7 @@ impl Pass<'_> {
     async fn run_attempt(
         self,
         user: &str,
-        memory: Option<Held>,
+        memory: Option<Reservation>,
         records: &Bytes,
         now: Timestamp,
     ) -> Outcome {

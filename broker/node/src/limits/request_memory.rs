@@ -22,7 +22,7 @@
 //! While requests wait for memory, it is *contended*, and the connections of slow senders are closed. So a
 //! client cannot hold memory without sending anything.
 //!
-//! Waiting is first come, first served, and cancel-safe: memory is released when the [`Held`] is dropped.
+//! Waiting is first come, first served, and cancel-safe: memory is released when its reservation is dropped.
 
 use crate::resources::{self, Pool, PoolLimits, Use};
 
@@ -51,13 +51,13 @@ pub struct RequestMemory {
 
 /// The memory that a request holds.
 #[derive(Debug, Default)]
-pub struct Held {
+pub struct RequestReservation {
     bytes: usize,
     /// Whether it covers a complete request of one step.
     is_small: bool,
-    permit: Option<resources::Held>,
-    express: Option<resources::Held>,
-    allowance: Option<resources::Held>,
+    permit: Option<resources::Reservation>,
+    express: Option<resources::Reservation>,
+    allowance: Option<resources::Reservation>,
 }
 
 impl RequestMemory {
@@ -92,7 +92,7 @@ impl RequestMemory {
 
     /// Allows a connection to keep the buffer of a request of `bytes`, if there is memory for that. Users
     /// with limits keep none.
-    pub fn keep(&self, bytes: usize) -> Option<resources::Held> {
+    pub fn keep(&self, bytes: usize) -> Option<resources::Reservation> {
         if self.is_limited || bytes > self.kept.total() {
             return None;
         }
@@ -125,7 +125,7 @@ impl RequestMemory {
     }
 
     /// Whether other requests wait for the memory that `held` holds.
-    pub fn is_contended(&self, held: &Held) -> bool {
+    pub fn is_contended(&self, held: &RequestReservation) -> bool {
         if held.allowance.is_some() {
             return self.pools_for(held.bytes).iter().any(|pool| !pool.has(1));
         }
@@ -133,25 +133,35 @@ impl RequestMemory {
     }
 
     /// Adds the next step towards the `total` bytes of a request. Waits until there is memory for it.
-    pub async fn grow(self, mut held: Held, total: usize) -> Held {
+    pub async fn grow(self, mut held: RequestReservation, total: usize) -> RequestReservation {
         if held.express.is_some() {
             held.bytes = total;
             return held;
         }
         if self.is_oversized(total) {
             let express = Some(self.express.acquire(1).await);
-            return Held { bytes: total, express, ..Held::default() };
+            return RequestReservation { bytes: total, express, ..RequestReservation::default() };
         }
         if self.is_limited {
             let [allowance, half] = self.pools_for(total);
             let allowance = Some(allowance.acquire(total).await);
             let permit = Some(half.acquire(total).await);
-            return Held { bytes: total, permit, allowance, ..Held::default() };
+            return RequestReservation {
+                bytes: total,
+                permit,
+                allowance,
+                ..RequestReservation::default()
+            };
         }
         let step = (total - held.bytes.min(total)).min(STEP_BYTES);
         if total <= STEP_BYTES {
             let permit = self.small.acquire(step).await;
-            return Held { bytes: total, is_small: true, permit: Some(permit), ..Held::default() };
+            return RequestReservation {
+                bytes: total,
+                is_small: true,
+                permit: Some(permit),
+                ..RequestReservation::default()
+            };
         }
         tokio::select! {
             biased;
@@ -171,7 +181,7 @@ impl RequestMemory {
     }
 }
 
-impl Held {
+impl RequestReservation {
     /// How many bytes of the request may be in memory.
     pub fn bytes(&self) -> usize {
         self.bytes.max(UNCOUNTED_BYTES)
@@ -202,9 +212,9 @@ mod tests {
         }
     }
 
-    type Growing = std::pin::Pin<Box<dyn Future<Output = Held>>>;
+    type Growing = std::pin::Pin<Box<dyn Future<Output = RequestReservation>>>;
 
-    fn grow(memory: &RequestMemory, held: Held, total: usize) -> Growing {
+    fn grow(memory: &RequestMemory, held: RequestReservation, total: usize) -> Growing {
         Box::pin(memory.clone().grow(held, total))
     }
 
@@ -212,7 +222,7 @@ mod tests {
     fn memory_is_granted_in_steps_and_released_on_drop() {
         let memory = RequestMemory::new(Some(8 * STEP_BYTES));
         let total = STEP_BYTES + 1;
-        let held = poll_once(&mut grow(&memory, Held::default(), total)).unwrap();
+        let held = poll_once(&mut grow(&memory, RequestReservation::default(), total)).unwrap();
         assert_eq!((held.bytes(), memory.held_bytes()), (STEP_BYTES, STEP_BYTES));
         let held = poll_once(&mut grow(&memory, held, total)).unwrap();
         assert_eq!((held.bytes(), memory.held_bytes()), (total, total));
@@ -224,20 +234,21 @@ mod tests {
     fn one_request_completes_when_memory_is_exhausted() {
         let memory = RequestMemory::new(Some(4 * STEP_BYTES));
         let total = 100 * STEP_BYTES;
-        let parts: Vec<Held> = (0..2)
-            .map(|_| poll_once(&mut grow(&memory, Held::default(), total)).unwrap())
+        let parts: Vec<RequestReservation> = (0..2)
+            .map(|_| poll_once(&mut grow(&memory, RequestReservation::default(), total)).unwrap())
             .collect();
         let mut parts = parts.into_iter();
         let first = poll_once(&mut grow(&memory, parts.next().unwrap(), total)).unwrap();
         assert_eq!(first.bytes(), total, "express, to the end");
         assert!(memory.is_contended(&first));
         // A small request is not affected.
-        let small = poll_once(&mut grow(&memory, Held::default(), STEP_BYTES)).unwrap();
+        let small =
+            poll_once(&mut grow(&memory, RequestReservation::default(), STEP_BYTES)).unwrap();
         assert!(!memory.is_contended(&small));
         drop(small);
         let mut second = grow(&memory, parts.next().unwrap(), total);
         assert!(poll_once(&mut second).is_none());
-        let mut third = grow(&memory, Held::default(), total);
+        let mut third = grow(&memory, RequestReservation::default(), total);
         assert!(poll_once(&mut third).is_none());
         drop(first);
         let second = poll_once(&mut second).unwrap();
@@ -245,49 +256,63 @@ mod tests {
         // A canceled request leaves its place to the next.
         drop(third);
         drop(second);
-        assert_eq!((memory.held_bytes(), memory.is_contended(&Held::default())), (0, false));
-        assert!(poll_once(&mut grow(&memory, Held::default(), total)).is_some());
+        assert_eq!(
+            (memory.held_bytes(), memory.is_contended(&RequestReservation::default())),
+            (0, false)
+        );
+        assert!(poll_once(&mut grow(&memory, RequestReservation::default(), total)).is_some());
     }
 
     #[test]
     fn request_larger_than_the_limit_is_admitted_alone() {
         let memory = RequestMemory::new(Some(1));
-        let mut held = Held::default();
+        let mut held = RequestReservation::default();
         while held.bytes() < 10 * STEP_BYTES {
             held = poll_once(&mut grow(&memory, held, 10 * STEP_BYTES)).unwrap();
         }
-        assert!(poll_once(&mut grow(&memory, Held::default(), 10 * STEP_BYTES)).is_none());
+        assert!(
+            poll_once(&mut grow(&memory, RequestReservation::default(), 10 * STEP_BYTES)).is_none()
+        );
         drop(held);
-        assert!(poll_once(&mut grow(&memory, Held::default(), 10 * STEP_BYTES)).is_some());
+        assert!(
+            poll_once(&mut grow(&memory, RequestReservation::default(), 10 * STEP_BYTES)).is_some()
+        );
     }
 
     #[test]
     fn users_leave_memory_for_each_other_and_for_super_users() {
         let memory = RequestMemory::new(Some(32 * STEP_BYTES));
-        let fill = |user: &str, total: usize| -> Vec<Held> {
+        let fill = |user: &str, total: usize| -> Vec<RequestReservation> {
             let mut memory = memory.clone();
             memory.limit_to(user);
-            std::iter::from_fn(|| poll_once(&mut grow(&memory, Held::default(), total))).collect()
+            std::iter::from_fn(|| {
+                poll_once(&mut grow(&memory, RequestReservation::default(), total))
+            })
+            .collect()
         };
         let oversized = fill("eve", 100 * STEP_BYTES);
         assert_eq!((oversized.len(), memory.held_bytes()), (1, 0));
         for (total, expected) in [(STEP_BYTES, [8, 6, 0]), (2 * STEP_BYTES, [4, 3, 0])] {
             let held = ["eve", "ada", "bob"].map(|user| fill(user, total));
             assert_eq!(held.each_ref().map(Vec::len), expected);
-            assert!(poll_once(&mut grow(&memory, Held::default(), total)).is_some());
+            assert!(poll_once(&mut grow(&memory, RequestReservation::default(), total)).is_some());
         }
     }
 
     #[test]
     fn small_requests_wait_for_each_other_only() {
         let memory = RequestMemory::new(Some(4 * STEP_BYTES));
-        let two: Vec<Held> = (0..2)
-            .map(|_| poll_once(&mut grow(&memory, Held::default(), STEP_BYTES)).unwrap())
+        let two: Vec<RequestReservation> = (0..2)
+            .map(|_| {
+                poll_once(&mut grow(&memory, RequestReservation::default(), STEP_BYTES)).unwrap()
+            })
             .collect();
         assert!(memory.is_contended(&two[0]));
-        let mut third = grow(&memory, Held::default(), STEP_BYTES);
+        let mut third = grow(&memory, RequestReservation::default(), STEP_BYTES);
         assert!(poll_once(&mut third).is_none());
-        assert!(poll_once(&mut grow(&memory, Held::default(), STEP_BYTES + 1)).is_some());
+        assert!(
+            poll_once(&mut grow(&memory, RequestReservation::default(), STEP_BYTES + 1)).is_some()
+        );
         drop(two);
         assert!(poll_once(&mut third).is_some());
     }

@@ -14,7 +14,7 @@ use vltava_replication::replica::raft_node::{Batches, ColdRead};
 use vltava_streams::weighted::planted;
 
 use super::Partition;
-use crate::resources::{Held, Pool};
+use crate::resources::{Pool, Reservation};
 use crate::tasks;
 
 /// The size of a read, unless its first batch is larger.
@@ -56,7 +56,7 @@ impl Partition {
     }
 
     /// Reads and sends up to `bytes`, for which `held` was reserved. Blocks on the disk.
-    fn read_and_send(&self, read: ColdRead, held: Held, bytes: usize) -> Option<Oversized> {
+    fn read_and_send(&self, read: ColdRead, held: Reservation, bytes: usize) -> Option<Oversized> {
         let follower = read.to;
         let started = self.replica.lock().start_read(read)?;
         let batches = match started.first_batch_bytes() {
@@ -116,7 +116,7 @@ async fn catch_up(own: Weak<Partition>, memory: Pool, mut read: ColdRead) {
 /// A batch that keeps the reservation of its read.
 struct ReservedBatch {
     batch: Bytes,
-    _reservation: Arc<Held>,
+    _reservation: Arc<Reservation>,
 }
 
 impl AsRef<[u8]> for ReservedBatch {
@@ -126,7 +126,7 @@ impl AsRef<[u8]> for ReservedBatch {
 }
 
 /// Makes the batches own as much of the reservation as they need, and releases the rest.
-fn owning(batches: Batches, mut held: Held) -> Batches {
+fn owning(batches: Batches, mut held: Reservation) -> Batches {
     held.shrink_to(batches.iter().map(|(.., batch)| batch.len() + BATCH_OVERHEAD_BYTES).sum());
     let held = Arc::new(held);
     let own = |batch| Bytes::from_owner(ReservedBatch { batch, _reservation: held.clone() });

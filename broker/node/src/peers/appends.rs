@@ -43,7 +43,7 @@ use vltava_replication::leaders::{LeaderTable, NOBODY};
 use super::hello::Purpose;
 use super::intake::Intake;
 use super::{Expected, Peers};
-use crate::resources::{Held, Pool, Use};
+use crate::resources::{Pool, Reservation, Use};
 use crate::tasks;
 
 /// The size of an append's header, without the length.
@@ -128,7 +128,7 @@ struct Outgoing {
     append: Append,
     answer: Answer,
     /// Reserves capacity for its bytes until it is answered.
-    capacity: Held,
+    capacity: Reservation,
 }
 
 /// The connections for appends to other nodes.
@@ -162,7 +162,7 @@ impl Capacity {
         (self.shared.total() + self.own.total()) / APPEND_BYTES_MIN
     }
 
-    fn try_reserve(&self, bytes: usize) -> Option<Held> {
+    fn try_reserve(&self, bytes: usize) -> Option<Reservation> {
         self.shared.try_reserve(bytes).or_else(|_| self.own.try_reserve(bytes)).ok()
     }
 }
@@ -262,7 +262,7 @@ async fn send(peers: Weak<Peers>, node: NodeId, mut appends: mpsc::Receiver<Outg
 
 /// The pending appends of one connection.
 struct Waiting {
-    answers: HashMap<u64, (AppendSession, Answer, Held)>,
+    answers: HashMap<u64, (AppendSession, Answer, Reservation)>,
     next_id: u64,
     /// When the last answer arrived, or the first append began to wait.
     heard: Instant,

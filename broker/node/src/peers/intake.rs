@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::Instant;
 
-use crate::limits::request_memory::{Held, RequestMemory};
+use crate::limits::request_memory::{RequestMemory, RequestReservation};
 
 /// How many bytes are read at a time, and how many a connection may hold without taking
 /// from the shared limit.
@@ -30,10 +30,10 @@ const LENGTH_BYTES: usize = size_of::<u32>();
 pub(super) struct Intake {
     pub(super) buffer: BytesMut,
     memory: RequestMemory,
-    held: Held,
+    held: RequestReservation,
     /// Waits for more memory. Kept when a read is canceled, so that the next one does not lose its place in
     /// the queue.
-    growing: Option<Pin<Box<dyn Future<Output = Held> + Send>>>,
+    growing: Option<Pin<Box<dyn Future<Output = RequestReservation> + Send>>>,
     /// When bytes last arrived.
     came: Instant,
     /// How long the connection may be silent in the middle of a frame.
@@ -44,7 +44,7 @@ pub(super) struct Intake {
 
 impl Intake {
     pub(super) fn new(memory: RequestMemory) -> Self {
-        let (buffer, held, now) = (BytesMut::new(), Held::default(), Instant::now());
+        let (buffer, held, now) = (BytesMut::new(), RequestReservation::default(), Instant::now());
         let silent_max = SILENT_TIMEOUTS * Duration::from_millis(super::TIMEOUT_MS_DEFAULT.into());
         Self { buffer, memory, held, growing: None, came: now, silent_max, last_check: (now, 0) }
     }
@@ -67,7 +67,7 @@ impl Intake {
         stream: &mut (impl AsyncRead + Unpin),
     ) -> io::Result<usize> {
         if self.buffer.len() < READ_BYTES {
-            self.held = Held::default();
+            self.held = RequestReservation::default();
         }
         while self.growing.is_some() || self.buffer.len() >= self.capacity() {
             let total = self.total().max(self.buffer.len() + 1);
@@ -175,7 +175,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn waiting_for_memory_keeps_the_reservation() {
         let memory = RequestMemory::new(Some(1 << 20));
-        let step = || memory.clone().grow(Held::default(), 1 << 20);
+        let step = || memory.clone().grow(RequestReservation::default(), 1 << 20);
         let (first, second) = (step().await, step().await);
         let others = memory.clone().grow(second, 1 << 20).await;
         drop(first);

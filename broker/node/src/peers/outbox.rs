@@ -25,12 +25,12 @@ use vltava_replication::codec::{PeerFrame, message_bytes};
 use vltava_replication::leaders::Leader;
 use vltava_replication::replica::message::{PeerBody, PeerMessage};
 
-pub use self::held::CommitStreak;
-use self::held::Held;
+pub use self::deferred_commits::CommitStreak;
+use self::deferred_commits::DeferredCommits;
 use super::frame_writer::FrameWriter;
 use crate::wakeups::{self, Consumer};
 
-mod held;
+mod deferred_commits;
 
 /// The maximum number of queued bytes. An empty queue accepts a message of any size.
 const WAITING_BYTES_MAX: usize = 32 << 20;
@@ -111,7 +111,7 @@ struct Waiting {
     /// Whether deferrable messages wait for `deferral`.
     is_deferring: bool,
     deferral: Pin<Box<Sleep>>,
-    held: Held,
+    deferred_commits: DeferredCommits,
     /// The link's task, while it waits.
     link: Option<Waker>,
     writer: Weak<tokio::sync::Mutex<FrameWriter>>,
@@ -134,7 +134,7 @@ impl Waiting {
     }
 
     fn poll_due(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        for message in self.held.poll_expired(cx) {
+        for message in self.deferred_commits.poll_expired(cx) {
             self.bytes += message_bytes(&message);
             self.messages.push_back(message);
             self.is_due = true;
@@ -185,7 +185,7 @@ impl Outbox {
         let mut guard = self.waiting.lock();
         let Some(waiting) = &mut *guard else { return false };
         if urgency == Urgency::Replaceable {
-            if waiting.held.add(message) {
+            if waiting.deferred_commits.add(message) {
                 drop(guard);
                 self.wake();
             }
@@ -201,7 +201,7 @@ impl Outbox {
         if is_full && urgency != Urgency::Reserved {
             return false;
         }
-        waiting.held.remove(message.to);
+        waiting.deferred_commits.remove(message.to);
         waiting.bytes += bytes;
         waiting.messages.push_back(message);
         let is_urgent = matches!(urgency, Urgency::Urgent | Urgency::Reserved);
@@ -237,7 +237,7 @@ impl Outbox {
             last_urgent: None,
             is_deferring: false,
             deferral: Box::pin(tokio::time::sleep(DEFER_MAX)),
-            held: Held::new(),
+            deferred_commits: DeferredCommits::new(),
             link: None,
             writer,
         });

@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-use super::{FixedPool, Held, Pool};
+use super::{FixedPool, Pool, Reservation};
 use crate::host;
 use crate::tasks::spawn_blocking;
 
@@ -25,7 +25,7 @@ impl CpuPool {
     }
 
     /// Waits for the turn of `user`, for work that the caller starts itself.
-    pub(crate) async fn permit(&self, user: &str) -> Held {
+    pub(crate) async fn permit(&self, user: &str) -> Reservation {
         self.0.of(Some(user)).acquire(1).await
     }
 
@@ -68,7 +68,7 @@ pub fn cores() -> usize {
 /// Runs `work` on the blocking pool, and propagates its panics. `held` is released when the work ends, which
 /// may be after this future was dropped.
 pub async fn run_holding<T: Send + 'static>(
-    held: Held,
+    held: Reservation,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
     let done = spawn_blocking(move || {

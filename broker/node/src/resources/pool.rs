@@ -55,7 +55,7 @@ struct Common {
 
 /// A part of a pool. Dropping it releases that part.
 #[derive(Debug)]
-pub struct Held {
+pub struct Reservation {
     pool: Pool,
     amount: usize,
 }
@@ -151,13 +151,13 @@ impl Pool {
         self.claims(amount).into_iter().flatten().all(|(it, count)| it.available_permits() >= count)
     }
 
-    /// A reservation of 0, which can [grow](Held::grow_to).
-    pub fn nothing(&self) -> Held {
-        Held { pool: self.clone(), amount: 0 }
+    /// A reservation of 0, which can [grow](Reservation::grow_to).
+    pub fn nothing(&self) -> Reservation {
+        Reservation { pool: self.clone(), amount: 0 }
     }
 
     /// Reserves `amount` without waiting.
-    pub fn try_reserve(&self, amount: usize) -> Result<Held, Exhausted> {
+    pub fn try_reserve(&self, amount: usize) -> Result<Reservation, Exhausted> {
         let amount = self.counted(amount);
         let mut permits = [None, None, None];
         for (permit, claim) in permits.iter_mut().zip(self.claims(amount)) {
@@ -175,14 +175,18 @@ impl Pool {
     }
 
     /// Reserves `amount`, and waits for it at most until `deadline`.
-    pub async fn reserve(&self, amount: usize, deadline: Instant) -> Result<Held, Exhausted> {
+    pub async fn reserve(
+        &self,
+        amount: usize,
+        deadline: Instant,
+    ) -> Result<Reservation, Exhausted> {
         let held = timeout_at(deadline, self.acquire(amount)).await;
         held.map_err(|_| self.reject(amount))
     }
 
     /// Reserves `amount`, however long that takes. Callers that already hold a part of this pool could wait
     /// for each other forever: they need a deadline, or another way to make progress.
-    pub async fn acquire(&self, amount: usize) -> Held {
+    pub async fn acquire(&self, amount: usize) -> Reservation {
         if let Ok(held) = self.try_reserve(amount) {
             return held;
         }
@@ -215,12 +219,12 @@ impl Pool {
         amount.min(limit).min(u32::MAX as usize)
     }
 
-    fn hold(&self, amount: usize, permits: [Option<SemaphorePermit<'_>>; 3]) -> Held {
+    fn hold(&self, amount: usize, permits: [Option<SemaphorePermit<'_>>; 3]) -> Reservation {
         for permit in permits.into_iter().flatten() {
             permit.forget();
         }
         self.common.used.fetch_add(amount, Ordering::Relaxed);
-        Held { pool: self.clone(), amount }
+        Reservation { pool: self.clone(), amount }
     }
 
     fn reject(&self, amount: usize) -> Exhausted {
@@ -240,7 +244,7 @@ impl Pool {
     }
 }
 
-impl Held {
+impl Reservation {
     /// How much is held.
     pub fn amount(&self) -> usize {
         self.amount
@@ -277,7 +281,7 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.shrink_to(0);
     }

@@ -18,7 +18,7 @@ use super::connection::{Connection, Pool};
 use super::guard::Guard;
 use super::secrets::{SecretFile, Secrets};
 use crate::clock::Clock;
-use crate::resources::{self, Held};
+use crate::resources::{self, Reservation};
 
 /// The largest response.
 pub(super) const ANSWER_BYTES_MAX: usize = 16 << 20;
@@ -45,7 +45,7 @@ pub(super) struct Client {
 /// The body of an answer with a status of 2xx, and its memory.
 pub(super) struct Answer {
     pub(super) body: Bytes,
-    pub(super) held: Option<Held>,
+    pub(super) held: Option<Reservation>,
 }
 
 /// As [`CallError`]. The texts are printable ASCII.

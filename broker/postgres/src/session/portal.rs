@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use vltava_node::resources::Held;
+use vltava_node::resources::Reservation;
 use vltava_query::{Prepared, Response};
 use vltava_sql::answer::Line;
 use vltava_sql::ast::Statement;
@@ -38,7 +38,7 @@ pub(super) struct Portal {
     arguments: Option<Vec<Argument>>,
     /// `None` before the start and after the end.
     response: Option<Response>,
-    memory: Option<Held>,
+    memory: Option<Reservation>,
 }
 
 /// How the execution of a portal has ended.

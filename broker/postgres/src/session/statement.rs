@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use pgwire::messages::data::RowDescription;
-use vltava_node::resources::Held;
+use vltava_node::resources::Reservation;
 use vltava_query::Prepared;
 use vltava_sql::ast::{SessionStatement, Statement};
 use vltava_sql::{Column, ColumnType, SqlError, SqlState, TEXT_BYTES_MAX};
@@ -26,7 +26,7 @@ pub(super) struct Parsed {
     /// The types of its parameters, and the OIDs by which the client knows them.
     pub(super) types: Vec<ColumnType>,
     pub(super) oids: Vec<u32>,
-    pub(super) memory: Option<Held>,
+    pub(super) memory: Option<Reservation>,
 }
 
 pub(super) enum Command {

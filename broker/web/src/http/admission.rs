@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use vltava_monitor::search::{BUDGET_MS_MAX, OVERRUN_MAX};
 use vltava_node::access::Access;
-use vltava_node::resources::{Exhausted, FixedPool, Held, Pool, PoolLimits};
+use vltava_node::resources::{Exhausted, FixedPool, Pool, PoolLimits, Reservation};
 
 use super::quota::OverQuota;
 
@@ -42,7 +42,7 @@ impl InProgress {
         }
     }
 
-    pub(super) fn admit(&self, user: &str, address: IpAddr) -> Result<Vec<Held>, OverQuota> {
+    pub(super) fn admit(&self, user: &str, address: IpAddr) -> Result<Vec<Reservation>, OverQuota> {
         let of_user = self.by_user.of(Some(user)).try_reserve(1);
         let of_user =
             of_user.map_err(|limit| OverQuota::limit(user, limit, "requests in progress"))?;
@@ -54,7 +54,7 @@ impl InProgress {
         }
     }
 
-    pub(super) fn admit_monitoring(&self, user: &str) -> Option<Held> {
+    pub(super) fn admit_monitoring(&self, user: &str) -> Option<Reservation> {
         self.monitoring.of(Some(user)).try_reserve(1).ok()
     }
 }
@@ -108,7 +108,7 @@ impl Default for Turns {
 }
 
 impl Turns {
-    pub(super) async fn take(&self, access: &Access, turn: Turn) -> Result<Held, OverQuota> {
+    pub(super) async fn take(&self, access: &Access, turn: Turn) -> Result<Reservation, OverQuota> {
         let pool = access.portion(&self.0[turn as usize]);
         let held = pool.reserve(1, Instant::now() + TURN_WAIT_MAX).await;
         held.map_err(|limit| {

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 use vltava_metadata::security::credentials::Secret;
 use vltava_node::access::Access;
 use vltava_node::limits::connections::{ActiveRequest, Slot};
-use vltava_node::resources::Held;
+use vltava_node::resources::Reservation;
 use vltava_node::security::login::LoggedIn;
 
 use super::Client;
@@ -35,7 +35,7 @@ struct Inner {
     active: OnceLock<ActiveRequest<Client>>,
     in_progress: Arc<InProgress>,
     /// Its part of `in_progress`.
-    held: OnceLock<Vec<Held>>,
+    held: OnceLock<Vec<Reservation>>,
     current: CurrentLogin,
     /// The user of the connection's certificate.
     certified: Option<LoggedIn>,

@@ -9,7 +9,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use tokio::time::Instant;
 use vltava_node::access::Access;
-use vltava_node::resources::{FixedPool, Held, Pool, Use};
+use vltava_node::resources::{FixedPool, Pool, Reservation, Use};
 
 use super::socket::CHECK_INTERVAL;
 
@@ -23,7 +23,7 @@ pub(crate) struct ResponseMemory(Pool);
 
 /// Memory for one response.
 #[derive(Debug)]
-pub(crate) struct Reservation(Held);
+pub(crate) struct ResponseReservation(Reservation);
 
 impl Default for ResponseMemory {
     fn default() -> Self {
@@ -38,8 +38,8 @@ impl ResponseMemory {
     }
 
     /// Reserves `bytes`, at most the caller's limit; `None` if other responses hold the memory for too long.
-    pub(crate) async fn reserve(&self, bytes: usize) -> Option<Reservation> {
-        Reservation(self.0.nothing()).grow(bytes).await
+    pub(crate) async fn reserve(&self, bytes: usize) -> Option<ResponseReservation> {
+        ResponseReservation(self.0.nothing()).grow(bytes).await
     }
 
     /// Whether a request waits for memory.
@@ -48,7 +48,7 @@ impl ResponseMemory {
     }
 }
 
-impl Reservation {
+impl ResponseReservation {
     /// Grows the reservation to `bytes` or more; `None` if other responses hold the memory for too long.
     pub(crate) async fn grow(mut self, bytes: usize) -> Option<Self> {
         if bytes > self.0.amount() {
@@ -75,7 +75,7 @@ impl Reservation {
 
 struct Unsent {
     bytes: Vec<u8>,
-    _reservation: Reservation,
+    _reservation: ResponseReservation,
 }
 
 impl AsRef<[u8]> for Unsent {
@@ -94,7 +94,7 @@ mod tests {
     async fn growing_responses_do_not_wait_for_each_other() {
         let memory = ResponseMemory::default();
         let (first, second) = (memory.reserve(1).await.unwrap(), memory.reserve(1).await.unwrap());
-        let send = async |small: Reservation| small.grow(usize::MAX).await.is_some();
+        let send = async |small: ResponseReservation| small.grow(usize::MAX).await.is_some();
         assert_eq!(tokio::join!(send(first), send(second)), (true, true));
     }
 

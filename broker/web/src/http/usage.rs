@@ -11,7 +11,7 @@ use axum::response::Response;
 use vltava_metadata::quotas::QuotaKey;
 use vltava_node::access::Access;
 use vltava_node::limits::quotas::ClientQuota;
-use vltava_node::resources::Held;
+use vltava_node::resources::Reservation;
 use vltava_node::tasks::WorkTime;
 
 use super::ResponseMemory;
@@ -63,7 +63,7 @@ impl Usage {
     }
 
     /// Waits for a turn of the caller, unless that takes long.
-    pub(crate) async fn turn(&self, access: &Access, turn: Turn) -> Result<Held, OverQuota> {
+    pub(crate) async fn turn(&self, access: &Access, turn: Turn) -> Result<Reservation, OverQuota> {
         self.quota(access);
         self.responses.get_or_init(|| ResponseMemory::of(access));
         self.turns.take(access, turn).await

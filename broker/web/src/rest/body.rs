@@ -12,7 +12,7 @@ use axum::body::{Body, HttpBody};
 use axum::http::{HeaderMap, header};
 use bytes::{Bytes, BytesMut};
 use tokio::time::{Instant, timeout_at};
-use vltava_node::resources::{Held, Pool};
+use vltava_node::resources::{Pool, Reservation};
 
 use super::error::RestError;
 
@@ -27,9 +27,9 @@ pub(super) struct Incoming {
     body: Body,
     /// The bytes that have arrived and are still needed.
     bytes: usize,
-    held: Held,
+    held: Reservation,
     express: Pool,
-    express_permit: Option<Held>,
+    express_permit: Option<Reservation>,
 }
 
 /// The length from the headers of a request.

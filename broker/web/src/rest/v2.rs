@@ -38,7 +38,7 @@ use super::json::Format;
 use super::produce::{Draft, Outcome, produce};
 use super::strict::{AtMost, Number, Object};
 use super::{Api, content_type};
-use crate::http::Reservation;
+use crate::http::ResponseReservation;
 
 /// The content type of responses to clients that use v2's types.
 const V2_TYPE: &str = "application/vnd.kafka.v2+json";
@@ -214,7 +214,7 @@ struct Written<'a> {
 /// The response for these outcomes. The status is an error only if nothing was written.
 fn produced(
     headers: &HeaderMap,
-    reservation: Reservation,
+    reservation: ResponseReservation,
     outcomes: &[Outcome],
     [key_schema_id, value_schema_id]: [Option<u32>; 2],
 ) -> Response {
@@ -292,7 +292,7 @@ fn to_json(value: &impl Serialize) -> Vec<u8> {
 }
 
 /// A response in the content type that the client uses.
-fn respond(headers: &HeaderMap, reservation: Reservation, json: Vec<u8>) -> Response {
+fn respond(headers: &HeaderMap, reservation: ResponseReservation, json: Vec<u8>) -> Response {
     let mut response = reservation.body(json).into_response();
     let types = [header::ACCEPT, header::CONTENT_TYPE].map(|name| headers.get(name));
     let is_v2_type = |value: &HeaderValue| value.to_str().is_ok_and(|it| it.contains("vnd.kafka"));

@@ -4,7 +4,7 @@ use tokio::io::{AsyncReadExt, DuplexStream};
 use vltava_replication::codec::decode;
 use vltava_storage::ids::{LogIndex, ReplicaId};
 
-use super::held::SWEEP_INTERVAL;
+use super::deferred_commits::SWEEP_INTERVAL;
 use super::*;
 use crate::clock::Clock;
 use crate::peers::link::send_frame;

@@ -21,7 +21,7 @@ use vltava_streams::log_access::remote::{ReadError, ReadState};
 use super::frames::{PING, RECORDS_BYTES_MAX, REQUEST_BYTES_MAX, Read, Request, encode_response};
 use super::{Opened, READS_MAX};
 use crate::peers::intake::Intake;
-use crate::resources::{FixedPool, Held, Pool};
+use crate::resources::{FixedPool, Pool, Reservation};
 use crate::tasks;
 
 // The reads of clients leave room for the largest read of a pipeline.
@@ -37,7 +37,7 @@ const SLOW: Duration = Duration::from_millis(50);
 const PINGS: u32 = 2;
 
 /// A response, and the share of the limit that it holds until it is sent.
-type Queued = (u64, ReadState, Option<Held>);
+type Queued = (u64, ReadState, Option<Reservation>);
 
 /// Responds to one read, within its caller's part of the connection's limit.
 struct Responder {
@@ -167,7 +167,7 @@ impl Responder {
         &self,
         log: &Arc<dyn PartitionAccess>,
         Read { from, bytes_max, .. }: Read,
-    ) -> (ReadState, Option<Held>) {
+    ) -> (ReadState, Option<Reservation>) {
         if let Some(state) = ReadState::without_records(log.as_ref(), from, bytes_max) {
             return (state, None);
         }

@@ -13,7 +13,7 @@ use vltava_metadata::security::Principal;
 
 use crate::peers::identity::NodeIdentity;
 use crate::peers::listener::{REQUEST_TIME_MAX, REQUESTS_MAX};
-use crate::resources::{self, Held};
+use crate::resources::{self, Reservation};
 
 /// How long after its handshake a connection may start a request. So the checks of the handshake are recent,
 /// and the listener does not close the connection as idle while a request is under way.
@@ -65,7 +65,7 @@ impl Pool {
 
     /// Waits until fewer than the maximum number of requests are under way. Principals take turns, so the
     /// backlog of one user is not ahead of the requests of other users, or of the node itself.
-    pub(super) async fn permit(&self, principal: &Principal) -> Held {
+    pub(super) async fn permit(&self, principal: &Principal) -> Reservation {
         self.permits.of(Some(principal.to_string().as_str())).acquire(1).await
     }
 

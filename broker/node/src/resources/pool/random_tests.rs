@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use super::{Held, Pool, PoolLimits};
+use super::{Pool, PoolLimits, Reservation};
 
 const USERS: [Option<&str>; 4] = [None, Some("ada"), Some("bob"), Some("eve")];
 const SUPER_USER: usize = 0;
@@ -27,9 +27,9 @@ struct Request {
     /// An index of `USERS`.
     user: usize,
     amount: usize,
-    future: Pin<Box<dyn Future<Output = Held>>>,
+    future: Pin<Box<dyn Future<Output = Reservation>>>,
     woken: Arc<Woken>,
-    held: Option<Held>,
+    held: Option<Reservation>,
 }
 
 struct Model {
@@ -75,7 +75,7 @@ impl Model {
         let (PoolLimits { total, per_user, reserve }, seed) = (self.limits, self.seed);
         let (mut held, mut demand) = ([0_usize; USERS.len()], [0_usize; USERS.len()]);
         for request in &self.requests {
-            held[request.user] += request.held.as_ref().map_or(0, Held::amount);
+            held[request.user] += request.held.as_ref().map_or(0, Reservation::amount);
             demand[request.user] += request.amount;
         }
         let used: usize = held.iter().sum();

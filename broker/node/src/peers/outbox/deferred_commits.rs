@@ -36,7 +36,7 @@ impl CommitStreak {
 
 /// At most one notification for each replica of a node.
 #[derive(Debug)]
-pub(super) struct Held {
+pub(super) struct DeferredCommits {
     notifications: HashMap<ReplicaId, Notification>,
     /// One timer serves all notifications, so a busy link wakes its task only once per [`SWEEP_INTERVAL`].
     sweep: Pin<Box<Sleep>>,
@@ -50,14 +50,14 @@ struct Notification {
     is_old: bool,
 }
 
-impl Held {
+impl DeferredCommits {
     pub(super) fn new() -> Self {
         let sweep = Box::pin(tokio::time::sleep(SWEEP_INTERVAL));
         Self { notifications: HashMap::new(), sweep, is_sweeping: false }
     }
 
     /// Adds a notification in place of an earlier one. Returns whether the link's task must be woken, so that
-    /// it calls [`Held::poll_expired`].
+    /// it calls [`DeferredCommits::poll_expired`].
     pub(super) fn add(&mut self, message: PeerMessage) -> bool {
         let is_old = self.notifications.get(&message.to).is_some_and(|earlier| earlier.is_old);
         self.notifications.insert(message.to, Notification { message, is_old });
