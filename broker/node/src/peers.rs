@@ -45,10 +45,10 @@ use self::liveness::{Heard, Pauses};
 use self::messages::{Heartbeat, HeartbeatResponse};
 use self::outbox::{Lane, Outbox, Urgency};
 use self::reads::Reads;
-use self::request::pool::Pool;
+use self::request::pool::ConnectionPool;
 use self::tls::NodeTls;
 use crate::clock::Clock;
-use crate::resources::{self, Resources, Use};
+use crate::resources::{Pool, Resources, Use};
 use crate::supervisor::{Supervisor, Watchdog};
 use crate::tasks;
 
@@ -146,9 +146,9 @@ struct Peer {
     /// Its last report of its secrets and authorities.
     keys: Mutex<Option<KeyIds>>,
     /// The connections that carry requests, reads, and the requests of backups.
-    requests: Arc<Pool>,
-    reads: Arc<Pool>,
-    backups: Arc<Pool>,
+    requests: Arc<ConnectionPool>,
+    reads: Arc<ConnectionPool>,
+    backups: Arc<ConnectionPool>,
 }
 
 /// The node that is expected at an address.
@@ -212,7 +212,7 @@ impl Peers {
     }
 
     /// The memory for the records that are read from the disk for the followers on `node`.
-    pub(crate) fn catch_up_memory(&self, node: NodeId) -> resources::Pool {
+    pub(crate) fn catch_up_memory(&self, node: NodeId) -> Pool {
         self.resources.read().pool(Use::CatchUp).of(Some(&node.to_string()))
     }
 
@@ -404,9 +404,9 @@ impl Peers {
             disk_stall: Mutex::default(),
             clock_ahead_ms: Mutex::default(),
             keys: Mutex::default(),
-            requests: Arc::new(Pool::new(listener::REQUESTS_MAX)),
-            reads: Arc::new(Pool::new(listener::READS_MAX)),
-            backups: Arc::new(Pool::new(listener::REQUESTS_MAX)),
+            requests: Arc::new(ConnectionPool::new(listener::REQUESTS_MAX)),
+            reads: Arc::new(ConnectionPool::new(listener::READS_MAX)),
+            backups: Arc::new(ConnectionPool::new(listener::REQUESTS_MAX)),
         }
     }
 

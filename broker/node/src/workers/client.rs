@@ -14,11 +14,11 @@ use vltava_metadata::workers::WorkerUrl;
 use vltava_streams::log_access::calls::{CallError, CallRequest};
 
 use super::CLUSTER_HEADER;
-use super::connection::{Connection, Pool};
+use super::connection::{Connection, ConnectionPool};
 use super::guard::Guard;
 use super::secrets::{SecretFile, Secrets};
 use crate::clock::Clock;
-use crate::resources::{self, Reservation};
+use crate::resources::{Pool, Reservation};
 
 /// The largest response.
 pub(super) const ANSWER_BYTES_MAX: usize = 16 << 20;
@@ -33,13 +33,13 @@ const ERROR_BYTES_MAX: usize = 32 << 10;
 
 /// Calls one URL.
 pub(super) struct Client {
-    pub(super) pool: Pool,
+    pub(super) pool: ConnectionPool,
     timeout: Duration,
     secrets: SecretFile,
     clock: Arc<Clock>,
     /// `None` outside a node.
     guard: Option<Arc<Guard>>,
-    memory: resources::Pool,
+    memory: Pool,
 }
 
 /// The body of an answer with a status of 2xx, and its memory.
@@ -68,12 +68,12 @@ impl Client {
         secrets: SecretFile,
         clock: Arc<Clock>,
     ) -> Self {
-        let (pool, memory) = (Pool::new(url, tls), resources::Pool::new(usize::MAX));
+        let (pool, memory) = (ConnectionPool::new(url, tls), Pool::new(usize::MAX));
         Self { pool, timeout, secrets, clock, guard: None, memory }
     }
 
     /// The same client, within the rules and the memory of a node.
-    pub(super) fn of_node(self, guard: Arc<Guard>, memory: resources::Pool) -> Self {
+    pub(super) fn of_node(self, guard: Arc<Guard>, memory: Pool) -> Self {
         Self { guard: Some(guard), memory, ..self }
     }
 

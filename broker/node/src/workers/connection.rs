@@ -27,7 +27,7 @@ const RESOLVED_MAX: Duration = Duration::from_secs(1);
 const AGE_MAX: Duration = Duration::from_mins(1);
 
 /// Opens and keeps connections. It never has more than there were calls at one time.
-pub(super) struct Pool {
+pub(super) struct ConnectionPool {
     pub(super) url: WorkerUrl,
     tls: TlsConnector,
     idle: Mutex<Vec<Connection>>,
@@ -43,7 +43,7 @@ pub(super) struct Connection {
     _task: Task,
 }
 
-impl Pool {
+impl ConnectionPool {
     pub(super) fn new(url: WorkerUrl, tls: TlsConnector) -> Self {
         Self { url, tls, idle: Mutex::default(), resolved: tokio::sync::Mutex::default() }
     }

@@ -13,7 +13,7 @@ use vltava_metadata::security::Principal;
 
 use crate::peers::identity::NodeIdentity;
 use crate::peers::listener::{REQUEST_TIME_MAX, REQUESTS_MAX};
-use crate::resources::{self, Reservation};
+use crate::resources::{Pool, Reservation};
 
 /// How long after its handshake a connection may start a request. So the checks of the handshake are recent,
 /// and the listener does not close the connection as idle while a request is under way.
@@ -52,15 +52,15 @@ impl Connection {
 
 /// Limits the connections of one purpose to one node, and keeps the idle ones.
 #[derive(Debug)]
-pub(in crate::peers) struct Pool {
-    permits: resources::Pool,
+pub(in crate::peers) struct ConnectionPool {
+    permits: Pool,
     /// The most recently used one last.
     idle: Mutex<Vec<Connection>>,
 }
 
-impl Pool {
+impl ConnectionPool {
     pub(in crate::peers) fn new(connections_max: usize) -> Self {
-        Self { permits: resources::Pool::new(connections_max), idle: Mutex::default() }
+        Self { permits: Pool::new(connections_max), idle: Mutex::default() }
     }
 
     /// Waits until fewer than the maximum number of requests are under way. Principals take turns, so the
