@@ -33,7 +33,7 @@ use vltava_node::access::look_up::LookUp;
 use vltava_node::access::pipeline_control::PipelineRequest;
 use vltava_node::access::quorum::DescribeQuorum;
 use vltava_node::access::read::ReadRecords;
-use vltava_node::access::read_held::ReadHeld;
+use vltava_node::access::read_uncommitted::ReadUncommitted;
 use vltava_node::access::remote_loss::LossCall;
 use vltava_node::access::share::ShareRecords;
 use vltava_node::access::transaction::{AbortTransaction, VerifyTransaction};
@@ -273,10 +273,10 @@ static HANDLERS: &[Handler] = &[
     handler!(|cx, it: CopyBatch| copy_batch(&cx, it).await?),
     handler!(|cx, it: LookUp| cx.access()?.look_up_here(it).await),
     handler!(|cx, it: StepTransaction| cx.access()?.step_transaction_here(it).await?),
-    handler!(|cx, it: ReadHeld| {
+    handler!(|cx, it: ReadUncommitted| {
         let access = cx.access()?;
         let topic = access.topic(Operation::Read, it.topic)?;
-        topic.read_held_here(it).await?
+        topic.read_uncommitted_here(it).await?
     }),
     handler!(|cx, _: ReportRestore| restores::report(cx.node()?)),
     handler!(|cx, it: BackupStep| {

@@ -65,7 +65,7 @@ mod pipelines;
 pub mod quorum;
 mod quotas;
 pub mod read;
-pub mod read_held;
+pub mod read_uncommitted;
 pub mod remote_loss;
 pub mod restoring;
 mod retries;

@@ -179,7 +179,7 @@ impl Cursor {
     ) -> Result<Option<Batches>, Stop> {
         let read = self.read(session, partition, self.ranges[partition as usize])?;
         let range = &mut self.ranges[partition as usize];
-        (range.end, range.has_read) = (range.end.max(Offset(read.high_watermark)), true);
+        (range.end, range.has_read) = (range.end.max(Offset(read.readable_end)), true);
         self.consume(session, partition, &read)
     }
 
@@ -187,7 +187,7 @@ impl Cursor {
         let (index, Range { next, end, .. }) = (PartitionIndex(partition), range);
         self.retry(session, index, &async |topic| {
             let read = if self.reads_held {
-                topic.read_held(index, next, end).await?
+                topic.read_uncommitted(index, next, end).await?
             } else {
                 let wait = if next < end { CATCH_UP_MAX } else { Duration::ZERO };
                 topic.read(index, StartOffset::At(next), wait).await?
@@ -358,7 +358,7 @@ mod tests {
         RecordsRead {
             from: 0,
             log_start_offset: 5,
-            high_watermark: 9,
+            readable_end: 9,
             is_out_of_range: false,
             batches,
         }

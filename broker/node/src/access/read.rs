@@ -52,7 +52,9 @@ pub struct RecordsRead {
     /// The offset that was asked for.
     pub from: i64,
     pub log_start_offset: i64,
-    pub high_watermark: i64,
+    /// The last stable offset, or the high watermark in the response to `ReadUncommitted`.
+    #[serde(rename = "high_watermark")]
+    pub readable_end: i64,
     /// The offset is before the log's start or beyond its end.
     pub is_out_of_range: bool,
     /// Whole batches; the first may begin before `from`.
@@ -113,7 +115,7 @@ impl Topic<'_> {
             };
             let is_final = match &read {
                 // The leader does not wait at an offset after its last stable one.
-                Ok(read) => read.is_out_of_range || read.from < read.high_watermark,
+                Ok(read) => read.is_out_of_range || read.from < read.readable_end,
                 Err(code) => *code != ErrorCode::LeaderNotAvailable,
             };
             if is_final || !attempts.retry_read().await {
@@ -161,16 +163,10 @@ impl Topic<'_> {
                 _ => break (view, batches),
             }
         };
-        let (log_start_offset, high_watermark) = (view.log_start_offset.0, view.high_watermark.0);
+        let (log_start_offset, readable_end) = (view.log_start_offset.0, view.high_watermark.0);
         let is_out_of_range =
-            !(log_start_offset..=high_watermark + view.withheld).contains(&offset.0);
-        Ok(RecordsRead {
-            from: offset.0,
-            log_start_offset,
-            high_watermark,
-            is_out_of_range,
-            batches,
-        })
+            !(log_start_offset..=readable_end + view.withheld).contains(&offset.0);
+        Ok(RecordsRead { from: offset.0, log_start_offset, readable_end, is_out_of_range, batches })
     }
 
     /// Reads from a leader that may run release 1.0.
@@ -223,7 +219,7 @@ impl Topic<'_> {
             let read = RecordsRead {
                 from: from.0,
                 log_start_offset: view.log_start_offset.0,
-                high_watermark: view.last_stable_offset.0,
+                readable_end: view.last_stable_offset.0,
                 is_out_of_range: false,
                 batches: Vec::new(),
             };
@@ -310,7 +306,7 @@ mod tests {
         let read = |batches: &[&'static [u8]]| RecordsRead {
             from: 1,
             log_start_offset: 0,
-            high_watermark: 3,
+            readable_end: 3,
             is_out_of_range: false,
             batches: batches.iter().copied().map(Bytes::from_static).collect(),
         };

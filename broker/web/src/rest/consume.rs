@@ -139,14 +139,14 @@ impl Query {
 }
 
 fn out_of_range(found: &RecordsRead) -> RestError {
-    let RecordsRead { from, log_start_offset, high_watermark, .. } = found;
+    let RecordsRead { from, log_start_offset, readable_end, .. } = found;
     if from < log_start_offset {
         let message =
             format!("offset {from} was deleted: the partition starts at {log_start_offset}");
         return RestError::new(StatusCode::GONE, message);
     }
     let message =
-        format!("offset {from} is after the end {high_watermark}: was the topic created again?");
+        format!("offset {from} is after the end {readable_end}: was the topic created again?");
     RestError::new(StatusCode::RANGE_NOT_SATISFIABLE, message)
 }
 

@@ -136,7 +136,7 @@ impl Page {
     /// The response.
     pub(super) fn finish(self) -> Vec<u8> {
         let Self { found, text: Text(mut text), next, .. } = self;
-        let RecordsRead { log_start_offset: start, high_watermark: end, .. } = found;
+        let RecordsRead { log_start_offset: start, readable_end: end, .. } = found;
         let lost = lost_offsets(&found.batches).map_or_else(String::new, |lost| {
             format!(r#","lost_offsets":{{"first":{},"last":{}}}"#, lost.start, lost.end.previous())
         });
@@ -236,8 +236,8 @@ mod tests {
             builder.build(&fields).unwrap()
         };
         let batches = batches.iter().map(batch).collect();
-        let high_watermark = end;
-        RecordsRead { from, log_start_offset: 0, high_watermark, is_out_of_range: false, batches }
+        let readable_end = end;
+        RecordsRead { from, log_start_offset: 0, readable_end, is_out_of_range: false, batches }
     }
 
     /// The page, if the registry has no schema.

@@ -20,14 +20,14 @@ const CHUNK_BYTES_MAX: usize = 256 << 10;
 
 /// Reads the first batches in a range of offsets below the high watermark, without aborted records.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct ReadHeld {
+pub struct ReadUncommitted {
     pub topic: TopicId,
     partition: PartitionIndex,
     from: Offset,
     end: Offset,
 }
 
-impl PeerRequest for ReadHeld {
+impl PeerRequest for ReadUncommitted {
     const API: u8 = 56;
     const PURPOSE: Purpose = Purpose::Reads;
     type Response = RecordsRead;
@@ -38,18 +38,18 @@ impl PeerRequest for ReadHeld {
 }
 
 impl Topic<'_> {
-    /// Sends a [`ReadHeld`] to the leader of a partition. Before cluster version 6, another node returns no
-    /// batches until the transaction has ended.
-    pub async fn read_held(
+    /// Sends a [`ReadUncommitted`] to the leader of a partition. Before cluster version 6, another node
+    /// returns no batches until the transaction has ended.
+    pub async fn read_uncommitted(
         &self,
         partition: PartitionIndex,
         from: Offset,
         end: Offset,
     ) -> Result<RecordsRead, ErrorCode> {
         let (node, topic) = (self.node, self.image()?.id);
-        let request = ReadHeld { topic, partition, from, end };
+        let request = ReadUncommitted { topic, partition, from, end };
         match node.router.locate(topic, partition) {
-            Location::Here(_) => self.read_held_here(request).await,
+            Location::Here(_) => self.read_uncommitted_here(request).await,
             _ if node.follower.image().version < ClusterVersion::V6 => {
                 self.read(partition, StartOffset::At(from), Duration::ZERO).await
             }
@@ -58,15 +58,18 @@ impl Topic<'_> {
         }
     }
 
-    /// Handles a [`ReadHeld`]. A former leader may respond, since all replicas agree on these batches.
-    pub async fn read_held_here(&self, request: ReadHeld) -> Result<RecordsRead, ErrorCode> {
-        let ReadHeld { partition, from, end, .. } = request;
+    /// Handles a [`ReadUncommitted`]. A former leader may respond, since all replicas agree on these batches.
+    pub async fn read_uncommitted_here(
+        &self,
+        request: ReadUncommitted,
+    ) -> Result<RecordsRead, ErrorCode> {
+        let ReadUncommitted { partition, from, end, .. } = request;
         let partition = self.partition(partition)?;
         let view = partition.view();
         let mut read = RecordsRead {
             from: from.0,
             log_start_offset: view.log_start_offset.0,
-            high_watermark: view.high_watermark.0,
+            readable_end: view.high_watermark.0,
             is_out_of_range: from < view.log_start_offset,
             batches: Vec::new(),
         };
