@@ -264,6 +264,7 @@ fn pure_crates_do_not_use_tokio() {
         "broker/client/",
         "broker/examples/",
         "broker/kafka/",
+        "broker/mirror/",
         "broker/monitor/",
         "broker/node/",
         "broker/postgres/",

@@ -263,7 +263,7 @@ fn only_listed_files_of_the_product_read_the_environment() {
     ];
     let test_modules = [
         "broker/cli/src/docs.rs",
-        "broker/cli/src/mirror/tests.rs",
+        "broker/mirror/src/tests.rs",
         "protocol/schemas/src/tests.rs",
         "streams/sql/tests/sql/fuzz.rs",
         "streams/src/simulation.rs",

@@ -14,6 +14,7 @@ use vltava_metadata::security::acl::{
     SUBJECT_PREFIX, WILDCARD, command,
 };
 use vltava_metadata::security::{Caller, Operation, Principal};
+use vltava_mirror::{decode_acl, encode_acl};
 
 use super::{ClientArgs, CommandError, output};
 
@@ -181,7 +182,7 @@ pub async fn run(command: AclCommand) -> Result<(), CommandError> {
 async fn create(args: RuleArgs, permission: Permission) -> Result<(), CommandError> {
     let rules = args.rules(permission)?;
     let mut client = args.client.connect().await?;
-    let results = client.create_acls(&rules.iter().map(encode).collect::<Vec<_>>()).await?;
+    let results = client.create_acls(&rules.iter().map(encode_acl).collect::<Vec<_>>()).await?;
     for (rule, result) in rules.iter().zip(results) {
         if let Err(ClientError::Refused { code, message, .. }) = result {
             return Err(ClientError::Refused { what: rule.to_string(), code, message }.into());
@@ -198,10 +199,10 @@ async fn remove(RemoveArgs { rule: args, only, literal }: RemoveArgs) -> Result<
     }
     let mut client = args.client.connect().await?;
     let permission = only.map_or(ANY, |only| only as i8);
-    let filters: Vec<_> = rules.iter().map(|rule| Acl { permission, ..encode(rule) }).collect();
+    let filters: Vec<_> = rules.iter().map(|rule| Acl { permission, ..encode_acl(rule) }).collect();
     let mut removed = Vec::new();
     for result in client.delete_acls(&filters).await? {
-        removed.extend(result?.iter().filter_map(decode));
+        removed.extend(result?.iter().filter_map(decode_acl));
     }
     if removed.is_empty() {
         return Err(CommandError::Failed("there is no such rule".to_owned()));
@@ -225,32 +226,7 @@ fn invalid_principal(principal: &str) -> CommandError {
 
 /// All rules of the cluster.
 pub(crate) async fn rules(client: &mut Client) -> Result<Vec<AclBinding>, ClientError> {
-    Ok(client.acls().await?.iter().filter_map(decode).collect())
-}
-
-/// A rule from its codes, unless one of them is unknown.
-pub(crate) fn decode(rule: &Acl) -> Option<AclBinding> {
-    Some(AclBinding {
-        resource: ResourceType::from_code(rule.resource)?,
-        pattern: PatternType::from_code(rule.pattern)?,
-        operation: Operation::from_code(rule.operation)?,
-        permission: Permission::from_code(rule.permission)?,
-        name: rule.name.clone(),
-        principal: rule.principal.clone(),
-        host: rule.host.clone(),
-    })
-}
-
-pub(crate) fn encode(rule: &AclBinding) -> Acl {
-    Acl {
-        resource: rule.resource as i8,
-        pattern: rule.pattern as i8,
-        name: rule.name.clone(),
-        principal: rule.principal.clone(),
-        host: rule.host.clone(),
-        operation: rule.operation as i8,
-        permission: rule.permission as i8,
-    }
+    Ok(client.acls().await?.iter().filter_map(decode_acl).collect())
 }
 
 fn print(rules: &[AclBinding], is_json: bool) -> Result<(), CommandError> {

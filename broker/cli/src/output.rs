@@ -4,14 +4,13 @@
 //! replaces what could control a terminal. JSON is for programs: it keeps its values, and escapes such
 //! characters.
 
-use std::fmt::Write as _;
 use std::io::Write;
 
 use comfy_table::{ContentArrangement, Table, presets};
 use serde::Serialize;
 use serde_json::Value;
+pub use vltava_findings::text::escape_hidden;
 use vltava_findings::text::printable;
-use vltava_metadata::shell::is_hidden;
 
 use super::CommandError;
 
@@ -62,24 +61,6 @@ pub fn json_line(value: &impl Serialize) -> Result<(), CommandError> {
 /// JSON on one line, which is safe to print.
 pub fn json_text(value: &impl Serialize) -> String {
     escape_hidden(to_json(value).to_string())
-}
-
-/// Escapes the hidden characters that JSON allows in strings, such as U+009B, which controls a terminal.
-pub fn escape_hidden(json: String) -> String {
-    // Those below the space are escaped already, except for the newlines between values.
-    let is_unescaped = |c: char| c > ' ' && is_hidden(c);
-    if !json.contains(is_unescaped) {
-        return json;
-    }
-    let mut escaped = String::with_capacity(json.len());
-    for c in json.chars() {
-        if is_unescaped(c) {
-            write!(escaped, "\\u{:04x}", u32::from(c)).expect("writing to a string cannot fail");
-        } else {
-            escaped.push(c);
-        }
-    }
-    escaped
 }
 
 /// Converts to JSON. The keys of objects are sorted, and of two fields with the same name the later one wins.

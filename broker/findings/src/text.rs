@@ -1,6 +1,8 @@
 //! Formats durations, counts and names for people. Names and records are untrusted, so they pass through
 //! [`name`] or [`excerpt`] before they become part of a sentence.
 
+use std::fmt::Write as _;
+
 use vltava_metadata::shell::is_hidden;
 
 const SECOND_MS: i64 = 1_000;
@@ -85,6 +87,24 @@ pub fn sentence(line: &str) -> String {
 /// characters that have no width or change the direction of text.
 pub fn printable(text: &str) -> String {
     text.replace(is_hidden, "\u{fffd}")
+}
+
+/// Escapes the hidden characters that JSON allows in strings, such as U+009B, which controls a terminal.
+pub fn escape_hidden(json: String) -> String {
+    // Those below the space are escaped already, except for the newlines between values.
+    let is_unescaped = |c: char| c > ' ' && is_hidden(c);
+    if !json.contains(is_unescaped) {
+        return json;
+    }
+    let mut escaped = String::with_capacity(json.len());
+    for c in json.chars() {
+        if is_unescaped(c) {
+            write!(escaped, "\\u{:04x}", u32::from(c)).expect("writing to a string cannot fail");
+        } else {
+            escaped.push(c);
+        }
+    }
+    escaped
 }
 
 /// An untrusted name for a finding: an [`excerpt`] in backticks, which pages set as code. Its own backticks

@@ -18,6 +18,7 @@ use clap::Args;
 use serde_json::json;
 use vltava_client::Client;
 use vltava_findings::text::plural;
+use vltava_mirror::Selection;
 use vltava_node::access::schema_calls::Call;
 use vltava_node::access::schemas::{
     self, Config, Definition, Deleted, Listed, Mode, NewSchema, SchemaKey, Stored, SubjectVersion,
@@ -27,7 +28,6 @@ use vltava_node::access::schemas::{
 use self::source::Source;
 use super::fail_with;
 use super::registry::{self, call, find};
-use crate::mirror::Selection;
 use crate::progress::Progress;
 use crate::{ClientArgs, CommandError, output};
 

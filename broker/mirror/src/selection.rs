@@ -7,13 +7,13 @@ use super::environment::Client;
 
 /// Names, each of which may end with `*`.
 #[derive(Clone, Debug)]
-pub(crate) struct Selection {
+pub struct Selection {
     names: Vec<String>,
     except: Vec<String>,
 }
 
 impl Selection {
-    pub(crate) fn new(names: &[String], except: &[String]) -> Self {
+    pub fn new(names: &[String], except: &[String]) -> Self {
         let trimmed = |names: &[String]| {
             let names = names.iter().map(|name| name.trim().to_owned());
             names.filter(|name| !name.is_empty()).collect()
@@ -21,7 +21,7 @@ impl Selection {
         Self { names: trimmed(names), except: trimmed(except) }
     }
 
-    pub(crate) fn contains(&self, name: &str) -> bool {
+    pub fn contains(&self, name: &str) -> bool {
         matches(&self.names, name) && !matches(&self.except, name)
     }
 
@@ -34,7 +34,7 @@ impl Selection {
     }
 
     /// The selected names that are given in full.
-    pub(crate) fn named(&self) -> impl Iterator<Item = &String> {
+    pub fn named(&self) -> impl Iterator<Item = &String> {
         self.names.iter().filter(|name| !name.ends_with('*') && self.contains(name))
     }
 

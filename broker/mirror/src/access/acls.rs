@@ -11,14 +11,13 @@ use vltava_client::acls::Acl;
 use vltava_findings::text::{plain_list, plural};
 use vltava_metadata::security::Operation;
 use vltava_metadata::security::acl::{
-    AclBinding, AclError, ResourceType, SECRET_PREFIX, SUBJECT_PREFIX,
+    AclBinding, AclError, PatternType, Permission, ResourceType, SECRET_PREFIX, SUBJECT_PREFIX,
 };
 
 use super::ledger::{Hash, Ledger, report_doubts};
 use super::{Failure, Pass, failure, first_lines, is_allow, is_general, prefix};
-use crate::acl::{decode, encode};
-use crate::mirror::environment::warn;
-use crate::mirror::selection::Selection;
+use crate::environment::warn;
+use crate::selection::Selection;
 
 /// How many rules one request changes. Vltava accepts 100 filters with any number of rules.
 const CHANGES_PER_REQUEST: usize = 100;
@@ -42,7 +41,7 @@ pub(super) async fn copy(
     ledger.load(pass, &hashes(&source), &hashes(&target)).await?;
 
     // A range that only one cluster evaluates would add an allow, or lose a deny.
-    let copies_ranges = source.keys().filter_map(decode).any(|rule| rule.has_range())
+    let copies_ranges = source.keys().filter_map(decode_acl).any(|rule| rule.has_range())
         && pass.source.knows_address_ranges().await.map_err(unreadable(from))?
         && pass.target.knows_address_ranges().await.map_err(unreadable(to))?;
     let (wanted, mut refused) = select(pass, &source, topics, copies_ranges);
@@ -105,7 +104,7 @@ fn select<'a>(
     let (mut wanted, mut refused) = (BTreeSet::new(), Refused::new());
     let (mut unselected, mut ineffective) = (Vec::new(), Vec::new());
     for rule in source.keys() {
-        match decode(rule).map(AclBinding::checked) {
+        match decode_acl(rule).map(AclBinding::checked) {
             _ if is_allow(rule) && !is_selected(rule, topics) => unselected.push(shown(rule)),
             Some(Ok(checked)) if checked.has_range() && !copies_ranges => {
                 let reason = "Kafka ignores address ranges before metadata version 4.4";
@@ -185,7 +184,7 @@ async fn delete(pass: &mut Pass<'_>, rules: &[&Acl]) -> Result<(), Failure> {
 }
 
 fn normalized(rules: Vec<Acl>) -> Rules {
-    let normal = |rule: &Acl| Some(encode(&decode(rule)?.checked().ok()?));
+    let normal = |rule: &Acl| Some(encode_acl(&decode_acl(rule)?.checked().ok()?));
     rules.into_iter().map(|rule| (normal(&rule).unwrap_or_else(|| rule.clone()), rule)).collect()
 }
 
@@ -202,7 +201,32 @@ fn hash(rule: &Acl) -> Hash {
 }
 
 fn shown(rule: &Acl) -> String {
-    format!("[{}]", decode(rule).map_or_else(|| format!("{rule:?}"), |rule| rule.to_string()))
+    format!("[{}]", decode_acl(rule).map_or_else(|| format!("{rule:?}"), |rule| rule.to_string()))
+}
+
+/// A rule from its codes, unless one of them is unknown.
+pub fn decode_acl(rule: &Acl) -> Option<AclBinding> {
+    Some(AclBinding {
+        resource: ResourceType::from_code(rule.resource)?,
+        pattern: PatternType::from_code(rule.pattern)?,
+        operation: Operation::from_code(rule.operation)?,
+        permission: Permission::from_code(rule.permission)?,
+        name: rule.name.clone(),
+        principal: rule.principal.clone(),
+        host: rule.host.clone(),
+    })
+}
+
+pub fn encode_acl(rule: &AclBinding) -> Acl {
+    Acl {
+        resource: rule.resource as i8,
+        pattern: rule.pattern as i8,
+        name: rule.name.clone(),
+        principal: rule.principal.clone(),
+        host: rule.host.clone(),
+        operation: rule.operation as i8,
+        permission: rule.permission as i8,
+    }
 }
 
 #[cfg(test)]

@@ -1,14 +1,13 @@
 //! Runs the whole mirror against a model of both clusters, in virtual time and in both directions.
 //!
-//! `VLTAVA_SIM_SEEDS=2000 cargo test --workspace --lib mirror::tests::random` tries more histories.
+//! `VLTAVA_SIM_SEEDS=2000 cargo test --workspace --lib keep_the_rules` tries more histories.
 
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::MirrorArgs;
-use crate::{ClientArgs, CommandError};
+use super::{Endpoint, MirrorError, Options, Selection};
 use environment::{WORLD, world};
 use log::{Kind, Log};
 use world::Side::{Source, Target};
@@ -57,7 +56,7 @@ impl Drop for TraceOnPanic {
 }
 
 /// A running `vltava mirror --topics '*'`.
-struct Mirror(JoinHandle<Result<(), CommandError>>);
+struct Mirror(JoinHandle<Result<(), MirrorError>>);
 
 impl Mirror {
     fn start(options: &[&str]) -> Self {
@@ -66,20 +65,19 @@ impl Mirror {
             world.status.clear();
             world.is_outbound
         });
-        let bootstrap = if is_outbound { "source" } else { "target" }.to_owned();
+        let select = |name: &str| Selection::new(&[name.to_owned()], &[]);
         let groups = options.iter().find_map(|option| option.strip_prefix("--groups="));
         let topics = options.iter().find_map(|option| option.strip_prefix("--topics="));
-        Self(tokio::spawn(super::run(MirrorArgs {
-            from: (!is_outbound).then(|| "source".to_owned()),
-            to: is_outbound.then(|| "target".to_owned()),
-            other_config: None,
-            topics: vec![topics.unwrap_or("*").to_owned()],
-            except: Vec::new(),
-            groups: groups.map(|groups| vec![groups.to_owned()]),
+        Self(tokio::spawn(super::run(Options {
+            source: Endpoint::new("source".to_owned(), || environment::connect(Source)),
+            target: Endpoint::new("target".to_owned(), || environment::connect(Target)),
+            is_outbound,
+            topics: select(topics.unwrap_or("*")),
+            groups: groups.map(select),
             acls: options.contains(&"--acls"),
             quotas: options.contains(&"--quotas"),
             until_in_sync: options.contains(&"--until-in-sync"),
-            client: ClientArgs { bootstrap, request_timeout: 30_000, json: false },
+            json: false,
         })))
     }
 

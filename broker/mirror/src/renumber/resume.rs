@@ -9,16 +9,14 @@ use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, ProducerId, Sequence};
 use vltava_protocol::record::batch::BatchHeader;
 
-use super::super::Clients;
-use super::super::checkpoint::Checkpoints;
 use super::super::copy::fetch_at;
 use super::super::environment::Client;
 use super::super::refusal::Refusal;
 use super::super::topics::TopicCopy;
 use super::translate::between;
 use super::{Table, Tables, Writer};
-use crate::CommandError;
-use crate::mirror::checkpoint::parse_saved;
+use crate::checkpoint::{Checkpoints, parse_saved};
+use crate::{Clients, MirrorError};
 
 /// How long another mirror may need for the batch that it is sending, and how often to check whether it has
 /// arrived.
@@ -32,7 +30,7 @@ impl Tables {
         (source, target): &mut Clients,
         copy: &mut TopicCopy,
         checkpoints: &Checkpoints,
-    ) -> Result<Option<Refusal>, CommandError> {
+    ) -> Result<Option<Refusal>, MirrorError> {
         self.producer.get_or_try_init(|| target.init_producer()).await?;
         let (name, partitions) = (copy.name.clone(), copy.partitions());
         // The state of a deleted copy is obsolete.

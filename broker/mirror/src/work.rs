@@ -17,8 +17,7 @@ use super::access::AccessStatus;
 use super::checkpoint::Checkpoints;
 use super::progress::{Problem, Progress};
 use super::topics::{TopicCopy, has_code};
-use super::{Clients, Clusters, copy, resume};
-use crate::CommandError;
+use super::{Clients, Clusters, MirrorError, copy, resume};
 
 const WORKERS: usize = 8;
 /// How long a fetch waits for new records.
@@ -118,7 +117,7 @@ impl Work {
                 Err(error) => {
                     // Leaders may have moved, to nodes that this worker does not know yet.
                     (clients, job.copy) = (None, None);
-                    let is_unknown = matches!(error, CommandError::Client(ClientError::Missing(_)));
+                    let is_unknown = matches!(error, MirrorError::Client(ClientError::Missing(_)));
                     if is_unknown && job.failures == 0 {
                         job.failures = 1;
                         self.progress.change(&job.name, |topic| topic.verified = None);
@@ -153,7 +152,7 @@ impl Work {
         &self,
         clients: &mut Option<Clients>,
         job: &mut Job,
-    ) -> Result<(), CommandError> {
+    ) -> Result<(), MirrorError> {
         let Self { clusters, progress, .. } = self;
         let clients = match clients {
             Some(clients) => clients,
@@ -193,15 +192,15 @@ impl Work {
         Ok(())
     }
 
-    fn back_off(&self, job: &mut Job, error: &CommandError) {
-        let is_transient = matches!(error, CommandError::Client(error) if error.is_transient());
+    fn back_off(&self, job: &mut Job, error: &MirrorError) {
+        let is_transient = matches!(error, MirrorError::Client(error) if error.is_transient());
         let backoff = BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(job.failures));
         let backoff_max = if is_transient { BACKOFF_TRANSIENT_MAX } else { BACKOFF_MAX };
         job.due = Instant::now() + backoff.min(backoff_max);
         job.failures += 1;
         let reason = match error {
             _ if job.name != SCHEMAS_TOPIC || is_transient => error.to_string(),
-            CommandError::Client(error) if has_code(error, &[ErrorCode::InvalidTopicException]) => {
+            MirrorError::Client(error) if has_code(error, &[ErrorCode::InvalidTopicException]) => {
                 format!(
                     "the schemas are not copied: the registry in {} leads. Run `vltava schema follow` \
                      there, or leave them out with --except {SCHEMAS_TOPIC}",

@@ -9,7 +9,6 @@ use rand::RngExt;
 use tokio::time::{sleep, timeout};
 use vltava_client::admin::{ConfigEntry, CreatedTopic, NewTopic, Resource};
 use vltava_client::group::{Committed, GroupListing};
-use vltava_client::security::ClientSecurity;
 use vltava_client::{
     ClientError, ClusterPartition, ClusterTopic, ClusterView, EARLIEST, FetchedBatches,
 };
@@ -22,7 +21,7 @@ use vltava_protocol::record::batch::split_batches;
 use super::checker;
 use super::log::{Batch, Kind, Log, Record};
 use super::world::{Position, Side, Topic, World};
-use crate::{ClientArgs, CommandError};
+use crate::MirrorError;
 
 type Offsets = BTreeMap<PartitionIndex, Offset>;
 type Answer<T> = Result<T, ClientError>;
@@ -35,16 +34,7 @@ pub(super) fn world<T>(act: impl FnOnce(&mut World) -> T) -> T {
     WORLD.with_borrow_mut(|world| act(world.as_mut().unwrap()))
 }
 
-pub(crate) async fn connect_this(args: &ClientArgs) -> Answer<Client> {
-    connect_other(&args.bootstrap, Duration::ZERO, &ClientSecurity::default()).await
-}
-
-pub(crate) async fn connect_other(
-    bootstrap: &str,
-    _: Duration,
-    _: &ClientSecurity,
-) -> Answer<Client> {
-    let side = if bootstrap == "source" { Side::Source } else { Side::Target };
+pub(super) async fn connect(side: Side) -> Answer<Client> {
     let client = Client { side, node_failures: world(|world| world.cluster(side).node_failures) };
     client.request(|_, _| Ok(())).await?;
     Ok(client)
@@ -55,7 +45,7 @@ pub(crate) fn now_ms() -> i64 {
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "the signature of the real one")]
-pub(crate) fn line(text: &str) -> Result<(), CommandError> {
+pub(crate) fn line(text: &str) -> Result<(), MirrorError> {
     world(|world| {
         world.note(&format!("> {text}"));
         if !text.starts_with(' ') {
@@ -76,7 +66,7 @@ pub(crate) fn warn(text: &str) {
 }
 
 /// It has the methods of the real client that the mirror uses. None of them changes a setting.
-pub(crate) struct Client {
+pub struct Client {
     side: Side,
     /// The number of its cluster's node failures when it connected.
     node_failures: u32,

@@ -9,7 +9,7 @@ use vltava_findings::text::{plain_list, plural};
 
 use super::ledger::{Hash, Ledger, report_doubts};
 use super::{Failure, Pass, failure, first_lines, is_general};
-use crate::mirror::environment::warn;
+use crate::environment::warn;
 
 /// An entity, and the name of one of its quotas.
 type Key = (Entity, String);

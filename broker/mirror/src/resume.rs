@@ -17,8 +17,7 @@ use super::compare::compare;
 use super::environment::{Client, now_ms};
 use super::refusal::Refusal;
 use super::topics::{TopicCopy, leader_epoch};
-use super::{Clients, Clusters};
-use crate::CommandError;
+use super::{Clients, Clusters, MirrorError};
 
 type Offsets = BTreeMap<PartitionIndex, Offset>;
 type OriginalEnds = BTreeMap<PartitionIndex, OriginalEnd>;
@@ -30,7 +29,7 @@ pub(super) async fn resume(
     clients: &mut Clients,
     name: &str,
     checkpoints: &mut Checkpoints,
-) -> Result<Option<TopicCopy>, CommandError> {
+) -> Result<Option<TopicCopy>, MirrorError> {
     let mut copy = TopicCopy::describe(clusters, clients, name, checkpoints).await?;
     let all: Vec<_> = copy.target.partitions.iter().map(|partition| partition.index).collect();
     let ends = clients.1.list_offsets(&copy.target, &all, LATEST).await?;
@@ -79,7 +78,7 @@ struct Verification<'a> {
 }
 
 impl Verification<'_> {
-    async fn run(mut self, clients: &mut Clients) -> Result<Option<Refusal>, CommandError> {
+    async fn run(mut self, clients: &mut Clients) -> Result<Option<Refusal>, MirrorError> {
         let (original, copy) = (self.copy.source.id, self.copy.target.id);
         let origin = self.checkpoints.origin;
         let is_created = origin.is_some_and(|origin| origin.is_created);
@@ -183,9 +182,9 @@ impl Verification<'_> {
         clients: &mut Clients,
         originals: &OriginalEnds,
         is_known: bool,
-    ) -> Result<Option<Refusal>, CommandError> {
+    ) -> Result<Option<Refusal>, MirrorError> {
         if !is_known && let Some(problem) = self.copy.problem(self.clusters) {
-            return Err(CommandError::Failed(problem));
+            return Err(MirrorError::Failed(problem));
         }
         let (mut refusal, mut has_same) = (None, false);
         let kept_ms = self.copy.settings.tombstones_kept_ms();

@@ -8,9 +8,8 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::time::Instant;
 use vltava_client::ClientError;
-use vltava_findings::text::duration;
+use vltava_findings::text::{duration, escape_hidden};
 
-use super::POLL_INTERVAL;
 use super::access::AccessSummary;
 use super::environment::{Client, line};
 use super::groups::{GroupStatus, GroupSummary};
@@ -18,7 +17,7 @@ use super::progress::{EndOffsets, Progress, Summary, SyncState};
 use super::selection::Selection;
 use super::topics;
 use super::work::Work;
-use crate::{CommandError, output};
+use super::{MirrorError, POLL_INTERVAL};
 
 /// A poll of the source fails after this time.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,7 +45,7 @@ pub(super) struct Monitor<'a> {
 
 impl Monitor<'_> {
     /// Runs forever, or with `until_in_sync` until the records that the source had at the start are copied.
-    pub(super) async fn run(mut self, until_in_sync: bool) -> Result<(), CommandError> {
+    pub(super) async fn run(mut self, until_in_sync: bool, json: bool) -> Result<(), MirrorError> {
         let progress = &self.work.progress;
         let mut initial_copy = InitialCopy::default();
         let mut printed: Option<Status> = None;
@@ -66,7 +65,7 @@ impl Monitor<'_> {
             let is_known = poll >= POLLS_BEFORE_FIRST_LINE_MAX || progress.is_known();
             let is_due = is_known && status.is_due(printed.as_ref(), poll);
             if is_due || (is_done && printed.as_ref() != Some(&status)) {
-                status.print(self.work.clusters.this.json)?;
+                status.print(json)?;
                 printed = Some(status.clone());
             }
             if is_done {
@@ -248,7 +247,7 @@ impl Status {
         self.topics.reasons.iter().chain(&self.topics.warnings)
     }
 
-    fn print(&self, as_json: bool) -> Result<(), CommandError> {
+    fn print(&self, as_json: bool) -> Result<(), MirrorError> {
         let Summary { partitions, behind, reasons, warnings, .. } = &self.topics;
         let GroupSummary { all: groups, waiting, switched } = &self.groups;
         let AccessSummary { acls, quotas, users_without_password } = &self.access;
@@ -258,7 +257,7 @@ impl Status {
             SyncState::Copying => "copying",
         };
         if as_json {
-            return output::json_line(&StatusJson {
+            let json = serde_json::to_value(StatusJson {
                 state,
                 partitions: *partitions,
                 behind: *behind,
@@ -273,6 +272,7 @@ impl Status {
                 problems: reasons,
                 warnings,
             });
+            return line(&escape_hidden(json.expect("it has no maps").to_string()));
         }
         let age = self.positions_age_ms.map(|ms| format!("  positions {} old", duration(ms)));
         let count = |what, count: &Option<usize>| {
@@ -291,10 +291,10 @@ impl Status {
     }
 
     /// The result of the command, if this is the final status.
-    fn into_result(self) -> Result<(), CommandError> {
+    fn into_result(self) -> Result<(), MirrorError> {
         match self.topics.reasons.first() {
             Some(reason) => {
-                Err(CommandError::Failed(format!("not everything could be copied: {reason}")))
+                Err(MirrorError::Failed(format!("not everything could be copied: {reason}")))
             }
             None => Ok(()),
         }

@@ -27,7 +27,7 @@ use vltava_protocol::record::compression::Codec;
 use super::copy::{CommittedBatches, records_from};
 use super::environment::Client;
 use super::topics::TopicCopy;
-use crate::CommandError;
+use crate::MirrorError;
 
 mod owner;
 mod resume;
@@ -182,7 +182,7 @@ impl Tables {
         copy: &TopicCopy,
         partition: PartitionIndex,
         fetched: &CommittedBatches,
-    ) -> Result<bool, CommandError> {
+    ) -> Result<bool, MirrorError> {
         let tp = (copy.target.name.clone(), partition);
         let writer = self.writer(&tp).expect("each copy begins with its table");
         let producer = *self.producer.get().expect("`resume` has set it");
@@ -191,7 +191,7 @@ impl Tables {
         let limit = limit.and_then(|it| usize::try_from(it).ok()).unwrap_or(usize::MAX);
         let batches = renumbered(fetched, from, producer, writer.sequence, limit);
         let batches = batches.map_err(|reason| {
-            CommandError::Failed(format!("{}-{partition}: {reason}", copy.source.name))
+            MirrorError::Failed(format!("{}-{partition}: {reason}", copy.source.name))
         })?;
         for batch in batches {
             if let Some(writer) = self.writers.lock().get_mut(&tp) {
@@ -235,7 +235,7 @@ impl Tables {
         target: &mut Client,
         copy: &TopicCopy,
         partition: PartitionIndex,
-    ) -> Result<bool, CommandError> {
+    ) -> Result<bool, MirrorError> {
         let tp = (copy.target.name.clone(), partition);
         self.owner.check(target, &tp.0).await?;
         let Some(Writer { mut table, pending: Some(pending), sequence, .. }) = self.writer(&tp)
@@ -266,7 +266,7 @@ impl Tables {
         table.remove_last();
         let from = table.last().original;
         if sent.map_err(|error| with_advice(error, from, pending.end))? != first {
-            return Err(CommandError::Failed(format!(
+            return Err(MirrorError::Failed(format!(
                 "another client writes to {}-{partition} in the other cluster",
                 tp.0
             )));
@@ -280,7 +280,7 @@ impl Tables {
 }
 
 /// Adds the offsets that the target has rejected to an error, and advice.
-fn with_advice(error: ClientError, from: Offset, end: Offset) -> CommandError {
+fn with_advice(error: ClientError, from: Offset, end: Offset) -> MirrorError {
     let advice = match &error {
         ClientError::Refused { code, .. } if !error.is_transient() => {
             match ErrorCode::from_code(*code) {
@@ -296,7 +296,7 @@ fn with_advice(error: ClientError, from: Offset, end: Offset) -> CommandError {
         _ => return error.into(),
     };
     let last = end.0 - 1;
-    CommandError::Failed(format!("offsets {from} to {last} are not copied: {error}{advice}"))
+    MirrorError::Failed(format!("offsets {from} to {last} are not copied: {error}{advice}"))
 }
 
 /// A batch without gaps. It has the records of the original up to `end`.

@@ -21,9 +21,9 @@ use vltava_protocol::ids::{Offset, PartitionIndex};
 use vltava_protocol::scram::ScramMechanism;
 
 use super::{Failure, Pass, failure, first_lines, is_allow, prefix};
-use crate::mirror::checkpoint::parse_saved;
-use crate::mirror::groups::TopicPartition;
-use crate::mirror::topics::has_code;
+use crate::checkpoint::parse_saved;
+use crate::groups::TopicPartition;
+use crate::topics::has_code;
 
 /// With 24 digits and a blank each, they fit into the default of `offset.metadata.max.bytes`.
 const HASHES_PER_PAGE: usize = 160;

@@ -13,7 +13,7 @@ use vltava_findings::mirror::{GROUP, mirror_group_of};
 use vltava_protocol::ids::{Offset, PartitionIndex};
 
 use super::super::environment::Client;
-use crate::CommandError;
+use crate::MirrorError;
 
 /// How long another mirror may need to finish saving a table.
 const TAKEOVER_DELAY: Duration = Duration::from_millis(200);
@@ -40,11 +40,11 @@ impl Owner {
     }
 
     /// Fails if another mirror has taken a topic over.
-    pub(super) async fn check(&self, target: &mut Client, topic: &str) -> Result<(), CommandError> {
+    pub(super) async fn check(&self, target: &mut Client, topic: &str) -> Result<(), MirrorError> {
         let asked = [(topic.to_owned(), vec![PARTITION])].into();
         let claims = target.committed(&mirror_group_of(GROUP), Some(&asked)).await?;
         if claims.values().any(|claim| claim.metadata != self.0) {
-            return Err(CommandError::Failed(format!("another mirror copies {topic} now")));
+            return Err(MirrorError::Failed(format!("another mirror copies {topic} now")));
         }
         Ok(())
     }

@@ -69,7 +69,7 @@ impl Reporter {
             let problem =
                 source_error.as_ref().or(problem).or(groups.problems.first()).or(access.as_ref());
             let state = MirrorState {
-                from: work.clusters.other.clone(),
+                from: work.clusters.source_name().to_owned(),
                 behind: progress.verified_behind().filter(|_| has_all_groups),
                 groups: groups.summary.all,
                 waiting: groups.summary.waiting.len(),

@@ -12,12 +12,11 @@ use vltava_client::{ClientError, ClusterTopic, EARLIEST};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
 
-use super::Clients;
 use super::copy::{committed, fetch_at, records_from};
 use super::environment::Client;
 use super::refusal::Refusal;
 use super::topics::TopicCopy;
-use crate::CommandError;
+use super::{Clients, MirrorError};
 
 /// A broker that throttles a client responds without partitions, and delays its next request.
 const FETCH_ATTEMPTS: usize = 100;
@@ -44,7 +43,7 @@ pub(super) async fn compare(
     partition: PartitionIndex,
     Range { start: mut at, end: until }: Range<Offset>,
     own: Option<Range<Offset>>,
-) -> Result<Compared, CommandError> {
+) -> Result<Compared, MirrorError> {
     let own = own.unwrap_or(Offset(i64::MAX)..Offset(i64::MAX));
     let mut compared = Compared { end: at, has_same: false, has_all_keys: true, refusal: None };
     let mut unexplained = Unexplained::default();
@@ -205,9 +204,9 @@ async fn part(
     partition: PartitionIndex,
     mut from: Offset,
     until: Offset,
-) -> Result<Part, CommandError> {
+) -> Result<Part, MirrorError> {
     let what = || format!("{}-{partition}", topic.name);
-    let unreadable = |reason| CommandError::Failed(format!("{}: {reason}", what()));
+    let unreadable = |reason| MirrorError::Failed(format!("{}: {reason}", what()));
     for _ in 0..FETCH_ATTEMPTS {
         let fetched = fetch_at(client, topic, partition, from).await?;
         let Some(fetched) = fetched.first() else { continue };

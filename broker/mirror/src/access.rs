@@ -21,7 +21,7 @@ use super::work::Work;
 use super::{Clients, POLL_INTERVAL};
 use ledger::Ledger;
 
-mod acls;
+pub(super) mod acls;
 mod ledger;
 mod quotas;
 

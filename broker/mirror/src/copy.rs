@@ -17,8 +17,7 @@ use super::environment::{Client, now_ms, warn};
 use super::refusal::Refusal;
 use super::settings::Settings;
 use super::topics::TopicCopy;
-use super::{Clients, Clusters};
-use crate::CommandError;
+use super::{Clients, Clusters, MirrorError};
 
 /// How often remote records are fetched before that fails, and how long each repeated fetch waits.
 const DOWNLOAD_ATTEMPTS: usize = 60;
@@ -45,7 +44,7 @@ pub(super) async fn step(
     copy: &mut TopicCopy,
     checkpoints: &mut Checkpoints,
     wait: Duration,
-) -> Result<Option<Vec<PartitionIndex>>, CommandError> {
+) -> Result<Option<Vec<PartitionIndex>>, MirrorError> {
     let at_ms = now_ms();
     let responses = clients.0.fetch_batches(&copy.source, &copy.positions, wait).await?;
     let mut fetched = Vec::new();
@@ -134,7 +133,7 @@ async fn read(
     source: &mut Client,
     copy: &TopicCopy,
     response: &FetchedBatches,
-) -> Result<Fetched, CommandError> {
+) -> Result<Fetched, MirrorError> {
     let FetchedBatches { partition, stable, end, .. } = *response;
     let at = copy.positions.get(&partition).copied();
     let at = at.ok_or_else(|| unreadable(copy, partition, "it was not requested"))?;
@@ -181,7 +180,7 @@ async fn write(
     target: &mut Client,
     copy: &TopicCopy,
     Fetched { partition, at, batches, is_deleted, .. }: Fetched,
-) -> Result<bool, CommandError> {
+) -> Result<bool, MirrorError> {
     let end = batches.end;
     // This precedes the append, which may take effect even if it fails.
     for lost in &batches.lost {
@@ -239,11 +238,11 @@ async fn start_after(
     copy: &TopicCopy,
     partition: PartitionIndex,
     at: Offset,
-) -> Result<Offset, CommandError> {
+) -> Result<Offset, MirrorError> {
     let starts = source.list_offsets(&copy.source, &[partition], EARLIEST).await?;
     match starts.get(&partition) {
         Some(start) if *start > at => Ok(*start),
-        _ => Err(CommandError::Failed(format!(
+        _ => Err(MirrorError::Failed(format!(
             "{}-{partition} ends before offset {at}, up to which it was copied: it was truncated, or is \
              another topic. To copy it again, delete the copy",
             copy.source.name
@@ -355,8 +354,8 @@ fn plain_batches(fetched: CommittedBatches, from: Offset) -> Result<Bytes, Strin
     Ok(plain.out.freeze())
 }
 
-fn unreadable(copy: &TopicCopy, partition: PartitionIndex, reason: &str) -> CommandError {
-    CommandError::Failed(format!("{}-{partition}: {reason}", copy.source.name))
+fn unreadable(copy: &TopicCopy, partition: PartitionIndex, reason: &str) -> MirrorError {
+    MirrorError::Failed(format!("{}-{partition}: {reason}", copy.source.name))
 }
 
 /// Collects plain batches. Each spans the offsets up to the next one.
