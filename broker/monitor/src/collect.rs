@@ -180,10 +180,10 @@ impl Collector {
         Self { access: self.access.acting_as(caller), shared: self.shared.clone() }
     }
 
-    /// The same collector for a client of the PostgreSQL port.
+    /// The same collector with the permissions of `access`.
     #[must_use]
-    pub fn on_postgres_port(&self) -> Self {
-        Self { access: self.access.on_postgres_port(), shared: self.shared.clone() }
+    pub fn with_access(&self, access: Access) -> Self {
+        Self { access, shared: self.shared.clone() }
     }
 
     /// The node, with the rights of the caller.

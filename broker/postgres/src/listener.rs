@@ -18,14 +18,14 @@ use tokio::sync::watch;
 use vltava_client::net::TcpStream;
 use vltava_client::stream::Stream;
 use vltava_metadata::security::{Caller, Principal};
-use vltava_monitor::collect::Collector;
+use vltava_node::access::Access;
 use vltava_node::access::handshakes::Handshakes;
 use vltava_node::listener::{
     ClientConnection, Disconnector, Limits, ListenerSecurity, Server, Serving, Shutdown, keep_alive,
 };
 use vltava_node::resources::{FixedPool, Pool};
 use vltava_node::security::tls::{ClientCertificate, certificate_ended};
-use vltava_query::{Capacity, Client, FrontEnd};
+use vltava_query::{Capacity, Client, FrontEnd, PipelineReports};
 use vltava_sql::{SqlError, SqlState};
 
 use crate::cancel::CancelKeys;
@@ -52,13 +52,13 @@ pub struct PostgresServer {
 
 /// What all connections share.
 struct Shared {
-    collector: Collector,
+    access: Access,
     capacity: Capacity,
     /// If it is set, sessions must use TLS.
     tls: Option<Handshakes>,
     password_checks: Pool,
     cancel_keys: CancelKeys,
-    shutdown: watch::Sender<bool>,
+    front_end: FrontEnd,
 }
 
 impl PostgresServer {
@@ -67,17 +67,18 @@ impl PostgresServer {
         listener: TcpListener,
         limits: watch::Receiver<Limits>,
         security: ListenerSecurity,
-        collector: &Collector,
+        access: &Access,
+        reports: PipelineReports,
         capacity: Capacity,
     ) -> io::Result<Self> {
         let shutdown = watch::Sender::new(false);
         let shared = Arc::new(Shared {
-            collector: collector.on_postgres_port(),
+            access: access.on_postgres_port(),
             capacity,
             tls: security.tls.clone(),
             password_checks: FixedPool::PostgresPasswordChecks.create(),
             cancel_keys: CancelKeys::default(),
-            shutdown: shutdown.clone(),
+            front_end: FrontEnd { client_id: CLIENT_ID, shutdown: shutdown.clone(), reports },
         });
         let serve =
             move |socket: TcpStream, peer: Arc<ClientConnection>, shutdown: Shutdown| -> Serving {
@@ -85,7 +86,7 @@ impl PostgresServer {
                 // The connection has reported its error.
                 Box::pin(async move { _ = shared.serve(socket, &peer, shutdown).await })
             };
-        let metrics = collector.access().metrics().connections.clone();
+        let metrics = access.metrics().connections.clone();
         Ok(Self { server: Server::start(listener, limits, metrics, security, serve)?, shutdown })
     }
 
@@ -119,7 +120,7 @@ impl Shared {
             tracing::debug!(%error, "cannot enable TCP keepalive");
         }
         let mut caller = Caller::anonymous(peer.addr.ip());
-        let access = self.collector.access().acting_as(caller.clone());
+        let access = self.access.acting_as(caller.clone());
         let connection = Connection::new(Stream::Plain(socket), access.clone(), shutdown);
         let (mut connection, certificate, parameters) =
             Box::pin(self.negotiate(connection)).await?;
@@ -214,14 +215,13 @@ impl Shared {
         parameters: Parameters,
         revoked: impl Future<Output = SqlError>,
     ) {
-        let collector = self.collector.acting_as(caller);
-        let quota = collector.access().quota(CLIENT_ID);
-        connection.log_in(collector.access().clone(), Arc::clone(&quota));
+        let access = self.access.acting_as(caller);
+        let quota = access.quota(CLIENT_ID);
+        connection.log_in(access.clone(), Arc::clone(&quota));
         let key = self.cancel_keys.register(connection.cancel_signal());
         connection.send(&Authentication::Ok);
         connection.send(&key.message());
-        let front_end = FrontEnd { client_id: CLIENT_ID, shutdown: self.shutdown.clone() };
-        let client = Client::new(collector, &self.capacity, front_end);
+        let client = Client::new(access, &self.capacity, self.front_end.clone());
         quota.metered(Box::pin(session::serve(connection, client, parameters, revoked))).await;
     }
 }

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
-use vltava_monitor::collect::Collector;
+use vltava_node::access::Access;
 use vltava_node::limits::quotas::ClientQuota;
 use vltava_node::resources::Reservation;
 use vltava_node::tasks::{WorkTime, spawn, spawn_blocking};
@@ -27,7 +27,7 @@ const SHORT_TEXT_BYTES_MAX: usize = 1024;
 /// Runs the statements of one connection. The front end must wait for the quota of processing time, and run
 /// its task with [`ClientQuota::metered`].
 pub struct Client {
-    pub(super) collector: Collector,
+    pub(super) access: Access,
     pub(super) quota: Arc<ClientQuota>,
     capacity: Capacity,
     front_end: FrontEnd,
@@ -44,11 +44,11 @@ pub struct Response {
 }
 
 impl Client {
-    /// A client with the permissions of the collector's caller.
-    pub fn new(collector: Collector, capacity: &Capacity, front_end: FrontEnd) -> Self {
-        let quota = collector.access().quota(front_end.client_id);
-        let capacity = capacity.of_caller(collector.access());
-        Self { collector, quota, capacity, front_end }
+    /// A client with the permissions of `access`.
+    pub fn new(access: Access, capacity: &Capacity, front_end: FrontEnd) -> Self {
+        let quota = access.quota(front_end.client_id);
+        let capacity = capacity.of_caller(&access);
+        Self { access, quota, capacity, front_end }
     }
 
     /// Parses statements that are separated by semicolons.
@@ -93,7 +93,7 @@ impl Client {
         let lookup = prepared.lookup.lock().clone();
         let mut must_scan = None;
         if let Some(lookup) = lookup {
-            match lookup.execute(self.collector.access(), &self.quota, &arguments).await {
+            match lookup.execute(&self.access, &self.quota, &arguments).await {
                 Some(Reused::Done(lines, memory)) => {
                     return Ok(Response {
                         ready: lines.into_iter(),
@@ -136,7 +136,7 @@ impl Client {
 
     /// Writes all records or none. It continues if the future is dropped, so that no transaction stays open.
     pub async fn commit(&self, writes: Writes) -> Result<(), SqlError> {
-        let (access, quota) = (self.collector.access().clone(), Arc::clone(&self.quota));
+        let (access, quota) = (self.access.clone(), Arc::clone(&self.quota));
         let (sender, outcome) = oneshot::channel();
         drop(spawn(async move { drop(sender.send(quota.metered(writes.commit(&access)).await)) }));
         outcome.await.unwrap_or_else(|_| Err(unknown_outcome("the commit was interrupted")))
@@ -166,7 +166,7 @@ impl Client {
     }
 
     fn session(&self) -> (Session, mpsc::Receiver<Vec<Line>>) {
-        Session::new(self.collector.clone(), self.capacity.clone(), self.front_end.clone())
+        Session::new(self.access.clone(), self.capacity.clone(), self.front_end.clone())
     }
 
     async fn reserve_thread(&self) -> Result<Reservation, SqlError> {

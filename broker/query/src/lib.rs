@@ -19,6 +19,7 @@ mod writes;
 
 use tokio::sync::{mpsc, watch};
 use vltava_monitor::collect::Collector;
+use vltava_node::access::Access;
 use vltava_sql::answer::{Line, Request};
 #[doc(hidden)]
 pub use vltava_streams::weighted::planted;
@@ -30,26 +31,37 @@ pub use self::statements::prepared::{Options, Prepared};
 pub use self::writes::Writes;
 
 /// What a session needs from the listener that has received its request.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct FrontEnd {
     /// The client id whose quotas apply.
     pub client_id: &'static str,
     /// Becomes true when the listener shuts down.
     pub shutdown: watch::Sender<bool>,
+    pub reports: PipelineReports,
 }
 
-/// Starts the statements of a request on their own thread, with the permissions of the collector's caller.
+/// The reports on pipelines from all nodes. Statements use no other statistics.
+#[derive(Clone)]
+pub struct PipelineReports(Collector);
+
+impl From<Collector> for PipelineReports {
+    fn from(collector: Collector) -> Self {
+        Self(collector)
+    }
+}
+
+/// Starts the statements of a request on their own thread, with the permissions of `access`.
 ///
 /// Returns the response in chunks of lines. The last line says whether the statements have run. Once
 /// the receiver is dropped, the thread ends at its next wait.
 pub fn start(
-    collector: Collector,
+    access: Access,
     capacity: &Capacity,
     front_end: FrontEnd,
     request: Request,
 ) -> mpsc::Receiver<Vec<Line>> {
-    let capacity = capacity.of_caller(collector.access());
-    let (session, lines) = Session::new(collector, capacity, front_end);
+    let capacity = capacity.of_caller(&access);
+    let (session, lines) = Session::new(access, capacity, front_end);
     session.spawn(move |session| statements::run(session, &request));
     lines
 }

@@ -15,9 +15,8 @@ use tokio::sync::mpsc;
 use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::acl::{ResourceType, command};
 use vltava_metadata::security::{Operation, Resource};
-use vltava_monitor::collect::Collector;
-use vltava_monitor::collect::visible::{RECORDS_HIDDEN, shows_records};
 use vltava_node::access::Access;
+use vltava_node::access::visible::{RECORDS_HIDDEN, shows_records};
 use vltava_node::limits::quotas::ClientQuota;
 use vltava_node::resources::{Exhausted, Reservation, Use};
 use vltava_node::tasks::spawn_blocking;
@@ -25,6 +24,7 @@ use vltava_schemas::wire::SchemaKey;
 use vltava_sql::answer::Line;
 use vltava_sql::run::RunError;
 use vltava_sql::{Span, SqlError, SqlState};
+use vltava_streams::PipelineReport;
 use vltava_streams::log_access::schemas::{NoSchema, Registered, SchemaRequest};
 
 use super::capacity::{Activity, Capacity};
@@ -83,8 +83,7 @@ pub(super) struct Place {
 
 /// A request in progress. Its methods block.
 pub(super) struct Session {
-    /// Has the rights of the caller.
-    pub(super) collector: Collector,
+    access: Access,
     runtime: Handle,
     pub(super) capacity: Capacity,
     front_end: FrontEnd,
@@ -108,19 +107,18 @@ pub(super) struct Session {
 impl Session {
     /// `capacity` must be that of the caller. The receiver gets the lines of the response.
     pub(super) fn new(
-        collector: Collector,
+        access: Access,
         capacity: Capacity,
         front_end: FrontEnd,
     ) -> (Self, mpsc::Receiver<Vec<Line>>) {
         // One place is for the last line, so that a finished statement holds no thread.
         let (sender, lines) = mpsc::channel(2);
-        let access = collector.access();
         let (runtime, worked) = (Handle::current(), Duration::ZERO);
         let session = Self {
             quota: access.quota(front_end.client_id),
             has_reported_quota: false,
             must_scan: None,
-            collector,
+            access,
             runtime,
             capacity,
             front_end,
@@ -154,7 +152,15 @@ impl Session {
     }
 
     pub(super) fn access(&self) -> &Access {
-        self.collector.access()
+        &self.access
+    }
+
+    /// The reports that the caller may see, and the nodes that did not respond.
+    pub(super) fn reports(
+        &self,
+        name: Option<String>,
+    ) -> Result<(Vec<PipelineReport>, Vec<i32>), Stop> {
+        self.wait(self.front_end.reports.0.with_access(self.access.clone()).pipeline_reports(name))
     }
 
     /// Waits for a future, which must be cancel-safe.

@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_json::value::to_raw_value;
 use vltava_findings::text::{self, plural};
 use vltava_metadata::security::{Operation, Resource};
-use vltava_monitor::collect::visible::is_protected;
+use vltava_node::access::visible::is_protected;
 use vltava_node::statements::{Created, StatementError};
 use vltava_protocol::ids::Offset;
 use vltava_sql::answer::{Confirmation, Line, ROWS_DEFAULT, ROWS_MAX, Request, Summary};
@@ -429,8 +429,7 @@ impl<'a> Runner<'a> {
 
     /// The pipelines that the caller may describe. Warns of nodes that do not answer.
     fn reports(&mut self, name: Option<String>) -> Result<Vec<PipelineReport>, Stop> {
-        let (reports, unanswered) =
-            self.session.wait(self.session.collector.pipeline_reports(name))?;
+        let (reports, unanswered) = self.session.reports(name)?;
         for node in unanswered {
             self.session.send(&Line::Warning(format!(
                 "node {node} did not respond, so this may be incomplete"
@@ -578,8 +577,7 @@ impl<'a> Runner<'a> {
         if metadata.visible_statement(name).is_none_or(|it| it.uses.workers.is_empty()) {
             return Ok(None);
         }
-        let (reports, _) =
-            self.session.wait(self.session.collector.pipeline_reports(Some(name.to_owned())))?;
+        let (reports, _) = self.session.reports(Some(name.to_owned()))?;
         let status = reports.first().map(|report| &report.status);
         let events = match status.map_or((0, true), |it| (it.events(), it.is_lag_unknown())) {
             (0, false) => return Ok(None),

@@ -68,13 +68,13 @@ impl Pages {
         }
         let capacity = Capacity::default();
         let postgres = postgres.map(|socket| {
-            let collector = collector.acting_as(listeners::anonymous_caller());
-            let handshakes =
-                |tls| Handshakes::new(collector.access().clone(), Some("postgres"), tls);
+            let access = Access::new(node.clone(), listeners::anonymous_caller());
+            let handshakes = |tls| Handshakes::new(access.clone(), Some("postgres"), tls);
             // Even without a login, the time until the startup message is limited.
             let security = listeners::security(node, tls.postgres.clone().map(handshakes), true);
             let limits = listeners::connection_limits(node);
-            PostgresServer::start(socket, limits, security, &collector, capacity.clone())
+            let reports = collector.clone().into();
+            PostgresServer::start(socket, limits, security, &access, reports, capacity.clone())
         });
         let tls = tls.http(node);
         let admin =

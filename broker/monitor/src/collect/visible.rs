@@ -22,11 +22,11 @@ use vltava_findings::schemas::SchemaStats;
 use vltava_findings::stats::{DiskStats, GroupStats, NodeStats, Observed, PipelineStats, WaitKind};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_node::access::Metadata;
+pub use vltava_node::access::visible::{
+    RECORDS_HIDDEN, hide_in_status, is_protected, sees_pipeline_topic, shows_records, sources,
+};
 use vltava_node::access::visible::{
     STATEMENT_HIDDEN, TOPIC_HIDDEN, hide_stop_reason, names_hidden_topic, replace,
-};
-pub use vltava_node::access::visible::{
-    hide_in_status, is_protected, sees_pipeline_topic, shows_records, sources,
 };
 use vltava_protocol::format::Since;
 
@@ -34,10 +34,6 @@ use super::history::{Event, EventKind};
 
 mod workers;
 
-/// The error for a request for records on an unprotected admin listener, which serves only statistics.
-pub const RECORDS_HIDDEN: &str = "Records are hidden, because other machines can reach this listener, \
-    and nobody has to log in. Set authorizer.class.name, use a listener on 127.0.0.1 without \
-    console.url through ssh -L or kubectl port-forward, or set console.records.public=true.";
 const STATUS_HIDDEN: &str = "the reason is hidden, because you may not describe all its topics";
 const WAIT_HIDDEN: &str = "the cause is in a topic that you may not describe";
 

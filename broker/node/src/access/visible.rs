@@ -20,6 +20,10 @@ pub const STATEMENT_HIDDEN: &str = "its reason may name a topic that you may not
 pub const ERROR_HIDDEN: &str = "the response may quote a record, so it is not shown here";
 /// The placeholder for a hidden topic name. It is not a valid name, so no command can act on it.
 pub const TOPIC_HIDDEN: &str = "(hidden)";
+/// The error for a request for records on an unprotected admin listener, which serves only statistics.
+pub const RECORDS_HIDDEN: &str = "Records are hidden, because other machines can reach this listener, \
+    and nobody has to log in. Set authorizer.class.name, use a listener on 127.0.0.1 without \
+    console.url through ssh -L or kubectl port-forward, or set console.records.public=true.";
 
 impl Access {
     /// The same access for a client of the PostgreSQL port.

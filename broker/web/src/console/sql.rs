@@ -47,13 +47,14 @@ async fn run(
         let error = text::excerpt(&error.to_string());
         ApiError::BadRequest(format!(r#"The body must be like {{"sql": "SHOW TOPICS"}}: {error}"#))
     })?;
-    let front_end = FrontEnd { client_id: HTTP_CLIENT_ID, shutdown: shutdown.0 };
+    let reports = cx.collector.clone().into();
+    let front_end = FrontEnd { client_id: HTTP_CLIENT_ID, shutdown: shutdown.0, reports };
     let turn = cx.usage.turn(cx.access(), Turn::Sql).await.map_err(ApiError::OverQuota)?;
     // The session's thread keeps the turn. It charges its own time, because it mostly waits.
     let session = WorkTime::default();
     session.on_end(move |_| drop(turn));
     let lines =
-        session.measure(|| vltava_query::start(cx.collector, &capacity, front_end, request));
+        session.measure(|| vltava_query::start(cx.access().clone(), &capacity, front_end, request));
     let mut heartbeat = interval_at(Instant::now() + HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL);
     heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let body = Body::new(ResponseBody { lines, heartbeat });
