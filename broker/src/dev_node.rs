@@ -16,6 +16,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
+use vltava_access::{Access, Node};
+use vltava_base::clock::Clock;
+use vltava_base::tasks;
 use vltava_kafka::handlers::HANDLERS;
 pub use vltava_kafka::handlers::faults::APIS_WITH_ERRORS;
 use vltava_kafka::handlers::faults::{Fault, Question, RequestFaults};
@@ -24,11 +27,8 @@ use vltava_metadata::config::broker::{ClusterFlags, Flags};
 use vltava_metadata::config::settings::Settings;
 use vltava_metadata::decide::{ControlError, NewTopic};
 use vltava_metadata::image::TopicImage;
-use vltava_node::access::Access;
-use vltava_node::clock::Clock;
 use vltava_node::peers::request::THIS_NODE;
-use vltava_node::pipelines::task_producers;
-use vltava_node::{Node, tasks};
+use vltava_pipelines::task_producers;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::api::ApiKey;
 use vltava_protocol::ids::PartitionIndex;
@@ -257,7 +257,7 @@ impl DevNode {
 
 /// Retries while the metadata has no leader, as right after a fault. The parent has the deadline.
 async fn create_topic(node: &Node, topic: NewTopic) -> Result<Option<View>, String> {
-    let (is_new, mut is_retry) = (node.follower.image().topic(&topic.name).is_none(), false);
+    let (is_new, mut is_retry) = (node.metadata.image().topic(&topic.name).is_none(), false);
     loop {
         let created = node.controller.create_topics(None, vec![topic.clone()], false).await;
         match &created[..] {
@@ -289,7 +289,7 @@ fn fault_of(effect: Effect) -> Fault {
 }
 
 fn view(node: &Arc<Node>) -> View {
-    let (access, image) = (Access::new(node.clone(), THIS_NODE), node.follower.image());
+    let (access, image) = (Access::new(node.clone(), THIS_NODE), node.metadata.image());
     let partitions = |topic: &TopicImage| -> Vec<PartitionView> {
         let all = (0..).map(PartitionIndex).zip(&topic.partitions).map(|(index, partition)| {
             let (known, in_sync) = access.replication(topic, index);
@@ -313,7 +313,7 @@ fn view(node: &Arc<Node>) -> View {
 
 /// Wakes the coordinators, expires producers, and applies retention. Returns when that is committed.
 async fn run_timers(node: &Node) -> Result<(), String> {
-    let image = node.follower.image();
+    let image = node.metadata.image();
     // A node deletes nothing by age until the others have reported the new time, too.
     node.peers.check_clock();
     if node.clock.is_doubted() {

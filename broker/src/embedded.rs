@@ -27,19 +27,20 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::runtime::{self, Runtime};
 use tokio::sync::oneshot;
+use vltava_access::Node;
+use vltava_base::tasks;
+use vltava_base::telemetry::logging;
+use vltava_base::telemetry::logging::{LogFormat, LogQueue, LoggingError};
 use vltava_kafka::connection::DRAIN_MS_MAX;
 use vltava_metadata::config::broker;
 use vltava_metadata::config::broker::{BrokerConfig, ClusterFlags, Flags, HostPort};
 use vltava_metadata::config::key::ConfigError;
 use vltava_metadata::config::settings::Settings;
 use vltava_metadata::config::sources::SettingsError;
-use vltava_node::security::setup;
-use vltava_node::security::setup::Setup;
-use vltava_node::stream_port::NodeLogs;
-use vltava_node::telemetry::logging;
-use vltava_node::telemetry::logging::{LogFormat, LogQueue, LoggingError};
-use vltava_node::{Node, tasks};
 use vltava_protocol::ids::NodeId;
+use vltava_security::setup;
+use vltava_security::setup::Setup;
+use vltava_statements::stream_port::NodeLogs;
 use vltava_streams::log_access::LogAccess;
 use vltava_streams::{Host, Keys, Pipeline};
 
@@ -535,12 +536,11 @@ impl Host for Broker {
 
     /// Blocks during a restore. An error would end the program, and with it a node that the restore needs.
     fn runtime(&self) -> std::io::Result<Arc<vltava_streams::Runtime>> {
-        if self.node.follower.is_restoring() {
+        if self.node.metadata.is_restoring() {
             tracing::warn!("the pipeline does not start until `vltava restore finish`");
-            let (follower, (finished, waiting)) =
-                (self.node.follower.clone(), mpsc::sync_channel(1));
+            let (loader, (finished, waiting)) = (self.node.metadata.clone(), mpsc::sync_channel(1));
             drop(tasks::spawn_on(&self.runtime, async move {
-                follower.until(|| !follower.is_restoring()).await;
+                loader.until(|| !loader.is_restoring()).await;
                 let _ = finished.try_send(());
             }));
             waiting.recv().map_err(|_| std::io::Error::other("the node is shutting down"))?;

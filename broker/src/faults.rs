@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use vltava_base::clock::Clock;
 use vltava_kafka::handlers::faults::RequestFaults;
-use vltava_node::clock::Clock;
 use vltava_storage::disk::pacer::Pacer;
 use vltava_storage::disk::{Disk, DiskFile, LogsMax};
 

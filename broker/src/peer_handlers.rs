@@ -11,6 +11,24 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use serde_json::value::{RawValue, to_raw_value};
+use vltava_access::append::append_request;
+use vltava_access::backups::BackupCall;
+use vltava_access::commit::StepTransaction;
+use vltava_access::expiry::ExpirePoints;
+use vltava_access::find_offset::FindOffset;
+use vltava_access::group_changes::ChangeGroup;
+use vltava_access::lag::lags_here;
+use vltava_access::look_up::LookUp;
+use vltava_access::pipeline_control::PipelineRequest;
+use vltava_access::quorum::DescribeQuorum;
+use vltava_access::read::ReadRecords;
+use vltava_access::read_uncommitted::ReadUncommitted;
+use vltava_access::registry::RegistryRequest;
+use vltava_access::remote_loss::LossCall;
+use vltava_access::share::ShareRecords;
+use vltava_access::transaction::{AbortTransaction, VerifyTransaction};
+use vltava_access::{Access, Node};
+use vltava_base::tasks;
 use vltava_metadata::security::{Caller, Operation};
 use vltava_monitor::browse::Browse;
 use vltava_monitor::collect::log_bounds::LogBounds;
@@ -21,25 +39,8 @@ use vltava_monitor::collect::{
 };
 use vltava_monitor::search::Search;
 use vltava_monitor::trace::{OutputQuery, RecordQuery};
-use vltava_node::access::Access;
-use vltava_node::access::append::append_request;
-use vltava_node::access::backups::BackupCall;
-use vltava_node::access::commit::StepTransaction;
-use vltava_node::access::expiry::ExpirePoints;
-use vltava_node::access::find_offset::FindOffset;
-use vltava_node::access::group_changes::ChangeGroup;
-use vltava_node::access::lag::lags_here;
-use vltava_node::access::look_up::LookUp;
-use vltava_node::access::pipeline_control::PipelineRequest;
-use vltava_node::access::quorum::DescribeQuorum;
-use vltava_node::access::read::ReadRecords;
-use vltava_node::access::read_uncommitted::ReadUncommitted;
-use vltava_node::access::remote_loss::LossCall;
-use vltava_node::access::share::ShareRecords;
-use vltava_node::access::transaction::{AbortTransaction, VerifyTransaction};
 use vltava_node::audit::topic::AppendAudit;
 use vltava_node::background::rollout::{self, ReportReplicas};
-use vltava_node::backups::BackupStep;
 use vltava_node::controller::admission::LeadsAlone;
 use vltava_node::controller::repair::VerifyReplica;
 use vltava_node::controller::repair::batches::{BatchCopy, CopyBatch};
@@ -62,20 +63,19 @@ use vltava_node::peers::reads::{Opened, Read};
 use vltava_node::peers::request::relay::Relay;
 use vltava_node::peers::request::{Call, PeerRefusal, PeerRequest, Reply, THIS_NODE, newer};
 use vltava_node::peers::{Peers, membership};
-use vltava_node::registry::RegistryRequest;
-use vltava_node::restores::{self, ReportRestore};
-use vltava_node::stream_port::offsets;
-use vltava_node::stream_port::partition_access::append_for;
-use vltava_node::stream_port::remote::open_for;
-use vltava_node::tiering::{
+use vltava_objects::backups::BackupStep;
+use vltava_objects::restores::{self, ReportRestore};
+use vltava_objects::tiering::{
     CanRebuild, IsDiskLow, LocalOffsets, RejectRecords, can_rebuild, is_disk_low, local_offsets,
     reject_records,
 };
-use vltava_node::{Node, statements, tasks};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::format::from_json;
 use vltava_protocol::ids::NodeId;
 use vltava_replication::replica::message::PeerMessage;
+use vltava_statements::stream_port::offsets;
+use vltava_statements::stream_port::partition_access::append_for;
+use vltava_statements::stream_port::remote::open_for;
 use vltava_storage::log::Durability;
 use vltava_streams::Pipeline;
 use vltava_streams::log_access::remote::ReadError;
@@ -234,7 +234,7 @@ static HANDLERS: &[Handler] = &[
     query!(queries::Pipelines).relayed(),
     query!(OutputQuery).relayed(),
     handler!(|cx, it: PipelineRequest| it.respond(cx.access()?).await),
-    handler!(|cx, it: StatementRequest| statements::respond(cx.node()?, it).await?),
+    handler!(|cx, it: StatementRequest| vltava_statements::respond(cx.node()?, it).await?),
     // The sender has checked the permissions.
     handler!(|cx, it: RegistryRequest| cx.access()?.schemas().execute_here(&it).await)
         .up_to(METADATA_BYTES_MAX),
@@ -260,7 +260,7 @@ static HANDLERS: &[Handler] = &[
         let executed = it.execute(cx.service.partitions.log_dir().version.clone()).await;
         executed.map_err(|reason| PeerRefusal::new(ErrorCode::FeatureUpdateFailed, reason))?;
     }),
-    handler!(|cx, _: ReportReplicas| rollout::report(cx.node()?, cx.from.node_id()).await),
+    handler!(|cx, _: ReportReplicas| rollout::report(&cx.node()?.kernel, cx.from.node_id()).await),
     handler!(|cx, it: VerifyReplica| {
         cx.node()?.partitions.by_replica(it.replica).map_or(Verification::Unknown, |partition| {
             // If the sender has a replica of this partition, that one is damaged.
@@ -278,22 +278,23 @@ static HANDLERS: &[Handler] = &[
         let topic = access.topic(Operation::Read, it.topic)?;
         topic.read_uncommitted_here(it).await?
     }),
-    handler!(|cx, _: ReportRestore| restores::report(cx.node()?)),
+    handler!(|cx, _: ReportRestore| restores::report(&cx.node()?.objects)),
     handler!(|cx, it: BackupStep| {
         if cx.by != THIS_NODE {
             return Err(ErrorCode::ClusterAuthorizationFailed.into());
         }
-        cx.node()?.backups.respond(it).await
+        cx.node()?.objects.backups.respond(it).await
     })
     .up_to(BACKUP_BYTES_MAX),
     handler!(|cx, it: BackupCall| cx.access()?.call_backup_here(it)?),
     handler!(|cx, it: LossCall| cx.access()?.call_loss_here(it).await?),
-    handler!(|cx, _: IsDiskLow| is_disk_low(cx.node()?).await),
+    handler!(|cx, _: IsDiskLow| is_disk_low(&cx.node()?.objects).await),
     handler!(|cx, _: DescribeQuorum| cx.access()?.describe_quorum_here()?),
     handler!(|cx, it: ExpirePoints| cx.access()?.expire_points_here(it).await?),
-    handler!(|cx, it: RejectRecords| reject_records(cx.node()?, &it)).up_to(LIST_BYTES_MAX),
-    handler!(|cx, it: CanRebuild| can_rebuild(cx.node()?, it).await),
-    handler!(|cx, it: LocalOffsets| local_offsets(cx.node()?, it)),
+    handler!(|cx, it: RejectRecords| reject_records(&cx.node()?.objects, &it))
+        .up_to(LIST_BYTES_MAX),
+    handler!(|cx, it: CanRebuild| can_rebuild(&cx.node()?.objects, it).await),
+    handler!(|cx, it: LocalOffsets| local_offsets(&cx.node()?.objects, it)),
     handler!(|cx, it: LeadsAlone| it.respond(&cx.node()?.partitions)),
 ];
 

@@ -111,7 +111,7 @@ pub async fn run(
 
 async fn await_safe_stop(running: &RunningNode, signals: &mut StopSignals, timeout: Duration) {
     let cause = tokio::select! {
-        () = rollout::await_safe_stop(running.node()) => return,
+        () = rollout::await_safe_stop(&running.node().kernel) => return,
         () = tokio::time::sleep(timeout) => "the stop timeout has passed",
         () = signals.interrupted_again() => "SIGINT",
     };

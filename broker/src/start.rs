@@ -17,6 +17,22 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
+use vltava_access::Node;
+use vltava_access::background::audit;
+use vltava_access::commit::Commits;
+use vltava_access::listener::Server;
+use vltava_access::registry::RegistryRuntime;
+use vltava_access::validation::Validator;
+use vltava_access::verdict::VerdictSource;
+use vltava_base::clock::Clock;
+use vltava_base::limits::producers::ProducerLimit;
+use vltava_base::limits::quotas::ClientQuotas;
+use vltava_base::resources::Resources;
+use vltava_base::supervisor::Supervisor;
+use vltava_base::tasks;
+use vltava_base::telemetry::metrics::Metrics;
+#[cfg(feature = "otlp")]
+use vltava_base::telemetry::otlp::Otlp;
 use vltava_kafka::connection::DRAIN_MS_MAX;
 use vltava_kafka::handlers;
 use vltava_metadata::config::ConfigError;
@@ -28,47 +44,32 @@ use vltava_metadata::limits::UserLimits;
 use vltava_metadata::live_config::LiveConfig;
 use vltava_metadata::security::Policy;
 use vltava_monitor::collect::Collector;
-use vltava_node::access::commit::Commits;
-use vltava_node::access::validation::Validator;
-use vltava_node::access::verdict::VerdictSource;
+use vltava_node::Kernel;
 use vltava_node::audit::Audit;
+use vltava_node::background::leader_balance;
 use vltava_node::background::rollout::Rollout;
 use vltava_node::background::threads::Threads;
-use vltava_node::background::{audit, leader_balance};
-use vltava_node::backups::Backups;
-use vltava_node::clock::Clock;
 use vltava_node::controller::Controller;
-use vltava_node::controller::follower::{FollowError, Follower, Following};
-use vltava_node::indexes::Indexes;
-use vltava_node::limits::producers::ProducerLimit;
-use vltava_node::limits::quotas::ClientQuotas;
-use vltava_node::listener::Server;
+use vltava_node::controller::loader::{FollowError, Following, MetadataLoader};
 use vltava_node::log_dir::{LogDir, LogDirError, OpenError, OpenedLogDir};
 use vltava_node::partition::{Partition, Waiter};
 use vltava_node::partitions::Partitions;
 use vltava_node::peers::Peers;
 use vltava_node::peers::listener::PeerListener;
 use vltava_node::peers::tls::NodeTlsError;
-use vltava_node::pipelines::Pipelines;
-use vltava_node::registry::RegistryRuntime;
-use vltava_node::resources::Resources;
-use vltava_node::restores::Restores;
 use vltava_node::router::Router;
-use vltava_node::security::guesses::Guesses;
-use vltava_node::security::issued::IssueError;
-use vltava_node::security::oauth::IdentityProvider;
-use vltava_node::security::secrets::SecretError;
-use vltava_node::security::tls::TlsError;
-use vltava_node::store::{Stores, read_keys};
-use vltava_node::supervisor::Supervisor;
-use vltava_node::telemetry::metrics::Metrics;
-#[cfg(feature = "otlp")]
-use vltava_node::telemetry::otlp::Otlp;
-use vltava_node::tiering::Tiering;
-use vltava_node::workers::Workers;
-use vltava_node::{Node, tasks};
+use vltava_objects::Objects;
+use vltava_objects::object_store::{ObjectStores, read_keys};
+use vltava_pipelines::Pipelines;
+use vltava_pipelines::indexes::Indexes;
+use vltava_pipelines::workers::Workers;
 use vltava_postgres::PostgresServer;
 use vltava_protocol::ids::NodeId;
+use vltava_security::guesses::Guesses;
+use vltava_security::issued::IssueError;
+use vltava_security::oauth::IdentityProvider;
+use vltava_security::secrets::SecretError;
+use vltava_security::tls::TlsError;
 use vltava_storage::disk::mapped::{DirLock, LockError};
 use vltava_storage::flusher::Flusher;
 use vltava_streams::Runtime;
@@ -295,58 +296,37 @@ async fn start_node(
     let (cluster, group_zero) =
         cluster::take_part(&partitions, &peers, flags, &own_address, &stage).await?;
     wait_for_sole_leader(&cluster, &group_zero).await?;
-    let (follower, following) = follow(&group_zero, partitions.clone());
-    let can_follow = can_follow(&follower, &group_zero, &peers, &log_dir).await?;
-    let controller = controller(group_zero, &follower, &partitions, &peers, &clock, &config);
+    let (loader, following) = follow(&group_zero, partitions.clone());
+    let can_follow = can_follow(&loader, &group_zero, &peers, &log_dir).await?;
+    let controller = controller(group_zero, &loader, &partitions, &peers, &clock, &config);
     let live_config = Arc::new(LiveConfig::new(config.clone()));
     let limits = user_limits(&live_config, &resources, clock.clone());
     let groups = coordinators::groups(&config, &partitions, &clock, limits.clone());
     let markers = coordinators::markers(&controller, &groups, &partitions, &peers, &clock);
-    let registry =
-        RegistryRuntime::new(&controller, &partitions, &peers, &clock, &live_config, &resources);
-    let stores = open_stores(&config, &metrics)?;
-    let node = Arc::new(Node {
-        #[cfg(feature = "otlp")]
-        otlp: Otlp::start(flags.node_id, &metrics, &clock, &log_dir.failures, &supervisor),
+    let kernel = Arc::new(Kernel {
         node_id: flags.node_id,
-        router: Router::new(partitions.clone(), peers.clone()),
-        registry,
-        controller,
-        groups,
-        transactions: coordinators::transactions(&config, &markers, limits.clone()),
-        markers,
-        pipelines: Arc::new(Pipelines::new(&config, &resources, &supervisor)),
-        indexes: Indexes::default(),
-        workers,
-        backups: Backups::new(partitions.clone(), &stores, &cluster.id),
-        tiering: Tiering::new(&stores, &follower, &log_dir, &cluster.id),
-        stores,
-        producer_limit: ProducerLimit::new(resources.bytes()),
-        resources,
-        validator: Validator::default(),
-        commits: Commits::new(sealed.keys().cloned().collect()),
-        quotas: Arc::new(ClientQuotas::new(&config)),
-        audit: Audit::new(&config, clock.clone(), metrics.audit.clone()),
-        guesses: Guesses::of(&config),
-        restores: Restores::default(),
-        rollout: Rollout::default(),
-        verdict: VerdictSource::default(),
-        policy,
-        tls_hosts: certificate::advertised(flags, &listeners, &own_address),
-        identity_provider: identity_provider(&config, &supervisor)?,
-        issued: tls.issued.clone(),
-        tls: tls.files.clone(),
-        limits,
-        live_config,
         cluster_id: cluster.id.clone(),
+        config: config.clone(),
+        router: Router::new(partitions.clone(), peers.clone()),
+        transactions: coordinators::transactions(&config, &markers, limits.clone()),
+        quotas: Arc::new(ClientQuotas::new(&config)),
+        rollout: Rollout::default(),
+        issued: tls.issued.clone(),
+        metadata: loader,
+        live_config,
         clock,
         metrics,
         supervisor,
+        resources,
         partitions,
-        follower,
         peers,
-        config,
+        controller,
+        groups,
+        markers,
+        policy,
     });
+    let hosts = certificate::advertised(flags, &listeners, &own_address);
+    let node = add_features(kernel, limits, workers, &sealed, &tls, hosts)?;
     let collector = Collector::new(&node);
     peer_handlers.serve(&node, &collector);
     let info = listeners::broker_info(&node.config, &listeners, &own_address);
@@ -368,6 +348,41 @@ async fn start_node(
     })
 }
 
+fn add_features(
+    kernel: Arc<Kernel>,
+    limits: Arc<UserLimits>,
+    workers: Arc<Workers>,
+    sealed: &SealedTopics,
+    tls: &Tls,
+    tls_hosts: Vec<(String, String)>,
+) -> Result<Arc<Node>, StartError> {
+    let Kernel { config, clock, metrics, supervisor, resources, .. } = &*kernel;
+    let stores = open_stores(config, metrics)?;
+    #[cfg(feature = "otlp")]
+    let failures = &kernel.partitions.log_dir().failures;
+    Ok(Arc::new(Node {
+        #[cfg(feature = "otlp")]
+        otlp: Otlp::start(kernel.node_id, metrics, clock, failures, supervisor),
+        registry: RegistryRuntime::new(&kernel),
+        pipelines: Arc::new(Pipelines::new(config, resources, supervisor)),
+        indexes: Indexes::default(),
+        objects: Arc::new(Objects::new(kernel.clone(), stores)),
+        producer_limit: ProducerLimit::new(resources.bytes()),
+        validator: Validator::default(),
+        commits: Commits::new(sealed.keys().cloned().collect()),
+        audit: Audit::new(config, clock.clone(), metrics.audit.clone()),
+        guesses: Guesses::of(config),
+        verdict: VerdictSource::default(),
+        identity_provider: IdentityProvider::start(config, supervisor)
+            .map_err(StartError::Tokens)?,
+        tls: tls.files.clone(),
+        tls_hosts,
+        workers,
+        limits,
+        kernel,
+    }))
+}
+
 fn user_limits(config: &LiveConfig, resources: &Resources, clock: Arc<Clock>) -> Arc<UserLimits> {
     UserLimits::following(config, resources.bytes(), move || clock.steady())
 }
@@ -380,27 +395,27 @@ async fn observe_metadata(
     info: BrokerInfo,
     can_follow: bool,
 ) -> Result<cluster::Registering, StartError> {
-    let Node { follower, controller, partitions, peers, live_config, .. } = &**node;
+    let Kernel { metadata: loader, controller, partitions, peers, live_config, .. } = &*node.kernel;
     // Subscribers see a change in this order.
     let live = live_config.clone();
-    follower.subscribe(move |before, image| live.follow(before, image));
+    loader.subscribe(move |before, image| live.follow(before, image));
     if !can_follow {
         return Ok(cluster::Registering::default());
     }
-    cluster::observe_controllers(follower, controller, partitions, peers);
-    cluster::observe_topics(follower, partitions, &peers.own());
-    let parts = (follower, partitions, peers);
+    cluster::observe_controllers(loader, controller, partitions, peers);
+    cluster::observe_topics(loader, partitions, &peers.own());
+    let parts = (loader, partitions, peers);
     let registering = cluster::Registering::start(controller, parts, cluster, info).await?;
-    node.groups.observe(follower);
-    node.transactions.observe(follower);
+    node.groups.observe(loader);
+    node.transactions.observe(loader);
     let workers = node.workers.clone();
-    follower.subscribe(move |before, image| workers.follow(before, image));
-    node.pipelines.observe(follower);
+    loader.subscribe(move |before, image| workers.follow(before, image));
+    node.pipelines.observe(loader);
     if !cluster.is_founder {
         let replica = controller.group_zero().replica_id();
         tokio::select! {
             biased;
-            () = registering.await_admission(follower, replica) => {}
+            () = registering.await_admission(loader, replica) => {}
             // A recovery of the metadata abandons the replica that this node is waiting for.
             error = lost_metadata(node, || cluster.controllers.len()) => return Err(error),
         }
@@ -411,7 +426,7 @@ async fn observe_metadata(
 
 /// See [`RunningNode::lost_metadata`]. `members` returns the number of nodes in the cluster.
 async fn lost_metadata(node: &Node, members: impl Fn() -> usize) -> StartError {
-    let Node { controller, partitions, .. } = node;
+    let Kernel { controller, partitions, .. } = &*node.kernel;
     let waiter = Waiter::new();
     controller.group_zero().watch(&waiter);
     let is_lost = || {
@@ -426,17 +441,10 @@ async fn lost_metadata(node: &Node, members: impl Fn() -> usize) -> StartError {
     StartError::LostMetadata
 }
 
-fn identity_provider(
-    config: &BrokerConfig,
-    supervisor: &Supervisor,
-) -> Result<Option<IdentityProvider>, StartError> {
-    IdentityProvider::start(config, supervisor).map_err(StartError::Tokens)
-}
-
-fn open_stores(config: &BrokerConfig, metrics: &Metrics) -> Result<Arc<Stores>, StartError> {
+fn open_stores(config: &BrokerConfig, metrics: &Metrics) -> Result<Arc<ObjectStores>, StartError> {
     let config = config.store()?;
     let keys = read_keys(&config).map_err(StartError::StoreKeys)?;
-    Ok(Stores::new(config, keys, metrics.store.clone()))
+    Ok(ObjectStores::new(config, keys, metrics.store.clone()))
 }
 
 /// What calls workers, for a node that listens at these addresses.
@@ -471,42 +479,38 @@ fn threads(
 }
 
 /// Starts to apply the metadata log.
-fn follow(group_zero: &Arc<Partition>, partitions: Arc<Partitions>) -> (Arc<Follower>, Following) {
-    let follower = Arc::new(Follower::new(group_zero.clone(), partitions.clone()));
-    let following = follower.start(move || partitions.stop_serving());
-    (follower, following)
+fn follow(
+    group_zero: &Arc<Partition>,
+    partitions: Arc<Partitions>,
+) -> (Arc<MetadataLoader>, Following) {
+    let loader = Arc::new(MetadataLoader::new(group_zero.clone(), partitions.clone()));
+    let following = loader.start(move || partitions.stop_serving());
+    (loader, following)
 }
 
 fn controller(
     group_zero: Arc<Partition>,
-    follower: &Arc<Follower>,
+    loader: &Arc<MetadataLoader>,
     partitions: &Arc<Partitions>,
     peers: &Arc<Peers>,
     clock: &Arc<Clock>,
     config: &Arc<BrokerConfig>,
 ) -> Arc<Controller> {
-    let (follower, partitions, peers) = (follower.clone(), partitions.clone(), peers.clone());
-    Arc::new(Controller::new(
-        group_zero,
-        follower,
-        partitions,
-        peers,
-        clock.clone(),
-        config.clone(),
-    ))
+    let (loader, partitions, peers) = (loader.clone(), partitions.clone(), peers.clone());
+    Arc::new(Controller::new(group_zero, loader, partitions, peers, clock.clone(), config.clone()))
 }
 
 /// Whether this build supports all records of the metadata so far. If not, a newer build is needed. Until
 /// then, the node runs without serving partitions, so that operators and clients can find out why.
 async fn can_follow(
-    follower: &Follower,
+    loader: &MetadataLoader,
     group_zero: &Partition,
     peers: &Peers,
     log_dir: &LogDir,
 ) -> Result<bool, StartError> {
     let committed = group_zero.view().high_watermark.max(log_dir.node().followed);
     let reached = tokio::select! {
-        reached = follower.reached(committed) => reached,
+        reached = loader.reached(committed) => reached,
         exclusion = founding::exclusion(peers, log_dir) => {
             return Err(StartError::exclusion(exclusion, peers, log_dir).await);
         }
@@ -601,7 +605,7 @@ impl RunningNode {
         let _lock = self.lock;
         node.rollout.on_stop();
         services.announce_stop().await;
-        leader_balance::prepare_shutdown(&node).await;
+        leader_balance::prepare_shutdown(&node, &*node.pipelines).await;
         // Stop the pipelines first, so that the next leaders of their partitions
         // continue from the last commit.
         let pipelines = node.pipelines.clone();
@@ -630,12 +634,12 @@ impl RunningNode {
         node.transactions.shutdown().await;
         node.groups.shutdown().await;
         drop(peer_listener);
-        node.backups.stop().await;
-        node.stores.threads.stop().await;
+        node.objects.backups.stop().await;
+        node.objects.stores.threads.stop().await;
         node.peers.set_addresses(&BTreeMap::new());
         tracing::info!(partitions = node.partitions.all().len(), "closing the logs");
         let ending = tasks::spawn_blocking(move || {
-            node.restores.stop();
+            node.objects.restores.stop();
             threads.close(&node.partitions);
             #[cfg(feature = "otlp")]
             node.otlp.stop();

@@ -70,6 +70,7 @@ pub(crate) enum Bug {
     /// A task with several inputs ignores one that has no contact with its leader.
     InputWithoutContactIgnored,
     /// After an input has lost its end and grown again, the task continues at the same offset.
+    #[cfg(test)]
     LostEndIgnored,
     /// An input counts as empty while its leader on another node has not responded.
     PendingReadIsEmpty,
@@ -115,6 +116,7 @@ pub(crate) enum Bug {
     /// After a reset, the reader of a table checks the operator's position for a loss, and not its own.
     ResetHidesLoss,
     /// The reader of a table continues although a recovery has skipped the offsets that it has read.
+    #[cfg(test)]
     SkippedOffsetsIgnored,
     /// An event is sent to its worker before its entry is committed. This and the following ones are found by
     /// the simulator's `workers`.
@@ -229,42 +231,19 @@ mod plant {
         static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
     }
 
-    /// Activates one bug in this thread, or none.
+    /// Activates one bug in this thread, or none. Those in `vltava-port` need its debug assertions.
     pub(crate) fn plant(bug: Option<Bug>) {
         PLANTED.set(bug);
+        vltava_port::bugs::plant(match bug {
+            Some(Bug::LostEndIgnored) => Some("a lost end is ignored"),
+            Some(Bug::OldLeaderBelieved) => Some("a deposed leader is believed"),
+            Some(Bug::SkippedOffsetsIgnored) => Some("skipped offsets are ignored"),
+            _ => None,
+        });
     }
 
     /// Whether this bug is active.
     pub(crate) fn planted(bug: Bug) -> bool {
         PLANTED.get() == Some(bug)
-    }
-}
-
-/// Bugs that the tests of other crates plant, by their names. A release build has none.
-pub(crate) mod named {
-    use std::cell::Cell;
-    use std::sync::OnceLock;
-
-    static IN_PROCESS: OnceLock<String> = OnceLock::new();
-
-    thread_local! {
-        static PLANTED: Cell<Option<&'static str>> = const { Cell::new(None) };
-    }
-
-    /// Activates one bug in this thread, or none.
-    pub fn plant(bug: Option<&'static str>) {
-        PLANTED.set(bug);
-    }
-
-    /// Activates one bug in all threads, until the process ends.
-    pub fn plant_in_process(bug: String) {
-        IN_PROCESS.get_or_init(|| bug);
-    }
-
-    /// Whether this bug is active.
-    #[inline]
-    pub fn planted(bug: &str) -> bool {
-        cfg!(debug_assertions)
-            && (PLANTED.get() == Some(bug) || IN_PROCESS.get().is_some_and(|it| it == bug))
     }
 }

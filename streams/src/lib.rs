@@ -13,7 +13,7 @@
 //! From the ground up; each imports only from those above it (`tests/tidy`):
 //!
 //! ```text
-//! log_access, crash_notes              the log as tasks see it; records at which processes have crashed
+//! permits                              a task's part of the node's threads and memory
 //! format, typed, windows, record       what closures see
 //! buffer                               what they write
 //! schemas                              decodes and encodes records with the schemas of the registry
@@ -90,16 +90,15 @@
 mod buffer;
 mod bugs;
 pub mod contract;
-mod crash_notes;
 mod debug;
 mod format;
 #[doc(hidden)]
 pub mod in_memory;
-pub mod log_access;
 mod mining;
 mod operator_kind;
 mod operators;
 mod pattern;
+mod permits;
 mod record;
 mod repartition;
 mod runtime;
@@ -175,8 +174,8 @@ pub use topology::stream::{BoxedStream, End, Stream};
 pub use topology::timing::Start;
 pub use topology::{Program, Topology};
 pub use typed::{Parsed, Typed, typed};
-#[doc(hidden)]
-pub use unix::set_niceness;
+use vltava_port::crash_notes;
+pub use vltava_port::log_access;
 pub use vltava_protocol::ids::Timestamp;
 pub use vltava_schemas::SchemaType;
 pub use windows::zone::{ZoneError, time_zone};

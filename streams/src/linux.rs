@@ -4,12 +4,6 @@ use std::fs::File;
 use std::io;
 
 use rustix::io::{ReadWriteFlags, preadv2};
-use rustix::process::setpriority_process;
-
-/// Sets the niceness of this thread, which Linux keeps per thread.
-pub fn set_niceness(niceness: i32) -> io::Result<()> {
-    Ok(setpriority_process(None, niceness)?)
-}
 
 /// Reads only what is in the page cache.
 pub(super) fn read_cached(file: &File, bytes: &mut [u8], at: u64) -> rustix::io::Result<usize> {

@@ -25,9 +25,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 use rustix::time::{ClockId, clock_gettime};
+use vltava_port::set_niceness;
 
 use crate::state::store::budget::StateBudget;
-use crate::unix;
 
 pub(crate) mod backfill;
 mod blocking;
@@ -351,7 +351,7 @@ impl Spawner {
     pub(crate) fn spawn_thread(&self, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
         let niceness = self.queue.config.niceness;
         let thread = thread::Builder::new().name("streams-sink".into()).spawn(move || {
-            if let Err(error) = unix::set_niceness(niceness) {
+            if let Err(error) = set_niceness(niceness) {
                 tracing::warn!(%error, "cannot set the priority of a stream thread");
             }
             work();
@@ -446,7 +446,7 @@ impl Queue {
 
     /// Runs one thread: gives turns until the runtime ends, or until enough other threads are free.
     fn run(self: Arc<Self>) {
-        if let Err(error) = unix::set_niceness(self.config.niceness) {
+        if let Err(error) = set_niceness(self.config.niceness) {
             tracing::warn!(%error, "cannot set the priority of a stream thread");
         }
         let mut due = Duration::ZERO;

@@ -19,7 +19,7 @@ use vltava_protocol::record::record::{Headers, RecordError, Records};
 use crate::bugs::{Bug, planted};
 use crate::crash_notes::{STOP_REASON, TaskNotes};
 use crate::log_access::Position;
-use crate::log_access::capacity::Permits;
+use crate::permits::Permits;
 use crate::record::RawRecord;
 use crate::repartition::{Idle, Progress, RepartitionInput, is_repartition, is_weighted};
 use crate::schemas::decoder::DecodedParts;
@@ -40,6 +40,8 @@ mod answers;
 mod batches;
 pub(crate) mod chain;
 pub(crate) mod clocks;
+#[cfg(test)]
+mod crash_tests;
 pub(crate) mod fields;
 pub(crate) mod generations;
 pub(crate) mod inbox;

@@ -1,12 +1,6 @@
 //! System calls on other Unix systems than Linux, which has `linux.rs` with the same functions.
 
 use std::fs::File;
-use std::io;
-
-/// Does nothing: here, niceness applies to the whole process, including the threads that serve clients.
-pub fn set_niceness(_: i32) -> io::Result<()> {
-    Ok(())
-}
 
 /// Always fails, because any read may wait for the disk here.
 pub(super) fn read_cached(_: &File, _: &mut [u8], _: u64) -> rustix::io::Result<usize> {

@@ -19,8 +19,8 @@ pub use operator::{Call, Out, Progress, State, WeightedOperator};
 pub use sorted::SortedOperator;
 pub use source::TableSource;
 pub use stateless::{ROW_BYTES_MAX, Route, Rows, WEIGHT_HEADER};
+pub use vltava_port::bugs::{plant, plant_in_process, planted};
 
-pub use crate::bugs::named::{plant, plant_in_process, planted};
 use crate::format::Raw;
 use crate::operator_kind::OperatorKind;
 pub use crate::repartition::is_weighted;

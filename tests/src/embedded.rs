@@ -9,7 +9,7 @@ use std::time::Instant;
 use clap::Parser;
 use vltava::start::Faults;
 use vltava::{Broker, Config};
-use vltava_node::security::setup::Setup;
+use vltava_security::setup::Setup;
 
 use crate::numbers::{event_time, parts};
 use crate::{ballast, fragile, numbers, pairs, stalled_disk};

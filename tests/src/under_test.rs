@@ -17,9 +17,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use vltava::start::Faults;
+use vltava_base::clock::Clock;
 use vltava_cli::serve::TestSetup;
 use vltava_metadata::ClusterVersion;
-use vltava_node::clock::Clock;
 
 use crate::stalled_disk;
 

@@ -12,16 +12,7 @@ const LAYERS: [(&str, &[&str]); 3] =
     [("broker/node", NODE_LAYERS), ("broker/remote", REMOTE_LAYERS), ("streams", STREAMS_LAYERS)];
 
 const NODE_LAYERS: &[&str] = &[
-    "host",
-    "tasks",
-    "supervisor",
     "wakeups",
-    "clock",
-    "resources",
-    "limits",
-    "security",
-    "telemetry",
-    "store",
     "peers",
     "log_dir",
     "partition",
@@ -30,17 +21,6 @@ const NODE_LAYERS: &[&str] = &[
     "audit",
     "controller",
     "coordinator",
-    "registry",
-    "pipelines",
-    "indexes",
-    "workers",
-    "tiering",
-    "restores",
-    "backups",
-    "access",
-    "listener",
-    "stream_port",
-    "statements",
     "background",
 ];
 
@@ -72,8 +52,7 @@ const STREAMS_LAYERS: &[&str] = &[
     "linux",
     "unix",
     "bugs",
-    "crash_notes",
-    "log_access",
+    "permits",
     "format",
     "typed",
     "windows",
@@ -97,8 +76,9 @@ const STREAMS_LAYERS: &[&str] = &[
     "simulation",
 ];
 
-/// The code outside `vltava-node` that may use `Node`: what starts it, and what collects its statistics.
-const NODE_USERS: &[&str] = &["broker/src/", "broker/monitor/"];
+/// The code that may use `Node`: what defines and starts it, runs its statements, or collects its statistics.
+const NODE_USERS: &[&str] =
+    &["broker/access/", "broker/src/", "broker/statements/", "broker/monitor/"];
 
 /// A module, as the directory of its crate followed by its path.
 type Module = Vec<String>;
@@ -230,13 +210,22 @@ fn requests_reach_the_node_only_through_access() {
     check(|source| {
         let is_allowed = NODE_USERS.iter().any(|name| source.path.starts_with(name));
         let mut paths = Vec::new();
-        for (at, _) in source.text.match_indices("use vltava_node::") {
+        for (at, _) in source.text.match_indices("use vltava_access::") {
             read_paths(&source.text[at + "use ".len()..], &[], &mut paths);
         }
-        let is_used = paths.contains(&vec!["vltava_node", "Node"])
-            || source.code().any(|(_, line)| line.contains("vltava_node::Node"));
+        let is_used = paths.contains(&vec!["vltava_access", "Node"])
+            || source.code().any(|(_, line)| line.contains("vltava_access::Node"));
         let is_wrong = is_used && !is_allowed && module_of(source).is_some();
         is_wrong.then(|| format!("{}: uses Node", source.path)).into_iter().collect()
+    });
+}
+
+/// These methods of `Access` are public only because `vltava-statements` is a crate of its own.
+#[test]
+fn front_ends_cannot_bypass_the_checks_of_access() {
+    let users = ["broker/access/", "broker/statements/", "tests/tidy/"];
+    check_words(&["unchecked_node", "acting_as_owner", "change.discard("], |path| {
+        users.iter().any(|user| path.starts_with(user))
     });
 }
 
@@ -260,6 +249,8 @@ fn pure_crates_do_not_use_tokio() {
     // The client library for PostgreSQL has no other way to set a timeout.
     const USERS: &[&str] = &[
         "broker/src/",
+        "broker/access/",
+        "broker/base/",
         "broker/cli/",
         "broker/client/",
         "broker/examples/",
@@ -267,8 +258,12 @@ fn pure_crates_do_not_use_tokio() {
         "broker/mirror/",
         "broker/monitor/",
         "broker/node/",
+        "broker/objects/",
+        "broker/pipelines/",
         "broker/postgres/",
         "broker/query/",
+        "broker/security/",
+        "broker/statements/",
         "broker/tests/",
         "broker/web/",
         "benches/",

@@ -208,16 +208,16 @@ fn state_machines_do_not_read_the_clock() {
 #[test]
 fn pools_are_created_from_the_tables_of_resources() {
     const DERIVED: [&str; 6] = [
-        "broker/node/src/limits/request_memory.rs",
+        "broker/base/src/limits/request_memory.rs",
         "broker/node/src/peers.rs",
         "broker/node/src/peers/appends.rs",
         "broker/node/src/peers/request/pool.rs",
-        "broker/node/src/workers/client.rs",
+        "broker/pipelines/src/workers/client.rs",
         "broker/web/src/http/admission.rs",
     ];
     check(|source| {
         let path = source.path.as_str();
-        let is_exempt = path.starts_with("broker/node/src/resources") || DERIVED.contains(&path);
+        let is_exempt = path.starts_with("broker/base/src/resources") || DERIVED.contains(&path);
         if !path.starts_with("broker/") || source.is_test() || is_exempt {
             return Vec::new();
         }
@@ -234,6 +234,7 @@ fn platform_is_selected_once_per_crate() {
         "broker/cli/src/dev_cluster/node.rs",
         "broker/kafka/src/connection.rs",
         "storage/src/disk.rs",
+        "streams/port/src/lib.rs",
         "streams/src/lib.rs",
     ];
     check_words(&["target_os"], |path| is_tidy(path) || choices.contains(&path));
@@ -255,9 +256,9 @@ fn only_listed_files_of_the_product_read_the_environment() {
         "broker/cli/src/serve.rs",
         "broker/cli/src/user.rs",
         "broker/fixtures/rust/src/lib.rs",
-        "broker/node/src/security/outbound.rs",
-        "broker/node/src/store.rs",
-        "broker/node/src/telemetry/otlp.rs",
+        "broker/client/src/http/outbound.rs",
+        "broker/objects/src/object_store.rs",
+        "broker/base/src/telemetry/otlp.rs",
         "broker/src/process.rs",
         "streams/src/windows/zone.rs",
     ];
@@ -281,7 +282,7 @@ fn only_listed_files_of_the_product_read_the_environment() {
 #[test]
 fn only_listed_files_use_the_default_hasher() {
     let users = [
-        "broker/node/src/statements/differences.rs",
+        "broker/statements/src/differences.rs",
         "streams/src/operators/disorder.rs",
         "streams/src/simulation/checker.rs",
     ];

@@ -1,13 +1,13 @@
 //! `vltava alert`: mutes findings. Mutes are the entries of the cluster's setting `findings.mutes`.
 
 use clap::{ArgGroup, Args, Subcommand};
+use vltava_base::clock::Clock;
 use vltava_client::Client;
 use vltava_client::admin::{ConfigChange, Resource};
 use vltava_findings::mutes;
 use vltava_metadata::config::mute::{MUTES, Mute, MutedSubject};
 use vltava_metadata::config::value::words;
 use vltava_metadata::time;
-use vltava_node::clock::Clock;
 
 use super::{ClientArgs, CommandError, output};
 

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use serde::Serialize;
+use vltava_access::backups::{BackupCall, BackupProgress};
+use vltava_access::remote_loss::LOSS_TIMEOUT;
 use vltava_client::waiting::Wait;
 use vltava_findings::rules::Rule;
-use vltava_node::access::backups::{BackupCall, BackupProgress};
-use vltava_node::access::remote_loss::LOSS_TIMEOUT;
 use vltava_protocol::ids::Timestamp;
 use vltava_remote::coordinator::Command;
 use vltava_remote::names::PointId;

@@ -12,11 +12,12 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::Args;
+use format::{Format, Shown};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
+use vltava_access::schema_decoder::Side;
 use vltava_client::waiting::Wait;
 use vltava_client::{Client, ClientError, ClusterTopic, ConsumedRecord, StartOffset};
-use vltava_node::access::schema_decoder::Side;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex};
 use vltava_streams::{KeyError, Keys};
@@ -24,7 +25,6 @@ use vltava_streams::{KeyError, Keys};
 use super::progress::Progress;
 use super::schema::decode::RecordDecoder;
 use super::{ClientArgs, CommandError, output};
-use format::{Format, Shown};
 
 /// How long a Fetch waits for records; at most half of the request timeout.
 const FETCH_WAIT_MAX: Duration = Duration::from_millis(500);

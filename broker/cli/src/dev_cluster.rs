@@ -17,8 +17,8 @@ use clap::Args;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
-use vltava_node::security::setup;
-use vltava_node::security::setup::Setup;
+use vltava_security::setup;
+use vltava_security::setup::Setup;
 
 use super::serve::instructions;
 use super::{CommandError, output};

@@ -49,9 +49,9 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
+use vltava_access::schemas::RegistryError;
 use vltava_client::security::ClientSecurity;
 use vltava_client::{Client, ClientError, waiting};
-use vltava_node::access::schemas::RegistryError;
 
 /// The broker that clients try first when none is given.
 pub const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:9092";

@@ -27,9 +27,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use serde::Serialize;
+use vltava_base::clock::Clock;
 use vltava_client::{Acks, Outgoing, Producer, ProducerOptions, partition_of_key};
 use vltava_findings::text::plural;
-use vltava_node::clock::Clock;
 use vltava_protocol::ids::PartitionIndex;
 use vltava_protocol::record::compression::Codec;
 

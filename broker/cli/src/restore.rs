@@ -10,7 +10,7 @@ use vltava_client::waiting::Wait;
 use vltava_findings::text::{self, bytes, plural};
 use vltava_metadata::restore::{Phase, Restore};
 use vltava_metadata::time;
-use vltava_node::restores::{CopyStatus, Plan, StartRestore, Status};
+use vltava_objects::restores::{CopyStatus, Plan, StartRestore, Status};
 use vltava_remote::catalog::Wanted;
 use vltava_remote::names::{PointId, Serial};
 

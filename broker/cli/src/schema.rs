@@ -2,9 +2,9 @@
 
 use clap::{Args, Subcommand};
 use serde_json::json;
+use vltava_access::schema_calls::Call;
+use vltava_access::schemas::{Deleted, Listed};
 use vltava_findings::text::plural;
-use vltava_node::access::schema_calls::Call;
-use vltava_node::access::schemas::{Deleted, Listed};
 
 use crate::{ClientArgs, CommandError, output};
 

@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use serde_json::json;
+use vltava_base::clock::Clock;
 use vltava_client::waiting::Wait;
 use vltava_findings::text::plural;
 use vltava_metadata::shell::word;
-use vltava_node::clock::Clock;
-use vltava_node::security::authority::{Authority, CERTIFICATES, KEY};
-use vltava_node::security::secrets::{self, SecretError};
-use vltava_node::security::setup::{PRIVATE, write_file};
+use vltava_security::authority::{Authority, CERTIFICATES, KEY};
+use vltava_security::secrets::{self, SecretError};
+use vltava_security::setup::{PRIVATE, write_file};
 
 use self::usage::Kind;
 use super::{ClientArgs, CommandError, output};

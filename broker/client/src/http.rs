@@ -1,5 +1,5 @@
 //! The HTTP client. These functions send the requests of commands, mostly to the admin listener of a broker.
-//! Nodes use [`connection`] directly.
+//! Nodes use [`outbound`], or [`connection`] directly.
 
 use std::io;
 use std::io::ErrorKind::{UnexpectedEof, Unsupported};
@@ -24,6 +24,7 @@ use super::{ClientError, waiting};
 pub(crate) use token::token;
 
 pub mod connection;
+pub mod outbound;
 mod token;
 
 /// Maximum size of a response, or of one line of it.

@@ -21,6 +21,7 @@ use tokio_rustls::TlsConnector;
 use vltava_protocol::scram::{ScramMechanism, are_equal, xor};
 
 use properties::{Properties, jaas_options};
+pub use tls::provider;
 use token::TokenLogin;
 
 pub mod certificate;

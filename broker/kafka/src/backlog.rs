@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use vltava_access::Access;
 use vltava_metadata::limits::{Exceeded, Limit, UserLimits};
-use vltava_node::access::Access;
 use vltava_protocol::api::ApiKey;
 
 /// One user's backlog may take this part of `memory.bytes`.

@@ -13,7 +13,7 @@
 //!   answered earlier, and make progress without being polled.
 //! * Memory is bounded. Frames stay in the buffer until their requests may start, so the connection stops
 //!   reading from a client that does not read its responses. Large frames use memory that all connections
-//!   share ([`vltava_node::limits::request_memory`]).
+//!   share ([`vltava_base::limits::request_memory`]).
 //! * While the [backlog](crate::backlog) of its user is full, only heartbeats and commits start, and the
 //!   connection closes if its client leaves large responses unread.
 //! * While its service mutes it, no request starts, and it reads only what needs no shared memory.
@@ -41,10 +41,10 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use vltava_node::limits::request_memory::{RequestMemory, RequestReservation};
-use vltava_node::security::login::LoggedIn;
-use vltava_node::telemetry::metrics::{ConnectionMetrics, Histogram};
+use vltava_base::limits::request_memory::{RequestMemory, RequestReservation};
+use vltava_base::telemetry::metrics::{ConnectionMetrics, Histogram};
 use vltava_protocol::messages::ResponseFrame;
+use vltava_security::login::LoggedIn;
 
 pub use self::alarm::Alarm;
 use self::alarm::Timer;

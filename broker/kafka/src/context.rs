@@ -11,21 +11,16 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
+use vltava_access::listener::{ClientConnection, Shutdown};
+use vltava_access::{Access, Endpoint};
+use vltava_base::resources::{FixedPool, Pool};
+use vltava_base::telemetry::metrics::ApiMetrics;
+use vltava_base::telemetry::metrics::clients::ClientTraffic;
+#[cfg(feature = "otlp")]
+use vltava_base::telemetry::otlp::{AnsweredRequest, Otlp, TraceParent};
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::limits::UserLimits;
-use vltava_node::access::{Access, Endpoint};
 use vltava_node::controller::producer_ids::ProducerIds;
-use vltava_node::listener::{ClientConnection, Shutdown};
-use vltava_node::resources::{FixedPool, Pool};
-use vltava_node::security::login::Login;
-use vltava_node::telemetry::metrics::ApiMetrics;
-use vltava_node::telemetry::metrics::clients::ClientTraffic;
-#[cfg(feature = "otlp")]
-use vltava_node::telemetry::otlp::AnsweredRequest;
-#[cfg(feature = "otlp")]
-use vltava_node::telemetry::otlp::Otlp;
-#[cfg(feature = "otlp")]
-use vltava_node::telemetry::otlp::TraceParent;
 use vltava_protocol::api::ApiKey;
 use vltava_protocol::error_code::ErrorCode;
 #[cfg(feature = "otlp")]
@@ -36,6 +31,7 @@ use vltava_protocol::messages::{
 };
 #[cfg(feature = "otlp")]
 use vltava_protocol::record::validate::Validated;
+use vltava_security::login::Login;
 
 use self::response_budget::ResponseBudget;
 use self::response_cache::ResponseCache;

@@ -9,8 +9,8 @@
 #![allow(clippy::unused_async, clippy::needless_pass_by_value)]
 
 use bytes::Bytes;
-use vltava_node::resources::{Pool, run_holding};
-use vltava_node::{host, tasks};
+use vltava_base::resources::{Pool, run_holding};
+use vltava_base::{host, tasks};
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::messages::{RequestBody, StrBytes, decode_request};
 

@@ -9,18 +9,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
+use vltava_access::Access;
+use vltava_access::listener::{ClientConnection, Shutdown};
+use vltava_base::telemetry::metrics::clients::ClientTraffic;
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::broker::HostPort;
 use vltava_metadata::config::listeners::Listener;
 use vltava_metadata::security::{Caller, Principal};
-use vltava_node::access::Access;
-use vltava_node::listener::{ClientConnection, Shutdown};
-use vltava_node::security::login::{
-    LoggedIn, Login, Mechanism, Session, TOKEN_BYTES_MAX, UNAUTHENTICATED_BYTES_MAX,
-};
-use vltava_node::telemetry::metrics::clients::ClientTraffic;
 use vltava_protocol::api::ApiKey;
 use vltava_protocol::frame::{HeadError, RequestHead, parse_head};
+use vltava_security::login::{
+    LoggedIn, Login, Mechanism, Session, TOKEN_BYTES_MAX, UNAUTHENTICATED_BYTES_MAX,
+};
 
 use crate::advertised::advertised;
 use crate::backlog::Backlog;

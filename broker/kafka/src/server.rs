@@ -1,4 +1,4 @@
-//! Serves the connections of a [listener](vltava_node::listener) with Kafka's protocol. The [`Service`] of
+//! Serves the connections of a [listener](vltava_access::listener) with Kafka's protocol. The [`Service`] of
 //! each connection is created by a function that is passed in, so this module does not depend on any handler.
 
 use std::io;
@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use tracing::{debug, warn};
-use vltava_node::access::handshakes::Handshakes;
-use vltava_node::listener::{
+use vltava_access::handshakes::Handshakes;
+use vltava_access::listener::{
     ClientConnection, Limits, ListenerSecurity, Server, Serving, Shutdown, TcpListener, TcpStream,
 };
-use vltava_node::security::tls::certificate_ended;
-use vltava_node::telemetry::metrics::ConnectionMetrics;
+use vltava_base::telemetry::metrics::ConnectionMetrics;
+use vltava_security::tls::certificate_ended;
 
 use crate::connection::{CloseCause, Connection, ConnectionConfig, Ended, Service, do_not_pace};
 

@@ -20,10 +20,10 @@
 use std::sync::Arc;
 
 use tokio::time::Instant;
+use vltava_access::Access;
+use vltava_base::limits::quotas::ClientQuota;
 use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::{Operation, Resource};
-use vltava_node::access::Access;
-use vltava_node::limits::quotas::ClientQuota;
 use vltava_protocol::api::ApiKey;
 use vltava_protocol::frame::FRAME_LENGTH_BYTES;
 use vltava_protocol::messages::ResponseFrame;

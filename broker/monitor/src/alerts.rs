@@ -18,13 +18,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use vltava_base::supervisor::{Supervisor, Watchdog};
 use vltava_findings::alerts::{Check, Outcome, Policy, Tracker, Transition};
 use vltava_findings::mutes::mute_of;
 use vltava_findings::rules::{About, Commands, Finding, Level, Rule, findings, unresponsive_node};
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::security::{Operation, Resource};
-use vltava_node::supervisor::{Supervisor, Watchdog};
 use vltava_protocol::ids::NodeId;
 
 use self::changes::ChangeDetector;

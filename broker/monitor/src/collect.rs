@@ -13,17 +13,16 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use vltava_access::{Access, Node};
+use vltava_base::resources::{FixedPool, Pool};
+use vltava_base::tasks::{Tasks, WorkTime, spawn_blocking};
+use vltava_base::telemetry::failures::ON_DEMAND;
+use vltava_base::telemetry::metrics::Metrics;
 use vltava_findings::health::HealthProblem;
 use vltava_metadata::image::TopicImage;
 use vltava_metadata::security::{Caller, Operation, Resource};
-use vltava_node::Node;
-use vltava_node::access::Access;
 use vltava_node::background::rollout;
 use vltava_node::peers::request::PeerRequest;
-use vltava_node::resources::{FixedPool, Pool};
-use vltava_node::tasks::{Tasks, WorkTime, spawn_blocking};
-use vltava_node::telemetry::failures::ON_DEMAND;
-use vltava_node::telemetry::metrics::Metrics;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, TopicPartition};
 use vltava_streams::{InputRecord, Outcome};
@@ -278,7 +277,7 @@ impl Collector {
 
     /// The other nodes of the cluster, live or not, by id.
     fn other_nodes(&self) -> Vec<NodeId> {
-        let image = self.shared.node.follower.image();
+        let image = self.shared.node.metadata.image();
         let members = image.controllers.members.iter().map(|member| NodeId(member.node));
         let mut others: Vec<_> = members.filter(|node| *node != self.access.node_id()).collect();
         others.sort_unstable();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use vltava_node::Node;
+use vltava_access::Node;
 
 mod certificates;
 mod groups;

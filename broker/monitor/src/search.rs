@@ -21,16 +21,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
+use vltava_access::Access;
+use vltava_base::resources::pause;
 use vltava_coordinator::patterns::PatternError;
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::image::{SCHEMAS_TOPIC, TopicKind};
 use vltava_metadata::security::Operation;
-use vltava_node::access::Access;
 use vltava_node::partition::Partition;
 use vltava_node::partition::committed::{hidden, open_transactions};
 use vltava_node::peers::hello::Purpose;
 use vltava_node::peers::request::PeerRequest;
-use vltava_node::resources::pause;
 use vltava_protocol::format::Since;
 use vltava_protocol::ids::{Offset, ProducerId, Timestamp};
 use vltava_protocol::record::Records;

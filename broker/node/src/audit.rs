@@ -19,6 +19,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::Notify;
+use vltava_base::clock::Clock;
+use vltava_base::limits::quotas::AuditQuota;
+use vltava_base::telemetry::metrics::AuditMetrics;
 use vltava_client::security::random;
 use vltava_metadata::audit::{Event, Kind};
 use vltava_metadata::config::BrokerConfig;
@@ -26,16 +29,13 @@ use vltava_protocol::ids::{NodeId, Timestamp};
 
 use self::budgets::Budgets;
 use self::queue::Queue;
-pub(crate) use self::tally::Limits;
+pub use self::tally::Limits;
 use self::tally::{Counted, Tally};
 use self::topic::Appender;
-use crate::clock::Clock;
-use crate::limits::quotas::AuditQuota;
 use crate::peers::request::THIS_NODE;
-use crate::telemetry::metrics::AuditMetrics;
 
 mod budgets;
-pub(crate) mod details;
+pub mod details;
 mod queue;
 mod tally;
 pub mod topic;
@@ -46,16 +46,16 @@ pub struct Audit {
     is_enabled: bool,
     node: NodeId,
     clock: Arc<Clock>,
-    pub(crate) metrics: AuditMetrics,
+    pub metrics: AuditMetrics,
     /// The first part of each id: random, for this run of the node.
     run: u64,
     next_id: AtomicU64,
     tally: Tally,
-    pub(crate) budgets: Budgets,
-    pub(crate) quota: AuditQuota,
+    pub budgets: Budgets,
+    pub quota: AuditQuota,
     queue: Mutex<Queue>,
     /// Notified when the queue gets an event.
-    pub(crate) queued: Notify,
+    pub queued: Notify,
     pub appender: Appender,
     status: Mutex<AuditStatus>,
 }
@@ -98,7 +98,7 @@ impl Audit {
     }
 
     /// A successful event that happens now on this node.
-    pub(crate) fn event(&self, kind: Kind, action: &str, resource: String) -> Event {
+    pub fn event(&self, kind: Kind, action: &str, resource: String) -> Event {
         Event {
             id: self.new_id(),
             timestamp: self.clock.now().0,
@@ -112,7 +112,7 @@ impl Audit {
     }
 
     /// A change that this node makes because of its settings.
-    pub(crate) fn event_of_node(&self, action: &str, resource: String, details: Value) -> Event {
+    pub fn event_of_node(&self, action: &str, resource: String, details: Value) -> Event {
         let user = Some(THIS_NODE.principal.to_string());
         Event {
             user,
@@ -121,14 +121,14 @@ impl Audit {
         }
     }
 
-    pub(crate) fn new_id(&self) -> String {
+    pub fn new_id(&self) -> String {
         format!("{:016x}-{}", self.run, self.next_id.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Reports an occurrence. Occurrences with the same `key` are written individually up to a limit, and
     /// then counted. The number of keys with the same `category` is limited. `describe` is only called when
     /// the event is needed; if it returns `None`, the occurrence is ignored.
-    pub(crate) fn report(
+    pub fn report(
         &self,
         key: &impl Hash,
         category: &impl Hash,
@@ -143,7 +143,7 @@ impl Audit {
     }
 
     /// Moves the counts to the queue, and starts to count again.
-    pub(crate) fn end_interval(&self) {
+    pub fn end_interval(&self) {
         self.budgets.reset();
         self.quota.sweep();
         for event in self.tally.take() {
@@ -152,7 +152,7 @@ impl Audit {
     }
 
     /// Reports an event that is never summarized.
-    pub(crate) fn enqueue(&self, event: Event) {
+    pub fn enqueue(&self, event: Event) {
         let bytes = event.encode().len();
         let mut queue = self.queue.lock();
         if queue.has_room(&event, bytes) {
@@ -178,7 +178,7 @@ impl Audit {
     }
 
     /// The oldest events of the queue, which stay there until they are [written](Self::written).
-    pub(crate) fn next_batch(&self) -> Vec<Event> {
+    pub fn next_batch(&self) -> Vec<Event> {
         let mut queue = self.queue.lock();
         let event = || self.event(Kind::Dropped, "drop", format!("node:{}", self.node));
         if queue.push_drops(event) {
@@ -188,13 +188,13 @@ impl Audit {
     }
 
     /// Removes the first events from the queue.
-    pub(crate) fn written(&self, events: usize) {
+    pub fn written(&self, events: usize) {
         self.queue.lock().pop(events);
         self.metrics.waiting.dec_by(events as i64);
     }
 
     /// Notes the result of an attempt to write. Only a change is logged.
-    pub(crate) fn note_attempt(&self, failure: Option<String>) {
+    pub fn note_attempt(&self, failure: Option<String>) {
         let stalled = &mut self.status.lock().stalled;
         let since = stalled.as_ref().map(|(since, _)| *since);
         match (&failure, since) {

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::OwnedMutexGuard;
+use vltava_base::clock::Clock;
 use vltava_metadata::MetadataImage;
 use vltava_metadata::audit::Event;
 use vltava_metadata::config::BrokerConfig;
@@ -40,8 +41,7 @@ use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::validate::Validated;
 use vltava_storage::node::MetadataReplica;
 
-use self::follower::Follower;
-use crate::clock::Clock;
+use self::loader::MetadataLoader;
 use crate::partition::admission::Writer;
 use crate::partition::{AckFuture, Partition, Waiter};
 use crate::partitions::Partitions;
@@ -54,8 +54,8 @@ use crate::router::Router;
 pub mod admission;
 mod audit;
 mod change;
-pub mod follower;
 mod limits;
+pub mod loader;
 pub mod producer_ids;
 mod quotas;
 mod reconcile;
@@ -79,7 +79,7 @@ const LEAVE_PAUSE: Duration = Duration::from_millis(200);
 #[derive(Clone, Debug)]
 pub struct Controller {
     group_zero: Arc<Partition>,
-    follower: Arc<Follower>,
+    loader: Arc<MetadataLoader>,
     partitions: Arc<Partitions>,
     peers: Arc<Peers>,
     router: Router,
@@ -100,7 +100,7 @@ impl Controller {
     /// Creates the controller, and logs the start-up settings that have no effect.
     pub fn new(
         group_zero: Arc<Partition>,
-        follower: Arc<Follower>,
+        loader: Arc<MetadataLoader>,
         partitions: Arc<Partitions>,
         peers: Arc<Peers>,
         clock: Arc<Clock>,
@@ -109,7 +109,7 @@ impl Controller {
         let no_effect = Arc::new(NoEffectLog::of_start(&config.settings));
         Self {
             group_zero,
-            follower,
+            loader,
             router: Router::new(partitions.clone(), peers.clone()),
             partitions,
             peers,
@@ -131,7 +131,7 @@ impl Controller {
 
     /// The newest image.
     pub fn image(&self) -> Arc<MetadataImage> {
-        self.follower.image()
+        self.loader.image()
     }
 
     /// Creates topics, each on its own. With `validate_only`, returns the same results without
@@ -438,7 +438,7 @@ impl Controller {
 
     /// Plans to skip the metadata record at `offset`. Fails unless that record has stopped this node.
     pub fn plan_skip(&self, offset: Offset) -> Result<Plan, ControlError> {
-        let Some(failure) = self.follower.failure() else {
+        let Some(failure) = self.loader.failure() else {
             let refused = "nothing to skip: this node can apply the whole metadata log";
             return Err(ControlError::Request(refused.to_owned()));
         };
@@ -505,7 +505,7 @@ impl Controller {
 
     /// Waits until the image includes all committed records.
     async fn wait_for_image(&self) -> Result<(), ControlError> {
-        let reached = self.follower.reached(self.group_zero.view().high_watermark).await;
+        let reached = self.loader.reached(self.group_zero.view().high_watermark).await;
         reached.map_err(|error| ControlError::Follow(error.to_string()))
     }
 

@@ -32,6 +32,7 @@ pub(crate) mod scans;
 pub(crate) mod small_file;
 pub mod version_file;
 
+use vltava_base::telemetry::failures::Failures;
 pub use vltava_coordinator::snapshot::Snapshots;
 use vltava_metadata::MetadataImage;
 use vltava_metadata::image::PartitionImage;
@@ -41,7 +42,6 @@ use self::health::{DiskHealth, DiskWatch};
 use self::observed::{ObservedDisk, PendingReads};
 use self::scans::Scans;
 use self::version_file::VersionFile;
-use crate::telemetry::failures::Failures;
 
 /// The minimum interval at which the epoch of a directory rises, by restarts and while a broker runs.
 const EPOCH_MS_MIN: u64 = 250;

@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
+use vltava_base::telemetry::failures::Failures;
+use vltava_base::telemetry::metrics::{RaftMetrics, Traffic};
 use vltava_metadata::config::topic::TopicConfig;
 use vltava_metadata::image::{PartitionImage, TopicKind};
 use vltava_protocol::error_code::ErrorCode;
@@ -32,8 +34,6 @@ use crate::log_dir::append_quota::AppendQuota;
 use crate::log_dir::scans::Scans;
 use crate::peers::Peers;
 use crate::peers::outbox::CommitStreak;
-use crate::telemetry::failures::Failures;
-use crate::telemetry::metrics::{RaftMetrics, Traffic};
 
 pub mod admission;
 mod arrivals;
@@ -44,7 +44,7 @@ pub mod damage;
 mod leadership;
 mod lock;
 mod peers;
-pub(crate) mod producers;
+pub mod producers;
 pub mod progress;
 mod reader;
 pub mod successors;
@@ -64,7 +64,7 @@ use self::lock::ReplicaLock;
 pub(crate) use self::peers::election_ticks;
 
 /// The waiter for a commit.
-pub(crate) type Sender = oneshot::Sender<Answer>;
+pub type Sender = oneshot::Sender<Answer>;
 
 /// The names of a partition and of its local replica.
 #[derive(Clone, Debug)]
@@ -510,7 +510,7 @@ impl Partition {
     }
 
     /// Waits for the lock, and returns whether that has timed out.
-    pub(crate) fn stays_locked(&self, timeout: Duration) -> bool {
+    pub fn stays_locked(&self, timeout: Duration) -> bool {
         self.replica.try_lock_for(timeout).is_none()
     }
 
@@ -525,7 +525,7 @@ impl Partition {
     }
 
     /// Ends the freeze of a backup.
-    pub(crate) fn thaw(&self) {
+    pub fn thaw(&self) {
         self.drive(Replica::thaw);
     }
 

@@ -12,6 +12,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
+use vltava_base::clock::JumpWatch;
+use vltava_base::telemetry::metrics::RaftMetrics;
 use vltava_metadata::MetadataImage;
 use vltava_metadata::config::broker::BrokerConfig;
 use vltava_metadata::config::layers::Overrides;
@@ -24,11 +26,9 @@ use vltava_storage::ids::{Place, ReplicaId};
 use vltava_storage::recovery::RecoverError;
 
 use self::removal::Evidence;
-use crate::clock::JumpWatch;
 use crate::log_dir::{LogDir, OpenError};
 use crate::partition::{Identity, Partition, Sender, Waiter};
 use crate::peers::Peers;
-use crate::telemetry::metrics::RaftMetrics;
 
 mod disk_checks;
 pub mod intact;
@@ -36,7 +36,7 @@ mod opening;
 mod producers;
 mod readers;
 pub mod removal;
-pub(crate) mod restoring;
+pub mod restoring;
 
 /// How many partitions transfer their leadership at the same time.
 const TRANSFER_AT_ONCE: usize = 50;
@@ -369,7 +369,7 @@ impl Partitions {
                 opened.lock().push(topic);
             }
         };
-        let cores = crate::resources::cores();
+        let cores = vltava_base::resources::cores();
         if cores == 1 || changed.len() < 2 * cores {
             work();
         } else {

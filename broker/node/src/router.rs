@@ -13,9 +13,9 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 use vltava_metadata::security::Caller;
+use vltava_port::bugs::planted;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId};
-use vltava_streams::weighted::planted;
 
 use crate::partition::Partition;
 use crate::partitions::Partitions;
@@ -134,12 +134,19 @@ impl Router {
     /// Starts the attempts of a write. Call this before the first one, so that a change of leaders during
     /// it is not missed. No retry starts after `deadline`, but each attempt must limit its own time.
     pub fn write_attempts<E>(&self, retry: Retry, deadline: Instant) -> Attempts<E> {
-        Attempts { leaders: self.peers.watch_leaders(), retry, deadline, unknown: None }
+        Attempts::new(self.peers.watch_leaders(), retry, deadline)
     }
 
     /// Like [`Self::write_attempts`], for a request that changes nothing.
     pub fn read_attempts(&self, deadline: Instant) -> Attempts {
         self.write_attempts(Retry::Idempotent, deadline)
+    }
+}
+
+impl<E> Attempts<E> {
+    /// See [`Router::write_attempts`].
+    pub fn new(leaders: LeaderWatch, retry: Retry, deadline: Instant) -> Self {
+        Self { leaders, retry, deadline, unknown: None }
     }
 }
 

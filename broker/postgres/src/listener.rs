@@ -15,17 +15,17 @@ use pgwire::messages::startup::{
 use pgwire::messages::{DecodeContext, Message};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
+use vltava_access::Access;
+use vltava_access::handshakes::Handshakes;
+use vltava_access::listener::{
+    ClientConnection, Disconnector, Limits, ListenerSecurity, Server, Serving, Shutdown, keep_alive,
+};
+use vltava_base::resources::{FixedPool, Pool};
 use vltava_client::net::TcpStream;
 use vltava_client::stream::Stream;
 use vltava_metadata::security::{Caller, Principal};
-use vltava_node::access::Access;
-use vltava_node::access::handshakes::Handshakes;
-use vltava_node::listener::{
-    ClientConnection, Disconnector, Limits, ListenerSecurity, Server, Serving, Shutdown, keep_alive,
-};
-use vltava_node::resources::{FixedPool, Pool};
-use vltava_node::security::tls::{ClientCertificate, certificate_ended};
 use vltava_query::{Capacity, Client, FrontEnd, PipelineReports};
+use vltava_security::tls::{ClientCertificate, certificate_ended};
 use vltava_sql::{SqlError, SqlState};
 
 use crate::cancel::CancelKeys;

@@ -4,15 +4,15 @@ use std::fmt::Display;
 
 use bytes::BytesMut;
 use pgwire::messages::startup::{Authentication, PasswordMessageFamily};
+use vltava_access::{Access, PasswordTurn};
+use vltava_base::resources::{Pool, run_holding};
 use vltava_metadata::security::scram::{ClientFirst, ScramError};
-use vltava_node::access::{Access, PasswordTurn};
-use vltava_node::resources::{Pool, run_holding};
-use vltava_node::security::login::{
+use vltava_protocol::scram::ScramMechanism;
+use vltava_security::login::{
     BY_CERTIFICATE, LoggedIn, LoginError, TOKEN_BYTES_MAX, UNAUTHENTICATED_BYTES_MAX, check_of,
     scram_challenge,
 };
-use vltava_node::security::oauth::TokenError;
-use vltava_protocol::scram::ScramMechanism;
+use vltava_security::oauth::TokenError;
 use vltava_sql::SqlState;
 
 use crate::connection::{Closed, Connection};

@@ -26,7 +26,7 @@ use pgwire::messages::extendedquery::{
 use pgwire::messages::response::{CommandComplete, EmptyQueryResponse, ReadyForQuery};
 use pgwire::messages::startup::ParameterStatus;
 use tokio::time::Instant;
-use vltava_node::resources::{Pool, Reservation, Use};
+use vltava_base::resources::{Pool, Reservation, Use};
 use vltava_query::Client;
 use vltava_sql::{SqlError, SqlState};
 

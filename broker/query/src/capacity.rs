@@ -1,7 +1,7 @@
 //! How much the sessions of a node may do at a time: all together, and those of one user.
 
-use vltava_node::access::Access;
-use vltava_node::resources::{FixedPool, Pool};
+use vltava_access::Access;
+use vltava_base::resources::{FixedPool, Pool};
 use vltava_sql::Shape;
 
 use super::shapes::SampleCache;

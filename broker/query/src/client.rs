@@ -5,10 +5,10 @@
 use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
-use vltava_node::access::Access;
-use vltava_node::limits::quotas::ClientQuota;
-use vltava_node::resources::Reservation;
-use vltava_node::tasks::{WorkTime, spawn, spawn_blocking};
+use vltava_access::Access;
+use vltava_base::limits::quotas::ClientQuota;
+use vltava_base::resources::Reservation;
+use vltava_base::tasks::{WorkTime, spawn, spawn_blocking};
 use vltava_sql::answer::Line;
 use vltava_sql::ast::Statement;
 use vltava_sql::{Argument, ColumnType, Span, SqlError, SqlState};

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
+use vltava_access::Topic;
+use vltava_access::find_offset::FoundOffset;
+use vltava_access::look_up::HeldRange;
+use vltava_access::read::{OFFSETS_SKIPPED, RecordsRead, before_skipped};
 use vltava_client::StartOffset;
 use vltava_findings::text::plain_list;
 use vltava_metadata::security::Operation;
-use vltava_node::access::Topic;
-use vltava_node::access::find_offset::FoundOffset;
-use vltava_node::access::look_up::HeldRange;
-use vltava_node::access::read::{OFFSETS_SKIPPED, RecordsRead, before_skipped};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicId};
 use vltava_protocol::record::batch::{BatchHeader, split_batches};

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use vltava_node::statements::{Samples, SqlCatalog};
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header};
 use vltava_sql::run::{Answer, Row};
 use vltava_sql::write::Record;
 use vltava_sql::{Catalog, DatabaseTable, Declaration, Plan, Sample, Shape, TopicInfo};
+use vltava_statements::{Samples, SqlCatalog};
 use vltava_streams::log_access::schemas::Registered;
 use vltava_streams::{Keys, Sink};
 

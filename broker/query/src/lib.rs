@@ -18,8 +18,8 @@ mod statements;
 mod writes;
 
 use tokio::sync::{mpsc, watch};
+use vltava_access::Access;
 use vltava_monitor::collect::Collector;
-use vltava_node::access::Access;
 use vltava_sql::answer::{Line, Request};
 #[doc(hidden)]
 pub use vltava_streams::weighted::planted;

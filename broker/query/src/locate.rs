@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use vltava_access::look_up::{Keys, LookupError};
 use vltava_metadata::quotas::QuotaKey;
-use vltava_node::access::look_up::{Keys, LookupError};
 use vltava_protocol::ids::PartitionIndex;
 use vltava_sql::run::Describer;
 use vltava_sql::write::{Record, Write};

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use vltava_access::Access;
+use vltava_access::look_up::{Found, Keys, LookupError};
+use vltava_base::limits::quotas::ClientQuota;
+use vltava_base::resources::{Reservation, Use};
 use vltava_metadata::image::TopicImage;
-use vltava_node::access::Access;
-use vltava_node::access::look_up::{Found, Keys, LookupError};
-use vltava_node::limits::quotas::ClientQuota;
-use vltava_node::resources::{Reservation, Use};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{TopicName, TopicPartition};
 use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Record};

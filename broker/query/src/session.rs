@@ -12,18 +12,19 @@ use std::time::Duration;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
+use vltava_access::Access;
+use vltava_access::visible::{RECORDS_HIDDEN, shows_records};
+use vltava_base::limits::quotas::ClientQuota;
+use vltava_base::resources::{Exhausted, Reservation, Use};
+use vltava_base::tasks::spawn_blocking;
 use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::acl::{ResourceType, command};
 use vltava_metadata::security::{Operation, Resource};
-use vltava_node::access::Access;
-use vltava_node::access::visible::{RECORDS_HIDDEN, shows_records};
-use vltava_node::limits::quotas::ClientQuota;
-use vltava_node::resources::{Exhausted, Reservation, Use};
-use vltava_node::tasks::spawn_blocking;
 use vltava_schemas::wire::SchemaKey;
 use vltava_sql::answer::Line;
 use vltava_sql::run::RunError;
 use vltava_sql::{Span, SqlError, SqlState};
+use vltava_statements::SqlAccess;
 use vltava_streams::PipelineReport;
 use vltava_streams::log_access::schemas::{NoSchema, Registered, SchemaRequest};
 
@@ -153,6 +154,10 @@ impl Session {
 
     pub(super) fn access(&self) -> &Access {
         &self.access
+    }
+
+    pub(super) fn sql(&self) -> SqlAccess<'_> {
+        SqlAccess(&self.access)
     }
 
     /// The reports that the caller may see, and the nodes that did not respond.

@@ -8,15 +8,15 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 use serde_json::value::to_raw_value;
+use vltava_access::visible::is_protected;
 use vltava_findings::text::{self, plural};
 use vltava_metadata::security::{Operation, Resource};
-use vltava_node::access::visible::is_protected;
-use vltava_node::statements::{Created, StatementError};
 use vltava_protocol::ids::Offset;
 use vltava_sql::answer::{Confirmation, Line, ROWS_DEFAULT, ROWS_MAX, Request, Summary};
 use vltava_sql::ast::{self, CreatePipeline, CreateTable, Name, Statement, TableName};
 use vltava_sql::run::{Describer, FieldCheck, Mode, Row, Sampler};
 use vltava_sql::{Catalog, Declaration, Input, Plan, Span, SqlError, SqlState};
+use vltava_statements::{Created, StatementError};
 use vltava_streams::{PipelineReport, PipelineStatus};
 
 use self::prepared::Execution;
@@ -62,12 +62,7 @@ pub(super) fn run(session: &mut Session, request: &Request) -> Result<Line, Stop
 
 impl<'a> Runner<'a> {
     fn new(session: &'a mut Session, request: &'a Request) -> Self {
-        Self {
-            topics: Topics::new(session.access().sql_catalog()),
-            session,
-            request,
-            execution: None,
-        }
+        Self { topics: Topics::new(session.sql().sql_catalog()), session, request, execution: None }
     }
 
     /// Returns a line if the response ends with it.
@@ -452,7 +447,7 @@ impl<'a> Runner<'a> {
         // This reads the samples. The node reports and audits an error in the statement.
         let plan = self.try_bind(&|topics| Plan::of_pipeline(create, topics))?;
         let earlier_rows = plan.as_ref().ok().and_then(|plan| self.earlier_rows(create, plan));
-        let command = self.session.access().create_statement(create, &self.topics.samples, token);
+        let command = self.session.sql().create_statement(create, &self.topics.samples, token);
         let created = self.session.complete(command)??;
         // A replacement has had its warnings with its preview. The check is only advice, and may fail.
         if let Ok(plan) = &plan
@@ -539,7 +534,7 @@ impl<'a> Runner<'a> {
                 && !it.has_envelope()
                 && self.topics.topic(&it.topic).is_some()
         });
-        let notes = self.session.complete(self.session.access().create_table(create))??;
+        let notes = self.session.complete(self.session.sql().create_table(create))??;
         let done = if notes.is_some() { "declared" } else { "exists already" };
         self.say(format!("table {} {done}", text::excerpt(&create.name.text)))?;
         if checks_keys && notes.is_some() {
@@ -550,7 +545,7 @@ impl<'a> Runner<'a> {
 
     fn drop_table(&mut self, name: &TableName, if_exists: bool) -> Result<(), Stop> {
         let name = &self.table_name(name)?;
-        let topic = self.session.complete(self.session.access().drop_table(name, if_exists))??;
+        let topic = self.session.complete(self.session.sql().drop_table(name, if_exists))??;
         let name = text::excerpt(&name.text);
         self.say(match topic {
             Some(topic) => format!("table {name} dropped; the topic {topic} and its records stay"),
@@ -561,7 +556,7 @@ impl<'a> Runner<'a> {
     fn drop_pipeline(&mut self, name: &Name, if_exists: bool) -> Result<(), Stop> {
         let discarded = self.events_to_discard(&name.text)?;
         let existed =
-            self.session.complete(self.session.access().drop_statement(name, if_exists))??;
+            self.session.complete(self.session.sql().drop_statement(name, if_exists))??;
         self.say(format!(
             "pipeline {} {}",
             name.text,

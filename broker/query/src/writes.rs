@@ -1,8 +1,8 @@
 //! The records of `INSERT` and `DELETE` that wait for their commit.
 
-use vltava_node::access::Access;
-use vltava_node::access::append::NotCommitted;
-use vltava_node::resources::Reservation;
+use vltava_access::Access;
+use vltava_access::append::NotCommitted;
+use vltava_base::resources::Reservation;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::TopicId;
 use vltava_sql::write::Record;

@@ -3,6 +3,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use tokio::time::timeout;
+use vltava_access::Access;
 use vltava_client::security::ClientSecurity;
 use vltava_client::{Client, LATEST, Outgoing, Producer, ProducerOptions, Versions, admin, text};
 use vltava_coordinator::group::GroupRequest;
@@ -11,11 +12,10 @@ use vltava_metadata::records::MetadataRecord;
 use vltava_metadata::restore::{Phase, Restore};
 use vltava_metadata::security::Operation;
 use vltava_monitor::collect::health_problems;
-use vltava_node::access::Access;
 use vltava_node::background::rollout::unready_reason;
 use vltava_node::partition::admission::Writer;
 use vltava_node::peers::request::THIS_NODE;
-use vltava_node::restores;
+use vltava_objects::restores;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{
     Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Timestamp, TopicId,
@@ -257,7 +257,7 @@ async fn second_listener_is_advertised_with_its_own_port() {
         .set("listeners", "FIRST://127.0.0.1:0,SECOND://127.0.0.1:0")
         .set("listener.security.protocol.map", "FIRST:PLAINTEXT,SECOND:PLAINTEXT");
     let broker = Broker::start_async(config).await.unwrap();
-    let image = broker.node().follower.image();
+    let image = broker.node().metadata.image();
     let listeners = &image.brokers.values().next().unwrap().listeners;
     assert_eq!(listeners["FIRST"], ("localhost".to_owned(), 19_092));
     let (host, port) = &listeners["SECOND"];
@@ -362,7 +362,7 @@ async fn commit(node: &Node, record: &MetadataRecord) {
     let batch = batch_of(&record.encode(), &BatchFields::default());
     let admission = group_zero.admit(Writer::Coordinator(group_zero.leadership().epoch)).unwrap();
     let appended = group_zero.append(&admission, &Validated::own(batch), Timestamp(7)).unwrap();
-    node.follower.reached(appended.base_offset.next()).await.unwrap();
+    node.metadata.reached(appended.base_offset.next()).await.unwrap();
 }
 
 #[tokio::test]
@@ -375,7 +375,7 @@ async fn founder_that_cannot_be_loaded_is_reported_and_does_not_start_empty() {
     let topic = MetadataRecord::Topic {
         name: "__consumer_offsets".to_owned(),
         id: TopicId(uuid::Uuid::from_u128(7)),
-        partitions: vec![vec![(node.follower.image().next_replica_id, node.node_id.0)]],
+        partitions: vec![vec![(node.metadata.image().next_replica_id, node.node_id.0)]],
         config: [].into(),
     };
     commit(node, &topic).await;
@@ -385,12 +385,12 @@ async fn founder_that_cannot_be_loaded_is_reported_and_does_not_start_empty() {
     let broker = Broker::start_async(config).await.unwrap();
     let node = broker.node();
     let is_ready_and_stalled = async {
-        while node.restores.error().is_none() || unready_reason(node).is_some() {
+        while node.objects.restores.error().is_none() || unready_reason(node).is_some() {
             tokio::task::yield_now().await;
         }
     };
     timeout(LIMIT, is_ready_and_stalled).await.unwrap();
-    let status = restores::status(node).await.unwrap();
+    let status = restores::status(&node.objects).await.unwrap();
     assert_eq!((status.restore.phase, status.bytes), (Phase::Loading, None));
     assert!(status.errors[&node.node_id].contains("store.restore.urls"), "{status:?}");
     assert!(node.partitions.unopened().is_empty(), "waiting is no failure of the replica");

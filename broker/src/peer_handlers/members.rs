@@ -75,7 +75,7 @@ pub(super) fn heartbeat(
         let reason = "a node may only send heartbeats for itself";
         return Err(PeerRefusal::new(ErrorCode::InvalidRequest, reason));
     }
-    let image = cx.node().ok().map(|node| node.follower.image());
+    let image = cx.node().ok().map(|node| node.metadata.image());
     let mut members = image.iter().flat_map(|image| &image.controllers.members);
     let member = members.find(|member| member.directory_id == directory_id);
     let (partitions, now) = (&cx.service.partitions, cx.service.peers.now());

@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
+use vltava_access::Node;
+use vltava_access::background::{audit, limits, registry};
+use vltava_base::supervisor::Supervisor;
 use vltava_monitor::alerts;
 use vltava_monitor::collect::{Collector, series};
-use vltava_node::background::{
-    audit, cleaner, cluster, housekeeping, indexer, registry, rollout, scrubber,
-};
-use vltava_node::supervisor::Supervisor;
-use vltava_node::{Node, backups, restores, statements, tiering};
+use vltava_node::background::{cleaner, cluster, housekeeping, rollout, scrubber};
 
 /// The running services of a node. Dropping this stops them.
 #[derive(Debug)]
@@ -20,20 +19,18 @@ pub(super) struct Services {
 impl Services {
     pub(super) fn start(node: &Arc<Node>, collector: &Collector) -> Self {
         throttle(node);
-        housekeeping::start(node);
-        cluster::start(node);
-        scrubber::start(node);
-        cleaner::start(node);
-        alerts::start(&node.supervisor, collector);
-        series::start(&node.supervisor, collector);
-        statements::start(node);
+        housekeeping::start(&node.kernel);
+        cluster::start(&node.kernel, node.pipelines.clone());
+        scrubber::start(&node.kernel);
+        cleaner::start(&node.kernel);
+        rollout::start(&node.kernel);
+        node.objects.start();
+        limits::start(node);
         registry::start(node);
         audit::start(node);
-        rollout::start(node);
-        indexer::start(node);
-        backups::start(node);
-        restores::start_services(node);
-        tiering::start(node);
+        vltava_statements::start(node);
+        alerts::start(&node.supervisor, collector);
+        series::start(&node.supervisor, collector);
         Self { supervisor: node.supervisor.clone(), collector: collector.clone() }
     }
 

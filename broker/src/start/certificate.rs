@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use vltava_base::supervisor::Supervisor;
 use vltava_kafka::advertised::peer_host;
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::broker::Flags;
 use vltava_metadata::config::listeners::Listener;
-use vltava_node::security::issued::IssuedCertificate;
-use vltava_node::supervisor::Supervisor;
+use vltava_security::issued::IssuedCertificate;
 
 use super::listeners::Bound;
 use super::{StartError, cluster};

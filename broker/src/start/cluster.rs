@@ -10,6 +10,10 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use vltava_base::clock::Clock;
+use vltava_base::resources::Resources;
+use vltava_base::supervisor::Supervisor;
+use vltava_base::tasks;
 use vltava_client::net::TcpListener;
 use vltava_metadata::MetadataImage;
 use vltava_metadata::config::BrokerConfig;
@@ -18,9 +22,8 @@ use vltava_metadata::config::topic::TopicConfig;
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::image::{BrokerInfo, PartitionImage};
 use vltava_metadata::security::Policy;
-use vltava_node::clock::Clock;
 use vltava_node::controller::Controller;
-use vltava_node::controller::follower::Follower;
+use vltava_node::controller::loader::MetadataLoader;
 use vltava_node::log_dir::{LogDir, OpenError};
 use vltava_node::partition::{Identity, Partition};
 use vltava_node::partitions::Partitions;
@@ -29,10 +32,7 @@ use vltava_node::peers::directory_key::DirectoryKey;
 use vltava_node::peers::identity::NodeIdentity;
 use vltava_node::peers::listener::PeerListener;
 use vltava_node::peers::tls::NodeTls;
-use vltava_node::pipelines::crash_file;
-use vltava_node::resources::Resources;
-use vltava_node::supervisor::Supervisor;
-use vltava_node::tasks;
+use vltava_pipelines::crash_file;
 use vltava_protocol::ids::{METADATA_TOPIC, NodeId, PartitionIndex, TopicId, TopicPartition};
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::node::MetadataReplica;
@@ -306,14 +306,14 @@ fn addresses(members: &[MetadataReplica]) -> BTreeMap<NodeId, String> {
 
 /// Applies changes of the controllers to the links between nodes, the data directory, and group 0.
 pub(super) fn observe_controllers(
-    follower: &Follower,
+    loader: &MetadataLoader,
     controller: &Arc<Controller>,
     partitions: &Arc<Partitions>,
     peers: &Arc<Peers>,
 ) {
     let group_zero = controller.group_zero().clone();
     let (partitions, peers) = (partitions.clone(), peers.clone());
-    follower.subscribe(move |before, image| {
+    loader.subscribe(move |before, image| {
         if before.controllers == image.controllers || image.controllers.members.is_empty() {
             return;
         }
@@ -329,13 +329,13 @@ pub(super) fn observe_controllers(
 /// Reconciles the replicas on this node with the metadata, starting where the metadata contains the id of
 /// this node's directory. Earlier replicas were on the disk of another node with the same id.
 pub(super) fn observe_topics(
-    follower: &Follower,
+    loader: &MetadataLoader,
     partitions: &Arc<Partitions>,
     own: &NodeIdentity,
 ) {
     let (partitions, own) = (partitions.clone(), own.clone());
     let is_known = AtomicBool::new(false);
-    follower.subscribe(move |before, image| {
+    loader.subscribe(move |before, image| {
         let known = image.controllers.directory_id(own.node_id());
         if is_known.load(Ordering::Relaxed) {
             partitions.reconcile(before, image);
@@ -403,7 +403,7 @@ impl Registering {
     /// Starts the registration. A single-node cluster is registered when this returns.
     pub(super) async fn start(
         controller: &Arc<Controller>,
-        (follower, partitions, peers): (&Arc<Follower>, &Arc<Partitions>, &Arc<Peers>),
+        (loader, partitions, peers): (&Arc<MetadataLoader>, &Arc<Partitions>, &Arc<Peers>),
         cluster: &Cluster,
         info: BrokerInfo,
     ) -> Result<Self, ControlError> {
@@ -414,7 +414,7 @@ impl Registering {
         }
         let (sender, end) = watch::channel(None);
         let (controller, cluster_id) = (controller.clone(), cluster.id.clone());
-        let (follower, log_dir) = (follower.clone(), partitions.log_dir().clone());
+        let (loader, log_dir) = (loader.clone(), partitions.log_dir().clone());
         let peers = peers.clone();
         let watchdog = peers.watchdog("register with its cluster");
         let registering = async move {
@@ -429,7 +429,7 @@ impl Registering {
                             continue;
                         }
                     };
-                if follower.failure().is_some_and(|failure| failure.is_final()) {
+                if loader.failure().is_some_and(|failure| failure.is_final()) {
                     return End::TooOld;
                 }
                 let failure = error.to_string();
@@ -455,15 +455,15 @@ impl Registering {
 
     /// Waits until the metadata names this node's `replica` of group 0, unless the registration fails. With
     /// older metadata, the node would deny that topics exist, and accept users and rights that were removed.
-    pub(super) async fn await_admission(&self, follower: &Follower, replica: ReplicaId) {
+    pub(super) async fn await_admission(&self, loader: &MetadataLoader, replica: ReplicaId) {
         let is_admitted =
-            || follower.image().controllers.members.iter().any(|it| it.replica == replica);
+            || loader.image().controllers.members.iter().any(|it| it.replica == replica);
         if is_admitted() {
             return;
         }
         tracing::info!("waiting for the cluster's metadata before serving clients");
         tokio::select! {
-            () = follower.until(is_admitted) => {}
+            () = loader.until(is_admitted) => {}
             End::TooOld | End::Excluded(_) = self.ended() => {}
         }
     }

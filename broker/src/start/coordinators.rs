@@ -3,12 +3,12 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use vltava_base::clock::Clock;
 use vltava_coordinator::group::{GroupConfig, GroupShard};
 use vltava_coordinator::transaction::{IdExpiry, TransactionShard};
 use vltava_metadata::config::broker::BrokerConfig;
 use vltava_metadata::image::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use vltava_metadata::limits::UserLimits;
-use vltava_node::clock::Clock;
 use vltava_node::controller::Controller;
 use vltava_node::coordinator::markers::MarkerWriter;
 use vltava_node::coordinator::runtime::CoordinatorRuntime;

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
+use vltava_access::Node;
 use vltava_client::security::ClientSecurity;
 use vltava_metadata::security::Principal;
-use vltava_node::Node;
-use vltava_node::security::login::credentials_of;
+use vltava_security::login::credentials_of;
 
 use super::{StartError, tls};
 
@@ -16,7 +16,7 @@ pub(super) async fn create(node: &Arc<Node>) -> Result<(), StartError> {
     create_if_missing(node).await?;
     let has_other_logins = node.identity_provider.is_some() || tls::names_users(&node.config);
     if has_other_logins && node.policy.is_enforced {
-        let (image, anonymous) = (node.follower.image(), Principal::Anonymous.name());
+        let (image, anonymous) = (node.metadata.image(), Principal::Anonymous.name());
         for user in &node.policy.super_users {
             if user != anonymous && !image.users.contains_key(user) {
                 tracing::warn!(
@@ -31,7 +31,7 @@ pub(super) async fn create(node: &Arc<Node>) -> Result<(), StartError> {
 }
 
 async fn create_if_missing(node: &Arc<Node>) -> Result<(), StartError> {
-    let has_users = !node.follower.image().users.is_empty();
+    let has_users = !node.metadata.image().users.is_empty();
     if has_users && !node.policy.is_enforced {
         tracing::warn!(
             "the cluster has users, but this node does not require authentication: \

@@ -8,6 +8,11 @@ use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::watch;
+use vltava_access::handshakes::Handshakes;
+use vltava_access::listener::{self, Limits, ListenerSecurity, Server};
+use vltava_access::{Access, Node};
+use vltava_base::limits::request_memory::RequestMemory;
+use vltava_base::resources::Use;
 use vltava_client::net::TcpListener;
 use vltava_kafka::connection::ConnectionConfig;
 use vltava_kafka::context::Shared;
@@ -19,12 +24,6 @@ use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::listeners::Listener;
 use vltava_metadata::image::BrokerInfo;
 use vltava_metadata::security::{Caller, Policy, Principal};
-use vltava_node::Node;
-use vltava_node::access::Access;
-use vltava_node::access::handshakes::Handshakes;
-use vltava_node::limits::request_memory::RequestMemory;
-use vltava_node::listener::{self, Limits, ListenerSecurity, Server};
-use vltava_node::resources::Use;
 
 use super::{Faults, StartError, cluster};
 
@@ -140,14 +139,14 @@ pub(super) fn serve(
     let memory = connection.memory.clone();
     node.metrics.gather(&shared, move |shared, page| shared_metrics::write(shared, &memory, page));
     let of_users = shared.clone();
-    node.follower.subscribe_early(move |before, image| {
+    node.metadata.subscribe_early(move |before, image| {
         if !Arc::ptr_eq(&before.users, &image.users) {
             of_users.sessions.follow(image);
         }
     });
     if let Some(provider) = &node.identity_provider {
-        let (shared, follower) = (shared.clone(), node.follower.clone());
-        provider.subscribe(move || shared.sessions.follow(&follower.image()));
+        let (shared, loader) = (shared.clone(), node.metadata.clone());
+        provider.subscribe(move || shared.sessions.follow(&loader.image()));
     }
     let limited = connection_limits(node);
     follow_quotas(node);
@@ -208,7 +207,7 @@ pub(super) fn security(
 /// Applies the quotas and `max.connection.creation.rate`, now and after each change.
 fn follow_quotas(node: &Node) {
     let quotas = node.quotas.clone();
-    node.follower.subscribe(move |_, image| quotas.follow(&image.quotas));
+    node.metadata.subscribe(move |_, image| quotas.follow(&image.quotas));
     let quotas = node.quotas.clone();
     node.live_config
         .subscribe(move |config| quotas.limit_connections(config.max_connection_creation_rate));

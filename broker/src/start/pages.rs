@@ -4,14 +4,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tokio::net::TcpListener;
+use vltava_access::handshakes::Handshakes;
+use vltava_access::{Access, Node};
 use vltava_metadata::config::BrokerConfig;
 use vltava_monitor::collect::Collector;
-use vltava_node::Node;
-use vltava_node::access::Access;
-use vltava_node::access::handshakes::Handshakes;
-use vltava_node::security::tls::ListenerTls;
 use vltava_postgres::PostgresServer;
 use vltava_query::Capacity;
+use vltava_security::tls::ListenerTls;
 use vltava_web::http::HttpServer;
 use vltava_web::rest::{SealedTopics, Served};
 use vltava_web::{admin, rest};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use vltava_metadata::config::BrokerConfig;
-use vltava_node::security::tls::ListenerTls;
+use vltava_security::tls::ListenerTls;
 use vltava_web::admin;
 use vltava_web::http::HttpServer;
 

@@ -16,13 +16,14 @@ use std::time::Duration;
 
 use tokio::runtime::Builder;
 use tokio::sync::watch;
+use vltava_access::Node;
+use vltava_access::listener::{Disconnector, Server};
+use vltava_base::{host, tasks};
 use vltava_client::net;
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::config::listeners::Listener;
-use vltava_node::listener::{Disconnector, Server};
-use vltava_node::security::tls::ListenerTls;
-use vltava_node::{Node, host, tasks};
 use vltava_postgres::PostgresServer;
+use vltava_security::tls::ListenerTls;
 use vltava_web::admin;
 use vltava_web::http::HttpServer;
 
@@ -174,7 +175,7 @@ impl Responder {
             if let Some(socket) = &sockets.peers {
                 let reported = node.clone();
                 let stall = move || {
-                    let is_known = reported.follower.image().version >= ClusterVersion::V7;
+                    let is_known = reported.metadata.image().version >= ClusterVersion::V7;
                     reported.partitions.disk_stall().filter(|_| is_known)
                 };
                 // It ends with this thread's runtime.
@@ -205,7 +206,7 @@ impl Responder {
     /// Makes the clients turn to another node. Returns the number of ended connections.
     /// The clients of a single node have no other, and keep their requests.
     fn disconnect_clients(&self) -> usize {
-        if self.node.follower.image().brokers.len() < 2 {
+        if self.node.metadata.image().brokers.len() < 2 {
             return 0;
         }
         self.clients.iter().map(Disconnector::disconnect_all).sum()

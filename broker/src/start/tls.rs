@@ -5,15 +5,14 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use vltava_access::handshakes::Handshakes;
+use vltava_access::{Access, Node};
+use vltava_base::clock::Clock;
+use vltava_base::supervisor::Supervisor;
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::listeners::Listener;
-use vltava_node::Node;
-use vltava_node::access::Access;
-use vltava_node::access::handshakes::Handshakes;
-use vltava_node::clock::Clock;
-use vltava_node::security::issued::IssuedCertificate;
-use vltava_node::security::tls::{ListenerTls, TlsFiles};
-use vltava_node::supervisor::Supervisor;
+use vltava_security::issued::IssuedCertificate;
+use vltava_security::tls::{ListenerTls, TlsFiles};
 
 use super::listeners::{Bound, anonymous_caller};
 use super::{StartError, certificate};

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use vltava::start;
 use vltava::start::RunningNode;
+use vltava_access::Access;
+use vltava_access::schemas::Definition;
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::broker::{ClusterFlags, Flags};
 use vltava_metadata::config::settings::Settings;
@@ -11,8 +13,6 @@ use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarg
 use vltava_metadata::decide::{ControlError, NewTopic, TopicRef};
 use vltava_metadata::records::MetadataRecord;
 use vltava_metadata::security::Caller;
-use vltava_node::access::Access;
-use vltava_node::access::schemas::Definition;
 use vltava_node::controller::Controller;
 use vltava_protocol::ids::{NodeId, TopicId};
 

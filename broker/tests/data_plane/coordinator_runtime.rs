@@ -53,7 +53,7 @@ impl Toys {
             |_| Toy::default(),
             Arc::new(|_, work| match work {}),
         );
-        runtime.observe(&node.follower);
+        runtime.observe(&node.metadata);
         Self { running, runtime }
     }
 

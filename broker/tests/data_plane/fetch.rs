@@ -374,7 +374,7 @@ fn epochs_are_checked() {
 fn by_id(node: &TestNode, mut request: FetchRequest) -> FetchRequest {
     let running = node.broker.node();
     for topic in &mut request.topics {
-        topic.topic_id = running.follower.image().topic(&topic.topic).unwrap().id.0;
+        topic.topic_id = running.metadata.image().topic(&topic.topic).unwrap().id.0;
     }
     request
 }

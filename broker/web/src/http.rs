@@ -2,7 +2,7 @@
 //! pages: accepting, limits, slow clients, refusals and shutdown.
 //!
 //! * Idle connections cannot block new ones: at the limit, the longest idle one is evicted
-//!   ([`vltava_node::limits::connections`]). One address gets half of the connections at most, and a reserve
+//!   ([`vltava_base::limits::connections`]). One address gets half of the connections at most, and a reserve
 //!   connection serves what is urgent, such as `/health`.
 //! * A request counts as idle until it is authenticated, and ends with its login (`requester`).
 //! * No user can occupy the listener or its threads (`admission`), and all work is charged (`usage`).
@@ -29,16 +29,16 @@ use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
+use vltava_access::handshakes::Handshakes;
+use vltava_base::limits::connections::{ConnectionLimit, Limit, Slot, SlotGuard};
+use vltava_base::supervisor::Supervisor;
+use vltava_base::tasks;
+use vltava_base::telemetry::failures::Failures;
 use vltava_client::net::{self, Disconnector, TcpStream};
 use vltava_client::stream::Stream;
 use vltava_metadata::config::console_url::ConsoleUrl;
-use vltava_node::access::handshakes::Handshakes;
-use vltava_node::limits::connections::{ConnectionLimit, Limit, Slot, SlotGuard};
-use vltava_node::security::tls::{ListenerTls, certificate_ended};
-use vltava_node::supervisor::Supervisor;
-use vltava_node::tasks;
-use vltava_node::telemetry::failures::Failures;
-use vltava_node::workers::CLUSTER_HEADER;
+use vltava_pipelines::workers::CLUSTER_HEADER;
+use vltava_security::tls::{ListenerTls, certificate_ended};
 
 use self::admission::InProgress;
 pub(crate) use self::origin_guard::{Exposure, name_of};

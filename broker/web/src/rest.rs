@@ -26,12 +26,12 @@ use axum::response::IntoResponse;
 use axum::routing::MethodRouter;
 use rustix::process::{Resource as Limit, getrlimit};
 use tokio::net::TcpListener;
+use vltava_access::Access;
+use vltava_access::handshakes::Handshakes;
+use vltava_base::resources::{FixedPool, Pool, Use};
 use vltava_metadata::image::TopicImage;
 use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::{Operation, Principal, Resource};
-use vltava_node::access::Access;
-use vltava_node::access::handshakes::Handshakes;
-use vltava_node::resources::{FixedPool, Pool, Use};
 use vltava_streams::Keys;
 
 use self::body::{BODY_BYTES_MAX, Incoming, announced};

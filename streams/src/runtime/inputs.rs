@@ -13,9 +13,9 @@ use vltava_protocol::record::batch::{BatchHeader, split_batches};
 use vltava_protocol::record::plain::lost_offsets;
 
 use crate::bugs::{Bug, planted};
-use crate::log_access::capacity::Permits;
 use crate::log_access::remote::{Continuity, Fetched};
 use crate::log_access::{DOWNLOADING, Position, Role, View, Watch};
+use crate::permits::Permits;
 use crate::repartition::{is_repartition, is_weighted};
 use crate::runtime::reader::{ReadContext, Reader, Response};
 use crate::runtime::shared::Shared;

@@ -17,9 +17,9 @@ use vltava_protocol::record::Records;
 use vltava_protocol::record::batch::split_batches;
 
 use crate::log_access::Position;
-use crate::log_access::capacity::Permits;
 use crate::log_access::remote::Fetched;
 use crate::operators::table::key_of_version;
+use crate::permits::Permits;
 use crate::runtime::reader::{ReadContext, Reader};
 use crate::state::changelog::{global_prefix, store_prefix};
 use crate::task::StreamTask;

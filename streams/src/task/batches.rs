@@ -177,7 +177,8 @@ mod tests {
     use vltava_protocol::record::{BatchBuilder, BatchFields};
 
     use super::*;
-    use crate::log_access::capacity::{Need, Permit, PermitRequest, Permits, TaskCapacity};
+    use crate::log_access::capacity::{Need, Permit, PermitRequest, TaskCapacity};
+    use crate::permits::Permits;
     use crate::{Topology, utf8};
 
     /// Lets a task keep nothing between its turns. Each permit is a reference to `exhausted`.

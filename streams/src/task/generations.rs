@@ -15,7 +15,7 @@ use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp, TopicId};
 use vltava_protocol::record::record::Headers;
 
 use super::{Input, StreamTask};
-use crate::bugs::{Bug, named, planted};
+use crate::bugs::{Bug, planted};
 use crate::log_access::Position;
 use crate::operator_kind::OperatorKind;
 use crate::record::RawRecord;
@@ -176,7 +176,7 @@ impl StreamTask {
 
     /// Completes the generation of an input that has been read to its `end`. Returns whether it has.
     pub(crate) fn complete_generation(&mut self, input: usize, end: Offset) -> bool {
-        if self.position(input) < end && !named::planted("generation is ended early") {
+        if self.position(input) < end && !vltava_port::bugs::planted("generation is ended early") {
             return false;
         }
         let Some(generation) = self.generation(input).filter(|it| it.is_incomplete) else {

@@ -16,8 +16,8 @@ use vltava_protocol::ids::Timestamp;
 use super::changes::{
     Change, Halt, read_change, read_number, read_part, write_change, write_number, write_part,
 };
+use super::planted;
 use crate::buffer::free_if_large;
-use crate::bugs::named::planted;
 use crate::state::store::{Key, Range, StateStore, StoreId};
 use crate::state::timers::ordered;
 use crate::task::resources::paged::PAGE_BYTES;

@@ -23,9 +23,9 @@ use vltava_protocol::record::record::Headers;
 
 use super::changes::{Halt, read_number, read_part, write_change, write_number, write_part};
 use super::operator::{Call, Out, Progress, State, WeightedOperator};
+use super::planted;
 use super::stateless::ROW_BYTES_MAX;
 use crate::buffer::free_if_large;
-use crate::bugs::named::planted;
 use crate::format::Raw;
 use crate::operator_kind::OperatorKind;
 use crate::record::{RawRecord, Record};

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
+use vltava_base::clock::Clock;
 use vltava_coordinator::per_replica::PerReplica;
 use vltava_coordinator::replay;
 use vltava_coordinator::replay::ReplayError;
@@ -15,7 +16,6 @@ use vltava_coordinator::shard::{CoordinatorShard, Token};
 use vltava_coordinator::snapshot::Snapshot;
 use vltava_coordinator::state::{CoordinatorState, Log, Replies};
 use vltava_coordinator::sweep::SweepStep;
-use vltava_node::clock::Clock;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp};
 use vltava_protocol::record::validate::Validated;

@@ -15,7 +15,7 @@ use kafka_protocol::messages::{DescribeConfigsRequest, FindCoordinatorRequest};
 use parking_lot::Mutex;
 use rdkafka::ClientConfig;
 use tempfile::TempDir;
-use vltava_node::security::setup::Setup;
+use vltava_security::setup::Setup;
 
 use super::Binaries;
 use super::memory::Memory;

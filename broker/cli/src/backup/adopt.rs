@@ -2,9 +2,9 @@
 
 use clap::Args;
 use serde_json::json;
+use vltava_access::remote_loss::{LOSS_TIMEOUT, LOST_OBJECTS_MAX, MissingObjects};
 use vltava_findings::text::{name, plural, printable};
 use vltava_metadata::recovery::plan_id;
-use vltava_node::access::remote_loss::{LOSS_TIMEOUT, LOST_OBJECTS_MAX, MissingObjects};
 use vltava_remote::coordinator::Command;
 
 use super::execute;

@@ -2,9 +2,9 @@
 
 use clap::Args;
 use serde_json::json;
+use vltava_access::expiry::EXPIRY_TIMEOUT;
 use vltava_findings::text::{bytes, plural};
 use vltava_metadata::time;
-use vltava_node::access::expiry::EXPIRY_TIMEOUT;
 use vltava_protocol::ids::Timestamp;
 use vltava_remote::coordinator::{ExpiryPlan, ExpiryRequest, Points};
 

@@ -2,10 +2,10 @@
 
 use clap::Args;
 use serde_json::json;
-use vltava_metadata::recovery::plan_id;
-use vltava_node::access::remote_loss::{
+use vltava_access::remote_loss::{
     LOSS_TIMEOUT, LOST_OBJECTS_MAX, LossCall, LossDetails, LossStep, LostObject,
 };
+use vltava_metadata::recovery::plan_id;
 use vltava_protocol::ids::{Offset, PartitionIndex};
 
 use crate::accept_loss::{self, AcceptLoss};

@@ -8,11 +8,13 @@ use clap::Args;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::json;
+use vltava_base::telemetry::metrics::StoreMetrics;
 use vltava_findings::text::{plain_list, plural};
 use vltava_metadata::records::MetadataRecord;
 use vltava_metadata::time;
-use vltava_node::store::{StoreConfig, StoreUrl, Stores, parse_endpoint, read_keys};
-use vltava_node::telemetry::metrics::StoreMetrics;
+use vltava_objects::object_store::{
+    ObjectStores, StoreConfig, StoreUrl, parse_endpoint, read_keys,
+};
 use vltava_protocol::ids::{StoreKeyId, TopicId};
 use vltava_remote::catalog::{Catalog, Defect, Segments};
 use vltava_remote::manifest::{ReadError, Required};
@@ -143,7 +145,7 @@ pub(super) async fn verify(args: &SourceArgs, reads_remote: bool) -> Result<(), 
 }
 
 /// One line for each key that the backup needs, or that the file has.
-fn key_lines(needed: &BTreeSet<StoreKeyId>, stores: &Stores) -> Vec<String> {
+fn key_lines(needed: &BTreeSet<StoreKeyId>, stores: &ObjectStores) -> Vec<String> {
     let known: Vec<_> = stores.keys.ids().collect();
     let in_file = (1..).zip(&known).map(|(number, id)| {
         let state = if needed.contains(id) { "needed" } else { "not needed by these points" };
@@ -172,7 +174,9 @@ fn parse_local_url(text: &str) -> Result<StoreUrl, CommandError> {
 }
 
 /// Returns the URL of one cluster's backup, its store, and what opens those of its sources.
-async fn open(args: &SourceArgs) -> Result<(String, Arc<dyn Store>, Arc<Stores>), CommandError> {
+async fn open(
+    args: &SourceArgs,
+) -> Result<(String, Arc<dyn Store>, Arc<ObjectStores>), CommandError> {
     // As in the settings of a node, an empty value counts as not set.
     let [endpoint, ca_file, key_file] = [&args.endpoint, &args.ca_file, &args.key_file]
         .map(|value| value.as_deref().filter(|it| !it.is_empty()));
@@ -187,14 +191,14 @@ async fn open(args: &SourceArgs) -> Result<(String, Arc<dyn Store>, Arc<Stores>)
     };
     let keys = read_keys(&config)
         .map_err(|error| CommandError::Usage(format!("invalid --key-file: {error}")))?;
-    let stores = Stores::new(config, keys, StoreMetrics::default());
+    let stores = ObjectStores::new(config, keys, StoreMetrics::default());
     let url = stores.resolve(&parse_local_url(&args.from)?).await.map_err(CommandError::failed)?;
     Ok((url.to_string(), stores.open(&url), stores))
 }
 
 async fn catalog<'a>(
     store: &'a dyn Store,
-    stores: Arc<Stores>,
+    stores: Arc<ObjectStores>,
     args: &SourceArgs,
 ) -> Result<Catalog<'a>, ReadError> {
     let required = Required::by(&store.keyring(), args.accept_unencrypted);

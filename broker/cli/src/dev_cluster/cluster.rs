@@ -18,9 +18,9 @@ use tokio::net::TcpSocket;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use vltava::dev_node::messages::{Call, Conditions, DiskState, Setup, View};
+use vltava_base::tasks::Tasks;
 use vltava_metadata::image::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use vltava_node::coordinator::runtime::partition_for;
-use vltava_node::tasks::Tasks;
 use vltava_protocol::ids::NodeId;
 
 use super::DevClusterArgs;

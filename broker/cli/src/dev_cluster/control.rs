@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::sync::mpsc;
 use vltava::process::StopSignals;
-use vltava_node::tasks;
+use vltava_base::tasks;
 
 use super::DevClusterArgs;
 use super::cluster::Cluster;

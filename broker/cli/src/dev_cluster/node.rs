@@ -6,7 +6,7 @@ use std::io::stdin;
 use tokio::sync::mpsc;
 use vltava::dev_node;
 use vltava::dev_node::messages::Setup;
-use vltava_node::telemetry::logging::{self, LogFormat};
+use vltava_base::telemetry::logging::{self, LogFormat};
 
 use crate::CommandError;
 

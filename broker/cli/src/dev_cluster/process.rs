@@ -13,7 +13,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::sync::{mpsc, oneshot};
 use vltava::dev_node::messages::{Call, FromNode, Setup, ToNode, View};
-use vltava_node::tasks;
+use vltava_base::tasks;
 
 use super::faults::Faults;
 

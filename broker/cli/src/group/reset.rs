@@ -9,6 +9,7 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
 use serde::Serialize;
+use vltava_base::clock::Clock;
 use vltava_client::admin::Resource;
 use vltava_client::group::Committed;
 use vltava_client::group::protocol::Partitions;
@@ -18,7 +19,6 @@ use vltava_client::{Client, ClientError, EARLIEST, LATEST};
 use vltava_coordinator::group::pipelines::{OF_RESET, PROTECTED_REASON, is_own_repartition};
 use vltava_findings::text::plural;
 use vltava_metadata::time;
-use vltava_node::clock::Clock;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
 
 use super::position::{or_dash, topics_of};

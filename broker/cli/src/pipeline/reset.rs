@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use clap::{ArgGroup, Args};
 use serde::{Deserialize, Serialize};
+use vltava_base::clock::Clock;
 use vltava_client::admin::Resource;
 use vltava_client::{Client, ClientError, ClusterTopic, LATEST};
 use vltava_coordinator::group::pipelines::PROTECTED_ERROR;
 use vltava_metadata::image::TopicKind;
 use vltava_metadata::time;
-use vltava_node::clock::Clock;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Timestamp, TopicName};
 use vltava_streams::{NodeStatus, OperatorKind, PARTIAL_HEADER, PipelineStatus};

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use clap::Args;
+use vltava_access::schema_calls::{Call, Complete};
+use vltava_access::schema_decoder::Side;
+use vltava_access::schemas::Version;
 use vltava_client::Client;
-use vltava_node::access::schema_calls::{Call, Complete};
-use vltava_node::access::schema_decoder::Side;
-use vltava_node::access::schemas::Version;
 use vltava_schemas::{Branches, Column, MessageId, Schema, wire};
 
 use super::rows::Row;

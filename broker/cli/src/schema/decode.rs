@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use vltava_access::schema_calls::{Call, Complete};
+use vltava_access::schema_decoder::{Decoder, Encoded, NotDecoded, Side};
 use vltava_client::{Client, ConsumedRecord};
-use vltava_node::access::schema_calls::{Call, Complete};
-use vltava_node::access::schema_decoder::{Decoder, Encoded, NotDecoded, Side};
 
 use super::registry::{self, UsedSchema};
 use crate::{CommandError, output};

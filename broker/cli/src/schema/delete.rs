@@ -7,12 +7,10 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use serde_json::json;
+use vltava_access::schema_calls::Call;
+use vltava_access::schemas::{Deleted, Listed, RegistryError, SchemaKey, Stored, Version, names};
 use vltava_client::{Client, ClientError, EARLIEST, LATEST};
 use vltava_findings::text::plain_list;
-use vltava_node::access::schema_calls::Call;
-use vltava_node::access::schemas::{
-    Deleted, Listed, RegistryError, SchemaKey, Stored, Version, names,
-};
 
 use super::{numbered, registry};
 use crate::{ClientArgs, CommandError, output};

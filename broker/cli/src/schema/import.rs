@@ -16,14 +16,14 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
-use vltava_client::Client;
-use vltava_findings::text::plural;
-use vltava_mirror::Selection;
-use vltava_node::access::schema_calls::Call;
-use vltava_node::access::schemas::{
+use vltava_access::schema_calls::Call;
+use vltava_access::schemas::{
     self, Config, Definition, Deleted, Listed, Mode, NewSchema, SchemaKey, Stored, SubjectVersion,
     names,
 };
+use vltava_client::Client;
+use vltava_findings::text::plural;
+use vltava_mirror::Selection;
 
 use self::source::Source;
 use super::fail_with;
@@ -355,7 +355,7 @@ mod tests {
     use rand::seq::SliceRandom;
     use rand::{RngExt, SeedableRng};
     use rand_chacha::ChaCha8Rng;
-    use vltava_node::access::schemas::Reference;
+    use vltava_access::schemas::Reference;
 
     use super::*;
 

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde_json::json;
-use vltava_node::access::schema_calls::Call;
-use vltava_node::access::schemas::{
+use vltava_access::schema_calls::Call;
+use vltava_access::schemas::{
     Compatibility, Definition, Deleted, Listed, NewSchema, Reference, RegistryError,
     SubjectVersion, Version,
 };

@@ -5,10 +5,10 @@ use std::fmt;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use vltava_access::schema_calls::{Call, Complete};
+use vltava_access::schemas::{Deleted, Listed, RegistryError};
 use vltava_client::waiting::Wait;
 use vltava_client::{Client, ClientError};
-use vltava_node::access::schema_calls::{Call, Complete};
-use vltava_node::access::schemas::{Deleted, Listed, RegistryError};
 use vltava_schemas::{Import, Schema};
 
 use crate::CommandError;

@@ -3,8 +3,8 @@
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde_json::json;
-use vltava_node::access::schema_calls::Call;
-use vltava_node::access::schemas::{Config, Level, Mode};
+use vltava_access::schema_calls::Call;
+use vltava_access::schemas::{Config, Level, Mode};
 
 use super::registry::{call, find};
 use super::role;

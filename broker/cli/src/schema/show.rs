@@ -2,11 +2,9 @@
 
 use clap::Args;
 use serde_json::json;
+use vltava_access::schema_calls::Call;
+use vltava_access::schemas::{Deleted, Reference, SchemaKey, Stored, SubjectVersion, Version};
 use vltava_metadata::time;
-use vltava_node::access::schema_calls::Call;
-use vltava_node::access::schemas::{
-    Deleted, Reference, SchemaKey, Stored, SubjectVersion, Version,
-};
 use vltava_protocol::ids::Timestamp;
 use vltava_schemas::SchemaType;
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
-use vltava_node::tasks::spawn_blocking;
+use vltava_base::tasks::spawn_blocking;
 
 use super::completion::Names;
 use super::printer::note;

@@ -10,10 +10,10 @@ use bytes::Bytes;
 use clap::Args;
 use serde_json::json;
 use serde_json::value::RawValue;
+use vltava_access::schema_decoder::Side;
 use vltava_client::ConsumedRecord;
 use vltava_findings::text::{duration, plural};
-use vltava_node::access::schema_decoder::Side;
-use vltava_node::workers::DirectWorker;
+use vltava_pipelines::workers::DirectWorker;
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::record::record::{Header, Headers};
 use vltava_streams::contract::{

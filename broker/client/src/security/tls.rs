@@ -22,6 +22,15 @@ const KEYSTORE: &str = "ssl.keystore.location";
 /// What the cryptography library implements.
 const SUPPORTED_KEYS: &str = "keys must be RSA with at least 2048 bits, P-256, P-384 or Ed25519; P-521 and DSA are not supported";
 
+/// The cryptography for the TLS connections of a node. Only X25519 and P-256 are offered for the key
+/// exchange, because each further group makes the handshakes between nodes slower.
+pub fn provider() -> Arc<CryptoProvider> {
+    let kx_groups = vec![crypto::ring::kx_group::X25519, crypto::ring::kx_group::SECP256R1];
+    #[expect(deprecated, reason = "there is no other way to what else is in it")]
+    let provider = crypto::ring::default_provider();
+    Arc::new(CryptoProvider { kx_groups, ..provider })
+}
+
 /// Without a truststore, the authorities are those that browsers trust.
 pub(super) fn config(settings: &mut Properties) -> Result<ClientConfig, SecurityError> {
     #[expect(deprecated, reason = "there is no other way to what else is in it")]

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt};
-use vltava_node::limits::request_memory::{RequestMemory, RequestReservation, UNCOUNTED_BYTES};
-use vltava_node::resources;
+use vltava_base::limits::request_memory::{RequestMemory, RequestReservation, UNCOUNTED_BYTES};
+use vltava_base::resources;
 use vltava_protocol::frame::{FRAME_LENGTH_BYTES, FrameDecoder, FrameError};
 
 /// The size of the read buffer of a new or quiet connection.

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::server::TlsStream;
-use vltava_node::listener::TcpStream;
+use vltava_access::listener::TcpStream;
 use vltava_storage::slice::LogSlice;
 
 /// How much to copy or encrypt at a time.

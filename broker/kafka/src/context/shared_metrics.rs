@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use vltava_node::limits::request_memory::RequestMemory;
-use vltava_node::telemetry::logging;
-use vltava_node::telemetry::metrics::Page;
+use vltava_base::limits::request_memory::RequestMemory;
+use vltava_base::telemetry::logging;
+use vltava_base::telemetry::metrics::Page;
 
 use super::Shared;
 

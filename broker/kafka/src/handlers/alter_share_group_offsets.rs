@@ -3,10 +3,10 @@
 //! With tagged fields of our own, it also resets a group that has members, or redrives records that were
 //! set aside.
 
+use vltava_access::{Access, Action};
 use vltava_coordinator::group::share::administer::ShareChange;
 use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_metadata::security::Operation;
-use vltava_node::access::{Access, Action};
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex};

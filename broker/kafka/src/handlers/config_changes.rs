@@ -3,12 +3,12 @@
 
 use std::collections::{HashMap, HashSet};
 
+use vltava_access::{Access, Action};
+use vltava_base::telemetry::logging::loggers;
 use vltava_metadata::config::resource::ResourceKind;
 use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
 use vltava_metadata::decide::{ControlError, RESOURCES_PER_REQUEST_MAX};
 use vltava_metadata::security::Operation;
-use vltava_node::access::{Access, Action};
-use vltava_node::telemetry::logging::loggers;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::messages::StrBytes;
 

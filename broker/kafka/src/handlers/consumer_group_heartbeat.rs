@@ -6,13 +6,13 @@
 
 use std::collections::BTreeSet;
 
+use vltava_access::Group;
 use vltava_coordinator::group::kind::Kind;
 use vltava_coordinator::group::request::ModernHeartbeat;
 use vltava_coordinator::group::response::{HeartbeatResponse, Rejection};
 use vltava_coordinator::group::{GroupRequest, GroupResponse, assignment};
 use vltava_coordinator::patterns::PatternError;
 use vltava_metadata::security::Operation;
-use vltava_node::access::Group;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, TopicId, TopicName};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use tokio::sync::oneshot;
+use vltava_base::tasks;
 use vltava_metadata::decide::ControlError;
-use vltava_node::tasks;
 use vltava_protocol::messages::StrBytes;
 
 /// Makes a change within the client's timeout. If the timeout is not positive, the result is a timeout and

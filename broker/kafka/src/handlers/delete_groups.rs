@@ -4,9 +4,9 @@
 
 use std::collections::HashSet;
 
+use vltava_access::Action;
 use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_metadata::security::Operation;
-use vltava_node::access::Action;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::messages::admin::encode_deleted_groups;

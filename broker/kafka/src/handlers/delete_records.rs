@@ -17,9 +17,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use vltava_access::{Access, Action, Change};
 use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::Operation;
-use vltava_node::access::{Access, Action, Change};
 use vltava_node::partition::{AckFuture, Partition};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::api::{Api, ApiKey};

@@ -1,10 +1,10 @@
 //! `DeleteShareGroupOffsets` (key 92), version 0: a share group without members deletes its offsets of
 //! topics.
 
+use vltava_access::{Access, Action};
 use vltava_coordinator::group::share::administer::ShareChange;
 use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_metadata::security::Operation;
-use vltava_node::access::{Access, Action};
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::messages::delete_share_group_offsets_response::DeleteShareGroupOffsetsResponseTopic;

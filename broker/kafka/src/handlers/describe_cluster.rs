@@ -10,8 +10,8 @@
 //! and the request has no effect there. A third field adds the address of this node's admin listener to the
 //! response.
 
+use vltava_access::{Endpoint, schema_calls};
 use vltava_metadata::security::Resource;
-use vltava_node::access::{Endpoint, schema_calls};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::ids::NodeId;

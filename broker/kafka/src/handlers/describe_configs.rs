@@ -15,6 +15,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use vltava_base::telemetry::logging::loggers;
 use vltava_metadata::MetadataImage;
 use vltava_metadata::config::broker::{BrokerConfig, broker_key};
 use vltava_metadata::config::describe::{
@@ -25,7 +26,6 @@ use vltava_metadata::config::no_effect::UNKNOWN;
 use vltava_metadata::config::resource::ResourceKind;
 use vltava_metadata::decide::InvalidName;
 use vltava_metadata::security::{Operation, Resource, TopicKey};
-use vltava_node::telemetry::logging::loggers;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::ids::{NodeId, TopicName};
 use vltava_protocol::messages::describe_configs_request::DescribeConfigsResource;

@@ -14,8 +14,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use vltava_access::Cluster;
 use vltava_metadata::security::Operation;
-use vltava_node::access::Cluster;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::ids::{PartitionIndex, TopicName};

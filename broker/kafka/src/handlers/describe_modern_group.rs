@@ -1,12 +1,12 @@
 //! Common to ConsumerGroupDescribe and ShareGroupDescribe, whose responses are different types with nearly
 //! the same fields.
 
+use vltava_access::Metadata;
 use vltava_coordinator::group::assignment::{Assignment, by_topic};
 use vltava_coordinator::group::kind::Kind;
 use vltava_coordinator::group::response::{DescribedModern, ModernMember, Rejection};
 use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_metadata::security::{Operation, Resource};
-use vltava_node::access::Metadata;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{TopicId, TopicName};
 use vltava_protocol::messages::GroupId;

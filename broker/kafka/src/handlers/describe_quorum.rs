@@ -9,9 +9,9 @@
 //!
 //! From cluster version 6 on, any node responds with the leader's state.
 
+use vltava_access::quorum::{QuorumMember, QuorumState};
+use vltava_access::{Cluster, Endpoint};
 use vltava_metadata::security::Operation;
-use vltava_node::access::quorum::{QuorumMember, QuorumState};
-use vltava_node::access::{Cluster, Endpoint};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::ids::{METADATA_TOPIC, NodeId};

@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 
+use vltava_access::lag::without_skipped;
 use vltava_coordinator::group::ids::TopicIdPartition;
 use vltava_coordinator::group::share::administer::ShareOffset;
 use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_metadata::security::Operation;
-use vltava_node::access::lag::without_skipped;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, TopicId, TopicPartition};

@@ -12,9 +12,9 @@
 
 use std::collections::BTreeSet;
 
+use vltava_access::Metadata;
 use vltava_metadata::image::{TopicImage, TopicKind};
 use vltava_metadata::security::{Operation, Resource};
-use vltava_node::access::Metadata;
 use vltava_node::partition::Leadership;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::api::{Api, ApiKey};

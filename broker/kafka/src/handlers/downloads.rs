@@ -7,10 +7,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
+use vltava_access::Access;
 use vltava_coordinator::group::ids::TopicIdPartition;
-use vltava_node::access::Access;
 use vltava_node::partition::Partition;
-use vltava_node::tiering::{Download, DownloadError};
+use vltava_objects::tiering::{Download, DownloadError};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::Offset;
 

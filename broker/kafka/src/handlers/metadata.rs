@@ -15,10 +15,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tracing::warn;
+use vltava_access::{Endpoint, Metadata};
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::image::{TopicImage, TopicKind};
 use vltava_metadata::security::{Operation, Resource};
-use vltava_node::access::{Endpoint, Metadata};
 use vltava_node::partition::Leadership;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::api::{Api, ApiKey};

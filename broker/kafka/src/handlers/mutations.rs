@@ -5,11 +5,11 @@
 //! `THROTTLING_QUOTA_EXCEEDED` are never refused: they wait afterwards, and before the first change of a
 //! connection. A topic that is not changed in the end costs nothing.
 
+use vltava_access::Metadata;
+use vltava_base::limits::quotas::ClientQuota;
 use vltava_metadata::decide::{ControlError, PARTITIONS_PER_REQUEST_MAX};
 use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::{Operation, Resource, TopicKey};
-use vltava_node::access::Metadata;
-use vltava_node::limits::quotas::ClientQuota;
 use vltava_protocol::ErrorCode;
 
 use crate::context::RequestContext;

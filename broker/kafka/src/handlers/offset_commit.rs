@@ -7,11 +7,11 @@
 
 use std::time::Duration;
 
+use vltava_access::{Action, Change};
 use vltava_coordinator::group::ids::Text;
 use vltava_coordinator::group::request::{ByTopic, OffsetToCommit};
 use vltava_coordinator::group::{GroupRequest, GroupResponse, request};
 use vltava_metadata::security::{Operation, TopicKey};
-use vltava_node::access::{Action, Change};
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};

@@ -4,10 +4,10 @@
 //! error of the group replaces all results (`KafkaApis.handleOffsetDeleteRequest`,
 //! `OffsetDeleteResponse.Builder`).
 
+use vltava_access::{Action, Metadata};
 use vltava_coordinator::group::request::ByTopic;
 use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_metadata::security::Operation;
-use vltava_node::access::{Action, Metadata};
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::PartitionIndex;

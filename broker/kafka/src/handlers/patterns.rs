@@ -4,8 +4,8 @@
 
 use std::ops::Deref;
 
+use vltava_base::resources::run_holding;
 use vltava_coordinator::patterns::{self, Matcher, PatternError};
-use vltava_node::resources::run_holding;
 
 use crate::context::RequestContext;
 

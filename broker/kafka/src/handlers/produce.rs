@@ -8,7 +8,7 @@
 //! ```
 //!
 //! **Validation.** Each partition gets one batch. All records are validated, without holding a lock, and
-//! against the schema registry if the topic asks for it: see [`vltava_node::access::validation`].
+//! against the schema registry if the topic asks for it: see [`vltava_access::validation`].
 //!
 //! **Acks.** With acks 0 there is no response, so an error can only be reported by closing the connection.
 //! The commits are awaited nevertheless, and later requests of the connection are answered after them. With
@@ -26,11 +26,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use tracing::debug;
+use vltava_access::restoring::READ_ONLY;
+use vltava_base::telemetry::metrics::written::WrittenBatch;
 use vltava_metadata::security::{Operation, TopicKey};
-use vltava_node::access::restoring::READ_ONLY;
 use vltava_node::partition::Partition;
 use vltava_node::partition::admission::{Acks, Appended, Writer};
-use vltava_node::telemetry::metrics::written::WrittenBatch;
 use vltava_node::wakeups;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;

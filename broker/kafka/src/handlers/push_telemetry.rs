@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use vltava_node::telemetry::metrics::telemetry::Sender;
+use vltava_base::telemetry::metrics::telemetry::Sender;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::Timestamp;

@@ -12,17 +12,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use vltava_node::access::PasswordTurn;
-use vltava_node::resources::run_holding;
-use vltava_node::security::login::{
-    Bearer, INVALID_TOKEN, LoggedIn, Login, LoginError, Session, Step,
-};
-use vltava_node::security::oauth::TokenError;
+use vltava_access::PasswordTurn;
+use vltava_base::resources::run_holding;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::messages::{
     ResponseFrame, SaslAuthenticateRequest, SaslAuthenticateResponse, StrBytes,
 };
+use vltava_security::login::{Bearer, INVALID_TOKEN, LoggedIn, Login, LoginError, Session, Step};
+use vltava_security::oauth::TokenError;
 
 use crate::connection::{CloseCause, Reply, Stage};
 use crate::context::RequestContext;

@@ -6,10 +6,10 @@
 //! listener without login, is `ILLEGAL_SASL_STATE`.
 
 use tokio::time::{Instant, sleep_until};
-use vltava_node::security::login::HandshakeError;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::messages::{SaslHandshakeRequest, SaslHandshakeResponse, StrBytes};
+use vltava_security::login::HandshakeError;
 
 use crate::context::RequestContext;
 

@@ -20,12 +20,12 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use vltava_access::Endpoint;
 use vltava_coordinator::group::ids::TopicIdPartition;
 use vltava_coordinator::group::share::request::{
     AcknowledgeType, Acknowledgement, PartitionResponse, ShareResponse,
 };
 use vltava_metadata::security::Operation;
-use vltava_node::access::Endpoint;
 use vltava_node::partition::Waiter;
 use vltava_node::partition::committed::Isolation;
 use vltava_protocol::api::{Api, ApiKey};

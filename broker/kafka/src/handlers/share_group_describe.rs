@@ -3,10 +3,10 @@
 //! The client must be authorized to describe all topics of the group. Unlike in Kafka 4.3, a group that is
 //! requested twice is returned once.
 
+use vltava_access::Metadata;
 use vltava_coordinator::group::assignment;
 use vltava_coordinator::group::kind::Kind;
 use vltava_coordinator::group::response::{ModernMember, Rejection};
-use vltava_node::access::Metadata;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::messages::share_group_describe_response::{
     Assignment, DescribedGroup, Member, TopicPartitions,

@@ -5,12 +5,12 @@
 //! without a plug-in, no description of the processors is stored (KIP-1331). Unlike in Kafka, a group that is
 //! requested twice is returned once.
 
+use vltava_access::Group;
 use vltava_coordinator::group::kind::Kind;
 use vltava_coordinator::group::response::Rejection;
 use vltava_coordinator::group::streams_group::describe_topology;
 use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_metadata::security::{Operation, Resource};
-use vltava_node::access::Group;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::messages::streams::{
     DescribedGroup, DescribedSubtopology, StreamsGroupDescribeRequest,

@@ -7,13 +7,13 @@
 
 use std::time::Duration;
 
+use vltava_base::resources::Reservation;
+use vltava_base::tasks;
 use vltava_coordinator::group::response::Rejection;
 use vltava_coordinator::group::streams::member::StreamsHeartbeat;
 use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_metadata::decide::{ControlError, NewTopic};
 use vltava_metadata::security::Operation;
-use vltava_node::resources::Reservation;
-use vltava_node::tasks;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::messages::streams::{

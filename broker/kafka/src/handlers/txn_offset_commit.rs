@@ -5,11 +5,11 @@
 //! version 5, that adds the group (KIP-890). From version 6, topic ids replace names, and
 //! `STALE_MEMBER_EPOCH` and `GROUP_ID_NOT_FOUND` are not reported as `ILLEGAL_GENERATION` (KIP-1319).
 
+use vltava_access::transaction::VerifiedTransaction;
 use vltava_coordinator::group::request::{ByTopic, OffsetToCommit, TransactionalCommit};
 use vltava_coordinator::group::{GroupRequest, GroupResponse, request};
 use vltava_coordinator::transaction::request::Producer;
 use vltava_metadata::security::{Operation, Resource};
-use vltava_node::access::transaction::VerifiedTransaction;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{ProducerEpoch, ProducerId};

@@ -2,9 +2,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use vltava_access::listener::bind;
+use vltava_base::limits::request_memory::RequestMemory;
 use vltava_metadata::config::value::{ConfigValue, ConnectionsPerIp};
-use vltava_node::limits::request_memory::RequestMemory;
-use vltava_node::listener::bind;
 use vltava_protocol::messages::{ApiKey, HeartbeatResponse, encode_response};
 
 use super::*;

@@ -5,9 +5,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use vltava_access::listener::ClientConnection;
 use vltava_metadata::MetadataImage;
-use vltava_node::listener::ClientConnection;
-use vltava_node::security::login::LoggedIn;
+use vltava_security::login::LoggedIn;
 
 /// The connections of authenticated users, so that they can be closed when a user changes.
 #[derive(Debug, Default)]

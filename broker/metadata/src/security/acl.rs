@@ -393,7 +393,7 @@ impl AclRules {
                 (true, Permission::Deny) => return Authorization::Denied(&rule.binding),
                 (true, Permission::Allow) => verdict = Authorization::Allowed(&rule.binding),
                 (false, _) if verdict == Authorization::NoRule => {
-                    verdict = Authorization::Unmatched
+                    verdict = Authorization::Unmatched;
                 }
                 (false, _) => {}
             }
@@ -436,7 +436,7 @@ impl AclRules {
             match (rule.is_of(caller) && rule.matches(operation), permission) {
                 (true, Permission::Deny) => return Authorization::Denied(&rule.binding),
                 (true, Permission::Allow) if covers => {
-                    verdict = Authorization::Allowed(&rule.binding)
+                    verdict = Authorization::Allowed(&rule.binding);
                 }
                 _ if verdict == Authorization::NoRule => verdict = Authorization::Unmatched,
                 _ => {}

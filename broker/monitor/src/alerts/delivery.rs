@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
+use vltava_base::supervisor::Watchdog;
+use vltava_base::tasks::spawn_blocking;
 use vltava_findings::alerts::{Key, Message};
-use vltava_node::supervisor::Watchdog;
-use vltava_node::tasks::spawn_blocking;
 use vltava_protocol::ids::NodeId;
 
 use super::webhook::{Webhook, WebhookError};

@@ -3,9 +3,9 @@
 use std::fmt;
 
 use parking_lot::Mutex;
+use vltava_base::telemetry::metrics::Page;
 use vltava_findings::alerts::Key;
 use vltava_findings::rules::Level;
-use vltava_node::telemetry::metrics::Page;
 
 /// The state after the last check. It is empty on the nodes that do not check.
 #[derive(Debug, Default)]

@@ -8,11 +8,11 @@ use std::io;
 
 use serde_json::{Value, json};
 use tokio::task::JoinError;
+use vltava_client::http::outbound;
 use vltava_findings::alerts::{Message, MessageKind};
 use vltava_findings::rules::Finding;
 use vltava_findings::text::printable;
 use vltava_metadata::time;
-use vltava_node::security::outbound;
 use vltava_protocol::ids::Timestamp;
 
 /// The most bytes of a name in a label. PagerDuty refuses a `dedup_key` of more than 255.

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use serde::Serialize;
+use vltava_base::tasks::Tasks;
 use vltava_metadata::image::TopicImage;
-use vltava_node::tasks::Tasks;
 use vltava_protocol::ids::{NodeId, PartitionIndex};
 
 use super::cursor::{Cursor, Position};

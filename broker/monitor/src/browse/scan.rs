@@ -11,13 +11,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
+use vltava_access::Access;
+use vltava_base::resources::pause;
 use vltava_metadata::security::Operation;
-use vltava_node::access::Access;
 use vltava_node::partition::Partition;
 use vltava_node::partition::committed::{hidden, open_transactions};
 use vltava_node::peers::hello::Purpose;
 use vltava_node::peers::request::PeerRequest;
-use vltava_node::resources::pause;
 use vltava_protocol::ids::{Offset, PartitionIndex, ProducerId, Timestamp, TopicId};
 use vltava_protocol::record::Records;
 use vltava_protocol::record::batch::BatchHeader;

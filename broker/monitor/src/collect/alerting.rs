@@ -13,10 +13,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+use vltava_base::tasks::Tasks;
 use vltava_findings::alerting::{AlertingStats, StoppedNode, WebhookFailure};
 use vltava_findings::alerts::Ledger;
 use vltava_node::peer_request;
-use vltava_node::tasks::Tasks;
 use vltava_protocol::format::from_json;
 use vltava_protocol::ids::NodeId;
 

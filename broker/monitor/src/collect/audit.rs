@@ -1,7 +1,7 @@
 //! What has gone wrong with the audit log of this node.
 
+use vltava_access::Node;
 use vltava_findings::audit::AuditStats;
-use vltava_node::Node;
 
 pub(super) fn stats(node: &Node) -> AuditStats {
     let (status, now) = (node.audit.status(), node.clock.steady().0);

@@ -2,25 +2,25 @@
 
 use std::fmt;
 
+use vltava_access::Node;
+use vltava_base::clock::DIFFERENCE_MS_MAX;
+use vltava_base::telemetry::metrics::Page;
 use vltava_findings::stats::Exposure;
 use vltava_findings::stats::backups::{BackupStats, CoordinatorStats, NewestPoint, RestoreStats};
 use vltava_metadata::restore::Phase;
-use vltava_node::Node;
-use vltava_node::backups::is_saved;
-use vltava_node::clock::DIFFERENCE_MS_MAX;
-use vltava_node::telemetry::metrics::Page;
+use vltava_objects::backups::is_saved;
 use vltava_protocol::format::Since;
 
 pub(super) fn stats(node: &Node) -> Since<6, BackupStats> {
-    let (image, now) = (node.follower.image(), node.clock.now());
+    let (image, now) = (node.metadata.image(), node.clock.now());
     let stats = BackupStats {
         interval_ms: interval_ms(node),
-        url: node.stores.own_url(&node.cluster_id).ok().map(|url| url.to_string()),
+        url: node.objects.stores.own_url(&node.cluster_id).ok().map(|url| url.to_string()),
         coordinator: coordinator(node),
-        damage: node.backups.damage().map(|(at, damage)| ((now.0 - at.0).max(0), damage)),
+        damage: node.objects.backups.damage().map(|(at, damage)| ((now.0 - at.0).max(0), damage)),
         restore: image.restore.as_ref().map(|restore| RestoreStats {
             is_ready: restore.phase == Phase::Ready,
-            error: node.restores.error(),
+            error: node.objects.restores.error(),
         }),
     };
     Since::new(image.version, stats)
@@ -28,7 +28,7 @@ pub(super) fn stats(node: &Node) -> Since<6, BackupStats> {
 
 /// What the metadata and the settings of this node leave unprotected.
 pub(super) fn exposure(node: &Node) -> Exposure {
-    let image = node.follower.image();
+    let image = node.metadata.image();
     let has_unenforced_acls = !node.policy.is_enforced && !image.acls.is_empty();
     let mut exposure = Exposure { has_unenforced_acls, ..Exposure::default() };
     let is_off = node.live_config.get().backup_interval_ms == 0 && !image.is_restoring();
@@ -51,15 +51,15 @@ pub(super) fn write_metrics(node: &Node, page: &mut Page<'_>) -> fmt::Result {
     let age_ms = coordinator(node).and_then(|it| it.newest.age_ms);
     page.optional_gauge("backup_age_seconds", help, age_ms.map(seconds))?;
     let help = "Time for which a backup has delayed the commits on this node";
-    page.histogram("backup_freeze_duration_seconds", help, &node.backups.freezes)
+    page.histogram("backup_freeze_duration_seconds", help, &node.objects.backups.freezes)
 }
 
 fn interval_ms(node: &Node) -> i64 {
-    if node.follower.is_restoring() { 0 } else { node.live_config.get().backup_interval_ms }
+    if node.metadata.is_restoring() { 0 } else { node.live_config.get().backup_interval_ms }
 }
 
 fn coordinator(node: &Node) -> Option<CoordinatorStats> {
-    let (epoch, running, status) = node.backups.status()?;
+    let (epoch, running, status) = node.objects.backups.status()?;
     let age_ms = status.newest_complete.map(|it| node.clock.now().0.saturating_sub(it.time.0));
     // A point from a clock that was ahead would otherwise look new while backups fail.
     let is_future = age_ms.is_some_and(|age_ms| age_ms < -(DIFFERENCE_MS_MAX as i64));

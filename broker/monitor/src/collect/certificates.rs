@@ -2,8 +2,8 @@
 
 use vltava_findings::health::{HealthProblem, ProblemKind};
 use vltava_findings::text::{duration, plural};
-use vltava_node::security::tls::{Role, Summary, TlsFiles};
 use vltava_protocol::ids::Timestamp;
+use vltava_security::tls::{Role, Summary, TlsFiles};
 
 /// How long before its expiry a certificate is a problem, at most.
 const WARNING_MS_MAX: i64 = 30 * 86_400_000;

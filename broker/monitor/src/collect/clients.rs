@@ -1,9 +1,9 @@
 //! The clients that are connected, and the topics that they write to. Kafka's own tools cannot show
 //! producers.
 
+use vltava_access::Node;
+use vltava_base::telemetry::metrics::clients::{ClientCounts, ClientProfile, RefusedRecords};
 use vltava_findings::stats::{ClientStats, RefusedWrites, WrongTimestamps};
-use vltava_node::Node;
-use vltava_node::telemetry::metrics::clients::{ClientCounts, ClientProfile, RefusedRecords};
 use vltava_protocol::ids::Timestamp;
 
 use super::formats::Formats;

@@ -204,7 +204,7 @@ impl Collector {
     }
 
     fn shards(&self, topic: &str) -> usize {
-        self.shared.node.follower.image().topic(topic).map_or(0, |topic| topic.partitions.len())
+        self.shared.node.metadata.image().topic(topic).map_or(0, |topic| topic.partitions.len())
     }
 }
 

@@ -3,10 +3,10 @@
 
 use std::collections::HashMap;
 
+use vltava_access::Node;
 use vltava_findings::stats::{DiskStats, SpaceSaving};
 use vltava_metadata::config::topic::TopicConfig;
 use vltava_metadata::image::TopicKind;
-use vltava_node::Node;
 use vltava_node::partition::PartitionReader;
 use vltava_protocol::ids::TopicName;
 use vltava_storage::read_view::ReadView;
@@ -97,7 +97,7 @@ impl Growth {
 
 /// Free and total bytes of the node's disk.
 pub(super) fn space(node: &Node) -> Option<(u64, u64)> {
-    if vltava_node::host::is_simulated() {
+    if vltava_base::host::is_simulated() {
         return None;
     }
     let disk = rustix::fs::statvfs(&node.config.flags.data_dir).ok()?;
@@ -125,7 +125,7 @@ pub(super) fn stats(
 
 /// How the largest topics could shrink, the largest first.
 fn savings(node: &Node, sizes: &HashMap<TopicName, u64>) -> Vec<SpaceSaving> {
-    let image = node.follower.image();
+    let image = node.metadata.image();
     // The log of the metadata is no topic.
     let of_users = |(topic, size): &(&TopicName, &u64)| {
         image.topic(topic).is_some_and(|topic| topic.kind() == TopicKind::Data) && **size > 0

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 use tokio::time::timeout;
+use vltava_base::tasks::spawn_blocking;
 use vltava_node::log_dir::health::BLOCKED_AFTER;
-use vltava_node::tasks::spawn_blocking;
 
 use super::{Collector, QUERY_TIMEOUT};
 

@@ -2,17 +2,17 @@
 //! at such records. Values that name a schema do not count: consumers ask the registry what they are.
 //!
 //! Each sample classifies a few of the newest records of each client. The request path only records their
-//! positions (`vltava_node::telemetry::metrics::written`).
+//! positions (`vltava_base::telemetry::metrics::written`).
 
 use std::collections::HashMap;
 
 use serde::de::IgnoredAny;
+use vltava_access::Node;
+use vltava_access::schema_decoder::{Encoded, Side};
+use vltava_base::telemetry::metrics::clients::ClientProfile;
+use vltava_base::telemetry::metrics::written::WrittenTopic;
 use vltava_findings::stats::{NonJsonRecords, RecordPosition, rounded};
-use vltava_node::Node;
-use vltava_node::access::schema_decoder::{Encoded, Side};
 use vltava_node::partition::PartitionReader;
-use vltava_node::telemetry::metrics::clients::ClientProfile;
-use vltava_node::telemetry::metrics::written::WrittenTopic;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName};
 use vltava_protocol::record::record::Record;
 use vltava_storage::scan::Inflater;

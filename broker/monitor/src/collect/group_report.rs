@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use vltava_access::Node;
 use vltava_coordinator::group::Group;
 use vltava_coordinator::group::assignment::by_topic;
 use vltava_coordinator::group::classic::member::Member;
@@ -23,7 +24,6 @@ use vltava_findings::group_report::{
     ProcessReport, RebalanceReport, SetAsideReport, SharedReport, StreamsReport, TopicReport,
 };
 use vltava_metadata::MetadataImage;
-use vltava_node::Node;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::format::Since;
 use vltava_protocol::ids::{PartitionIndex, Timestamp};
@@ -39,7 +39,7 @@ pub(super) fn report(
     set_aside: SetAsideList,
 ) -> Result<(GroupReport, Option<Arc<Topology>>), ErrorCode> {
     let context = node.groups.context_of(group)?;
-    let (now, metadata) = (node.clock.agreed(), node.follower.image());
+    let (now, metadata) = (node.clock.agreed(), node.metadata.image());
     let known = context.read(|shard| {
         let group = shard.group(group)?;
         let report = match group {
@@ -91,7 +91,7 @@ pub(super) fn report(
 
 /// Whether a group has the offsets of a pipeline, as far as this node knows.
 pub(super) fn is_pipeline(node: &Node, group: &str) -> bool {
-    node.pipelines.get(group).is_some() || node.follower.image().statements.contains_key(group)
+    node.pipelines.get(group).is_some() || node.metadata.image().statements.contains_key(group)
 }
 
 /// The members of a group with their partitions. None for a share group, whose report costs much more.

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use vltava_access::Node;
+use vltava_access::lag::Lag;
 use vltava_coordinator::group::Group;
 use vltava_coordinator::group::client::Client;
 use vltava_findings::stats::{GroupKind, GroupStats, LossKind, RecordLoss};
-use vltava_node::Node;
-use vltava_node::access::lag::Lag;
 use vltava_protocol::ids::Timestamp;
 
 use super::progress;
@@ -223,7 +223,7 @@ fn add_losses(group: &GroupProgress, trackers: &Trackers, now: Timestamp, stats:
 }
 
 fn is_size_limited(node: &Node, topic: &str) -> bool {
-    let image = node.follower.image();
+    let image = node.metadata.image();
     image.topic(topic).is_some_and(|it| node.partitions.effective(&image, it).retention_bytes >= 0)
 }
 

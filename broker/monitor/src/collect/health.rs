@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use vltava_access::Node;
+use vltava_base::resources::Use;
 use vltava_findings::health::{
     ABANDONED_LINE_START, DISK_OFFLINE_LINE, HealthProblem, MEMORY_LINE_START, METADATA_LINE_START,
     ProblemKind, REPLICATED_LINE_END,
 };
 use vltava_findings::text::{bytes, plural};
 use vltava_metadata::{ClusterVersion, MetadataImage};
-use vltava_node::Node;
 use vltava_node::partition::{Leadership, PartitionReader, Status};
 use vltava_node::partitions::Unopened;
 use vltava_node::peers::disk_stall::DiskStall;
-use vltava_node::resources::Use;
 use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId};
 
 use super::certificates;
@@ -25,7 +25,7 @@ const MEMORY_WAIT_SECONDS: u64 = 30;
 pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
     let mut problems = Vec::new();
     let mut add = |kind, line| problems.push(HealthProblem { kind, line });
-    if let Some(failure) = node.follower.failure() {
+    if let Some(failure) = node.metadata.failure() {
         add(
             ProblemKind::Metadata,
             format!("this node cannot apply the cluster's metadata: {failure}"),
@@ -90,7 +90,7 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
         let line = format!("the transactions of {partitions} are unavailable: {failure}");
         add(ProblemKind::Coordinators, line);
     }
-    let without_secret = node.follower.image().without_secret();
+    let without_secret = node.metadata.image().without_secret();
     if !without_secret.is_empty() {
         let nodes = nodes_that(&without_secret, "has", "have");
         add(
@@ -98,7 +98,7 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
             format!("links without TLS: {nodes} no cluster.secret.file"),
         );
     }
-    problems.extend(unopened(&node.partitions.unopened(), &node.follower.image()));
+    problems.extend(unopened(&node.partitions.unopened(), &node.metadata.image()));
     problems.extend(super::security_files::problems(node));
     // The suspects are read first: one that is removed meanwhile has its damage recorded by then.
     problems.extend(suspects(node));
@@ -107,7 +107,7 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
     problems.extend(memory_shortage(node).or_else(|| memory_waits(node)));
     problems.extend(lost_producers(node));
     problems.extend(abandoned_replicas(node));
-    problems.extend(paused_cleanup(&node.follower.image()));
+    problems.extend(paused_cleanup(&node.metadata.image()));
     problems.extend(node.tls.iter().flat_map(|it| certificates::problems(it, node.clock.now())));
     if let Some(line) = node.partitions.limit_warning() {
         problems.push(HealthProblem { kind: ProblemKind::NearPartitionLimit, line });
@@ -188,7 +188,7 @@ fn suspects(node: &Node) -> Option<HealthProblem> {
 
 /// Background work that keeps failing. The log has the errors, and the names of the pipelines.
 fn failing_work(node: &Node, partitions: &[PartitionReader]) -> Option<HealthProblem> {
-    let (image, log_dir) = (node.follower.image(), node.partitions.log_dir());
+    let (image, log_dir) = (node.metadata.image(), node.partitions.log_dir());
     // Problems are sent to other nodes, and release 1.0 shows a kind that it does not know as critical.
     if image.version < ClusterVersion::V6 {
         return None;
@@ -248,7 +248,7 @@ fn memory_waits(node: &Node) -> Option<HealthProblem> {
         .filter(|(of, _)| node.resources.pool(*of).longest_wait().as_secs() >= MEMORY_WAIT_SECONDS)
         .map(|(_, name)| name)
         .collect();
-    if pools.is_empty() || node.follower.image().version < ClusterVersion::V6 {
+    if pools.is_empty() || node.metadata.image().version < ClusterVersion::V6 {
         return None;
     }
     let pools = pools.join(", ");
@@ -292,7 +292,7 @@ fn abandoned_replicas(node: &Node) -> Option<HealthProblem> {
     );
     // Problems are sent to other nodes, and release 1.0 shows a kind that it does not know as critical. The
     // rule `ReplicasAbandoned` follows only from this kind, so it is not sent before finalizing either.
-    let is_known = node.follower.image().version >= ClusterVersion::V6;
+    let is_known = node.metadata.image().version >= ClusterVersion::V6;
     let kind = if is_known { ProblemKind::ReplicasAbandoned } else { ProblemKind::DamagedRecords };
     Some(HealthProblem { kind, line })
 }
@@ -312,7 +312,7 @@ fn paused_cleanup(image: &MetadataImage) -> Option<HealthProblem> {
 
 /// Partitions without a leader, because other nodes are down or no election succeeds.
 fn missing_leaders(node: &Node) -> Vec<String> {
-    let image = node.follower.image();
+    let image = node.metadata.image();
     let down = image.controllers.members.iter().map(|member| NodeId(member.node));
     let down: Vec<_> = down.filter(|other| !node.peers.is_alive(*other)).collect();
     let nodes = nodes_that(&down, "is", "are");

@@ -3,11 +3,11 @@
 use std::cmp::Reverse;
 use std::fmt;
 
+use vltava_access::Node;
+use vltava_base::telemetry::metrics::Page;
 use vltava_findings::limits::LimitStats;
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::limits::{Exceeded, Limit, Usage, UserLimits};
-use vltava_node::Node;
-use vltava_node::telemetry::metrics::Page;
 
 /// A user is near a limit with this part of it.
 const NEAR: f64 = 0.8;
@@ -41,7 +41,7 @@ fn usage(node: &Node) -> Vec<(Usage, f64)> {
 
 /// The users whose requests were refused, and those that are near a limit.
 pub(super) fn stats(node: &Node) -> Vec<LimitStats> {
-    let version = node.follower.image().version;
+    let version = node.metadata.image().version;
     stats_at(version, &node.limits, usage(node))
 }
 

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
+use vltava_access::Access;
 use vltava_metadata::security::Operation;
-use vltava_node::access::Access;
 use vltava_node::peer_request;
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp};
 

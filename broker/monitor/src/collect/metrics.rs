@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use vltava_node::telemetry::metrics::Page;
+use vltava_base::telemetry::metrics::Page;
 
 use super::sampler::Sampler;
 

@@ -1,8 +1,8 @@
 //! Reads the reports that `vltava mirror` commits as metadata of its offsets.
 
+use vltava_access::Node;
 use vltava_coordinator::group::ids::GroupId;
 use vltava_findings::mirror::{GROUP, MirrorReport};
-use vltava_node::Node;
 use vltava_protocol::ids::TopicPartition;
 
 use super::progress::GroupProgress;
@@ -14,7 +14,7 @@ const EXPIRY_MS: i64 = 86_400_000;
 pub(super) fn report(node: &Node, topic: &str) -> Option<MirrorReport> {
     let id = GroupId::from(GROUP);
     let context = node.groups.context_of(&id).ok()?;
-    let metadata = node.follower.image();
+    let metadata = node.metadata.image();
     let is_wanted = |tp: &TopicPartition| *tp.topic == *topic;
     let known = context.read(|shard| GroupProgress::of(shard, &id, &metadata, is_wanted));
     let known = known.ok()??;

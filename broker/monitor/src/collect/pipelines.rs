@@ -2,13 +2,13 @@
 
 use std::collections::HashMap;
 
+use vltava_access::Node;
+use vltava_access::visible::is_for_worker;
 use vltava_findings::stats::{
     FieldType, PipelineJump, PipelineNode, PipelineState, PipelineStats, PipelineWait,
     RecordPosition, WaitKind, rounded,
 };
 use vltava_metadata::image::TopicKind;
-use vltava_node::Node;
-use vltava_node::access::visible::is_for_worker;
 use vltava_node::partition::PartitionReader;
 use vltava_protocol::format::Since;
 use vltava_protocol::ids::{CHANGELOG_PREFIX, Offset, PartitionIndex, TopicName};
@@ -41,7 +41,7 @@ pub(super) fn stats(
     window: &Window,
     sizes: &HashMap<TopicName, u64>,
 ) -> Vec<PipelineStats> {
-    let statements = node.follower.image().statements.clone();
+    let statements = node.metadata.image().statements.clone();
     let with_state = |status: PipelineStatus| {
         let statement = statements.get(&status.name);
         let namespace = statement.map_or(&status.name, |statement| &statement.namespace);
@@ -101,7 +101,7 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
         .filter(|node| node.input.is_none() && kind_of(node) != Some(OperatorKind::DeadLetters));
     let inputs =
         inputs.filter(|node| node.topic.as_ref().is_some_and(|topic| reads.contains(topic)));
-    let image = node.follower.image();
+    let image = node.metadata.image();
     let statement = super::statements::stats(&status, &image);
     PipelineStats {
         is_lag_unknown: status.is_lag_unknown(),
@@ -254,7 +254,7 @@ fn outlets(
 
 /// The reasons for which the newest records from these tasks were rejected, with their counts.
 fn reasons(node: &Node, dead_letter_topic: &str, sources: &[TaskInfo]) -> Vec<(String, u64)> {
-    let image = node.follower.image();
+    let image = node.metadata.image();
     let Some(topic) = image.topic(dead_letter_topic) else { return Vec::new() };
     let mut counts = HashMap::new();
     let partitions = (0..topic.partitions.len() as i32).take(DEAD_LETTER_PARTITIONS_MAX);

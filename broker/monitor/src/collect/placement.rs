@@ -1,10 +1,10 @@
 //! Finds the inputs that tasks read from other nodes, and the settings that would end that.
 
+use vltava_access::Node;
 use vltava_findings::stats::{ApartInput, PlacementChange};
 use vltava_metadata::MetadataImage;
 use vltava_metadata::decide::follow::{anchor_of, is_together, towards};
 use vltava_metadata::image::{PartitionImage, TopicImage};
-use vltava_node::Node;
 use vltava_protocol::ids::PartitionIndex;
 
 /// The size of a partition in bytes, if this node leads it.
@@ -12,7 +12,7 @@ type Sizes<'a> = &'a dyn Fn(&TopicImage, PartitionIndex) -> Option<u64>;
 
 /// The inputs of this node's pipelines that are not on the nodes of their tasks.
 pub(super) fn apart_inputs(node: &Node) -> Vec<ApartInput> {
-    let image = node.follower.image();
+    let image = node.metadata.image();
     let size = |topic: &TopicImage, index| {
         let partition = node.partitions.reader_by_id(topic.id, index)?;
         partition.leadership().is_leader.then(|| partition.view().size_bytes())

@@ -1,7 +1,7 @@
 //! The release, the uptime and the memory of a node.
 
 use serde::{Deserialize, Serialize};
-use vltava_node::access::memory::MemoryUsage;
+use vltava_access::memory::MemoryUsage;
 use vltava_node::peer_request;
 use vltava_protocol::format::Since;
 

@@ -1,10 +1,10 @@
 //! The problem of a node that has too many producers.
 
+use vltava_access::Node;
+use vltava_base::limits::producers::Excess;
+use vltava_base::limits::producers::policy::Holder;
 use vltava_findings::health::{HealthProblem, PRODUCERS_LINE_START, ProblemKind};
 use vltava_findings::text::{self, duration, plural, printable};
-use vltava_node::Node;
-use vltava_node::limits::producers::Excess;
-use vltava_node::limits::producers::policy::Holder;
 
 pub(super) fn problem(node: &Node) -> Option<HealthProblem> {
     let excess = node.producer_limit.recent_excess(node.clock.steady())?;

@@ -1,6 +1,8 @@
 //! The progress of groups. Metrics, reports and the console all get the lag from here. It does not depend
 //! on the protocol that the members of a group use.
 
+use vltava_access::Node;
+use vltava_access::lag::{Lag, lags, without_skipped};
 use vltava_coordinator::group::ids::{GroupId, Text, TopicIdPartition};
 use vltava_coordinator::group::records::CommittedOffset;
 use vltava_coordinator::group::share::partition::SharePartition;
@@ -8,8 +10,6 @@ use vltava_coordinator::group::share::run::RunState;
 use vltava_coordinator::group::{Group, GroupShard};
 use vltava_findings::mirror::is_of_mirror;
 use vltava_metadata::MetadataImage;
-use vltava_node::Node;
-use vltava_node::access::lag::{Lag, lags, without_skipped};
 use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp, TopicId, TopicPartition};
 
 /// Once a list of all groups has so many partitions of share groups, it omits those that a group has never
@@ -214,7 +214,7 @@ pub(crate) fn groups(
     node: &Node,
     is_wanted: impl Fn(&TopicPartition) -> bool,
 ) -> Vec<GroupProgress> {
-    let (mut groups, metadata) = (Vec::new(), node.follower.image());
+    let (mut groups, metadata) = (Vec::new(), node.metadata.image());
     let mut room = SHARED_PARTITIONS_MAX;
     for context in node.groups.contexts() {
         let ids = context.read(|shard| shard.group_ids().cloned().collect::<Vec<_>>());

@@ -4,13 +4,13 @@
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
+use vltava_access::Access;
+use vltava_access::pipeline_control::{Command, PipelineResult};
 use vltava_findings::group_report::GroupReport;
 use vltava_findings::mirror;
 use vltava_findings::stats::NodeStats;
 use vltava_metadata::image::OFFSETS_TOPIC;
 use vltava_metadata::security::{Operation, Resource, TopicKey};
-use vltava_node::access::Access;
-use vltava_node::access::pipeline_control::{Command, PipelineResult};
 use vltava_node::peer_request;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_streams::{PipelineReport, PipelineStatus};
@@ -188,7 +188,7 @@ impl Collector {
             }
             visible::hide_in_status(&mut report.status, &self.access);
             let stats =
-                super::statements::stats(&report.status, &self.shared.node.follower.image());
+                super::statements::stats(&report.status, &self.shared.node.metadata.image());
             if let Some((statement, stats)) = report.status.statement.as_mut().zip(stats) {
                 statement.warnings = vltava_findings::rules::statement_warnings(&stats);
             }
@@ -224,9 +224,9 @@ impl Collector {
         let missing = missing.map(ErrorCode::code);
         let responses = self.query_all(Group { name: name.to_owned(), set_aside }).await;
         // The first group creates this topic. A node that is cut off or has failed may not know of it.
-        let follower = &self.shared.node.follower;
-        let has_no_groups = follower.image().topic(OFFSETS_TOPIC).is_none()
-            && follower.failure().is_none()
+        let loader = &self.shared.node.metadata;
+        let has_no_groups = loader.image().topic(OFFSETS_TOPIC).is_none()
+            && loader.failure().is_none()
             && responses.missing().is_empty();
         let mut error =
             if has_no_groups { ErrorCode::GroupIdNotFound } else { ErrorCode::NotCoordinator };

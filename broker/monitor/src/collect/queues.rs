@@ -3,13 +3,12 @@
 
 use std::sync::Arc;
 
+use vltava_access::dead_letters::CopyDenied;
+use vltava_access::{Access, Node};
 use vltava_coordinator::group::ids::GroupId;
 use vltava_coordinator::group::share::partition::SharePartition;
 use vltava_findings::stats::{CopyObstacle, QueueStats};
 use vltava_metadata::security::{Caller, Operation};
-use vltava_node::Node;
-use vltava_node::access::Access;
-use vltava_node::access::dead_letters::CopyDenied;
 use vltava_protocol::ids::{Timestamp, TopicId};
 
 /// How many full partitions are named.
@@ -20,7 +19,7 @@ const COPY_MS_MAX: i64 = 20_000;
 /// Empty for a group of another kind.
 pub(super) fn stats(node: &Arc<Node>, group: &GroupId, now: Timestamp) -> QueueStats {
     let Ok(context) = node.groups.context_of(group) else { return QueueStats::default() };
-    let metadata = node.follower.image();
+    let metadata = node.metadata.image();
     let stats = context.read(|shard| {
         let share = shard.group(group)?.share()?;
         let losses = || share.partitions().values().map(SharePartition::losses);

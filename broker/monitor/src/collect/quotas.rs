@@ -2,9 +2,9 @@
 
 use std::cmp::Reverse;
 
+use vltava_access::Node;
+use vltava_base::limits::quotas::ThrottledName;
 use vltava_findings::quotas::{THROTTLED_CLIENTS_MAX, ThrottledClient};
-use vltava_node::Node;
-use vltava_node::limits::quotas::ThrottledName;
 
 /// Those that this node has delayed longest.
 pub(super) fn throttled(node: &Node) -> Vec<ThrottledClient> {

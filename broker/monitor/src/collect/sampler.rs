@@ -8,12 +8,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use vltava_access::Node;
 use vltava_findings::alerting::AlertingStats;
 use vltava_findings::stats::{GroupKind, GroupStats, NodeStats, UnevenTopic, rounded};
 use vltava_findings::stats::{Observed, PendingUpgrade, ProviderOutage};
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::image::{OFFSETS_TOPIC, PartitionImage, TopicImage, TopicKind};
-use vltava_node::Node;
 use vltava_node::partition::PartitionReader;
 use vltava_protocol::format::Since;
 use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId, TopicName};
@@ -100,7 +100,7 @@ impl Sampler {
         let still_leading = groups::shards(node);
         group_shards.retain(|shard| still_leading.contains(shard));
         let offsets_topic =
-            node.follower.image().topic(OFFSETS_TOPIC).map(|it| it.partitions.len());
+            node.metadata.image().topic(OFFSETS_TOPIC).map(|it| it.partitions.len());
         let clients = node.metrics.clients.known();
         state.samples.push(Sample {
             at_ms: now,
@@ -177,7 +177,7 @@ impl Sampler {
 
 fn pending_upgrade(node: &Node) -> Option<PendingUpgrade> {
     const DAY_MS: i64 = 86_400_000;
-    let (image, supported) = (node.follower.image(), ClusterVersion::newest());
+    let (image, supported) = (node.metadata.image(), ClusterVersion::newest());
     let file = &node.partitions.log_dir().version;
     let since = file.build_since();
     (!image.cluster_id.is_empty() && image.version < supported).then(|| PendingUpgrade {
@@ -221,7 +221,7 @@ impl<'a> Survey<'a> {
     fn new(node: &'a Node) -> Self {
         Self {
             node,
-            has_others: node.follower.image().controllers.members.len() > 1,
+            has_others: node.metadata.image().controllers.members.len() > 1,
             now_ms: node.clock.now().0,
             total: TrafficCounts::default(),
             topics: HashMap::new(),
@@ -265,7 +265,7 @@ impl<'a> Survey<'a> {
                 Err(at) => self.behind.insert(at, (node.0, 1)),
             }
         }
-        let image = self.node.follower.image();
+        let image = self.node.metadata.image();
         let topic = image.topic(&partition.tp().topic);
         let wanted = topic.and_then(|topic| topic.partition(partition.tp().partition));
         self.moving += u64::from(wanted.is_some_and(PartitionImage::is_moving));
@@ -273,7 +273,7 @@ impl<'a> Survey<'a> {
 
     /// The partitions without a leader: all, and those of topics that have had some for a while.
     fn leaderless(&self, since: &mut HashMap<TopicId, i64>, now: i64) -> (u64, u64) {
-        let (image, before) = (self.node.follower.image(), std::mem::take(since));
+        let (image, before) = (self.node.metadata.image(), std::mem::take(since));
         let (mut all, mut lasting) = (0, 0);
         for topic in image.topics().filter(|_| self.has_others) {
             let count = leaderless(self.node, topic, |it| self.node.peers.is_running(it));
@@ -289,7 +289,7 @@ impl<'a> Survey<'a> {
 
     /// Topics in use in which one partition has far more than its share.
     fn uneven(&self, window: &Window) -> Vec<UnevenTopic> {
-        let image = self.node.follower.image();
+        let image = self.node.metadata.image();
         let find = |(topic, partitions): (&TopicName, &Vec<(PartitionIndex, i64)>)| {
             let leads = |index| {
                 self.node

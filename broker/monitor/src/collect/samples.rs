@@ -7,11 +7,11 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use vltava_base::telemetry::metrics::clients::ClientCounts;
 use vltava_coordinator::group::ids::GroupId;
 use vltava_findings::stats::rounded;
 use vltava_node::partition::PartitionReader;
-use vltava_node::telemetry::metrics::clients::ClientCounts;
-use vltava_node::workers::WorkerStats;
+use vltava_pipelines::workers::WorkerStats;
 use vltava_protocol::ids::TopicName;
 use vltava_streams::{NodeStatus, PipelineStatus};
 

@@ -13,6 +13,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
+use vltava_access::schema_decoder::Side;
+use vltava_access::schemas::{Deleted, RegistryError, SchemaKey, Schemas};
+use vltava_access::validation::Deferral;
+use vltava_access::{Access, Node};
+use vltava_base::tasks;
 use vltava_findings::schemas::{
     ChangedMeaning, DeferredWrites, MissingSchema, RegistrySize, SchemaStats,
 };
@@ -20,12 +25,7 @@ use vltava_findings::stats::RecordPosition;
 use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::Caller;
 use vltava_metadata::statements::base_name;
-use vltava_node::access::Access;
-use vltava_node::access::schema_decoder::Side;
-use vltava_node::access::schemas::{Deleted, RegistryError, SchemaKey, Schemas};
-use vltava_node::access::validation::Deferral;
 use vltava_node::partition::PartitionReader;
-use vltava_node::{Node, tasks};
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicId};
 use vltava_storage::scan::Inflater;
 
@@ -83,7 +83,7 @@ impl SchemaAudit {
 
     /// The pipelines that were bound without the key schema that one of their inputs has now.
     fn undecoded_keys(&self, node: &Node, partitions: &[PartitionReader]) -> Vec<String> {
-        let (image, checks) = (node.follower.image(), self.checks.lock());
+        let (image, checks) = (node.metadata.image(), self.checks.lock());
         let encoded = partitions
             .iter()
             .filter(|it| checks.get(&name_of(it)).is_some_and(|it| it.has_key_schema));
@@ -234,7 +234,7 @@ async fn find_missing(
     for (side, named) in named.into_iter().filter(|(_, named)| !named.is_empty()) {
         let subject = side.subject(&tp.topic);
         let has_subject = exists(registry.versions(&subject, Deleted::Include).await)?;
-        let highest_deleted_id = node.follower.image().highest_schema_id;
+        let highest_deleted_id = node.metadata.image().highest_schema_id;
         for (key, (offset, may_be_number)) in named {
             let may_be_deleted =
                 matches!(key, SchemaKey::Id(id) if (1..=highest_deleted_id).contains(&id));

@@ -3,16 +3,16 @@
 
 use std::net::IpAddr;
 
+use vltava_access::Node;
 use vltava_findings::health::{HealthProblem, ProblemKind};
-use vltava_node::Node;
-use vltava_node::security::issued::routed_address;
-use vltava_node::store::key_choice;
+use vltava_objects::object_store::key_choice;
 use vltava_protocol::ids::Offset;
+use vltava_security::issued::routed_address;
 
 pub(super) fn problems(node: &Node) -> Vec<HealthProblem> {
     let issuing = node.issued.as_ref().and_then(|issued| issued.problem());
     let issuing = issuing.map(|reason| format!("cannot issue this node's certificate: {reason}"));
-    let store_key = key_choice::problem(&node.follower.image(), &node.stores.keys);
+    let store_key = key_choice::problem(&node.metadata.image(), &node.objects.stores.keys);
     let store_key = store_key.or_else(|| missing_old_key(node));
     let files = node.peers.secret_problem().into_iter().chain(issuing).chain(store_key);
     let files = files.map(|line| HealthProblem { kind: ProblemKind::SecurityFiles, line });
@@ -24,8 +24,8 @@ pub(super) fn problems(node: &Node) -> Vec<HealthProblem> {
 
 /// Reports a key that the remote segments of this node's replicas need, and that it lacks.
 fn missing_old_key(node: &Node) -> Option<String> {
-    node.follower.image().store_keys.active?;
-    let (keys, partitions) = (&node.stores.keys, node.partitions.readers());
+    node.metadata.image().store_keys.active?;
+    let (keys, partitions) = (&node.objects.stores.keys, node.partitions.readers());
     let mut tiered = partitions.iter().filter(|it| it.config().remote_storage_enable);
     let key = tiered.find_map(|partition| {
         let index = partition.view().remote;

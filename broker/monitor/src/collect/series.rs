@@ -17,9 +17,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use vltava_base::supervisor::{Supervisor, Watchdog, blocking};
 use vltava_metadata::image::OFFSETS_TOPIC;
 use vltava_node::peer_request;
-use vltava_node::supervisor::{Supervisor, Watchdog, blocking};
 
 use self::files::Files;
 use self::merge::{Merger, Round};
@@ -151,7 +151,7 @@ impl Recording {
     fn round(&self, responses: Responses<Reading>) -> Round {
         let node = &self.collector.shared.node;
         let (image, missing, mut readings) =
-            (node.follower.image(), responses.missing(), responses.parts);
+            (node.metadata.image(), responses.missing(), responses.parts);
         if readings.first().is_none_or(|own| own.node != node.node_id.0) {
             // The query has failed here, so this node's traffic is unknown.
             readings.push(Reading { node: node.node_id.0, ..Reading::default() });

@@ -1,10 +1,10 @@
 //! Compactions, replicas and checkpoints of this node that wait for disk space.
 
+use vltava_access::Node;
 use vltava_findings::health::{CHECKPOINT_LINE_START, HealthProblem, ProblemKind};
 use vltava_findings::stats::SpaceNeeded;
 use vltava_findings::text::{name, plural};
 use vltava_metadata::ClusterVersion;
-use vltava_node::Node;
 use vltava_node::partition::PartitionReader;
 
 /// Compactions run one after the other, so the space for the largest one is enough for all.
@@ -19,7 +19,7 @@ pub(super) fn blocked_replicas(partitions: &[PartitionReader]) -> Option<SpaceNe
 /// Checkpoints that lack space or keep failing.
 pub(super) fn blocked_checkpoints(node: &Node) -> Option<HealthProblem> {
     // Problems are sent to other nodes, and release 1.0 shows a kind that it does not know as critical.
-    if node.follower.image().version < ClusterVersion::V6 {
+    if node.metadata.image().version < ClusterVersion::V6 {
         return None;
     }
     let pipelines = node.pipelines.all();

@@ -4,12 +4,12 @@ use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use vltava_access::Node;
+use vltava_base::telemetry::metrics::Page;
 use vltava_findings::stats::RecordPosition;
 use vltava_findings::stats::tiering::{DeletionStats, TieringStats, UploadStall};
-use vltava_node::Node;
 use vltava_node::partition::PartitionReader;
-use vltava_node::telemetry::metrics::Page;
-use vltava_node::tiering::{BadObject, Cause, PartitionKey, bad_objects};
+use vltava_objects::tiering::{BadObject, Cause, PartitionKey, bad_objects};
 use vltava_protocol::format::Since;
 use vltava_protocol::ids::Offset;
 use vltava_storage::read_view::ReadView;
@@ -73,7 +73,7 @@ pub(super) fn is_behind(node: &Node, partition: &PartitionReader, view: &ReadVie
 }
 
 fn stall(node: &Node, partition: &PartitionReader) -> Option<UploadStall> {
-    let wait = node.tiering.uploads.wait(partition.remote_key())?;
+    let wait = node.objects.tiering.uploads.wait(partition.remote_key())?;
     let for_ms = node.clock.steady().0 - wait.since_ms;
     (for_ms >= STALL_MS_MIN).then(|| UploadStall {
         is_failing: !matches!(wait.cause, Cause::Busy | Cause::OpenTransaction),
@@ -85,7 +85,7 @@ fn stall(node: &Node, partition: &PartitionReader) -> Option<UploadStall> {
 }
 
 pub(super) fn stats(node: &Node) -> Since<6, TieringStats> {
-    let (image, mut stats) = (node.follower.image(), TieringStats::default());
+    let (image, mut stats) = (node.metadata.image(), TieringStats::default());
     if !image.uses_tiering() {
         return Since::default();
     }
@@ -115,11 +115,15 @@ pub(super) fn stats(node: &Node) -> Since<6, TieringStats> {
         Some((position, error))
     });
     stats.unreadable = unreadable.take(UNREADABLE_MAX).collect();
-    let outage =
-        node.tiering.cache.outage().filter(|it| node.clock.uptime() < it.last + OUTAGE_SHOWN);
+    let outage = node
+        .objects
+        .tiering
+        .cache
+        .outage()
+        .filter(|it| node.clock.uptime() < it.last + OUTAGE_SHOWN);
     stats.download_outage = outage
         .map(|it| (it.last.saturating_sub(it.first).as_millis() as i64, it.error.to_string()));
-    let unchecked = node.tiering.retention.outage().map(|(since_ms, error)| {
+    let unchecked = node.objects.tiering.retention.outage().map(|(since_ms, error)| {
         (node.clock.steady().0 - since_ms, format!("{error}; {RETENTION_PAUSED}"))
     });
     stats.download_outage = unchecked.or(stats.download_outage.take());
@@ -139,20 +143,24 @@ fn unencrypted_segments(node: &Node) -> u64 {
 /// The bad objects with their errors, sorted by topic. Those that keep records on the disk come first.
 fn explained_bad_objects(node: &Node) -> Vec<(PartitionKey, RemoteSegment, String)> {
     let mut all = Vec::new();
-    for (key, segment, BadObject { error, repair, .. }) in node.tiering.retention.kept_objects() {
+    for (key, segment, BadObject { error, repair, .. }) in
+        node.objects.tiering.retention.kept_objects()
+    {
         let text = format!("{error}; this replica cannot upload it again, because {repair}");
         all.push((key, segment, text));
     }
     all.sort_unstable();
-    all.extend(bad_objects(node).into_iter().map(|(key, it, error)| (key, it, error.to_string())));
+    all.extend(
+        bad_objects(&node.objects).into_iter().map(|(key, it, error)| (key, it, error.to_string())),
+    );
     all.sort_by_key(|(key, ..)| key.topic);
     all
 }
 
 /// Returns `None` unless this node leads the metadata, and the cluster uses tiering.
 pub(super) fn deletion(node: &Node) -> Option<DeletionStats> {
-    let image = node.follower.image();
-    let status = node.backups.status().filter(|_| image.uses_tiering())?.2.deletion;
+    let image = node.metadata.image();
+    let status = node.objects.backups.status().filter(|_| image.uses_tiering())?.2.deletion;
     let stranded = status.stranded_bytes.keys().filter_map(|key| {
         Some(format!("{}-{}", image.topic_by_id(key.topic)?.name, key.partition))
     });
@@ -172,7 +180,7 @@ pub(super) fn deletion(node: &Node) -> Option<DeletionStats> {
 
 pub(super) fn write_metrics(node: &Node, page: &mut Page<'_>) -> fmt::Result {
     let (tiers, cache) =
-        (stats(node).get().cloned().unwrap_or_default(), node.tiering.cache.stats());
+        (stats(node).get().cloned().unwrap_or_default(), node.objects.tiering.cache.stats());
     page.gauge(
         "tiering_local_bytes",
         "Size of the tiered replicas on the disk",

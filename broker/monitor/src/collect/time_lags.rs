@@ -5,8 +5,8 @@
 
 use std::collections::HashMap;
 
+use vltava_access::Node;
 use vltava_coordinator::group::ids::GroupId;
-use vltava_node::Node;
 
 use super::progress::{GroupProgress, PartitionProgress, measure};
 

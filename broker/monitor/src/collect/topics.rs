@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use vltava_access::Node;
 use vltava_findings::mirror::MirrorReport;
 use vltava_findings::stats::rounded;
 use vltava_metadata::config::TopicConfig;
 use vltava_metadata::image::TopicImage;
-use vltava_node::Node;
 use vltava_node::partition::PartitionReader;
 use vltava_protocol::format::Since;
 use vltava_protocol::ids::PartitionIndex;
@@ -110,7 +110,7 @@ pub(super) fn totals(
     window: &Window,
     is_selected: impl Fn(&TopicImage) -> bool,
 ) -> Vec<TopicTotals> {
-    let image = node.follower.image();
+    let image = node.metadata.image();
     let of_topic = |topic: &Arc<TopicImage>| {
         let (name, records_per_s) = (topic.name.to_string(), window.records_in(&topic.name));
         let mut totals = TopicTotals { name, records_per_s, ..TopicTotals::default() };
@@ -186,7 +186,7 @@ fn partitions(
                 cleanup: None,
                 remote: if topic.was_tiered {
                     Since::new(
-                        node.follower.image().version,
+                        node.metadata.image().version,
                         RemoteTier::of(node, &partition, &view),
                     )
                 } else {
@@ -199,7 +199,7 @@ fn partitions(
 
 /// The partitions of a topic that this node leads, without its readers.
 pub(super) fn part(node: &Node, window: &Window, name: &str) -> TopicPart {
-    let image = node.follower.image();
+    let image = node.metadata.image();
     let Some(topic) = image.topic(name) else { return TopicPart::default() };
     let config = node.partitions.effective(&image, topic);
     let mut parts = partitions(node, topic, retention(&config));

@@ -2,6 +2,8 @@
 
 use std::collections::{HashMap, HashSet};
 
+use vltava_access::Node;
+use vltava_access::lag::{lags, without_skipped};
 use vltava_coordinator::group::Group;
 use vltava_coordinator::group::config::GroupConfig;
 use vltava_coordinator::group::ids::GroupId;
@@ -16,8 +18,6 @@ use vltava_findings::tracker::{
     UNFETCHED_MS,
 };
 use vltava_metadata::MetadataImage;
-use vltava_node::Node;
-use vltava_node::access::lag::{lags, without_skipped};
 use vltava_protocol::format::{Since, stable_hash};
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicPartition};
 
@@ -39,7 +39,7 @@ pub(super) struct Trackers(HashMap<GroupId, (GroupTracker, Diagnosis)>);
 impl Trackers {
     /// Observes these groups, whose lags must have been measured, and forgets all others.
     pub(super) fn update(&mut self, node: &Node, groups: &[GroupProgress]) {
-        let (mut before, metadata) = (std::mem::take(&mut self.0), node.follower.image());
+        let (mut before, metadata) = (std::mem::take(&mut self.0), node.metadata.image());
         let observe = |group| {
             let now = node.clock.agreed();
             Some((group, now, observe(node, group, &metadata, now)?))

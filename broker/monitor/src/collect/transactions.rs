@@ -2,10 +2,10 @@
 
 use std::collections::HashMap;
 
+use vltava_access::Node;
 use vltava_coordinator::transaction::records::{TransactionMetadata, TransactionState};
 use vltava_findings::stats::TransactionStats;
 use vltava_metadata::image::TopicKind;
-use vltava_node::Node;
 use vltava_node::partition::PartitionReader;
 
 /// Younger transactions are normal: the usual timeout of producers is a minute.

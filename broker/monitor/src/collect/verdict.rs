@@ -4,6 +4,9 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use vltava_access::Access;
+use vltava_access::verdict::PendingVerdict;
+use vltava_base::resources::FixedPool;
 use vltava_findings::mutes::{is_active, mute_of};
 use vltava_findings::overview::{Cluster, Overview, ShownFinding};
 use vltava_findings::rules::{Commands, Finding, Level};
@@ -11,9 +14,6 @@ use vltava_findings::stats::{NodeStats, Observed, Outage};
 use vltava_findings::verdict::{Verdict, obstacles};
 use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::{Operation, Resource};
-use vltava_node::access::Access;
-use vltava_node::access::verdict::PendingVerdict;
-use vltava_node::resources::FixedPool;
 use vltava_protocol::ids::{NodeId, PartitionIndex};
 
 use super::health::stall_line;
@@ -27,7 +27,7 @@ impl Collector {
     pub(crate) async fn all_stats(&self) -> Responses<NodeStats> {
         let mut responses = self.query_all(Stats).await;
         let node = &self.shared.node;
-        let (image, wrong_clocks) = (node.follower.image(), node.peers.wrong_clocks());
+        let (image, wrong_clocks) = (node.metadata.image(), node.peers.wrong_clocks());
         let count = |replicas: usize| {
             let partitions = image.topics().flat_map(|topic| topic.partitions.iter());
             let count = partitions.filter(|it| it.replicas.len() == replicas).count();
@@ -58,7 +58,7 @@ impl Collector {
     /// The topics and the nodes of the partitions for which this node knows no leader.
     fn outage(&self, parts: &[NodeStats]) -> Outage {
         let node = &self.shared.node;
-        let (image, now_ms) = (node.follower.image(), node.clock.now().0);
+        let (image, now_ms) = (node.metadata.image(), node.clock.now().0);
         let mut outage = Outage { mutes: node.live_config.get().mutes(), ..Outage::default() };
         outage.mutes.retain(|mute| is_active(mute, now_ms));
         if parts.iter().all(|part| part.leaderless == 0) {

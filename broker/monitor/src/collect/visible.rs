@@ -14,6 +14,13 @@
 //! A test fails for a new serialized field, however deeply it is nested, until `visible/reviewed.txt` lists
 //! it. The patterns for `NodeStats` and `Event` have no `..`, which also covers their other fields.
 
+use vltava_access::Metadata;
+pub use vltava_access::visible::{
+    RECORDS_HIDDEN, hide_in_status, is_protected, sees_pipeline_topic, shows_records, sources,
+};
+use vltava_access::visible::{
+    STATEMENT_HIDDEN, TOPIC_HIDDEN, hide_stop_reason, names_hidden_topic, replace,
+};
 use vltava_coordinator::group::streams::topology::Topology;
 use vltava_findings::audit::AuditStats;
 use vltava_findings::group_report::GroupReport;
@@ -21,13 +28,6 @@ use vltava_findings::rules::{About, Rule};
 use vltava_findings::schemas::SchemaStats;
 use vltava_findings::stats::{DiskStats, GroupStats, NodeStats, Observed, PipelineStats, WaitKind};
 use vltava_metadata::security::{Operation, Resource};
-use vltava_node::access::Metadata;
-pub use vltava_node::access::visible::{
-    RECORDS_HIDDEN, hide_in_status, is_protected, sees_pipeline_topic, shows_records, sources,
-};
-use vltava_node::access::visible::{
-    STATEMENT_HIDDEN, TOPIC_HIDDEN, hide_stop_reason, names_hidden_topic, replace,
-};
 use vltava_protocol::format::Since;
 
 use super::history::{Event, EventKind};

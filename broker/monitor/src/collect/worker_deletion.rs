@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use vltava_access::Access;
 use vltava_findings::text;
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::security::{Operation, Resource};
-use vltava_node::access::Access;
 
 use super::Collector;
 

@@ -1,9 +1,9 @@
 //! Statistics of workers: this node's calls to them, and what its pipelines have waiting for them.
 
+use vltava_access::visible::is_for_worker;
 use vltava_findings::stats::PipelineNode;
 use vltava_findings::workers::{PipelineWorker, WorkerCalls, WorkerProblem};
-use vltava_node::access::visible::is_for_worker;
-use vltava_node::workers::{Problem, WorkerStats};
+use vltava_pipelines::workers::{Problem, WorkerStats};
 use vltava_streams::{InboxStatus, PipelineStatus};
 
 use super::samples::Window;

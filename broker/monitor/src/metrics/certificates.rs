@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use vltava_node::Node;
-use vltava_node::telemetry::metrics::Page;
+use vltava_access::Node;
+use vltava_base::telemetry::metrics::Page;
 
 pub(super) fn write(node: &Node, page: &mut Page<'_>) -> fmt::Result {
     let name = "certificate_expiry_timestamp_seconds";

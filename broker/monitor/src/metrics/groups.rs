@@ -7,11 +7,11 @@
 
 use std::fmt;
 
+use vltava_access::Node;
+use vltava_base::telemetry::metrics::{Metric, Page};
 use vltava_coordinator::group::counters::Counters;
 use vltava_coordinator::group::ids::GroupId;
 use vltava_coordinator::group::{Group, GroupShard};
-use vltava_node::Node;
-use vltava_node::telemetry::metrics::{Metric, Page};
 use vltava_protocol::ErrorCode;
 
 use crate::collect::progress;

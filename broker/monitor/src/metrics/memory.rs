@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use vltava_node::Node;
-use vltava_node::access::memory::MemoryUsage;
-use vltava_node::resources::Use;
-use vltava_node::telemetry::metrics::Page;
+use vltava_access::Node;
+use vltava_access::memory::MemoryUsage;
+use vltava_base::resources::Use;
+use vltava_base::telemetry::metrics::Page;
 
 pub(super) fn write(node: &Node, page: &mut Page<'_>) -> fmt::Result {
     let MemoryUsage { limit_bytes, pools } = MemoryUsage::of(node);

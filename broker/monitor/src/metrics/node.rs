@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::atomic::Ordering;
 
-use vltava_node::Node;
+use vltava_access::Node;
+use vltava_base::telemetry::metrics::{Metric, Page};
 use vltava_node::partitions::{Partitions, Unopened};
-use vltava_node::telemetry::metrics::{Metric, Page};
 
 /// Sums over the partitions of one topic.
 #[derive(Default)]

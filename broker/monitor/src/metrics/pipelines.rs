@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use vltava_node::Node;
-use vltava_node::telemetry::metrics::{Metric, Page};
+use vltava_access::Node;
+use vltava_base::telemetry::metrics::{Metric, Page};
 use vltava_streams::{NodeStatus, PipelineStatus, WaitReason};
 
 const NODE_METRICS: &[Metric<NodeStatus>] = &[

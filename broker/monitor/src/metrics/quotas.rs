@@ -3,9 +3,9 @@
 
 use std::fmt;
 
+use vltava_access::Node;
+use vltava_base::telemetry::metrics::Page;
 use vltava_metadata::quotas::QuotaKey;
-use vltava_node::Node;
-use vltava_node::telemetry::metrics::Page;
 
 pub(super) fn write(node: &Node, page: &mut Page<'_>) -> fmt::Result {
     let totals = QuotaKey::ALL.map(|key| ([("quota", key.name())], node.quotas.totals(key)));

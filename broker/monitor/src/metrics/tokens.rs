@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use vltava_node::Node;
-use vltava_node::security::oauth::IdentityProvider;
-use vltava_node::telemetry::metrics::Page;
+use vltava_access::Node;
+use vltava_base::telemetry::metrics::Page;
+use vltava_security::oauth::IdentityProvider;
 
 pub(super) fn write(node: &Node, page: &mut Page<'_>) -> fmt::Result {
     let status = node.identity_provider.as_ref().map(IdentityProvider::status).unwrap_or_default();

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use vltava_node::Node;
-use vltava_node::telemetry::metrics::{Metric, Page};
-use vltava_node::workers::WorkerStats;
+use vltava_access::Node;
+use vltava_base::telemetry::metrics::{Metric, Page};
+use vltava_pipelines::workers::WorkerStats;
 use vltava_streams::{InboxStatus, PipelineStatus};
 
 const WORKER_METRICS: &[Metric<WorkerStats, usize>] = &[

@@ -4,8 +4,8 @@ use std::cell::RefCell;
 use std::fmt::Write as _;
 
 use regex_syntax::escape;
+use vltava_access::Access;
 use vltava_coordinator::patterns::{self, Matcher, PatternError};
-use vltava_node::access::Access;
 
 /// A text that matches in any case, or a regular expression.
 pub struct Pattern {

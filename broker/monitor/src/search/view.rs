@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
-use vltava_node::access::Access;
-use vltava_node::access::schema_decoder::{Decoder, Encoded, NotDecoded, Side};
-use vltava_node::access::schemas::{Listed, Schemas};
+use vltava_access::Access;
+use vltava_access::schema_decoder::{Decoder, Encoded, NotDecoded, Side};
+use vltava_access::schemas::{Listed, Schemas};
 use vltava_node::partition::Partition;
 use vltava_node::partition::committed::{hidden, open_transactions};
 use vltava_protocol::ids::{Offset, TopicName};

@@ -8,10 +8,10 @@ const ACTION_BYTES_MAX: usize = 1 << 20;
 
 /// The bytes of the current interval, by user and action. So a flood of one action cannot hide another.
 #[derive(Debug, Default)]
-pub(crate) struct Budgets(Mutex<HashMap<(String, String), usize>>);
+pub struct Budgets(Mutex<HashMap<(String, String), usize>>);
 
 impl Budgets {
-    pub(crate) fn charge(&self, user: &str, action: &str, bytes: usize) {
+    pub fn charge(&self, user: &str, action: &str, bytes: usize) {
         let mut all = self.0.lock();
         let used = all.entry((user.to_owned(), action.to_owned())).or_default();
         *used += bytes;
@@ -20,7 +20,7 @@ impl Budgets {
         }
     }
 
-    pub(crate) fn is_used_up(&self, user: &str, action: &str) -> bool {
+    pub fn is_used_up(&self, user: &str, action: &str) -> bool {
         let used = self.0.lock().get(&(user.to_owned(), action.to_owned())).copied();
         used.unwrap_or(0) >= ACTION_BYTES_MAX
     }

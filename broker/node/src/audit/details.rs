@@ -5,7 +5,7 @@ use vltava_metadata::audit::Outcome;
 use vltava_metadata::decide::statements::TEXT_BYTES_MAX;
 
 /// The most members of objects and items of lists in the details of an event.
-pub(crate) const VALUES_MAX: usize = 1024;
+const VALUES_MAX: usize = 1024;
 /// What remains of a text even after the budget is used up. So a long one cannot hide those after it.
 const TEXT_BYTES_MIN: usize = 64;
 /// The longest key: that is the longest name of a topic.
@@ -20,7 +20,7 @@ struct Budget {
 
 /// Shortens details, and marks them with `"truncated": true` if it does. Anybody can cause an attempt that is
 /// refused, so these keep less.
-pub(crate) fn limited(details: Map<String, Value>, result: Outcome) -> Map<String, Value> {
+pub fn limited(details: Map<String, Value>, result: Outcome) -> Map<String, Value> {
     let (values, text_bytes) = match result {
         // A text gets half of what is left, and that of a pipeline must fit.
         Outcome::Ok | Outcome::Unknown => (VALUES_MAX, 2 * (TEXT_BYTES_MAX + KEY_BYTES_MAX)),
@@ -35,7 +35,7 @@ pub(crate) fn limited(details: Map<String, Value>, result: Outcome) -> Map<Strin
 }
 
 /// The members of an object, without those that are null or empty.
-pub(crate) fn members(details: Value) -> Map<String, Value> {
+pub fn members(details: Value) -> Map<String, Value> {
     let Value::Object(mut members) = details else { return Map::new() };
     members.retain(|_, value| match value {
         Value::Null => false,
@@ -74,12 +74,17 @@ impl Budget {
     }
 }
 
+/// A detail that lists the entries of a request. It takes only one more than an event can keep, which
+/// marks the event as truncated: a description can be a hundred times as large as its entry.
+pub fn list(items: impl IntoIterator<Item = impl Into<Value>>) -> Value {
+    items.into_iter().take(VALUES_MAX + 1).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::access::Action;
 
     fn limit(details: Value, result: Outcome) -> Value {
         let Value::Object(details) = details else { panic!("an object") };
@@ -105,7 +110,7 @@ mod tests {
 
     #[test]
     fn endless_list_is_truncated() {
-        let limited = limit(json!({ "items": Action::list(0..) }), Outcome::Ok);
+        let limited = limit(json!({ "items": list(0..) }), Outcome::Ok);
         let items: Vec<_> = (0..VALUES_MAX - 1).collect();
         assert_eq!(limited, json!({"items": items, "truncated": true}));
     }

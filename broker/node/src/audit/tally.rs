@@ -25,13 +25,13 @@ const STRIPES: usize = 64;
 
 /// Limits on the detail that is written for one interval.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
+pub struct Limits {
     /// The number of occurrences of a key that are written as individual events.
-    pub(crate) individual_events: u32,
+    pub individual_events: u32,
     /// The maximum number of keys in a category. Further keys are counted in its overflow event.
-    pub(crate) keys: usize,
+    pub keys: usize,
     /// The maximum number of keys, and also of individual events, with the same user, kind and result.
-    pub(crate) per_user: usize,
+    pub per_user: usize,
 }
 
 /// The result of counting an occurrence.

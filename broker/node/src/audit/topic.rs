@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use vltava_base::tasks;
 use vltava_coordinator::replay::{self, ReplayError, Replayed};
 use vltava_metadata::audit::Event;
 use vltava_metadata::image::AUDIT_TOPIC;
@@ -23,7 +24,7 @@ use vltava_storage::read_view::ReadView;
 use crate::partition::admission::Writer;
 use crate::partition::{Partition, Waiter};
 use crate::partitions::Partitions;
-use crate::{peer_request, tasks};
+use crate::peer_request;
 
 /// How many of the latest records are searched for an id.
 const RECENT_MAX: usize = 50_000;
@@ -41,7 +42,7 @@ pub struct AppendAudit {
 peer_request!(37, AppendAudit -> (), 2 * APPEND_MAX);
 
 /// The first of these events, as many as make a batch. Each comes with its encoded size.
-pub(crate) fn batch_of<'a>(events: impl Iterator<Item = (&'a Event, usize)>) -> Vec<Event> {
+pub fn batch_of<'a>(events: impl Iterator<Item = (&'a Event, usize)>) -> Vec<Event> {
     let mut bytes = 0;
     let fits = |(event, size): (&Event, usize)| {
         bytes += size;

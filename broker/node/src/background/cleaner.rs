@@ -9,27 +9,28 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
+use vltava_base::resources::Use;
+use vltava_base::supervisor::{Watchdog, blocking};
+use vltava_base::tasks;
 use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, Timestamp};
 use vltava_protocol::record::memory::BatchMemory;
 use vltava_storage::compaction::{CompactionError, KEY_BYTES, Pace};
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::log::{CompactionState, ReadError};
 
+use crate::Kernel;
 use crate::partition::Partition;
 use crate::peers::messages::ReportCompaction;
-use crate::resources::Use;
-use crate::supervisor::{Watchdog, blocking};
-use crate::{Node, tasks};
 
 /// Starts the cleaner. It checks for dirty logs every `log.cleaner.backoff.ms`.
-pub fn start(node: &Arc<Node>) {
-    node.supervisor.run("compact logs", node, |node, watchdog| {
-        Cleaning { node, watchdog, reported: HashMap::new() }.run()
+pub fn start(kernel: &Arc<Kernel>) {
+    kernel.supervisor.run("compact logs", kernel, |kernel, watchdog| {
+        Cleaning { kernel, watchdog, reported: HashMap::new() }.run()
     });
 }
 
 struct Cleaning {
-    node: Arc<Node>,
+    kernel: Arc<Kernel>,
     watchdog: Watchdog,
     /// The last report for each local replica: the leader's epoch and the end of the compacted part.
     reported: HashMap<ReplicaId, (LeaderEpoch, Offset)>,
@@ -37,11 +38,12 @@ struct Cleaning {
 
 impl Cleaning {
     async fn run(mut self) {
-        let backoff = Duration::from_millis(self.node.config.log_cleaner_backoff_ms.unsigned_abs());
+        let backoff =
+            Duration::from_millis(self.kernel.config.log_cleaner_backoff_ms.unsigned_abs());
         let watchdog = self.watchdog.clone();
         loop {
             tokio::time::sleep(backoff).await;
-            if !self.node.follower.is_restoring() {
+            if !self.kernel.metadata.is_restoring() {
                 let _pass = watchdog.pass();
                 self.pass().await;
             }
@@ -49,7 +51,7 @@ impl Cleaning {
     }
 
     async fn pass(&mut self) {
-        let all = self.node.partitions.all();
+        let all = self.kernel.partitions.all();
         let partitions: Vec<_> = all.iter().filter(|it| it.is_compacted()).cloned().collect();
         self.roll_overdue(&partitions).await;
         let mut done = BTreeSet::new();
@@ -57,18 +59,18 @@ impl Cleaning {
             done.insert(partition.replica_id());
             self.compact(partition.clone()).await;
             // Immediately, so that the disk holds two copies of at most one partition.
-            partition.release_compacted(self.node.clock.steady());
+            partition.release_compacted(self.kernel.clock.steady());
         }
         let not_due = all.iter().filter(|partition| !done.contains(&partition.replica_id()));
         for partition in not_due {
             partition.set_compaction_needs(None);
             partition.note_compaction(false);
         }
-        let steady = self.node.clock.steady();
+        let steady = self.kernel.clock.steady();
         let mut reports: BTreeMap<NodeId, Vec<(Arc<Partition>, Offset)>> = BTreeMap::new();
         for partition in &partitions {
             partition.release_compacted(steady);
-            let Some(state) = partition.compaction_state(self.node.clock.now()) else { continue };
+            let Some(state) = partition.compaction_state(self.kernel.clock.now()) else { continue };
             if let Some(offset) = partition.drop_tombstones(&state, steady) {
                 tracing::debug!(partition = %partition.tp(), %offset, "tombstones can now be removed");
             }
@@ -84,13 +86,13 @@ impl Cleaning {
         for (leader, reports) in reports {
             self.report(leader, reports).await;
         }
-        self.reported.retain(|replica, _| self.node.partitions.by_replica(*replica).is_some());
+        self.reported.retain(|replica, _| self.kernel.partitions.by_replica(*replica).is_some());
     }
 
     /// Completes the segments that `max.compaction.lag.ms` makes due, even if nothing more is written.
     async fn roll_overdue(&self, partitions: &[Arc<Partition>]) {
         let limited = partitions.iter().filter(|it| it.config().max_compaction_lag_ms < i64::MAX);
-        let (limited, now): (Vec<_>, _) = (limited.cloned().collect(), self.node.clock.now());
+        let (limited, now): (Vec<_>, _) = (limited.cloned().collect(), self.kernel.clock.now());
         if limited.is_empty() {
             return;
         }
@@ -103,7 +105,7 @@ impl Cleaning {
         partitions: &[Arc<Partition>],
         done: &BTreeSet<ReplicaId>,
     ) -> Option<Arc<Partition>> {
-        let now = compaction_time(&self.node);
+        let now = compaction_time(&self.kernel);
         let others = partitions.iter().filter(|it| !done.contains(&it.replica_id()));
         let dirty = others.filter_map(|partition| {
             let state = partition.compaction_state(now)?;
@@ -113,16 +115,16 @@ impl Cleaning {
     }
 
     async fn compact(&self, partition: Arc<Partition>) {
-        let node = self.node.clone();
+        let kernel = self.kernel.clone();
         let watchdog = self.watchdog.clone();
         let compacted = partition.clone();
-        let pool = self.node.resources.pool(Use::Compaction);
+        let pool = self.kernel.resources.pool(Use::Compaction);
         let keys_max = pool.total() / KEY_BYTES;
         let _memory = pool.acquire(pool.total()).await;
-        let memory = self.node.resources.batch_memory("node", Handle::current());
+        let memory = self.kernel.resources.batch_memory("node", Handle::current());
         let work = tasks::spawn_blocking(move || {
-            let (now, steady) = (compaction_time(&node), node.clock.steady());
-            let bytes_per_second = node.config.log_cleaner_io_max_bytes_per_second;
+            let (now, steady) = (compaction_time(&kernel), kernel.clock.steady());
+            let bytes_per_second = kernel.config.log_cleaner_io_max_bytes_per_second;
             let mut pace =
                 Throttle { bytes_per_second, watchdog, begun: Instant::now(), bytes: 0, memory };
             let began = Instant::now();
@@ -141,7 +143,7 @@ impl Cleaning {
                     partition.on_damaged_records(&damage.to_string());
                 }
                 // Its topic was deleted.
-                Err(_) if node.partitions.by_replica(partition.replica_id()).is_none() => {}
+                Err(_) if kernel.partitions.by_replica(partition.replica_id()).is_none() => {}
                 // A full disk, for example. The log stays in service, and the next pass retries.
                 Err(error) => {
                     tracing::warn!(partition = %partition.tp(), %error, "cannot compact the log yet");
@@ -166,7 +168,7 @@ impl Cleaning {
         let epochs: Vec<_> = reports.iter().map(|(it, _)| it.leadership().epoch).collect();
         // The next pass repeats the reports that were not accepted.
         let report = ReportCompaction { of };
-        let Ok(taken) = self.node.peers.ask(leader, &report).await else { return };
+        let Ok(taken) = self.kernel.peers.ask(leader, &report).await else { return };
         for (((partition, end), epoch), is_taken) in reports.iter().zip(epochs).zip(taken) {
             if is_taken {
                 self.reported.insert(partition.replica_id(), (epoch, *end));
@@ -177,8 +179,8 @@ impl Cleaning {
 
 /// The time at which the ages of records are taken. While the clock may be wrong it is 0, at which no record
 /// is older than a positive `min.compaction.lag.ms`.
-fn compaction_time(node: &Node) -> Timestamp {
-    if node.clock.is_doubted() { Timestamp(0) } else { node.clock.now() }
+fn compaction_time(kernel: &Kernel) -> Timestamp {
+    if kernel.clock.is_doubted() { Timestamp(0) } else { kernel.clock.now() }
 }
 
 /// How urgently a log must be compacted; `None` if it need not be (`LogCleanerManager`).
@@ -212,7 +214,7 @@ impl Pace for Throttle {
         let due = Duration::try_from_secs_f64(self.bytes as f64 / self.bytes_per_second);
         let ahead = due.unwrap_or_default().saturating_sub(self.begun.elapsed());
         if ahead > Duration::from_millis(10) {
-            crate::host::block_for(ahead.min(Duration::from_secs(1)));
+            vltava_base::host::block_for(ahead.min(Duration::from_secs(1)));
         }
         self.watchdog.note_progress();
         !self.watchdog.is_stopped()

@@ -7,13 +7,12 @@
 //! move for that.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
 use std::time::Duration;
 
+use vltava_port::bugs::planted;
 use vltava_protocol::ids::{CHANGELOG_PREFIX, NodeId, TopicName};
-use vltava_streams::weighted::planted;
 
-use crate::Node;
+use crate::Kernel;
 use crate::partition::Partition;
 use crate::partition::successors::Successors;
 use crate::partitions::Partitions;
@@ -24,6 +23,15 @@ use crate::peers::request::PeerError;
 const SHUTDOWN_DELAY_MAX: Duration = Duration::from_millis(500);
 /// A node that is at most this much of a changelog behind counts as ready.
 const RESTORED_AT_ONCE_BYTES: u64 = 4 << 20;
+
+/// The pipelines that run on this node.
+pub trait LocalPipelines: Send + Sync {
+    /// The running and paused pipelines, each with the topics that this node should lead for it.
+    fn led_topics(&self) -> Vec<(String, Vec<TopicName>)>;
+
+    /// Whether the program that embeds the broker has a pipeline with this name.
+    fn is_of_program(&self, name: &str) -> bool;
+}
 
 /// Which pipelines run on which other nodes, as found during one pass.
 #[derive(Default)]
@@ -37,14 +45,14 @@ impl Elsewhere {
     /// `None` if the other node does not respond.
     async fn state(
         &mut self,
-        node: &Node,
+        kernel: &Kernel,
         other: NodeId,
         pipeline: &str,
     ) -> Option<&PipelineState> {
         let key = (other, pipeline.to_owned());
         if !self.states.contains_key(&key) && !self.unresponsive.contains(&other) {
             let request = DescribePipeline { pipeline: pipeline.to_owned() };
-            let response = node.peers.ask(other, &request).await;
+            let response = kernel.peers.ask(other, &request).await;
             if matches!(response, Err(PeerError::Unanswered(_))) {
                 self.unresponsive.insert(other);
             }
@@ -53,31 +61,31 @@ impl Elsewhere {
         self.states.get(&key)?.as_ref()
     }
 
-    async fn can_lead(&mut self, node: &Node, other: NodeId, pipeline: &str) -> bool {
-        self.state(node, other, pipeline).await.is_some_and(|state| state.can_lead)
+    async fn can_lead(&mut self, kernel: &Kernel, other: NodeId, pipeline: &str) -> bool {
+        self.state(kernel, other, pipeline).await.is_some_and(|state| state.can_lead)
     }
 }
 
 /// Transfers leadership that belongs to other nodes, and requests what belongs here. Call
 /// this periodically.
-pub async fn balance(node: &Arc<Node>) {
-    if !node.peers.has_space(node.node_id) {
-        return yield_all(node).await;
+pub async fn balance(kernel: &Kernel, local: &dyn LocalPipelines) {
+    if !kernel.peers.has_space(kernel.node_id) {
+        return yield_all(kernel).await;
     }
-    let mut pipelines = node.pipelines.led_topics();
+    let mut pipelines = local.led_topics();
     let mut elsewhere = Elsewhere::default();
-    find_successors(node, &pipelines, &mut elsewhere).await;
-    pipelines.retain(|(name, _)| node.pipelines.is_of_program(name));
-    give(node, &pipelines, &mut elsewhere).await;
-    claim(node, &pipelines, &mut elsewhere).await;
+    find_successors(kernel, &pipelines, &mut elsewhere).await;
+    pipelines.retain(|(name, _)| local.is_of_program(name));
+    give(kernel, &pipelines, &mut elsewhere).await;
+    claim(kernel, &pipelines, &mut elsewhere).await;
 }
 
 /// Updates which nodes could take over the tasks of this one. Call it before the pipelines stop for a
 /// shutdown.
-pub async fn prepare_shutdown(node: &Node) {
-    let (pipelines, mut elsewhere) = (node.pipelines.led_topics(), Elsewhere::default());
+pub async fn prepare_shutdown(kernel: &Kernel, local: &dyn LocalPipelines) {
+    let (pipelines, mut elsewhere) = (local.led_topics(), Elsewhere::default());
     // After a timeout, the reports of the last pass count.
-    let found = find_successors(node, &pipelines, &mut elsewhere);
+    let found = find_successors(kernel, &pipelines, &mut elsewhere);
     let _ = tokio::time::timeout(SHUTDOWN_DELAY_MAX, found).await;
 }
 
@@ -85,12 +93,12 @@ type Sources = [(String, Vec<TopicName>)];
 
 /// For each changelog that this node leads, asks the nodes with in-sync replicas whether they have restored
 /// the state of its task.
-async fn find_successors(node: &Node, pipelines: &Sources, elsewhere: &mut Elsewhere) {
-    let image = node.follower.image();
+async fn find_successors(kernel: &Kernel, pipelines: &Sources, elsewhere: &mut Elsewhere) {
+    let image = kernel.metadata.image();
     let owners =
         pipelines.iter().flat_map(|(name, topics)| topics.iter().map(move |it| (it, name)));
     let owners: HashMap<_, _> = owners.collect();
-    for partition in node.partitions.all() {
+    for partition in kernel.partitions.all() {
         let topic = &partition.tp().topic;
         let is_led = topic.starts_with(CHANGELOG_PREFIX) && partition.leadership().is_leader;
         // There may be thousands of statements, and most have nothing to restore.
@@ -106,10 +114,10 @@ async fn find_successors(node: &Node, pipelines: &Sources, elsewhere: &mut Elsew
         let id = (partition.topic_id(), partition.tp().partition);
         let mut successors = Successors::default();
         for other in partition.in_sync_nodes() {
-            if other == node.node_id || !node.peers.is_alive(other) {
+            if other == kernel.node_id || !kernel.peers.is_alive(other) {
                 continue;
             }
-            match elsewhere.state(node, other, pipeline).await {
+            match elsewhere.state(kernel, other, pipeline).await {
                 Some(state) if state.restoring.contains(&id) => successors.restoring.push(other),
                 Some(_) => successors.ready.push(other),
                 None => {}
@@ -120,15 +128,15 @@ async fn find_successors(node: &Node, pipelines: &Sources, elsewhere: &mut Elsew
 }
 
 /// Transfers all leaderships to nodes whose disks are neither full nor slow.
-async fn yield_all(node: &Node) {
-    let mut led = node.partitions.all();
+async fn yield_all(kernel: &Kernel) {
+    let mut led = kernel.partitions.all();
     led.retain(|partition| partition.leadership().is_leader);
-    let is_slow = node.partitions.log_dir().health().is_slow();
+    let is_slow = kernel.partitions.log_dir().health().is_slow();
     Partitions::transfer_each(&led, |partition| {
         if is_slow {
             !planted("a stalled leader keeps leading") && partition.yield_to_majority()
         } else {
-            partition.transfer_leadership(|other| node.peers.has_space(other))
+            partition.transfer_leadership(|other| kernel.peers.has_space(other))
         }
     })
     .await;
@@ -142,17 +150,17 @@ async fn yield_all(node: &Node) {
     }
 }
 
-async fn give(node: &Node, pipelines: &Sources, elsewhere: &mut Elsewhere) {
+async fn give(kernel: &Kernel, pipelines: &Sources, elsewhere: &mut Elsewhere) {
     let preferred = |partition: &Partition| {
-        partition.preferred_transferee().filter(|node_id| node.peers.has_space(*node_id))
+        partition.preferred_transferee().filter(|node_id| kernel.peers.has_space(*node_id))
     };
     let mut given = Vec::new();
-    for partition in node.partitions.all() {
+    for partition in kernel.partitions.all() {
         let Some(transferee) = preferred(&partition) else { continue };
         let topic = &partition.tp().topic;
         let mut is_read_there = true;
         for (pipeline, _) in pipelines.iter().filter(|(_, sources)| sources.contains(topic)) {
-            is_read_there &= elsewhere.can_lead(node, transferee, pipeline).await;
+            is_read_there &= elsewhere.can_lead(kernel, transferee, pipeline).await;
         }
         if is_read_there {
             tracing::debug!(partition = %partition.tp(), to = %transferee, "transferring leadership");
@@ -170,26 +178,26 @@ async fn give(node: &Node, pipelines: &Sources, elsewhere: &mut Elsewhere) {
     tracing::info!(partitions = handed, "transferred leadership to the preferred replicas");
 }
 
-async fn claim(node: &Node, pipelines: &Sources, elsewhere: &mut Elsewhere) {
-    let own = node.node_id;
+async fn claim(kernel: &Kernel, pipelines: &Sources, elsewhere: &mut Elsewhere) {
+    let own = kernel.node_id;
     for (pipeline, sources) in pipelines {
-        for partition in node.partitions.all() {
+        for partition in kernel.partitions.all() {
             if !sources.contains(&partition.tp().topic) || partition.leadership().is_leader {
                 continue;
             }
             let (topic, index) = (partition.topic_id(), partition.tp().partition);
-            let Some(leader) = node.peers.leaders.get(topic, index) else { continue };
+            let Some(leader) = kernel.peers.leaders.get(topic, index) else { continue };
             if leader.node == own
                 || !leader.in_sync.contains(&own)
-                || !node.peers.is_alive(leader.node)
-                || elsewhere.can_lead(node, leader.node, pipeline).await
+                || !kernel.peers.is_alive(leader.node)
+                || elsewhere.can_lead(kernel, leader.node, pipeline).await
                 || elsewhere.unresponsive.contains(&leader.node)
             {
                 continue;
             }
             tracing::info!(partition = %partition.tp(), pipeline, "requesting leadership, because a pipeline here reads the partition");
             let request = TransferLeadership { partition: (topic, index), to: own };
-            if let Err(error) = node.peers.ask(leader.node, &request).await {
+            if let Err(error) = kernel.peers.ask(leader.node, &request).await {
                 tracing::debug!(%error, "the leader declined to transfer leadership");
                 if matches!(error, PeerError::Unanswered(_)) {
                     elsewhere.unresponsive.insert(leader.node);

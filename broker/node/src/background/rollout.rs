@@ -14,6 +14,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
+use vltava_base::supervisor::Watchdog;
+use vltava_base::tasks;
 use vltava_metadata::image::PartitionImage;
 use vltava_metadata::restore::Phase;
 use vltava_protocol::ids::{NodeId, TopicId};
@@ -23,8 +25,7 @@ pub use self::decide::Intent;
 use self::decide::{Quorum, connected, decide};
 use crate::partition::Partition;
 use crate::partition::progress::LeaderProgress;
-use crate::supervisor::Watchdog;
-use crate::{Node, peer_request, tasks};
+use crate::{Kernel, peer_request};
 
 mod decide;
 
@@ -86,16 +87,16 @@ impl Rollout {
 }
 
 /// Why a node is not ready, if it is not. The text names no topic, because it needs no login.
-pub fn unready_reason(node: &Node) -> Option<String> {
-    let readiness = *node.rollout.readiness.borrow();
-    let is_leaving = *node.rollout.intent.lock() == Intent::Leaving;
-    let is_registered = || node.follower.image().brokers.contains_key(&node.node_id);
+pub fn unready_reason(kernel: &Kernel) -> Option<String> {
+    let readiness = *kernel.rollout.readiness.borrow();
+    let is_leaving = *kernel.rollout.intent.lock() == Intent::Leaving;
+    let is_registered = || kernel.metadata.image().brokers.contains_key(&kernel.node_id);
     let reason = match readiness {
         _ if is_leaving => "this node is stopping",
-        _ if node.partitions.is_disk_failed() => "the disk has failed",
-        _ if node.partitions.log_dir().health().is_stalled() => "the disk has stalled",
-        _ if node.follower.failure().is_some() => "this node cannot apply the cluster's metadata",
-        _ if node.peers.has_left() => "this node runs on an outdated copy of its data",
+        _ if kernel.partitions.is_disk_failed() => "the disk has failed",
+        _ if kernel.partitions.log_dir().health().is_stalled() => "the disk has stalled",
+        _ if kernel.metadata.failure().is_some() => "this node cannot apply the cluster's metadata",
+        _ if kernel.peers.has_left() => "this node runs on an outdated copy of its data",
         Readiness::Unregistered => "waiting for a majority of the cluster",
         Readiness::Registered => "checking the replicas",
         Readiness::Behind(1) => "1 replica is catching up",
@@ -108,18 +109,18 @@ pub fn unready_reason(node: &Node) -> Option<String> {
 }
 
 /// Starts the service that checks a registered node until its replicas have caught up.
-pub fn start(node: &Arc<Node>) {
-    node.supervisor.run("check its readiness", node, check_readiness);
+pub fn start(kernel: &Arc<Kernel>) {
+    kernel.supervisor.run("check its readiness", kernel, check_readiness);
 }
 
-async fn check_readiness(node: Arc<Node>, watchdog: Watchdog) {
-    let readiness = &node.rollout.readiness;
-    // Cannot fail, because `node` owns the sender.
+async fn check_readiness(kernel: Arc<Kernel>, watchdog: Watchdog) {
+    let readiness = &kernel.rollout.readiness;
+    // Cannot fail, because `kernel` owns the sender.
     let _ = readiness.subscribe().wait_for(|it| *it != Readiness::Unregistered).await;
     let mut pause = PAUSE_MIN;
     loop {
         let _pass = watchdog.pass();
-        let behind = Round::ask(&node).await.count_behind(&node);
+        let behind = Round::ask(&kernel).await.count_behind(&kernel);
         if behind == 0 {
             break;
         }
@@ -135,14 +136,14 @@ async fn check_readiness(node: Arc<Node>, watchdog: Watchdog) {
 ///
 /// Other nodes count on the stop from the first poll on, so the caller must stop the node even if it drops
 /// this future.
-pub async fn await_safe_stop(node: &Arc<Node>) {
-    *node.rollout.intent.lock() = Intent::Claiming;
+pub async fn await_safe_stop(kernel: &Arc<Kernel>) {
+    *kernel.rollout.intent.lock() = Intent::Claiming;
     let (mut pause, mut logged) = (PAUSE_MIN, None);
     loop {
-        let round = Round::ask(node).await;
-        let (partitions, quorums) = round.quorums(node);
-        let decision = decide(node.node_id, &round.intents, &quorums);
-        *node.rollout.intent.lock() = decision.intent;
+        let round = Round::ask(kernel).await;
+        let (partitions, quorums) = round.quorums(kernel);
+        let decision = decide(kernel.node_id, &round.intents, &quorums);
+        *kernel.rollout.intent.lock() = decision.intent;
         if decision.intent == Intent::Leaving {
             return;
         }
@@ -164,22 +165,22 @@ pub async fn await_safe_stop(node: &Arc<Node>) {
 }
 
 /// This node's report for the node `to`.
-pub async fn report(node: &Arc<Node>, to: NodeId) -> ReplicaReport {
-    let node = Arc::clone(node);
+pub async fn report(kernel: &Arc<Kernel>, to: NodeId) -> ReplicaReport {
+    let kernel = Arc::clone(kernel);
     // It takes the lock of every partition.
     let reporting = tasks::spawn_blocking(move || {
         let mut report = ReplicaReport::default();
-        for partition in node.partitions.all() {
+        for partition in kernel.partitions.all() {
             if partition.nodes().contains(&to) && partition.takes_part() {
                 let replica = partition.replica_id();
                 report.active.push(replica);
                 report.led.extend(partition.leader_progress().map(|it| (replica, it)));
             }
         }
-        let image = node.follower.image();
+        let image = kernel.metadata.image();
         let members = image.controllers.members.iter().map(|member| NodeId(member.node));
-        report.heard = members.filter(|other| node.peers.is_alive(*other)).collect();
-        report.intent = *node.rollout.intent.lock();
+        report.heard = members.filter(|other| kernel.peers.is_alive(*other)).collect();
+        report.intent = *kernel.rollout.intent.lock();
         report
     });
     reporting.await.unwrap_or_default()
@@ -197,11 +198,11 @@ struct Round {
 
 impl Round {
     /// A node that lives but does not answer counts as serving, without any replica.
-    async fn ask(node: &Arc<Node>) -> Self {
-        let (peers, image) = (&node.peers, node.follower.image());
+    async fn ask(kernel: &Arc<Kernel>) -> Self {
+        let (peers, image) = (&kernel.peers, kernel.metadata.image());
         let mut round = Self::default();
         let members = image.controllers.members.iter().map(|member| NodeId(member.node));
-        let others: Vec<_> = members.filter(|other| *other != node.node_id).collect();
+        let others: Vec<_> = members.filter(|other| *other != kernel.node_id).collect();
         for other in others {
             let is_alive = peers.is_alive(other);
             if is_alive && let Ok(report) = peers.ask(other, &ReportReplicas).await {
@@ -210,7 +211,7 @@ impl Round {
                 round.add(other, ReplicaReport::default());
             }
         }
-        round.add(node.node_id, report(node, node.node_id).await);
+        round.add(kernel.node_id, report(kernel, kernel.node_id).await);
         round
     }
 
@@ -234,21 +235,21 @@ impl Round {
     /// The number of local replicas that keep the node from being ready. Those of a move do not, since moves
     /// may follow each other for hours. A partition without a leader does while an election may still end, or
     /// its leader may be behind a cut link.
-    fn count_behind(&self, node: &Node) -> usize {
+    fn count_behind(&self, kernel: &Kernel) -> usize {
         let may_elect = |local: Arc<Partition>| {
             !local.is_leaderless() && !local.leadership().is_offline && !local.is_retired()
         };
         let is_cut_off = |other: NodeId| {
-            !node.peers.is_alive(other) && self.heard.iter().any(|(_, heard)| *heard == other)
+            !kernel.peers.is_alive(other) && self.heard.iter().any(|(_, heard)| *heard == other)
         };
         let mut behind = 0;
-        for_each_replica(node, |replica, partition| {
+        for_each_replica(kernel, |replica, partition| {
             let counts =
                 partition.target.contains(&replica) && !partition.adding.contains(&replica);
             let is_behind = match self.leader_of(partition) {
                 Some(leader) => !self.has_caught_up(replica, leader),
                 None => {
-                    node.partitions.by_replica(replica).is_some_and(may_elect)
+                    kernel.partitions.by_replica(replica).is_some_and(may_elect)
                         || partition.replicas.iter().any(|(_, host)| is_cut_off(*host))
                 }
             };
@@ -259,12 +260,12 @@ impl Round {
 
     /// The quorums in which a replica of this node votes, and the partition of each. A partition has two of
     /// them during joint consensus.
-    fn quorums(&self, node: &Node) -> (Vec<Arc<Partition>>, Vec<Quorum>) {
+    fn quorums(&self, kernel: &Kernel) -> (Vec<Arc<Partition>>, Vec<Quorum>) {
         let (mut partitions, mut quorums) = (Vec::new(), Vec::new());
         // No client is served yet, and filling the replicas of a restore can take hours.
-        let is_restoring = node.follower.image().is_restoring_before(Phase::Ready);
-        for_each_replica(node, |replica, partition| {
-            let local = node.partitions.by_replica(replica);
+        let is_restoring = kernel.metadata.image().is_restoring_before(Phase::Ready);
+        for_each_replica(kernel, |replica, partition| {
+            let local = kernel.partitions.by_replica(replica);
             let local = local.filter(|it| !is_restoring || it.topic_id() == TopicId::ZERO);
             let Some(local) = local.filter(|it| !it.leadership().is_offline && !it.is_retired())
             else {
@@ -294,12 +295,12 @@ impl Round {
 }
 
 /// Visits the replicas that the metadata assigns to this node, including that of group 0.
-fn for_each_replica(node: &Node, mut visit: impl FnMut(ReplicaId, &PartitionImage)) {
-    let image = node.follower.image();
+fn for_each_replica(kernel: &Kernel, mut visit: impl FnMut(ReplicaId, &PartitionImage)) {
+    let image = kernel.metadata.image();
     let group_zero = image.controllers.partition();
     let of_topics = image.topics().flat_map(|topic| &topic.partitions);
     for partition in of_topics.chain([&group_zero]) {
-        if let Some(replica) = partition.replica_on(node.node_id) {
+        if let Some(replica) = partition.replica_on(kernel.node_id) {
             visit(replica, partition);
         }
     }

@@ -13,16 +13,16 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+use vltava_base::supervisor::{Watchdog, blocking};
 use vltava_protocol::format::from_json;
 use vltava_protocol::ids::Offset;
 use vltava_storage::disk::Disk;
 use vltava_storage::ids::{LogIndex, ReplicaId};
 
-use crate::Node;
+use crate::Kernel;
 use crate::log_dir::small_file::{self, Durability};
 use crate::partition::damage::scan;
 use crate::partitions::Partitions;
-use crate::supervisor::{Watchdog, blocking};
 
 /// In the data directory.
 const FILE_NAME: &str = "scrub.json";
@@ -33,15 +33,15 @@ const SAVE_EVERY: Duration = Duration::from_secs(10);
 
 /// Starts the scrubber. A round begins when the node has run for `log.scrub.interval.ms` since the start of
 /// the previous one. The progress is also saved when the node stops.
-pub fn start(node: &Arc<Node>) {
-    let interval = Duration::from_millis(node.config.log_scrub_interval_ms.unsigned_abs());
+pub fn start(kernel: &Arc<Kernel>) {
+    let interval = Duration::from_millis(kernel.config.log_scrub_interval_ms.unsigned_abs());
     let scrubber = Arc::new(Scrubber {
-        partitions: Arc::clone(&node.partitions),
-        progress: Mutex::new(Progress::load(&*node.partitions.log_dir().disk)),
+        partitions: Arc::clone(&kernel.partitions),
+        progress: Mutex::new(Progress::load(&*kernel.partitions.log_dir().disk)),
         has_save_failed: Mutex::new(false),
     });
-    node.partitions.log_dir().suspects.lock().extend(&scrubber.progress.lock().damaged);
-    let supervisor = &node.supervisor;
+    kernel.partitions.log_dir().suspects.lock().extend(&scrubber.progress.lock().damaged);
+    let supervisor = &kernel.supervisor;
     supervisor.run("verify its logs", &scrubber, move |scrubber, watchdog| {
         scrubber.run_rounds(interval, watchdog)
     });

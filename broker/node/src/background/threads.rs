@@ -20,16 +20,16 @@ use std::sync::{Arc, mpsc};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
+use vltava_base::host::{self, Thread};
+use vltava_base::supervisor::{Supervisor, Watchdog};
+use vltava_base::telemetry::failures::ON_DEMAND;
+use vltava_base::telemetry::metrics::Metrics;
 use vltava_storage::disk::pacer::PART_BYTES_MIN;
 use vltava_storage::flush::Unwritten;
 use vltava_storage::flusher::{FlushError, FlushQueue, Flusher};
 
-use crate::host::{self, Thread};
 use crate::log_dir::append_quota::{AppendQuota, UNWRITTEN_BYTES_MAX};
 use crate::partitions::Partitions;
-use crate::supervisor::{Supervisor, Watchdog};
-use crate::telemetry::failures::ON_DEMAND;
-use crate::telemetry::metrics::Metrics;
 use crate::wakeups;
 
 /// The tick interval of the Raft groups.

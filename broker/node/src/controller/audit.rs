@@ -23,12 +23,13 @@ type Decided<T> = (Vec<MetadataRecord>, Vec<Result<T, ControlError>>);
 impl Controller {
     /// The same controller, for one change with an event for each item. Those of the items that succeed are
     /// committed with them.
-    pub(crate) fn auditing(&self, events: Vec<Event>) -> Self {
+    #[must_use]
+    pub fn auditing(&self, events: Vec<Event>) -> Self {
         Self { events: Arc::new(events), ..self.clone() }
     }
 
     /// Removes the events up to the one with this id from the outbox.
-    pub(crate) async fn remove_audit_events(&self, last: &str) -> Result<(), ControlError> {
+    pub async fn remove_audit_events(&self, last: &str) -> Result<(), ControlError> {
         let copied = |through| MetadataRecord::AuditCopied { through };
         self.change(|image| vec![Ok((image.audit.number_of(last).map(copied), ()))])
             .await?

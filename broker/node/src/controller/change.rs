@@ -135,7 +135,7 @@ impl Controller {
             }
         };
         let failed = if is_appended && has_records { unknown } else { rejected };
-        let reached = self.follower.reached(end).await;
+        let reached = self.loader.reached(end).await;
         reached.map_err(|error| failed(ControlError::Follow(error.to_string())))?;
         Ok(is_appended)
     }

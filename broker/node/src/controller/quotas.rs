@@ -7,7 +7,7 @@ use super::{Controller, answers_only};
 
 impl Controller {
     /// Changes the quotas of entities, each on its own.
-    pub(crate) async fn alter_quotas(
+    pub async fn alter_quotas(
         &self,
         changes: Vec<QuotaChange>,
         validate_only: bool,

@@ -7,17 +7,17 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
+use vltava_base::supervisor::{OVERDUE_AFTER, Watchdog};
 use vltava_metadata::decide::{Balance, ControlError, Decision};
 use vltava_metadata::{MetadataImage, decide};
+use vltava_port::bugs::planted;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{NodeId, PartitionIndex};
 use vltava_protocol::record::InternalKind;
 use vltava_remote::encryption::Keys;
 use vltava_remote::key_choice;
-use vltava_streams::weighted::planted;
 
 use super::{Controller, refusal};
-use crate::supervisor::{OVERDUE_AFTER, Watchdog};
 
 /// The metadata log is cut once it has this many records, and several times as many as its snapshot.
 const SNAPSHOT_AFTER_MIN: usize = 10_000;

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
+use vltava_base::supervisor::Watchdog;
 use vltava_metadata::decide::Damaged;
 use vltava_metadata::image::PartitionImage;
 use vltava_metadata::{ClusterVersion, MetadataImage, decide};
@@ -24,7 +25,6 @@ use self::batches::Attempt;
 use super::Controller;
 use crate::partition::damage::Verification;
 use crate::peer_request;
-use crate::supervisor::Watchdog;
 
 pub mod batches;
 

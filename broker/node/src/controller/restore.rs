@@ -10,7 +10,7 @@ use super::Controller;
 
 impl Controller {
     /// Returns what [`Self::start_restore`] would record, or its error. It changes nothing.
-    pub(crate) async fn plan_restore(
+    pub async fn plan_restore(
         &self,
         wanted: Restore,
         source: &Source,
@@ -19,7 +19,7 @@ impl Controller {
         restore::plan(&image, wanted, source, &self.config, &self.balance(&image))
     }
 
-    pub(crate) async fn start_restore(
+    pub async fn start_restore(
         &self,
         wanted: &Restore,
         source: &Source,
@@ -31,27 +31,27 @@ impl Controller {
     }
 
     /// Fails unless this node leads group 0: the records may be too many for a request to the leader.
-    pub(crate) async fn import(&self, source: &Source) -> Result<(), ControlError> {
+    pub async fn import(&self, source: &Source) -> Result<(), ControlError> {
         let decide = |image: &MetadataImage| {
             restore::import(image, source, &self.config, &self.balance(image))
         };
         self.change_here(decide).await.map_err(|failed| failed.error)?.into_iter().collect()
     }
 
-    pub(crate) async fn advance_restore(&self, completed: Phase) -> Result<(), ControlError> {
+    pub async fn advance_restore(&self, completed: Phase) -> Result<(), ControlError> {
         self.change(|image| vec![Ok((restore::advance(image, completed), ()))]).await?.remove(0)
     }
 
-    pub(crate) async fn finish_restore(&self) -> Result<(), ControlError> {
+    pub async fn finish_restore(&self) -> Result<(), ControlError> {
         self.change(|image| vec![restore::finish(image)]).await?.remove(0)
     }
 
-    pub(crate) async fn remove_sources(&self) -> Result<(), ControlError> {
+    pub async fn remove_sources(&self) -> Result<(), ControlError> {
         let record = MetadataRecord::Sources { urls: Vec::new() };
         self.change(|_| vec![Ok((Some(record.clone()), ()))]).await?.remove(0)
     }
 
-    pub(crate) fn unfilled_partitions(&self, image: &MetadataImage) -> usize {
+    pub fn unfilled_partitions(&self, image: &MetadataImage) -> usize {
         restore::unfilled_partitions(image, &self.balance(image))
     }
 }

@@ -6,7 +6,7 @@ use super::Controller;
 
 impl Controller {
     /// Stores that the ids up to this one have been given.
-    pub(crate) async fn raise_schema_id(&self, id: u32) -> Result<(), ControlError> {
+    pub async fn raise_schema_id(&self, id: u32) -> Result<(), ControlError> {
         if id <= self.image().highest_schema_id {
             return Ok(());
         }

@@ -12,7 +12,7 @@ type Decide<'a, T> = &'a (dyn Fn(&MetadataImage) -> T + Send + Sync);
 
 impl Controller {
     /// Changes the state of a statement, and returns the new one.
-    pub(crate) async fn change_statement(
+    pub async fn change_statement(
         &self,
         decide: Decide<'_, Decision<Fence>>,
     ) -> Result<Fence, ControlError> {
@@ -21,7 +21,7 @@ impl Controller {
     }
 
     /// Deletes what a statement has left.
-    pub(crate) async fn clear_statement(
+    pub async fn clear_statement(
         &self,
         decide: Decide<'_, Vec<Decision<()>>>,
     ) -> Result<(), ControlError> {
@@ -30,7 +30,7 @@ impl Controller {
 
     /// Creates an internal topic of a statement, unless that has changed: after a drop, nobody would delete
     /// the topic. It counts for `by`, the statement's owner.
-    pub(crate) async fn create_for_statement(
+    pub async fn create_for_statement(
         &self,
         by: Option<Limited<'_>>,
         fence: &Fence,

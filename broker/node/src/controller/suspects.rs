@@ -11,7 +11,7 @@ use super::Controller;
 
 impl Controller {
     /// Each report has a partition, its new suspects and its log start. Needs cluster version 7.
-    pub(crate) async fn report_suspects(
+    pub async fn report_suspects(
         &self,
         reports: &[(PartitionKey, Suspects, Offset)],
     ) -> Result<(), ControlError> {

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
+use vltava_base::tasks;
 use vltava_metadata::decide::{ControlError, Decision};
 use vltava_metadata::recovery::{Condition, IntactEnd, PartitionPlan, Plan, Remedy, ReplicaFacts};
 use vltava_metadata::restore::Phase;
@@ -24,10 +25,10 @@ use vltava_storage::node::MetadataReplica;
 
 use super::Controller;
 use crate::partitions::intact::LogReport;
+use crate::peer_request;
 use crate::peers::membership;
 use crate::peers::messages::{DescribeNode, DiscardMetadata, LogEnds, RecoverUnclean};
 use crate::peers::request::THIS_NODE;
-use crate::{peer_request, tasks};
 
 /// How long the new leaders may take to apply the metadata that makes them the only replicas.
 const FOLLOW_MAX: Duration = Duration::from_secs(10);
@@ -399,7 +400,7 @@ impl Controller {
         if !damaged.is_empty() {
             let controller = self.clone();
             let cut = tasks::spawn_blocking(move || {
-                controller.follower.repeat_after(|image| {
+                controller.loader.repeat_after(|image| {
                     for key in damaged {
                         controller.partitions.continue_damaged(image, key);
                     }

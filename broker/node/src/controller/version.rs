@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tokio::task::JoinSet;
+use vltava_base::tasks;
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::decide::version::{Refusal, finalize, is_raise};
@@ -13,7 +14,6 @@ use super::Controller;
 use crate::log_dir::version_file::VersionFile;
 use crate::peers::messages::StoreVersion;
 use crate::peers::request::PeerError;
-use crate::tasks;
 
 impl Controller {
     /// Raises the cluster version. With `validate_only`, only checks that all members are running and support

@@ -7,7 +7,7 @@ use super::Controller;
 
 impl Controller {
     /// Creates or replaces a worker. Returns whether one was replaced.
-    pub(crate) async fn create_worker(
+    pub async fn create_worker(
         &self,
         name: &str,
         worker: &Worker,
@@ -18,7 +18,7 @@ impl Controller {
             .remove(0)
     }
 
-    pub(crate) async fn delete_worker(&self, name: &str) -> Result<(), ControlError> {
+    pub async fn delete_worker(&self, name: &str) -> Result<(), ControlError> {
         self.change(|image| vec![workers::delete(image, name)]).await?.remove(0)
     }
 }

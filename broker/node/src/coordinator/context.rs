@@ -27,6 +27,9 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+use vltava_base::clock::Clock;
+use vltava_base::supervisor::{RESTART_PAUSE_MIN, Watchdog};
+use vltava_base::tasks;
 use vltava_coordinator::replay;
 use vltava_coordinator::replay::{ReplayError, Replayed};
 use vltava_coordinator::shard::{CoordinatorShard, Sender, Token};
@@ -39,11 +42,8 @@ use vltava_protocol::ids::{LeaderEpoch, Offset, ProducerId, Timestamp, TopicId, 
 use vltava_protocol::record::validate::Validated;
 
 use super::runtime::CoordinatorMetrics;
-use crate::clock::Clock;
 use crate::partition::admission::Writer;
 use crate::partition::{AckFuture, Leadership, Partition, Waiter};
-use crate::supervisor::{RESTART_PAUSE_MIN, Watchdog};
-use crate::tasks;
 
 /// The delay before loading is retried after a failure.
 const LOAD_RETRY_MS: i64 = 5_000;

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::{MissedTickBehavior, interval};
+use vltava_base::supervisor::Watchdog;
 use vltava_coordinator::group::ids::GroupId;
 use vltava_coordinator::group::request::EndedTransaction;
 use vltava_coordinator::group::{GroupRequest, GroupResponse, GroupShard};
@@ -30,7 +31,6 @@ use crate::coordinator::runtime::CoordinatorRuntime;
 use crate::peer_request;
 use crate::peers::messages::PartitionId;
 use crate::peers::request::THIS_NODE;
-use crate::supervisor::Watchdog;
 
 /// How many times in a row a transaction must be unknown before it is aborted.
 const UNKNOWN_MIN: u32 = 2;

@@ -16,6 +16,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
+use vltava_base::clock::Clock;
+use vltava_base::tasks;
 use vltava_coordinator::group::ids::GroupId;
 use vltava_coordinator::group::request::EndedTransaction;
 use vltava_coordinator::group::{GroupRequest, GroupResponse, GroupShard};
@@ -28,16 +30,15 @@ use vltava_protocol::ids::{LeaderEpoch, NodeId, PartitionIndex, Timestamp, Topic
 use vltava_protocol::record::TransactionResult;
 use vltava_replication::replica::TransactionEnd;
 
-use crate::clock::Clock;
 use crate::controller::Controller;
 use crate::coordinator::context::{CoordinatorContext, Worker};
 use crate::coordinator::runtime::CoordinatorRuntime;
 use crate::partitions::Partitions;
+use crate::peer_request;
 use crate::peers::Peers;
 use crate::peers::messages::PartitionId;
 use crate::peers::request::THIS_NODE;
 use crate::router::Router;
-use crate::{peer_request, tasks};
 
 /// The delay before markers are sent again; it doubles up to the maximum.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);

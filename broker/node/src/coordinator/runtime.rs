@@ -16,6 +16,9 @@ use std::sync::Arc;
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
+use vltava_base::clock::Clock;
+use vltava_base::tasks;
+use vltava_base::telemetry::metrics::Histogram;
 use vltava_coordinator::per_replica::PerReplica;
 use vltava_coordinator::shard::CoordinatorShard;
 use vltava_coordinator::snapshot::Snapshots;
@@ -24,12 +27,9 @@ use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, TopicId, TopicName};
 
 use super::context::{CoordinatorContext, MakeShard, SharedImage, Worker};
-use crate::clock::Clock;
-use crate::controller::follower::Follower;
+use crate::controller::loader::MetadataLoader;
 use crate::partition::Partition;
 use crate::partitions::Partitions;
-use crate::tasks;
-use crate::telemetry::metrics::Histogram;
 
 /// Metrics of a coordinator runtime.
 #[derive(Clone, Debug, Default)]
@@ -84,9 +84,9 @@ impl<S: CoordinatorShard> CoordinatorRuntime<S> {
     }
 
     /// Subscribes to the cluster's metadata.
-    pub fn observe(self: &Arc<Self>, follower: &Follower) {
+    pub fn observe(self: &Arc<Self>, loader: &MetadataLoader) {
         let runtime = Arc::downgrade(self);
-        follower.subscribe(move |before, image| {
+        loader.subscribe(move |before, image| {
             if let Some(runtime) = runtime.upgrade() {
                 runtime.apply_image(before, image);
             }

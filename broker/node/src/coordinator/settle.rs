@@ -6,7 +6,7 @@ use vltava_metadata::restore::Phase;
 use vltava_protocol::ids::PartitionIndex;
 
 use super::runtime::CoordinatorRuntime;
-use crate::controller::follower::Follower;
+use crate::controller::loader::MetadataLoader;
 
 /// The most transactional ids of a shard that one call changes.
 const IDS_MAX: usize = 1_000;
@@ -14,10 +14,10 @@ const IDS_MAX: usize = 1_000;
 /// Takes the next step in each shard that this node leads, and returns the shards that need no more. These
 /// stay settled on any leader until the restore is finished. Does nothing outside of [`Phase::Recovering`].
 pub fn settle_transactions(
-    follower: &Follower,
+    loader: &MetadataLoader,
     transactions: &CoordinatorRuntime<TransactionShard>,
 ) -> Vec<PartitionIndex> {
-    let (image, mut settled) = (follower.image(), Vec::new());
+    let (image, mut settled) = (loader.image(), Vec::new());
     if image.restore.as_ref().is_none_or(|restore| restore.phase != Phase::Recovering) {
         return settled;
     }

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use vltava_base::telemetry::failures::Failures;
 use vltava_metadata::image::{is_loss_between, keeps_metadata};
 use vltava_protocol::ids::{METADATA_TOPIC, PartitionIndex};
 use vltava_storage::abandoned::{KeepError, keep, size_bytes};
@@ -13,7 +14,6 @@ use vltava_storage::ids::ReplicaId;
 use vltava_storage::paths::{ABANDONED_DIR, replica_dir};
 
 use super::LogDir;
-use crate::telemetry::failures::Failures;
 
 /// How many characters of a topic's name are used, so that the name of a directory has at most 255 bytes.
 const TOPIC_CHARS_MAX: usize = 200;

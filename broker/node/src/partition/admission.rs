@@ -94,7 +94,7 @@ pub struct Admission {
     /// The topic's rules for this writer.
     pub rules: ValidationRules,
     /// What the topic requires of the schemas of keys and values.
-    pub(crate) schemas: SchemaRules,
+    pub schemas: SchemaRules,
     /// The start of the transaction that the batch belongs to, if its coordinator was asked.
     pub transaction: Option<Timestamp>,
     /// If set, the batch is only appended if the log ends at this offset.
@@ -105,18 +105,18 @@ pub struct Admission {
 
 /// The `confluent.*` settings of a topic.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct SchemaRules {
-    pub(crate) key: (SchemaValidation, SubjectNameStrategy),
-    pub(crate) value: (SchemaValidation, SubjectNameStrategy),
+pub struct SchemaRules {
+    pub key: (SchemaValidation, SubjectNameStrategy),
+    pub value: (SchemaValidation, SubjectNameStrategy),
 }
 
 impl SchemaRules {
-    pub(crate) fn is_off(self) -> bool {
+    pub fn is_off(self) -> bool {
         self.key.0 == SchemaValidation::Off && self.value.0 == SchemaValidation::Off
     }
 
     /// Whether payloads are decoded. What that costs depends on a schema that a client has written.
-    pub(crate) fn is_full(self) -> bool {
+    pub fn is_full(self) -> bool {
         self.key.0 == SchemaValidation::Full || self.value.0 == SchemaValidation::Full
     }
 }
@@ -252,7 +252,7 @@ impl Writer {
 
 impl Admission {
     /// Validates a batch, however long that takes.
-    pub(crate) fn validate(
+    pub fn validate(
         &self,
         records: &Bytes,
         now: Timestamp,
@@ -265,7 +265,8 @@ impl Admission {
     ///
     /// The memory of a validation grows with the decompressed size if the batch is checked against schemas,
     /// gets another codec, or has a large window. That size is unknown, so it starts with a low limit.
-    pub(crate) fn first_attempt(&self, records: &Bytes) -> Self {
+    #[must_use]
+    pub fn first_attempt(&self, records: &Bytes) -> Self {
         let Ok(header) = BatchHeader::parse(records) else { return *self };
         let codec = header.attributes.codec();
         let is_converted = self.rules.compression.is_some_and(|(target, _)| codec != Some(target));
@@ -275,7 +276,7 @@ impl Admission {
     }
 
     /// An attempt with a higher limit, if the limit of `last` may have caused its rejection.
-    pub(crate) fn next_attempt(&self, last: &Self, rejected: &Rejected) -> Option<Self> {
+    pub fn next_attempt(&self, last: &Self, rejected: &Rejected) -> Option<Self> {
         let limit = last.rules.inflated_bytes_max;
         (rejected.code == ErrorCode::MessageTooLarge && limit < self.rules.inflated_bytes_max)
             .then(|| self.limited_to(limit * ATTEMPT_FACTOR))
@@ -288,7 +289,7 @@ impl Admission {
 
     /// Accepts a batch of a task on this node by its header. Returns `None` if a rule needs the records, or
     /// would change or reject the batch. The caller then validates it.
-    pub(crate) fn accept_own(&self, batch: &Bytes, now: Timestamp) -> Option<Validated> {
+    pub fn accept_own(&self, batch: &Bytes, now: Timestamp) -> Option<Validated> {
         BatchHeader::parse(batch).ok().filter(|header| header.size() == batch.len())?;
         let (own, rules) = (Validated::own(batch.clone()), &self.rules);
         let is_accepted = self.schemas.is_off()
@@ -306,7 +307,7 @@ impl Admission {
 
     /// Validates a batch, or returns `None` if that would take more than about a millisecond. The caller then
     /// uses the blocking pool.
-    pub(crate) fn validate_inline(
+    pub fn validate_inline(
         &self,
         records: &Bytes,
         now: Timestamp,

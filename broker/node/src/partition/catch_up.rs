@@ -9,13 +9,13 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use vltava_base::resources::{Pool, Reservation};
+use vltava_base::tasks;
+use vltava_port::bugs::planted;
 use vltava_protocol::ids::TopicId;
 use vltava_replication::replica::raft_node::{Batches, ColdRead};
-use vltava_streams::weighted::planted;
 
 use super::Partition;
-use crate::resources::{Pool, Reservation};
-use crate::tasks;
 
 /// The size of a read, unless its first batch is larger.
 const READ_BYTES: usize = 1 << 20;

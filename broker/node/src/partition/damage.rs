@@ -9,6 +9,7 @@ use std::sync::Weak;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
+use vltava_base::tasks;
 use vltava_coordinator::replay::ReplayError;
 use vltava_metadata::image::PartitionImage;
 use vltava_protocol::ids::{NodeId, Offset, TopicId};
@@ -20,7 +21,6 @@ use vltava_storage::read_view::ReadView;
 
 use super::committed::read_verified;
 use super::{Partition, Sender};
-use crate::tasks;
 
 /// How much a scan reads at a time.
 const SCAN_BYTES: usize = 1 << 20;
@@ -140,7 +140,7 @@ impl Partition {
     }
 
     /// Notes the result of loading a coordinator or the schema registry from this log. Blocks on the disk.
-    pub(crate) fn on_load(&self, result: &Result<(), ReplayError>) {
+    pub fn on_load(&self, result: &Result<(), ReplayError>) {
         let damage = result.as_ref().err().filter(|error| error.is_damage());
         if let Some(damage) = damage {
             self.on_damaged_records(&damage.to_string());

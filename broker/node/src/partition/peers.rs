@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use vltava_base::supervisor::Watchdog;
 use vltava_metadata::image::PartitionImage;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset, TopicId};
@@ -19,7 +20,6 @@ use vltava_storage::state::Membership;
 use super::{AckFuture, Partition, Sender, wait};
 use crate::peers::Peers;
 use crate::peers::outbox::Urgency;
-use crate::supervisor::Watchdog;
 
 /// How long a node leads before it transfers the leadership to the preferred replica. A node that keeps
 /// failing must not interrupt clients each time.

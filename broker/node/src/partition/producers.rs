@@ -11,14 +11,14 @@ use std::collections::{BTreeMap, HashSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use vltava_base::limits::producers::policy::{Census, Holder, IdleTimes};
+use vltava_base::limits::producers::{CountedProducer, ProducerLimit};
 use vltava_metadata::limits::{Charge, Exceeded, Limit, UserLimits};
 use vltava_protocol::ids::{ProducerId, Timestamp};
 use vltava_protocol::record::BatchHeader;
 use vltava_storage::log::PartitionLog;
 
 use super::Partition;
-use crate::limits::producers::policy::{Census, Holder, IdleTimes};
-use crate::limits::producers::{CountedProducer, ProducerLimit};
 
 /// The most producers that are looked up or removed while a lock is held.
 pub(super) const PRODUCERS_PER_LOCK: usize = 1024;
@@ -33,18 +33,18 @@ pub(super) struct ProducerCharge {
 }
 
 /// The user who writes a batch, and the limits on that user's producers.
-pub(crate) struct ProducerOwner<'a> {
-    pub(crate) user: &'a str,
+pub struct ProducerOwner<'a> {
+    pub user: &'a str,
     /// Whether the limits per user apply.
-    pub(crate) is_limited: bool,
-    pub(crate) limits: &'a Arc<UserLimits>,
-    pub(crate) node_limit: &'a ProducerLimit,
+    pub is_limited: bool,
+    pub limits: &'a Arc<UserLimits>,
+    pub node_limit: &'a ProducerLimit,
 }
 
 impl Partition {
     /// Charges the producer of a batch to `owner`, unless it is charged already. Fails at a limit, but never
     /// for a producer that the log knows. `is_enforced` is only called for a new producer.
-    pub(crate) fn charge_producer(
+    pub fn charge_producer(
         &self,
         header: &BatchHeader,
         owner: &ProducerOwner<'_>,

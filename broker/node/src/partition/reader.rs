@@ -6,6 +6,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use vltava_base::telemetry::metrics::Traffic;
 use vltava_metadata::config::topic::TopicConfig;
 use vltava_protocol::ids::{NodeId, Offset, Timestamp, TopicId, TopicPartition};
 use vltava_protocol::record::{BatchHeader, Records};
@@ -17,7 +18,6 @@ use vltava_storage::read_view::ReadView;
 use vltava_storage::scan::Inflater;
 
 use super::{Leadership, Partition, Status};
-use crate::telemetry::metrics::Traffic;
 
 /// A partition that can only be observed. A method without documentation is that of [`Partition`].
 #[derive(Clone, Debug)]

@@ -4,6 +4,8 @@ use std::pin::pin;
 use std::sync::mpsc;
 
 use futures_util::FutureExt;
+use vltava_base::limits::producers::ProducerLimit;
+use vltava_base::limits::producers::policy::{Census, EXPIRATION_MS_MIN, Holder};
 use vltava_metadata::limits::UserLimits;
 use vltava_protocol::ids::{PartitionIndex, ProducerEpoch, Sequence, TopicName};
 use vltava_protocol::record::Codec;
@@ -21,8 +23,6 @@ use vltava_storage::state::Membership;
 use super::admission::{Appended, Writer};
 use super::producers::{PRODUCERS_PER_LOCK, ProducerOwner};
 use super::*;
-use crate::limits::producers::ProducerLimit;
-use crate::limits::producers::policy::{Census, EXPIRATION_MS_MIN, Holder};
 use crate::log_dir::append_quota::QUEUED_BYTES_MAX;
 use crate::log_dir::{LogDir, LogDirConfig, OpenedLogDir};
 use crate::peers::identity::NodeIdentity;

@@ -22,12 +22,12 @@ impl Partition {
     }
 
     /// Starts or stops rejecting records as if the disk were full.
-    pub(crate) fn set_awaits_uploads(&self, awaits: bool) {
+    pub fn set_awaits_uploads(&self, awaits: bool) {
         self.awaits_uploads.store(awaits, Ordering::Relaxed);
     }
 
     /// Commits the upload of a segment, or its loss, and waits until this replica has applied that.
-    pub(crate) async fn commit_remote(&self, segment: RemoteSegment) -> Result<(), ErrorCode> {
+    pub async fn commit_remote(&self, segment: RemoteSegment) -> Result<(), ErrorCode> {
         let (index, committed) = self.drive(|replica, output| {
             let proposed = if segment.is_lost {
                 replica.propose_loss(segment, output)
@@ -45,7 +45,7 @@ impl Partition {
     }
 
     /// Deletes the records that this leader has only in the store, and returns the proposed log start.
-    pub(crate) fn close_remote(&self) -> Option<Offset> {
+    pub fn close_remote(&self) -> Option<Offset> {
         self.drive(|replica, output| {
             settled_epoch(replica)?;
             replica.propose_closing(output).ok()?
@@ -54,7 +54,7 @@ impl Partition {
 
     /// Deletes the uploaded local segments that `keeper` allows, and returns the end of all that are due.
     /// Blocks on the disk, and wakes no quiescent group.
-    pub(crate) fn apply_local_retention(
+    pub fn apply_local_retention(
         &self,
         keeper: &Keeper,
         may_lack_store: bool,
@@ -71,7 +71,7 @@ impl Partition {
     }
 
     /// Whether local retention would delete records that are not uploaded.
-    pub(crate) fn is_upload_due(&self, now: Timestamp) -> bool {
+    pub fn is_upload_due(&self, now: Timestamp) -> bool {
         let (ms, bytes) = self.config().local_retention();
         self.replica.lock().log().is_some_and(|log| log.is_upload_due(now, ms, bytes))
     }

@@ -160,7 +160,7 @@ impl Partitions {
         // It is removed, so that a failure is not repeated without a new plan.
         let intact = self.intact_parts.try_lock()?.remove(&replica)?;
         let tp = TopicPartition { topic: topic.name.clone(), partition: key.1 };
-        let pause = || crate::host::block_for(FLUSH_PAUSE);
+        let pause = || vltava_base::host::block_for(FLUSH_PAUSE);
         let continued =
             self.log_dir.continue_from(damaged, &tp, intact, assigned.offset_bound(), pause);
         let log = continued

@@ -1,12 +1,12 @@
-//! Keeps the producers of all local replicas within [the limit of the node](crate::limits::producers).
+//! Keeps the producers of all local replicas within [the limit of the node](vltava_base::limits::producers).
 
 use std::collections::{BTreeMap, HashSet};
 
+use vltava_base::limits::producers::policy::Census;
+use vltava_base::limits::producers::{Excess, ProducerLimit};
 use vltava_protocol::ids::{ProducerId, Timestamp, TopicName};
 
 use super::Partitions;
-use crate::limits::producers::policy::Census;
-use crate::limits::producers::{Excess, ProducerLimit};
 
 /// The most snapshots that one call requests. Each is a file to sync, which delays the appends of the disk.
 const SNAPSHOTS_MAX: usize = 16;

@@ -20,16 +20,16 @@ use crate::partition::Identity;
 
 /// A local founder whose log is not loaded yet.
 #[derive(Clone, Debug)]
-pub(crate) struct Unloaded {
-    pub(crate) key: PartitionKey,
-    pub(crate) tp: TopicPartition,
+pub struct Unloaded {
+    pub key: PartitionKey,
+    pub tp: TopicPartition,
     replica: ReplicaId,
     config: LogConfig,
 }
 
 impl Unloaded {
     /// Opens what a crash has left of the log, or creates it without members. Blocks on the disk.
-    pub(crate) fn open(&self, log_dir: &LogDir) -> Result<PartitionLog, OpenError> {
+    pub fn open(&self, log_dir: &LogDir) -> Result<PartitionLog, OpenError> {
         let (key, no_founders) =
             ((self.key.topic, self.key.partition), PartitionImage::new(Vec::new()));
         let config = LogConfig { durability: Durability::Fsync, ..self.config };
@@ -62,7 +62,7 @@ impl Partitions {
     }
 
     /// The founders to load. Must not run at the same time as [`Partitions::reconcile`].
-    pub(crate) fn unloaded(&self, image: &MetadataImage) -> Vec<Unloaded> {
+    pub fn unloaded(&self, image: &MetadataImage) -> Vec<Unloaded> {
         let mut unloaded = Vec::new();
         for topic in image.topics() {
             let config = topic.config_in_force(self.effective(image, topic));
@@ -80,7 +80,7 @@ impl Partitions {
     }
 
     /// Starts the replicas of loaded logs. Must not run at the same time as [`Partitions::reconcile`].
-    pub(crate) fn start_loaded(
+    pub fn start_loaded(
         &self,
         image: &MetadataImage,
         mut logs: BTreeMap<PartitionKey, PartitionLog>,

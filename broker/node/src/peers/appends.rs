@@ -36,6 +36,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 use uuid::Uuid;
+use vltava_base::resources::{Pool, Reservation, Use};
+use vltava_base::tasks;
 use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex, Timestamp, TopicId};
 use vltava_replication::codec::FRAME_BYTES_MAX;
 use vltava_replication::leaders::{LeaderTable, NOBODY};
@@ -43,8 +45,6 @@ use vltava_replication::leaders::{LeaderTable, NOBODY};
 use super::hello::Purpose;
 use super::intake::Intake;
 use super::{Expected, Peers};
-use crate::resources::{Pool, Reservation, Use};
-use crate::tasks;
 
 /// The size of an append's header, without the length.
 const HEAD_BYTES: usize = 8 + 8 + 16 + 4 + 4;
@@ -489,9 +489,9 @@ fn take_append(buffer: &mut BytesMut) -> io::Result<Option<(u64, u64, Append)>> 
 #[cfg(test)]
 mod tests {
     use tokio::net::TcpStream;
+    use vltava_base::limits::request_memory::RequestMemory;
 
     use super::*;
-    use crate::limits::request_memory::RequestMemory;
     use crate::peers::hello;
     use crate::peers::identity::NodeIdentity;
 

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use vltava_base::clock::{Clock, DIFFERENCE_MS_MAX};
 use vltava_protocol::ids::{NodeId, Timestamp};
 
 use super::{Peer, Peers};
-use crate::clock::{Clock, DIFFERENCE_MS_MAX};
 
 /// How long a node waits for the time of others after its start, before it trusts its own clock.
 const CLOCK_REPORT_WAIT: Duration = Duration::from_mins(1);

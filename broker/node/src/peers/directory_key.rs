@@ -17,10 +17,10 @@ use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
 use tokio_rustls::TlsStream;
 use vltava_client::stream::Stream;
+use vltava_security::setup::write_file;
 use vltava_storage::node::MetadataReplica;
 
 use super::identity::NodeIdentity;
-use crate::security::setup::write_file;
 
 /// In the data directory: a private key in PKCS #8.
 const NAME: &str = "node.key";

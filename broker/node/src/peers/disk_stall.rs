@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+use vltava_base::limits::request_memory::RequestMemory;
 use vltava_client::net::TcpStream;
 use vltava_protocol::ids::NodeId;
 
@@ -20,7 +21,6 @@ use super::hello::{self, Answer, HELLO_MAX, Purpose, Refusal};
 use super::intake::Intake;
 use super::outbox::Lane;
 use super::{Peers, tls};
-use crate::limits::request_memory::RequestMemory;
 
 /// The maximum number of concurrent handshakes. Further connections wait.
 const HANDSHAKES_MAX: usize = 64;

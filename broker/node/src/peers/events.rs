@@ -27,14 +27,14 @@ pub(super) struct Events {
 /// Waits for changes in the leadership of any partition. Create it before the first attempt, so that it also
 /// reports a change during that attempt.
 #[derive(Debug)]
-pub(crate) struct LeaderWatch {
+pub struct LeaderWatch {
     changes: watch::Receiver<()>,
     pause: Duration,
     paused_until: Instant,
 }
 
 impl LeaderWatch {
-    pub(crate) fn new(changes: watch::Receiver<()>) -> Self {
+    pub fn new(changes: watch::Receiver<()>) -> Self {
         Self { changes, pause: Duration::ZERO, paused_until: Instant::now() }
     }
 

@@ -10,9 +10,8 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use tokio::io::AsyncWrite;
+use vltava_base::clock::Clock;
 use vltava_replication::codec::{Encoder, PeerFrame};
-
-use crate::clock::Clock;
 
 /// How long a socket may accept no data.
 const STALL_MAX: Duration = Duration::from_secs(10);

@@ -1,8 +1,8 @@
 //! The identity that a node presents to other nodes.
 
 use serde::{Deserialize, Serialize};
+use vltava_port::crash_notes::CrashNote;
 use vltava_protocol::ids::NodeId;
-use vltava_streams::CrashNote;
 
 /// The maximum length of a directory id, which is random.
 const DIRECTORY_ID_CHARS_MAX: usize = 22;

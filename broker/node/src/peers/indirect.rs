@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
+use vltava_base::supervisor::Watchdog;
 use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId};
 use vltava_replication::leaders::Leader;
 
 use super::Peers;
 use super::request::THIS_NODE;
 use crate::peer_request;
-use crate::supervisor::Watchdog;
 
 /// How often a node is asked within `cluster.node.timeout.ms`.
 const QUERIES_PER_TIMEOUT: u32 = 3;

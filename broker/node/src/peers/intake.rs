@@ -12,8 +12,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::Instant;
-
-use crate::limits::request_memory::{RequestMemory, RequestReservation};
+use vltava_base::limits::request_memory::{RequestMemory, RequestReservation};
 
 /// How many bytes are read at a time, and how many a connection may hold without taking
 /// from the shared limit.

@@ -4,13 +4,13 @@ use std::future::pending;
 
 use serde::{Deserialize, Serialize};
 use vltava_protocol::ids::NodeId;
+use vltava_security::issued::IssuedCertificate;
 
 use super::identity::NodeIdentity;
 use super::messages::DescribeNode;
 use super::request::PeerError;
 use super::tls::{NodeTls, Presented};
 use super::{Expected, Peers};
-use crate::security::issued::IssuedCertificate;
 
 /// The ids of what a node authenticates with, the newest last. They reveal no key.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

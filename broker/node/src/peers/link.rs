@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, ReadHalf};
 use tokio::sync::{Mutex, watch};
 use tokio::time::MissedTickBehavior;
+use vltava_base::clock::Clock;
+use vltava_base::supervisor::RESTART_PAUSE_MIN;
 use vltava_client::security::random;
 use vltava_client::stream::Stream;
 use vltava_protocol::ids::NodeId;
@@ -21,8 +23,6 @@ use super::identity::NodeIdentity;
 use super::intake::SILENT_TIMEOUTS;
 use super::outbox::{Lane, Outbox};
 use super::{Expected, Peers};
-use crate::clock::Clock;
-use crate::supervisor::RESTART_PAUSE_MIN;
 
 /// A node sends at least this often, to show that it is alive.
 pub(super) const PING_EVERY: Duration = Duration::from_millis(100);

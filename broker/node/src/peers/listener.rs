@@ -10,6 +10,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
 use tokio::task::JoinHandle;
+use vltava_base::limits::connections::{ActiveRequest, ConnectionLimit, Slot, SlotGuard};
+use vltava_base::limits::request_memory::RequestMemory;
+use vltava_base::resources::{FixedPool, Use};
+use vltava_base::tasks;
+use vltava_base::telemetry::failures::Failures;
 use vltava_client::net::{TcpListener, TcpStream};
 use vltava_client::stream::Stream;
 use vltava_metadata::security;
@@ -25,11 +30,7 @@ use super::intake::{Intake, READ_BYTES};
 use super::outbox::Lane;
 use super::reads::{self, Opened, Read};
 use super::{Peers, hello, tls};
-use crate::limits::connections::{ActiveRequest, ConnectionLimit, Slot, SlotGuard};
-use crate::limits::request_memory::RequestMemory;
-use crate::resources::{FixedPool, Use};
-use crate::telemetry::failures::Failures;
-use crate::{tasks, wakeups};
+use crate::wakeups;
 
 /// The maximum number of connections that one member may use for requests, and again for backups. It has
 /// one more for each lane, one for appends, and one for the reads of records.

@@ -9,11 +9,11 @@ use serde_json::value::RawValue;
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::records::MetadataRecord;
 use vltava_metadata::statements::Fence;
+use vltava_port::log_access::{Position, TopicIdPartition};
 use vltava_protocol::format::Since;
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, TopicId, TopicPartition};
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::node::MetadataReplica;
-use vltava_streams::log_access::{Position, TopicIdPartition};
 
 use super::keys::KeyIds;
 use crate::peer_request;

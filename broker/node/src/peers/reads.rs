@@ -21,17 +21,17 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
+use vltava_base::tasks;
 use vltava_metadata::security::Caller;
+use vltava_port::log_access::PartitionAccess;
+use vltava_port::log_access::remote::{ReadError, ReadState, RemoteRead};
 use vltava_protocol::ids::NodeId;
-use vltava_streams::log_access::PartitionAccess;
-use vltava_streams::log_access::remote::{ReadError, ReadState, RemoteRead};
 
 pub use self::frames::Read;
 use self::frames::{Request, missing_bytes, take_response};
 use super::hello::Purpose;
 use super::intake::SILENT_TIMEOUTS;
 use super::{Expected, Peers};
-use crate::tasks;
 
 mod frames;
 pub(super) mod server;

@@ -99,7 +99,7 @@ pub enum PeerError {
 
 impl PeerError {
     /// Whether the request may have reached the node, which has not responded.
-    pub(crate) fn is_response_lost(&self) -> bool {
+    pub fn is_response_lost(&self) -> bool {
         matches!(self, Self::Unanswered(error) if error.kind() != io::ErrorKind::ConnectionRefused)
     }
 

@@ -5,9 +5,10 @@ use std::sync::atomic::AtomicUsize;
 use bytes::Bytes;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
+use vltava_base::limits::request_memory::RequestMemory;
 use vltava_metadata::security::Caller;
+use vltava_port::log_access::remote::ReadError;
 use vltava_replication::codec::FRAME_VERSION;
-use vltava_streams::log_access::remote::ReadError;
 
 use super::appends::{Append, Appending, Refused};
 use super::hello::{Answer, receive_hello};
@@ -18,7 +19,6 @@ use super::reads::{Opened, Read};
 use super::request::{PeerRefusal, PeerRequest};
 use super::tls::tests::TestTls;
 use super::*;
-use crate::limits::request_memory::RequestMemory;
 
 /// Longer than any step takes on a busy machine.
 const TIMEOUT: Duration = Duration::from_mins(1);

@@ -27,13 +27,13 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
+use vltava_base::supervisor::{Supervisor, blocking};
 use vltava_client::net::TcpStream;
+use vltava_client::security::provider;
 use vltava_client::stream::Stream;
+use vltava_security::secrets::{self, ClusterSecret, SECRETS_MAX, SecretError};
 
 use super::directory_key::{DirectoryKey, KnownKeys, Proof, Side};
-use crate::security::secrets::{self, ClusterSecret, SECRETS_MAX, SecretError};
-use crate::security::tls::provider;
-use crate::supervisor::{Supervisor, blocking};
 
 /// How often to check whether the secrets have changed.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use vltava_node::resources::Reservation;
+use vltava_base::resources::Reservation;
 use vltava_query::{Prepared, Response};
 use vltava_sql::answer::Line;
 use vltava_sql::ast::Statement;

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use pgwire::messages::data::RowDescription;
-use vltava_node::resources::Reservation;
+use vltava_base::resources::Reservation;
 use vltava_query::Prepared;
 use vltava_sql::ast::{SessionStatement, Statement};
 use vltava_sql::{Column, ColumnType, SqlError, SqlState, TEXT_BYTES_MAX};

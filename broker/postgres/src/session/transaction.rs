@@ -3,7 +3,7 @@
 //! There always is a transaction. Without `BEGIN`, it is implicit, and ends with the Query or at the Sync.
 
 use pgwire::messages::response::TransactionStatus;
-use vltava_node::resources::Reservation;
+use vltava_base::resources::Reservation;
 use vltava_query::{Writes, planted};
 use vltava_sql::ast::{Assignment, SessionStatement};
 use vltava_sql::{SqlError, SqlState};

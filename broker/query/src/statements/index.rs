@@ -66,7 +66,7 @@ impl Runner<'_> {
             self.topics.to_index = None;
             checked?;
         }
-        self.session.complete(self.session.access().create_index(&topic, &key, name.span))??;
+        self.session.complete(self.session.sql().create_index(&topic, &key, name.span))??;
         self.say(format!("index on {topic} created"))?;
         if key.is_empty() {
             self.say("Only conditions on _key use it.".to_owned())?;
@@ -80,7 +80,7 @@ impl Runner<'_> {
         topic: &str,
         inspect: fn(&Plan) -> Option<T>,
     ) -> Result<Option<T>, Stop> {
-        let found = self.session.access().inspect_writer(topic, inspect);
+        let found = self.session.sql().inspect_writer(topic, inspect);
         self.session.wait(self.session.quota.metered(found))
     }
 
@@ -96,7 +96,7 @@ impl Runner<'_> {
             }
             (None, None) => return Err(self.missing_table(name)),
         };
-        self.session.access().check_index_change(&table.topic, name.span)?;
+        self.session.sql().check_index_change(&table.topic, name.span)?;
         let subject = format!("{}-key", table.topic);
         let failed = |reason| SqlError::new(name.span, reason, "try again");
         let key_schema = self.bind(&|topics| topics.schema(&subject).map_err(failed))?;
@@ -137,7 +137,7 @@ impl Runner<'_> {
         let name = &self.table_name(name)?;
         let topic = self.declared(name)?.map_or_else(|| name.text.clone(), |table| table.topic);
         if self.topics.index(&topic).is_some() {
-            self.session.complete(self.session.access().drop_index(&topic, name.span))??;
+            self.session.complete(self.session.sql().drop_index(&topic, name.span))??;
             self.say(format!("index on {topic} dropped"))
         } else if if_exists || self.topics.topic(&topic).is_some() {
             self.say(format!("{} has no index", excerpt(&topic)))
@@ -148,7 +148,7 @@ impl Runner<'_> {
 
     /// A name without `public.`. It first waits for a table that another node may have just created.
     pub(super) fn table_name(&self, written: &TableName) -> Result<Name, Stop> {
-        self.session.wait(self.session.access().await_declarations())??;
+        self.session.wait(self.session.sql().await_declarations())??;
         Ok(without_schema(written, &self.topics)?)
     }
 

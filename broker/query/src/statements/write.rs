@@ -5,13 +5,13 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use tokio::time::Instant;
+use vltava_access::append::RECORD_OVERHEAD_BYTES;
+use vltava_access::visible::is_protected;
+use vltava_base::resources::Use;
 use vltava_findings::text::plural;
 use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::acl::{ResourceType, command};
 use vltava_metadata::security::{Operation, Resource};
-use vltava_node::access::append::RECORD_OVERHEAD_BYTES;
-use vltava_node::access::visible::is_protected;
-use vltava_node::resources::Use;
 use vltava_protocol::ids::TopicId;
 use vltava_sql::answer::{Line, Request};
 use vltava_sql::ast::{Delete, Insert, Statement, TableName};
@@ -171,7 +171,7 @@ impl Runner<'_> {
     }
 
     fn has_other_keys(&mut self, table: &TableName) -> Result<bool, Stop> {
-        self.session.wait(self.session.access().await_declarations())??;
+        self.session.wait(self.session.sql().await_declarations())??;
         let write = self.bind(&|topics| Write::empty(table, topics))?;
         self.session.begin_reading(write.topic(), table.span)?;
         let _place = self.session.admit_check()?;

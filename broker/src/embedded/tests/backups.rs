@@ -41,9 +41,10 @@ async fn periodic_backup_is_reported_and_is_repeated_right_after_a_restore() {
     until(&broker, |it| it.backup.is_some_and(|newest| newest.age_ms.is_some())).await;
     let metrics = broker.node().metrics.encode();
     assert!(metrics.contains("\nvltava_backup_age_seconds "), "{metrics}");
-    assert!(broker.node().backups.freezes.counts().iter().sum::<u64>() > 0);
+    assert!(broker.node().objects.backups.freezes.counts().iter().sum::<u64>() > 0);
 
-    let newest = || broker.node().backups.status().and_then(|(.., status)| status.newest_complete);
+    let newest =
+        || broker.node().objects.backups.status().and_then(|(.., status)| status.newest_complete);
     let before = newest();
     commit(broker.node(), &restore_in(Some(Phase::Ready))).await;
     until(&broker, |overview| overview.backup.is_none()).await;
@@ -71,7 +72,8 @@ async fn freeze_ends_without_a_request_to_thaw() {
         json!({ "Prepare": { "attempt": 1, "saved": [], "excluded": [] } }),
         json!({ "Freeze": { "attempt": 1, "max_ms": 100 } }),
     ] {
-        let response = broker.node().backups.respond(serde_json::from_value(step).unwrap()).await;
+        let response =
+            broker.node().objects.backups.respond(serde_json::from_value(step).unwrap()).await;
         assert_eq!(serde_json::to_value(response).unwrap(), Value::from("Done"));
     }
     assert_eq!(timeout(LIMIT, send(&broker, "t")).await.unwrap(), Some(Offset(1)));

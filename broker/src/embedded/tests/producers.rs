@@ -1,7 +1,7 @@
 //! A client that leaks producers, on a node with room for few of them.
 
+use vltava_access::background::limits::limit_producers;
 use vltava_monitor::collect::all_problems;
-use vltava_node::background::housekeeping::limit_producers;
 
 use super::*;
 

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use serde_json::{from_value, json};
 use tokio::time::timeout;
+use vltava_access::Access;
+use vltava_access::backups::{BackupCall, BackupProgress};
 use vltava_metadata::decide::NewTopic;
 use vltava_metadata::restore::Phase;
-use vltava_node::access::Access;
-use vltava_node::access::backups::{BackupCall, BackupProgress};
 use vltava_node::partition::Partition;
 use vltava_node::peers::request::THIS_NODE;
-use vltava_node::tiering::accept_loss;
+use vltava_objects::tiering::accept_loss;
 use vltava_protocol::ids::{Offset, PartitionIndex};
 
 use super::{LIMIT, send};
@@ -66,7 +66,7 @@ async fn start_tiered(store: &Path) -> Broker {
 async fn loss_is_rejected_if_the_object_is_intact_or_the_store_is_not_mounted() {
     let dir = tempfile::tempdir().unwrap();
     let broker = start_tiered(dir.path()).await;
-    let accept = || accept_loss(broker.node(), partition(&broker), Offset::ZERO);
+    let accept = || accept_loss(&broker.node().objects, partition(&broker), Offset::ZERO);
     assert!(accept().await.unwrap_err().to_string().contains("intact"));
 
     let (prefix, aside) = (dir.path().join(&broker.node().cluster_id), dir.path().join("aside"));
@@ -102,7 +102,7 @@ async fn restore_needs_the_remote_segments_until_it_has_copied_them() {
     std::fs::rename(&aside, &original).unwrap();
 
     restore().await.unwrap();
-    let image = || target.node().follower.image();
+    let image = || target.node().metadata.image();
     until(|| image().restore.as_ref().is_some_and(|it| it.phase == Phase::Ready)).await;
     assert_eq!(*image().sources, [url.replace("file://", "")]);
     access.finish_restore().await.unwrap();

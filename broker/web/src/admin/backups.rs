@@ -7,11 +7,11 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json, Router};
 use serde::Serialize;
+use vltava_access::Access;
+use vltava_access::backups::BackupCall;
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::security::{Caller, Operation, Resource};
 use vltava_monitor::collect::visible::is_protected;
-use vltava_node::access::Access;
-use vltava_node::access::backups::BackupCall;
 
 use super::guard::missing_right;
 use super::pipelines::failed;

@@ -21,12 +21,12 @@ use axum::extract::{MatchedPath, RawPathParams, Request, State};
 use axum::http::{Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use vltava_access::Access;
 use vltava_findings::text;
 use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::acl::{ResourceType, command};
 use vltava_metadata::security::{Caller, Operation, Principal, Resource};
 use vltava_monitor::collect::visible::{RECORDS_HIDDEN, is_protected, shows_records};
-use vltava_node::access::Access;
 
 use crate::http::Requester;
 use crate::http::admission::Turn;

@@ -7,11 +7,11 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json, Router};
 use serde::Deserialize;
 use serde_json::json;
-use vltava_monitor::collect::Collector;
-use vltava_node::access::Access;
-use vltava_node::access::pipeline_control::{
+use vltava_access::Access;
+use vltava_access::pipeline_control::{
     Command, Format, PipelineError, PipelineResult, Reply, StoreQuery,
 };
+use vltava_monitor::collect::Collector;
 use vltava_protocol::ids::Timestamp;
 
 use crate::http::routing::{get, post};

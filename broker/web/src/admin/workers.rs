@@ -10,6 +10,7 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json, Router};
 use serde::Deserialize;
 use serde_json::json;
+use vltava_access::Access;
 use vltava_findings::text;
 use vltava_findings::worker_report::WorkerReport;
 use vltava_metadata::decide::ControlError;
@@ -19,7 +20,6 @@ use vltava_metadata::workers::{CONCURRENCY, TIMEOUT_MS, Worker};
 use vltava_monitor::collect::Collector;
 use vltava_monitor::collect::visible::is_protected;
 use vltava_monitor::collect::worker_deletion::DeleteWorkerError;
-use vltava_node::access::Access;
 
 use super::guard::missing_right;
 use super::pipelines::failed;

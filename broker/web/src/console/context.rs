@@ -10,6 +10,7 @@ use axum::http::request::Parts;
 use axum::http::{Extensions, header};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use vltava_access::Access;
 use vltava_findings::action::Action;
 use vltava_findings::overview::Cluster;
 use vltava_findings::rules::{Commands, Step};
@@ -17,7 +18,6 @@ use vltava_metadata::config::broker::host_and_port;
 use vltava_metadata::security::{Operation, Principal, Resource, TopicKey};
 use vltava_monitor::collect::Collector;
 use vltava_monitor::collect::visible::{RECORDS_HIDDEN, is_protected, shows_records};
-use vltava_node::access::Access;
 
 use super::error::ApiError;
 use crate::http::admission::Turn;

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use axum::body::HttpBody;
 use axum::response::Response;
+use vltava_base::limits::quotas::ClientQuota;
 use vltava_metadata::quotas::QuotaKey;
-use vltava_node::limits::quotas::ClientQuota;
 
 use super::context::RequestContext;
 use super::error::ApiError;

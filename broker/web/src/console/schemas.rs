@@ -5,10 +5,10 @@ use std::time::Duration;
 use axum::extract::Query;
 use axum::{Json, Router};
 use serde::Serialize;
+use vltava_access::Access;
+use vltava_access::schema_decoder::Side;
+use vltava_access::schemas::{Deleted, Level, Listed, Mode, Version};
 use vltava_metadata::security::{Operation, Resource};
-use vltava_node::access::Access;
-use vltava_node::access::schema_decoder::Side;
-use vltava_node::access::schemas::{Deleted, Level, Listed, Mode, Version};
 
 use self::changes::{DeleteSchema, RegisterSchema, SetCompatibility};
 use super::change;

@@ -16,9 +16,9 @@ use bytes::Bytes;
 use hyper::body::Frame;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
+use vltava_base::limits::quotas::HTTP_CLIENT_ID;
+use vltava_base::tasks::WorkTime;
 use vltava_findings::text;
-use vltava_node::limits::quotas::HTTP_CLIENT_ID;
-use vltava_node::tasks::WorkTime;
 use vltava_query::{Capacity, FrontEnd};
 use vltava_sql::answer::{Line, Request};
 

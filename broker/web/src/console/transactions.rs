@@ -5,12 +5,12 @@ use std::cmp::Ordering;
 use axum::extract::{Path, Query};
 use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
+use vltava_access::transaction::AbortTransaction;
 use vltava_coordinator::transaction::records::TransactionState;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::time;
 use vltava_monitor::collect::coordinated::{Gaps, Listing, TransactionEntry, Transactions};
 use vltava_monitor::collect::log_bounds::Place;
-use vltava_node::access::transaction::AbortTransaction;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
 

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use vltava_access::Access;
+use vltava_base::resources::{Exhausted, FixedPool, Pool, PoolLimits, Reservation};
 use vltava_monitor::search::{BUDGET_MS_MAX, OVERRUN_MAX};
-use vltava_node::access::Access;
-use vltava_node::resources::{Exhausted, FixedPool, Pool, PoolLimits, Reservation};
 
 use super::quota::OverQuota;
 

@@ -16,17 +16,17 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use parking_lot::Mutex;
 use ring::hmac;
 use tokio::time::{Instant, timeout};
+use vltava_access::Access;
+use vltava_base::resources::{FixedPool, Pool};
+use vltava_base::tasks::spawn_blocking;
 use vltava_client::security::random;
 use vltava_metadata::MetadataImage;
 use vltava_metadata::security::credentials::User;
 use vltava_metadata::security::{Caller, Principal};
-use vltava_node::access::Access;
-use vltava_node::resources::{FixedPool, Pool};
-use vltava_node::security::login::{LoggedIn, LoginError, Proof, check_of};
-use vltava_node::security::oauth::TokenError;
-use vltava_node::tasks::spawn_blocking;
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::scram::are_equal;
+use vltava_security::login::{LoggedIn, LoginError, Proof, check_of};
+use vltava_security::oauth::TokenError;
 
 use super::requester::{Login, Requester};
 

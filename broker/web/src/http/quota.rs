@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use vltava_access::Access;
+use vltava_base::limits::quotas::{ClientQuota, HTTP_CLIENT_ID};
+use vltava_base::resources::Exhausted;
 use vltava_metadata::limits::{Exceeded, Limit};
 use vltava_metadata::quotas::QuotaKey;
-use vltava_node::access::Access;
-use vltava_node::limits::quotas::{ClientQuota, HTTP_CLIENT_ID};
-use vltava_node::resources::Exhausted;
 
 /// A request waits at most this long for its quota. Waiting occupies one of few connections.
 const WAIT_MAX: Duration = Duration::from_secs(2);

@@ -15,11 +15,11 @@ use std::sync::{Arc, OnceLock};
 use axum::http::Extensions;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
+use vltava_access::Access;
+use vltava_base::limits::connections::{ActiveRequest, Slot};
+use vltava_base::resources::Reservation;
 use vltava_metadata::security::credentials::Secret;
-use vltava_node::access::Access;
-use vltava_node::limits::connections::{ActiveRequest, Slot};
-use vltava_node::resources::Reservation;
-use vltava_node::security::login::LoggedIn;
+use vltava_security::login::LoggedIn;
 
 use super::Client;
 use super::admission::InProgress;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::Bytes;
 use tokio::time::Instant;
-use vltava_node::access::Access;
-use vltava_node::resources::{FixedPool, Pool, Reservation, Use};
+use vltava_access::Access;
+use vltava_base::resources::{FixedPool, Pool, Reservation, Use};
 
 use super::socket::CHECK_INTERVAL;
 

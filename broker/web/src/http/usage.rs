@@ -8,11 +8,11 @@ use axum::extract::{Request, State};
 use axum::http::Extensions;
 use axum::middleware::Next;
 use axum::response::Response;
+use vltava_access::Access;
+use vltava_base::limits::quotas::ClientQuota;
+use vltava_base::resources::Reservation;
+use vltava_base::tasks::WorkTime;
 use vltava_metadata::quotas::QuotaKey;
-use vltava_node::access::Access;
-use vltava_node::limits::quotas::ClientQuota;
-use vltava_node::resources::Reservation;
-use vltava_node::tasks::WorkTime;
 
 use super::ResponseMemory;
 use super::admission::{Turn, Turns};

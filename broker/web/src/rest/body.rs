@@ -12,7 +12,7 @@ use axum::body::{Body, HttpBody};
 use axum::http::{HeaderMap, header};
 use bytes::{Bytes, BytesMut};
 use tokio::time::{Instant, timeout_at};
-use vltava_node::resources::{Pool, Reservation};
+use vltava_base::resources::{Pool, Reservation};
 
 use super::error::RestError;
 

@@ -15,12 +15,12 @@ use std::time::Duration;
 use axum::extract::{Path, RawQuery};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use vltava_access::read::RecordsRead;
+use vltava_access::schema_decoder::Decoder;
+use vltava_base::tasks::spawn_blocking;
 use vltava_client::StartOffset;
 use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::Operation;
-use vltava_node::access::read::RecordsRead;
-use vltava_node::access::schema_decoder::Decoder;
-use vltava_node::tasks::spawn_blocking;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex};
 

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
-use vltava_node::access::schema_decoder::Side;
-use vltava_node::access::schemas::{
+use vltava_access::schema_decoder::Side;
+use vltava_access::schemas::{
     Definition, Deleted, NewSchema, RegistryError, SchemaKey, Schemas, SubjectVersion,
 };
 use vltava_schemas::{Branches, MessageId, Schema, wire};

@@ -9,8 +9,8 @@ use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
-use vltava_node::access::append::NotCommitted;
-use vltava_node::access::schemas::RegistryError;
+use vltava_access::append::NotCommitted;
+use vltava_access::schemas::RegistryError;
 use vltava_protocol::error_code::ErrorCode;
 
 use crate::http::quota::OverQuota;

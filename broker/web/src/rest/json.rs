@@ -6,8 +6,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use vltava_node::access::schema_decoder::{Decoder, Encoded};
-use vltava_node::access::schemas::Listed;
+use vltava_access::schema_decoder::{Decoder, Encoded};
+use vltava_access::schemas::Listed;
 use vltava_schemas::{SchemaType, scan};
 
 use super::error::RestError;

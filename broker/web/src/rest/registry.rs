@@ -1,4 +1,4 @@
-//! The API of Confluent's Schema Registry, on top of [`Schemas`](vltava_node::access::schemas::Schemas).
+//! The API of Confluent's Schema Registry, on top of [`Schemas`](vltava_access::schemas::Schemas).
 //!
 //! ```text
 //! route ─> content types ─> login ─> body ─> handler ─> response

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use serde_json::Value;
+use vltava_access::Access;
+use vltava_access::schema_decoder::Side;
+use vltava_access::schemas::SubjectVersion;
 use vltava_metadata::image::TopicImage;
 use vltava_metadata::quotas::QuotaKey;
-use vltava_node::access::Access;
-use vltava_node::access::schema_decoder::Side;
-use vltava_node::access::schemas::SubjectVersion;
 use vltava_schemas::Branches;
 
 use super::encoding::{Choice, Encoding, Source};

@@ -25,10 +25,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
+use vltava_access::schema_decoder::Side;
 use vltava_metadata::config::topic::TOPIC_KEYS;
 use vltava_metadata::image::TopicImage;
 use vltava_metadata::security::{Operation, Resource, TopicKey};
-use vltava_node::access::schema_decoder::Side;
 use vltava_protocol::ids::PartitionIndex;
 
 use super::encoding::{Choice, Encoding, Source, Unencoded, encode, slice};

@@ -35,9 +35,9 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tokio::time::Instant;
+use vltava_access::schema_decoder::Side;
 use vltava_metadata::security::Operation;
 use vltava_metadata::time;
-use vltava_node::access::schema_decoder::Side;
 use vltava_protocol::ids::Timestamp;
 
 use super::body::{BODY_BYTES_MAX, BODY_TIME_MAX, Incoming};

@@ -9,8 +9,9 @@ use bytes::Bytes;
 use vltava_protocol::ids::{Offset, Timestamp};
 
 use super::execution::Execution;
-use crate::log_access::capacity::{Permit, Permits};
+use crate::log_access::capacity::Permit;
 use crate::log_access::{AppendError, PartitionAccess, Pending, Position};
+use crate::permits::Permits;
 use crate::runtime::store_request::StoreReply;
 use crate::state::changelog;
 use crate::state::output::Output;

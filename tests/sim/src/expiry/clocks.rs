@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
-use vltava_node::clock::Clock;
+use vltava_base::clock::Clock;
 use vltava_node::peers::clocks::compare_clocks;
 use vltava_protocol::ids::{self, Timestamp};
 

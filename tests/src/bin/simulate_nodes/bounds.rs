@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use vltava_node::Node;
-use vltava_node::resources::Use;
+use vltava_access::Node;
+use vltava_base::resources::Use;
 
 use crate::checks::RECOVERY_MAX;
 use crate::world::World;

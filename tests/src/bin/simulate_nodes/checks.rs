@@ -102,8 +102,8 @@ pub(crate) fn all_agree(world: &mut World) -> Result<(), String> {
     world.run_until(FAILOVER_MAX, |world| {
         let nodes = world.members().into_iter().map(|index| world.node(index));
         let nodes: Vec<_> = nodes.collect::<Option<_>>().ok_or("a node is down")?;
-        let image = nodes[0].follower.image();
-        if let Some(node) = nodes.iter().find(|node| node.follower.image() != image) {
+        let image = nodes[0].metadata.image();
+        if let Some(node) = nodes.iter().find(|node| node.metadata.image() != image) {
             return Err(format!(
                 "nodes {} and {} have different metadata",
                 nodes[0].node_id, node.node_id

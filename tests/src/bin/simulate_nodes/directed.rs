@@ -5,13 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use vltava_access::{Access, Node};
+use vltava_base::clock::Clock;
+use vltava_base::resources::Use;
 use vltava_client::admin::{ConfigChange, Resource};
 use vltava_client::{Outgoing, Producer, ProducerOptions};
 use vltava_metadata::security::Caller;
-use vltava_node::Node;
-use vltava_node::access::Access;
-use vltava_node::clock::Clock;
-use vltava_node::resources::Use;
 use vltava_protocol::ids::PartitionIndex;
 
 use crate::checks::{self, FAILOVER_MAX, RECOVERY_MAX};
@@ -150,7 +149,7 @@ pub(crate) fn slow_repair(world: &mut World) -> Result<(), String> {
         }
     });
     world.run_until(2 * FAILOVER_MAX, |_| {
-        let image = node.follower.image();
+        let image = node.metadata.image();
         let topic = image.topic(DAMAGED).ok_or("the topic is lost")?;
         let is_assigned = |replica| topic.partitions.iter().any(|it| it.node_of(replica).is_some());
         match damaged.iter().filter(|it| is_assigned(it.replica_id())).count() {
@@ -243,7 +242,7 @@ fn drain(world: &mut World, machine: usize) -> Result<(), String> {
 
 /// Whether the metadata of `node` assigns a replica of a topic to a machine.
 fn hosts_replica(node: &Node, machine: usize) -> bool {
-    let image = node.follower.image();
+    let image = node.metadata.image();
     let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
     partitions.any(|partition| partition.replica_on(node_id(machine)).is_some())
 }

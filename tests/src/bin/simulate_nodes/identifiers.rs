@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use vltava_access::schema_calls::Call;
+use vltava_access::schemas::{Definition, NewSchema, RegistryError, SubjectVersion};
+use vltava_base::clock::Clock;
 use vltava_client::coordinator::CoordinatorKey;
 use vltava_client::{Client, ClientError, Outgoing, Producer, ProducerOptions, Versions};
 use vltava_metadata::{ClusterVersion, MetadataImage};
-use vltava_node::access::schema_calls::Call;
-use vltava_node::access::schemas::{Definition, NewSchema, RegistryError, SubjectVersion};
-use vltava_node::clock::Clock;
 use vltava_protocol::ids::{LeaderEpoch, PartitionIndex};
 use vltava_protocol::messages::{InitProducerIdRequest, StrBytes};
 
@@ -74,7 +74,7 @@ impl Identifiers {
     pub(crate) fn note_used(&mut self, world: &World) {
         for machine in world.members() {
             for (kind, value) in
-                world.node(machine).iter().flat_map(|it| counters(&it.follower.image()))
+                world.node(machine).iter().flat_map(|it| counters(&it.metadata.image()))
             {
                 let highest = self.counters.entry(kind).or_default();
                 *highest = value.max(*highest);

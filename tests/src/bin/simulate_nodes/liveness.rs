@@ -72,7 +72,7 @@ fn begin(world: &mut World, faults: &[(Fault, usize)]) -> Result<bool, String> {
     world.run_for(DETECTION)?;
     let (since, mut has_outage) = (system::now(), false);
     let committed = world.run_until(FAILOVER_MAX.saturating_sub(DETECTION), |world| {
-        let (image, ledger) = (witness.follower.image(), world.ledger.borrow());
+        let (image, ledger) = (witness.metadata.image(), world.ledger.borrow());
         let topic = image.topic(TOPIC).ok_or("the topic is lost")?;
         for (partition, assigned) in PARTITIONS.into_iter().zip(&topic.partitions) {
             let has_committed = |writer| ledger.has_committed_since(writer, partition, since);
@@ -91,7 +91,7 @@ fn begin(world: &mut World, faults: &[(Fault, usize)]) -> Result<bool, String> {
     if has_outage {
         world.run_for(OUTAGE)?;
     }
-    let image = witness.follower.image();
+    let image = witness.metadata.image();
     let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
     Ok(partitions.any(|partition| !has_majority(partition, &faulty)))
 }

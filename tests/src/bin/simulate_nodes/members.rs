@@ -146,7 +146,7 @@ fn drained_node(world: &mut World, _: &mut Random) -> Result<(), String> {
     world.machines[0].failure.take();
     fails_to_start(world, 0, "node 1 was removed from the cluster")?;
     world.machines[0].is_removed = true;
-    let image = world.node(1).ok_or("node 2 is down")?.follower.image();
+    let image = world.node(1).ok_or("node 2 is down")?.metadata.image();
     let mut partitions = image.topics().flat_map(|topic| topic.partitions.iter());
     match partitions.find(|it| it.replicas.len() != 3 || it.replica_on(node_id(0)).is_some()) {
         Some(partition) => Err(format!("after the removal of node 1, there is {partition:?}")),

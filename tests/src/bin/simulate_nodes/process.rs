@@ -15,8 +15,8 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, LocalSet, yield_now};
+use vltava_base::host::{self, Host, Output};
 use vltava_client::net;
-use vltava_node::host::{self, Host, Output};
 
 use crate::history::{self, Random};
 use crate::network::{Interface, Network};

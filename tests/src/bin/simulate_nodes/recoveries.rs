@@ -8,11 +8,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use vltava_base::clock::Clock;
 use vltava_client::admin::Resource;
 use vltava_client::{Client, ClientError};
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::recovery::{Condition, PartitionPlan, Plan, RecoveryCall, Remedy};
-use vltava_node::clock::Clock;
 use vltava_node::partition::admission::Writer;
 use vltava_protocol::ids::{Offset, PartitionIndex};
 use vltava_protocol::record::validate::Validated;
@@ -183,7 +183,7 @@ impl Disaster {
         recovery.recover_metadata(world)?;
         let mut image = None;
         world.run_until(RECOVERY_MAX, |world| {
-            image = world.node(survivor).map(|node| node.follower.image());
+            image = world.node(survivor).map(|node| node.metadata.image());
             image.as_ref().map(drop).ok_or_else(|| "the survivor is not registered".to_owned())
         })?;
         identifiers.check_counters(&image.expect("the survivor is registered"))?;

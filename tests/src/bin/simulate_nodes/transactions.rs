@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use tokio::time::sleep;
+use vltava_access::Access;
 use vltava_client::ConsumedRecord;
 use vltava_metadata::security::Operation;
-use vltava_node::access::Access;
 use vltava_protocol::ids::PartitionIndex;
 use vltava_sql::write::Record;
 

@@ -8,13 +8,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use vltava_access::Access;
+use vltava_base::clock::Clock;
 use vltava_client::admin::{ConfigChange, NewTopic, Resource};
 use vltava_client::{
     Client, ClientError, ConsumedRecord, EARLIEST, Outgoing, Producer, ProducerOptions,
 };
 use vltava_metadata::security::Operation;
-use vltava_node::access::Access;
-use vltava_node::clock::Clock;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence};
 use vltava_protocol::record::{BatchBuilder, BatchFields, Codec};

@@ -1,7 +1,7 @@
 //! Backups in a bucket of a real S3 server.
 
-use vltava_node::store::{Keys, StoreConfig, StoreUrl, Stores};
-use vltava_node::telemetry::metrics::StoreMetrics;
+use vltava_base::telemetry::metrics::StoreMetrics;
+use vltava_objects::object_store::{Keys, ObjectStores, StoreConfig, StoreUrl};
 use vltava_tests::harness::cluster::LoadedCluster;
 use vltava_tests::harness::reader::read_topic;
 use vltava_tests::harness::s3::{Fault, Proxy, Server};
@@ -12,7 +12,7 @@ use vltava_tests::harness::{
 use super::{CREDENTIALS, Cli, FREEZE_MS_MAX, SECRET_KEY, UNREACHABLE, expect_failure, start_with};
 
 #[allow(clippy::unwrap_used, reason = "it is a part of the node's unit tests")]
-#[path = "../../../../broker/node/src/store/tests/conformance.rs"]
+#[path = "../../../../broker/objects/src/object_store/tests/conformance.rs"]
 mod conformance;
 
 /// No server listens here.
@@ -33,8 +33,12 @@ pub(super) fn add(suite: &mut Suite) {
 fn bucket_behaves_like_every_store(server: &Server) -> Tested {
     let config = StoreConfig { endpoint: Some(server.endpoint()), ..StoreConfig::default() };
     let variables = CREDENTIALS.map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let stores =
-        Stores::with_variables(config, Keys::default(), StoreMetrics::default(), variables.into());
+    let stores = ObjectStores::with_variables(
+        config,
+        Keys::default(),
+        StoreMetrics::default(),
+        variables.into(),
+    );
     let store = stores.open(&server.create_store()?.parse::<StoreUrl>()?);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(conformance::check(&*store));

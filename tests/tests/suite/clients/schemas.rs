@@ -11,7 +11,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use vltava_node::security::setup::Setup;
+use vltava_security::setup::Setup;
 use vltava_tests::harness::broker::Addresses;
 use vltava_tests::harness::{
     BrokerOptions, Cluster, RawClient, Tested, paths, process, requests, toolchain,

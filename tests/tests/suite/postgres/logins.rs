@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
-use vltava_node::security::setup::write_file;
+use vltava_security::setup::write_file;
 use vltava_tests::harness::authority::{Authority, Profile};
 use vltava_tests::harness::issuer::Issuer;
 use vltava_tests::harness::{Broker, BrokerOptions, Suite, Tested};

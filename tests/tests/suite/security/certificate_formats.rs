@@ -5,9 +5,9 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use vltava_base::clock::Clock;
 use vltava_metadata::config::listeners::ClientAuth;
-use vltava_node::clock::Clock;
-use vltava_node::security::tls::{TlsError, TlsFiles};
+use vltava_security::tls::{TlsError, TlsFiles};
 use vltava_tests::harness::{Tested, paths, process};
 
 const DEADLINE: Duration = Duration::from_mins(2);

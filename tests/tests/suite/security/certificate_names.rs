@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use vltava_node::security::tls::{MappingRules, distinguished_name};
+use vltava_security::tls::{MappingRules, distinguished_name};
 use vltava_tests::harness::{Tested, process, rounds, seed, toolchain};
 
 const DEADLINE: Duration = Duration::from_mins(3);

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use vltava_node::security::setup::write_file;
+use vltava_security::setup::write_file;
 use vltava_tests::harness::{Broker, BrokerOptions, RawClient, Tested, requests};
 
 use super::commands::run_as;

@@ -10,8 +10,8 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use tempfile::TempDir;
-use vltava_node::security::setup::write_file;
-use vltava_node::security::tls::provider;
+use vltava_client::security::provider;
+use vltava_security::setup::write_file;
 use vltava_tests::harness::authority::{Authority, Issued, Profile};
 use vltava_tests::harness::{Broker, BrokerOptions, Suite, Tested, eventually, paths, process};
 

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use vltava_node::security::setup::{PRIVATE, Setup, write_file};
+use vltava_security::setup::{PRIVATE, Setup, write_file};
 use vltava_tests::harness::authority::{Authority, Profile};
 use vltava_tests::harness::broker::Addresses;
 use vltava_tests::harness::cluster::LoadedCluster;

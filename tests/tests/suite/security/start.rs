@@ -5,8 +5,8 @@ use vltava::start::{self, SealedTopics};
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::broker::{ClusterFlags, Flags};
 use vltava_metadata::config::settings::Settings;
-use vltava_node::security::setup::write_file;
 use vltava_protocol::ids::NodeId;
+use vltava_security::setup::write_file;
 use vltava_tests::harness::{
     Broker, BrokerOptions, RawBatch, RawClient, Suite, Tested, eventually, now_ms, paths, requests,
 };

@@ -5,12 +5,12 @@
 
 use std::collections::HashMap;
 
+use vltava_base::clock::Clock;
 use vltava_client::group::{GroupDescription, GroupMember};
 use vltava_client::{Client, ClusterTopic};
 use vltava_findings::group_report::{
     CoordinatorReport, GroupReport, MemberReport, OffsetReport, TopicReport,
 };
-use vltava_node::clock::Clock;
 use vltava_protocol::ids::Timestamp;
 
 use crate::group::position::{Position, positions, topics_of};

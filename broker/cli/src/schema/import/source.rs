@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use vltava_access::schemas::{Config, Definition, Mode};
 use vltava_client::http::{self, HttpResponse, percent_encoded};
 use vltava_client::security::ClientSecurity;
 use vltava_client::waiting::Wait;
 use vltava_findings::text::excerpt;
-use vltava_node::access::schemas::{Config, Definition, Mode};
 
 use super::super::registry::ALL_CONTEXTS;
 use super::{Subject, Version};

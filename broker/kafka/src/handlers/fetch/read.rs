@@ -1,7 +1,7 @@
 //! Reading one partition for a Fetch, and the size limit that all partitions share.
 
 use tracing::warn;
-use vltava_node::access::Access;
+use vltava_access::Access;
 use vltava_node::partition::committed::Isolation;
 use vltava_node::partition::{Leadership, Partition};
 use vltava_protocol::error_code::ErrorCode;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use vltava_node::access::Endpoint;
+use vltava_access::Endpoint;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, TopicId, TopicName};
 use vltava_protocol::messages::fetch::{

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use vltava_node::access::LeaderHint;
+use vltava_access::LeaderHint;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::messages::produce_response::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse,

@@ -6,10 +6,10 @@
 
 use std::collections::HashSet;
 
+use vltava_access::transaction::VerifiedTransaction;
 use vltava_coordinator::transaction::records::TransactionPartition;
 use vltava_coordinator::transaction::request::Producer;
 use vltava_metadata::security::{Operation, Resource};
-use vltava_node::access::transaction::VerifiedTransaction;
 use vltava_node::partition::Partition;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicId};

@@ -6,7 +6,7 @@
 //! the content of its record, so that it does not block others. A topic that refuses even that would refuse
 //! all of them, so they wait.
 //!
-//! Each copy needs a permit ([`vltava_node::access::dead_letters`]). Without one, the records wait, whereas
+//! Each copy needs a permit ([`vltava_access::dead_letters`]). Without one, the records wait, whereas
 //! Kafka drops them.
 
 use std::sync::Arc;
@@ -15,15 +15,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
+use vltava_access::Access;
+use vltava_access::dead_letters::CopyDenied;
+use vltava_base::tasks;
 use vltava_coordinator::group::share::request::{SetAside, ShareRequest};
 use vltava_coordinator::group::share::run::Reason;
 use vltava_coordinator::replay::ReplayError;
 use vltava_metadata::security::{Caller, Operation};
-use vltava_node::access::Access;
-use vltava_node::access::dead_letters::CopyDenied;
 use vltava_node::partition::Partition;
 use vltava_node::partition::committed::Isolation;
-use vltava_node::tasks;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, ProducerEpoch, ProducerId, Sequence};
 use vltava_protocol::record::batch::split_batches;

@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
+use vltava_access::listener::ClientConnection;
+use vltava_access::{Access, Group};
+use vltava_base::tasks;
 use vltava_coordinator::group::ids::TopicIdPartition;
 use vltava_coordinator::group::share::request::{
     AcknowledgeType, Acknowledgement, Acquired, MemberRequest, PartitionRequest, SessionEnd,
@@ -15,12 +18,9 @@ use vltava_coordinator::group::share::settings::ShareSettings;
 use vltava_coordinator::replay::ReplayError;
 use vltava_metadata::config::offset_reset::OffsetReset;
 use vltava_metadata::security::Operation;
-use vltava_node::access::{Access, Group};
-use vltava_node::listener::ClientConnection;
 use vltava_node::partition::Partition;
 use vltava_node::partition::committed::Isolation;
 use vltava_node::router::{FailedAttempt, Retry};
-use vltava_node::tasks;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, Timestamp};
 use vltava_protocol::messages::share::RENEWALS_FROM;

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use vltava_node::Node;
+use vltava_access::Node;
 use vltava_protocol::format::stable_hash;
 
 use super::point::{Key, Kind, Metric, Values};
@@ -121,7 +121,7 @@ fn greatest_lags(node: &Node, groups: &[GroupProgress]) -> Vec<(Key, Option<i64>
             *greatest = greater(*greatest, sum(partitions));
         }
     }
-    let image = node.follower.image();
+    let image = node.metadata.image();
     let topics = topics.into_iter().filter(|(_, lag)| *lag != Some(0));
     let topics = topics.filter_map(|(name, lag)| Some((Key::topic(image.topic(name)?.id), lag)));
     topics.chain([(Key::cluster(), cluster)]).collect()

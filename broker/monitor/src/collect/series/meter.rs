@@ -2,9 +2,9 @@
 
 use std::collections::{HashMap, HashSet};
 
+use vltava_access::Node;
+use vltava_base::telemetry::metrics::bucket_of;
 use vltava_metadata::image::TopicKind;
-use vltava_node::Node;
-use vltava_node::telemetry::metrics::bucket_of;
 use vltava_protocol::format::stable_hash;
 use vltava_protocol::ids::TopicId;
 use vltava_streams::{Pipeline, PipelineStatus, TaskInfo};

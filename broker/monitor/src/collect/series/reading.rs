@@ -3,7 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
-use vltava_node::telemetry::metrics::{BUCKETS, FIRST_BUCKET_US};
+use vltava_base::telemetry::metrics::{BUCKETS, FIRST_BUCKET_US};
 
 use super::point::{Key, Values};
 
@@ -121,7 +121,7 @@ impl Slices {
 
 #[cfg(test)]
 mod tests {
-    use vltava_node::telemetry::metrics::bucket_of;
+    use vltava_base::telemetry::metrics::bucket_of;
 
     use super::*;
 

@@ -6,9 +6,9 @@
 //! | its calls, and why it is unavailable, which may name its host | see [`Metadata::visible_worker`] |
 //! | why a call has failed | the same, and permission to read the records that the reason may quote |
 
+use vltava_access::Metadata;
+use vltava_access::visible::{ERROR_HIDDEN, TOPIC_HIDDEN, replace, worker_denial};
 use vltava_findings::stats::{NodeStats, WaitKind};
-use vltava_node::access::Metadata;
-use vltava_node::access::visible::{ERROR_HIDDEN, TOPIC_HIDDEN, replace, worker_denial};
 
 const WAIT_HIDDEN: &str = "it waits for a worker";
 

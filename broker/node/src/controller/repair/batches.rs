@@ -17,6 +17,7 @@ use base64::engine::general_purpose::STANDARD;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot::{self, error::TryRecvError};
+use vltava_base::tasks::{self, Task};
 use vltava_metadata::decide::Damaged;
 use vltava_protocol::ids::NodeId;
 use vltava_storage::ids::{LogIndex, ReplicaId};
@@ -27,7 +28,6 @@ use crate::partition::damage::verify_repaired;
 use crate::partitions::Partitions;
 use crate::peer_request;
 use crate::peers::Peers;
-use crate::tasks::{self, Task};
 
 /// How often a log is searched again while its damage cannot be repaired. It may have new damage.
 const SEARCH_EVERY: Duration = Duration::from_hours(1);

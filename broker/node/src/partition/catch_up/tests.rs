@@ -1,6 +1,7 @@
 //! A lone voter with a log of several segments, and two learners on nodes to which it has no link.
 
 use tokio::time::timeout;
+use vltava_base::telemetry::metrics::RaftMetrics;
 use vltava_metadata::config::layers::{Layers, Overrides};
 use vltava_metadata::config::settings::Settings;
 use vltava_metadata::config::topic::TopicConfig;
@@ -24,7 +25,6 @@ use crate::log_dir::{LogDir, LogDirConfig, OpenedLogDir};
 use crate::partition::Identity;
 use crate::peers::Peers;
 use crate::peers::identity::NodeIdentity;
-use crate::telemetry::metrics::RaftMetrics;
 
 /// Longer than any step takes on a busy machine.
 const TIMEOUT: Duration = Duration::from_mins(1);

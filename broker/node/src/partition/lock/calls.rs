@@ -17,7 +17,7 @@ use crate::wakeups;
 
 impl Partition {
     /// Runs a call without output under the lock. It does not count as activity of a quiescent group.
-    pub(crate) fn with_replica<R>(&self, call: impl FnOnce(&mut Replica<Sender>) -> R) -> R {
+    pub fn with_replica<R>(&self, call: impl FnOnce(&mut Replica<Sender>) -> R) -> R {
         let mut guard = self.replica.lock();
         match catch_unwind(AssertUnwindSafe(|| call(&mut guard.locked.replica))) {
             Ok(result) => result,

@@ -1,12 +1,12 @@
 use bytes::{Bytes, BytesMut};
 use rand::{RngExt, SeedableRng};
 use tokio::io::{AsyncReadExt, DuplexStream};
+use vltava_base::clock::Clock;
 use vltava_replication::codec::decode;
 use vltava_storage::ids::{LogIndex, ReplicaId};
 
 use super::deferred_commits::SWEEP_INTERVAL;
 use super::*;
-use crate::clock::Clock;
 use crate::peers::link::send_frame;
 
 fn chunk(to: u64, bytes: usize) -> PeerMessage {

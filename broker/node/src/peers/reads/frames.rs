@@ -21,11 +21,11 @@ use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use vltava_metadata::security::Caller;
+use vltava_port::log_access::remote::{Continuity, Fetched, ReadError, ReadState};
+use vltava_port::log_access::{Position, Role, View};
 use vltava_protocol::format::from_json;
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
 use vltava_replication::codec::FRAME_BYTES_MAX;
-use vltava_streams::log_access::remote::{Continuity, Fetched, ReadError, ReadState};
-use vltava_streams::log_access::{Position, Role, View};
 
 const LENGTH_BYTES: usize = size_of::<u32>();
 const CANCEL_BYTES: usize = 8;

@@ -14,15 +14,15 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufWriter};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
+use vltava_base::resources::{FixedPool, Pool, Reservation};
+use vltava_base::tasks;
 use vltava_metadata::security::Caller;
-use vltava_streams::log_access::PartitionAccess;
-use vltava_streams::log_access::remote::{ReadError, ReadState};
+use vltava_port::log_access::PartitionAccess;
+use vltava_port::log_access::remote::{ReadError, ReadState};
 
 use super::frames::{PING, RECORDS_BYTES_MAX, REQUEST_BYTES_MAX, Read, Request, encode_response};
 use super::{Opened, READS_MAX};
 use crate::peers::intake::Intake;
-use crate::resources::{FixedPool, Pool, Reservation};
-use crate::tasks;
 
 // The reads of clients leave room for the largest read of a pipeline.
 const _: () = assert!(RECORDS_BYTES_MAX <= FixedPool::PeerTransitBytes.limits(1).reserve);

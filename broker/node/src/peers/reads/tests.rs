@@ -4,17 +4,15 @@ use bytes::{BufMut, Bytes};
 use tokio::io::DuplexStream;
 use tokio::sync::Semaphore;
 use uuid::Uuid;
+use vltava_base::limits::request_memory::RequestMemory;
 use vltava_metadata::security::Principal;
+use vltava_port::log_access::remote::{Continuity, Fetched};
+use vltava_port::log_access::{AppendError, PartitionAccess, Pending, Position, Role, View, Watch};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
-use vltava_streams::log_access::remote::{Continuity, Fetched};
-use vltava_streams::log_access::{
-    AppendError, PartitionAccess, Pending, Position, Role, View, Watch,
-};
 
 use super::frames::{RECORDS_BYTES_MAX, encode_response};
 use super::*;
-use crate::limits::request_memory::RequestMemory;
 use crate::peers::intake::Intake;
 
 const TOPIC: TopicId = TopicId(Uuid::from_u128(7));

@@ -8,12 +8,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::Instant;
+use vltava_base::resources::{Pool, Reservation};
 use vltava_client::stream::Stream;
 use vltava_metadata::security::Principal;
 
 use crate::peers::identity::NodeIdentity;
 use crate::peers::listener::{REQUEST_TIME_MAX, REQUESTS_MAX};
-use crate::resources::{Pool, Reservation};
 
 /// How long after its handshake a connection may start a request. So the checks of the handshake are recent,
 /// and the listener does not close the connection as idle while a request is under way.

@@ -3,9 +3,9 @@ use rand_chacha::ChaCha8Rng;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
+use vltava_security::setup::{PRIVATE, write_file};
 
 use super::*;
-use crate::security::setup::{PRIVATE, write_file};
 
 /// The TLS of a node with a new data directory. Each letter stands for a secret.
 pub(in crate::peers) struct TestTls {
@@ -105,7 +105,7 @@ async fn nodes_connect_exactly_if_they_have_a_secret_in_common() {
 #[test]
 fn authority_of_a_secret_matches_its_sample() {
     let mut samples = vltava_samples::Samples::new("node-authority");
-    let secrets = crate::security::secrets::parse(lines("a").as_bytes()).unwrap();
+    let secrets = vltava_security::secrets::parse(lines("a").as_bytes()).unwrap();
     samples.text("id", secrets[0].id());
     samples.bytes("key", &secrets[0].derive(AUTHORITY));
     samples.text("name", NODE_NAME);

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
+use vltava_access::group_changes::GroupChange;
 use vltava_findings::text::plural;
 use vltava_metadata::security::Operation;
 use vltava_monitor::collect::queries::SetAsideList;
-use vltava_node::access::group_changes::GroupChange;
 
 use super::target;
 use crate::console::change::{Change, Effect, Preview};

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use serde::Deserialize;
+use vltava_access::group_changes::{GroupChange, TopicOffsets};
 use vltava_client::group::scope::Scope;
 use vltava_findings::group_report::SharedReport;
 use vltava_findings::text::plural;
 use vltava_metadata::security::Operation;
 use vltava_monitor::collect::queries::SetAsideList;
-use vltava_node::access::group_changes::{GroupChange, TopicOffsets};
 use vltava_protocol::ids::{Offset, PartitionIndex};
 
 use super::target;

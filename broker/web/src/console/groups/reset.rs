@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, HashMap};
 use axum::Json;
 use axum::extract::{Path, Query};
 use serde::{Deserialize, Serialize};
+use vltava_access::group_changes::{GroupChange, TopicOffsets};
 use vltava_client::group::reset::{LogBounds, SHARE_GROUP_WARNING, Target};
 use vltava_coordinator::group::pipelines::{PROTECTED_REASON, is_own_repartition};
 use vltava_findings::group_report::GroupReport;
@@ -22,7 +23,6 @@ use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::time;
 use vltava_monitor::collect::log_bounds::{Bounds, PARTITIONS_MAX, Place};
 use vltava_monitor::collect::queries::SetAsideList;
-use vltava_node::access::group_changes::{GroupChange, TopicOffsets};
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
 
 use super::target::{self, is_queue};

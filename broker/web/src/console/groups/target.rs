@@ -1,5 +1,6 @@
 //! What all changes of a group share: the group, the partitions that a form names, and the refusals.
 
+use vltava_access::group_changes::GroupChange;
 use vltava_client::group::protocol::Partitions;
 use vltava_client::group::scope::Scope;
 use vltava_client::group::share::SHARE;
@@ -10,7 +11,6 @@ use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::shell::{argument, option};
 use vltava_monitor::collect::log_bounds::PARTITIONS_MAX;
 use vltava_monitor::collect::queries::SetAsideList;
-use vltava_node::access::group_changes::GroupChange;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::PartitionIndex;
 

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use serde::Deserialize;
+use vltava_access::Action;
+use vltava_access::schema_decoder::Side;
 use vltava_findings::text::{self, plural};
 use vltava_metadata::audit::Outcome;
 use vltava_metadata::config::topic::TopicConfig;
 use vltava_metadata::image::{TopicImage, TopicKind};
 use vltava_metadata::security::Operation;
 use vltava_metadata::shell::{argument, option};
-use vltava_node::access::Action;
-use vltava_node::access::schema_decoder::Side;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::PartitionIndex;
 use vltava_protocol::record::batch::BATCH_HEADER_BYTES;

@@ -3,13 +3,13 @@
 //! A deletion is always soft, so records stay readable. Only `vltava schema delete` can make it permanent.
 
 use serde::Deserialize;
-use vltava_findings::text;
-use vltava_metadata::security::{Operation, Resource};
-use vltava_metadata::shell::{argument, option, word};
-use vltava_node::access::schemas::{
+use vltava_access::schemas::{
     Config, Definition, Deleted, Level, Listed, Mode, NewSchema, Reference, RegistryError, Schemas,
     Version, names,
 };
+use vltava_findings::text;
+use vltava_metadata::security::{Operation, Resource};
+use vltava_metadata::shell::{argument, option, word};
 use vltava_schemas::SchemaType;
 
 use super::error::optional;

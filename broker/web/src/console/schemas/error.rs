@@ -1,7 +1,7 @@
 //! The errors of the registry on a page.
 
+use vltava_access::schemas::RegistryError;
 use vltava_findings::text;
-use vltava_node::access::schemas::RegistryError;
 
 use crate::console::error::ApiError;
 

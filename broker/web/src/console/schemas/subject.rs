@@ -6,10 +6,10 @@ use axum::Json;
 use axum::extract::Query;
 use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
-use vltava_metadata::security::{Operation, Resource};
-use vltava_node::access::schemas::{
+use vltava_access::schemas::{
     Deleted, Level, Listed, Mode, Reference, RegistryError, Schemas, SubjectVersion, Version, names,
 };
+use vltava_metadata::security::{Operation, Resource};
 use vltava_schemas::Schema;
 
 use super::error::optional;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::Query;
 use serde::{Deserialize, Serialize};
+use vltava_access::Access;
 use vltava_findings::rules::Commands;
 use vltava_findings::text::{self, name};
 use vltava_metadata::MetadataImage;
@@ -18,7 +19,6 @@ use vltava_metadata::security::acl::{
     USER, WILDCARD,
 };
 use vltava_metadata::shell;
-use vltava_node::access::Access;
 
 use super::consequences::{Transition, pattern_text, resource_text};
 use super::rights::{self, Enforcement, blocking};

@@ -4,6 +4,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
+use vltava_access::{Access, Metadata};
 use vltava_findings::text::{self, name, plural};
 use vltava_metadata::MetadataImage;
 use vltava_metadata::security::acl::command::word;
@@ -11,7 +12,6 @@ use vltava_metadata::security::acl::{
     AclBinding, Authorization, PatternType, Permission, ResourceType, SECRET_PREFIX, USER, WILDCARD,
 };
 use vltava_metadata::security::{Caller, Operation, Policy, Principal, Resource};
-use vltava_node::access::{Access, Metadata};
 
 use super::rights::{Enforcement, strict_policy};
 

@@ -6,6 +6,8 @@ use std::collections::HashMap;
 use axum::Json;
 use axum::extract::Query;
 use serde::{Deserialize, Serialize};
+use vltava_access::Access;
+use vltava_base::limits::quotas::HTTP_CLIENT_ID;
 use vltava_findings::quotas::{THROTTLED_CLIENTS_MAX, ThrottledClient, parse_rate, rate_text};
 use vltava_findings::rules::Commands;
 use vltava_findings::text::{self, name};
@@ -18,8 +20,6 @@ use vltava_metadata::quotas::{
 use vltava_metadata::security::{Operation, Resource, acl};
 use vltava_metadata::shell;
 use vltava_monitor::collect::Responses;
-use vltava_node::access::Access;
-use vltava_node::limits::quotas::HTTP_CLIENT_ID;
 
 use super::rights::{self, blocking};
 use crate::console::change::{Change, Effect, Preview};

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use serde::Serialize;
+use vltava_access::{Access, Metadata};
+use vltava_base::tasks::spawn_blocking;
 use vltava_metadata::MetadataImage;
 use vltava_metadata::security::{Operation, Policy, Resource};
-use vltava_node::access::{Access, Metadata};
-use vltava_node::tasks::spawn_blocking;
 
 use crate::console::context::RequestContext;
 use crate::console::error::ApiError;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::Query;
 use serde::{Deserialize, Serialize};
+use vltava_access::Access;
 use vltava_findings::text::{self, name, plural};
 use vltava_metadata::MetadataImage;
 use vltava_metadata::decide::security::{CredentialChanges, alter_users};
@@ -17,8 +18,7 @@ use vltava_metadata::security::acl::{USER, WILDCARD};
 use vltava_metadata::security::credentials::{PASSWORD_BYTES_MAX, User, check_name};
 use vltava_metadata::security::{Operation, Principal, Resource};
 use vltava_metadata::statements::{Phase, REBUILD_INFIX};
-use vltava_node::access::Access;
-use vltava_node::security::login::credentials_of;
+use vltava_security::login::credentials_of;
 
 use super::consequences::Transition;
 use super::rights::{self, Enforcement, blocking, strict_policy};

@@ -1,8 +1,8 @@
 //! The replicas of a partition, as this node knows them from the metadata and from the leaders.
 
 use serde::Serialize;
+use vltava_access::Access;
 use vltava_metadata::image::{PartitionImage, TopicImage};
-use vltava_node::access::Access;
 use vltava_protocol::ids::PartitionIndex;
 
 #[derive(Debug, Serialize)]

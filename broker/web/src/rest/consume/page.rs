@@ -7,10 +7,10 @@ use std::borrow::Cow;
 use std::io::{self, Write};
 
 use serde::{Serialize, Serializer};
+use vltava_access::read::{LOG_BYTES_MAX, RecordsRead};
+use vltava_access::schema_decoder::{Decoder, Encoded, Side};
+use vltava_access::schemas::SchemaKey;
 use vltava_metadata::time;
-use vltava_node::access::read::{LOG_BYTES_MAX, RecordsRead};
-use vltava_node::access::schema_decoder::{Decoder, Encoded, Side};
-use vltava_node::access::schemas::SchemaKey;
 use vltava_protocol::ids::Offset;
 use vltava_protocol::record::batch::{BatchHeader, split_batches};
 use vltava_protocol::record::memory::BatchMemory;
@@ -216,7 +216,7 @@ impl Write for Text {
 #[cfg(test)]
 mod tests {
     use serde_json::Value;
-    use vltava_node::access::schemas::RegistryError;
+    use vltava_access::schemas::RegistryError;
     use vltava_protocol::ids::Timestamp;
     use vltava_protocol::record::{BatchBuilder, BatchFields, Header};
 

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 use serde_json::value::RawValue;
-use vltava_node::access::schemas::{
+use vltava_access::schemas::{
     Definition, Deleted, NewSchema, Reference, RegistryError, Schemas, Version,
 };
 use vltava_schemas::SchemaType;

@@ -1,7 +1,7 @@
 //! `/schemas`: schemas by their ids and GUIDs.
 
 use serde_json::json;
-use vltava_node::access::schemas::{Deleted, Listed, RegistryError, SchemaKey, Stored, names};
+use vltava_access::schemas::{Deleted, Listed, RegistryError, SchemaKey, Stored, names};
 use vltava_schemas::SchemaType;
 
 use super::Answer;

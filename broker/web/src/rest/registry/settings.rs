@@ -1,7 +1,7 @@
 //! `/config`, `/mode` and `/contexts`, and what the registry says about itself.
 
 use serde_json::{Value, json};
-use vltava_node::access::schemas::{Config, Mode, RegistryError};
+use vltava_access::schemas::{Config, Mode, RegistryError};
 
 use super::Answer;
 use super::call::Call;
@@ -136,7 +136,7 @@ pub(super) async fn delete_context(call: &Call) -> Answer {
 
 #[cfg(test)]
 mod tests {
-    use vltava_node::access::schemas::Level;
+    use vltava_access::schemas::Level;
 
     use super::*;
 

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use serde::Serialize;
 use serde_json::Value;
-use vltava_node::access::schemas::{Reference, RegistryError, SubjectVersion, names};
+use vltava_access::schemas::{Reference, RegistryError, SubjectVersion, names};
 use vltava_schemas::SchemaType;
 
 use super::Answer;

@@ -1,7 +1,7 @@
 //! `/subjects` and `/compatibility`: the versions of subjects.
 
 use serde_json::json;
-use vltava_node::access::schemas::{
+use vltava_access::schemas::{
     Compatibility, Deleted, Listed, RegistryError, SubjectVersion, Version,
 };
 

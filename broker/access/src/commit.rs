@@ -1,0 +1,391 @@
+//! Commits the records of `INSERT` and `DELETE`: all of them, or none.
+//!
+//! A single batch is atomic by itself. For several, this node acts as a transactional producer:
+//!
+//! ```text
+//! begin, with all partitions ─> append the batches of each partition in order ─> end ─> await the markers
+//! ```
+//!
+//! **Invariant:** a transaction is open only during a commit, so no client can hold back the readers.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use vltava_base::resources::{FixedPool, Pool, Reservation, Use};
+use vltava_base::tasks::Tasks;
+use vltava_coordinator::transaction::records::TransactionPartition;
+use vltava_coordinator::transaction::request::{
+    EndRequest, InitRequest, Producer, TransactionRequest, TransactionResponse,
+};
+use vltava_metadata::ClusterVersion;
+use vltava_metadata::image::TRANSACTIONS_TOPIC;
+use vltava_metadata::security::Operation;
+use vltava_node::peers::hello::Purpose;
+use vltava_node::peers::request::{PeerRequest, THIS_NODE};
+use vltava_node::router::{FailedAttempt, Retry};
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::ids::{PartitionIndex, ProducerId, Sequence, Timestamp, TopicId};
+use vltava_protocol::record::batch::BATCH_HEADER_BYTES;
+use vltava_protocol::record::partitioner::partition_of_key;
+use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, TransactionResult};
+use vltava_sql::write::Record;
+
+use super::Access;
+use super::append::{BATCH_BYTES_MAX, NotCommitted, RECORD_OVERHEAD_BYTES, check_writable};
+use super::transaction::VERIFICATION_MAX;
+
+/// How long the records may take to be appended, and then how long the end of their transaction may take.
+const PHASE_MAX: Duration = Duration::from_secs(15);
+/// The coordinator aborts the transaction of a failed node after this time.
+const TIMEOUT_MS: i32 = 30_000;
+// It does not abort a transaction that its node is still completing.
+const _: () = assert!(2 * PHASE_MAX.as_millis() <= TIMEOUT_MS as u128);
+/// The most partitions of a transaction. They fit in one request, even with the longest names.
+const PARTITIONS_MAX: usize = 2_000;
+
+/// The records for one partition, divided into batches.
+type Batches = Vec<Vec<Record>>;
+
+/// The records of a statement. For a table, the number is the partition count with which it located the keys.
+pub type StatementRecords = (TopicId, Option<i32>, Vec<Record>);
+
+/// The state that the commits of a node have in common.
+#[derive(Debug)]
+pub struct Commits {
+    /// The topics whose values must not reach a disk unencrypted.
+    sealed: BTreeSet<String>,
+    permits: Pool,
+    /// The numbers of the transactional ids that are not in use. Each free permit has one.
+    free_ids: Mutex<VecDeque<usize>>,
+}
+
+impl Commits {
+    pub fn new(sealed: BTreeSet<String>) -> Self {
+        let permits = FixedPool::SqlTransactions.create();
+        let free_ids = Mutex::new((0..permits.total()).collect());
+        Self { sealed, permits, free_ids }
+    }
+}
+
+/// Returns the number of a transactional id when it is dropped.
+struct IdInUse<'a> {
+    commits: &'a Commits,
+    number: usize,
+    /// Whether its markers are written. Otherwise it is used last, because it cannot begin before they are.
+    is_complete: bool,
+}
+
+impl Drop for IdInUse<'_> {
+    fn drop(&mut self) {
+        let mut free_ids = self.commits.free_ids.lock();
+        if self.is_complete {
+            free_ids.push_front(self.number);
+        } else {
+            free_ids.push_back(self.number);
+        }
+    }
+}
+
+/// Begins or ends a transaction of another node. Sent to the coordinator, from cluster version 6 on.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct StepTransaction {
+    id: String,
+    step: TransactionStep,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+enum TransactionStep {
+    /// Also aborts an earlier transaction that is still open.
+    Begin(Vec<TransactionPartition>),
+    End {
+        begun: BegunTransaction,
+        is_commit: bool,
+    },
+}
+
+/// The response to [`StepTransaction`].
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct BegunTransaction {
+    producer: Producer,
+    started: Timestamp,
+}
+
+impl PeerRequest for StepTransaction {
+    const API: u8 = 55;
+    /// It waits for markers, so it must not take the connections on which those are sent.
+    const PURPOSE: Purpose = Purpose::Reads;
+    type Response = BegunTransaction;
+
+    fn timeout(&self) -> Duration {
+        2 * VERIFICATION_MAX
+    }
+}
+
+impl Access {
+    /// Writes the records atomically, with the caller's current permissions. If the future is dropped, a
+    /// transaction may stay open until its timeout.
+    pub async fn commit_records(&self, records: Vec<StatementRecords>) -> Result<(), NotCommitted> {
+        let deadline = Instant::now() + PHASE_MAX;
+        let mut copies = Vec::new();
+        let partitions = self.divide_records(records, &mut copies)?;
+        match &partitions[..] {
+            [] => Ok(()),
+            [(only, batches)] if batches.len() == 1 => {
+                let batch = build(&batches[0], &BatchFields::default(), self.clock().now());
+                let topic = self.topic(Operation::Write, only.id)?;
+                topic.append(only.partition, &batch, deadline).await.map(drop)
+            }
+            _ => self.commit_transaction(partitions, deadline).await,
+        }
+    }
+
+    /// A record goes to all partitions that have its key, or else to that of Kafka's default partitioner.
+    /// Records without a key stay together. `copies` gets the memory for keys with several partitions.
+    fn divide_records(
+        &self,
+        records: Vec<StatementRecords>,
+        copies: &mut Vec<Reservation>,
+    ) -> Result<Vec<(TransactionPartition, Batches)>, NotCommitted> {
+        let mut topics: BTreeMap<TopicId, (Vec<i32>, Vec<Record>)> = BTreeMap::new();
+        for (id, count, records) in records {
+            let (counts, all) = topics.entry(id).or_default();
+            counts.extend(count);
+            all.extend(records);
+        }
+        let mut divided = Vec::new();
+        for (id, (counts, mut records)) in topics {
+            let topic = self.topic(Operation::Write, id)?;
+            let (image, config) = (topic.image()?, topic.config()?);
+            if self.node.commits.sealed.contains(image.name.as_str()) {
+                let reason = format!("{} is encrypted, so only the HTTP API writes it", image.name);
+                return Err(NotCommitted { reason, ..ErrorCode::InvalidTopicException.into() });
+            }
+            let count = image.partitions.len() as i32;
+            if counts.iter().any(|it| *it != count) {
+                let reason = format!("partitions were added to {}", image.name);
+                return Err(NotCommitted { reason, ..ErrorCode::InvalidPartitions.into() });
+            }
+            let without_key = PartitionIndex(self.clock().now().0.rem_euclid(count.into()) as i32);
+            let mut partitions: BTreeMap<PartitionIndex, Vec<Record>> = BTreeMap::new();
+            let located = take_partitions(&mut records);
+            for record in records {
+                let key = record.key.as_deref();
+                let mut known = key.and_then(|key| located.get(key)).into_iter().flatten().copied();
+                let default = key.map_or(without_key, |key| partition_of_key(key, count));
+                let index = known.next().unwrap_or(default);
+                for other in known {
+                    let memory = self.memory(Use::Queries).try_reserve(record.memory());
+                    copies.push(memory.map_err(|_| ErrorCode::RecordListTooLarge)?);
+                    partitions.entry(other).or_default().push(record.clone());
+                }
+                partitions.entry(index).or_default().push(record);
+            }
+            let bytes_max = BATCH_BYTES_MAX.min(config.max_message_bytes as usize);
+            divided.extend(partitions.into_iter().map(|(partition, records)| {
+                let topic = image.name.clone();
+                (TransactionPartition { topic, id, partition }, split(records, bytes_max))
+            }));
+        }
+        Ok(divided)
+    }
+
+    async fn commit_transaction(
+        &self,
+        partitions: Vec<(TransactionPartition, Batches)>,
+        deadline: Instant,
+    ) -> Result<(), NotCommitted> {
+        check_writable(&self.node)?;
+        if self.node.metadata.image().version < ClusterVersion::V6 {
+            let reason = "a write of several partitions or batches needs cluster version 6".into();
+            return Err(NotCommitted { reason, ..ErrorCode::UnsupportedVersion.into() });
+        }
+        if partitions.len() > PARTITIONS_MAX {
+            let reason = format!("a transaction can write at most {PARTITIONS_MAX} partitions");
+            return Err(NotCommitted { reason, ..ErrorCode::RecordListTooLarge.into() });
+        }
+        self.ensure_coordinators_topic(TRANSACTIONS_TOPIC)
+            .await
+            .map_err(|error| NotCommitted { reason: error.to_string(), ..error.code().into() })?;
+        self.await_leaders_of_writes(&partitions, deadline).await?;
+        let commits = &self.node.commits;
+        let permit = self.portion(&commits.permits).reserve(1, deadline).await;
+        let _permit = permit.map_err(|_| ErrorCode::ConcurrentTransactions)?;
+        let number = commits.free_ids.lock().pop_front().expect("it has a permit");
+        let mut in_use = IdInUse { commits, number, is_complete: false };
+        let id = format!("__sql-{}-{number}", self.node_id());
+        let node = Self::new(self.node.clone(), THIS_NODE);
+
+        let begin = TransactionStep::Begin(partitions.iter().map(|it| it.0.clone()).collect());
+        let begun = node.step_transaction(&id, begin, deadline).await.map_err(|it| it.code)?;
+        let appended = self.append_in_transaction(begun, partitions, deadline).await;
+        let end = TransactionStep::End { begun, is_commit: appended.is_ok() };
+        let deadline = Instant::now() + PHASE_MAX;
+        let ended = node.step_transaction(&id, end.clone(), deadline).await;
+        // Even if the abort has failed, this transaction can never be committed.
+        appended.map_err(|failure| NotCommitted { is_unknown: false, ..failure })?;
+        ended?;
+        // A repeated end waits for the markers, so that the caller can read its records. They are committed
+        // even if this fails.
+        in_use.is_complete = node.step_transaction(&id, end, deadline).await.is_ok();
+        drop(in_use);
+        Ok(())
+    }
+
+    /// A transaction with an unavailable partition would hold back the readers of its other partitions, and
+    /// would block its id until that partition is back.
+    async fn await_leaders_of_writes(
+        &self,
+        partitions: &[(TransactionPartition, Batches)],
+        deadline: Instant,
+    ) -> Result<(), NotCommitted> {
+        let mut attempts = self.read_attempts(deadline);
+        for (TransactionPartition { topic, id, partition }, _) in partitions {
+            while self.node.router.leader(*id, *partition).is_none() {
+                if !attempts.retry_read().await {
+                    let reason = format!("{topic}-{partition} has no leader");
+                    return Err(NotCommitted { reason, ..ErrorCode::LeaderNotAvailable.into() });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn append_in_transaction(
+        &self,
+        BegunTransaction { producer, started }: BegunTransaction,
+        partitions: Vec<(TransactionPartition, Batches)>,
+        deadline: Instant,
+    ) -> Result<(), NotCommitted> {
+        let first = BatchFields {
+            attributes: BatchFields::default().attributes.with_transactional(),
+            producer_id: producer.id,
+            producer_epoch: producer.epoch,
+            base_sequence: Sequence(0),
+            ..BatchFields::default()
+        };
+        let now = self.clock().now();
+        let (mut tasks, mut outcomes) = (Tasks::default(), Vec::new());
+        for (TransactionPartition { id, partition, .. }, batches) in partitions {
+            let access = self.clone();
+            outcomes.push(tasks.spawn(async move {
+                let (topic, mut fields) = (access.topic(Operation::Write, id)?, first);
+                for records in batches {
+                    let batch = build(&records, &fields, now);
+                    fields.base_sequence.0 += records.len() as i32;
+                    drop(records);
+                    topic.append_in(Some(started), partition, &batch, deadline).await?;
+                }
+                Ok::<(), NotCommitted>(())
+            }));
+        }
+        for outcome in outcomes {
+            outcome.await.map_err(|_| ErrorCode::UnknownServerError)??;
+        }
+        Ok(())
+    }
+
+    /// Sends a step to the coordinator, on any node, and repeats it while that is unavailable.
+    async fn step_transaction(
+        &self,
+        id: &str,
+        step: TransactionStep,
+        deadline: Instant,
+    ) -> Result<BegunTransaction, NotCommitted> {
+        let mut attempts = self.write_attempts(Retry::Idempotent, deadline);
+        loop {
+            let attempt = async {
+                let leader = self.transaction(Operation::Write, id)?.coordinator()?.0;
+                let request = StepTransaction { id: id.to_owned(), step: step.clone() };
+                let handle = |request| self.step_transaction_here(request);
+                self.node.peers.handle_or_forward(&self.caller, leader, request, handle).await
+            };
+            let code = match attempt.await {
+                Ok(begun) => return Ok(begun),
+                Err(code) => code,
+            };
+            // The other errors do not show whether the coordinator has stored the step.
+            let is_unknown = code != ErrorCode::ProducerFenced;
+            let error = NotCommitted { is_unknown, ..code.into() };
+            let failed = FailedAttempt { error, is_unknown, is_temporary: code.is_retriable() };
+            attempts.retry_write(failed).await?;
+        }
+    }
+
+    /// Handles a [`StepTransaction`].
+    pub async fn step_transaction_here(
+        &self,
+        StepTransaction { id, step }: StepTransaction,
+    ) -> Result<BegunTransaction, ErrorCode> {
+        let transaction = self.transaction(Operation::Write, &id)?;
+        // An id lasts for thousands of transactions, so the rest of the block is not kept.
+        let allocate = async { transaction.allocate_producer_ids().await.map(|block| block.start) };
+        let response = transaction.request(|fresh| step.request(fresh), allocate).await?;
+        let TransactionResponse::Producer(producer) = response else {
+            return Err(ErrorCode::UnknownServerError);
+        };
+        match step {
+            TransactionStep::Begin(partitions) => {
+                let started = transaction.verify(producer, partitions, true).await?.started;
+                Ok(BegunTransaction { producer, started })
+            }
+            TransactionStep::End { begun, .. } => Ok(begun),
+        }
+    }
+}
+
+impl TransactionStep {
+    fn request(&self, fresh: Option<ProducerId>) -> TransactionRequest {
+        let Self::End { begun, is_commit } = self else {
+            let init = InitRequest { timeout_ms: TIMEOUT_MS, expected: None, fresh };
+            return TransactionRequest::Init(init);
+        };
+        TransactionRequest::End(EndRequest {
+            producer: begun.producer,
+            result: if *is_commit { TransactionResult::Commit } else { TransactionResult::Abort },
+            starts_epoch: true,
+            fresh,
+            connection: 0,
+        })
+    }
+}
+
+/// Unites what the statements have found, so that the last record of a key is the last in each partition.
+fn take_partitions(records: &mut [Record]) -> BTreeMap<Vec<u8>, BTreeSet<PartitionIndex>> {
+    let mut located: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    for Record { key, partitions, .. } in records {
+        if let Some(key) = key
+            && !partitions.is_empty()
+        {
+            located.entry(key.clone()).or_default().extend(std::mem::take(partitions));
+        }
+    }
+    located
+}
+
+/// Only a batch with a single record can be longer than `bytes_max`.
+fn split(records: Vec<Record>, bytes_max: usize) -> Batches {
+    let (mut batches, mut bytes) = (Batches::new(), 0);
+    for record in records {
+        let own = record.bytes() + RECORD_OVERHEAD_BYTES;
+        if let Some(batch) = batches.last_mut().filter(|_| bytes + own <= bytes_max) {
+            batch.push(record);
+            bytes += own;
+        } else {
+            batches.push(vec![record]);
+            bytes = BATCH_HEADER_BYTES + own;
+        }
+    }
+    batches
+}
+
+fn build(records: &[Record], fields: &BatchFields, now: Timestamp) -> Bytes {
+    let mut builder = BatchBuilder::new(Codec::None, None);
+    for Record { key, value, time, .. } in records {
+        builder.append(time.unwrap_or(now), key.as_deref(), value.as_deref(), &[]);
+    }
+    builder.build(fields).expect("nothing is compressed")
+}

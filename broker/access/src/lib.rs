@@ -1,0 +1,536 @@
+//! The authorization layer: everything that acts on behalf of a principal (a client's request, the console,
+//! a pipeline) reaches topics, groups and the cluster through it.
+//!
+//! Every lookup names its operation, and every change checks the caller's right itself. Rights are checked
+//! before anything else, so that a forbidden resource looks the same whether it exists or not.
+//!
+//! **Invariant:** handlers have no other access to the node.
+
+use std::sync::Arc;
+
+use vltava_base::clock::Clock;
+use vltava_base::supervisor::Supervisor;
+use vltava_base::telemetry::failures::Failures;
+use vltava_base::telemetry::metrics::Metrics;
+use vltava_base::telemetry::metrics::clients::{ClientTraffic, RefusedRecords};
+use vltava_coordinator::group::request::ListFilter;
+use vltava_coordinator::group::response::ListedGroup;
+use vltava_coordinator::group::{GroupRequest, GroupShard};
+use vltava_coordinator::transaction::records::TransactionPartition;
+use vltava_metadata::MetadataImage;
+use vltava_metadata::config::BrokerConfig;
+use vltava_metadata::config::broker::HostPort;
+use vltava_metadata::config::topic::TopicConfig;
+use vltava_metadata::image::{Controllers, OFFSETS_TOPIC, TopicImage};
+use vltava_metadata::security::acl::{MIRRORED_ACLS, MIRRORED_QUOTAS};
+use vltava_metadata::security::{Caller, Operation, Resource, TopicKey};
+use vltava_node::Kernel;
+use vltava_node::controller::Controller;
+use vltava_node::coordinator::context::Response;
+use vltava_node::partition::Partition;
+use vltava_node::peers::keys::{KeyIds, MemberKeys};
+use vltava_pipelines::moves_running_task;
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
+use vltava_storage::log::Durability;
+
+pub use self::actions::Action;
+pub use self::changes::Change;
+use self::changes::Trail;
+pub use self::leaders::{Endpoint, LeaderHint};
+pub use self::logins::PasswordTurn;
+pub use self::metadata::Metadata;
+pub use self::node::Node;
+
+mod actions;
+mod admin;
+pub mod append;
+pub mod background;
+pub mod backups;
+mod changes;
+pub mod commit;
+pub mod dead_letters;
+pub mod expiry;
+pub mod find_offset;
+pub mod group_changes;
+pub mod handshakes;
+pub mod lag;
+mod leaders;
+mod limits;
+pub mod listener;
+mod logins;
+pub mod look_up;
+pub mod memory;
+mod metadata;
+mod node;
+pub mod pipeline_control;
+mod pipelines;
+pub mod quorum;
+mod quotas;
+pub mod read;
+pub mod read_uncommitted;
+pub mod registry;
+pub mod remote_loss;
+pub mod restoring;
+mod retries;
+pub mod schema_calls;
+pub mod schema_decoder;
+pub mod schemas;
+pub mod share;
+pub mod statements;
+pub mod tiers;
+mod tokens;
+pub mod transaction;
+pub mod validation;
+pub mod verdict;
+pub mod visible;
+mod workers;
+
+/// This node, as one caller may use it. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Access {
+    node: Arc<Node>,
+    caller: Caller,
+    /// The address at which this client reaches this node, if it is not the default one.
+    advertised: Option<Arc<HostPort>>,
+    /// The listener that the client uses, if the nodes have several.
+    listener: Option<Arc<str>>,
+    /// Where the checks of a [`Change`] are noted.
+    trail: Option<Arc<Trail>>,
+    /// Whether this request has passed [`Access::admit_changes`].
+    is_admitted: bool,
+    /// Whether the client uses the PostgreSQL port.
+    is_postgres: bool,
+}
+
+/// A topic on which the caller may perform the operation that it named. The topic need not exist.
+#[derive(Clone, Copy, Debug)]
+pub struct Topic<'a> {
+    node: &'a Arc<Node>,
+    caller: &'a Caller,
+    key: TopicKey<'a>,
+}
+
+/// A group on which the caller may perform the operation that it named. The group need not exist.
+#[derive(Clone, Copy, Debug)]
+pub struct Group<'a> {
+    access: &'a Access,
+    id: &'a str,
+}
+
+/// The state of the cluster and of this node.
+#[derive(Clone, Copy, Debug)]
+pub struct Cluster<'a> {
+    node: &'a Node,
+}
+
+impl Access {
+    pub fn new(node: Arc<Node>, caller: Caller) -> Self {
+        Self {
+            node,
+            caller,
+            advertised: None,
+            listener: None,
+            trail: None,
+            is_admitted: false,
+            is_postgres: false,
+        }
+    }
+
+    /// The same access, for a client that reaches this node at `address`,
+    /// through the listener of this name.
+    #[must_use]
+    pub fn advertising(&self, address: HostPort, listener: Option<Arc<str>>) -> Self {
+        Self { advertised: Some(Arc::new(address)), listener, ..self.clone() }
+    }
+
+    /// The same access for another caller, for example after a login.
+    #[must_use]
+    pub fn acting_as(&self, caller: Caller) -> Self {
+        Self { caller, trail: None, ..self.clone() }
+    }
+
+    pub fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
+    fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<(), ErrorCode> {
+        if self.node.policy.is_enforced || self.node.audit.is_enabled() {
+            self.metadata().check(operation, resource)
+        } else {
+            Ok(())
+        }
+    }
+
+    pub fn topic<'a>(
+        &'a self,
+        operation: Operation,
+        topic: impl Into<TopicKey<'a>>,
+    ) -> Result<Topic<'a>, ErrorCode> {
+        let key = topic.into();
+        self.check(operation, Resource::Topic(key))?;
+        Ok(Topic { node: &self.node, caller: &self.caller, key })
+    }
+
+    pub fn group<'a>(&'a self, operation: Operation, id: &'a str) -> Result<Group<'a>, ErrorCode> {
+        self.check(operation, Resource::Group(id))?;
+        if operation != Operation::Describe {
+            self.check_if_ledger(id)?;
+        }
+        Ok(Group { access: self, id })
+    }
+
+    /// A mirror removes the ACLs and quotas that its groups list as copies. So a change to such a group also
+    /// needs the right to change ACLs, or quotas.
+    fn check_if_ledger(&self, group: &str) -> Result<(), ErrorCode> {
+        if group.starts_with(MIRRORED_ACLS) {
+            self.metadata().check_even_in_dry_run(Operation::Alter, Resource::Cluster)
+        } else if group.starts_with(MIRRORED_QUOTAS) {
+            self.check(Operation::AlterConfigs, Resource::Cluster)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The groups that this node coordinates. Errors: `COORDINATOR_LOAD_IN_PROGRESS`,
+    /// `COORDINATOR_NOT_AVAILABLE`.
+    pub fn list_groups(&self, filter: &ListFilter) -> Result<Vec<ListedGroup>, ErrorCode> {
+        restoring::check_readable(&self.node, ErrorCode::CoordinatorLoadInProgress)?;
+        let metadata = self.metadata();
+        let sees_all = metadata.may(Operation::Describe, Resource::Cluster);
+        let is_seen = |group: &ListedGroup| {
+            sees_all || metadata.may(Operation::Describe, Resource::Group(&group.group_id))
+        };
+        let mut groups = Vec::new();
+        for context in self.node.groups.contexts() {
+            match context.read(|shard| shard.list(filter)) {
+                Ok(listed) => groups.extend(listed.into_iter().filter(is_seen)),
+                // Another node lists them.
+                Err(ErrorCode::NotCoordinator) => {}
+                Err(code) => return Err(code),
+            }
+        }
+        Ok(groups)
+    }
+
+    pub fn cluster(&self, operation: Operation) -> Result<Cluster<'_>, ErrorCode> {
+        self.check(operation, Resource::Cluster)?;
+        Ok(Cluster { node: &self.node })
+    }
+
+    /// The newest metadata.
+    pub fn metadata(&self) -> Metadata<'_> {
+        let metadata = Metadata::new(self.node.metadata.image(), &self.caller, &self.node.policy);
+        metadata.audited(&self.node.audit, self.trail.as_deref())
+    }
+
+    /// The newest metadata as clients see it: without the nodes that are down.
+    pub fn live_metadata(&self) -> Metadata<'_> {
+        self.metadata().with_nodes(|node| self.node.peers.is_running(node))
+    }
+
+    /// The partitions with a replica on this node, if the principal has the right to their topics.
+    pub fn local(&self, operation: Operation) -> Vec<Arc<Partition>> {
+        let (mut local, metadata) = (self.node.partitions.all(), self.metadata());
+        local.retain(|partition| {
+            let topic = Resource::Topic(TopicKey::Name(&partition.tp().topic));
+            // Group 0 does not belong to a topic.
+            partition.topic_id() != TopicId::ZERO && metadata.may(operation, topic)
+        });
+        local
+    }
+
+    /// Waits until newer metadata makes `is_true` return true.
+    pub async fn until(&self, is_true: impl Fn() -> bool) {
+        self.node.metadata.until(is_true).await;
+    }
+
+    /// Whether the caller may do everything.
+    pub fn is_unlimited(&self) -> bool {
+        self.node.policy.is_unlimited(&self.caller)
+    }
+
+    /// Whether an authorizer is configured.
+    pub fn has_authorizer(&self) -> bool {
+        self.node.policy.is_enforced
+    }
+
+    /// Whether a request without the necessary right is refused: not without an
+    /// authorizer, and not in a dry run.
+    pub fn refuses(&self) -> bool {
+        self.node.policy.is_enforced && !self.node.policy.is_dry_run
+    }
+
+    /// The metadata for a login. Requires no right, because the client is not authenticated yet.
+    pub fn login_metadata(&self) -> Arc<MetadataImage> {
+        self.node.metadata.image()
+    }
+
+    /// Waits while the first user of a new cluster is being created. Before that, a login would refuse the
+    /// right password, and clients do not retry after that error. The caller limits the time.
+    pub async fn await_first_user(&self) {
+        if self.node.config.cluster_first_user_file.is_some() {
+            self.until(|| !self.login_metadata().users.is_empty()).await;
+        }
+    }
+
+    /// Notes for the findings that records of the caller were refused. Only for a topic that exists: any
+    /// other name is a text of the client's choice, which must not reach an alert.
+    pub fn note_refusal(
+        &self,
+        traffic: &ClientTraffic,
+        topic: TopicKey<'_>,
+        (code, reason): (ErrorCode, Option<&str>),
+        ahead_ms: i64,
+    ) {
+        if code == ErrorCode::InvalidTimestamp && self.node.clock.is_doubted() {
+            return; // The cause may be this node's clock, which is reported instead.
+        }
+        let topic = Topic { node: &self.node, caller: &self.caller, key: topic };
+        let Ok(topic) = topic.image() else { return };
+        traffic.refused(RefusedRecords {
+            user: self.caller.principal.name().to_owned(),
+            topic: topic.name.to_string(),
+            code,
+            reason: reason.map(str::to_owned),
+            batches: 1,
+            last: self.node.clock.steady(),
+            ahead_ms,
+        });
+    }
+
+    /// Checks the right to a producer id: `WRITE` on any topic, or `IDEMPOTENT_WRITE` on the
+    /// cluster, which older clients need.
+    pub fn check_idempotent_write(&self) -> Result<(), ErrorCode> {
+        if self.metadata().may(Operation::Write, Resource::AnyTopic) {
+            return Ok(());
+        }
+        self.check(Operation::IdempotentWrite, Resource::Cluster)
+    }
+
+    /// Waits until the disk can accept `bytes` more for a group's records, or this node no longer coordinates
+    /// the group.
+    pub async fn wait_for_group_capacity(&self, group: &str, bytes: usize) {
+        if !self.has_append_capacity(bytes)
+            && let Ok(context) = self.node.groups.context_of(group)
+        {
+            context.partition().wait_for_capacity(bytes).await;
+        }
+    }
+
+    /// Whether the disk can accept `bytes` more of synced data now.
+    pub fn has_append_capacity(&self, bytes: usize) -> bool {
+        self.node.partitions.log_dir().append_quota.has(bytes, Durability::Fsync)
+    }
+
+    /// The node without any check of permissions. Only `vltava-statements` may call this (`tests/tidy`).
+    pub fn unchecked_node(&self) -> &Arc<Node> {
+        &self.node
+    }
+
+    fn controller(&self) -> &Arc<Controller> {
+        &self.node.controller
+    }
+
+    /// The broker's configuration at its start.
+    pub fn config(&self) -> &BrokerConfig {
+        &self.node.config
+    }
+
+    /// The broker's configuration with the changes that were made at run time.
+    pub fn live_config(&self) -> Arc<BrokerConfig> {
+        self.node.live_config.get()
+    }
+
+    pub fn clock(&self) -> &Clock {
+        &self.node.clock
+    }
+
+    /// Known from the start, unlike that of the metadata.
+    pub fn cluster_id(&self) -> &str {
+        &self.node.cluster_id
+    }
+
+    pub fn node_id(&self) -> NodeId {
+        self.node.node_id
+    }
+
+    pub fn failures(&self) -> Arc<Failures> {
+        Arc::clone(&self.node.partitions.log_dir().failures)
+    }
+
+    /// Where a listener reports its panics.
+    pub fn supervisor(&self) -> Arc<Supervisor> {
+        Arc::clone(&self.node.supervisor)
+    }
+
+    pub fn metrics(&self) -> &Metrics {
+        &self.node.metrics
+    }
+}
+
+impl Topic<'_> {
+    /// The topic's metadata. Errors: `UNKNOWN_TOPIC_OR_PARTITION`, `UNKNOWN_TOPIC_ID`.
+    pub fn image(&self) -> Result<Arc<TopicImage>, ErrorCode> {
+        let image = self.node.metadata.image();
+        let (topic, unknown) = match self.key {
+            TopicKey::Name(name) => (image.topic(name), ErrorCode::UnknownTopicOrPartition),
+            TopicKey::Id(id) => (image.topic_by_id(id), ErrorCode::UnknownTopicId),
+        };
+        topic.cloned().ok_or(unknown)
+    }
+
+    /// The effective configuration.
+    pub fn config(&self) -> Result<TopicConfig, ErrorCode> {
+        Ok(self.node.partitions.effective(&self.node.metadata.image(), &*self.image()?))
+    }
+
+    /// The local replica of a partition.
+    pub fn partition(&self, index: PartitionIndex) -> Result<Arc<Partition>, ErrorCode> {
+        restoring::check_readable(self.node, ErrorCode::NotLeaderOrFollower)?;
+        let local = match self.key {
+            TopicKey::Name(name) => self.node.partitions.get(name, index),
+            TopicKey::Id(id) => self.node.partitions.get_by_id(id, index),
+        };
+        if let Some(partition) = local
+            && (!self.node.metadata.is_ahead() || self.image()?.id == partition.topic_id())
+        {
+            return Ok(partition);
+        }
+        // Its replicas are on other nodes, or it does not exist.
+        Err(match self.image()?.partition(index) {
+            Some(_) => ErrorCode::NotLeaderOrFollower,
+            None => ErrorCode::UnknownTopicOrPartition,
+        })
+    }
+}
+
+impl Group<'_> {
+    /// Sends a request to the group's coordinator. When this returns, the decision is made; the response
+    /// may come later. While a pipeline runs, only the pipeline itself can change its offsets: others get
+    /// the same errors as for a group with members. Errors: `NOT_COORDINATOR`,
+    /// `COORDINATOR_LOAD_IN_PROGRESS`, `COORDINATOR_NOT_AVAILABLE`.
+    pub fn submit(&self, request: GroupRequest) -> Result<Response<GroupShard>, ErrorCode> {
+        self.submit_in(None, request)
+    }
+
+    /// Like [`submit`](Self::submit), but only if this node has coordinated the group without interruption
+    /// since it had this [epoch](Self::epoch).
+    pub fn submit_in(
+        &self,
+        epoch: Option<LeaderEpoch>,
+        request: GroupRequest,
+    ) -> Result<Response<GroupShard>, ErrorCode> {
+        restoring::check_group(&self.access.node, self.id, &request)?;
+        let refusal = match &request {
+            GroupRequest::OffsetCommit(commit) if commit.generation < 0 => {
+                Some(ErrorCode::UnknownMemberId)
+            }
+            GroupRequest::CommitInTransaction(_) => Some(ErrorCode::UnknownMemberId),
+            GroupRequest::OffsetDelete(_) => Some(ErrorCode::GroupSubscribedToTopic),
+            GroupRequest::Delete => Some(ErrorCode::NonEmptyGroup),
+            _ => None,
+        };
+        if let Some(code) = refusal
+            && !self.access.caller.is_system()
+            && let Some(pipeline) = self.access.node.pipelines.get(self.id)
+            && (pipeline.is_running() || moves_running_task(&request, &pipeline))
+        {
+            return Err(code);
+        }
+        if matches!(&request, GroupRequest::OffsetCommit(commit) if commit.resets_pipeline()) {
+            // Otherwise the caller could move the offsets back, and then fail to delete the state.
+            self.access.check(Operation::Delete, Resource::Group(self.id))?;
+        }
+        let context = self.access.node.groups.context_of(self.id)?;
+        let response = context.submit_in(epoch, self.access.sender(), (self.id.into(), request))?;
+        self.access.note_accepted();
+        Ok(response)
+    }
+
+    /// The newest metadata, for a coordinator that computes assignments.
+    pub fn metadata(&self) -> Arc<MetadataImage> {
+        self.access.node.metadata.image()
+    }
+
+    /// The epoch in which this node coordinates the group. Errors: those of [`submit`](Self::submit).
+    pub fn epoch(&self) -> Result<LeaderEpoch, ErrorCode> {
+        self.access.node.groups.context_of(self.id)?.epoch()
+    }
+
+    /// The partition of `__consumer_offsets` that has the group's offsets.
+    pub fn offsets_partition(&self) -> Result<TransactionPartition, ErrorCode> {
+        let unavailable = ErrorCode::CoordinatorNotAvailable;
+        let partition = self.access.node.groups.partition_of(self.id).ok_or(unavailable)?;
+        let image = self.access.node.metadata.image();
+        let topic = image.topic(OFFSETS_TOPIC).ok_or(unavailable)?;
+        Ok(TransactionPartition { topic: topic.name.clone(), id: topic.id, partition })
+    }
+
+    /// The node that coordinates it, and where clients reach that node.
+    pub fn coordinator(&self) -> Result<(NodeId, Endpoint), ErrorCode> {
+        let index = self.access.node.groups.partition_of(self.id);
+        self.access.coordinator_at(OFFSETS_TOPIC, index)
+    }
+}
+
+impl<'a> Cluster<'a> {
+    /// The log of group 0, which holds the cluster's metadata.
+    pub fn group_zero(&self) -> &'a Arc<Partition> {
+        self.node.controller.group_zero()
+    }
+
+    /// The partitions of all topics that have a replica on this node.
+    pub fn partitions(&self) -> Vec<Arc<Partition>> {
+        let mut local = self.node.partitions.all();
+        local.retain(|partition| partition.topic_id() != TopicId::ZERO);
+        local
+    }
+
+    /// One of these.
+    pub fn partition(&self, topic: &str, index: PartitionIndex) -> Option<Arc<Partition>> {
+        self.node.partitions.get(topic, index).filter(|it| it.topic_id() != TopicId::ZERO)
+    }
+
+    /// Whether a partition exists, on any node.
+    pub fn has_partition(&self, topic: &str, index: PartitionIndex) -> bool {
+        self.node.metadata.image().topic(topic).is_some_and(|it| it.partition(index).is_some())
+    }
+
+    /// The replicas of group 0.
+    pub fn controllers(&self) -> Arc<Controllers> {
+        self.node.metadata.image().controllers.clone()
+    }
+
+    /// The nodes whose links do not use TLS, although others' do.
+    pub fn without_secret(&self) -> Vec<NodeId> {
+        self.node.metadata.image().without_secret()
+    }
+
+    /// The nodes whose clocks differ from most others'.
+    pub fn wrong_clocks(&self) -> Vec<NodeId> {
+        self.node.peers.wrong_clocks()
+    }
+
+    /// The secrets and authorities of all members, as [`MemberKeys`] in JSON. `None` if this node has none.
+    pub fn member_keys(&self) -> Option<Vec<u8>> {
+        let Kernel { peers, issued, node_id, metadata: loader, .. } = &**self.node;
+        let own = peers.own_keys(issued.as_deref());
+        let of =
+            |node| if node == node_id.0 { Some(own.clone()) } else { peers.keys_of(NodeId(node)) };
+        let image = loader.image();
+        let keys: MemberKeys =
+            image.controllers.members.iter().map(|it| (it.node, of(it.node))).collect();
+        (own != KeyIds::default()).then(|| serde_json::to_vec(&keys).expect("its keys are strings"))
+    }
+
+    /// Whether this node's disk is out of service.
+    pub fn is_disk_failed(&self) -> bool {
+        self.node.partitions.is_disk_failed()
+    }
+
+    /// Whether this node's disk is too full for more records.
+    pub fn is_disk_full(&self) -> bool {
+        self.node.partitions.log_dir().disk.is_short()
+    }
+}
