@@ -9,7 +9,6 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::ops::{Bound, RangeBounds};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -36,11 +35,13 @@ use super::{
 
 mod block_index;
 mod block_size;
+mod guard;
 mod long_keys;
 mod merging;
 pub(super) mod space;
 
 use block_index::{BlockIndex, FreeBytes};
+use guard::{GuardedRows, guarded};
 use long_keys::{KEY_BYTES_MAX, bucket_key};
 use space::Space;
 
@@ -180,7 +181,7 @@ impl LsmDisk {
         Ok(Claim { path })
     }
 
-    fn open_claimed(&self, claim: Claim) -> Result<Arc<dyn Tree>, CheckpointError> {
+    fn open_claimed(&self, claim: Claim) -> Result<LsmTree, CheckpointError> {
         let sequence = SequenceNumberCounter::default();
         // With partitioned indexes and filters, the time to open a tree does not depend on its number of
         // rows, and no block is too large for a small cache.
@@ -194,7 +195,7 @@ impl LsmDisk {
         block_size::set(&mut tree, block_bytes);
         // Otherwise, old versions of a row would hide new ones.
         sequence.set(tree.get_highest_persisted_seqno().map_or(0, |highest| highest + 1));
-        Ok(Arc::new(LsmTree {
+        Ok(LsmTree {
             tree: RwLock::new(tree),
             files: self.files.clone(),
             index_bytes: self.index_bytes.clone(),
@@ -205,7 +206,7 @@ impl LsmDisk {
             ranges: AtomicUsize::new(0),
             live_bytes: Mutex::default(),
             _claim: claim,
-        }))
+        })
     }
 }
 
@@ -222,7 +223,7 @@ impl Disk for LsmDisk {
         }
         check_manifest(&claim.path)?;
         check_section_counts(&claim.path)?;
-        self.open_claimed(claim).map(Some)
+        Ok(Some(Arc::new(self.open_claimed(claim)?)))
     }
 
     fn create(&self, log: LogId) -> Result<Arc<dyn Tree>, CheckpointError> {
@@ -230,7 +231,7 @@ impl Disk for LsmDisk {
         claim.remove()?;
         fs::create_dir_all(&self.directory)?;
         self.check_space(0)?;
-        self.open_claimed(claim)
+        Ok(Arc::new(self.open_claimed(claim)?))
     }
 
     fn remove(&self, log: LogId) -> Result<(), CheckpointError> {
@@ -316,6 +317,10 @@ impl LsmTree {
     }
 
     fn stored(&self, key: &[u8]) -> Result<Option<Bytes>, CheckpointError> {
+        guarded(|| self.search(key))
+    }
+
+    fn search(&self, key: &[u8]) -> lsm_tree::Result<Option<Bytes>> {
         // All rows are in files, and the runs of files are ordered from the newest to the oldest.
         let (version, hash) = (self.tree.read().current_version(), Builder::get_hash(key));
         let runs = || version.iter_levels().flat_map(|level| level.iter());
@@ -353,31 +358,8 @@ impl LsmTree {
         self.has_found.store(found.is_some(), Relaxed);
         Ok(found.filter(|row| !row.is_tombstone()).map(|row| row.value.into()))
     }
-}
 
-/// The library closes only the files that it deletes. The others would keep their space after a removal.
-impl Drop for LsmTree {
-    fn drop(&mut self) {
-        let Ok(version) = guarded(|| Ok(self.tree.read().current_version())) else { return };
-        for file in version.iter_tables() {
-            self.files.remove_for_table(&(self.tree.read().id(), file.id()).into());
-        }
-    }
-}
-
-impl Tree for LsmTree {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, CheckpointError> {
-        let row = self.stored(bucket_key(key).unwrap_or(key))?;
-        Ok(row.and_then(|row| match key.get(KEY_BYTES_MAX..) {
-            Some(rest) => long_keys::read(row).remove(rest),
-            None if key == MARK && row.starts_with(HAS_BUCKETS) => {
-                Some(row.slice(HAS_BUCKETS.len()..))
-            }
-            None => Some(row),
-        }))
-    }
-
-    fn get_cached(&self, key: &[u8]) -> Result<Option<Bytes>, Uncached> {
+    fn search_cached(&self, key: &[u8]) -> Result<Option<Bytes>, Uncached> {
         // This excludes writes and merges, which lock the version while they sync the manifest.
         let tree = self.tree.try_write().ok_or(Uncached)?;
         let mut summaries = self.summaries.try_lock().ok_or(Uncached)?;
@@ -406,14 +388,46 @@ impl Tree for LsmTree {
         }
         Ok(None)
     }
+}
+
+/// The library closes only the files that it deletes. The others would keep their space after a removal.
+impl Drop for LsmTree {
+    fn drop(&mut self) {
+        let Ok(version) = guarded(|| Ok(self.tree.read().current_version())) else { return };
+        for file in version.iter_tables() {
+            self.files.remove_for_table(&(self.tree.read().id(), file.id()).into());
+        }
+    }
+}
+
+impl Tree for LsmTree {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, CheckpointError> {
+        let row = self.stored(bucket_key(key).unwrap_or(key))?;
+        Ok(row.and_then(|row| match key.get(KEY_BYTES_MAX..) {
+            Some(rest) => long_keys::read(row).remove(rest),
+            None if key == MARK && row.starts_with(HAS_BUCKETS) => {
+                Some(row.slice(HAS_BUCKETS.len()..))
+            }
+            None => Some(row),
+        }))
+    }
+
+    fn get_cached(&self, key: &[u8]) -> Result<Option<Bytes>, Uncached> {
+        // After a panic, the caller repeats the read with `get`, which reports the damage.
+        guarded(|| Ok(self.search_cached(key))).unwrap_or(Err(Uncached))
+    }
 
     fn range(&self, first: Bound<&[u8]>, last: Bound<&[u8]>) -> TreeRange {
         self.ranges.fetch_add(1, Relaxed);
         let ((first, long_first), (last, long_last)) = (cut(first), cut(last));
         let bounds = (long_first, long_last);
-        let stored = self.tree.read().range::<&[u8], _>((first, last), NOW, None);
+        let opened = guarded(|| Ok(self.tree.read().range::<&[u8], _>((first, last), NOW, None)));
+        let stored = match opened {
+            Ok(rows) => GuardedRows::new(rows.map(Guard::into_inner)),
+            Err(error) => return Box::new(std::iter::once(Err(error))),
+        };
         Box::new(stored.flat_map(move |row| {
-            let (row, long) = match row.into_inner() {
+            let (row, long) = match row {
                 Ok((key, bucket)) if key.len() == KEY_BYTES_MAX => {
                     let rows = long_keys::read(bucket.into()).into_iter();
                     let rows = rows
@@ -421,7 +435,7 @@ impl Tree for LsmTree {
                     (None, rows.filter(|(key, _)| bounds.contains(key)).map(Ok).collect())
                 }
                 Ok((key, value)) => (Some(Ok((key.into(), value.into()))), Vec::new()),
-                Err(error) => (Some(Err(error.into())), Vec::new()),
+                Err(error) => (Some(Err(error)), Vec::new()),
             };
             row.into_iter().chain(long)
         }))
@@ -449,7 +463,7 @@ impl Tree for LsmTree {
                 block_size::set(&mut tree, block_bytes);
             }
             let tree = self.tree.read();
-            let earlier = tree.current_version().l0().list_ids();
+            let first_seqno = self.sequence.get();
             let mut files = tree.ingestion()?;
             let mut hashes = Vec::with_capacity(changes.len());
             for (at, (key, value)) in rows.map(|changes| changes[0]).enumerate() {
@@ -466,13 +480,17 @@ impl Tree for LsmTree {
                 }
             }
             files.finish()?;
-            // A merge adds no file to the first level, so the new ones are from this write.
-            let (filter, unmerged) = (Filter::new(&hashes), tree.current_version().l0().list_ids());
+            let current = tree.current_version();
+            let (filter, unmerged) = (Filter::new(&hashes), current.l0().list_ids());
+            // The filter would hide the rows of any other file. A concurrent merge numbers its files 0.
+            let written = current
+                .iter_tables()
+                .filter(|file| file.global_seqno() >= first_seqno && unmerged.contains(&file.id()));
             let Summaries { by_file, by_run, version, .. } = &mut *self.summaries.lock();
             by_run.clear();
             *version = None;
             by_file.retain(|file, _| unmerged.contains(file));
-            by_file.extend(unmerged.difference(&earlier).map(|file| (*file, filter.clone())));
+            by_file.extend(written.map(|file| (file.id(), filter.clone())));
             Ok(())
         })
     }
@@ -552,12 +570,6 @@ fn cut(bound: Bound<&[u8]>) -> (Bound<&[u8]>, Bound<Bytes>) {
         }
         _ => (bound, Bound::Unbounded),
     }
-}
-
-/// Calls the library, which panics on some kinds of damage.
-fn guarded<T>(call: impl FnOnce() -> lsm_tree::Result<T>) -> Result<T, CheckpointError> {
-    let result = catch_unwind(AssertUnwindSafe(call));
-    Ok(result.map_err(|_| CheckpointError::Damaged("the tree is inconsistent".into()))??)
 }
 
 /// Compares the manifest with its checksum, which the library writes but does not check. The manifest says
