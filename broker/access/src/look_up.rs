@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
-use std::task::{Context, Poll};
+use std::pin::pin;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use vltava_base::limits::quotas::ClientQuota;
@@ -193,15 +194,16 @@ impl Access {
             return self.search_local(topic.id, &local, keys, bytes_max).await;
         }
         // The searches share this task, because new tasks would wake other threads. The requests start first.
-        let (mut searches, mut found) = (Vec::<Searching<'_>>::new(), Found::default());
+        let mut searches = FuturesUnordered::<BoxFuture<'_, Result<Found, Miss>>>::new();
         for (leader, partitions) in by_leader {
             let (keys, prefixes) = (encode(&keys.exact), encode(&keys.prefixes));
             let request = LookUp { topic: topic.id, partitions, keys, prefixes, bytes_max };
             searches.push(Box::pin(self.search_remote(leader, request, quota)));
         }
         searches.push(Box::pin(self.search_local(topic.id, &local, keys, bytes_max)));
-        while !searches.is_empty() {
-            let part = poll_fn(|cx| poll_any(&mut searches, cx)).await?;
+        let mut found = Found::default();
+        while let Some(part) = searches.next().await {
+            let part = part?;
             found.records.extend(part.records);
             found.held.extend(part.held);
         }
@@ -275,19 +277,6 @@ impl Access {
         }
         Ok(found)
     }
-}
-
-type Searching<'a> = Pin<Box<dyn Future<Output = Result<Found, Miss>> + Send + 'a>>;
-
-/// Removes the first search that has ended, and returns its result.
-fn poll_any(searches: &mut Vec<Searching<'_>>, cx: &mut Context<'_>) -> Poll<Result<Found, Miss>> {
-    for (at, search) in searches.iter_mut().enumerate() {
-        if let Poll::Ready(result) = search.as_mut().poll(cx) {
-            drop(searches.remove(at));
-            return Poll::Ready(result);
-        }
-    }
-    Poll::Pending
 }
 
 fn is_within_limits(keys: &Keys) -> bool {
