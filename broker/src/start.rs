@@ -29,7 +29,7 @@ use vltava_base::limits::producers::ProducerLimit;
 use vltava_base::limits::quotas::ClientQuotas;
 use vltava_base::resources::Resources;
 use vltava_base::supervisor::Supervisor;
-use vltava_base::tasks;
+use vltava_base::tasks::{self, Task};
 use vltava_base::telemetry::metrics::Metrics;
 #[cfg(feature = "otlp")]
 use vltava_base::telemetry::otlp::Otlp;
@@ -50,7 +50,7 @@ use vltava_node::background::leader_balance;
 use vltava_node::background::rollout::Rollout;
 use vltava_node::background::threads::Threads;
 use vltava_node::controller::Controller;
-use vltava_node::controller::loader::{FollowError, Following, MetadataLoader};
+use vltava_node::controller::loader::{FollowError, MetadataLoader};
 use vltava_node::log_dir::{LogDir, LogDirError, OpenError, OpenedLogDir};
 use vltava_node::partition::{Partition, Waiter};
 use vltava_node::partitions::Partitions;
@@ -241,7 +241,7 @@ pub struct RunningNode {
     stall_responder: StallResponder,
     pages: Pages,
     services: Services,
-    following: Following,
+    following: Task,
     registering: cluster::Registering,
     peer_listener: Option<PeerListener>,
     threads: Threads,
@@ -479,10 +479,7 @@ fn threads(
 }
 
 /// Starts to apply the metadata log.
-fn follow(
-    group_zero: &Arc<Partition>,
-    partitions: Arc<Partitions>,
-) -> (Arc<MetadataLoader>, Following) {
+fn follow(group_zero: &Arc<Partition>, partitions: Arc<Partitions>) -> (Arc<MetadataLoader>, Task) {
     let loader = Arc::new(MetadataLoader::new(group_zero.clone(), partitions.clone()));
     let following = loader.start(move || partitions.stop_serving());
     (loader, following)

@@ -123,7 +123,7 @@ impl Supervisor {
                 watchdog.pause().await;
             }
         });
-        self.running.lock().push(Task(task));
+        self.running.lock().push(Task::new(task));
     }
 }
 
@@ -209,7 +209,7 @@ impl Watchdog {
     /// ends only after a [pause](Self::pause).
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) -> Task {
         let (watchdog, work) = (self.clone(), work.boxed());
-        Task(tasks::spawn(async move {
+        Task::new(tasks::spawn(async move {
             if watchdog.catch(work).await.is_none() {
                 watchdog.pause().await;
             }
@@ -322,8 +322,8 @@ mod tests {
         let (supervisor, begun) = (Supervisor::default(), Instant::now());
         let spawn = |_| supervisor.watch("upload").spawn(async { panic!("a planned panic") });
         let tasks: Vec<_> = (0..10).map(spawn).collect();
-        for mut task in tasks {
-            (&mut task.0).await.unwrap();
+        for task in tasks {
+            task.await.unwrap();
         }
         assert_eq!(begun.elapsed(), RESTART_PAUSE_MIN);
         assert_eq!(supervisor.failing(), ["upload without a panic"]);

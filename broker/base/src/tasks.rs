@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::{JoinError, JoinHandle, JoinSet};
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::host::{self, Output};
 
@@ -104,14 +105,7 @@ where
 }
 
 /// Dropping this aborts the task.
-#[derive(Debug)]
-pub struct Task(pub JoinHandle<()>);
-
-impl Drop for Task {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
+pub type Task = AbortOnDropHandle<()>;
 
 /// Tasks that run concurrently. Dropping the set aborts them.
 #[derive(Debug, Default)]

@@ -23,11 +23,10 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 use vltava_base::clock::Clock;
 use vltava_base::resources::{Pool, Resources, Use};
 use vltava_base::supervisor::{Supervisor, Watchdog};
-use vltava_base::tasks;
+use vltava_base::tasks::{self, Task};
 use vltava_client::stream::Stream;
 use vltava_metadata::ClusterVersion;
 use vltava_port::crash_notes::CrashNotes;
@@ -121,6 +120,8 @@ pub struct Peers {
 /// Another node.
 #[derive(Debug)]
 struct Peer {
+    /// First, so that they are aborted before `address` is closed.
+    _links: [Task; 3],
     /// Its address in this node's metadata, if that contains it. Otherwise, other nodes have
     /// confirmed that it is a member, and it stays as long as it is connected.
     named_at: Option<String>,
@@ -131,7 +132,6 @@ struct Peer {
     reached_at: Mutex<Option<SocketAddr>>,
     /// By lane.
     outboxes: [Arc<Outbox>; 3],
-    links: Vec<JoinHandle<()>>,
     heard: Mutex<Option<Heard>>,
     /// When the last query through another node was sent, if it has responded.
     relayed_at: Mutex<Option<Instant>>,
@@ -156,12 +156,6 @@ struct Peer {
 enum Expected {
     Anybody,
     Node(NodeId),
-}
-
-impl Drop for Peer {
-    fn drop(&mut self) {
-        self.links.iter().for_each(JoinHandle::abort);
-    }
 }
 
 impl Peers {
@@ -389,10 +383,10 @@ impl Peers {
             let peers = Arc::downgrade(self);
             tasks::spawn_on(&self.runtime, link::run(peers, node, lane, outbox, sender.subscribe()))
         };
-        let links = [Lane::Control, Lane::Data, Lane::Chunks].map(link).into();
+        let links = [Lane::Control, Lane::Data, Lane::Chunks].map(link).map(Task::new);
         Peer {
+            _links: links,
             named_at: None,
-            links,
             history: Mutex::default(),
             address: sender,
             reached_at: Mutex::default(),

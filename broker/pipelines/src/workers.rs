@@ -163,7 +163,7 @@ impl Workers {
         Some(Box::new(Call {
             answer,
             held: None,
-            _task: Task(tasks::spawn_on(&self.runtime, call)),
+            _task: Task::new(tasks::spawn_on(&self.runtime, call)),
         }))
     }
 

@@ -9,11 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 use vltava_base::clock::Clock;
 use vltava_base::resources::Resources;
 use vltava_base::supervisor::Supervisor;
-use vltava_base::tasks;
+use vltava_base::tasks::{self, Task};
 use vltava_client::net::TcpListener;
 use vltava_metadata::MetadataImage;
 use vltava_metadata::config::BrokerConfig;
@@ -376,7 +375,7 @@ pub(super) fn listen(
 /// Registers this node with its cluster as soon as there is a controller. Canceled on drop.
 #[derive(Debug, Default)]
 pub(super) struct Registering {
-    task: Option<JoinHandle<()>>,
+    _task: Option<Task>,
     /// `None` if the node was registered before the task was needed.
     end: Option<watch::Receiver<Option<End>>>,
 }
@@ -389,14 +388,6 @@ pub(super) enum End {
     TooOld,
     /// The cluster has removed or replaced this node, or its replica of the metadata.
     Excluded(Exclusion),
-}
-
-impl Drop for Registering {
-    fn drop(&mut self) {
-        if let Some(task) = &self.task {
-            task.abort();
-        }
-    }
 }
 
 impl Registering {
@@ -450,7 +441,7 @@ impl Registering {
             };
             sender.send_replace(Some(end));
         });
-        Ok(Self { task: Some(task), end: Some(end) })
+        Ok(Self { _task: Some(Task::new(task)), end: Some(end) })
     }
 
     /// Waits until the metadata names this node's `replica` of group 0, unless the registration fails. With

@@ -90,7 +90,7 @@ async fn reconcile(node: Arc<Node>, changed: Arc<Notify>, watchdog: Watchdog) {
                     needs_merge: Notify::new(),
                     log_bytes_peak: AtomicU64::new(0),
                 });
-                (job.replica.clone(), Task(tasks::spawn(job.run())))
+                (job.replica.clone(), Task::new(tasks::spawn(job.run())))
             };
             running.insert(id, known.unwrap_or_else(start));
         }

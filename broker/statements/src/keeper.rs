@@ -50,7 +50,7 @@ pub(super) async fn run(node: Arc<Node>, watchdog: Watchdog) {
     loop {
         node.metadata.until(|| !work(&node.metadata.image()).is_empty()).await;
         let _pass = watchdog.pass();
-        jobs.retain(|_, job| !job.0.is_finished());
+        jobs.retain(|_, job| !job.is_finished());
         for fence in work(&node.metadata.image()).into_iter().filter(|_| is_keeper(&node)) {
             let job = jobs.entry(fence.name.clone());
             job.or_insert_with(|| watchdog.spawn(complete(node.clone(), fence)));

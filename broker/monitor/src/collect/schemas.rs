@@ -12,12 +12,11 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::task::JoinHandle;
 use vltava_access::schema_decoder::Side;
 use vltava_access::schemas::{Deleted, RegistryError, SchemaKey, Schemas};
 use vltava_access::validation::Deferral;
 use vltava_access::{Access, Node};
-use vltava_base::tasks;
+use vltava_base::tasks::{self, Task};
 use vltava_findings::schemas::{
     ChangedMeaning, DeferredWrites, MissingSchema, RegistrySize, SchemaStats,
 };
@@ -43,7 +42,7 @@ const REPORTED_MAX: usize = 20;
 #[derive(Default)]
 pub(super) struct SchemaAudit {
     checks: Arc<Mutex<HashMap<(TopicId, PartitionIndex), Check>>>,
-    running: Option<JoinHandle<()>>,
+    running: Option<Task>,
 }
 
 /// The last check of a partition.
@@ -112,22 +111,16 @@ impl SchemaAudit {
             }
             checks.extend(check.map(|check| (name_of(partition), check)));
         }
-        if !due.is_empty() && self.running.as_ref().is_none_or(JoinHandle::is_finished) {
+        if !due.is_empty() && self.running.as_ref().is_none_or(Task::is_finished) {
             due.sort_unstable_by_key(|(at, _)| *at);
             let due = due.into_iter().take(PARTITIONS_MAX).map(|(_, it)| it.clone()).collect();
             let audit = audit(Arc::clone(node), registry, due, Arc::clone(&self.checks));
-            self.running = Some(tasks::spawn_on(node.peers.runtime(), audit));
+            self.running = Some(Task::new(tasks::spawn_on(node.peers.runtime(), audit)));
         }
         let mut missing: Vec<_> = checks.values().filter_map(|it| it.missing.as_ref()).collect();
         missing.sort_unstable_by_key(|it| (&it.record.topic, it.record.partition));
         missing.dedup_by_key(|it| &it.record.topic);
         missing.into_iter().take(REPORTED_MAX).cloned().collect()
-    }
-}
-
-impl Drop for SchemaAudit {
-    fn drop(&mut self) {
-        self.running.iter().for_each(JoinHandle::abort);
     }
 }
 

@@ -18,8 +18,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
-use vltava_base::tasks;
+use vltava_base::tasks::{self, Task};
 use vltava_coordinator::replay;
 use vltava_coordinator::replay::{ReplayError, Replayed};
 use vltava_metadata::MetadataImage;
@@ -113,16 +112,6 @@ struct Progress {
     failure: Option<FollowError>,
 }
 
-/// The follower's task. Dropping this aborts it.
-#[derive(Debug)]
-pub struct Following(JoinHandle<()>);
-
-impl Drop for Following {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
 impl MetadataLoader {
     pub fn new(group_zero: Arc<Partition>, partitions: Arc<Partitions>) -> Self {
         let progress = Progress { reached: Offset::ZERO, failure: None };
@@ -139,10 +128,10 @@ impl MetadataLoader {
         }
     }
 
-    /// Starts the follower's task, which calls `on_stop` if it stops permanently.
-    pub fn start(self: &Arc<Self>, on_stop: impl FnOnce() + Send + 'static) -> Following {
+    /// Starts the loader's task, which calls `on_stop` if it stops permanently.
+    pub fn start(self: &Arc<Self>, on_stop: impl FnOnce() + Send + 'static) -> Task {
         let loader = self.clone();
-        Following(tasks::spawn(async move {
+        Task::new(tasks::spawn(async move {
             loader.run().await;
             on_stop();
         }))

@@ -9,11 +9,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
-use tokio::task::JoinHandle;
 use vltava_base::limits::connections::{ActiveRequest, ConnectionLimit, Slot, SlotGuard};
 use vltava_base::limits::request_memory::RequestMemory;
 use vltava_base::resources::{FixedPool, Use};
-use vltava_base::tasks;
+use vltava_base::tasks::{self, Task};
 use vltava_base::telemetry::failures::Failures;
 use vltava_client::net::{TcpListener, TcpStream};
 use vltava_client::stream::Stream;
@@ -84,12 +83,8 @@ pub trait PeerService: Send + Sync + 'static {
 
 /// Listens until it is dropped.
 #[derive(Debug)]
-pub struct PeerListener(JoinHandle<()>);
-
-impl Drop for PeerListener {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
+pub struct PeerListener {
+    _task: Task,
 }
 
 /// The owner of a connection.
@@ -139,7 +134,7 @@ impl PeerListener {
             service,
             heard: Mutex::default(),
         });
-        Self(tasks::spawn(async move {
+        let task = tasks::spawn(async move {
             // All connections end with this task.
             let mut connections = tokio::task::JoinSet::new();
             loop {
@@ -169,7 +164,8 @@ impl PeerListener {
                     }
                 }
             }
-        }))
+        });
+        Self { _task: Task::new(task) }
     }
 }
 

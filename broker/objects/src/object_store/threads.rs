@@ -67,7 +67,8 @@ impl Threads {
         work: BoxFuture<'static, T>,
     ) -> Result<T, StoreError> {
         let (runtime, (sender, output)) = (self.handle()?, oneshot::channel());
-        let _task = Task(tasks::spawn_on(&runtime, async move { drop(sender.send(work.await)) }));
+        let _task =
+            Task::new(tasks::spawn_on(&runtime, async move { drop(sender.send(work.await)) }));
         output.await.map_err(|_| failed("the task was stopped, or has panicked"))
     }
 

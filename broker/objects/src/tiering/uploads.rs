@@ -81,16 +81,16 @@ pub(super) async fn run(objects: Arc<Objects>, watchdog: Watchdog) {
         let Scan { replicas, due, disabled, unchecked } = blocking(move || scan(&owned)).await;
         drop(pass);
         let uploaders = &objects.tiering.uploads.uploaders;
-        running.retain(|key, task| !task.0.is_finished() && uploaders.lock().contains_key(key));
+        running.retain(|key, task| !task.is_finished() && uploaders.lock().contains_key(key));
         for (led, uploader) in due {
             running.entry(led.key()).or_insert_with(|| watchdog.spawn(upload(led, uploader)));
         }
-        checking.retain(|_, task| !task.0.is_finished());
+        checking.retain(|_, task| !task.is_finished());
         for replica in unchecked {
             let key = replica.key();
             checking.entry(key).or_insert_with(|| watchdog.spawn(retention::check(replica)));
         }
-        if !disabled.is_empty() && dropping.as_ref().is_none_or(|task| task.0.is_finished()) {
+        if !disabled.is_empty() && dropping.as_ref().is_none_or(Task::is_finished) {
             dropping = Some(watchdog.spawn(drop_remote_records(objects.clone(), disabled)));
         }
         tokio::time::sleep(INTERVAL.max(INTERVAL_PER_REPLICA * replicas)).await;

@@ -99,7 +99,7 @@ impl Caller {
                 state.timer = None;
                 caller.offer(state);
             });
-            state.timer = Some((deadline, Task(timer)));
+            state.timer = Some((deadline, Task::new(timer)));
         }
         drop(state);
         woken.into_iter().for_each(Waker::wake);

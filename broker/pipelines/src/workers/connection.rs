@@ -129,6 +129,6 @@ impl ConnectionPool {
         let host = self.url.host.to_string();
         let tls = self.url.is_encrypted.then_some((&self.tls, host.as_str()));
         let HttpConnection { sender, driver } = HttpConnection::over(Box::new(socket), tls).await?;
-        Ok(Connection { sender, opened: Instant::now(), _task: Task(tasks::spawn(driver)) })
+        Ok(Connection { sender, opened: Instant::now(), _task: Task::new(tasks::spawn(driver)) })
     }
 }

@@ -139,7 +139,7 @@ impl BatchRepairs {
             }
         }
         let (sender, outcome) = oneshot::channel();
-        let task = Task(tasks::spawn(async move {
+        let task = Task::new(tasks::spawn(async move {
             // The repair may have ended.
             let _ = sender.send(attempt.run(retried).await);
         }));
