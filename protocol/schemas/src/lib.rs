@@ -42,6 +42,7 @@ mod temporal;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod varint;
 mod versions;
 pub mod wire;
 

@@ -9,6 +9,7 @@
 //! Weights and lengths are zigzag varints.
 
 use vltava_protocol::ids::Timestamp;
+use vltava_protocol::record::varint::{put_varlong, read_varlong};
 
 use crate::task::resources::deferred::Queue;
 
@@ -92,26 +93,13 @@ pub fn push_key(key: &[u8], out: &mut Vec<u8>) {
 }
 
 #[inline]
-pub(super) fn write_number(number: i64, out: &mut impl Extend<u8>) {
-    let mut rest = (number << 1 ^ number >> 63).cast_unsigned();
-    while rest >= 0x80 {
-        out.extend([rest as u8 | 0x80]);
-        rest >>= 7;
-    }
-    out.extend([rest as u8]);
+pub(super) fn write_number(number: i64, out: &mut Vec<u8>) {
+    put_varlong(out, number);
 }
 
 #[inline]
 pub(super) fn read_number(bytes: &mut &[u8]) -> Result<i64, Halt> {
-    let (mut zigzag, mut shift) = (0_u64, 0);
-    while let Some(byte) = bytes.split_off_first().filter(|_| shift < u64::BITS) {
-        zigzag |= u64::from(byte & 0x7f) << shift;
-        if *byte < 0x80 {
-            return Ok((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed());
-        }
-        shift += 7;
-    }
-    Err(Halt::damaged())
+    read_varlong(bytes).ok_or_else(Halt::damaged)
 }
 
 #[inline]

@@ -2,11 +2,11 @@
 
 use std::ops::Bound;
 
-use smallvec::SmallVec;
 use vltava_protocol::ids::Timestamp;
+use vltava_protocol::record::varint::{VARLONG_BYTES_MAX, put_varlong};
 
 use super::backlog::timer_key;
-use super::changes::{Changes, Halt, Weight, read_number, write_change, write_number, write_part};
+use super::changes::{Changes, Halt, Weight, read_number, write_change, write_part};
 use crate::buffer::Emitter;
 use crate::operator_kind::OperatorKind;
 use crate::state::store::{Key, StateStore, StoreId};
@@ -114,9 +114,11 @@ impl State<'_> {
         if sum < 0 {
             return Err(Halt::negative_weight());
         }
-        let mut value = SmallVec::<[u8; 16]>::new();
-        write_number(sum, &mut value);
-        row.set((sum != 0).then_some(&value[..]));
+        let mut value = [0_u8; VARLONG_BYTES_MAX];
+        let mut free = &mut value[..];
+        put_varlong(&mut free, sum);
+        let length = VARLONG_BYTES_MAX - free.len();
+        row.set((sum != 0).then_some(&value[..length]));
         Ok(sum)
     }
 

@@ -11,6 +11,7 @@ use crate::decimal;
 use crate::flow::NOT_FINITE;
 use crate::limits::{Budget, MAX_DEPTH, MAX_JSON_BYTES};
 use crate::temporal::Temporal;
+use crate::varint::unzigzag;
 use crate::versions::{FieldName, VisitField};
 use crate::{Branches, DataError, Value, print};
 
@@ -459,7 +460,7 @@ impl<'a> Decoder<'a> {
             bits |= u64::from(byte & 0x7f) << (7 * index);
             if byte < 0x80 {
                 self.rest = &self.rest[index + 1..];
-                return Ok((bits >> 1) as i64 ^ -((bits & 1) as i64));
+                return Ok(unzigzag(bits));
             }
         }
         Err(truncated())

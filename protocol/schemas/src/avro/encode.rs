@@ -18,6 +18,7 @@ use crate::decimal::{self, Misfit};
 use crate::error::{excerpt, suggestion};
 use crate::limits::Budget;
 use crate::tree::Json;
+use crate::varint::{put_varint, zigzag};
 use crate::{Branches, DataError, Rounding};
 
 /// What making an error costs, in steps of the budget.
@@ -617,12 +618,7 @@ impl<'a> Encoder<'a> {
     }
 
     fn long(&mut self, value: i64) {
-        let mut bits = ((value << 1) ^ (value >> 63)) as u64;
-        while bits >= 0x80 {
-            self.out.push(bits as u8 | 0x80);
-            bits >>= 7;
-        }
-        self.out.push(bits as u8);
+        put_varint(zigzag(value), self.out);
     }
 
     fn bytes(&mut self, bytes: &[u8]) {

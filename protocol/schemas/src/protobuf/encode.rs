@@ -10,10 +10,11 @@ use super::check::missing;
 use super::model::{Field, Kind, Message, Model, Shape};
 use super::scalar::Scalar;
 use super::well_known::{WellKnown, scaled};
-use super::wire::{WireType, insert_length, put_bits, put_bytes, put_tag, put_varint};
+use super::wire::{WireType, insert_length, put_bits, put_bytes, put_tag};
 use crate::error::{excerpt, suggestion};
 use crate::limits::MAX_DEPTH;
 use crate::tree::Json;
+use crate::varint::put_varint;
 use crate::{Branches, DataError, Rounding};
 
 type Done = Result<(), DataError>;

@@ -3,11 +3,12 @@
 use std::collections::HashMap;
 
 use super::Parsed;
-use super::scalar::{Scalar, unzigzag, zigzag};
+use super::scalar::Scalar;
 use super::syntax::{self, FieldKind, File, Label, Scope, Value, camel_case, flag, join, option};
 use super::well_known::WellKnown;
-use super::wire::{self, Item, Reader, WireType};
+use super::wire::{Item, Reader, WireType};
 use crate::error::excerpt;
+use crate::varint::{put_varint, unzigzag, zigzag};
 use crate::{DataError, SchemaError};
 
 /// The most required fields of one message, so that a check can mark them on the stack.
@@ -181,7 +182,7 @@ impl Model {
                 indexes.push(0);
             } else {
                 for &number in [path.len()].iter().chain(&*path) {
-                    wire::put_varint(zigzag(number as i64), indexes);
+                    put_varint(zigzag(number as i64), indexes);
                 }
             }
             self.assign_indexes(&self.messages[index].nested.clone(), path);

@@ -1,6 +1,7 @@
 //! Protobuf's scalar types.
 
 use super::wire::WireType;
+use crate::varint::{unzigzag, zigzag};
 
 /// The values are those of `FieldDescriptorProto.Type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,12 +84,4 @@ impl Scalar {
         };
         (self.integer(bits) == integer).then_some(bits)
     }
-}
-
-pub(super) fn zigzag(value: i64) -> u64 {
-    ((value << 1) ^ (value >> 63)) as u64
-}
-
-pub(super) fn unzigzag(bits: u64) -> i64 {
-    (bits >> 1) as i64 ^ -((bits & 1) as i64)
 }

@@ -1,6 +1,7 @@
 //! Protobuf's encoding without a schema: a message is a sequence of items, each a tag and a value.
 
 use crate::DataError;
+use crate::varint::put_varint;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WireType {
@@ -174,14 +175,6 @@ impl<'a> Reader<'a> {
         self.at += N;
         Ok(*bytes)
     }
-}
-
-pub(super) fn put_varint(mut value: u64, out: &mut Vec<u8>) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
 }
 
 pub(super) fn put_tag(number: u32, wire_type: WireType, out: &mut Vec<u8>) {

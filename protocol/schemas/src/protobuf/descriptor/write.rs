@@ -12,7 +12,8 @@ use crate::protobuf::syntax::{
     Assignment, Enum, Field, FieldKind, File, Label, MAX_FIELD_NUMBER, Message, Range, Scope,
     Service, Value, option,
 };
-use crate::protobuf::wire::{WireType, insert_length, put_bytes, put_tag, put_varint};
+use crate::protobuf::wire::{WireType, insert_length, put_bytes, put_tag};
+use crate::varint::put_varint;
 
 /// The name that Confluent's registry gives every file. Clients replace it in imports.
 const FILE_NAME: &str = "default";
