@@ -271,7 +271,7 @@ static HANDLERS: &[Handler] = &[
     handler!(|cx, it: DescribeLogs| cx.node()?.controller.describe_logs(it.of).await)
         .up_to(LIST_BYTES_MAX),
     handler!(|cx, it: CopyBatch| copy_batch(&cx, it).await?),
-    handler!(|cx, it: LookUp| cx.access()?.look_up_here(it).await),
+    handler!(|cx, it: LookUp| it.respond(&cx.access()?).await),
     handler!(|cx, it: StepTransaction| cx.access()?.step_transaction_here(it).await?),
     handler!(|cx, it: ReadUncommitted| {
         let access = cx.access()?;

@@ -96,31 +96,42 @@ impl PeerRequest for LookUp {
     }
 }
 
+/// A caller's lookup of keys in a table. Each attempt checks the Read permission.
+pub struct KeyLookup<'a> {
+    access: &'a Access,
+    topic: &'a str,
+    keys: &'a Keys,
+    quota: &'a ClientQuota,
+}
+
 impl Access {
-    /// Finds the current records of keys. It checks the Read permission, waits until `quota` admits it,
-    /// and charges the size of the records. The caller must use [`ClientQuota::metered`]. Cancel-safe.
-    pub async fn look_up(
-        &self,
-        topic: &str,
-        keys: &Keys,
-        quota: &ClientQuota,
-    ) -> Result<Found, LookupError> {
-        let mut found = self.look_up_all(topic, keys, quota).await?;
+    /// Prepares a lookup with this caller's permissions.
+    pub fn lookup<'a>(
+        &'a self,
+        topic: &'a str,
+        keys: &'a Keys,
+        quota: &'a ClientQuota,
+    ) -> KeyLookup<'a> {
+        KeyLookup { access: self, topic, keys, quota }
+    }
+}
+
+impl KeyLookup<'_> {
+    /// Finds the current records of the keys. It waits until the quota admits it, and charges the size of
+    /// the records. The caller must use [`ClientQuota::metered`]. Cancel-safe.
+    pub async fn find(self) -> Result<Found, LookupError> {
+        let mut found = self.find_all().await?;
         keep_newest(&mut found.records);
         Ok(found)
     }
 
-    /// Like [`Self::look_up`], but returns the last record of each key in each partition, also a tombstone.
-    pub async fn look_up_all(
-        &self,
-        topic: &str,
-        keys: &Keys,
-        quota: &ClientQuota,
-    ) -> Result<Found, LookupError> {
+    /// Like [`Self::find`], but returns the last record of each key in each partition, also a tombstone.
+    pub async fn find_all(self) -> Result<Found, LookupError> {
+        let quota = self.quota;
         quota.throttle(QuotaKey::RequestPercentage);
         quota.throttle(QuotaKey::ConsumerByteRate);
         quota.wait().await;
-        let mut found = Box::pin(self.search_with_retries(topic, keys, quota)).await?;
+        let mut found = Box::pin(self.search_with_retries()).await?;
         let bytes: usize = found.records.iter().map(|record| record.row.len()).sum();
         quota.charge(QuotaKey::ConsumerByteRate, bytes as f64);
         if let Some(memory) = &mut found.memory {
@@ -130,28 +141,24 @@ impl Access {
         Ok(found)
     }
 
-    async fn search_with_retries(
-        &self,
-        topic: &str,
-        keys: &Keys,
-        quota: &ClientQuota,
-    ) -> Result<Found, LookupError> {
+    async fn search_with_retries(&self) -> Result<Found, LookupError> {
+        let access = self.access;
         let scan = |reason: &str| LookupError::MustScan(reason.to_owned());
-        if !is_within_limits(keys) {
+        if !is_within_limits(self.keys) {
             return Err(scan("the keys are too many or too long for a lookup"));
         }
-        let mut attempts = self.read_attempts(Instant::now() + UNAVAILABLE_MAX);
+        let mut attempts = access.read_attempts(Instant::now() + UNAVAILABLE_MAX);
         let mut memory: Option<Reservation> = None;
         let is_planted = planted("a prepared statement outlives a permission");
         let operation = if is_planted { Operation::Describe } else { Operation::Read };
         loop {
-            let image = self.topic(operation, topic).and_then(|topic| topic.image());
+            let image = access.topic(operation, self.topic).and_then(|topic| topic.image());
             let image = image.map_err(LookupError::Failed)?;
             if !is_indexed(&image) {
                 return Err(scan("the topic has no index"));
             }
             let bytes_max = if memory.is_some() { RESULT_BYTES_MAX } else { UNRESERVED_BYTES_MAX };
-            match self.search_leaders(&image, keys, bytes_max, quota).await {
+            match self.search_leaders(&image, bytes_max).await {
                 Ok(found) => return Ok(Found { memory, ..found }),
                 Err(Miss::Scan(reason)) => return Err(LookupError::MustScan(reason)),
                 Err(Miss::TooLarge) if memory.is_some() => {
@@ -159,8 +166,8 @@ impl Access {
                 }
                 Err(Miss::TooLarge) => {
                     let nodes =
-                        self.node.metadata.image().brokers.len().min(image.partitions.len());
-                    let pool = self.memory(Use::Queries);
+                        access.node.metadata.image().brokers.len().min(image.partitions.len());
+                    let pool = access.memory(Use::Queries);
                     let held =
                         pool.reserve(nodes * RESULT_BYTES_MAX, Instant::now() + WAIT_MAX).await;
                     memory =
@@ -176,31 +183,26 @@ impl Access {
     }
 
     /// Collects the last record of each key from each partition.
-    async fn search_leaders(
-        &self,
-        topic: &TopicImage,
-        keys: &Keys,
-        bytes_max: usize,
-        quota: &ClientQuota,
-    ) -> Result<Found, Miss> {
+    async fn search_leaders(&self, topic: &TopicImage, bytes_max: usize) -> Result<Found, Miss> {
+        let Self { access, keys, .. } = *self;
         let mut by_leader: BTreeMap<NodeId, Vec<PartitionIndex>> = BTreeMap::new();
         for index in (0..topic.partitions.len() as i32).map(PartitionIndex) {
             let leader =
-                self.leadership(topic, index).leader.ok_or(ErrorCode::LeaderNotAvailable)?;
+                access.leadership(topic, index).leader.ok_or(ErrorCode::LeaderNotAvailable)?;
             by_leader.entry(leader).or_default().push(index);
         }
-        let local = by_leader.remove(&self.node.node_id).unwrap_or_default();
+        let local = by_leader.remove(&access.node.node_id).unwrap_or_default();
         if by_leader.is_empty() {
-            return self.search_local(topic.id, &local, keys, bytes_max).await;
+            return search_local(access, topic.id, &local, keys, bytes_max).await;
         }
         // The searches share this task, because new tasks would wake other threads. The requests start first.
         let mut searches = FuturesUnordered::<BoxFuture<'_, Result<Found, Miss>>>::new();
         for (leader, partitions) in by_leader {
             let (keys, prefixes) = (encode(&keys.exact), encode(&keys.prefixes));
             let request = LookUp { topic: topic.id, partitions, keys, prefixes, bytes_max };
-            searches.push(Box::pin(self.search_remote(leader, request, quota)));
+            searches.push(Box::pin(self.search_remote(leader, request)));
         }
-        searches.push(Box::pin(self.search_local(topic.id, &local, keys, bytes_max)));
+        searches.push(Box::pin(search_local(access, topic.id, &local, keys, bytes_max)));
         let mut found = Found::default();
         while let Some(part) = searches.next().await {
             let part = part?;
@@ -210,14 +212,10 @@ impl Access {
         Ok(found)
     }
 
-    async fn search_remote(
-        &self,
-        leader: NodeId,
-        request: LookUp,
-        quota: &ClientQuota,
-    ) -> Result<Found, Miss> {
-        let (response, time) = self.node.router.read_at(&self.caller, leader, &request).await?;
-        quota.charge_time(time);
+    async fn search_remote(&self, leader: NodeId, request: LookUp) -> Result<Found, Miss> {
+        let Access { node, caller, .. } = self.access;
+        let (response, time) = node.router.read_at(caller, leader, &request).await?;
+        self.quota.charge_time(time);
         let LookedUp { rows, held } = response?;
         let mut found = Found { held, ..Found::default() };
         for (partition, row) in rows {
@@ -226,57 +224,57 @@ impl Access {
         }
         Ok(found)
     }
+}
 
-    /// Handles a [`LookUp`]. Also returns the processing time, which the sender charges.
-    pub async fn look_up_here(&self, request: LookUp) -> (Result<LookedUp, Miss>, Duration) {
+impl LookUp {
+    /// Handles the request. Also returns the processing time, which the sender charges.
+    pub async fn respond(self, access: &Access) -> (Result<LookedUp, Miss>, Duration) {
         let time = WorkTime::default();
-        let mut search = pin!(self.search_for_peer(request));
+        let mut search = pin!(self.search(access));
         let response = poll_fn(|cx| time.measure(|| search.as_mut().poll(cx))).await;
         (response, time.take())
     }
 
-    async fn search_for_peer(&self, request: LookUp) -> Result<LookedUp, Miss> {
-        self.topic(Operation::Read, request.topic)?;
-        let keys =
-            Keys { exact: decode_all(&request.keys)?, prefixes: decode_all(&request.prefixes)? };
-        let bytes_max = request.bytes_max.min(RESULT_BYTES_MAX);
-        let found = self.search_local(request.topic, &request.partitions, &keys, bytes_max).await?;
+    async fn search(self, access: &Access) -> Result<LookedUp, Miss> {
+        access.topic(Operation::Read, self.topic)?;
+        let keys = Keys { exact: decode_all(&self.keys)?, prefixes: decode_all(&self.prefixes)? };
+        let bytes_max = self.bytes_max.min(RESULT_BYTES_MAX);
+        let found = search_local(access, self.topic, &self.partitions, &keys, bytes_max).await?;
         let rows =
             found.records.iter().map(|it| (it.partition, STANDARD.encode(&it.row))).collect();
         Ok(LookedUp { rows, held: found.held })
     }
+}
 
-    async fn search_local(
-        &self,
-        topic: TopicId,
-        partitions: &[PartitionIndex],
-        keys: &Keys,
-        mut bytes_max: usize,
-    ) -> Result<Found, Miss> {
-        let (node, deadline, mut found) = (&self.node, Instant::now() + WAIT_MAX, Found::default());
-        super::restoring::check_readable(node, ErrorCode::ReplicaNotAvailable)?;
-        // All ends are taken first, so that the wait for one index does not move the ends of the others.
-        let mut replicas = Vec::with_capacity(partitions.len());
-        for &index in partitions {
-            let partition = node.partitions.get_by_id(topic, index);
-            let replica =
-                partition.and_then(|it| node.indexes.0.read().get(&it.replica_id()).cloned());
-            let replica = replica.ok_or(ErrorCode::ReplicaNotAvailable)?;
-            let (log, _) = replica.log();
-            if log.last_stable_offset < log.high_watermark {
-                found.held.push((index, log.last_stable_offset, log.high_watermark));
-            }
-            replicas.push((replica, log));
+async fn search_local(
+    access: &Access,
+    topic: TopicId,
+    partitions: &[PartitionIndex],
+    keys: &Keys,
+    mut bytes_max: usize,
+) -> Result<Found, Miss> {
+    let (node, deadline, mut found) = (&access.node, Instant::now() + WAIT_MAX, Found::default());
+    super::restoring::check_readable(node, ErrorCode::ReplicaNotAvailable)?;
+    // All ends are taken first, so that the wait for one index does not move the ends of the others.
+    let mut replicas = Vec::with_capacity(partitions.len());
+    for &index in partitions {
+        let partition = node.partitions.get_by_id(topic, index);
+        let replica = partition.and_then(|it| node.indexes.0.read().get(&it.replica_id()).cloned());
+        let replica = replica.ok_or(ErrorCode::ReplicaNotAvailable)?;
+        let (log, _) = replica.log();
+        if log.last_stable_offset < log.high_watermark {
+            found.held.push((index, log.last_stable_offset, log.high_watermark));
         }
-        let cpu = (&node.resources.cpu, self.caller.principal.name());
-        for (replica, log) in replicas {
-            let (records, bytes) = replica.search(cpu, keys, log, bytes_max, deadline).await?;
-            found.records.extend(records);
-            bytes_max -= bytes;
-            tokio::task::coop::consume_budget().await;
-        }
-        Ok(found)
+        replicas.push((replica, log));
     }
+    let cpu = (&node.resources.cpu, access.caller.principal.name());
+    for (replica, log) in replicas {
+        let (records, bytes) = replica.search(cpu, keys, log, bytes_max, deadline).await?;
+        found.records.extend(records);
+        bytes_max -= bytes;
+        tokio::task::coop::consume_budget().await;
+    }
+    Ok(found)
 }
 
 fn is_within_limits(keys: &Keys) -> bool {

@@ -39,7 +39,7 @@ pub(super) fn locate(
         keys.exact.iter().map(|key| (key.clone(), BTreeSet::new())).collect();
     let encoded = keys.exact.first().filter(|_| write.has_key_schema());
     let prefix = encoded.and_then(|key| key.get(..SCHEMA_PREFIX_BYTES)).unwrap_or_default();
-    let search = session.access().look_up_all(topic, &keys, &session.quota);
+    let search = session.access().lookup(topic, &keys, &session.quota).find_all();
     let found = session.wait(session.quota.metered(search))?;
     let held = match found {
         Ok(found) if !write.has_key_schema() => {

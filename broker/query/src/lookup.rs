@@ -81,7 +81,7 @@ impl Reusable {
         }
         let (lookup, topic) = (&self.lookup, &self.lookup.topic);
         let LookupKeys { exact, prefixes } = lookup.keys(arguments)?;
-        let found = match access.look_up(topic, &Keys { exact, prefixes }, quota).await {
+        let found = match access.lookup(topic, &Keys { exact, prefixes }, quota).find().await {
             Ok(found) => found,
             Err(LookupError::MustScan(reason)) => return Some(Reused::MustScan(reason)),
             Err(LookupError::Failed(code)) => {
@@ -114,7 +114,7 @@ pub(super) fn search(session: &mut Session, plan: &Plan) -> Result<FoundTables, 
         let found = match session.must_scan.take().map_or(keys, Err) {
             Ok(LookupKeys { exact, prefixes }) => {
                 let keys = Keys { exact, prefixes };
-                let search = session.access().look_up(topic, &keys, &session.quota);
+                let search = session.access().lookup(topic, &keys, &session.quota).find();
                 session.wait(session.quota.metered(search))?
             }
             Err(reason) => Err(LookupError::MustScan(reason)),
