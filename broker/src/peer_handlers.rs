@@ -272,7 +272,7 @@ static HANDLERS: &[Handler] = &[
         .up_to(LIST_BYTES_MAX),
     handler!(|cx, it: CopyBatch| copy_batch(&cx, it).await?),
     handler!(|cx, it: LookUp| it.respond(&cx.access()?).await),
-    handler!(|cx, it: StepTransaction| cx.access()?.step_transaction_here(it).await?),
+    handler!(|cx, it: StepTransaction| it.respond(&cx.access()?).await?),
     handler!(|cx, it: ReadUncommitted| {
         let access = cx.access()?;
         let topic = access.topic(Operation::Read, it.topic)?;

@@ -125,18 +125,31 @@ impl PeerRequest for StepTransaction {
     }
 }
 
+/// Commits the records of one caller.
+#[derive(Debug)]
+pub struct TransactionalProducer<'a> {
+    access: &'a Access,
+}
+
 impl Access {
+    /// The producer of this caller's `INSERT` and `DELETE` statements.
+    pub fn transactional_producer(&self) -> TransactionalProducer<'_> {
+        TransactionalProducer { access: self }
+    }
+}
+
+impl TransactionalProducer<'_> {
     /// Writes the records atomically, with the caller's current permissions. If the future is dropped, a
     /// transaction may stay open until its timeout.
-    pub async fn commit_records(&self, records: Vec<StatementRecords>) -> Result<(), NotCommitted> {
+    pub async fn commit(&self, records: Vec<StatementRecords>) -> Result<(), NotCommitted> {
         let deadline = Instant::now() + PHASE_MAX;
         let mut copies = Vec::new();
         let partitions = self.divide_records(records, &mut copies)?;
         match &partitions[..] {
             [] => Ok(()),
             [(only, batches)] if batches.len() == 1 => {
-                let batch = build(&batches[0], &BatchFields::default(), self.clock().now());
-                let topic = self.topic(Operation::Write, only.id)?;
+                let batch = build(&batches[0], &BatchFields::default(), self.access.clock().now());
+                let topic = self.access.topic(Operation::Write, only.id)?;
                 topic.append(only.partition, &batch, deadline).await.map(drop)
             }
             _ => self.commit_transaction(partitions, deadline).await,
@@ -158,9 +171,9 @@ impl Access {
         }
         let mut divided = Vec::new();
         for (id, (counts, mut records)) in topics {
-            let topic = self.topic(Operation::Write, id)?;
+            let topic = self.access.topic(Operation::Write, id)?;
             let (image, config) = (topic.image()?, topic.config()?);
-            if self.node.commits.sealed.contains(image.name.as_str()) {
+            if self.access.node.commits.sealed.contains(image.name.as_str()) {
                 let reason = format!("{} is encrypted, so only the HTTP API writes it", image.name);
                 return Err(NotCommitted { reason, ..ErrorCode::InvalidTopicException.into() });
             }
@@ -169,7 +182,8 @@ impl Access {
                 let reason = format!("partitions were added to {}", image.name);
                 return Err(NotCommitted { reason, ..ErrorCode::InvalidPartitions.into() });
             }
-            let without_key = PartitionIndex(self.clock().now().0.rem_euclid(count.into()) as i32);
+            let without_key =
+                PartitionIndex(self.access.clock().now().0.rem_euclid(count.into()) as i32);
             let mut partitions: BTreeMap<PartitionIndex, Vec<Record>> = BTreeMap::new();
             let located = take_partitions(&mut records);
             for record in records {
@@ -178,7 +192,7 @@ impl Access {
                 let default = key.map_or(without_key, |key| partition_of_key(key, count));
                 let index = known.next().unwrap_or(default);
                 for other in known {
-                    let memory = self.memory(Use::Queries).try_reserve(record.memory());
+                    let memory = self.access.memory(Use::Queries).try_reserve(record.memory());
                     copies.push(memory.map_err(|_| ErrorCode::RecordListTooLarge)?);
                     partitions.entry(other).or_default().push(record.clone());
                 }
@@ -198,8 +212,8 @@ impl Access {
         partitions: Vec<(TransactionPartition, Batches)>,
         deadline: Instant,
     ) -> Result<(), NotCommitted> {
-        check_writable(&self.node)?;
-        if self.node.metadata.image().version < ClusterVersion::V6 {
+        check_writable(&self.access.node)?;
+        if self.access.node.metadata.image().version < ClusterVersion::V6 {
             let reason = "a write of several partitions or batches needs cluster version 6".into();
             return Err(NotCommitted { reason, ..ErrorCode::UnsupportedVersion.into() });
         }
@@ -207,30 +221,31 @@ impl Access {
             let reason = format!("a transaction can write at most {PARTITIONS_MAX} partitions");
             return Err(NotCommitted { reason, ..ErrorCode::RecordListTooLarge.into() });
         }
-        self.ensure_coordinators_topic(TRANSACTIONS_TOPIC)
+        self.access
+            .ensure_coordinators_topic(TRANSACTIONS_TOPIC)
             .await
             .map_err(|error| NotCommitted { reason: error.to_string(), ..error.code().into() })?;
         self.await_leaders_of_writes(&partitions, deadline).await?;
-        let commits = &self.node.commits;
-        let permit = self.portion(&commits.permits).reserve(1, deadline).await;
+        let commits = &self.access.node.commits;
+        let permit = self.access.portion(&commits.permits).reserve(1, deadline).await;
         let _permit = permit.map_err(|_| ErrorCode::ConcurrentTransactions)?;
         let number = commits.free_ids.lock().pop_front().expect("it has a permit");
         let mut in_use = IdInUse { commits, number, is_complete: false };
-        let id = format!("__sql-{}-{number}", self.node_id());
-        let node = Self::new(self.node.clone(), THIS_NODE);
+        let id = format!("__sql-{}-{number}", self.access.node_id());
+        let node = Access::new(self.access.node.clone(), THIS_NODE);
 
         let begin = TransactionStep::Begin(partitions.iter().map(|it| it.0.clone()).collect());
-        let begun = node.step_transaction(&id, begin, deadline).await.map_err(|it| it.code)?;
+        let begun = begin.send(&node, &id, deadline).await.map_err(|it| it.code)?;
         let appended = self.append_in_transaction(begun, partitions, deadline).await;
         let end = TransactionStep::End { begun, is_commit: appended.is_ok() };
         let deadline = Instant::now() + PHASE_MAX;
-        let ended = node.step_transaction(&id, end.clone(), deadline).await;
+        let ended = end.send(&node, &id, deadline).await;
         // Even if the abort has failed, this transaction can never be committed.
         appended.map_err(|failure| NotCommitted { is_unknown: false, ..failure })?;
         ended?;
         // A repeated end waits for the markers, so that the caller can read its records. They are committed
         // even if this fails.
-        in_use.is_complete = node.step_transaction(&id, end, deadline).await.is_ok();
+        in_use.is_complete = end.send(&node, &id, deadline).await.is_ok();
         drop(in_use);
         Ok(())
     }
@@ -242,9 +257,9 @@ impl Access {
         partitions: &[(TransactionPartition, Batches)],
         deadline: Instant,
     ) -> Result<(), NotCommitted> {
-        let mut attempts = self.read_attempts(deadline);
+        let mut attempts = self.access.read_attempts(deadline);
         for (TransactionPartition { topic, id, partition }, _) in partitions {
-            while self.node.router.leader(*id, *partition).is_none() {
+            while self.access.node.router.leader(*id, *partition).is_none() {
                 if !attempts.retry_read().await {
                     let reason = format!("{topic}-{partition} has no leader");
                     return Err(NotCommitted { reason, ..ErrorCode::LeaderNotAvailable.into() });
@@ -267,10 +282,10 @@ impl Access {
             base_sequence: Sequence(0),
             ..BatchFields::default()
         };
-        let now = self.clock().now();
+        let now = self.access.clock().now();
         let (mut tasks, mut outcomes) = (Tasks::default(), Vec::new());
         for (TransactionPartition { id, partition, .. }, batches) in partitions {
-            let access = self.clone();
+            let access = self.access.clone();
             outcomes.push(tasks.spawn(async move {
                 let (topic, mut fields) = (access.topic(Operation::Write, id)?, first);
                 for records in batches {
@@ -287,40 +302,13 @@ impl Access {
         }
         Ok(())
     }
+}
 
-    /// Sends a step to the coordinator, on any node, and repeats it while that is unavailable.
-    async fn step_transaction(
-        &self,
-        id: &str,
-        step: TransactionStep,
-        deadline: Instant,
-    ) -> Result<BegunTransaction, NotCommitted> {
-        let mut attempts = self.write_attempts(Retry::Idempotent, deadline);
-        loop {
-            let attempt = async {
-                let leader = self.transaction(Operation::Write, id)?.coordinator()?.0;
-                let request = StepTransaction { id: id.to_owned(), step: step.clone() };
-                let handle = |request| self.step_transaction_here(request);
-                self.node.peers.handle_or_forward(&self.caller, leader, request, handle).await
-            };
-            let code = match attempt.await {
-                Ok(begun) => return Ok(begun),
-                Err(code) => code,
-            };
-            // The other errors do not show whether the coordinator has stored the step.
-            let is_unknown = code != ErrorCode::ProducerFenced;
-            let error = NotCommitted { is_unknown, ..code.into() };
-            let failed = FailedAttempt { error, is_unknown, is_temporary: code.is_retriable() };
-            attempts.retry_write(failed).await?;
-        }
-    }
-
-    /// Handles a [`StepTransaction`].
-    pub async fn step_transaction_here(
-        &self,
-        StepTransaction { id, step }: StepTransaction,
-    ) -> Result<BegunTransaction, ErrorCode> {
-        let transaction = self.transaction(Operation::Write, &id)?;
+impl StepTransaction {
+    /// Handles the request on the coordinator.
+    pub async fn respond(self, access: &Access) -> Result<BegunTransaction, ErrorCode> {
+        let Self { id, step } = self;
+        let transaction = access.transaction(Operation::Write, &id)?;
         // An id lasts for thousands of transactions, so the rest of the block is not kept.
         let allocate = async { transaction.allocate_producer_ids().await.map(|block| block.start) };
         let response = transaction.request(|fresh| step.request(fresh), allocate).await?;
@@ -338,6 +326,33 @@ impl Access {
 }
 
 impl TransactionStep {
+    /// Sends the step to the coordinator, on any node, and repeats it while that is unavailable.
+    async fn send(
+        &self,
+        access: &Access,
+        id: &str,
+        deadline: Instant,
+    ) -> Result<BegunTransaction, NotCommitted> {
+        let mut attempts = access.write_attempts(Retry::Idempotent, deadline);
+        loop {
+            let attempt = async {
+                let leader = access.transaction(Operation::Write, id)?.coordinator()?.0;
+                let request = StepTransaction { id: id.to_owned(), step: self.clone() };
+                let handle = |request: StepTransaction| request.respond(access);
+                access.node.peers.handle_or_forward(&access.caller, leader, request, handle).await
+            };
+            let code = match attempt.await {
+                Ok(begun) => return Ok(begun),
+                Err(code) => code,
+            };
+            // The other errors do not show whether the coordinator has stored the step.
+            let is_unknown = code != ErrorCode::ProducerFenced;
+            let error = NotCommitted { is_unknown, ..code.into() };
+            let failed = FailedAttempt { error, is_unknown, is_temporary: code.is_retriable() };
+            attempts.retry_write(failed).await?;
+        }
+    }
+
     fn request(&self, fresh: Option<ProducerId>) -> TransactionRequest {
         let Self::End { begun, is_commit } = self else {
             let init = InitRequest { timeout_ms: TIMEOUT_MS, expected: None, fresh };

@@ -60,7 +60,7 @@ impl Writes {
         for Staged { topic, partition_count, records, .. } in &mut self.statements {
             all.push((*topic, *partition_count, std::mem::take(records)));
         }
-        Box::pin(access.commit_records(all)).await.map_err(not_committed)
+        Box::pin(access.transactional_producer().commit(all)).await.map_err(not_committed)
     }
 }
 

@@ -135,7 +135,8 @@ pub(crate) async fn write(mut workload: Workload, access: Access) {
         if workload.random.index(ABORT_ONE_IN) == 0 {
             records[PARTITIONS.len() - 1].value = Some(vec![0; 2 * MESSAGE_BYTES_MAX]);
         }
-        let outcome = match access.commit_records(vec![(topic.id, None, records.into())]).await {
+        let records = vec![(topic.id, None, records.into())];
+        let outcome = match access.transactional_producer().commit(records).await {
             Ok(()) => Outcome::Committed,
             Err(failure) if failure.is_unknown => Outcome::Unknown,
             Err(_) => Outcome::Rejected,
