@@ -29,13 +29,23 @@ const POSITIONS_MAX: usize = 2_000;
 /// The bytes of each read that searches for the next record. It is usually in the first batch.
 const NEXT_RECORD_READS: [usize; 4] = [1, 16 << 10, 16 << 10, 16 << 10];
 
+/// Measures lag in the topics that one caller may describe.
+#[derive(Debug)]
+pub struct LagMeter<'a>(&'a Access);
+
 impl Access {
+    pub fn lag_meter(&self) -> LagMeter<'_> {
+        LagMeter(self)
+    }
+}
+
+impl LagMeter<'_> {
     /// How many records follow each of these positions; `None` if the partition is unavailable, or the
     /// principal may not describe its topic.
     pub fn records_after(&self, positions: &[(TopicPartition, Offset)]) -> Vec<Option<i64>> {
-        let lags = lags(&self.node, positions, false).into_iter().zip(positions);
+        let lags = lags(&self.0.node, positions, false).into_iter().zip(positions);
         let may_see =
-            |tp: &TopicPartition| self.topic(Operation::Describe, tp.topic.as_str()).is_ok();
+            |tp: &TopicPartition| self.0.topic(Operation::Describe, tp.topic.as_str()).is_ok();
         lags.map(|(lag, (tp, _))| Some(lag.filter(|_| may_see(tp))?.records)).collect()
     }
 }

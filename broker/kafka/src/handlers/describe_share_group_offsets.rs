@@ -124,7 +124,7 @@ async fn measure(
     };
     let (offsets, positions): (Vec<_>, Vec<_>) = offsets.into_iter().filter_map(position).unzip();
     let access = cx.access.clone();
-    let behind = blocking(move || access.records_after(&positions)).await;
+    let behind = blocking(move || access.lag_meter().records_after(&positions)).await;
     let progress = offsets.into_iter().zip(behind).map(|(offset, behind)| {
         let lag = behind
             .map_or(-1, |records| (records - without_skipped(offset.done_ahead, records)).max(0));

@@ -265,7 +265,8 @@ async fn measure_uncommitted(
         uncommitted.push(row);
     }
     let access = cx.access().clone();
-    let counts = spawn_blocking(move || access.records_after(&starts)).await.map_err(|error| {
+    let count = move || access.lag_meter().records_after(&starts);
+    let counts = spawn_blocking(count).await.map_err(|error| {
         tracing::error!(%error, "cannot measure the lag of a group");
         ApiError::Unavailable("The node cannot measure the lag: see its log.".to_owned())
     })?;
