@@ -8,10 +8,9 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use vltava_coordinator::registry::{Listed, RegistryError, SchemaKey, names};
 use vltava_schemas::{DataError, MessageId, Schema};
 pub use vltava_streams::{Encoded, Side};
-
-use super::schemas::{Listed, RegistryError, SchemaKey, Schemas, names};
 
 /// The most schemas that a decoder keeps.
 const SCHEMAS_MAX: usize = 1_000;
@@ -73,31 +72,6 @@ impl Decoder {
     pub fn forget(&mut self) {
         self.schemas.clear();
         self.failures = 0;
-    }
-
-    /// Fetches from this node's registry what is missing to decode `encoded`. Fails only if a retry may
-    /// succeed.
-    pub async fn fetch(
-        &mut self,
-        registry: &Schemas,
-        encoded: &Encoded<'_>,
-    ) -> Result<(), RegistryError> {
-        let Some(missing) = self.missing(encoded) else { return Ok(()) };
-        self.fetch_missing(registry, missing).await
-    }
-
-    /// Like [`fetch`](Self::fetch), for what [`missing`](Self::missing) has returned.
-    pub async fn fetch_missing(
-        &mut self,
-        registry: &Schemas,
-        (key, subject): (SchemaKey, String),
-    ) -> Result<(), RegistryError> {
-        let resolved = registry.resolve_in(key, &subject).await;
-        match resolved.and_then(|it| Ok((it.schema.clone()?, it.stored.usages.clone()))) {
-            Err(error) if error.is_retriable() => return Err(error),
-            fetched => self.insert(key, fetched),
-        }
-        Ok(())
     }
 
     /// Appends the JSON of a key or value, and returns the version that has its schema. After an error,

@@ -33,6 +33,7 @@ use vltava_schemas::Schema;
 use super::Access;
 use crate::registry::RegistryRequest as Request;
 pub use crate::registry::{RegistryStatus, Resolved};
+use crate::schema_decoder::Decoder;
 
 mod changes;
 mod http;
@@ -91,6 +92,17 @@ impl Schemas {
             Some(resolved) => Ok(resolved),
             None => self.refresh(key, subject, false).await,
         }
+    }
+
+    /// Gives `decoder` a schema that is [missing](Decoder::missing). Fails only if a retry may succeed.
+    pub async fn supply(&self, decoder: &mut Decoder, missing: (SchemaKey, String)) -> Result<()> {
+        let (key, subject) = missing;
+        let resolved = self.resolve_in(key, &subject).await;
+        match resolved.and_then(|it| Ok((it.schema.clone()?, it.stored.usages.clone()))) {
+            Err(error) if error.is_retriable() => return Err(error),
+            fetched => decoder.insert(key, fetched),
+        }
+        Ok(())
     }
 
     /// Like [`resolve`](Self::resolve), but asks the leader before it returns a schema that is not

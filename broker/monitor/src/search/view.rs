@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
+use tokio::time::timeout;
 use vltava_access::Access;
 use vltava_access::schema_decoder::{Decoder, Encoded, NotDecoded, Side};
 use vltava_access::schemas::{Listed, Schemas};
@@ -122,10 +123,11 @@ impl Decoding {
         let registry = self.registry.as_ref()?;
         let new = || Decoder::new(topic.as_str(), Vec::new());
         let decoder = self.decoders.entry(topic.clone()).or_insert_with(new);
-        if !self.is_unavailable && decoder.missing(encoded).is_some() {
-            let fetch = async {
-                tokio::time::timeout(REGISTRY_TIMEOUT, decoder.fetch(registry, encoded)).await
-            };
+        if !self.is_unavailable
+            && let Some(missing) = decoder.missing(encoded)
+        {
+            let fetch =
+                async { timeout(REGISTRY_TIMEOUT, registry.supply(decoder, missing)).await };
             self.is_unavailable = !matches!(Handle::current().block_on(fetch), Ok(Ok(())));
         }
         json.clear();

@@ -96,7 +96,7 @@ pub(super) async fn records(
         let Some((missing, decoder)) = missing.zip(page.decoder.as_mut()) else {
             break page.finish();
         };
-        decoder.fetch_missing(&schemas, missing).await.map_err(RestError::of_schema)?;
+        schemas.supply(decoder, missing).await.map_err(RestError::of_schema)?;
     };
     // The last record may exceed the size of a page.
     let reservation = reservation.grow(written.len()).await.ok_or_else(RestError::busy)?;
