@@ -13,6 +13,7 @@ use vltava_node::partition::Partition;
 use vltava_node::partition::producers::ProducerOwner;
 use vltava_protocol::record::BatchHeader;
 use vltava_protocol::record::memory::BatchMemory;
+use vltava_streams::in_memory::Spill;
 
 use super::Access;
 use crate::Node;
@@ -60,6 +61,11 @@ impl Access {
     /// many, so drop the result after one read.
     pub async fn admit_reader(&self) -> BatchMemory {
         self.node.resources.admit_reader(self.caller.principal.name()).await
+    }
+
+    /// The disk space of a new query, if this node grants any.
+    pub fn query_spill(&self) -> Option<Spill> {
+        self.node.pipelines.query_spill(self.node.partitions.log_dir().disk.clone())
     }
 
     /// Runs CPU-bound work on the blocking pool when it is the caller's turn, and propagates its panics.

@@ -1,28 +1,15 @@
 //! Pauses and resumes pipelines on all nodes. Both need the right to alter the configuration of the group
-//! with the pipeline's name. It also gives queries their disk space.
+//! with the pipeline's name.
 
 use vltava_metadata::config::resource::{PAUSED, ResourceKind};
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_node::peers::messages::ResumePipeline;
-use vltava_streams::in_memory::Spill;
 
 use super::Access;
 
-/// Queries write nothing to a disk with less free space, so that they do not stop producers.
-const FREE_BYTES_MIN: u64 = 1 << 30;
-
 impl Access {
-    /// The disk space of a new query, if this node grants any.
-    pub fn query_spill(&self) -> Option<Spill> {
-        let partitions = self.node.partitions.clone();
-        self.node.pipelines.query_disk.open(Box::new(move || {
-            let disk = &partitions.log_dir().disk;
-            disk.is_short() || disk.free_bytes() < FREE_BYTES_MIN
-        }))
-    }
-
     /// Pauses a pipeline, also after restarts. Does not wait until its tasks have paused.
     pub async fn pause_pipeline(&self, name: &str) -> Result<(), ControlError> {
         self.alter_paused(name, ConfigOperation::Set("true".to_owned())).await

@@ -16,7 +16,8 @@ use vltava_metadata::config::broker::BrokerConfig;
 use vltava_metadata::image::{MetadataImage, TopicKind};
 use vltava_node::controller::loader::MetadataLoader;
 use vltava_protocol::ids::{PartitionIndex, ProducerId};
-use vltava_streams::in_memory::QueryDisk;
+use vltava_storage::disk::Disk;
+use vltava_streams::in_memory::{QueryDisk, Spill};
 use vltava_streams::log_access::LogAccess;
 use vltava_streams::{Pipeline, PipelineWatch, Runtime, RuntimeConfig, TaskBudget, producer_of};
 
@@ -33,7 +34,7 @@ pub struct Pipelines {
     state: Mutex<State>,
     /// Wakes the task that starts and stops the pipelines of statements.
     changed: Notify,
-    pub query_disk: Arc<QueryDisk>,
+    query_disk: Arc<QueryDisk>,
     watchdog: Watchdog,
 }
 
@@ -103,6 +104,12 @@ impl Pipelines {
         runtime.on_panic(move |panic| watchdog.note_panic(panic));
         state.runtime = Some(runtime.clone());
         Ok(runtime)
+    }
+
+    /// The space of a new query on `disk`, which has the data directory, if this node grants any.
+    pub fn query_spill(&self, disk: Arc<dyn Disk>) -> Option<Spill> {
+        let is_full = move || disk.is_short() || disk.free_bytes() < FREE_BYTES_MIN;
+        self.query_disk.open(Box::new(is_full))
     }
 
     /// The memory that the rows of all state stores use now.
@@ -238,6 +245,8 @@ const STOP_THREADS_MAX: usize = 64;
 const STATE_DIR: &str = "streams";
 /// The one for the state of queries that exceed their memory.
 const QUERY_DIR: &str = "query-state";
+/// Queries write nothing to a disk with less free space, so that they do not stop producers.
+const FREE_BYTES_MIN: u64 = 1 << 30;
 
 /// The runtime's configuration, from the keys `streams.*`.
 fn runtime_config(config: &BrokerConfig, resources: &Resources) -> RuntimeConfig {
