@@ -64,7 +64,6 @@ pub mod memory;
 mod metadata;
 mod node;
 pub mod pipeline_control;
-mod pipelines;
 pub mod quorum;
 mod quotas;
 pub mod read;

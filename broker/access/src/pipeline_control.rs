@@ -1,4 +1,4 @@
-//! Executes the commands that need the program of a pipeline, here or on a node that has it.
+//! Pauses and resumes pipelines, and executes the commands that need their program on a node that has it.
 //!
 //! Each command needs a permission on the group with the pipeline's name. A command that deletes state is
 //! audited by the node that has received it. A pause is a change of settings, and is audited as that.
@@ -7,11 +7,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use vltava_base::tasks::spawn_blocking;
 use vltava_metadata::audit::Outcome;
-use vltava_metadata::decide::TopicRef;
+use vltava_metadata::config::resource::{PAUSED, ResourceKind};
+use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
+use vltava_metadata::decide::{ControlError, TopicRef};
 use vltava_metadata::security::acl::ResourceType;
 use vltava_metadata::security::refusals::shortened;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::statements::{base_name, namespace_of};
+use vltava_node::peers::messages::ResumePipeline;
 use vltava_protocol::ids::Timestamp;
 use vltava_streams::{FinishError, Pipeline, PipelineStatus};
 
@@ -108,6 +111,52 @@ impl Access {
         };
         change.finish_as(outcome, kind.map(|kind| (kind as u16).to_string()).as_deref());
         result
+    }
+
+    /// Pauses a pipeline, also after restarts. Does not wait until its tasks have paused.
+    pub async fn pause_pipeline(&self, name: &str) -> Result<(), ControlError> {
+        self.alter_paused(name, ConfigOperation::Set("true".to_owned())).await
+    }
+
+    /// Resumes a paused pipeline, and restarts its stopped tasks on all nodes that are up.
+    pub async fn resume_pipeline(&self, name: &str) -> Result<(), ControlError> {
+        self.alter_paused(name, ConfigOperation::Delete).await?;
+        self.restart_tasks(name).await;
+        Ok(())
+    }
+
+    /// Restarts the stopped tasks of a pipeline on all nodes that are up, unless it is paused. Needs the
+    /// right to skip its events.
+    pub async fn restart_pipeline(&self, name: &str) -> Result<(), ControlError> {
+        self.check(Operation::Delete, Resource::Group(name)).map_err(ControlError::Denied)?;
+        self.restart_tasks(name).await;
+        Ok(())
+    }
+
+    async fn restart_tasks(&self, name: &str) {
+        let node = &*self.node;
+        node.pipelines.resume(name);
+        let (image, request) =
+            (node.controller.image(), ResumePipeline { pipeline: name.to_owned() });
+        for &other in image.brokers.keys() {
+            if other != node.node_id && node.peers.is_alive(other) {
+                // If the request is lost, the tasks there stay stopped, and are reported as such.
+                let _ = node.peers.ask(other, &request).await;
+            }
+        }
+    }
+
+    async fn alter_paused(
+        &self,
+        name: &str,
+        operation: ConfigOperation,
+    ) -> Result<(), ControlError> {
+        let change = ConfigChange {
+            target: ConfigTarget::Resource(ResourceKind::Group, name.to_owned()),
+            replaces: false,
+            operations: vec![(PAUSED.to_owned(), operation)],
+        };
+        self.clone().alter_configs(vec![change], false).await.into_iter().collect()
     }
 }
 
