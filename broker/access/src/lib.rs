@@ -21,14 +21,12 @@ use vltava_metadata::MetadataImage;
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::broker::HostPort;
 use vltava_metadata::config::topic::TopicConfig;
-use vltava_metadata::image::{Controllers, OFFSETS_TOPIC, TopicImage};
+use vltava_metadata::image::{OFFSETS_TOPIC, TopicImage};
 use vltava_metadata::security::acl::{MIRRORED_ACLS, MIRRORED_QUOTAS};
 use vltava_metadata::security::{Caller, Operation, Resource, TopicKey};
-use vltava_node::Kernel;
 use vltava_node::controller::Controller;
 use vltava_node::coordinator::context::Response;
 use vltava_node::partition::Partition;
-use vltava_node::peers::keys::{KeyIds, MemberKeys};
 use vltava_pipelines::moves_running_task;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
@@ -37,6 +35,7 @@ use vltava_storage::log::Durability;
 pub use self::actions::Action;
 pub use self::changes::Change;
 use self::changes::Trail;
+pub use self::cluster::Cluster;
 pub use self::leaders::{Endpoint, LeaderHint};
 pub use self::logins::PasswordTurn;
 pub use self::metadata::Metadata;
@@ -48,6 +47,7 @@ pub mod append;
 pub mod background;
 pub mod backups;
 mod changes;
+mod cluster;
 pub mod commit;
 pub mod dead_letters;
 pub mod expiry;
@@ -115,12 +115,6 @@ pub struct Topic<'a> {
 pub struct Group<'a> {
     access: &'a Access,
     id: &'a str,
-}
-
-/// The state of the cluster and of this node.
-#[derive(Clone, Copy, Debug)]
-pub struct Cluster<'a> {
-    node: &'a Node,
 }
 
 impl Access {
@@ -210,11 +204,6 @@ impl Access {
             }
         }
         Ok(groups)
-    }
-
-    pub fn cluster(&self, operation: Operation) -> Result<Cluster<'_>, ErrorCode> {
-        self.check(operation, Resource::Cluster)?;
-        Ok(Cluster { node: &self.node })
     }
 
     /// The newest metadata.
@@ -470,66 +459,5 @@ impl Group<'_> {
     pub fn coordinator(&self) -> Result<(NodeId, Endpoint), ErrorCode> {
         let index = self.access.node.groups.partition_of(self.id);
         self.access.coordinator_at(OFFSETS_TOPIC, index)
-    }
-}
-
-impl<'a> Cluster<'a> {
-    /// The log of group 0, which holds the cluster's metadata.
-    pub fn group_zero(&self) -> &'a Arc<Partition> {
-        self.node.controller.group_zero()
-    }
-
-    /// The partitions of all topics that have a replica on this node.
-    pub fn partitions(&self) -> Vec<Arc<Partition>> {
-        let mut local = self.node.partitions.all();
-        local.retain(|partition| partition.topic_id() != TopicId::ZERO);
-        local
-    }
-
-    /// One of these.
-    pub fn partition(&self, topic: &str, index: PartitionIndex) -> Option<Arc<Partition>> {
-        self.node.partitions.get(topic, index).filter(|it| it.topic_id() != TopicId::ZERO)
-    }
-
-    /// Whether a partition exists, on any node.
-    pub fn has_partition(&self, topic: &str, index: PartitionIndex) -> bool {
-        self.node.metadata.image().topic(topic).is_some_and(|it| it.partition(index).is_some())
-    }
-
-    /// The replicas of group 0.
-    pub fn controllers(&self) -> Arc<Controllers> {
-        self.node.metadata.image().controllers.clone()
-    }
-
-    /// The nodes whose links do not use TLS, although others' do.
-    pub fn without_secret(&self) -> Vec<NodeId> {
-        self.node.metadata.image().without_secret()
-    }
-
-    /// The nodes whose clocks differ from most others'.
-    pub fn wrong_clocks(&self) -> Vec<NodeId> {
-        self.node.peers.wrong_clocks()
-    }
-
-    /// The secrets and authorities of all members, as [`MemberKeys`] in JSON. `None` if this node has none.
-    pub fn member_keys(&self) -> Option<Vec<u8>> {
-        let Kernel { peers, issued, node_id, metadata: loader, .. } = &**self.node;
-        let own = peers.own_keys(issued.as_deref());
-        let of =
-            |node| if node == node_id.0 { Some(own.clone()) } else { peers.keys_of(NodeId(node)) };
-        let image = loader.image();
-        let keys: MemberKeys =
-            image.controllers.members.iter().map(|it| (it.node, of(it.node))).collect();
-        (own != KeyIds::default()).then(|| serde_json::to_vec(&keys).expect("its keys are strings"))
-    }
-
-    /// Whether this node's disk is out of service.
-    pub fn is_disk_failed(&self) -> bool {
-        self.node.partitions.is_disk_failed()
-    }
-
-    /// Whether this node's disk is too full for more records.
-    pub fn is_disk_full(&self) -> bool {
-        self.node.partitions.log_dir().disk.is_short()
     }
 }

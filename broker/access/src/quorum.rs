@@ -5,7 +5,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::security::Operation;
-use vltava_node::peer_request;
+use vltava_node::peers::keys::{KeyIds, MemberKeys};
+use vltava_node::{Kernel, peer_request};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset};
 use vltava_storage::node::MetadataReplica;
@@ -25,7 +26,7 @@ pub struct QuorumState {
     pub leader_epoch: LeaderEpoch,
     pub high_watermark: Offset,
     pub members: Vec<QuorumMember>,
-    /// The leader's [`super::Cluster::member_keys`].
+    /// The leader's [`MemberKeys`] as JSON, unless it has no keys.
     pub keys: Option<Vec<u8>>,
 }
 
@@ -82,7 +83,18 @@ impl Access {
             leader_epoch: leadership.epoch,
             high_watermark: view.high_watermark,
             members: controllers.members.iter().map(describe).collect(),
-            keys: cluster.member_keys(),
+            keys: member_keys(&self.node.kernel),
         })
     }
+}
+
+/// The secrets and authorities of all members, as [`MemberKeys`] in JSON. `None` if this node has none.
+fn member_keys(kernel: &Kernel) -> Option<Vec<u8>> {
+    let Kernel { peers, issued, node_id, metadata: loader, .. } = kernel;
+    let own = peers.own_keys(issued.as_deref());
+    let of = |node| if node == node_id.0 { Some(own.clone()) } else { peers.keys_of(NodeId(node)) };
+    let image = loader.image();
+    let keys: MemberKeys =
+        image.controllers.members.iter().map(|it| (it.node, of(it.node))).collect();
+    (own != KeyIds::default()).then(|| serde_json::to_vec(&keys).expect("its keys are strings"))
 }
