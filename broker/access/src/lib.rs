@@ -60,7 +60,6 @@ mod metadata;
 mod node;
 pub mod pipeline_control;
 pub mod quorum;
-mod quotas;
 pub mod read;
 pub mod read_uncommitted;
 pub mod registry;

@@ -1,9 +1,10 @@
-//! The caller as the limits per user see it.
+//! A caller's limits and quotas, and its portion of the node's memory, cores and disk.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
+use vltava_base::limits::quotas::ClientQuota;
 use vltava_base::resources::{Pool, Resources, Use};
 use vltava_coordinator::shard::Sender;
 use vltava_metadata::ClusterVersion;
@@ -28,6 +29,17 @@ impl Access {
     pub fn sender(&self) -> Sender<'_> {
         let is_limited = self.node.policy.is_limited(&self.caller);
         Sender { user: self.caller.principal.name(), is_limited, is_node: self.caller.is_system() }
+    }
+
+    /// Whether any quota is set. If not, nobody needs a [`ClientQuota`].
+    pub fn has_quotas(&self) -> bool {
+        self.node.quotas.is_on()
+    }
+
+    /// The quotas of the caller, for a client with this id.
+    pub fn quota(&self, client_id: &str) -> Arc<ClientQuota> {
+        let user = self.caller.principal.name();
+        Arc::new(ClientQuota::new(self.node.quotas.clone(), user, client_id))
     }
 
     /// The memory and the cores of this node.

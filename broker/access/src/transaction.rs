@@ -100,9 +100,7 @@ impl Access {
         }
         Ok(())
     }
-}
 
-impl Access {
     /// Aborts a transaction through its coordinator, on any node, as a new producer with its id would.
     ///
     /// Errors: `TRANSACTIONAL_ID_AUTHORIZATION_FAILED`; `INVALID_TXN_STATE` if that transaction is no longer
