@@ -520,7 +520,7 @@ impl<W> Replica<W> {
         let Some(step) = self.unpersisted.take_steps(ticket) else { return };
         self.active().on_durable(step);
         while let Some(promise) = self.unpersisted.take_promise(step) {
-            output.messages.extend(self.allowed(promise));
+            output.messages.extend(self.release_promise(promise));
         }
         while let Some(message) = self.unpersisted.take_parked() {
             output.messages.push(message);

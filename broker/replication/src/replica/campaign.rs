@@ -41,7 +41,7 @@ impl<W> Replica<W> {
     pub(super) fn report_reachable(&self, output: &mut Output<W>) {
         let to = self.group().and_then(|group| group.leader().or(self.first_candidate));
         if let Some(to) = to.filter(|to| *to != self.id) {
-            self.say(to, PeerBody::Reachable, output);
+            self.send(to, PeerBody::Reachable, output);
         }
     }
 

@@ -69,7 +69,7 @@ impl<W> Replica<W> {
         let Some(received) = &mut self.received else { return };
         let (to, _) = received.sender();
         match received.tick() {
-            Ok(Some(body)) => self.say(to, body, output),
+            Ok(Some(body)) => self.send(to, body, output),
             Ok(None) => {}
             Err(Stalled) => self.abandon_snapshot(),
         }
@@ -96,7 +96,7 @@ impl<W> Replica<W> {
                 commit: applied,
             };
             if planted(Bug::StaleTailBelieved) {
-                self.say(from, answer, output);
+                self.send(from, answer, output);
             } else {
                 self.promise(from, answer, output);
             }
@@ -123,7 +123,7 @@ impl<W> Replica<W> {
                     if self.declined.replace((index, error.needed_bytes)).is_none() {
                         tracing::warn!(replica = %self.id, %error, "cannot receive a snapshot");
                     }
-                    return self.say(from, PeerBody::SnapshotDeclined { index }, output);
+                    return self.send(from, PeerBody::SnapshotDeclined { index }, output);
                 }
                 Err(error) => {
                     tracing::warn!(%from, %error, "cannot begin to receive a snapshot");
@@ -133,7 +133,7 @@ impl<W> Replica<W> {
         self.declined = None;
         if let Some(body) = received.request() {
             self.received = Some(Box::new(received));
-            self.say(from, body, output);
+            self.send(from, body, output);
         } else {
             let outcome = received.finish();
             self.received = Some(Box::new(received));
@@ -163,7 +163,7 @@ impl<W> Replica<W> {
             ChunkOutcome::Ignored => {}
             ChunkOutcome::More => {
                 if let Some(body) = received.request() {
-                    self.say(from, body, output);
+                    self.send(from, body, output);
                 }
             }
             ChunkOutcome::Complete => {

@@ -33,7 +33,7 @@ impl<W> Replica<W> {
                 let nonce = suspension.name_refill(drawn);
                 let (last_index, last_term) = (end.index, end.term);
                 let body = PeerBody::TailLost { nonce, last_index, last_term };
-                self.say(leader.expect("it asks the leader"), body, output);
+                self.send(leader.expect("it asks the leader"), body, output);
             }
             SuspensionAction::LogEndRequest => {
                 let asked = suspension.asked(own, &voter_set);
@@ -43,7 +43,7 @@ impl<W> Replica<W> {
                     suspension.begin_asking(nonce);
                 }
                 for voter in asked {
-                    self.say(voter, PeerBody::LogEndRequest { nonce, known }, output);
+                    self.send(voter, PeerBody::LogEndRequest { nonce, known }, output);
                 }
             }
             SuspensionAction::Campaign => self.lead_with_what_is_left(output),

@@ -15,11 +15,11 @@ impl<W> Replica<W> {
         output: &mut Output<W>,
     ) -> Result<(), MessageRefused> {
         let from = message.from;
-        let is_leaders = matches!(
+        let is_from_any_leader = matches!(
             message.body,
             PeerBody::Append { .. } | PeerBody::Heartbeat { .. } | PeerBody::Snapshot { .. }
         ) && message.term >= self.active().term();
-        if let Some(suspension) = self.suspension.as_mut().filter(|_| is_leaders) {
+        if let Some(suspension) = self.suspension.as_mut().filter(|_| is_from_any_leader) {
             suspension.on_leader_heard();
         }
         match message.body {
@@ -33,20 +33,21 @@ impl<W> Replica<W> {
             PeerBody::ChunkRequest { index, base_index, position } => {
                 let Self { state: State::Active(group), sent, .. } = self else { return Ok(()) };
                 let chunk = sent.chunk(from, index, base_index, position, group.log());
-                self.say(from, chunk, output);
+                self.send(from, chunk, output);
             }
             PeerBody::Chunk { index, base_index, position, data } => {
                 self.on_chunk(from, index, base_index, position, &data, output);
             }
             PeerBody::TailLost { nonce, last_index, .. } => {
                 if let Some(until) = self.active().forget_progress(from, last_index) {
-                    self.say(from, PeerBody::TailRefill { nonce, until }, output);
+                    self.send(from, PeerBody::TailRefill { nonce, until }, output);
                 }
             }
             PeerBody::TailRefill { nonce, until } => {
+                // The refill of a deposed leader does not make the current one forget anything.
                 let group = self.active();
-                let is_leaders = group.leader() == Some(from) && group.term() == message.term;
-                if let Some(suspension) = self.suspension.as_mut().filter(|_| is_leaders) {
+                let is_current = group.leader() == Some(from) && group.term() == message.term;
+                if let Some(suspension) = self.suspension.as_mut().filter(|_| is_current) {
                     suspension.on_refill(nonce, message.term, until);
                 }
             }
@@ -61,7 +62,7 @@ impl<W> Replica<W> {
                     voter_set: self.voter_set(),
                     known: self.active().known_committed(),
                 };
-                self.say(from, report, output);
+                self.send(from, report, output);
             }
             PeerBody::LogEndReport { nonce, abstains, last_index, last_term, voter_set, known } => {
                 self.active().learn_committed(known);
@@ -74,6 +75,7 @@ impl<W> Replica<W> {
                     );
                 }
             }
+            // If this replica has lost entries, its vote could elect a leader that lacks them.
             PeerBody::RequestVote { .. } if !self.may_vote_for(from) => {
                 if let Some(suspension) = &mut self.suspension {
                     suspension.on_candidate(from);
@@ -84,6 +86,7 @@ impl<W> Replica<W> {
                 return self.active().step(message);
             }
             PeerBody::Reachable => self.repeat_lost_messages(),
+            // A replica that abstains must not campaign, even at the request of its leader.
             PeerBody::TimeoutNow if self.suspension.is_some() => {}
             _ => return self.active().step(message),
         }
@@ -128,7 +131,7 @@ impl<W> Replica<W> {
     /// Returns a promise if it may be sent, now that it is durable. An acknowledgement also
     /// names the last index that this replica has *applied*, which tells the leader which
     /// membership changes it remembers.
-    pub(super) fn allowed(&self, mut promise: PeerMessage) -> Option<PeerMessage> {
+    pub(super) fn release_promise(&self, mut promise: PeerMessage) -> Option<PeerMessage> {
         let PeerBody::AppendResponse { index, reject, commit, .. } = &mut promise.body else {
             return Some(promise);
         };
@@ -144,11 +147,12 @@ impl<W> Replica<W> {
         let term = self.group().map_or(0, RaftNode::term);
         let promise = PeerMessage { from: self.id, to, term, body };
         if let Some(promise) = self.unpersisted.hold_behind_all(promise) {
-            output.messages.extend(self.allowed(promise));
+            output.messages.extend(self.release_promise(promise));
         }
     }
 
-    pub(super) fn say(&self, to: ReplicaId, body: PeerBody, output: &mut Output<W>) {
+    /// Sends a message at once, so it must not depend on anything being durable.
+    pub(super) fn send(&self, to: ReplicaId, body: PeerBody, output: &mut Output<W>) {
         let term = self.group().map_or(0, RaftNode::term);
         output.messages.push(PeerMessage { from: self.id, to, term, body });
     }

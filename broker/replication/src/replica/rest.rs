@@ -83,7 +83,7 @@ impl<W> Replica<W> {
         let Membership { voters, outgoing, learners, .. } = self.membership();
         let members = voters.into_iter().chain(outgoing).chain(learners);
         for peer in members.filter(|peer| *peer != self.id) {
-            self.say(peer, PeerBody::Heartbeat { commit: LogIndex(0), rests: false }, output);
+            self.send(peer, PeerBody::Heartbeat { commit: LogIndex(0), rests: false }, output);
         }
     }
 
@@ -101,7 +101,7 @@ impl<W> Replica<W> {
                 hint_term: 0,
                 commit: none,
             };
-            self.say(leader, body, output);
+            self.send(leader, body, output);
         }
     }
 
