@@ -448,9 +448,8 @@ impl CoordinatorShard for GroupShard {
                 Err(pipelines::PROTECTED_ERROR)
             }
             Ok(()) => match self.admit(sender, &id, &request) {
-                Err(refusal) => Ok(Some(*refusal)),
-                Ok(is_new_owner) => {
-                    let mut new_owner = is_new_owner.then_some(sender.user);
+                Err(refusal) => Ok(Some(GroupResponse::Rejected(refusal))),
+                Ok(mut new_owner) => {
                     let outcome = self.dispatch(token, &id, request, &mut new_owner, now, out);
                     if let Some(user) = new_owner {
                         self.set_owner(&id, user, out);

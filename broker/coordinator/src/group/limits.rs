@@ -18,18 +18,17 @@ use super::usage::{
     ENTRY_BYTES, GROUP_BYTES, GroupUsage, Weight, member_weight, offset_weight,
     subscription_weight, thread_weight,
 };
-use super::{Effect, Group, GroupRequest, GroupResponse, GroupShard};
+use super::{Effect, Group, GroupRequest, GroupShard};
 use crate::shard::Sender;
 
 impl GroupShard {
-    /// Checks a request against the limits. Returns whether its sender becomes the owner of the group, or the
-    /// response that refuses it.
-    pub(super) fn admit(
+    /// Checks a request against the limits. Returns its user, if that becomes the owner of the group.
+    pub(super) fn admit<'a>(
         &self,
-        sender: Sender<'_>,
+        sender: Sender<'a>,
         id: &GroupId,
         request: &GroupRequest,
-    ) -> Result<bool, Box<GroupResponse>> {
+    ) -> Result<Option<&'a str>, Rejection> {
         let refuse = |exceeded: Exceeded| {
             let error = match request {
                 _ if exceeded.limit == Limit::NameBytes && exceeded.wanted == id.len() => {
@@ -40,7 +39,7 @@ impl GroupShard {
                 }
                 _ => ErrorCode::GroupMaxSizeReached,
             };
-            Box::new(GroupResponse::Rejected(Rejection { error, message: exceeded.to_string() }))
+            Rejection { error, message: exceeded.to_string() }
         };
         let growth = match request {
             GroupRequest::Join(join) => self.join_growth(sender, id, join).map_err(refuse)?,
@@ -60,9 +59,10 @@ impl GroupShard {
             _ => 0,
         };
         if growth == 0 || !sender.is_limited {
-            return Ok(false);
+            return Ok(None);
         }
-        self.check_owner(sender.user, id, growth).map_err(refuse)
+        let is_new_owner = self.check_owner(sender.user, id, growth).map_err(refuse)?;
+        Ok(is_new_owner.then_some(sender.user))
     }
 
     /// Checks that the owner of a group has room. Returns whether `user` would be a new owner.
@@ -87,7 +87,7 @@ impl GroupShard {
         join: &JoinRequest,
     ) -> Result<usize, Exceeded> {
         let (member_id, instance_id) = (&join.member_id, join.instance_id.as_ref());
-        let had = match self.groups.get(id) {
+        let old_bytes = match self.groups.get(id) {
             Some(Group::Classic(group)) => {
                 let replaced = instance_id.and_then(|it| group.static_member(it));
                 let member = group.member(replaced.unwrap_or(member_id));
@@ -98,9 +98,9 @@ impl GroupShard {
             }
             Some(Group::Streams(_)) | None => None,
         };
-        let wanted = member_weight(&join.client, &join.protocols);
+        let new_bytes = member_weight(&join.client, &join.protocols);
         // The id of a classic member is the coordinator's choice.
-        self.member_growth(sender, id, (&MemberId::default(), instance_id), had, wanted)
+        self.member_growth(sender, id, (&MemberId::default(), instance_id), old_bytes, new_bytes)
     }
 
     fn heartbeat_growth(
@@ -114,15 +114,15 @@ impl GroupShard {
         if *epoch < 0 || *epoch > 0 && topics.is_none() && pattern.is_none() && rack.is_none() {
             return Ok(0);
         }
-        let had = match self.groups.get(id) {
+        let member = match self.groups.get(id) {
             Some(Group::Modern(group)) => {
                 group.roster.member_or_replaced(member_id, instance_id.as_ref())
             }
             _ => None,
         };
-        let wanted = subscription_weight(&heartbeat.apply_to(had));
+        let new_bytes = subscription_weight(&heartbeat.apply_to(member));
         let names = (member_id, instance_id.as_ref());
-        self.member_growth(sender, id, names, had.map(subscription_weight), wanted)
+        self.member_growth(sender, id, names, member.map(subscription_weight), new_bytes)
     }
 
     fn streams_growth(
@@ -134,32 +134,34 @@ impl GroupShard {
         let group = self.groups.get(id).and_then(Group::streams);
         let names = (&heartbeat.member_id, heartbeat.instance_id.as_ref());
         let member = group.and_then(|group| group.roster.member_or_replaced(names.0, names.1));
-        let (had, wanted) = (member.map(thread_weight), thread_weight(&heartbeat.apply_to(member)));
+        let old_bytes = member.map(thread_weight);
+        let new_bytes = thread_weight(&heartbeat.apply_to(member));
+        let has_grown = old_bytes.is_some_and(|it| it < new_bytes);
         let stored = group.and_then(|group| group.topology.as_ref());
         let topology = match &heartbeat.topology {
             Some(topology) => topology.weight().saturating_sub(stored.map_or(0, |it| it.weight())),
-            None if heartbeat.request.member_epoch > 0 && had.is_some_and(|had| had < wanted) => 0,
+            None if heartbeat.request.member_epoch > 0 && has_grown => 0,
             None => return Ok(0),
         };
-        Ok(self.member_growth(sender, id, names, had, wanted)? + topology)
+        Ok(self.member_growth(sender, id, names, old_bytes, new_bytes)? + topology)
     }
 
-    /// Checks a member that would weigh `wanted`, and its group. Returns by how much both would grow.
+    /// Checks a member whose weight would change, and its group. Returns by how much both would grow.
     fn member_growth(
         &self,
         Sender { user, is_limited, .. }: Sender<'_>,
         id: &GroupId,
         (member_id, instance_id): (&MemberId, Option<&InstanceId>),
-        had: Option<usize>,
-        wanted: usize,
+        old_bytes: Option<usize>,
+        new_bytes: usize,
     ) -> Result<usize, Exceeded> {
-        let growth = wanted.saturating_sub(had.unwrap_or(0));
+        let growth = new_bytes.saturating_sub(old_bytes.unwrap_or(0));
         if is_limited {
             let longest = member_id.len().max(instance_id.map_or(0, |it| it.len()));
             self.limits.check(Limit::NameBytes, user, longest)?;
         }
         if growth > 0 {
-            self.limits.check(Limit::BytesOfMember, user, wanted)?;
+            self.limits.check(Limit::BytesOfMember, user, new_bytes)?;
             let members = match self.groups.get(id) {
                 Some(Group::Classic(group)) => group.members_weight(),
                 Some(Group::Modern(group)) => group.members_weight(),
@@ -175,10 +177,10 @@ impl GroupShard {
 
     /// How much larger the assignments of a leader are than those that are stored.
     fn sync_growth(&self, id: &GroupId, sync: &SyncRequest) -> usize {
-        let wanted: usize = sync.assignments.iter().map(|(_, assignment)| assignment.len()).sum();
-        let stored = self.store.metadata.get(id).filter(|_| wanted > 0);
+        let new_bytes: usize = sync.assignments.iter().map(|(_, it)| it.len()).sum();
+        let stored = self.store.metadata.get(id).filter(|_| new_bytes > 0);
         let members = stored.iter().flat_map(|group| &group.members);
-        wanted.saturating_sub(members.map(|member| member.assignment.len()).sum())
+        new_bytes.saturating_sub(members.map(|member| member.assignment.len()).sum())
     }
 
     /// An offset of a transaction counts as if it were committed: until then, it replaces nothing.
@@ -188,8 +190,9 @@ impl GroupShard {
             for (partition, offset) in &topic.partitions {
                 let tp = TopicPartition { topic: topic.name.clone(), partition: *partition };
                 let key = OffsetKey { group_id: id.clone(), tp };
-                let had = self.store.offsets.get(&key).map_or(0, |had| had.weight(&key));
-                growth += offset_weight(id, &topic.name, &offset.metadata).saturating_sub(had);
+                let old_bytes = self.store.offsets.get(&key).map_or(0, |it| it.weight(&key));
+                let new_bytes = offset_weight(id, &topic.name, &offset.metadata);
+                growth += new_bytes.saturating_sub(old_bytes);
             }
         }
         growth
