@@ -10,6 +10,7 @@ use vltava_coordinator::group::assignment::by_topic;
 use vltava_coordinator::group::classic::member::Member;
 use vltava_coordinator::group::classic::state::State;
 use vltava_coordinator::group::classic::{ClassicGroup, assignment};
+use vltava_coordinator::group::client::Client;
 use vltava_coordinator::group::history::{Cause, Rebalance};
 use vltava_coordinator::group::ids::{MemberId, TopicIdPartition};
 use vltava_coordinator::group::kind::Kind;
@@ -202,14 +203,11 @@ fn describe_modern(group: &ModernGroup, metadata: &MetadataImage) -> GroupReport
             Some(TopicReport { topic, partitions })
         };
         MemberReport {
-            member_id: member_id.to_string(),
-            instance_id: member.instance_id.as_deref().map(str::to_owned),
-            client_id: member.client.id.to_string(),
-            client_host: member.client.host.to_string(),
             session_timeout_ms: member.classic.as_ref().map_or(0, |it| it.session_timeout_ms),
             rebalance_timeout_ms: member.rebalance_timeout_ms,
             is_awaited: !current.is_reconciled(group.roster.epoch),
             assignment: assigned.into_iter().filter_map(topic).collect(),
+            ..identity(member_id, member.instance_id.as_deref(), &member.client)
         }
     };
     GroupReport {
@@ -228,14 +226,10 @@ fn describe_streams(group: &StreamsGroup, metadata: &MetadataImage) -> GroupRepo
         let topics =
             inputs.into_iter().map(|it| TopicReport { topic: it.topic, partitions: it.partitions });
         MemberReport {
-            member_id: member_id.to_string(),
-            instance_id: member.instance_id.as_deref().map(str::to_owned),
-            client_id: member.client.id.to_string(),
-            client_host: member.client.host.to_string(),
-            session_timeout_ms: 0,
             rebalance_timeout_ms: member.rebalance_timeout_ms,
             is_awaited: !current.is_reconciled(group.roster.epoch),
             assignment: topics.collect(),
+            ..identity(member_id, member.instance_id.as_deref(), &member.client)
         }
     });
     GroupReport {
@@ -295,10 +289,6 @@ fn member_of(
     metadata: &MetadataImage,
 ) -> MemberReport {
     MemberReport {
-        member_id: member_id.to_string(),
-        instance_id: member.instance_id.as_deref().map(str::to_owned),
-        client_id: member.client.id.to_string(),
-        client_host: member.client.host.to_string(),
         session_timeout_ms: member.session_timeout_ms,
         rebalance_timeout_ms: member.rebalance_timeout_ms,
         is_awaited: match group.state() {
@@ -307,6 +297,18 @@ fn member_of(
             _ => false,
         },
         assignment: assigned(&member.assignment, metadata),
+        ..identity(member_id, member.instance_id.as_deref(), &member.client)
+    }
+}
+
+/// The part of a member's report that is the same in all protocols.
+fn identity(member_id: &MemberId, instance_id: Option<&str>, client: &Client) -> MemberReport {
+    MemberReport {
+        member_id: member_id.to_string(),
+        instance_id: instance_id.map(str::to_owned),
+        client_id: client.id.to_string(),
+        client_host: client.host.to_string(),
+        ..MemberReport::default()
     }
 }
 
