@@ -1,5 +1,6 @@
 //! Records how far groups are behind: one entry of the history for each minute in which a group was late.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use vltava_findings::rules::LATE_MS;
@@ -36,11 +37,9 @@ impl CurrentMinute {
         }
         self.before = now;
         let mut finished = finished.filter(|finished| !finished.lags_ms.is_empty())?;
-        let mut greatest: Vec<_> = finished.lags_ms.values().copied().collect();
-        greatest.sort_unstable_by(|a, b| b.cmp(a));
-        if let Some(least) = greatest.get(GROUPS_MAX - 1) {
-            finished.lags_ms.retain(|_, lag_ms| *lag_ms >= *least);
-        }
+        let mut lags: Vec<_> = finished.lags_ms.into_iter().collect();
+        lags.sort_by_key(|(_, lag_ms)| Reverse(*lag_ms));
+        finished.lags_ms = lags.into_iter().take(GROUPS_MAX).collect();
         Some(finished)
     }
 }
@@ -65,5 +64,18 @@ mod tests {
         let finished = record(120_000, 0).unwrap();
         assert_eq!((finished.at_ms, finished.lags_ms["mailer"]), (60_000, 40_000));
         assert_eq!(record(180_000, 0), None, "nobody was late");
+    }
+
+    #[test]
+    fn minute_keeps_its_limit_of_groups_if_their_lags_are_equal() {
+        let group = |name, lag_ms| GroupStats { name, lag_ms, ..GroupStats::default() };
+        let equal = (0..GROUPS_MAX).map(|at| group(at.to_string(), 20_000));
+        let groups = equal.chain([group("worst".to_owned(), 30_000)]).collect();
+        let nodes = [NodeStats { groups, ..NodeStats::default() }];
+        let mut minute = CurrentMinute::default();
+        minute.record(&nodes, 60_000);
+        minute.record(&nodes, 65_000);
+        let lags_ms = minute.record(&[], 120_000).unwrap().lags_ms;
+        assert_eq!((lags_ms.len(), lags_ms["worst"]), (GROUPS_MAX, 30_000));
     }
 }
