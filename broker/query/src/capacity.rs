@@ -4,7 +4,7 @@ use vltava_access::Access;
 use vltava_base::resources::{FixedPool, Pool};
 use vltava_sql::Shape;
 
-use super::shapes::SampleCache;
+use super::sample_cache::SampleCache;
 
 /// What a session needs a permit for.
 #[derive(Clone, Copy, Debug)]

@@ -12,8 +12,8 @@ mod dry_run;
 mod locate;
 mod lookup;
 mod query;
+mod sample_cache;
 mod session;
-mod shapes;
 mod statements;
 mod writes;
 

@@ -11,8 +11,8 @@ use vltava_sql::{Argument, Catalog, Column, ColumnType, Plan, Shape, Signature, 
 use super::{Runner, row};
 use crate::lookup::Reusable;
 use crate::query::Delivery;
+use crate::sample_cache::SampleKey;
 use crate::session::{Session, Stop};
-use crate::shapes::SampleKey;
 
 /// The column of `EXPLAIN`.
 const PLAN: &str = "QUERY PLAN";

@@ -22,8 +22,8 @@ use vltava_sql::{Argument, Catalog, Span, SqlError, SqlState};
 use super::{Runner, unprotected};
 use crate::cursor::Cursor;
 use crate::locate::locate;
+use crate::sample_cache::SampleKey;
 use crate::session::{ADMISSION_WAIT, Session, Stop};
-use crate::shapes::SampleKey;
 use crate::writes::{Staged, Writes};
 
 /// The newest records of a table whose keys are checked.

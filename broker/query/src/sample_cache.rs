@@ -1,4 +1,4 @@
-//! What the samples of topics have shown, for a short time.
+//! Caches the results of sampling topics for a short time, so that not every statement reads a sample.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
