@@ -59,6 +59,7 @@ impl FillableDisk {
     }
 }
 
+#[deny(clippy::missing_trait_methods, reason = "a default would bypass the wrapped disk")]
 impl Disk for FillableDisk {
     fn is_short(&self) -> bool {
         self.is_full() || self.disk.is_short()
