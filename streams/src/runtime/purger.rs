@@ -59,17 +59,19 @@ impl Job for Purger {
         if let Some(next) = self.next_check.filter(|next| now < *next) {
             return Turn::WaitUntil(next);
         }
+        let is_due = now >= due;
         let (program, mut tasks) = (self.pipeline.program(), self.pipeline.tasks());
         tasks.retain(|task| {
             let (topic, log) = (&task.tp.topic, task.access());
             let is_filling =
                 || is_weighted(topic.as_str()) && log.retained_bytes() >= RETAINED_BYTES_MAX / 4;
-            (now >= due && program.is_purged(topic) || is_filling())
-                && log.view().role == Role::Leader
+            (is_due && program.is_purged(topic) || is_filling()) && log.view().role == Role::Leader
         });
-        let due = *self.due.insert(if now >= due { now + INTERVAL } else { due });
+        let due = if is_due { now + INTERVAL } else { due };
         let has_weights = program.topics().iter().any(|topic| is_weighted(topic.as_str()));
-        let next = *self.next_check.insert(if has_weights { now + WEIGHTED_INTERVAL } else { due });
+        let next = if has_weights { now + WEIGHTED_INTERVAL } else { due };
+        self.due = Some(due);
+        self.next_check = Some(next);
         if tasks.is_empty() {
             return Turn::WaitUntil(next);
         }
