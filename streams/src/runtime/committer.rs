@@ -18,13 +18,17 @@ use crate::runtime::{Job, Turn};
 
 /// The time between two commits. Without a changelog, about this much is processed again after a crash.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause after a failed commit of a pipeline that stops, which does not wait for the next interval.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// The job that commits a pipeline's offsets.
 pub(crate) struct Committer {
     pipeline: Arc<Shared>,
     under_way: Option<Commit>,
-    /// When it looks the next time. `None` before its first turn.
+    /// When it checks the offsets the next time. `None` before its first turn.
     due: Option<Instant>,
+    /// When the pause after the last failed commit ends.
+    retry_at: Option<Instant>,
     /// When all offsets were last committed, including unchanged ones.
     refreshed: Option<Instant>,
     /// When the runtime's threads were started.
@@ -38,7 +42,7 @@ struct Commit {
 
 impl Committer {
     pub(crate) fn new(pipeline: Arc<Shared>, origin: Option<Instant>) -> Self {
-        Self { pipeline, under_way: None, due: None, refreshed: None, origin }
+        Self { pipeline, under_way: None, due: None, retry_at: None, refreshed: None, origin }
     }
 
     /// When to check again if there is nothing to commit. All idle pipelines of a runtime get the same time,
@@ -81,6 +85,7 @@ impl Job for Committer {
                     self.pipeline.state.lock().is_group_taken = false;
                 }
                 Poll::Ready(Err(code)) => {
+                    self.retry_at = Some(now + RETRY_PAUSE);
                     let pipeline = self.pipeline.name();
                     let is_taken = code == ErrorCode::UnknownMemberId;
                     let known = &mut self.pipeline.state.lock().is_group_taken;
@@ -101,6 +106,9 @@ impl Job for Committer {
         let is_last = self.pipeline.is_ending() && self.pipeline.is_last();
         if !is_last && now < due {
             return Turn::WaitUntil(due);
+        }
+        if let Some(retry_at) = self.retry_at.filter(|at| now < *at) {
+            return Turn::WaitUntil(retry_at);
         }
         let refreshed = *self.refreshed.get_or_insert(now);
         if now - refreshed >= self.pipeline.access().offset_retention() / 2 {

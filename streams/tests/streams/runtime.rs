@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Barrier, mpsc};
 use std::time::{Duration, Instant};
 
+use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::NodeId;
 use vltava_streams::log_access::AppendError;
 use vltava_streams::{
@@ -174,6 +175,19 @@ fn restarted_pipeline_continues_at_its_committed_offset() {
         assert_eq!(log.committed("shouting", "in", 0), Some(round as i64 + 1));
     }
     assert_eq!(log.values("out"), ["ROUND 0", "ROUND 1", "ROUND 2"]);
+}
+
+#[test]
+fn stop_pauses_after_each_failed_commit() {
+    let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
+    *log.commit_errors.lock() = vec![ErrorCode::CoordinatorNotAvailable; 5];
+    let begun = Instant::now();
+    let pipeline = start(shouting(), &log, &runtime);
+    log.append("in", 0, "a");
+    until("the record", || log.values("out") == ["A"]);
+    drop(pipeline);
+    assert_eq!(log.committed("shouting", "in", 0), Some(1));
+    assert!(begun.elapsed() >= Duration::from_millis(250), "five pauses of 50 ms");
 }
 
 #[test]

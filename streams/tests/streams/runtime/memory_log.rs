@@ -1,5 +1,4 @@
-//! A log in memory behind the port. It commits at once, unless a test makes it wait, refuse or
-//! lose.
+//! A log in memory behind the port. It commits at once, unless a test makes it wait, refuse or lose.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -52,6 +51,8 @@ pub(crate) struct MemoryLog {
     committed: Mutex<BTreeMap<(String, TopicPartition), (TopicId, Position)>>,
     /// The partitions whose offset an operator has set, and no pipeline has committed since.
     resets: Mutex<BTreeSet<TopicPartition>>,
+    /// The next commits of offsets fail with these, last first.
+    pub(crate) commit_errors: Mutex<Vec<ErrorCode>>,
     /// Whether `create_topic` is refused.
     is_closed: AtomicBool,
     /// Whether committed offsets are forgotten soon.
@@ -364,10 +365,7 @@ impl MemoryLog {
 
     pub(crate) fn committed(&self, application: &str, topic: &str, partition: i32) -> Option<i64> {
         let tp = TopicPartition::new(TopicName::new(topic), PartitionIndex(partition));
-        self.committed
-            .lock()
-            .get(&(application.to_owned(), tp))
-            .map(|(_, position)| position.offset.0)
+        Some(self.committed.lock().get(&(application.to_owned(), tp))?.1.offset.0)
     }
 
     /// Sets the offset of a topic's first partition, as an operator does.
@@ -543,6 +541,9 @@ impl LogAccess for MemoryLog {
         application: &str,
         positions: &[(TopicIdPartition, Position)],
     ) -> Pending<ErrorCode> {
+        if let Some(code) = self.commit_errors.lock().pop() {
+            return known(Err(code));
+        }
         let mut committed = self.committed.lock();
         for (TopicIdPartition { topic_id, tp }, position) in positions {
             committed.insert((application.to_owned(), tp.clone()), (*topic_id, *position));
@@ -580,15 +581,14 @@ impl LogAccess for MemoryLog {
 
 impl Partition {
     fn place(&self, batch: &Bytes) {
-        {
-            let mut state = self.state.lock();
-            let mut header = BatchHeader::parse(batch).unwrap();
-            (header.base_offset, header.leader_epoch) = (Offset(state.end), state.epoch());
-            state.end = header.end_offset().0;
-            let mut placed = batch.to_vec();
-            header.write(&mut placed);
-            state.batches.push(placed.into());
-        }
+        let mut state = self.state.lock();
+        let mut header = BatchHeader::parse(batch).unwrap();
+        (header.base_offset, header.leader_epoch) = (Offset(state.end), state.epoch());
+        state.end = header.end_offset().0;
+        let mut placed = batch.to_vec();
+        header.write(&mut placed);
+        state.batches.push(placed.into());
+        drop(state);
         self.wake();
     }
 
