@@ -25,9 +25,9 @@ pub trait Catalog {
     /// Called when a statement is rejected because it reads a topic that is missing or hidden.
     fn report_missing(&self, _topic: &str) {}
 
-    /// Whether the author may read the records of a visible topic.
+    /// Whether the author may read the records of a visible topic, and so may list its columns.
     fn may_read(&self, _topic: &str) -> bool {
-        true
+        false
     }
 
     /// The names of all visible topics, for suggestions.

@@ -54,6 +54,10 @@ impl Catalog for Cluster {
         self.topics.get(name).copied()
     }
 
+    fn may_read(&self, _: &str) -> bool {
+        true
+    }
+
     fn topic_names(&self) -> Vec<String> {
         self.topics.keys().cloned().collect()
     }
