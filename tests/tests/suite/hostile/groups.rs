@@ -11,6 +11,7 @@ use kafka_protocol::messages::{
     LeaveGroupRequest, OffsetCommitRequest,
 };
 use kafka_protocol::protocol::StrBytes;
+use vltava_protocol::ErrorCode;
 use vltava_tests::harness::{Broker, RawClient, Shared, Suite, Tested, requests, until};
 
 pub(super) fn add(suite: &mut Suite, broker: &Shared<Broker>) {
@@ -23,7 +24,12 @@ pub(super) fn add(suite: &mut Suite, broker: &Shared<Broker>) {
 
 const JOIN_VERSION: i16 = 5;
 /// A broker's error codes while its coordinator is being created or loaded.
-const NOT_YET: [i16; 3] = [14, 15, 16];
+const NOT_YET: [i16; 3] = [
+    ErrorCode::CoordinatorLoadInProgress.code(),
+    ErrorCode::CoordinatorNotAvailable.code(),
+    ErrorCode::NotCoordinator.code(),
+];
+const NONE_OR_REBALANCE: [i16; 2] = [ErrorCode::None.code(), ErrorCode::RebalanceInProgress.code()];
 
 fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
@@ -61,7 +67,7 @@ fn join(client: &mut RawClient, group: &str, metadata: &Bytes) -> Tested<JoinGro
     find_coordinator(client, group)?;
     let first = join_request(group, &StrBytes::default(), metadata.clone());
     let answer = coordinated(|| client.call(JOIN_VERSION, &first), |answer| answer.error_code)?;
-    assert_eq!(answer.error_code, 79, "a member id is required");
+    assert_eq!(answer.error_code, ErrorCode::MemberIdRequired.code());
     client.call(JOIN_VERSION, &join_request(group, &answer.member_id, metadata.clone()))
 }
 
@@ -84,7 +90,7 @@ fn group_id_of_30_kb_is_accepted(broker: &Broker) -> Tested {
         .with_generation_id(1)
         .with_member_id(joined.member_id.clone());
     let beat = client.call(3, &heartbeat)?.error_code;
-    assert!([0, 27].contains(&beat), "{beat}");
+    assert!(NONE_OR_REBALANCE.contains(&beat), "{beat}");
     leave(&mut client, &group, &joined.member_id)?;
     // The same for offsets of a group without members.
     let topic = requests::create_topic(&mut client, "long-group", 1, &[])?;
@@ -119,7 +125,7 @@ fn member_metadata_of_1_mb_is_accepted(broker: &Broker) -> Tested {
     })?;
     for (mut client, joined) in members {
         // In one generation, or on a slow machine in several.
-        assert!([0, 27].contains(&joined.error_code), "{}", joined.error_code);
+        assert!(NONE_OR_REBALANCE.contains(&joined.error_code), "{}", joined.error_code);
         leave(&mut client, &group, &joined.member_id)?;
     }
     if let Some(resident) = broker.resident_bytes()? {
@@ -150,7 +156,7 @@ fn topic_with_100_000_partitions_is_policy_violation(broker: &Broker) -> Tested 
     let name = requests::unique("hundred-thousand");
     let request = requests::create_topic_request(&name, 100_000, &[]);
     let response = client.call(5, &request)?;
-    assert_eq!(response.topics[0].error_code, 44, "a policy violation");
+    assert_eq!(response.topics[0].error_code, ErrorCode::PolicyViolation.code());
     Ok(())
 }
 
@@ -164,6 +170,6 @@ fn request_with_20_000_topics_is_policy_violation(broker: &Broker) -> Tested {
     );
     let response = client.call(5, &request)?;
     assert_eq!(response.topics.len(), 20_000);
-    assert!(response.topics.iter().all(|topic| topic.error_code == 44));
+    assert!(response.topics.iter().all(|it| it.error_code == ErrorCode::PolicyViolation.code()));
     Ok(())
 }

@@ -4,6 +4,7 @@
 use std::io::Write;
 
 use kafka_protocol::messages::ApiVersionsRequest;
+use vltava_protocol::ErrorCode;
 use vltava_tests::harness::batch::{self, codec};
 use vltava_tests::harness::{Broker, RawBatch, RawClient, Shared, Suite, Tested, now_ms, requests};
 
@@ -17,9 +18,12 @@ pub(super) fn add(suite: &mut Suite, broker: &Shared<Broker>) {
     suite.add_with(broker, false_inner_sizes_of_compressed_batches_are_rejected);
 }
 
-/// Kafka's error codes for an unreadable payload: a corrupt message, an invalid record, or an unknown error
-/// if the decompressor fails with another exception.
-const REFUSALS: [i16; 3] = [2, 87, -1];
+/// Kafka's error codes for an unreadable payload. The last is for other exceptions of a decompressor.
+const REFUSALS: [i16; 3] = [
+    ErrorCode::CorruptMessage.code(),
+    ErrorCode::InvalidRecord.code(),
+    ErrorCode::UnknownServerError.code(),
+];
 
 /// Sends all payloads on one connection. They must be rejected, and nothing appended.
 fn refused(broker: &Broker, payloads: &[(i16, Vec<u8>)]) -> Tested {
