@@ -53,29 +53,32 @@ mod tiers;
 
 /// Runs the history of a seed.
 pub fn run(seed: u64) -> Outcome {
-    let site = site_of(seed);
+    let site = create_site(seed);
     keys::plan(&site, seed, LENGTH / 2);
-    outcome_of(&site, live)
+    outcome_of(&site, run_history)
 }
 
 fn outcome_of(
     site: &Arc<Site>,
-    live: impl FnOnce(&Arc<Site>, &mut Vec<(Time, Action)>) -> Result<(), Violation>,
+    history: impl FnOnce(&Arc<Site>, &mut Vec<(Time, Action)>) -> Result<(), Violation>,
 ) -> Outcome {
     site.bucket.with(|it| {
         (it.checker.interval, it.checker.retention) = (site.config.interval, site.config.retention);
     });
     let mut scenario = Vec::new();
-    let result = catch_unwind(AssertUnwindSafe(|| live(site, &mut scenario)));
-    let violation =
-        result.map_or_else(|_| Some(Violation("a task has panicked".to_owned())), Result::err);
+    let result = catch_unwind(AssertUnwindSafe(|| history(site, &mut scenario)));
+    let result = result.unwrap_or_else(|panic| {
+        let text = panic.downcast_ref::<&str>().copied();
+        let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
+        Err(Violation(format!("a task has panicked: {}", text.unwrap_or("no message"))))
+    });
     let mut coverage = site.executor.coverage.lock().clone();
     site.bucket.with(|it| coverage.add(&it.checker.coverage));
-    Outcome { steps: site.executor.steps(), coverage, violation, scenario }
+    Outcome { steps: site.executor.steps(), coverage, violation: result.err(), scenario }
 }
 
 /// Transactions and groups take much more CPU time than plain records, so only some seeds have them.
-fn site_of(seed: u64) -> Arc<Site> {
+fn create_site(seed: u64) -> Arc<Site> {
     let executor = Executor::new(seed);
     let bucket = Bucket::new(executor.clone(), DELAYS);
     let config = Config::random(&executor, seed, &[1, 10, 50], DELAYS);
@@ -92,7 +95,7 @@ fn site_of(seed: u64) -> Arc<Site> {
     }
 }
 
-fn live(site: &Arc<Site>, scenario: &mut Vec<(Time, Action)>) -> Result<(), Violation> {
+fn run_history(site: &Arc<Site>, scenario: &mut Vec<(Time, Action)>) -> Result<(), Violation> {
     let (executor, bucket) = (&site.executor, &site.bucket);
     executor.spawn(Box::pin(node::serve(site.clone())));
     executor.block_on(async {

@@ -55,7 +55,7 @@ pub fn run(seed: u64) -> Outcome {
     let (config, metadata) = (config_of(&executor, seed), Metadata::new(&world, group, true));
     let site = Site::new(Bucket::new(executor, DELAYS), config, Box::new(world), metadata);
     keys::plan(&site, seed, LENGTH / 2);
-    outcome_of(&site, live)
+    outcome_of(&site, run_history)
 }
 
 fn config_of(executor: &Executor, seed: u64) -> Config {
@@ -77,7 +77,7 @@ fn config_of(executor: &Executor, seed: u64) -> Config {
     }
 }
 
-fn live(site: &Arc<Site>, scenario: &mut Vec<(Time, Action)>) -> Result<(), Violation> {
+fn run_history(site: &Arc<Site>, scenario: &mut Vec<(Time, Action)>) -> Result<(), Violation> {
     let executor = &site.executor;
     executor.spawn(Box::pin(node::serve(site.clone())));
     executor.block_on(async {
