@@ -56,7 +56,10 @@ pub(crate) struct Options {
 }
 
 /// The key of a record, and its `deliver-at`.
-type Job = (Option<u64>, Option<u64>);
+struct Job {
+    key: Option<u64>,
+    due_ms: Option<u64>,
+}
 
 /// What members have finished, and the broker's CPU time for it.
 struct Cost {
@@ -125,7 +128,8 @@ fn compare_orders(
     client.await_coordinator()?;
     for partition in 0..PARTITIONS {
         let (count, keys) = (JOBS / PARTITIONS as u64, keys.div_ceil(PARTITIONS as u64));
-        let jobs = (0..count).map(|at| (Some(noise(at + count * partition as u64) % keys), None));
+        let key_of = |at: u64| noise(at + count * partition as u64) % keys;
+        let jobs = (0..count).map(|at| Job { key: Some(key_of(at)), due_ms: None });
         produce(&mut client, partition, batch_bytes, jobs)?;
     }
     for (name, member_count) in rows {
@@ -173,15 +177,15 @@ fn measure_backlog(
     client.create_lasting_topic("jobs", 1)?;
     client.await_coordinator()?;
     let waiting_jobs = (0..waiting).map(|at| match backlog {
-        Backlog::Delayed => (None, Some(FAR_FUTURE_MS + noise(at) % 86_400_000)),
-        Backlog::BehindKey => (Some(u64::MAX), Some(FAR_FUTURE_MS + at)),
-        Backlog::OfKey(_) => (Some(u64::MAX), None),
+        Backlog::Delayed => Job { key: None, due_ms: Some(FAR_FUTURE_MS + noise(at) % 86_400_000) },
+        Backlog::BehindKey => Job { key: Some(u64::MAX), due_ms: Some(FAR_FUTURE_MS + at) },
+        Backlog::OfKey(_) => Job { key: Some(u64::MAX), due_ms: None },
     });
     let (batch_bytes, first_jobs, later_jobs) = match backlog {
         Backlog::OfKey(batch_bytes) => (batch_bytes, 2, 0),
         Backlog::Delayed | Backlog::BehindKey => (LARGE_BATCH_BYTES, 1, LATER_JOBS),
     };
-    produce(&mut client, 0, batch_bytes, waiting_jobs.chain([(None, None)]))?;
+    produce(&mut client, 0, batch_bytes, waiting_jobs.chain([Job { key: None, due_ms: None }]))?;
     configure(&mut client, "queue", "key", true)?;
     let mut members = Member::join_all(broker.address(), "queue", "jobs", 1)?;
 
@@ -200,7 +204,7 @@ fn measure_backlog(
     let reading = broker.cpu_time()?.saturating_sub(before).as_secs_f64();
     let mebibytes = (broker.process()?.own_bytes()? as f64 - memory) / 1_048_576.0;
 
-    let later = (0..later_jobs).map(|at| (Some(noise(at) % MANY_KEYS), None));
+    let later = (0..later_jobs).map(|at| Job { key: Some(noise(at) % MANY_KEYS), due_ms: None });
     produce(&mut client, 0, JAVA_BATCH_BYTES, later)?;
     let jobs = later_jobs.max(BACKLOG_JOBS);
     let cost = work(&broker, &mut members, POLL_RECORDS, jobs, FINISH_WITHIN)?;
@@ -305,8 +309,8 @@ fn produce(
     jobs: impl Iterator<Item = Job>,
 ) -> Result<(), BenchError> {
     let (mut builder, mut jobs) = (BatchBuilder::new(Codec::None, None), jobs.peekable());
-    while let Some((key, due)) = jobs.next() {
-        let (key, due) = (key.map(u64::to_be_bytes), due.map(|ms| ms.to_string()));
+    while let Some(Job { key, due_ms }) = jobs.next() {
+        let (key, due) = (key.map(u64::to_be_bytes), due_ms.map(|ms| ms.to_string()));
         let header =
             due.as_ref().map(|ms| Header { key: b"deliver-at", value: Some(ms.as_bytes()) });
         let key = key.as_ref().map(|key| &key[..]);
