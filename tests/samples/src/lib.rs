@@ -84,11 +84,12 @@ impl Samples {
 
     /// Panics unless the added samples are exactly the stored ones.
     pub fn check(mut self) {
-        let stored = &self.stored;
-        for line in stored.lines().filter(|line| !self.lines.iter().any(|own| own == line)) {
+        let own: BTreeSet<&str> = self.lines.iter().map(String::as_str).collect();
+        for line in self.stored.lines().filter(|line| !own.contains(line)) {
             self.failures.push(format!("the format has changed; no encoder writes: {line}"));
         }
-        self.lines.retain(|line| !stored.lines().any(|stored| stored == line));
+        let stored: BTreeSet<&str> = self.stored.lines().collect();
+        self.lines.retain(|line| !stored.contains(line.as_str()));
         let is_blessed = std::env::var_os("VLTAVA_BLESS").is_some();
         if is_blessed && self.failures.is_empty() && !self.lines.is_empty() {
             let dir = releases().join(ClusterVersion::newest().to_string());
