@@ -9,7 +9,7 @@ use vltava_protocol::ids::Timestamp;
 use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header};
 use vltava_sql::run::{Answer, Row};
 use vltava_sql::write::Record;
-use vltava_sql::{Catalog, DatabaseTable, Declaration, Plan, Sample, Shape, TopicInfo};
+use vltava_sql::{Catalog, DIALECT, DatabaseTable, Declaration, Plan, Sample, Shape, TopicInfo};
 use vltava_statements::{Samples, SqlCatalog};
 use vltava_streams::log_access::schemas::Registered;
 use vltava_streams::{Keys, Sink};
@@ -28,8 +28,8 @@ pub(super) struct Topics {
     tables: BTreeMap<String, Declaration>,
     /// The columns of the index that `CREATE INDEX` is checking. Its query reads no other table.
     pub(super) to_index: Option<Vec<String>>,
-    /// Whether a pipeline is being bound with the rules of release 1.0. A query never is.
-    pub(super) has_first_dialect: bool,
+    /// The dialect of the statement that is being bound. A query always has the newest.
+    pub(super) dialect: u16,
     /// The topics whose samples the current statement has asked for, and those that were found.
     pub(super) wanted: RefCell<BTreeSet<String>>,
     pub(super) samples: Samples,
@@ -59,7 +59,7 @@ impl Topics {
             results,
             bytes: 0,
             to_index: None,
-            has_first_dialect: false,
+            dialect: DIALECT,
             tables,
             wanted,
             samples,
@@ -202,8 +202,8 @@ impl Catalog for Topics {
         shape
     }
 
-    fn has_first_dialect(&self) -> bool {
-        self.has_first_dialect
+    fn dialect(&self) -> u16 {
+        self.dialect
     }
 
     fn keys(&self, secret: &str) -> Result<Keys, String> {

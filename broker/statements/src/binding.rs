@@ -2,15 +2,10 @@
 
 use vltava_metadata::MetadataImage;
 use vltava_metadata::statements::{Sampled, Statement, Uses};
-use vltava_sql::{Plan, Sample, ast};
+use vltava_sql::{DIALECT, Plan, Sample, ast};
 use vltava_streams::{OperatorKind, Program};
 
 use super::catalog::SqlCatalog;
-
-/// The version of the language in which new statements are stored. Raise it when the meaning of an existing
-/// statement changes. Version 2 rejects JSON that fits two named types of a union, shares repeated
-/// sources, and combines the rows of windows before they are repartitioned.
-pub(super) const DIALECT: u16 = 2;
 
 /// Returns the resources that the plan of a new statement uses.
 pub(super) fn uses_in(image: &MetadataImage, plan: &Plan) -> Uses {

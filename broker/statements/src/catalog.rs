@@ -13,15 +13,12 @@ use vltava_metadata::statements::{Sampled, Statement};
 use vltava_pipelines::indexes;
 use vltava_protocol::ids::NodeId;
 use vltava_schemas::wire::SchemaKey;
-use vltava_sql::{Catalog, DatabaseTable, Declaration, Sample, TopicInfo};
+use vltava_sql::{Catalog, DIALECT, DatabaseTable, Declaration, FIRST_DIALECT, Sample, TopicInfo};
 use vltava_streams::log_access::schemas::{NoSchema, Registered, SchemaRequest};
 use vltava_streams::{Keys, Sink};
 
 use super::SqlAccess;
 use super::secrets;
-
-/// The version of the SQL dialect that release 1.0 runs. Statements get it until the cluster has version 6.
-pub(super) const FIRST_DIALECT: u16 = 1;
 
 /// What the newest records of some topics have.
 pub type Samples = BTreeMap<String, Arc<Sample>>;
@@ -45,8 +42,7 @@ pub struct SqlCatalog {
     version: Option<ClusterVersion>,
     /// Whether this is the catalog of a stored statement, whose schemas are fixed.
     is_stored: bool,
-    /// Whether the statement has the [`FIRST_DIALECT`].
-    has_first_dialect: bool,
+    dialect: u16,
 }
 
 /// The state of the lookup of a subject in the schema registry.
@@ -72,7 +68,7 @@ impl SqlAccess<'_> {
             samples: Samples::new(),
             version: None,
             is_stored: false,
-            has_first_dialect: false,
+            dialect: DIALECT,
         }
     }
 
@@ -169,8 +165,8 @@ impl Catalog for SqlCatalog {
         self.is_stored
     }
 
-    fn has_first_dialect(&self) -> bool {
-        self.has_first_dialect
+    fn dialect(&self) -> u16 {
+        self.dialect
     }
 
     fn is_finalized(&self) -> bool {
@@ -190,7 +186,7 @@ impl Catalog for SqlCatalog {
 impl SqlCatalog {
     /// Returns the catalog for a new statement that is bound in this version of the dialect.
     pub(super) fn in_dialect(self, dialect: u16) -> Self {
-        Self { has_first_dialect: dialect == FIRST_DIALECT, ..self }
+        Self { dialect, ..self }
     }
 
     /// Returns the catalog for a statement that is stored at this version, even if the cluster is finalized
@@ -214,7 +210,6 @@ impl SqlCatalog {
             schemas.insert(subject.clone(), SchemaLookup::Found(found?));
         }
         let (partitions, schemas) = (statement.uses.reads.clone(), Arc::new(Mutex::new(schemas)));
-        let has_first_dialect = statement.dialect == FIRST_DIALECT;
         let sample = |(topic, Sampled { fields, key })| (topic, Arc::new(Sample { fields, key }));
         let samples = statement.uses.samples.clone().into_iter().map(sample).collect();
         let tables = statement.uses.tables.clone();
@@ -225,9 +220,9 @@ impl SqlCatalog {
             tables,
             samples,
             // Its plan must not depend on how much of the metadata this node has.
-            version: (!has_first_dialect).then_some(ClusterVersion::V6),
+            version: (statement.dialect != FIRST_DIALECT).then_some(ClusterVersion::V6),
             is_stored: true,
-            has_first_dialect,
+            dialect: statement.dialect,
         })
     }
 

@@ -29,12 +29,12 @@ use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_node::peers::messages::StatementRequest;
 use vltava_protocol::record::batch::crc32c;
 use vltava_sql::ast::{CreatePipeline, Name, Target};
-use vltava_sql::{Plan, Span, SqlError};
+use vltava_sql::{DIALECT, FIRST_DIALECT, Plan, Span, SqlError};
 use vltava_streams::log_access::schemas::{NoSchema, SchemaRequest};
 
 use super::SqlAccess;
-use super::binding::{DIALECT, bind_stored, uses_in};
-use super::catalog::{FIRST_DIALECT, Samples, SqlCatalog, is_table};
+use super::binding::{bind_stored, uses_in};
+use super::catalog::{Samples, SqlCatalog, is_table};
 use super::compare::compare;
 use super::outputs::{creation_notes, exposure_warnings};
 use super::requests::{ask, ask_coordinator};

@@ -9,6 +9,12 @@ use vltava_streams::{Keys, Sink};
 use crate::column::Shape;
 use crate::declaration::Declaration;
 
+/// The dialect that release 1.0 runs. Statements get it until the cluster has version 6.
+pub const FIRST_DIALECT: u16 = 1;
+/// The dialect in which new statements are stored. Raise it when the plan or the meaning of an existing
+/// statement changes.
+pub const DIALECT: u16 = 2;
+
 /// The start of the error of a [`Catalog`] for a secret that the author may not use.
 pub const SECRET_DENIED: &str = "not authorized";
 
@@ -71,10 +77,9 @@ pub trait Catalog {
         false
     }
 
-    /// Whether the statement has dialect 1. It then keeps the plan of release 1.0, and its rule for
-    /// unions: see [`vltava_schemas::Branches::takes_first`].
-    fn has_first_dialect(&self) -> bool {
-        false
+    /// The dialect of the statement, from [`FIRST_DIALECT`] to [`DIALECT`].
+    fn dialect(&self) -> u16 {
+        DIALECT
     }
 
     /// Whether the cluster has version 6. Until then, a new statement will run with the rules of release 1.0.

@@ -21,6 +21,7 @@
 //! column, cell           the types of result columns and of parameters; the values of such columns
 //! debezium, declaration  change events of a database; how a topic is read as a table
 //! catalog                what a statement can name
+//! rules                  the differences between the dialects
 //! pg_catalog             the relations and functions that PostgreSQL's clients expect
 //! plan                   resolves names, and checks what a statement means
 //! lower                  turns a plan into operators
@@ -44,12 +45,15 @@ mod expr;
 mod lower;
 mod pg_catalog;
 mod plan;
+mod rules;
 pub mod run;
 mod syntax;
 mod value;
 pub mod write;
 
-pub use catalog::{Catalog, DatabaseTable, SECRET_DENIED, Sample, TopicInfo};
+pub use catalog::{
+    Catalog, DIALECT, DatabaseTable, FIRST_DIALECT, SECRET_DENIED, Sample, TopicInfo,
+};
 pub use cell::{Cell, read_cells};
 pub use column::{Argument, Column, ColumnType, Shape};
 pub use compile::{Plan, QUERY_ERRORS, QUERY_RESULT, Writes};

@@ -324,7 +324,7 @@ impl Lowering<'_> {
     /// The operator that reads the records of a branch, and writes each row.
     fn step(&self, branch: Branch, write: Write) -> Records {
         let is_settled = branch.is_settled;
-        let deletion = (!self.tree.has_first_dialect).then(|| write.clone());
+        let deletion = self.tree.rules.deletes_failed_results.then(|| write.clone());
         let records = Self::step_with_failures(branch, write, deletion);
         if is_settled { self.reject_failed(records) } else { records }
     }

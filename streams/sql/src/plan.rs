@@ -53,6 +53,7 @@ use crate::ast::{CreatePipeline, Name, Query};
 use crate::catalog::Catalog;
 use crate::error::{Span, SqlError, SqlState};
 use crate::expr::Program;
+use crate::rules::Rules;
 use options::Options;
 pub(crate) use originals::has_open_type;
 use prepared::{Purpose, Signature};
@@ -95,7 +96,7 @@ pub(crate) fn bind_pipeline(
     catalog: &dyn Catalog,
 ) -> Result<Bound, SqlError> {
     let options = Options::of_pipeline(&create.name.text, &create.options)?;
-    let mut binder = Binder::new(catalog, options, None);
+    let mut binder = Binder::new(catalog, Rules::of_pipeline(catalog), options, None);
     if let Some(span) = create.new_syntax {
         binder.check_dialect("this syntax", span)?;
     }
@@ -116,7 +117,8 @@ pub(crate) fn bind_query<'a>(
     catalog: &'a dyn Catalog,
     purpose: Purpose<'a>,
 ) -> Result<(Bound, Signature), SqlError> {
-    let mut binder = Binder { purpose, ends, ..Binder::new(catalog, options, Some(now)) };
+    let rules = Rules::of_query(catalog);
+    let mut binder = Binder { purpose, ends, ..Binder::new(catalog, rules, options, Some(now)) };
     if !matches!(binder.purpose, Purpose::Plain) {
         binder.with_header = query.selects.iter().map(|select| select.span).collect();
     }
@@ -140,6 +142,7 @@ pub(crate) fn bind_query<'a>(
 
 struct Binder<'a> {
     catalog: &'a dyn Catalog,
+    rules: Rules,
     options: Options,
     purpose: Purpose<'a>,
     /// The places of each outermost `SELECT` of a prepared query. Its columns may have equal names.
@@ -239,9 +242,15 @@ impl Relation {
 }
 
 impl<'a> Binder<'a> {
-    fn new(catalog: &'a dyn Catalog, options: Options, now: Option<Timestamp>) -> Self {
+    fn new(
+        catalog: &'a dyn Catalog,
+        rules: Rules,
+        options: Options,
+        now: Option<Timestamp>,
+    ) -> Self {
         Self {
             catalog,
+            rules,
             options,
             purpose: Purpose::Plain,
             with_header: Vec::new(),

@@ -41,7 +41,7 @@ pub(super) fn stats(status: &PipelineStatus, image: &MetadataImage) -> Option<St
 
 /// Whether a statement of dialect 1 computes a table from tables, which it can read only with `TABLE(…)`.
 fn has_old_plan(statement: &Statement, status: &PipelineStatus) -> bool {
-    statement.dialect == 1
+    statement.dialect == vltava_sql::FIRST_DIALECT
         && statement.uses.table.is_some()
         && status.nodes.iter().filter_map(NodeStatus::kind).any(OperatorKind::follows_upserts)
         && statement.text.to_ascii_lowercase().split('(').any(|it| it.trim_end().ends_with("table"))

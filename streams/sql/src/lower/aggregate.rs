@@ -116,7 +116,7 @@ impl Lowering<'_> {
         let format = format.positional();
         let marked = if has_marks { self.mark_stores(store, &used, &texts) } else { Vec::new() };
         let records = self.distinct(records, format.clone(), marked, windows.cloned());
-        let rounds = !tree.has_first_dialect && !is_over_table;
+        let rounds = tree.rules.rounds_aggregates && !is_over_table;
         let aggregates =
             Arc::new(Aggregates { calls, input: format, is_over_table, stores_key, rounds });
         let version = self.keep(store, &[]);

@@ -51,7 +51,7 @@ impl Lowering<'_> {
         calls: &[&AggregateCall],
         texts: &[String],
     ) -> Vec<MarkStore> {
-        let is_shared = !self.tree.has_first_dialect;
+        let is_shared = self.tree.rules.shares_marks;
         let mut rest: Vec<_> = (0..calls.len()).filter(|at| calls[*at].is_distinct).collect();
         let mut stores = Vec::new();
         while let Some(&first) = rest.first() {
@@ -79,7 +79,7 @@ impl Lowering<'_> {
         windows: Option<TimeWindows>,
     ) -> Records {
         let (positions, stores): (Vec<_>, Vec<_>) = stores.into_iter().unzip();
-        let is_shared = !self.tree.has_first_dialect;
+        let is_shared = self.tree.rules.shares_marks;
         let grace_ms = self.grace().as_millis() as i64;
         records.mark(&stores, move |record, stores, out| {
             let window = windows.as_ref().and_then(|it| it.windows_at(record.timestamp).next());

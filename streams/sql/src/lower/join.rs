@@ -105,7 +105,7 @@ impl Lowering<'_> {
                 })
                 .boxed()
         };
-        if self.tree.has_first_dialect {
+        if !self.tree.rules.names_lookups {
             // Metrics and dead letters keep the names of release 1.0.
             return joined;
         }
@@ -130,7 +130,7 @@ impl Lowering<'_> {
         let reads_union = parts.reads_all()
             || parts.object.iter().any(|(_, fields)| fields.iter().any(|(_, slot)| is_open(slot)));
         let needs_branches = reads_union
-            && !self.tree.has_first_dialect
+            && self.tree.rules.preserves_types
             && parts.schema.as_deref().is_some_and(Schema::has_unions)
             && parts.others.iter().any(|it| it.0 == Member::Branches);
         // So does a single type that would go into another branch of the target.
@@ -148,7 +148,7 @@ impl Lowering<'_> {
     /// of the dialect. Other settings cannot read the chunks, so it must follow from the store's `shape`.
     fn join_window(&self, join: &Join, shape: &mut String) -> Option<JoinWindow> {
         let JoinMethod::Interval(window, length) = join.method else { return None };
-        if self.tree.has_first_dialect || join.keeps_left {
+        if !self.tree.rules.stores_chunks || join.keeps_left {
             return Some(window);
         }
         // A side whose records follow their matches is read only by records that are out of order. With a

@@ -62,7 +62,7 @@ impl Lowering<'_> {
             conditions,
             measures,
             output: output.clone(),
-            rounds: !self.tree.has_first_dialect,
+            rounds: self.tree.rules.rounds_aggregates,
         });
         let mut pattern = steps(&plan.pattern, &matcher).after_match(plan.after_match.clone());
         // The end of a query's input completes a match that could have taken more rows.

@@ -92,7 +92,7 @@ fn identify(node: &Node, columns: &[Column]) -> Option<(Identity, Vec<Slot>)> {
 pub(crate) fn share(tree: &Tree, mut rest: Vec<Occurrence>) -> Option<Tree> {
     // Each occurrence of a topic checks its own flows into the schemas of the result.
     let has_schema = tree.output.key_encoder.is_some() || tree.output.value_encoder.is_some();
-    if tree.has_first_dialect || has_schema || tree.options.emits_updates() {
+    if !tree.rules.shares_sources || has_schema || tree.options.emits_updates() {
         return None;
     }
     let mut tree = tree.clone();

@@ -61,7 +61,7 @@ impl Lowering<'_> {
             let keep = self.tree.options.keep;
             let store =
                 keep.map_or_else(|| (&store.name).into(), |keep| expiring(&store.name, keep));
-            let always_writes = self.tree.has_first_dialect;
+            let always_writes = !self.tree.rules.skips_unchanged_rankings;
             let lists = items.aggregate(store.ignoring_nulls(), raw(), move |state, item, out| {
                 checked(|_| insert(state.flatten(), item.value, count, always_writes, out));
             });

@@ -43,7 +43,7 @@ impl Names<'_, '_> {
         // If the whole comparison is a key of the groups, its operands have no values.
         if let Some((left, operator, right)) = parts
             && program.as_slot().is_none()
-            && self.binder.has_weights()
+            && self.binder.rules.has_weights
         {
             let operands = [self.program(left)?, self.program(right)?];
             program = program.comparing(Comparison { operator, operands });
@@ -152,7 +152,7 @@ impl Binder<'_> {
             return Ok(Rows { node: Node::new(Source::Weighted(recent), span), ..rows });
         }
         rows = self.join_subqueries_of_condition(rows, &mut program)?;
-        if !self.catalog.has_first_dialect() {
+        if self.rules.filters_right_side {
             rows.node.filter_right_side(&program, &text, &self.columns);
         }
         self.push_down(&mut rows.node, program, &text);

@@ -27,7 +27,7 @@ impl Binder<'_> {
         reading: Reading,
         span: Span,
     ) -> Result<Option<Declaration>, SqlError> {
-        if !self.has_weights() {
+        if !self.rules.reads_declarations {
             return Ok(None);
         }
         let is_marked = reading == Reading::Records
@@ -190,7 +190,8 @@ impl Binder<'_> {
         if !column.parts.is_empty() {
             return self.any_has_field(&column.parts.clone(), name);
         }
-        let ValueOf { topic, added } = column.value_of.as_ref().filter(|_| self.has_weights())?;
+        let ValueOf { topic, added } =
+            column.value_of.as_ref().filter(|_| self.rules.resolves_by_fields)?;
         if added.iter().any(|own| own == name) {
             return Some(true);
         }
@@ -212,7 +213,7 @@ impl Binder<'_> {
         candidates: &mut Vec<T>,
         has_name: impl Fn(&mut Self, T) -> Option<bool>,
     ) {
-        if candidates.len() > 1 && self.has_weights() {
+        if candidates.len() > 1 && self.rules.resolves_by_fields {
             let mut known = candidates.clone();
             known.retain(|it| has_name(self, *it) == Some(true));
             if !known.is_empty() {

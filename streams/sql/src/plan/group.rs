@@ -123,7 +123,7 @@ impl Names<'_, '_> {
         if let ("count", [Expr { kind: ExprKind::Path(path), span }]) =
             (call.name.text.as_str(), &call.args[..])
             && let [Name { text, .. }] = &path[..]
-            && self.binder.has_weights()
+            && self.binder.rules.rejects_misread_names
             && self.relations.iter().any(|it| !it.is_element && it.alias.as_ref() == Some(text))
             && self.relations.iter().all(|it| self.binder.has_column(it, text) != Some(true))
         {
@@ -248,7 +248,7 @@ impl Binder<'_> {
             && aggregates
                 .iter()
                 .any(|call| matches!(call.function, Aggregate::Percentile(it) if it.is_exact()));
-        if self.has_weights() && window.is_none() && (rows.table.is_some() || keeps_values) {
+        if self.rules.has_weights && window.is_none() && (rows.table.is_some() || keeps_values) {
             let mut rows =
                 self.weighted_groups(rows, (slots.clone(), group.time), aggregates, span);
             rows.node.ops.push(Op::Key(group.key, slots));

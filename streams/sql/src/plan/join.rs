@@ -421,7 +421,7 @@ impl<'e> Joining<'e> {
         let is_key = |slots: &Vec<Slot>| self.relations.iter().any(|it| *slots == [it.key]);
         let own = if slots.iter().any(is_key) { KeyForm::Topic } else { KeyForm::Typed };
         let (form, [left, right]) = (form.unwrap_or(own), &mut slots);
-        if binder.has_weights() && form == KeyForm::Typed {
+        if binder.rules.unifies_times && form == KeyForm::Typed {
             for (left, right) in left.iter_mut().zip(right) {
                 let pair = [*left, *right];
                 let [one, other] = pair.map(|slot| &binder.columns[slot].ty);
@@ -553,7 +553,7 @@ impl<'e> Joining<'e> {
         let are_timestamps = pair.slots == self.sides.each_ref().map(|side| Some(side.rows.time));
         let is_time = are_timestamps || one_ms.is_some() || other_ms.is_some();
         let identities = pair.operands.map(|time| self.names(binder).identify(time));
-        let has_micros = binder.has_weights() && !are_timestamps;
+        let has_micros = binder.rules.compares_micros && !are_timestamps;
         Ok(Some(Distance { times: pair.operands, identities, least, most, is_time, has_micros }))
     }
 }

@@ -89,7 +89,7 @@ impl Binder<'_> {
             return Ok(message);
         }
         let is_checked = target.schema_type() == SchemaType::Protobuf
-            && !self.catalog.has_first_dialect()
+            && self.rules.preserves_types
             && !self.catalog.is_stored()
             && fits(MessageId::FIRST);
         let Some(first) = target.name(MessageId::FIRST).filter(|_| is_checked) else {
@@ -133,7 +133,7 @@ impl Binder<'_> {
         span: Span,
         fits: impl Fn(MessageId) -> bool,
     ) -> Result<(), SqlError> {
-        let is_new = !self.catalog.has_first_dialect() && !self.catalog.is_stored();
+        let is_new = self.rules.preserves_types && !self.catalog.is_stored();
         let Some(other) = target.name(message).filter(|_| is_new) else { return Ok(()) };
         let mut records: Vec<Slot> = self.copied_record(output).into_iter().collect();
         while let Some(record) = records.pop() {

@@ -28,7 +28,7 @@ impl Binder<'_> {
         let named = relation.items.iter().find(|it| it.0.as_deref() == Some("_key"));
         let named = named.filter(|_| create.is_some()).map(|(_, slot)| *slot);
         let mut key = relation.key;
-        if self.has_weights() && rows.table.is_some() {
+        if self.rules.has_weights && rows.table.is_some() {
             (rows, key) = self.keyed_result(rows, relation.key, named);
         }
         let is_copy = self.make_copy(&mut rows);
@@ -38,7 +38,7 @@ impl Binder<'_> {
             origin: rows.origin,
             key,
             is_copy,
-            has_null_key: self.has_weights(),
+            has_null_key: self.rules.allows_null_key,
             time: None,
             headers: None,
             topic: None,
@@ -53,7 +53,7 @@ impl Binder<'_> {
             rounding: None,
             reads_schemas: self.columns.iter().any(|it| it.schema.is_some()),
             copied_id: None,
-            takes_first_branch: self.catalog.has_first_dialect(),
+            takes_first_branch: !self.rules.preserves_types,
             is_dry: false,
         };
         let mut field_spans = Vec::new();
@@ -82,7 +82,7 @@ impl Binder<'_> {
         }
         self.check_lookups()?;
         self.check_keys()?;
-        let Self { columns, options, is_timed, reads, uses, fields, .. } = self;
+        let Self { columns, options, is_timed, reads, uses, fields, rules, .. } = self;
         let tree = Tree {
             root: rows.node,
             output,
@@ -91,7 +91,7 @@ impl Binder<'_> {
             uses,
             fields,
             is_timed,
-            has_first_dialect: self.catalog.has_first_dialect(),
+            rules,
             shared: Vec::new(),
         };
         Ok(Bound { tree, reads: each_once(reads) })
@@ -149,7 +149,7 @@ impl Binder<'_> {
     /// Whether rows are a table of dialect 2 that no operator over streams has made.
     pub(super) fn needs_weights(&self, rows: &Rows) -> bool {
         let is_scan = matches!(*rows.node.source, Source::Scan { .. });
-        self.has_weights() && rows.table.is_some() && (is_scan || rows.node.is_weighted())
+        self.rules.has_weights && rows.table.is_some() && (is_scan || rows.node.is_weighted())
     }
 
     /// A table with the key of its records, and the slot with the text of that key. `own` is the `_key` that

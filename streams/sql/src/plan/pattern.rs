@@ -87,7 +87,7 @@ impl<'a> Binder<'a> {
         };
         // The operator drops its partial matches if any of these changes.
         let mut shape = format!("{origin} {after_match:?} within {:?}", self.options.within);
-        let time = rows.node.event_time().filter(|_| self.has_weights());
+        let time = rows.node.event_time().filter(|_| self.rules.compares_micros);
         shape.extend(time.map(|_| " in microseconds"));
         let mut store = self.store(&format!("pattern {by}"), shape, &rows);
         store.filters.clone_from(&filters);

@@ -97,7 +97,7 @@ impl<'s, 'a> Names<'s, 'a> {
     pub(super) fn identify(&mut self, expr: &Expr) -> String {
         // Release 1.0 takes `o."a.b"` for `o.a.b`, and the stores of its statements depend on that.
         let field: fn(&str) -> String =
-            if self.binder.catalog.has_first_dialect() { str::to_owned } else { quoted };
+            if self.binder.rules.distinguishes_quoted_fields { quoted } else { str::to_owned };
         self.text(expr, |_, slot| format!("#{slot}"), field)
     }
 

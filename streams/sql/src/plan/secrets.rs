@@ -95,7 +95,7 @@ impl<'a> Binder<'a> {
             slot == output.key || output.table.as_ref().is_some_and(|key| key.slots == [slot])
         };
         let Some(at) = output.fields.iter().position(|(_, slot)| is_key(*slot)) else {
-            let can_choose = self.has_weights() && output.table.is_some();
+            let can_choose = self.rules.has_weights && output.table.is_some();
             let help = if can_choose {
                 "select a unique column twice, as in id, id AS _key"
             } else {

@@ -94,7 +94,7 @@ impl<'a> Binder<'a> {
             }
             _ if is_answer => {}
             (None, None) => {}
-            (Some(_), None) if selected.rows.table.is_some() && self.has_weights() => {
+            (Some(_), None) if selected.rows.table.is_some() && self.rules.has_weights => {
                 selected.order.clear();
                 self.uses.ignores_order |=
                     query.selects[0].distinct.as_ref().is_none_or(Vec::is_empty);
@@ -215,7 +215,7 @@ impl<'a> Binder<'a> {
         let has_all_columns = select.distinct.as_ref().is_some_and(Vec::is_empty);
         let is_distinct_table = rows.table.is_some() && has_all_columns;
         let is_ranking = |on: &mut Vec<Slot>| {
-            let chooses = self.has_weights() && order.iter().any(|key| !on.contains(&key.slot));
+            let chooses = self.rules.has_weights && order.iter().any(|key| !on.contains(&key.slot));
             !has_all_columns && (rows.table.is_some() || chooses)
         };
         if let Some(on) = distinct.take_if(is_ranking) {
@@ -288,7 +288,7 @@ impl<'a> Binder<'a> {
     fn top(&mut self, rows: Rows, ranking: Ranking) -> Result<Rows, SqlError> {
         rows.check_has_from()?;
         let Ranking { partition, order, place, span } = ranking;
-        if rows.table.is_some() && self.has_weights() {
+        if rows.table.is_some() && self.rules.has_weights {
             return Ok(self.over(rows, vec![Ordered::numbering(partition, order, place, span)]));
         }
         let by = self.order_text(&order);

@@ -72,7 +72,7 @@ impl<'a> Binder<'a> {
         first: &'a ast::Relation,
         joins: &'a [ast::Join],
     ) -> Result<Sources, SqlError> {
-        if self.has_weights() {
+        if self.rules.rejects_misread_names {
             check_kinds(first, joins)?;
         }
         let (first_read, mut after_comma) = (self.reads.len(), 0);
@@ -161,7 +161,7 @@ impl<'a> Binder<'a> {
         }
         let using = (!pairs.is_empty()).then(|| equate(&pairs, &mut right.relations, span));
         let on = using.as_ref().or(join.on.as_ref());
-        if self.has_weights() && all.first().table.is_some() && right.rows.table.is_some() {
+        if self.rules.has_weights && all.first().table.is_some() && right.rows.table.is_some() {
             self.subqueries.allow(&join.on);
             all.relations.extend(right.relations);
             self.add_table(&mut all, right.rows, join, on)?;

@@ -38,14 +38,9 @@ impl Rows {
 }
 
 impl Binder<'_> {
-    /// Whether the statement has dialect 2, as every query has.
-    pub(super) fn has_weights(&self) -> bool {
-        self.now.is_some() || !self.catalog.has_first_dialect() && self.catalog.is_finalized()
-    }
-
     /// Rejects a construct of dialect 2 in a statement of dialect 1.
     pub(super) fn check_dialect(&self, what: &str, span: Span) -> Result<(), SqlError> {
-        if self.has_weights() {
+        if self.rules.allows_new_constructs {
             return Ok(());
         }
         let help = if self.catalog.is_finalized() {

@@ -56,7 +56,7 @@ impl Names<'_, '_> {
 
     fn kind_of(&mut self, expr: &Expr, in_array: bool) -> Option<TimeKind> {
         use TimeKind::{Any, Point};
-        if !self.binder.has_weights() {
+        if !self.binder.rules.unifies_times {
             return None;
         }
         let of_column = |binder: &Binder<'_>, slot: Slot| {
@@ -187,7 +187,7 @@ impl Binder<'_> {
     /// The column by which duplicates are found. In a union, a date equals its midnight, in UTC.
     pub(super) fn distinct_key(&mut self, slot: Slot, node: &mut Node) -> Slot {
         let dates = self.dates(slot);
-        if !(self.has_weights() && dates.contains(&true) && dates.contains(&false)) {
+        if !(self.rules.unifies_times && dates.contains(&true) && dates.contains(&false)) {
             return slot;
         }
         let program = Program::combining(&[Program::slot(slot)], |values| {

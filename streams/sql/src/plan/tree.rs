@@ -20,6 +20,7 @@ use crate::catalog::Sample;
 use crate::declaration::{Declaration, Decoding};
 use crate::error::Span;
 use crate::expr::{Aggregate, Program, TimeKind};
+use crate::rules::Rules;
 use special::Special;
 use weighted::{Upserts, Weighted};
 
@@ -38,15 +39,14 @@ pub(crate) struct Tree {
     pub(crate) fields: NamedFields,
     /// Whether any stream takes its time from a field. Then all streams run in event time.
     pub(crate) is_timed: bool,
-    /// See [`Catalog::has_first_dialect`](crate::Catalog::has_first_dialect).
-    pub(crate) has_first_dialect: bool,
+    pub(crate) rules: Rules,
     pub(crate) shared: Vec<Shared>,
 }
 
 impl Tree {
     /// Whether the limits on records apply that release 1.0 did not have.
     pub(crate) fn is_limited(&self) -> bool {
-        !self.has_first_dialect || self.output.is_query || self.output.is_dry
+        self.rules.limits_records || self.output.is_query || self.output.is_dry
     }
 }
 
@@ -481,7 +481,7 @@ pub(crate) struct Output {
     pub(crate) reads_schemas: bool,
     /// The id of the target's schema, if a record with that id is written byte for byte.
     pub(crate) copied_id: Option<u32>,
-    /// See [`Catalog::has_first_dialect`](crate::Catalog::has_first_dialect).
+    /// The opposite of [`Rules::preserves_types`].
     pub(crate) takes_first_branch: bool,
     /// Whether the encoders only check.
     pub(crate) is_dry: bool,

@@ -101,7 +101,8 @@ impl<'a> Binder<'a> {
         let mut windows = if size.is_months {
             TimeWindows::of_months(size.count as u32, slide.count as u32, months)
         } else {
-            let is_weekly = self.has_weights() && slide.count as i64 % (7 * DAY_MS) == 0;
+            let is_weekly =
+                self.rules.starts_weeks_on_monday && slide.count as i64 % (7 * DAY_MS) == 0;
             millis =
                 (millis + if is_weekly { MONDAY_MS } else { 0 }).rem_euclid(slide.count as i64);
             hopping(Duration::from_millis(size.count), Duration::from_millis(slide.count))

@@ -100,8 +100,8 @@ impl Catalog for Cluster {
         self.is_stored
     }
 
-    fn has_first_dialect(&self) -> bool {
-        self.has_first_dialect
+    fn dialect(&self) -> u16 {
+        if self.has_first_dialect { 1 } else { 2 }
     }
 
     fn keys(&self, _: &str) -> Result<Keys, String> {

@@ -191,8 +191,8 @@ impl Catalog for Stored {
         true
     }
 
-    fn has_first_dialect(&self) -> bool {
-        self.dialect == 1
+    fn dialect(&self) -> u16 {
+        self.dialect
     }
 
     fn keys(&self, _: &str) -> Result<Keys, String> {

@@ -39,7 +39,7 @@ impl Partials {
             _ => false,
         };
         // In log time and with `idle`, a row can be late at its window, which must then report that row.
-        let is_possible = !tree.has_first_dialect
+        let is_possible = tree.rules.combines_rows
             && tree.is_timed
             && tree.options.idle.is_none()
             && calls.len() <= u64::BITS as usize

@@ -41,7 +41,7 @@ const TRUE: u8 = 2;
 
 #[derive(Clone)]
 struct Join {
-    rules: Arc<Rules>,
+    rules: Arc<JoinRules>,
     pass: Pass,
     /// The start of the stored keys of the current call, and one such key.
     prefix: Vec<u8>,
@@ -54,7 +54,7 @@ struct Join {
 }
 
 /// The part of a join that does not change.
-struct Rules {
+struct JoinRules {
     kind: TableJoinKind,
     form: KeyForm,
     matches_null: Vec<bool>,
@@ -110,7 +110,7 @@ impl Lowering<'_> {
             TableJoinKind::Inner if !is_used(LEFT) => Some(join.keys[RIGHT].slots.clone()),
             _ => Some(join.keys[LEFT].slots.clone()),
         };
-        let rules = Arc::new(Rules {
+        let rules = Arc::new(JoinRules {
             kind: join.kind,
             form: join.keys[LEFT].form,
             matches_null: join.matches_null.clone(),
@@ -340,7 +340,7 @@ impl Join {
     }
 }
 
-impl Rules {
+impl JoinRules {
     /// Whether rows with equal keys can differ in their matches.
     fn counts(&self) -> bool {
         !self.conditions.is_empty() || self.inequality.is_some()

@@ -45,7 +45,7 @@ impl Names<'_, '_> {
             && select.qualify.is_none()
             && select.distinct.is_none()
             && expressions(select).any(is_limited);
-        if is_top || !self.binder.has_weights() {
+        if is_top || !self.binder.rules.allows_new_constructs {
             return Ok(Windows::default());
         }
         for mut expr in select.qualify.iter().flat_map(window_calls).cloned() {
@@ -170,7 +170,7 @@ impl<'a> Binder<'a> {
         (limit, span): (u64, Span),
     ) -> Result<Rows, SqlError> {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        if self.has_weights() && rows.table.is_some() {
+        if self.rules.has_weights && rows.table.is_some() {
             return Ok(self.numbered(rows, Vec::new(), order, Some(limit), span).0);
         }
         if order.is_empty() {

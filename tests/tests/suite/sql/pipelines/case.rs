@@ -12,7 +12,7 @@ use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_sql::ast::Statement;
 use vltava_sql::run::{Limits, Mode, Run, Step};
-use vltava_sql::{Catalog, Plan, TopicInfo, parse};
+use vltava_sql::{Catalog, DIALECT, FIRST_DIALECT, Plan, TopicInfo, parse};
 use vltava_streams::log_access::schemas::NoSchema;
 use vltava_streams::testing::Stepper;
 use vltava_streams::{Keys, REASON_HEADER};
@@ -47,7 +47,7 @@ pub(super) struct Case {
     records: Vec<Record>,
     options: String,
     query: String,
-    has_first_dialect: bool,
+    dialect: u16,
     is_table: bool,
     /// The query for PostgreSQL, with all rows. It returns one JSON object per row.
     pub(super) question: String,
@@ -64,8 +64,8 @@ impl Catalog for Case {
         self.partitions.keys().cloned().collect()
     }
 
-    fn has_first_dialect(&self) -> bool {
-        self.has_first_dialect
+    fn dialect(&self) -> u16 {
+        self.dialect
     }
 
     fn keys(&self, secret: &str) -> Result<Keys, String> {
@@ -102,7 +102,7 @@ impl Case {
             options,
             query,
             is_table,
-            has_first_dialect: false,
+            dialect: DIALECT,
             question: String::new(),
         };
         case.write_records(is_timed, grace);
@@ -129,7 +129,7 @@ impl Case {
             options: options.to_owned(),
             query: query.to_owned(),
             is_table,
-            has_first_dialect: false,
+            dialect: DIALECT,
             question: String::new(),
         }
     }
@@ -242,9 +242,9 @@ impl Case {
             self.options, self.query
         );
         let (query, expected) = (self.query.clone(), normalized(expected));
-        self.has_first_dialect = true;
+        self.dialect = FIRST_DIALECT;
         let first = (&format!("in dialect 1: {pipeline}"), self.run_pipeline(&pipeline));
-        self.has_first_dialect = false;
+        self.dialect = DIALECT;
         for (text, rows) in
             [first, (&pipeline, self.run_pipeline(&pipeline)), (&query, self.run_query(&query))]
         {

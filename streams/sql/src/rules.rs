@@ -1,0 +1,99 @@
+//! The differences between the dialects.
+//!
+//! A statement is stored as text, with the number of its dialect. The binder and the lowering never compare
+//! that number, but test named flags. The flags of a released dialect must never change.
+
+use crate::catalog::{Catalog, DIALECT, FIRST_DIALECT};
+
+/// The rules by which a statement is bound and lowered. Dialect 1 has none of these flags.
+#[derive(Clone, Copy)]
+#[allow(clippy::struct_excessive_bools, reason = "independent rules")]
+pub(crate) struct Rules {
+    // The language: which statements are valid, and what they mean.
+    /// The syntax, the functions and the operators that release 1.0 lacks are allowed.
+    pub(crate) allows_new_constructs: bool,
+    /// Tables are computed with weighted rows instead of upserts.
+    pub(crate) has_weights: bool,
+    /// A topic is read as its declaration or its mark says.
+    pub(crate) reads_declarations: bool,
+    /// The known fields of the inputs decide which of them has a column.
+    pub(crate) resolves_by_fields: bool,
+    /// `count(o)` of an input, and an unknown kind of join, are errors instead of a field and an alias.
+    pub(crate) rejects_misread_names: bool,
+    /// Keys are equal if their times are equal, even if those have different types.
+    pub(crate) unifies_times: bool,
+    /// Joins and patterns compare the microseconds of times in fields.
+    pub(crate) compares_micros: bool,
+    /// Windows that advance by whole weeks start on a Monday.
+    pub(crate) starts_weeks_on_monday: bool,
+    /// A table can have a row whose only key is NULL.
+    pub(crate) allows_null_key: bool,
+
+    // The plan: its operators, its stores, and the records that it writes.
+    /// A value keeps its union branch, its message and its precision, or is rejected. Otherwise, see
+    /// [`vltava_schemas::Branches::takes_first`].
+    pub(crate) preserves_types: bool,
+    /// `o."a.b"` and `o.a.b` are different expressions.
+    pub(crate) distinguishes_quoted_fields: bool,
+    /// The length of a key and the number of header names are limited.
+    pub(crate) limits_records: bool,
+    /// If the new result of a key fails, its previous result is deleted.
+    pub(crate) deletes_failed_results: bool,
+    /// An aggregate that never subtracts rounds a fraction with too many digits.
+    pub(crate) rounds_aggregates: bool,
+    /// A source that occurs several times is computed once.
+    pub(crate) shares_sources: bool,
+    /// `DISTINCT` aggregates with equal arguments use one store.
+    pub(crate) shares_marks: bool,
+    /// The rows of a window are combined before they are repartitioned.
+    pub(crate) combines_rows: bool,
+    /// A ranking is not written again for a row that gets no place in it.
+    pub(crate) skips_unchanged_rankings: bool,
+    /// The operator of a lookup is named after its store.
+    pub(crate) names_lookups: bool,
+    /// A join of two streams tests the conditions on its right side before it stores a row.
+    pub(crate) filters_right_side: bool,
+    /// A join of two streams stores a rarely read side in chunks.
+    pub(crate) stores_chunks: bool,
+}
+
+impl Rules {
+    /// The rules of a pipeline. Until the cluster is finalized, it has the language of release 1.0.
+    pub(crate) fn of_pipeline(catalog: &dyn Catalog) -> Self {
+        let dialect = catalog.dialect();
+        Self::of(dialect, if catalog.is_finalized() { dialect } else { FIRST_DIALECT })
+    }
+
+    /// The rules of a query. It is never stored, so it always has the newest language.
+    pub(crate) fn of_query(catalog: &dyn Catalog) -> Self {
+        Self::of(catalog.dialect(), DIALECT)
+    }
+
+    /// The plans of one dialect, for the language of the same or another one.
+    fn of(plan: u16, language: u16) -> Self {
+        Self {
+            allows_new_constructs: language >= 2,
+            has_weights: language >= 2,
+            reads_declarations: language >= 2,
+            resolves_by_fields: language >= 2,
+            rejects_misread_names: language >= 2,
+            unifies_times: language >= 2,
+            compares_micros: language >= 2,
+            starts_weeks_on_monday: language >= 2,
+            allows_null_key: language >= 2,
+
+            preserves_types: plan >= 2,
+            distinguishes_quoted_fields: plan >= 2,
+            limits_records: plan >= 2,
+            deletes_failed_results: plan >= 2,
+            rounds_aggregates: plan >= 2,
+            shares_sources: plan >= 2,
+            shares_marks: plan >= 2,
+            combines_rows: plan >= 2,
+            skips_unchanged_rankings: plan >= 2,
+            names_lookups: plan >= 2,
+            filters_right_side: plan >= 2,
+            stores_chunks: plan >= 2,
+        }
+    }
+}
