@@ -27,7 +27,7 @@ const SCRATCH: &str = env!("CARGO_TARGET_TMPDIR");
 const FETCH_VERSION: i16 = 17;
 /// The default `max.partition.fetch.bytes` of a consumer.
 const FETCH_BYTES_MAX: usize = 1 << 20;
-/// The size of the log. It is larger than the processor's caches and larger than the part that counts as
+/// The size of the log. It is larger than the CPU's caches and larger than the part that counts as
 /// recent, so headers of the older part are read like those of a cold log.
 const LOG_BYTES: u64 = 64 << 20;
 

@@ -418,7 +418,7 @@ impl PeerContext<'_> {
         self.service.running.get().ok_or_else(starting)
     }
 
-    /// Access to this node with the rights of the original caller.
+    /// Access to this node with the permissions of the original caller.
     fn access(&self) -> Result<Access, PeerRefusal> {
         Ok(Access::new(self.node()?.clone(), self.by.clone()))
     }

@@ -64,8 +64,8 @@ pub(crate) mod worker_status;
 
 /// The pause before a task retries: see [`Pause::Retry`].
 const RETRY: Duration = Duration::from_millis(100);
-/// A thread sleeps once this much rest is due. Shorter sleeps cost more than they save.
-const REST_MIN: Duration = Duration::from_millis(1);
+/// A thread sleeps once it has to be throttled for this long. Shorter sleeps cost more than they save.
+const THROTTLE_MIN: Duration = Duration::from_millis(1);
 /// If ready jobs wait this long without any of them getting a turn, another thread starts.
 const STARVED_AFTER: Duration = Duration::from_millis(100);
 /// The pause of a job after a panic, before it [recovers](Job::recover) or is dropped.
@@ -462,7 +462,7 @@ impl Queue {
                     drop(state);
                     let before = thread_time();
                     self.turn(id, slot, Instant::now);
-                    self.rest(thread_time().saturating_sub(before), &mut due);
+                    self.throttle(thread_time().saturating_sub(before), &mut due);
                     state = self.state.lock();
                 }
                 Err(_) if state.threads > self.config.threads.max(1) => break,
@@ -535,10 +535,10 @@ impl Queue {
     }
 
     /// Sleeps in proportion to the time that a turn has used.
-    fn rest(&self, used: Duration, due: &mut Duration) {
+    fn throttle(&self, used: Duration, due: &mut Duration) {
         let share = self.config.cpu_share.clamp(0.01, 1.0);
         *due += used.mul_f64(1.0 / share - 1.0);
-        if *due >= REST_MIN {
+        if *due >= THROTTLE_MIN {
             thread::sleep(std::mem::take(due));
         }
     }

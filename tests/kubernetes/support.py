@@ -52,7 +52,7 @@ def until(what, condition):
 
 
 def issue_certificate(directory, name, hosts):
-    """Writes NAME.crt and NAME.key, and at the first call their authority ca.crt. A host is DNS:… or IP:…."""
+    """Writes NAME.crt and NAME.key, and at the first call their CA, ca.crt. A host is DNS:… or IP:…."""
     request = ["openssl", "req", "-x509", "-nodes", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"]
     if not (directory / "ca.crt").exists():
         usage = ["-addext", "keyUsage=critical,keyCertSign"]

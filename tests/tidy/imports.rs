@@ -204,7 +204,7 @@ fn layers_use_only_earlier_layers() {
     });
 }
 
-/// `Access` checks rights; `Node` does not.
+/// `Access` checks permissions; `Node` does not.
 #[test]
 fn requests_reach_the_node_only_through_access() {
     check(|source| {

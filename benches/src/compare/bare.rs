@@ -56,8 +56,8 @@ pub(crate) fn beside<T>(
         let done = client(address);
         let wall = started.elapsed();
         // If both failed, the loop knows the cause: the client only saw a closed connection.
-        let processor = server.join().unwrap_or_else(|panic| resume_unwind(panic))?;
-        Ok((done?, Spent { wall, processor }))
+        let cpu_time = server.join().unwrap_or_else(|panic| resume_unwind(panic))?;
+        Ok((done?, Spent { wall, cpu_time }))
     })
 }
 

@@ -233,9 +233,9 @@ impl Nodes {
         producer.flush(TIMEOUT).map_err(foreign("flushing"))?;
         producer.context().check()?;
         let wall = started.elapsed();
-        let processor = self.cpu_time()?.saturating_sub(before);
+        let cpu_time = self.cpu_time()?.saturating_sub(before);
         let gibibytes = BYTES as f64 / (1_u64 << 30) as f64;
-        Ok((BYTES as f64 / 1e6 / wall.as_secs_f64(), processor.as_secs_f64() / gibibytes))
+        Ok((BYTES as f64 / 1e6 / wall.as_secs_f64(), cpu_time.as_secs_f64() / gibibytes))
     }
 
     /// Returns the median and the 99th percentile of the acknowledgment latency at a fixed rate, in
@@ -288,8 +288,8 @@ impl Nodes {
         thread::sleep(REST);
         let before = self.cpu_time()?;
         thread::sleep(IDLE);
-        let processor = self.cpu_time()?.saturating_sub(before);
-        Ok(processor.as_secs_f64() / IDLE.as_secs_f64() / NODES as f64 * 100.0)
+        let cpu_time = self.cpu_time()?.saturating_sub(before);
+        Ok(cpu_time.as_secs_f64() / IDLE.as_secs_f64() / NODES as f64 * 100.0)
     }
 }
 

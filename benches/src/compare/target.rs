@@ -88,13 +88,13 @@ pub(crate) struct Spent {
     /// The elapsed time.
     pub(crate) wall: Duration,
     /// The broker's CPU time.
-    pub(crate) processor: Duration,
+    pub(crate) cpu_time: Duration,
 }
 
 impl Spent {
     /// The broker's seconds per gibibyte, if the work was `bytes`.
     pub(crate) fn per_gibibyte(&self, bytes: u64) -> f64 {
-        self.processor.as_secs_f64() * (1_u64 << 30) as f64 / bytes as f64
+        self.cpu_time.as_secs_f64() * (1_u64 << 30) as f64 / bytes as f64
     }
 
     /// The megabytes per second, if the work was `bytes`.
@@ -210,8 +210,8 @@ impl Target {
         let (before, started) = (process.cpu_time()?, Instant::now());
         let done = work()?;
         let wall = started.elapsed();
-        let processor = process.cpu_time()?.saturating_sub(before);
-        Ok((done, Spent { wall, processor }))
+        let cpu_time = process.cpu_time()?.saturating_sub(before);
+        Ok((done, Spent { wall, cpu_time }))
     }
 
     /// Waits until all earlier writes are on the disk, so that they do not slow down the next run.

@@ -1,4 +1,5 @@
-//! Changes to the cluster's metadata. Each checks the caller's right, calls the controller, and is audited.
+//! Changes to the cluster's metadata. Each checks the caller's permission, calls the controller, and is
+//! audited.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -86,14 +87,14 @@ impl Access {
         Ok(())
     }
 
-    /// Checks the right to change a topic in this way.
+    /// Checks the permission to change a topic in this way.
     fn check_change(&self, operation: Operation, topic: TopicKey<'_>) -> Result<(), ErrorCode> {
         self.check(operation, Resource::Topic(topic))?;
         self.check_if_internal(topic)
     }
 
     /// An internal topic holds the state of groups, transactions, pipelines or the schema registry, to which
-    /// a rule for all topics gives no right. So a change to one also needs `ALTER` on the cluster.
+    /// a rule for all topics grants no permission. So a change to one also needs `ALTER` on the cluster.
     /// Nobody may change the audit log.
     fn check_if_internal(&self, topic: TopicKey<'_>) -> Result<(), ErrorCode> {
         let kind = match topic {
@@ -114,13 +115,13 @@ impl Access {
         Ok(())
     }
 
-    /// `placement.follows` moves partitions, so setting it needs the same right as a reassignment.
+    /// `placement.follows` moves partitions, so setting it needs the same permission as a reassignment.
     fn check_placement(&self, is_set: bool) -> Result<(), ErrorCode> {
         if is_set { self.check(Operation::Alter, Resource::Cluster) } else { Ok(()) }
     }
 
     /// Tables and topics share their names in SQL. So a declaration that gives its topic a new name needs the
-    /// right to configure the topic with that name, or to create it if it is missing.
+    /// permission to configure the topic with that name, or to create it if it is missing.
     pub fn check_table_name(&self, topic: &str, declaration: &str) -> Result<(), ErrorCode> {
         let name = Declaration::name_in(declaration).unwrap_or(topic);
         let (metadata, resource) = (self.metadata(), Resource::Topic(TopicKey::Name(name)));
@@ -277,7 +278,7 @@ impl Access {
         self.check(Operation::Write, Resource::Topic(TopicKey::Name(topic)))
     }
 
-    /// Checks the right to change users, ACL rules and workers. A dry run, which allows everything else,
+    /// Checks the permission to change users, ACL rules and workers. A dry run, which allows everything else,
     /// does not allow this: the changes would outlast it.
     pub fn check_security(&self) -> Result<(), ErrorCode> {
         self.metadata().check_even_in_dry_run(Operation::Alter, Resource::Cluster)

@@ -1,7 +1,7 @@
 //! Audits attempts to change something.
 //!
 //! A [`Change`] is an [`Access`] that notes which rule has decided each of its checks. So an event names the
-//! rules that were really used, and no code states the rights of a change a second time.
+//! rules that were really used, and no code states the permissions of a change a second time.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -37,8 +37,8 @@ const REFUSED: Limits = Limits { individual_events: 10, keys: 200, per_user: 300
 /// The most rules in an event.
 const RULES_MAX: usize = 8;
 
-/// An attempt to change something. Check its rights through it, and then finish it. If it is dropped, its
-/// result is audited as unknown: a client cannot avoid the audit log by closing its connection.
+/// An attempt to change something. Check its permissions through it, and then finish it. If it is dropped,
+/// its result is audited as unknown: a client cannot avoid the audit log by closing its connection.
 #[derive(Debug)]
 pub struct Change {
     access: Access,
@@ -224,7 +224,7 @@ impl Change {
         }
     }
 
-    /// Checks the rights, and ends the change if one is missing.
+    /// Checks the permissions, and ends the change if one is missing.
     pub(super) fn allowed_by(
         self,
         may: impl FnOnce(&Access) -> Result<(), ErrorCode>,

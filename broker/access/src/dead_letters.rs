@@ -21,7 +21,7 @@ use super::{Access, Group, Metadata};
 /// The permission to write one dead letter.
 #[derive(Debug)]
 pub struct DeadLetterPermit {
-    /// Has the rights of the owner.
+    /// Has the permissions of the owner.
     pub owner: Access,
     /// Whether the dead letter gets the key, the value and the headers of its record.
     pub has_content: bool,
@@ -121,7 +121,7 @@ impl Group<'_> {
         Ok(permit)
     }
 
-    /// What the settings of the group permit, before any right is checked.
+    /// What the settings of the group permit, before any permission is checked.
     fn configured_permit(&self, to: &str) -> Result<DeadLetterPermit, CopyDenied> {
         // One image for all keys: an owner must not authorize what another user has set.
         let image = self.metadata();

@@ -34,7 +34,7 @@ impl Access {
     }
 
     /// A mirror removes the ACLs and quotas that its groups list as copies. So a change to such a group also
-    /// needs the right to change ACLs, or quotas.
+    /// needs the permission to change ACLs, or quotas.
     fn check_if_ledger(&self, group: &str) -> Result<(), ErrorCode> {
         if group.starts_with(MIRRORED_ACLS) {
             self.metadata().check_even_in_dry_run(Operation::Alter, Resource::Cluster)

@@ -1,7 +1,7 @@
 //! An operator's changes to a group, through any node: a reset, a redrive, and its deletion.
 //!
-//! They need the same rights as through Kafka's APIs, and leave the same events in the audit log. The node
-//! that receives a change audits it, so that an event remains if the coordinator does not respond.
+//! They need the same permissions as through Kafka's APIs, and leave the same events in the audit log. The
+//! node that receives a change audits it, so that an event remains if the coordinator does not respond.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -49,7 +49,7 @@ pub struct ChangeGroup {
 peer_request!(44, ChangeGroup -> u64, 2 * COMMIT_MAX);
 
 impl GroupChange {
-    /// The right that it needs on the group. It also needs `READ` on each topic that it names.
+    /// The permission that it needs on the group. It also needs `READ` on each topic that it names.
     pub fn operation(&self) -> Operation {
         if matches!(self, Self::Delete) { Operation::Delete } else { Operation::Read }
     }

@@ -77,7 +77,8 @@ impl Access {
         self.node.peers.leaders.get(topic.id, index).map_or(Offset::ZERO, |it| it.log_start_offset)
     }
 
-    /// The node that leads group 0, as known to this node. Requires no right, because all clients need it.
+    /// The node that leads group 0, as known to this node. Requires no permission, because all clients need
+    /// it.
     pub fn controller_id(&self) -> Option<NodeId> {
         self.controller().group_zero().leadership().leader
     }

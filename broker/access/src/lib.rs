@@ -1,8 +1,8 @@
 //! The authorization layer: everything that acts on behalf of a principal (a client's request, the console,
 //! a pipeline) reaches topics, groups and the cluster through it.
 //!
-//! Every lookup names its operation, and every change checks the caller's right itself. Rights are checked
-//! before anything else, so that a forbidden resource looks the same whether it exists or not.
+//! Every lookup names its operation, and every change checks the caller's permission itself. Permissions are
+//! checked before anything else, so that a forbidden resource looks the same whether it exists or not.
 //!
 //! **Invariant:** handlers have no other access to the node.
 
@@ -163,7 +163,7 @@ impl Access {
         self.metadata().with_nodes(|node| self.node.peers.is_running(node))
     }
 
-    /// The partitions with a replica on this node, if the principal has the right to their topics.
+    /// The partitions with a replica on this node, if the principal has the permission on their topics.
     pub fn local(&self, operation: Operation) -> Vec<Arc<Partition>> {
         let (mut local, metadata) = (self.node.partitions.all(), self.metadata());
         local.retain(|partition| {
@@ -189,13 +189,13 @@ impl Access {
         self.node.policy.is_enforced
     }
 
-    /// Whether a request without the necessary right is refused: not without an
+    /// Whether a request without the necessary permission is refused: not without an
     /// authorizer, and not in a dry run.
     pub fn refuses(&self) -> bool {
         self.node.policy.is_enforced && !self.node.policy.is_dry_run
     }
 
-    /// The metadata for a login. Requires no right, because the client is not authenticated yet.
+    /// The metadata for a login. Requires no permission, because the client is not authenticated yet.
     pub fn login_metadata(&self) -> Arc<MetadataImage> {
         self.node.metadata.image()
     }
@@ -233,7 +233,7 @@ impl Access {
         });
     }
 
-    /// Checks the right to a producer id: `WRITE` on any topic, or `IDEMPOTENT_WRITE` on the
+    /// Checks the permission to get a producer id: `WRITE` on any topic, or `IDEMPOTENT_WRITE` on the
     /// cluster, which older clients need.
     pub fn check_idempotent_write(&self) -> Result<(), ErrorCode> {
         if self.metadata().may(Operation::Write, Resource::AnyTopic) {

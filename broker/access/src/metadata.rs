@@ -42,7 +42,7 @@ impl<'a> Metadata<'a> {
         Self { audit: is_audited.then_some((audit, trail)), ..self }
     }
 
-    /// Checks a right. A refusal is logged with the command that grants it.
+    /// Checks a permission. A refusal is logged with the command that grants it.
     pub fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<(), ErrorCode> {
         let checked = self.check_rules(operation, resource);
         let is_waived = checked.is_err() && self.is_waived(operation, resource);
@@ -78,7 +78,7 @@ impl<'a> Metadata<'a> {
         checked
     }
 
-    /// Checks the second right, unless the rules give the caller the first.
+    /// Checks the second permission, unless the rules give the caller the first.
     pub(super) fn check_either(
         &self,
         first: (Operation, Resource<'_>),
@@ -118,7 +118,7 @@ impl<'a> Metadata<'a> {
         ) {
             Report::Nothing => {}
             Report::Refusal(_, times) if *principal == Principal::Anonymous => {
-                let wants = command::right(operation, kind, name);
+                let wants = command::permission(operation, kind, name);
                 tracing::info!(%host, times, %wants, "{verdict}: the client has not logged in");
             }
             // In a command, this name would stand for all names with its prefix.
@@ -228,14 +228,14 @@ impl<'a> Metadata<'a> {
         Some((kind, name.into()))
     }
 
-    /// The operations that the caller has the right to, as a bit field by their codes (KIP-430).
+    /// The operations that the caller is permitted to perform, as a bit field by their codes (KIP-430).
     pub fn operations(&self, resource: Resource<'_>) -> i32 {
         let kind = self.name_of(resource).map_or(ResourceType::Topic, |(kind, _)| kind);
         let allowed = kind.operations().iter().filter(|it| self.may(**it, resource));
         allowed.map(|operation| 1 << *operation as i8).sum()
     }
 
-    /// Looks up a topic. Without the right, the error is the same whether the topic exists or not. Other
+    /// Looks up a topic. Without the permission, the error is the same whether the topic exists or not. Other
     /// errors: `UNKNOWN_TOPIC_OR_PARTITION`, `UNKNOWN_TOPIC_ID`.
     pub fn topic<'k>(
         &self,
@@ -264,7 +264,7 @@ impl<'a> Metadata<'a> {
             && self.may(Operation::Describe, Resource::Topic(name.into()))
     }
 
-    /// All topics that the principal has the right to, in an order that depends on their names alone.
+    /// All topics on which the principal has the permission, in an order that depends on their names alone.
     pub fn topics(&self, operation: Operation) -> impl Iterator<Item = &Arc<TopicImage>> {
         let may = move |topic: &&Arc<TopicImage>| {
             self.may(operation, Resource::Topic(TopicKey::Name(&topic.name)))

@@ -25,7 +25,7 @@ use self::stores::query_store;
 use self::waits::{
     CHANGE_WAIT, await_start, describe_elsewhere, wait_for_pause, wait_for_reset, wait_for_resume,
 };
-use super::statements::MissingRight;
+use super::statements::MissingPermission;
 use super::visible::{hide_in_status, sees_pipeline_topic};
 use super::{Access, Action};
 use crate::Node;
@@ -126,7 +126,7 @@ impl Access {
     }
 
     /// Restarts the stopped tasks of a pipeline on all nodes that are up, unless it is paused. Needs the
-    /// right to skip its events.
+    /// permission to skip its events.
     pub async fn restart_pipeline(&self, name: &str) -> Result<(), ControlError> {
         self.check(Operation::Delete, Resource::Group(name)).map_err(ControlError::Denied)?;
         self.restart_tasks(name).await;
@@ -176,7 +176,7 @@ fn authorize(access: &Access, name: &str, command: &Command) -> Result<(), Pipel
 }
 
 fn missing_permission(operation: Operation, kind: ResourceType, name: &str) -> String {
-    let permission = MissingRight::new(operation, kind, &shortened(name));
+    let permission = MissingPermission::new(operation, kind, &shortened(name));
     format!("not authorized: this needs the permission {permission}")
 }
 

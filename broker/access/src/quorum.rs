@@ -88,7 +88,7 @@ impl Access {
     }
 }
 
-/// The secrets and authorities of all members, as [`MemberKeys`] in JSON. `None` if this node has none.
+/// The secrets and CAs of all members, as [`MemberKeys`] in JSON. `None` if this node has none.
 fn member_keys(kernel: &Kernel) -> Option<Vec<u8>> {
     let Kernel { peers, issued, node_id, metadata: loader, .. } = kernel;
     let own = peers.own_keys(issued.as_deref());

@@ -54,7 +54,7 @@ const SUBJECT_LOCKS: usize = 64;
 /// How long a change may wait for earlier ones and for its commit.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A request to the leader. The sender has checked the rights, and the names have the spelling of
+/// A request to the leader. The sender has checked the permissions, and the names have the spelling of
 /// [`names`](vltava_coordinator::registry::names).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum RegistryRequest {

@@ -11,7 +11,7 @@ use super::schemas::{
 };
 
 /// The most memory that a call may take for its metadata, rules or configuration. They are parsed before any
-/// right is checked.
+/// permission is checked.
 const TREE_BYTES_MAX: usize = 16 << 20;
 
 /// A request. Its answer is a `Result<T, RegistryError>`. Unless a variant names `T`, that is what the method
@@ -96,8 +96,8 @@ pub struct Complete {
     pub imports: Vec<(String, String)>,
 }
 
-/// Executes a [`Call`] with the rights of `registry`. Both the call and the answer are JSON. Fails if `call`
-/// is malformed.
+/// Executes a [`Call`] with the permissions of `registry`. Both the call and the answer are JSON. Fails if
+/// `call` is malformed.
 pub async fn answer(registry: &Schemas, call: &[u8]) -> Result<Vec<u8>, serde_json::Error> {
     use serde_json::to_vec;
 
@@ -158,7 +158,7 @@ async fn for_writing(
     version: Version,
 ) -> Result<Complete, RegistryError> {
     let version = match registry.version(subject, version, Deleted::Exclude).await {
-        // Nobody needs a right to learn that the cluster has no schemas at all.
+        // Nobody needs a permission to learn that the cluster has no schemas at all.
         Err(RegistryError::Forbidden(_)) if !registry.exists() => {
             return Err(RegistryError::SubjectNotFound(subject.to_owned()));
         }

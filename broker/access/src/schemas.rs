@@ -42,7 +42,7 @@ mod route;
 
 type Result<T> = std::result::Result<T, RegistryError>;
 
-/// The registry with the rights of one caller. Cheap to clone.
+/// The registry with the permissions of one caller. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Schemas {
     access: Access,
@@ -59,14 +59,14 @@ macro_rules! ask {
 }
 
 impl Access {
-    /// The registry, with this caller's rights.
+    /// The registry, with this caller's permissions.
     pub fn schemas(&self) -> Schemas {
         Schemas { access: self.clone() }
     }
 }
 
 impl Schemas {
-    /// The same registry with all rights, for checks that the broker makes itself.
+    /// The same registry with all permissions, for checks that the broker makes itself.
     #[must_use]
     pub fn as_system(&self) -> Self {
         self.access.acting_as(THIS_NODE).schemas()
@@ -388,7 +388,7 @@ impl Schemas {
         stored.usages.iter().any(|it| metadata.may(Operation::Read, Resource::Subject(&it.subject)))
     }
 
-    /// Checks the rights for a request that has a schema.
+    /// Checks the permissions for a request that has a schema.
     fn with_schema(
         &self,
         subject: &str,
@@ -417,7 +417,7 @@ impl Schemas {
         Ok(Request::Schema { subject, schema, purpose })
     }
 
-    /// Checks a right, and returns the one spelling of the subject.
+    /// Checks a permission, and returns the one spelling of the subject.
     fn subject(&self, operation: Operation, name: &str) -> Result<String> {
         let subject = names::subject(name)?;
         self.require(operation, Resource::Subject(&subject))?;
@@ -441,13 +441,13 @@ impl Schemas {
 }
 
 fn forbidden(operation: Operation, resource: Resource<'_>) -> RegistryError {
-    let right = match resource {
+    let permission = match resource {
         Resource::Subject(name) => {
-            command::right(operation, ResourceType::Topic, &format!("{SUBJECT_PREFIX}{name}"))
+            command::permission(operation, ResourceType::Topic, &format!("{SUBJECT_PREFIX}{name}"))
         }
-        _ => command::right(operation, ResourceType::Cluster, ""),
+        _ => command::permission(operation, ResourceType::Cluster, ""),
     };
-    RegistryError::Forbidden(format!("not authorized: this needs the permission `{right}`"))
+    RegistryError::Forbidden(format!("not authorized: this needs the permission `{permission}`"))
 }
 
 fn unexpected() -> RegistryError {

@@ -1,13 +1,13 @@
-//! The rights of SQL statements.
+//! The permissions of SQL statements.
 //!
 //! | who | needs |
 //! | --- | --- |
 //! | the owner, always | to exist; to read the group, the inputs and the secrets; to write the outputs |
 //! | who sees its text | to be the owner, or to describe the cluster, or all of its topics |
-//! | who sees its state | the rights to its inputs, as for any pipeline, and those to its secrets |
-//! | who reads its internal topics | the rights to those, and to its secrets |
+//! | who sees its state | the permissions on its inputs, as for any pipeline, and those on its secrets |
+//! | who reads its internal topics | the permissions on those, and on its secrets |
 //!
-//! A rebuild counts as a part of its pipeline, and needs the rights to that group.
+//! A rebuild counts as a part of its pipeline, and needs the permissions on that group.
 
 use std::sync::Arc;
 
@@ -19,24 +19,24 @@ use vltava_metadata::statements::{Phase, Statement, Uses, base_name, rebuild_of}
 use super::{Access, Metadata};
 
 /// Follows the address of an owner who has only tokens or certificates. The metadata does not list such a
-/// user, so only the loss of a right ends its work.
+/// user, so only the loss of a permission ends its work.
 pub const EXTERNAL: &str = "/external";
 
-/// A right that a user lacks.
+/// A permission that a user lacks.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct MissingRight {
+pub struct MissingPermission {
     operation: Operation,
     kind: ResourceType,
     /// The name of the resource. That of a prefix ends with `*`.
     pub name: String,
 }
 
-impl MissingRight {
+impl MissingPermission {
     pub fn new(operation: Operation, kind: ResourceType, name: &str) -> Self {
         Self { operation, kind, name: name.to_owned() }
     }
 
-    /// The right to use a secret.
+    /// The permission to use a secret.
     pub fn to_secret(secret: &str) -> Self {
         Self::new(Operation::Read, ResourceType::Topic, &format!("{SECRET_PREFIX}{secret}"))
     }
@@ -48,27 +48,27 @@ impl MissingRight {
 }
 
 /// In the words of `vltava acl`.
-impl std::fmt::Display for MissingRight {
+impl std::fmt::Display for MissingPermission {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "`{}`", command::right(self.operation, self.kind, &self.name))
+        write!(f, "`{}`", command::permission(self.operation, self.kind, &self.name))
     }
 }
 
 impl Metadata<'_> {
-    /// The first right that the caller lacks to own a statement.
-    pub fn missing_to_run(&self, name: &str, uses: &Uses) -> Option<MissingRight> {
+    /// The first permission that the caller needs but lacks to own a statement.
+    pub fn missing_to_run(&self, name: &str, uses: &Uses) -> Option<MissingPermission> {
         let (read, write, group) = (Operation::Read, Operation::Write, base_name(name));
         if !self.may(read, Resource::Group(group)) {
-            return Some(MissingRight::new(read, ResourceType::Group, group));
+            return Some(MissingPermission::new(read, ResourceType::Group, group));
         }
         let reads = uses.reads.keys().map(|topic| (read, topic.as_str()));
         let mut topics = reads.chain(uses.writes.iter().map(|topic| (write, topic.as_str())));
         let topic = topics.find(|(it, topic)| !self.may(*it, Resource::Topic((*topic).into())));
         if let Some((operation, topic)) = topic {
-            return Some(MissingRight::new(operation, ResourceType::Topic, topic));
+            return Some(MissingPermission::new(operation, ResourceType::Topic, topic));
         }
         if let Some(prefix) = uses.prefix.as_ref().filter(|it| !self.may_prefix(write, it)) {
-            return Some(MissingRight::new(
+            return Some(MissingPermission::new(
                 write,
                 ResourceType::Topic,
                 &format!("{prefix}{WILDCARD}"),
@@ -78,7 +78,7 @@ impl Metadata<'_> {
         let create = Operation::Create;
         let routed = uses.prefix.as_ref().filter(|_| !self.may(create, Resource::Cluster));
         if let Some(prefix) = routed.filter(|it| !self.may_prefix(create, it)) {
-            return Some(MissingRight::new(
+            return Some(MissingPermission::new(
                 create,
                 ResourceType::Topic,
                 &format!("{prefix}{WILDCARD}"),
@@ -87,28 +87,32 @@ impl Metadata<'_> {
         self.missing_secret(uses)
     }
 
-    fn missing_secret(&self, uses: &Uses) -> Option<MissingRight> {
+    fn missing_secret(&self, uses: &Uses) -> Option<MissingPermission> {
         let secret = uses.secrets.iter().find(|secret| !self.may_use_secret(secret))?;
-        Some(MissingRight::to_secret(secret))
+        Some(MissingPermission::to_secret(secret))
     }
 
-    /// The right to a secret that the caller lacks to see a pipeline's state and the reasons of its failures.
-    /// They may have values that the pipeline has decrypted.
-    pub fn missing_secret_of(&self, pipeline: &str) -> Option<MissingRight> {
+    /// The permission on a secret that the caller needs but lacks to see a pipeline's state and the reasons
+    /// of its failures. They may have values that the pipeline has decrypted.
+    pub fn missing_secret_of(&self, pipeline: &str) -> Option<MissingPermission> {
         self.missing_secret_in(self.statements().get(pipeline)?)
     }
 
     /// The same for a statement. The name of the secret is a part of its text, and is hidden with that.
-    pub fn missing_secret_in(&self, statement: &Statement) -> Option<MissingRight> {
-        let right = self.missing_secret(&statement.uses)?;
-        Some(if self.sees_text(statement) { right } else { MissingRight::to_secret("<hidden>") })
+    pub fn missing_secret_in(&self, statement: &Statement) -> Option<MissingPermission> {
+        let permission = self.missing_secret(&statement.uses)?;
+        Some(if self.sees_text(statement) {
+            permission
+        } else {
+            MissingPermission::to_secret("<hidden>")
+        })
     }
 
     /// Like [`Metadata::missing_secret_of`], but logs and audits a denial, with the name of the secret.
-    pub(crate) fn check_secrets_of(&self, pipeline: &str) -> Result<(), MissingRight> {
+    pub(crate) fn check_secrets_of(&self, pipeline: &str) -> Result<(), MissingPermission> {
         let statement = self.statements().get(pipeline);
-        if let Some(right) = statement.and_then(|it| self.missing_secret(&it.uses)) {
-            self.report_denial(Operation::Read, Resource::Topic(right.name.as_str().into()));
+        if let Some(permission) = statement.and_then(|it| self.missing_secret(&it.uses)) {
+            self.report_denial(Operation::Read, Resource::Topic(permission.name.as_str().into()));
         }
         self.missing_secret_of(pipeline).map_or(Ok(()), Err)
     }
@@ -203,9 +207,10 @@ impl Access {
         let missing = Metadata::new(image.clone(), &owner.caller, &self.node.policy)
             .missing_to_run(name, &statement.uses);
         match missing {
-            Some(right) => {
-                Err(format!("its owner {} lacks the permission {right}", owner.caller.principal))
-            }
+            Some(permission) => Err(format!(
+                "its owner {} lacks the permission {permission}",
+                owner.caller.principal
+            )),
             None => Ok(owner),
         }
     }

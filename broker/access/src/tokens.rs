@@ -1,4 +1,5 @@
-//! Tokens and the lifetimes of sessions. They require no right, because the client is not authenticated yet.
+//! Tokens and the lifetimes of sessions. They require no permission, because the client is not authenticated
+//! yet.
 
 use std::time::Duration;
 

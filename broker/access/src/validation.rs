@@ -327,7 +327,7 @@ async fn ask(
     Ok(())
 }
 
-/// A writer needs no right to the subjects: the topic's settings ask for the check.
+/// A writer needs no permission on the subjects: the topic's settings ask for the check.
 fn registry(node: &Arc<Node>) -> Schemas {
     Access::new(Arc::clone(node), Caller::system("validation")).schemas()
 }

@@ -1,4 +1,4 @@
-//! The rights to workers.
+//! The permissions on workers.
 //!
 //! | who | needs |
 //! | --- | --- |

@@ -34,7 +34,7 @@ pub struct Quorum {
     pub voters: Vec<NodeId>,
     /// The nodes that only have a copy.
     pub observers: Vec<NodeId>,
-    /// The ids of the secrets and authorities of each node, as JSON, if the leader has any.
+    /// The ids of the secrets and CAs of each node, as JSON, if the leader has any.
     pub keys: Option<Bytes>,
 }
 
@@ -92,8 +92,8 @@ impl Client {
         })
     }
 
-    /// Whether the user may describe the cluster. Without that right, [`Client::list_groups`] silently omits
-    /// groups. False if the broker is too old to report it.
+    /// Whether the user may describe the cluster. Without that permission, [`Client::list_groups`] silently
+    /// omits groups. False if the broker is too old to report it.
     pub async fn may_describe_cluster(&mut self) -> Result<bool, ClientError> {
         let request =
             DescribeClusterRequest::default().with_include_cluster_authorized_operations(true);

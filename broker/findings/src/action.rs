@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 /// A change to the cluster. It is data: the console first shows what it would change, and then applies it
-/// with the user's rights.
+/// with the user's permissions.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "do")]
 pub enum Action {

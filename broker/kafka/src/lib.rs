@@ -4,7 +4,7 @@
 //! server ──accepts──> connection ──frames──> router ──RequestContext──> handlers ──> Access
 //! ```
 //!
-//! **Invariant:** handlers reach the node only through `Access`, which checks every right.
+//! **Invariant:** handlers reach the node only through `Access`, which checks every permission.
 
 pub mod advertised;
 pub mod backlog;

@@ -51,7 +51,7 @@ pub enum Kind {
     #[default]
     Change,
     Login,
-    /// Checks of the right to read or write, and all denied checks that are not part of a change.
+    /// Checks of the permission to read or write, and all denied checks that are not part of a change.
     Access,
     /// Events that are missing from the audit log.
     Dropped,
@@ -63,7 +63,7 @@ pub enum Kind {
 pub enum Outcome {
     #[default]
     Ok,
-    /// A right was missing.
+    /// A permission was missing.
     Denied,
     /// Any other error.
     Failed,

@@ -83,7 +83,8 @@ impl Caller {
         format!("{} {}", self.principal, self.host)
     }
 
-    /// The inverse of [`Caller::to_setting`]. All parts of a node have the same rights, so they become one.
+    /// The inverse of [`Caller::to_setting`]. All parts of a node have the same permissions, so they become
+    /// one.
     pub fn from_setting(text: &str) -> Option<Self> {
         let (principal, host) = text.rsplit_once(' ')?;
         let principal = match principal.split_once(':')? {
@@ -176,7 +177,7 @@ impl From<TopicId> for TopicKey<'_> {
 pub enum Resource<'a> {
     Cluster,
     Topic(TopicKey<'a>),
-    /// Any topic: the right to one is enough (`Authorizer.authorizeByResourceType`).
+    /// Any topic: the permission on one is enough (`Authorizer.authorizeByResourceType`).
     AnyTopic,
     Group(&'a str),
     TransactionalId(&'a str),
@@ -185,7 +186,7 @@ pub enum Resource<'a> {
 }
 
 impl Resource<'_> {
-    /// The error code for a missing right.
+    /// The error code for a missing permission.
     pub fn denied(&self) -> ErrorCode {
         match self {
             Self::Cluster => ErrorCode::ClusterAuthorizationFailed,
@@ -203,10 +204,10 @@ impl Resource<'_> {
 pub struct Policy {
     /// Whether an authorizer is configured. Without one, everything is allowed.
     pub is_enforced: bool,
-    /// Whether requests without the necessary right are logged instead of refused.
+    /// Whether requests without the necessary permission are logged instead of refused.
     pub is_dry_run: bool,
     /// `allow.everyone.if.no.acl.found`. It never applies to the cluster resource: the first principal to
-    /// grant itself a right to that would lock out all others.
+    /// grant itself a permission on it would lock out all others.
     pub allows_without_acl: bool,
     /// The names of the super users.
     pub super_users: BTreeSet<String>,

@@ -100,7 +100,7 @@ impl MetadataImage {
             values: values.clone(),
         });
         let access = secret.chain(users).chain(acls).chain(quotas).chain(workers);
-        // After the rights and the pauses, so that a node that has only a part starts nothing too early.
+        // After the permissions and the pauses, so that a node that has only a part starts nothing too early.
         let statements = self.statements.iter().map(|(name, state)| MetadataRecord::Statement {
             name: name.clone(),
             state: Some(Box::new(Statement::clone(state))),

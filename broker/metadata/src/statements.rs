@@ -1,7 +1,7 @@
 //! The SQL statements that the cluster runs as pipelines: the newest text of each name, not a log of
 //! commands.
 //!
-//! This crate does not parse them. A record lists what its statement uses, so that rights and cycles are
+//! This crate does not parse them. A record lists what its statement uses, so that permissions and cycles are
 //! decided from the metadata alone, also for a text that no longer binds.
 //!
 //! ```text
@@ -38,7 +38,8 @@ pub struct Statement {
     pub text: String,
     /// The version of the language in which the text is meant.
     pub dialect: u16,
-    /// The user with whose rights it runs, as [`Caller::to_setting`](crate::security::Caller::to_setting).
+    /// The user with whose permissions it runs, as
+    /// [`Caller::to_setting`](crate::security::Caller::to_setting).
     pub owner: String,
     pub uses: Uses,
     /// The name that its internal topics have: its own, or that of the rebuild whose state it has taken.

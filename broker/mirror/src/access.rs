@@ -224,8 +224,8 @@ impl Pass<'_> {
     }
 }
 
-/// The selected topics that the target has, by name, except those to which the mirror may lack a right. They
-/// need not be verified: while requests fail, few are, and a ledger on one copy is lost with it.
+/// The selected topics that the target has, by name, except those on which the mirror may lack a permission.
+/// They need not be verified: while requests fail, few are, and a ledger on one copy is lost with it.
 async fn anchors(work: &Work, target: &mut Client) -> Result<Vec<String>, ClientError> {
     let names = work.progress.all(|name, topic| {
         let has_failed = topic.problem.as_ref().is_some_and(|problem| !problem.is_transient);
@@ -246,18 +246,18 @@ enum Failure {
     Permanent(String),
 }
 
-/// Describes a failure to do `action` in a cluster, which needs `right` on that cluster.
+/// Describes a failure to do `action` in a cluster, which needs `permission` on that cluster.
 fn failure<'a>(
     action: &'a str,
     cluster: &'a str,
-    right: &'a str,
+    permission: &'a str,
 ) -> impl Fn(ClientError) -> Failure + 'a {
     move |error| {
         if error.is_transient() {
             return Failure::Transient(error);
         }
         let hint = if has_code(&error, &[ErrorCode::ClusterAuthorizationFailed]) {
-            format!("; the mirror needs {right} on that cluster")
+            format!("; the mirror needs {permission} on that cluster")
         } else {
             String::new()
         };

@@ -201,7 +201,7 @@ impl Groups {
     ) -> Result<BTreeSet<String>, ClientError> {
         let selection = work.clusters.groups.as_ref();
         let listed = source.list_groups(&[], &[]).await?.into_iter();
-        // Each time, because the right may be revoked.
+        // Each time, because the permission may be revoked.
         self.may_be_hidden = selection.is_none() && !source.may_describe_cluster().await?;
         let listed =
             listed.filter(|it| matches!(&*it.kind, "" | "classic" | "consumer" | "streams"));

@@ -108,7 +108,8 @@ impl Monitor<'_> {
                 .all(|name, topic| (!listed.contains(name)).then(|| topic.original.clone()));
             for known in unlisted.into_iter().flatten() {
                 match topics::find(source, &known.name).await {
-                    // The list also omits a topic once the right to it is revoked. Its worker reports that.
+                    // The list also omits a topic once the permission on it is revoked. Its worker reports
+                    // that.
                     Err(ClientError::Refused { .. }) => topics.push(known),
                     found => topics.extend(found?),
                 }

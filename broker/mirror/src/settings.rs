@@ -71,9 +71,9 @@ impl Settings {
             let (key, value) = (&*entry.name, entry.value.as_ref()?);
             let has_effect = topic_key(key).is_some_and(|key| key.no_effect.is_none());
             let value = match key {
-                // The followed topic may not be mirrored, and the mirror may lack the right. Without uploads,
-                // all remote records of the original would stay on the disks of the target. The consent to
-                // delete remote records was given only for the original.
+                // The followed topic may not be mirrored, and the mirror may lack the permission. Without
+                // uploads, all remote records of the original would stay on the disks of the target. The
+                // consent to delete remote records was given only for the original.
                 PLACEMENT_FOLLOWS | "remote.log.copy.disable" | "remote.log.delete.on.disable" => {
                     return None;
                 }

@@ -361,7 +361,7 @@ fn hidden_groups_are_reported() {
 }
 
 #[test]
-fn right_that_is_revoked_later_is_reported() {
+fn permission_that_is_revoked_later_is_reported() {
     let hide_groups: fn(&mut World) = |world| world.source.hides_groups = true;
     let hide_topic: fn(&mut World) = |world| world.source.hidden_topics = ["t".to_owned()].into();
     for (options, revoke, expected) in [

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Each node reports the partitions that it leads and the groups that it coordinates. The node that started
-//! a query combines the responses. A query carries its caller, so every node checks the same rights.
+//! a query combines the responses. A query carries its caller, so every node checks the same permissions.
 
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -90,7 +90,7 @@ pub trait ClusterQuery: PeerRequest + Clone {
     /// Whether it scans logs. Only a few such queries run at a time; others wait.
     const IS_SEARCH: bool = false;
 
-    /// Runs the query with the rights of the collector's caller. Reads files, so it must run on a thread
+    /// Runs the query with the permissions of the collector's caller. Reads files, so it must run on a thread
     /// that may block. May end early once it is cancelled.
     fn run(&self, collector: &Collector, cancellation: &Cancellation) -> Self::Response;
 
@@ -147,8 +147,8 @@ struct Shared {
 }
 
 impl Collector {
-    /// The collector of a node, with the rights of the node itself. Registers the metrics that are computed
-    /// from its statistics.
+    /// The collector of a node, with the permissions of the node itself. Registers the metrics that are
+    /// computed from its statistics.
     pub fn new(node: &Arc<Node>) -> Self {
         let sampler = Arc::new(Sampler::new(node.clone()));
         node.metrics.gather(&sampler, metrics::write);
@@ -185,7 +185,7 @@ impl Collector {
         Self { access, shared: self.shared.clone() }
     }
 
-    /// The node, with the rights of the caller.
+    /// The node, with the permissions of the caller.
     pub fn access(&self) -> &Access {
         &self.access
     }

@@ -157,7 +157,7 @@ pub async fn trace(collector: &Collector, query: RecordQuery) -> Result<RecordTr
     let mut dead_letters =
         if is_unknown { dead_letters(collector, &record, &reading).await } else { Vec::new() };
     let pipelines = follow(collector, outcomes, &stats).await;
-    // The queries have waited for others, and rights may have been revoked meanwhile.
+    // The queries have waited for others, and permissions may have been revoked meanwhile.
     collector.access().topic(Operation::Read, record.topic.as_str()).map_err(|_| not_found())?;
     let metadata = collector.access().metadata();
     dead_letters

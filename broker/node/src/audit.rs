@@ -3,7 +3,7 @@
 //! ```text
 //! metadata change ──> the same batch of group 0 ──> outbox of the image ──┐
 //!                                                                         ├──> leader of the topic
-//! other changes, logins, checks of rights ──> tally ──> queue ────────────┘    (drops repeated ids)
+//! other changes, logins, permission checks ─> tally ──> queue ────────────┘    (drops repeated ids)
 //! ```
 //!
 //! `access` reports the events, and `background::audit` sends them. **Invariant:** reporting never waits.

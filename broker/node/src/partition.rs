@@ -105,7 +105,7 @@ pub struct Partition {
     /// Ticks that were missed because the lock was taken.
     owed_ticks: AtomicU32,
     /// How many ticks the replica may skip.
-    rests: AtomicU32,
+    skippable_ticks: AtomicU32,
     /// Ticks since there was a leader.
     leaderless_ticks: AtomicU32,
     is_retired: AtomicBool,
@@ -163,7 +163,7 @@ impl Partition {
             metrics,
             needs_ticks: AtomicBool::new(true),
             owed_ticks: AtomicU32::new(0),
-            rests: AtomicU32::new(0),
+            skippable_ticks: AtomicU32::new(0),
             leaderless_ticks: AtomicU32::new(0),
             is_retired: AtomicBool::new(false),
             awaits_uploads: AtomicBool::new(false),
@@ -429,7 +429,7 @@ impl Partition {
             host.is_some_and(|(_, node)| !self.peers.is_alive(*node))
         };
         let (role, progress) = self.drive_locked(replica, |replica, output| {
-            replica.end_rest();
+            replica.end_quiescence();
             let is_moving = !replica.is_as_targeted();
             let awaits_repair = is_moving && self.would_keep_only_damage(replica);
             let must_wait =
@@ -462,12 +462,14 @@ impl Partition {
         }
     }
 
-    /// Whether this replica needs the current tick. A single voter that leads does not, nor does a replica at
-    /// rest.
+    /// Whether this replica needs the current tick. A single voter that leads does not, nor does a quiescent
+    /// replica.
     pub fn is_tick_due(&self) -> bool {
-        let rests =
-            || self.rests.try_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1));
-        self.needs_ticks.load(Ordering::Relaxed) && rests().is_err()
+        let skip = || {
+            self.skippable_ticks
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1))
+        };
+        self.needs_ticks.load(Ordering::Relaxed) && skip().is_err()
     }
 
     /// Whether there has been no leader for longer than an election takes.
@@ -535,7 +537,7 @@ impl Partition {
         // After a move to a single voter, only a tick removes the former ones from the ISR.
         let needs_ticks = replica.needs_ticks() || self.in_sync_count() > 1;
         self.needs_ticks.store(needs_ticks, Ordering::Relaxed);
-        self.rests.store(replica.rests(), Ordering::Relaxed);
+        self.skippable_ticks.store(replica.skippable_ticks(), Ordering::Relaxed);
         let (before, now) = (self.leadership(), self.leadership_of(replica));
         if before == now {
             return false;

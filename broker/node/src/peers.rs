@@ -143,7 +143,7 @@ struct Peer {
     disk_stall: Mutex<Option<DiskStall>>,
     /// How far its clock is ahead of this node's steady one.
     clock_ahead_ms: Mutex<Option<i64>>,
-    /// Its last report of its secrets and authorities.
+    /// Its last report of its secrets and CAs.
     keys: Mutex<Option<KeyIds>>,
     /// The connections that carry requests, reads, and the requests of backups.
     requests: Arc<ConnectionPool>,

@@ -150,7 +150,7 @@ impl Workers {
         self.guard.check_url(url).await
     }
 
-    /// As `LogAccess::call`. The caller has checked the right to the worker.
+    /// As `LogAccess::call`. The caller has checked the permission on the worker.
     pub fn call(
         &self,
         name: &str,
@@ -167,7 +167,8 @@ impl Workers {
         }))
     }
 
-    /// Waits for a turn unless there is an outage, and calls. The caller has checked the right to the worker.
+    /// Waits for a turn unless there is an outage, and calls. The caller has checked the permission on the
+    /// worker.
     pub async fn call_once(&self, name: &str, request: CallRequest) -> Result<Bytes, CallError> {
         let turn = poll_fn(|cx| match self.enter(name, cx.waker()) {
             Some(turn) => Poll::Ready(Ok(turn)),

@@ -65,8 +65,8 @@ pub(super) struct Finished {
 }
 
 impl Query {
-    /// Checks the rights, and finds the ends of all partitions. With `last`, it reads only so many of the
-    /// newest records of each topic that is not a table. It does not read the tables in `found`.
+    /// Checks the permissions, and finds the ends of all partitions. With `last`, it reads only so many of
+    /// the newest records of each topic that is not a table. It does not read the tables in `found`.
     pub(super) fn start(
         session: &mut Session,
         topics: &Topics,

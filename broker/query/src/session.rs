@@ -331,7 +331,7 @@ impl Session {
         self.access().resources().query_bytes()
     }
 
-    /// Fails unless the caller may read a topic. From now on, the session ends with that right.
+    /// Fails unless the caller may read a topic. From now on, the session ends with that permission.
     pub(super) fn begin_reading(&mut self, topic: &str, span: Span) -> Result<(), Stop> {
         if !shows_records(self.access()) {
             return Err(Stop::failed_with(SqlState::InsufficientPrivilege, RECORDS_HIDDEN, ""));
@@ -346,11 +346,11 @@ impl Session {
     fn check_read(&self, topic: &str, span: Span) -> Result<(), SqlError> {
         self.access().metadata().check(Operation::Read, Resource::Topic(topic.into())).map_err(
             |_| {
-                let right = command::right(Operation::Read, ResourceType::Topic, topic);
+                let permission = command::permission(Operation::Read, ResourceType::Topic, topic);
                 SqlError::new(
                     span,
                     format!("not authorized to read {topic}"),
-                    format!("this needs the permission `{right}`"),
+                    format!("this needs the permission `{permission}`"),
                 )
                 .with_state(SqlState::InsufficientPrivilege)
             },

@@ -360,8 +360,8 @@ fn put_message(message: &PeerMessage, heads: &mut BytesMut, bulk: &mut VecDeque<
             heads.put_u8(u8::from(*reject));
             put_u64s(heads, &[index.0, hint_index.0, *hint_term, commit.0]);
         }
-        PeerBody::Heartbeat { commit, rests } => {
-            heads.put_u8(u8::from(*rests));
+        PeerBody::Heartbeat { commit, is_quiescent } => {
+            heads.put_u8(u8::from(*is_quiescent));
             heads.put_u64(commit.0);
         }
         PeerBody::HeartbeatResponse { commit } => heads.put_u64(commit.0),
@@ -517,8 +517,8 @@ impl Reader {
                 PeerBody::AppendResponse { index, reject, hint_index, hint_term, commit }
             }
             kind::HEARTBEAT => {
-                let [rests, _] = self.flags()?;
-                PeerBody::Heartbeat { commit: self.index()?, rests }
+                let [is_quiescent, _] = self.flags()?;
+                PeerBody::Heartbeat { commit: self.index()?, is_quiescent }
             }
             kind::HEARTBEAT_RESPONSE => PeerBody::HeartbeatResponse { commit: self.index()? },
             kind::TIMEOUT_NOW => PeerBody::TimeoutNow,

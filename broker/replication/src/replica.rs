@@ -66,9 +66,9 @@ mod opening;
 mod output;
 mod pending;
 mod propose;
+mod quiescence;
 pub mod raft_node;
 pub mod ready;
-mod rest;
 mod snapshot;
 mod target;
 mod tiering;
@@ -158,9 +158,9 @@ pub struct Replica<W> {
     campaigns_left: u32,
     /// The number of ticks for which this leader has been idle.
     quiet_ticks: u32,
-    /// The number of ticks that this replica still ignores while it rests.
-    rests: u32,
-    /// Peers whose nodes were unreachable at this leader's last tick. The group rests without them.
+    /// The number of ticks that this replica still ignores while it is quiescent.
+    skippable_ticks: u32,
+    /// Peers whose nodes were unreachable at this leader's last tick. The group quiesces without them.
     away: Vec<ReplicaId>,
 }
 
@@ -249,8 +249,8 @@ impl<W> Replica<W> {
 
     /// Advances time by one tick. `is_away` returns whether the node of a replica is unreachable.
     pub fn tick(&mut self, is_away: impl Fn(ReplicaId) -> bool, output: &mut Output<W>) {
-        if self.rests > 0 {
-            self.rests -= 1;
+        if self.skippable_ticks > 0 {
+            self.skippable_ticks -= 1;
             return;
         }
         if let State::Opening { has_ticked, .. } = &mut self.state {
@@ -265,7 +265,7 @@ impl<W> Replica<W> {
         });
         self.campaign_if_due(output);
         self.move_membership(output);
-        self.rest_if_quiet(is_away, output);
+        self.quiesce_if_idle(is_away, output);
     }
 
     /// Handles a message from a peer. Drops impossible messages, and returns the reason.
@@ -275,21 +275,22 @@ impl<W> Replica<W> {
         output: &mut Output<W>,
     ) -> Result<(), MessageRefused> {
         let Some(message) = self.defer_message(message, output) else { return Ok(()) };
-        let (leaves_at_rest, from) = (Self::leaves_at_rest(&message), message.from);
-        let rests_too = matches!(message.body, PeerBody::Heartbeat { rests: true, .. });
-        if self.rests > 0 && matches!(message.body, PeerBody::RequestVote { .. }) {
+        let (keeps_quiescence, from) = (Self::keeps_quiescence(&message), message.from);
+        let is_leader_quiescent =
+            matches!(message.body, PeerBody::Heartbeat { is_quiescent: true, .. });
+        if self.skippable_ticks > 0 && matches!(message.body, PeerBody::RequestVote { .. }) {
             self.wake_leader(output);
         }
-        if !leaves_at_rest || self.away.contains(&from) {
+        if !keeps_quiescence || self.away.contains(&from) {
             self.wake();
         }
         output.answers_empty_append =
             matches!(&message.body, PeerBody::Append { entries, .. } if entries.is_empty());
         let mut result = Ok(());
         self.guarded(output, |replica, output| result = replica.dispatch(message, output));
-        if rests_too {
-            self.rest_with(from);
-        } else if self.rests > 0 && !self.is_quiet() {
+        if is_leader_quiescent {
+            self.quiesce_with(from);
+        } else if self.skippable_ticks > 0 && !self.is_quiet() {
             self.wake();
         }
         if let Err(refused @ MessageRefused::Diverged { .. }) = &result {

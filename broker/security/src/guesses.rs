@@ -40,7 +40,7 @@ struct State {
     known: HashSet<u64>,
 }
 
-/// The right to check one password. Unless it is [freed](Guesses::free), it stays taken for the window: also
+/// A permit to check one password. Unless it is [freed](Guesses::free), it stays taken for the window: also
 /// if the client leaves, which it could do as soon as the response is late.
 #[derive(Debug)]
 pub struct Slot {

@@ -1,4 +1,4 @@
-//! The certificate that a node issues for itself from the authority in `ssl.authority.dir`.
+//! The certificate that a node issues for itself from the certificate authority in `ssl.authority.dir`.
 //!
 //! It is issued again when it lacks a name, when the authority changes, and when a third of its lifetime is
 //! left. This module only writes the file; [`super::tls`] serves it like any other. A file that was not

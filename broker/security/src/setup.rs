@@ -4,7 +4,7 @@
 //!
 //! | file | content |
 //! | --- | --- |
-//! | `ca.pem`, `ca.key` | the authority of this directory, for clients to trust |
+//! | `ca.pem`, `ca.key` | the CA of this directory, for clients to trust |
 //! | `cluster.secret` | the secret with which nodes authenticate each other |
 //! | `admin.properties` | client settings of the first user, for `vltava` and for Kafka's tools |
 
@@ -48,7 +48,7 @@ impl Setup {
         Ok(setup)
     }
 
-    /// Corrects the path of the authority in client settings that were copied from another machine, unless
+    /// Corrects the path of the CA in client settings that were copied from another machine, unless
     /// they are read-only. The broker only takes the login from them.
     fn find_authority(&self) -> io::Result<()> {
         let (path, authority) = (self.client_settings(), self.authority());
@@ -70,7 +70,7 @@ impl Setup {
         self.dir.join(name)
     }
 
-    /// The certificate of the authority, which clients should trust.
+    /// The certificate of the CA, which clients should trust.
     pub fn authority(&self) -> PathBuf {
         self.path(CERTIFICATES)
     }

@@ -47,7 +47,7 @@ pub struct TlsError {
     pub reason: String,
 }
 
-/// The certificate and the key of this node's listeners, and the authorities of their clients.
+/// The certificate and the key of this node's listeners, and the CAs of their clients.
 #[derive(Debug)]
 pub struct TlsFiles {
     keystore: Arc<Watched<Keystore>>,
@@ -116,7 +116,7 @@ impl TlsFiles {
         self.keystore.current().is_valid_for(host)
     }
 
-    /// All certificates in use: that of this node, its chain, and the authorities of clients.
+    /// All certificates in use: that of this node, its chain, and the CAs of clients.
     pub fn summaries(&self) -> Vec<Summary> {
         let mut all = self.keystore.current().summaries.clone();
         for truststore in &*self.truststores.lock() {

@@ -12,7 +12,7 @@ use vltava_security::issued::IssuedCertificate;
 use super::listeners::Bound;
 use super::{StartError, cluster};
 
-/// Does nothing unless a listener needs a certificate, and there is an authority but no keystore.
+/// Does nothing unless a listener needs a certificate, and there is a CA but no keystore.
 pub(super) fn issue(
     config: &BrokerConfig,
     listeners: &[Bound],

@@ -445,7 +445,8 @@ impl Registering {
     }
 
     /// Waits until the metadata names this node's `replica` of group 0, unless the registration fails. With
-    /// older metadata, the node would deny that topics exist, and accept users and rights that were removed.
+    /// older metadata, the node would deny that topics exist, and accept users and permissions that were
+    /// removed.
     pub(super) async fn await_admission(&self, loader: &MetadataLoader, replica: ReplicaId) {
         let is_admitted =
             || loader.image().controllers.members.iter().any(|it| it.replica == replica);

@@ -2,8 +2,8 @@
 //!
 //! | to | the caller needs, on the group with the pipeline's name | and |
 //! | --- | --- | --- |
-//! | create | `ALTER_CONFIGS` | the rights of an owner; `CREATE` on each output that is missing |
-//! | replace | also `DELETE` | to continue with the old state, the rights to the old secrets |
+//! | create | `ALTER_CONFIGS` | the permissions of an owner; `CREATE` on each output that is missing |
+//! | replace | also `DELETE` | to continue with the old state, the permissions on the old secrets |
 //! | drop | `DELETE` | |
 //!
 //! Whoever creates or replaces a statement becomes its owner. A schema that it defines needs `WRITE` on its
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 use vltava_access::schemas::Deleted;
-use vltava_access::statements::MissingRight;
+use vltava_access::statements::MissingPermission;
 use vltava_access::{Access, Action, Change};
 use vltava_base::tasks::spawn_blocking;
 use vltava_metadata::audit::Outcome;
@@ -86,7 +86,7 @@ pub enum StatementError {
     /// It is wrong, or does not fit the cluster.
     #[error(transparent)]
     Invalid(SqlError),
-    /// The caller lacks a right.
+    /// The caller lacks a permission.
     #[error(transparent)]
     Denied(SqlError),
     /// The cluster cannot do it now. It is safe to try again.
@@ -141,8 +141,8 @@ impl SqlAccess<'_> {
             mode: Mode::Create,
         };
         let missing = self.metadata().missing_to_run(&name.text, &new.uses);
-        if let Some(right) = missing {
-            return Err(self.denied(&right, span_of(&right.name, create, &plan)));
+        if let Some(permission) = missing {
+            return Err(self.denied(&permission, span_of(&permission.name, create, &plan)));
         }
         let outputs = missing_outputs(&image, &new.uses, create, &plan)?;
         let mut preview = None;
@@ -173,7 +173,7 @@ impl SqlAccess<'_> {
         let mut notes = creation_notes(&outputs);
         let (author, bound) = (self.0.clone(), plan.clone());
         notes.extend(blocking(move || exposure_warnings(&author, &bound)).await?);
-        // A worker may come later, and so may the right to it.
+        // A worker may come later, and so may the permission on it.
         let unusable =
             new.uses.workers.iter().filter_map(|it| self.metadata().check_worker(it).err());
         let waits: Vec<_> =
@@ -327,8 +327,8 @@ impl SqlAccess<'_> {
         let span = span_of(plan.writes.topic.as_deref().unwrap_or_default(), create, plan);
         if self.metadata().check(Operation::Write, Resource::Subject(subject)).is_err() {
             let name = format!("{SUBJECT_PREFIX}{subject}");
-            let right = MissingRight::new(Operation::Write, ResourceType::Topic, &name);
-            return Err(self.denied(&right, span));
+            let permission = MissingPermission::new(Operation::Write, ResourceType::Topic, &name);
+            return Err(self.denied(&permission, span));
         }
         let (schema_type, text) = (schema.schema_type(), schema.text().to_owned());
         let request = SchemaRequest::Register { subject: subject.clone(), schema_type, text };
@@ -345,19 +345,19 @@ impl SqlAccess<'_> {
 
     fn require(self, operation: Operation, name: &Name) -> Result<(), StatementError> {
         let group = base_name(&name.text);
-        let right = MissingRight::new(operation, ResourceType::Group, group);
+        let permission = MissingPermission::new(operation, ResourceType::Group, group);
         let checked = self.metadata().check(operation, Resource::Group(group));
-        checked.map_err(|_| self.denied(&right, name.span))
+        checked.map_err(|_| self.denied(&permission, name.span))
     }
 
-    pub(super) fn denied(self, right: &MissingRight, span: Span) -> StatementError {
+    pub(super) fn denied(self, permission: &MissingPermission, span: Span) -> StatementError {
         let help = format!(
             "an administrator can grant it with `{}`",
-            right.grant(&self.caller().principal)
+            permission.grant(&self.caller().principal)
         );
         StatementError::Denied(SqlError::new(
             span,
-            format!("not authorized: this needs the permission {right}"),
+            format!("not authorized: this needs the permission {permission}"),
             help,
         ))
     }
@@ -393,8 +393,8 @@ impl SqlAccess<'_> {
     ) -> Result<(Effect, Vec<String>), StatementError> {
         let Name { text: name, span } = &create.name;
         let missing = self.metadata().missing_secret_in(old);
-        if let Some(right) = missing {
-            return Err(self.denied(&right, *span));
+        if let Some(permission) = missing {
+            return Err(self.denied(&permission, *span));
         }
         let catalog = match SqlCatalog::of_stored(system(self.node()), old).await {
             Err(NoSchema::Unavailable(reason)) => return Err(StatementError::Failed(reason)),
@@ -501,8 +501,9 @@ impl SqlAccess<'_> {
                 // The outcome is unknown, but it does not matter who has created the topic.
                 Err(ControlError::Log(_)) if image.topic(name).is_some() => {}
                 Err(ControlError::Denied(_)) => {
-                    let right = MissingRight::new(Operation::Create, ResourceType::Topic, name);
-                    return Err(self.denied(&right, span));
+                    let permission =
+                        MissingPermission::new(Operation::Create, ResourceType::Topic, name);
+                    return Err(self.denied(&permission, span));
                 }
                 Err(error @ (ControlError::Log(_) | ControlError::Follow(_))) => {
                     return Err(refused(error, span));

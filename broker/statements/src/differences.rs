@@ -34,7 +34,7 @@ const MOVED: Timestamp = Timestamp(0);
 
 /// The update of a table, while nothing else writes to it.
 pub(super) struct TableUpdate<'a> {
-    /// Has the node's rights. Rows are written with those of the rebuild's owner.
+    /// Has the node's permissions. Rows are written with those of the rebuild's owner.
     pub(super) access: Access,
     pub(super) fence: &'a Fence,
     pub(super) rebuild: &'a Statement,

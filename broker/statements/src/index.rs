@@ -1,6 +1,6 @@
 //! `CREATE INDEX` and `DROP INDEX`, which change the settings of the table's topic.
 
-use vltava_access::statements::MissingRight;
+use vltava_access::statements::MissingPermission;
 use vltava_base::tasks::spawn_blocking;
 use vltava_metadata::config::topic::{INDEX, INDEX_COLUMNS, INDEX_KEY};
 use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
@@ -26,8 +26,10 @@ impl SqlAccess<'_> {
         if self.metadata().check(Operation::AlterConfigs, Resource::Topic(topic.into())).is_ok() {
             return Ok(());
         }
-        Err(self
-            .denied(&MissingRight::new(Operation::AlterConfigs, ResourceType::Topic, topic), span))
+        Err(self.denied(
+            &MissingPermission::new(Operation::AlterConfigs, ResourceType::Topic, topic),
+            span,
+        ))
     }
 
     /// Inspects the plan of the pipeline that writes a topic, if the caller may see its statement.

@@ -80,7 +80,7 @@ async fn remove_unused_checkpoints(node: Arc<Node>) {
     blocking(move || pipelines.remove_unused_checkpoints(&logs)).await;
 }
 
-/// Access with the node's own rights.
+/// Access with the node's own permissions.
 fn system(node: &Arc<Node>) -> Access {
     Access::new(node.clone(), THIS_NODE)
 }

@@ -72,7 +72,7 @@ struct Runner {
 }
 
 pub(super) fn start(node: &Arc<Node>) {
-    stop_without_right(node);
+    stop_without_permission(node);
     let (sender, events) = unbounded_channel();
     let runner = Runner {
         node: node.clone(),
@@ -92,7 +92,8 @@ pub(super) fn start(node: &Arc<Node>) {
 async fn run(runner: &mut Runner, events: &mut UnboundedReceiver<Event>, watchdog: &Watchdog) {
     let node = runner.node.clone();
     if !node.metadata.image().statements.is_empty() {
-        // Rights may have been removed while this node was down. Without a leader of group 0, none can be.
+        // Permissions may have been removed while this node was down. Without a leader of group 0, none can
+        // be.
         drop(node.controller.newest_image().await);
     }
     let mut has_changed = true;
@@ -119,8 +120,8 @@ async fn run(runner: &mut Runner, events: &mut UnboundedReceiver<Event>, watchdo
     drop(tasks::spawn_blocking(move || drop(slots)));
 }
 
-/// From now on, a statement reads nothing more once the change that removes its right is answered.
-fn stop_without_right(node: &Arc<Node>) {
+/// From now on, a statement reads nothing more once the change that removes its permission is answered.
+fn stop_without_permission(node: &Arc<Node>) {
     let weak = Arc::downgrade(node);
     node.metadata.subscribe(move |before, image| {
         if Arc::ptr_eq(&before.acls, &image.acls) && Arc::ptr_eq(&before.users, &image.users) {
@@ -299,7 +300,7 @@ impl StatementHost {
         system(&node).authorize_statement(&self.fence.name, &self.statement)
     }
 
-    /// Binds the statement with the rights of its owner. Blocks.
+    /// Binds the statement with the permissions of its owner. Blocks.
     fn bind(&self) -> Result<Plan, String> {
         let deadline = Instant::now() + REGISTRY_WAIT;
         loop {
@@ -346,7 +347,7 @@ impl Host for StatementHost {
     fn register(&self, pipeline: &Pipeline) -> bool {
         let Ok(node) = self.node() else { return false };
         let is_registered = node.pipelines.register_statement(pipeline, &self.fence);
-        // A right that was removed during the start has found no pipeline to stop.
+        // A permission that was removed during the start has found no pipeline to stop.
         if system(&node).authorize_statement(&self.fence.name, &self.statement).is_err() {
             pipeline.watch().begin_stop();
         }

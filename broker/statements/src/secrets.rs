@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use vltava_access::Access;
-use vltava_access::statements::MissingRight;
+use vltava_access::statements::MissingPermission;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_sinks::{MySql, Postgres};
 use vltava_sql::{DatabaseTable, SECRET_DENIED};
@@ -47,11 +47,11 @@ pub(super) fn database_sink(
 /// Returns the content of a secret, if the caller may use it. An error never contains any of the content.
 fn load(access: &Access, name: &str) -> Result<String, String> {
     if !access.metadata().may_use_secret(name) {
-        let right = MissingRight::to_secret(name);
+        let permission = MissingPermission::to_secret(name);
         access
             .metadata()
-            .report_denial(Operation::Read, Resource::Topic(right.name.as_str().into()));
-        return Err(format!("{SECRET_DENIED}: this needs the permission {right}"));
+            .report_denial(Operation::Read, Resource::Topic(permission.name.as_str().into()));
+        return Err(format!("{SECRET_DENIED}: this needs the permission {permission}"));
     }
     let node = access.node_id();
     let directory = access.config().secrets_dir.as_ref();

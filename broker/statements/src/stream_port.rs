@@ -436,7 +436,7 @@ async fn create(
     }
 }
 
-/// Access to this node with the rights of pipelines.
+/// Access to this node with the permissions of pipelines.
 fn access(node: Arc<Node>) -> Access {
     Access::new(node, PIPELINES)
 }

@@ -4,7 +4,7 @@
 //! creating or configuring that topic. Two commands at once can give one name to two topics. New statements
 //! then reject that name.
 
-use vltava_access::statements::MissingRight;
+use vltava_access::statements::MissingPermission;
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::config::topic::{ROWS, ROWS_TABLE, TABLE};
 use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
@@ -54,8 +54,9 @@ impl SqlAccess<'_> {
             }
         }
         if self.check_table_name(topic, &table.to_string()).is_err() {
-            let right = MissingRight::new(Operation::AlterConfigs, ResourceType::Topic, name);
-            return Err(self.denied(&right, span));
+            let permission =
+                MissingPermission::new(Operation::AlterConfigs, ResourceType::Topic, name);
+            return Err(self.denied(&permission, span));
         }
         let Some(existing) = self.topics_called(topic).pop() else {
             self.create_topic_of(&table, span).await?;
@@ -158,7 +159,7 @@ impl SqlAccess<'_> {
     ) -> StatementError {
         match error {
             ControlError::Denied(_) => {
-                self.denied(&MissingRight::new(needs, ResourceType::Topic, topic), span)
+                self.denied(&MissingPermission::new(needs, ResourceType::Topic, topic), span)
             }
             ControlError::Log(_) | ControlError::Follow(_) => {
                 StatementError::Failed(error.to_string())

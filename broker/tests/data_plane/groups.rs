@@ -183,8 +183,7 @@ fn offsets_are_committed_and_fetched_in_every_version() {
                 .with_group_id(text(group).into())
                 .with_topics(Some(vec![topic.clone()]))
         };
-        let request =
-            OffsetFetchRequest::default().with_groups(vec![group("g"), group("stranger")]);
+        let request = OffsetFetchRequest::default().with_groups(vec![group("g"), group("unknown")]);
         let fetched = client.call(version, &request).unwrap();
         let offsets: Vec<Vec<i64>> = fetched
             .groups
@@ -258,7 +257,7 @@ fn missing_resources_get_distinct_errors() {
         .collect();
     assert_eq!((deleted.error_code, codes), (0, vec![vec![3, 3], vec![0, 3]]));
     assert_eq!(committed(&mut client, "g", "t"), -1);
-    let request = request.with_group_id(text("stranger").into());
+    let request = request.with_group_id(text("unknown").into());
     let deleted = client.call(0, &request).unwrap();
     assert_eq!((deleted.error_code, deleted.topics.len()), (69, 0));
 }
@@ -301,7 +300,7 @@ fn member_joins_heartbeats_and_leaves() {
         assert_eq!(&**listed.groups[0].group_id, "g");
     }
     for version in 0..=2 {
-        let groups = vec![text("g").into(), text("stranger").into(), text("g").into()];
+        let groups = vec![text("g").into(), text("unknown").into(), text("g").into()];
         let request = DeleteGroupsRequest::default().with_groups_names(groups);
         let deleted = client.call(version, &request).unwrap();
         let codes: Vec<i16> = deleted.results.iter().map(|result| result.error_code).collect();

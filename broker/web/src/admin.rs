@@ -9,7 +9,7 @@
 //! the reason. While the node starts, every path responds with 503 and what the start is doing. The same
 //! holds while its disk blocks all its threads.
 //!
-//! With an authorizer, all but these two need a login and a right (`admin/guard.rs`).
+//! With an authorizer, all but these two need a login and a permission (`admin/guard.rs`).
 
 use std::io;
 use std::sync::Arc;
@@ -70,7 +70,7 @@ const COUNTED_BYTES_MIN: usize = 64 << 10;
 type HealthProblems = Arc<dyn Fn() -> Vec<HealthProblem> + Send + Sync>;
 
 /// Serves the admin pages and the console on `listener`, which the caller has bound. `collector` must have
-/// the rights of the node itself. The console writes no values to the `sealed` topics.
+/// the permissions of the node itself. The console writes no values to the `sealed` topics.
 pub fn start(
     listener: TcpListener,
     collector: &Collector,

@@ -14,7 +14,7 @@ pub const LAG_TAG: i32 = 10_002;
 /// In DescribeCluster: a call to the schema registry, and in the response its answer. Both are JSON.
 pub const REGISTRY_TAG: i32 = 10_002;
 
-/// In the response to `DescribeQuorum`: the ids of the secrets and authorities of each node, as JSON.
+/// In the response to `DescribeQuorum`: the ids of the secrets and CAs of each node, as JSON.
 pub const KEYS_TAG: i32 = 10_003;
 
 /// In `ElectLeaders`: a call of `vltava cluster recover`, as JSON. In the response: the plan as JSON, or the

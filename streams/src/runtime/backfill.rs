@@ -123,7 +123,7 @@ impl Pipeline {
     ) -> Result<Offset, FinishError> {
         let tp = TopicPartition::new(topic.clone(), partition);
         if self.access().topic(topic).is_none_or(|it| it.partitions <= partition.0) {
-            // The caller may have no right to see its name.
+            // The caller may lack the permission to see its name.
             return Err(FinishError::Refused("an input topic was deleted".to_owned()));
         }
         let stable = retry(deadline, || self.access().find_offset(&tp, None));

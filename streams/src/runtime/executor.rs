@@ -85,8 +85,8 @@ pub(crate) struct TaskExecutor {
     /// Why its last read has failed.
     read_error: Option<ReadError>,
     wait_schedule: WaitSchedule,
-    /// Set while it rests, because the pipeline has used its share of the processor.
-    rests_until: Option<Instant>,
+    /// Set while it is throttled, because the pipeline has reached its limit of CPU time.
+    throttled_until: Option<Instant>,
 }
 
 enum InFlight {
@@ -136,7 +136,7 @@ impl TaskExecutor {
             is_replaced: false,
             read_error: None,
             wait_schedule: WaitSchedule::default(),
-            rests_until: None,
+            throttled_until: None,
         }
     }
 
@@ -162,7 +162,7 @@ impl TaskExecutor {
         }
         let is_held = self.pipeline.is_paused() || self.pipeline.is_ending() || self.is_replaced;
         if is_held
-            || self.rests_until.is_some()
+            || self.throttled_until.is_some()
             || self.status.is_stopped()
             || self.in_flight_bytes > self.budget.uncommitted_bytes
             || !self.schemas.fetch(&self.pipeline, &mut self.task, now, waker)
@@ -429,7 +429,7 @@ impl TaskExecutor {
             output.map(|batch| Cause::new(WaitReason::Output, &batch.tp, committable)),
             self.task.unknown_topics().next().map(Cause::missing_output),
             read_error.map(|error| Cause::new(error.into(), source, position.0)),
-            self.rests_until.map(|_| Cause::new(WaitReason::CpuLimit, source, 0)),
+            self.throttled_until.map(|_| Cause::new(WaitReason::CpuLimit, source, 0)),
             Cause::crash(source, &self.notes, self.pipeline.access().as_ref()),
             self.schemas.cause(&self.task).filter(|_| !self.pipeline.is_paused()),
             Cause::transaction(source, &view, position).filter(|_| !self.pipeline.is_paused()),
@@ -497,16 +497,16 @@ impl Job for TaskExecutor {
         if self.pipeline.is_killed() {
             return Turn::Done;
         }
-        self.rests_until.take_if(|until| *until <= now);
-        let begun = self.pipeline.cpu.begin().filter(|_| self.rests_until.is_none());
+        self.throttled_until.take_if(|until| *until <= now);
+        let begun = self.pipeline.cpu.begin().filter(|_| self.throttled_until.is_none());
         let advanced = self.advance(now, waker);
-        self.rests_until = self.rests_until.or(self.pipeline.cpu.end(begun, now));
+        self.throttled_until = self.throttled_until.or(self.pipeline.cpu.end(begun, now));
         if self.is_over() {
             return Turn::Done;
         }
         // No waker is called when the offset is committed.
         let handover = self.is_replaced.then(|| now + RETRY);
-        let dues = [self.report(now), handover, self.rests_until, self.schemas.due(now)];
+        let dues = [self.report(now), handover, self.throttled_until, self.schemas.due(now)];
         Turn::after(advanced, now, dues.into_iter().flatten().min())
     }
 }

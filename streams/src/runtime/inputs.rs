@@ -413,7 +413,7 @@ impl Input {
         is_step_open: bool,
         cx: &ReadContext,
     ) -> Result<(), Unreadable> {
-        // The last read may have reached the end, although the partition never rests.
+        // The last read may have reached the end, although the partition is never idle.
         if let Some(end) = self.end.take() {
             task.complete_generation(at, end);
         }

@@ -269,22 +269,22 @@ impl Pipeline {
     pub fn is_running(&self) -> bool {
         let (tasks, is_paused) = (self.shared.tasks(), self.shared.is_paused());
         // Other nodes report on the tasks that they run.
-        let mut resting = tasks
+        let mut halted = tasks
             .iter()
             .filter(|task| !task.is_standby() && (is_paused || task.is_stopped()))
             .peekable();
         let is_held = is_paused || tasks.iter().any(|task| task.has_obstacle());
-        !is_held && resting.peek().is_none()
-            || resting.any(|task| task.is_working() || !task.is_fully_committed())
+        !is_held && halted.peek().is_none()
+            || halted.any(|task| task.is_working() || !task.is_fully_committed())
     }
 
     /// Whether the task of a partition may be running, here or on another node. It would apply an operator's
     /// offset only at its next restart, and then process records twice.
     pub fn may_be_reading(&self, topic: &str, partition: PartitionIndex) -> bool {
         let is_active = |task: &Arc<TaskStatus>| {
-            let rests =
+            let is_halted =
                 task.has_obstacle() || task.is_retired() || task.is_stopped() && !task.is_standby();
-            task.tp.topic.as_str() == topic && task.tp.partition == partition && !rests
+            task.tp.topic.as_str() == topic && task.tp.partition == partition && !is_halted
         };
         !self.shared.is_paused() && self.shared.tasks().iter().any(is_active)
     }

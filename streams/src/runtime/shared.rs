@@ -195,7 +195,7 @@ impl Shared {
         self.activity.lock().is_paused
     }
 
-    /// Why a task cannot finish a backfill. It names no topic, because the caller may have no right to
+    /// Why a task cannot finish a backfill. It names no topic, because the caller may lack the permission to
     /// describe it.
     pub(crate) fn why_unfinished(&self, is_stopped: bool) -> Option<String> {
         let name = self.name();

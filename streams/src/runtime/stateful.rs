@@ -97,7 +97,7 @@ pub(crate) struct StatefulExecutor {
     /// When a leader first and last reported that records are lost.
     reported_loss: Option<(Instant, Instant)>,
     /// Set while the task is throttled, because the pipeline has reached its limit of CPU time.
-    rests_until: Option<Instant>,
+    throttled_until: Option<Instant>,
     quota: QuotaGate,
     /// When the task read its last records.
     since: Instant,
@@ -155,7 +155,7 @@ impl StatefulExecutor {
             watched: 0,
             wait_schedule: WaitSchedule::default(),
             reported_loss: None,
-            rests_until: None,
+            throttled_until: None,
             quota,
             since: Instant::now(),
         })
@@ -206,7 +206,7 @@ impl StatefulExecutor {
             self.end_start();
         }
         let is_blocked = self.cx.is_halted()
-            || self.rests_until.is_some()
+            || self.throttled_until.is_some()
             || self.steps.is_full()
             || self.outbox.is_full()
             || failure.is_some() && self.outbox.is_output_removed(&self.cx)
@@ -625,9 +625,9 @@ impl Job for StatefulExecutor {
         if self.cx.pipeline.is_killed() {
             return Turn::Done;
         }
-        self.rests_until.take_if(|until| *until <= now);
+        self.throttled_until.take_if(|until| *until <= now);
         // A restore is not limited.
-        let is_limited = !self.log.is_replaying() && self.rests_until.is_none();
+        let is_limited = !self.log.is_replaying() && self.throttled_until.is_none();
         let begun = self.cx.pipeline.cpu.begin().filter(|_| is_limited);
         self.quota.begin(!self.log.is_replaying(), waker);
         self.cx.task.permits.begin_turn(waker);
@@ -639,7 +639,7 @@ impl Job for StatefulExecutor {
             let usage = std::mem::take(&mut self.cx.task.resources_mut().usage);
             self.quota.end(usage, matches!(advanced, Ok(true)));
         }
-        self.rests_until = self.rests_until.or(self.cx.pipeline.cpu.end(begun, now));
+        self.throttled_until = self.throttled_until.or(self.cx.pipeline.cpu.end(begun, now));
         let advanced = self.check_rows().and(advanced);
         let undelivered = self.outbox.delivery().oldest_entry();
         if !self.log.maintain_checkpoint(&mut self.cx, undelivered, waker) {
@@ -654,7 +654,8 @@ impl Job for StatefulExecutor {
             return Turn::Done;
         }
         let (entry_due, calls_due) = (self.outbox.due(), calls::due(&self.cx));
-        let dues = [self.report(), entry_due, self.rests_until, calls_due, self.schemas.due(now)];
+        let dues =
+            [self.report(), entry_due, self.throttled_until, calls_due, self.schemas.due(now)];
         Turn::after(advanced, now, dues.into_iter().flatten().min())
     }
 

@@ -242,8 +242,8 @@ impl TaskManager {
                 task.begin_again();
                 task.expect_reset();
             }
-            let rests = |task: &TaskStatus| pipeline.is_paused() || task.is_stopped();
-            tasks.retain(|task| !task.is_retired() && !task.is_standby() && rests(task));
+            let is_halted = |task: &TaskStatus| pipeline.is_paused() || task.is_stopped();
+            tasks.retain(|task| !task.is_retired() && !task.is_standby() && is_halted(task));
             let partitions: Vec<_> = tasks.iter().map(|task| task.partition()).collect();
             // Nor is a late commit by a former leader.
             let committed = pipeline.access().operator_offsets(pipeline.name(), &partitions);

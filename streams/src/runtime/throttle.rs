@@ -1,9 +1,9 @@
-//! Keeps the tasks of a pipeline within its [share of the processor](crate::Limits::cpu_share), and
+//! Keeps the tasks of a pipeline within its [limit of CPU time](crate::Limits::cpu_share), and
 //! within the [quotas of its owner](QuotaGate).
 //!
 //! The pipeline has one clock, which each task advances by the time that it has used, divided by the share. A
-//! task rests until the real time reaches the value that it has left there. So the tasks take turns, and none
-//! starves.
+//! task is throttled until the real time reaches the value that it has left there. So the tasks take turns,
+//! and none starves.
 
 use std::task::Waker;
 use std::time::{Duration, Instant};
@@ -35,7 +35,7 @@ impl CpuShare {
         self.share.map(|_| thread_time())
     }
 
-    /// Ends the measurement of work that began at `now`. Returns until when the task must rest.
+    /// Ends the measurement of work that began at `now`. Returns until when the task is throttled.
     pub(crate) fn end(&self, begun: Option<Duration>, now: Instant) -> Option<Instant> {
         self.charge(begun.map(|begun| thread_time().saturating_sub(begun))?, now)
     }

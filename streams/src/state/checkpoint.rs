@@ -233,7 +233,7 @@ fn word_at(key: &[u8], start: usize) -> u128 {
     word.unbounded_shl(8 * (start + 16 - end) as u32)
 }
 
-/// Reads bytes that are needed soon, so that the processor waits for all their cache misses at once.
+/// Reads bytes that are needed soon, so that the CPU waits for all their cache misses at once.
 fn prefetch<'a>(bytes: impl Iterator<Item = &'a u8>) {
     std::hint::black_box(bytes.fold(0, |all, byte| all ^ byte));
 }

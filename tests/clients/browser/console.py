@@ -4,7 +4,7 @@ Each module `tasks/AREA.py` gets a broker of its own, with the users `admin` and
 It may have:
 
     SETTINGS = {"num.partitions": "2"}      settings of the broker
-    def prepare(node)                       creates topics and the like; `guest` has no rights until `node.allow`
+    def prepare(node)                       creates topics and the like; `guest` has no permissions until `node.allow`
     PAGES = {"topics": "topics?sort=name"}  pages to check in light, in dark and on a phone, by the picture's name
     def task_…(node, admin, guest)          tasks, in their order. They get the arguments that they name
 

@@ -73,7 +73,7 @@ class Node:
         return self.admin_password if user == "admin" else PASSWORD
 
     def vltava(self, *arguments, stdin=""):
-        """Runs a command with all rights, and returns its output. It must succeed."""
+        """Runs a command with all permissions, and returns its output. It must succeed."""
         done = subprocess.run(
             [self.binary, *arguments], input=stdin, env=self.environment, capture_output=True, text=True,
             timeout=DEADLINE_S, check=False,
@@ -90,9 +90,9 @@ class Node:
     def sql(self, statements):
         return self.vltava("sql", "--admin", self.admin, "--yes", "--command", statements)
 
-    def allow(self, *right):
-        """Gives `guest` a right, in the words of `vltava acl allow`: "read", "--topic", "orders"."""
-        self.vltava("acl", "allow", "User:guest", *right)
+    def allow(self, *permission):
+        """Gives `guest` a permission, in the words of `vltava acl allow`: "read", "--topic", "orders"."""
+        self.vltava("acl", "allow", "User:guest", *permission)
 
     def api(self, path):
         """`GET /console/api/PATH` as `admin`."""

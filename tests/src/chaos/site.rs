@@ -1,7 +1,7 @@
 //! What workloads and the operator know of the cluster: its addresses, users and topics.
 //!
 //! Nodes use mutual TLS. The operator and the mirrors use TLS and SCRAM. Each workload logs in as its own
-//! user, who has rights only on its own names. Audits use a listener without a login.
+//! user, who has permissions only on its own names. Audits use a listener without a login.
 
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};

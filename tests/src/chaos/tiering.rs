@@ -19,7 +19,7 @@ const SETTINGS: [(&str, &str); 3] = [
     ("local.retention.ms", "2000"),
     ("remote.storage.enable", "true"),
     // This is also the time between two small uploads of a partition. Each audit reads all objects, and each
-    // restore copies them, so a shorter time would saturate the processors late in a round.
+    // restore copies them, so a shorter time would saturate the CPUs late in a round.
     ("segment.ms", "10000"),
 ];
 /// A backup whose coordinator has failed keeps the local segments for up to four minutes.

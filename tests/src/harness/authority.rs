@@ -14,7 +14,7 @@ use super::{Tested, paths, requests};
 
 const DAY: Duration = Duration::from_hours(24);
 
-/// An authority. Its files are deleted when it is dropped.
+/// A certificate authority. Its files are deleted when it is dropped.
 #[derive(Debug)]
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,

@@ -29,7 +29,7 @@ const KAFKA_STORAGE_ERROR: i16 = 56;
 /// How long a reader waits for a remote segment. A node repeats the error of a download for a few seconds.
 const DOWNLOAD_DEADLINE: Duration = Duration::from_secs(30);
 /// A producer sends this many records to one partition, and then pauses: at most 400 records a second, in 50
-/// batches. More would test nothing else, but take the processor from the tests that run beside it.
+/// batches. More would test nothing else, but take CPU time from the tests that run beside it.
 const BURST: u64 = 8;
 const PAUSE: Duration = Duration::from_millis(20);
 /// With this many records of a partition in flight, an idempotent librdkafka sends no more, and spins while

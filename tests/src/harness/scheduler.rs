@@ -1,7 +1,7 @@
 //! Decides which test starts next. It runs nothing and reads no clock.
 //!
 //! Tests start in a fixed order: exclusive ones, installations, then the longest. One that waits for an
-//! installation or for a shared fixture is overtaken. One that waits for the processor is not, or small
+//! installation or for a shared fixture is overtaken. One that waits for a CPU is not, or small
 //! tests would starve it.
 
 use std::cmp::Reverse;
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn longest_tests_start_first_until_the_processor_is_full() {
+    fn longest_tests_start_first_until_the_cpus_are_busy() {
         let jobs = vec![
             job("short", |test| test.takes(1, 10)),
             job("long", |test| test.takes(9, 150)),

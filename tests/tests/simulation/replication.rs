@@ -57,7 +57,7 @@ const MUST_HAPPEN: &[&str] = &[
     "fault: bad network",
     "all disks but one lost at the end",
     "metadata cut",
-    "rested without a node",
+    "was quiescent without a node",
 ];
 
 pub(super) fn add(suite: &mut Suite) {

@@ -303,7 +303,7 @@ mod tests {
             batches: &[batch],
         };
         let (produced, spent) = beside(&mut sink, 1, |address| pump.run(address)).unwrap();
-        assert!(spent.processor > Duration::ZERO);
+        assert!(spent.cpu_time > Duration::ZERO);
         let mut source = sink.into_source("topic").unwrap();
         let read = |address| read_back(address, ("topic", 1), 3, produced);
         beside(&mut source, 3, read).unwrap();

@@ -128,7 +128,7 @@ impl OpenLoop {
                     self.is_beside_reader.then(|| Behind::start(cx, target)).transpose()?;
                 let (latencies, spent) = target.spent(|| run(&source))?;
                 let records = f64::from(requests * self.request_records);
-                let cost = spent.processor.as_secs_f64() * 1e6 / records;
+                let cost = spent.cpu_time.as_secs_f64() * 1e6 / records;
                 let [mut samples, received] = [latencies.acks(), latencies.received()];
                 samples.extend(received);
                 samples.push(Sample(Metric::RecordsCost, cost));

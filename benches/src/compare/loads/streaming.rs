@@ -67,7 +67,7 @@ struct Filled {
 struct Window {
     outputs: u64,
     wall: Duration,
-    processor: Parts,
+    cpu_time: Parts,
     /// The maximum of their own memory, and of all memory.
     memory: [f64; 2],
 }
@@ -97,9 +97,9 @@ impl Streaming {
         let [own, all] = window.memory;
         Ok(vec![
             Sample(Metric::Streamed, records / 1e3 / window.wall.as_secs_f64()),
-            Sample(Metric::StreamedCost, cost(window.processor.together())),
-            Sample(Metric::StreamedBrokerCost, cost(window.processor.broker)),
-            Sample(Metric::StreamedPipelineCost, cost(window.processor.pipeline)),
+            Sample(Metric::StreamedCost, cost(window.cpu_time.together())),
+            Sample(Metric::StreamedBrokerCost, cost(window.cpu_time.broker)),
+            Sample(Metric::StreamedPipelineCost, cost(window.cpu_time.pipeline)),
             Sample(Metric::OwnMemoryTogether, own / MEBIBYTE),
             Sample(Metric::PeakMemoryTogether, all / MEBIBYTE),
         ])
@@ -213,7 +213,7 @@ fn watch(
     let (mut last, mut moved_at) = (0, Instant::now());
     for poll in 0_u32.. {
         let (now, outputs) = (Instant::now(), outputs(client, sink)?);
-        let processor = application.cpu_time()?;
+        let cpu_time = application.cpu_time()?;
         if poll % POLLS_PER_SAMPLE == 0 || outputs >= expected {
             let seen = application.memory()?;
             memory.iter_mut().zip(seen).for_each(|(most, seen)| *most = most.max(seen));
@@ -221,11 +221,11 @@ fn watch(
         match begin {
             None if outputs >= expected => return Err(BenchError::TooShort("a pipeline's run")),
             None if outputs >= expected / WARM_UP_SHARE => {
-                begin = Some((outputs, now, processor));
+                begin = Some((outputs, now, cpu_time));
             }
             Some((before, started, spent)) if outputs >= expected => {
                 let (outputs, wall) = (outputs - before, now - started);
-                return Ok(Window { outputs, wall, processor: processor.since(spent), memory });
+                return Ok(Window { outputs, wall, cpu_time: cpu_time.since(spent), memory });
             }
             _ => {}
         }

@@ -68,7 +68,7 @@ impl Compaction {
                 spent = target.process().cpu_time()?.saturating_sub(before);
             }
         }
-        let spent = Spent { wall: changed - begun, processor: spent };
+        let spent = Spent { wall: changed - begun, cpu_time: spent };
         Ok(vec![Sample(Metric::CompactedCost, spent.per_gibibyte(whole))])
     }
 }

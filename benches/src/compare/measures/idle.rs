@@ -19,7 +19,7 @@ pub(super) fn measure(cx: &Cx<'_>, target: &Target) -> Result<[Sample; 3], Bench
         thread::sleep(watched);
         Ok(())
     })?;
-    let share = 100.0 * spent.processor.as_secs_f64() / spent.wall.as_secs_f64();
+    let share = 100.0 * spent.cpu_time.as_secs_f64() / spent.wall.as_secs_f64();
     Ok([
         Sample(Metric::Idle, share),
         Sample(Metric::OwnMemory, target.process().own_bytes()? as f64 / MEBIBYTE),

@@ -1,4 +1,4 @@
-//! Reports checks of rights to the audit log, with the rules that have decided them.
+//! Reports permission checks to the audit log, with the rules that have decided them.
 
 use vltava_metadata::audit::{Event, Kind, Outcome};
 use vltava_metadata::security::acl::{Authorization, ResourceType, SUBJECT_PREFIX};
@@ -11,7 +11,7 @@ use super::Metadata;
 const TOPICS: Limits = Limits { individual_events: 0, keys: 10_000, per_user: usize::MAX };
 /// A rule for a prefix allows any number of other names. They must leave room for the user's topics.
 const OTHERS: Limits = Limits { keys: 2_000, ..TOPICS };
-/// Anybody can name any number of resources without a right.
+/// Anybody can name any number of resources without a permission.
 const DENIED: Limits = Limits { individual_events: 0, keys: 200, per_user: 300 };
 
 impl Metadata<'_> {

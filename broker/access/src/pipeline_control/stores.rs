@@ -59,8 +59,8 @@ pub(super) fn query_store(
 /// The permission that the caller lacks to see a pipeline's state, which is made from its input records.
 fn missing_input(pipeline: &Pipeline, access: &Access) -> Option<String> {
     let (status, metadata) = (pipeline.status(), access.metadata());
-    if let Err(right) = metadata.check_secrets_of(pipeline.name()) {
-        return Some(format!("not authorized: this needs the permission {right}"));
+    if let Err(permission) = metadata.check_secrets_of(pipeline.name()) {
+        return Some(format!("not authorized: this needs the permission {permission}"));
     }
     let is_denied =
         |topic: &&str| metadata.check(Operation::Read, Resource::Topic((*topic).into())).is_err();

@@ -23,7 +23,7 @@ const ENTRY_BYTES: usize = 256;
 /// A schema for reading or checking records.
 #[derive(Debug)]
 pub struct Resolved {
-    /// Its usages are not filtered by the caller's rights, and may be a few seconds old.
+    /// Its usages are not filtered by the caller's permissions, and may be a few seconds old.
     pub stored: Stored,
     /// `InvalidSchema` if another registry has written a text that cannot be parsed here.
     pub schema: Result<Arc<Schema>, RegistryError>,

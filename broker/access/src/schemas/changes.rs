@@ -138,7 +138,7 @@ impl Schemas {
         self.change(action, request).await
     }
 
-    /// Sends the request that `checked` makes once it has checked the rights.
+    /// Sends the request that `checked` makes once it has checked the permissions.
     async fn change(
         &self,
         action: Action,

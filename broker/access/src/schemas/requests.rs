@@ -6,8 +6,9 @@ use super::{Definition, RegistryError, Schemas};
 use crate::Access;
 
 impl Access {
-    /// Gets a schema with the caller's rights. Unlike elsewhere, a forbidden one does not look like a missing
-    /// one: a pipeline would send its records to the dead letters, or write JSON to a topic with a schema.
+    /// Gets a schema with the caller's permissions. Unlike elsewhere, a forbidden one does not look like a
+    /// missing one: a pipeline would send its records to the dead letters, or write JSON to a topic with a
+    /// schema.
     pub async fn request_schema(&self, request: &SchemaRequest) -> Result<Registered, NoSchema> {
         let schemas = self.schemas();
         let found = match (respond(&schemas, request).await, request) {

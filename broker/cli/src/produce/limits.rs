@@ -1,8 +1,8 @@
 //! Checks rows against the settings of the topic.
 //!
 //! A broker rejects a whole batch for one record, while the batches of other partitions are written. Checked
-//! here, such a record is a bad row with a line number. Without the right to describe the topic's settings,
-//! nothing is checked.
+//! here, such a record is a bad row with a line number. Without the permission to describe the topic's
+//! settings, nothing is checked.
 
 use vltava_client::Client;
 use vltava_client::admin::Resource;

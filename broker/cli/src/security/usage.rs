@@ -1,4 +1,4 @@
-//! Which nodes have which secrets and authorities, according to the leader of the metadata.
+//! Which nodes have which secrets and CAs, according to the leader of the metadata.
 
 use vltava_client::cluster::Quorum;
 use vltava_node::peers::keys::{KeyIds, MemberKeys};
@@ -44,7 +44,7 @@ impl Kind {
     }
 }
 
-/// The lines of `vltava cluster status`. There are none unless several secrets or authorities are in use.
+/// The lines of `vltava cluster status`. There are none unless several secrets or CAs are in use.
 pub(crate) fn remarks(quorum: &Quorum) -> Vec<String> {
     let members = members(quorum);
     let remark = |(kind, heading): (Kind, &str)| {

@@ -31,7 +31,7 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider { kx_groups, ..provider })
 }
 
-/// Without a truststore, the authorities are those that browsers trust.
+/// Without a truststore, the CAs are those that browsers trust.
 pub(super) fn config(settings: &mut Properties) -> Result<ClientConfig, SecurityError> {
     #[expect(deprecated, reason = "there is no other way to what else is in it")]
     let provider: Arc<CryptoProvider> = Arc::new(crypto::ring::default_provider());

@@ -8,7 +8,7 @@
 //! - one without alternative names, if the common name of its subject is the host name.
 //!
 //! The validity period, the host name and the broker's possession of the key are verified for these, too. The
-//! last two kinds are rejected if an authority has name constraints, which only cover alternative names.
+//! last two kinds are rejected if a CA has name constraints, which only cover alternative names.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -73,7 +73,7 @@ impl Verifier {
                     now,
                     all,
                 );
-                // Otherwise the error would be about its being an authority.
+                // Otherwise the error would be about its being a CA.
                 return verified.map_err(|error| {
                     if certificate.is_issued_by(certificate, all) {
                         return rejected(

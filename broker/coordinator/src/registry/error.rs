@@ -7,7 +7,7 @@ use vltava_schemas::SchemaError;
 /// `error_code`.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]
 pub enum RegistryError {
-    /// The caller lacks a right, which the text names.
+    /// The caller lacks a permission, which the text names.
     #[error("{0}")]
     Forbidden(String),
     #[error("Subject '{0}' not found.")]

@@ -111,8 +111,8 @@ fn refused(client: &ClientStats, commands: &Commands) -> Option<Finding> {
     })
 }
 
-/// A user who writes without the right. Every user can cause this finding, so it is not urgent, it does not
-/// repeat the client id, and its command grants nothing.
+/// A user who writes without the permission. Every user can cause this finding, so it is not urgent, it does
+/// not repeat the client id, and its command grants nothing.
 fn denied(client: &ClientStats, commands: &Commands) -> Option<Finding> {
     let RefusedWrites { user, topic, .. } = client.denied.as_ref()?;
     let explain =

@@ -2,7 +2,7 @@
 //! partitions and leaves (KIP-848).
 //!
 //! From version 1, clients choose their member id (KIP-1082). Every topic that the client names requires the
-//! right to describe it; its regular expression matches only such topics.
+//! permission to describe it; its regular expression matches only such topics.
 
 use std::collections::BTreeSet;
 

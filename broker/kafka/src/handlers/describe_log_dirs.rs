@@ -6,7 +6,7 @@
 //! of the file system. The usable space is 0 while the disk is so full that only the broker's own writes are
 //! allowed.
 //!
-//! As in Kafka, sizes exclude remote segments, and the right to describe the cluster is enough for all
+//! As in Kafka, sizes exclude remote segments, and the permission to describe the cluster is enough for all
 //! topics.
 //!
 //! From version 5, the directory of a drained node is reported as cordoned (KIP-1066).

@@ -5,7 +5,7 @@
 //! (`KafkaRaftClient.handleDescribeQuorumRequest`). Voters are identified by their nodes. Version 2 includes
 //! the voters' addresses. These are the ones that clients connect to, since nodes have only one listener. If
 //! there is no error, the error message names the nodes whose clocks are wrong, for the commands of release
-//! 1.0. A secured cluster adds a tagged field with the ids of its secrets and authorities.
+//! 1.0. A secured cluster adds a tagged field with the ids of its secrets and CAs.
 //!
 //! From cluster version 6 on, any node responds with the leader's state.
 

@@ -55,11 +55,11 @@ fn on_the_wire(
     state: TransactionState,
     metadata: &TransactionMetadata,
 ) -> TransactionState {
-    let rights = cx.metadata();
+    let permissions = cx.metadata();
     let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
     for partition in &metadata.partitions {
         let name = partition.topic.as_str();
-        if rights.may(Operation::Describe, Resource::Topic(name.into())) {
+        if permissions.may(Operation::Describe, Resource::Topic(name.into())) {
             topics.entry(name).or_default().push(partition.partition.0);
         }
     }

@@ -336,7 +336,7 @@ impl Fetch {
         }
     }
 
-    /// Rights may have been revoked while the client waited.
+    /// Permissions may have been revoked while the client waited.
     fn permitted(&self, mut reads: Vec<PartitionRead>) -> Vec<PartitionRead> {
         if self.cx.has_authorizer() {
             for (read, fetch) in reads.iter_mut().zip(self.context.partitions()) {

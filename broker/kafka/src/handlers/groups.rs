@@ -51,8 +51,8 @@ pub(super) fn park<R: Encodable + HeaderVersion>(
     }))
 }
 
-/// The response to a request that has waited for other members, unless the client has lost its right to the
-/// group meanwhile.
+/// The response to a request that has waited for other members, unless the client has lost its permission on
+/// the group meanwhile.
 pub(super) fn if_still_authorized(
     cx: &RequestContext,
     group_id: &str,

@@ -55,9 +55,9 @@ pub async fn handle(cx: &RequestContext, request: MetadataRequest) -> Reply {
     if !names_controller(cx) {
         let _ = tokio::time::timeout(BEGINNING_MAX, cx.until(|| names_controller(cx))).await;
     }
-    let wants_rights = request.include_topic_authorized_operations
+    let wants_permissions = request.include_topic_authorized_operations
         || request.include_cluster_authorized_operations;
-    if wants_all(&request, cx.api_version) && !wants_rights && cx.is_unlimited() {
+    if wants_all(&request, cx.api_version) && !wants_permissions && cx.is_unlimited() {
         await_first_leaders(cx, &request).await;
         let question = (cx.api_version, cx.endpoint(cx.node_id()));
         let compute =

@@ -89,7 +89,8 @@ impl<'a> Mutations<'a> {
     }
 }
 
-/// The number of partitions of a topic, if it exists and the caller has this right to it. Logs no refusal.
+/// The number of partitions of a topic, if it exists and the caller has this permission on it. Logs no
+/// refusal.
 pub(super) fn existing_partitions(
     metadata: &Metadata<'_>,
     operation: Operation,

@@ -238,7 +238,8 @@ impl Fetch<'_> {
 }
 
 /// Whether the error of a partition is returned without waiting for records. A client cannot react to a
-/// missing right, and librdkafka repeats its request at once. So that error waits for one [`POLL_INTERVAL`].
+/// missing permission, and librdkafka repeats its request at once. So that error waits for one
+/// [`POLL_INTERVAL`].
 fn is_urgent(code: ErrorCode) -> bool {
     code != ErrorCode::TopicAuthorizationFailed
 }

@@ -207,7 +207,7 @@ fn client_auth(
     if mode == "none" {
         return Ok(None);
     }
-    // Kafka would trust the public authorities, from which anybody gets a certificate.
+    // Kafka would trust the public CAs, from which anybody gets a certificate.
     let truststore = truststore.filter(|path| !path.is_empty()).ok_or_else(|| {
         let rule = "it needs ssl.truststore.location".to_owned();
         ConfigError::Value { name, value: mode.to_owned(), rule }

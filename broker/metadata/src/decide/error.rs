@@ -231,7 +231,7 @@ pub enum ControlError {
     /// The change would exceed a limit of its user, or of the cluster.
     #[error("{0}")]
     Limit(#[from] Exceeded),
-    /// The caller has no right to this change.
+    /// The caller lacks the permission for this change.
     #[error("not authorized to make this change")]
     Denied(ErrorCode),
     /// Group 0 has no leader, or its leader has failed. The change may take effect nevertheless.

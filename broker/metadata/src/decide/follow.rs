@@ -80,7 +80,7 @@ pub(super) fn check_setting(
 
 /// Puts a topic's new partitions, from index `first` on, where its group has them already. `member` is any
 /// name in that group. A manual assignment must agree with the group: it would be undone otherwise, or move
-/// the other topics without the right to do so.
+/// the other topics without the permission to do so.
 pub(super) fn place_with_group(
     image: &MetadataImage,
     member: &str,

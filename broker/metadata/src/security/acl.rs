@@ -194,13 +194,13 @@ pub mod command {
     use super::{Operation, ResourceType, SUBJECT_PREFIX};
     use crate::shell;
 
-    /// The command that grants a right.
+    /// The command that grants a permission.
     pub fn grant(principal: &str, operation: Operation, kind: ResourceType, name: &str) -> String {
-        format!("vltava acl allow {} {}", shell::word(principal), right(operation, kind, name))
+        format!("vltava acl allow {} {}", shell::word(principal), permission(operation, kind, name))
     }
 
     /// The arguments for an operation and its resource.
-    pub fn right(operation: Operation, kind: ResourceType, name: &str) -> String {
+    pub fn permission(operation: Operation, kind: ResourceType, name: &str) -> String {
         let subject = name.strip_prefix(SUBJECT_PREFIX).filter(|_| kind == ResourceType::Topic);
         let name = Some(subject.unwrap_or(name)).filter(|it| !it.is_empty()).unwrap_or("NAME");
         let resource = match kind {

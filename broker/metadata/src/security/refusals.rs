@@ -1,4 +1,4 @@
-//! Limits how often refused requests are logged. A client without the necessary right tries again and
+//! Limits how often refused requests are logged. A client without the necessary permission tries again and
 //! again, but causes only one log line per minute. Each user has a limit of its own, so that one cannot hide
 //! the refusals of others.
 

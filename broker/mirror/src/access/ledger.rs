@@ -5,8 +5,8 @@
 //! two pages loses none. Offsets are deleted with their topic, so each page is saved on several copies, and a
 //! running mirror restores it. If it is lost anyway, its items count as the target's own, and are reported.
 //!
-//! Whoever can commit to these groups could make the mirror remove any item. Vltava requires the right to
-//! change the items for that, but Kafka does not. So if others can, a recorded item that this run has not
+//! Whoever can commit to these groups could make the mirror remove any item. Vltava requires the permission
+//! to change the items for that, but Kafka does not. So if others can, a recorded item that this run has not
 //! seen in the source is *doubtful*: it is reported, and left alone.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,7 +54,7 @@ pub(super) struct Ledger {
     /// The name of its groups, without the page.
     prefix: String,
     /// The operation on the cluster that changes its items, and its name.
-    right: (Operation, &'static str),
+    permission: (Operation, &'static str),
     own: BTreeSet<Hash>,
     doubtful: BTreeSet<Hash>,
     /// The metadata of each page, as it was loaded or saved last.
@@ -71,9 +71,9 @@ impl Ledger {
         Self::new(format!("{MIRRORED_QUOTAS}{source}"), (Operation::AlterConfigs, "alter-configs"))
     }
 
-    fn new(prefix: String, right: (Operation, &'static str)) -> Self {
+    fn new(prefix: String, permission: (Operation, &'static str)) -> Self {
         let (own, doubtful) = (BTreeSet::new(), BTreeSet::new());
-        Self { prefix, right, own, doubtful, pages: Vec::new(), renewed: None }
+        Self { prefix, permission, own, doubtful, pages: Vec::new(), renewed: None }
     }
 
     pub(super) fn is_doubtful(&self, item: Hash) -> bool {
@@ -133,7 +133,7 @@ impl Ledger {
         let covers = |rule: &Acl| prefix(rule).is_some_and(|it| self.prefix.starts_with(it));
         let reads = of(ResourceType::Group, Operation::Read);
         let denies = reads.clone().filter(|it| !is_allow(it) && covers(it) && it.host == WILDCARD);
-        let admins = of(ResourceType::Cluster, self.right.0).filter(|it| is_allow(it));
+        let admins = of(ResourceType::Cluster, self.permission.0).filter(|it| is_allow(it));
         let harmless: BTreeSet<_> = denies.chain(admins).map(|it| &it.principal).collect();
         let mut allows = reads.filter(|it| is_allow(it) && !harmless.contains(&it.principal));
         Ok(allows.any(|it| covers(it) || it.name.starts_with(&self.prefix)))
@@ -165,7 +165,7 @@ impl Ledger {
                 saved.map_err(failure(
                     "record what the mirror creates in",
                     pass.to,
-                    self.right.1,
+                    self.permission.1,
                 ))?;
                 *page = new;
             }

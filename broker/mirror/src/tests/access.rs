@@ -33,11 +33,11 @@ const ALLOW: i8 = 3;
 const INVALID: &str = "eve";
 
 #[derive(Default, Debug)]
-pub(super) struct Rights {
+pub(super) struct Permissions {
     acls: BTreeSet<Acl>,
     quotas: BTreeMap<QuotaKey, f64>,
     users: Vec<String>,
-    /// Whether the mirror's user lacks the right to read them, and to change them.
+    /// Whether the mirror's user lacks the permission to read them, and to change them.
     is_hidden: bool,
     is_read_only: bool,
     /// Whether the cluster is a Kafka before 4.4.
@@ -92,22 +92,24 @@ fn allowed<'a>(rules: impl Iterator<Item = &'a Acl>) -> BTreeSet<String> {
 }
 
 /// Applies one change of the mirror. It must not allow what the source did not when it was read.
-fn change_acls(world: &mut World, change: impl FnOnce(&mut Rights)) {
-    let by_copies = |it: &Rights| {
+fn change_acls(world: &mut World, change: impl FnOnce(&mut Permissions)) {
+    let by_copies = |it: &Permissions| {
         allowed(it.acls.iter().filter(|rule| rule.permission == DENY || it.own_acls.contains(rule)))
     };
-    let before = by_copies(&world.target.rights);
-    change(&mut world.target.rights);
-    let new = &by_copies(&world.target.rights) - &before;
-    let widened = &new - &allowed(world.source.rights.seen.iter());
-    require(world, widened.is_empty(), &format!("rights are widened: {widened:?}"));
+    let before = by_copies(&world.target.permissions);
+    change(&mut world.target.permissions);
+    let new = &by_copies(&world.target.permissions) - &before;
+    let widened = &new - &allowed(world.source.permissions.seen.iter());
+    require(world, widened.is_empty(), &format!("permissions are widened: {widened:?}"));
 }
 
 impl Client {
-    async fn read<T>(&self, read: impl FnOnce(&mut Rights) -> T) -> Answer<T> {
-        self.request(|world, side| match &mut world.cluster(side).rights {
-            rights if rights.is_hidden => Err(refused(ErrorCode::ClusterAuthorizationFailed)),
-            rights => Ok(read(rights)),
+    async fn read<T>(&self, read: impl FnOnce(&mut Permissions) -> T) -> Answer<T> {
+        self.request(|world, side| match &mut world.cluster(side).permissions {
+            permissions if permissions.is_hidden => {
+                Err(refused(ErrorCode::ClusterAuthorizationFailed))
+            }
+            permissions => Ok(read(permissions)),
         })
         .await
     }
@@ -120,7 +122,7 @@ impl Client {
         self.request(|world, side| {
             assert_eq!(side, Target);
             let each = |item| {
-                if world.target.rights.is_read_only {
+                if world.target.permissions.is_read_only {
                     return Err(refused(ErrorCode::ClusterAuthorizationFailed));
                 }
                 world.note(&format!("mirror changes {item:?}"));
@@ -132,15 +134,15 @@ impl Client {
     }
 
     pub(crate) async fn acls(&mut self) -> Answer<Vec<Acl>> {
-        self.read(|rights| {
-            rights.seen.clone_from(&rights.acls);
-            rights.acls.iter().cloned().collect()
+        self.read(|permissions| {
+            permissions.seen.clone_from(&permissions.acls);
+            permissions.acls.iter().cloned().collect()
         })
         .await
     }
 
     pub(crate) async fn knows_address_ranges(&mut self) -> Answer<bool> {
-        self.read(|rights| !rights.ignores_ranges).await
+        self.read(|permissions| !permissions.ignores_ranges).await
     }
 
     pub(crate) async fn create_acls(&mut self, rules: &[Acl]) -> Answer<Vec<Answer<()>>> {
@@ -148,9 +150,9 @@ impl Client {
             if rule.principal.ends_with(INVALID) {
                 return Err(refused(ErrorCode::InvalidRequest));
             }
-            change_acls(world, |rights| {
-                if rights.acls.insert(rule.clone()) {
-                    rights.own_acls.insert(rule.clone());
+            change_acls(world, |permissions| {
+                if permissions.acls.insert(rule.clone()) {
+                    permissions.own_acls.insert(rule.clone());
                 }
             });
             Ok(())
@@ -160,12 +162,12 @@ impl Client {
 
     pub(crate) async fn delete_acls(&mut self, rules: &[Acl]) -> Answer<Vec<Answer<Vec<Acl>>>> {
         self.change(rules, |world, rule| {
-            let Rights { acls, own_acls, .. } = &world.target.rights;
+            let Permissions { acls, own_acls, .. } = &world.target.permissions;
             let is_foreign = acls.contains(rule) && !own_acls.contains(rule);
             require(world, !is_foreign, "a rule of the target is removed");
-            change_acls(world, |rights| {
-                rights.acls.remove(rule);
-                rights.own_acls.remove(rule);
+            change_acls(world, |permissions| {
+                permissions.acls.remove(rule);
+                permissions.own_acls.remove(rule);
             });
             Ok(vec![rule.clone()])
         })
@@ -177,7 +179,7 @@ impl Client {
         let quota = |((entity, key), value): (&QuotaKey, &f64)| {
             (entity.clone(), [(key.clone(), *value)].into())
         };
-        self.read(|rights| rights.quotas.iter().map(quota).collect()).await
+        self.read(|permissions| permissions.quotas.iter().map(quota).collect()).await
     }
 
     pub(crate) async fn alter_quotas(
@@ -190,10 +192,10 @@ impl Client {
             if *entity == quota(INVALID).0 {
                 return Err(refused(ErrorCode::InvalidRequest));
             }
-            let (key, rights) = ((entity.clone(), key.clone()), &mut world.target.rights);
-            let old = rights.quotas.remove(&key);
-            let is_foreign = rights.own_quotas.insert(key.clone()) && old.is_some();
-            rights.quotas.extend(value.map(|value| (key, value)));
+            let (key, permissions) = ((entity.clone(), key.clone()), &mut world.target.permissions);
+            let old = permissions.quotas.remove(&key);
+            let is_foreign = permissions.own_quotas.insert(key.clone()) && old.is_some();
+            permissions.quotas.extend(value.map(|value| (key, value)));
             require(world, !is_foreign, "a quota of the target is changed");
             Ok(())
         });
@@ -201,12 +203,12 @@ impl Client {
     }
 
     pub(crate) async fn user_names(&mut self) -> Answer<Vec<String>> {
-        self.read(|rights| rights.users.clone()).await
+        self.read(|permissions| permissions.users.clone()).await
     }
 }
 
-fn rights<T>(side: Side, act: impl FnOnce(&mut Rights) -> T) -> T {
-    world(|world| act(&mut world.cluster(side).rights))
+fn permissions<T>(side: Side, act: impl FnOnce(&mut Permissions) -> T) -> T {
+    world(|world| act(&mut world.cluster(side).permissions))
 }
 
 /// Whether the mirror cannot copy a rule.
@@ -224,7 +226,7 @@ fn act(world: &mut World, has_invalid: bool) {
     let (choice, value) = (world.rng.random_range(0..20), f64::from(world.rng.random_range(1..4)));
     let at = world.rng.random_range(0..8);
     world.note(&format!("change {choice}: {new:?}, rule {at}, value {value}"));
-    let (source, target) = (&mut world.source.rights, &mut world.target.rights);
+    let (source, target) = (&mut world.source.permissions, &mut world.target.permissions);
     match choice {
         0..8 => _ = source.acls.insert(new),
         8..14 => _ = source.acls.iter().nth(at).cloned().map(|old| source.acls.remove(&old)),
@@ -238,7 +240,7 @@ fn act(world: &mut World, has_invalid: bool) {
 /// The target must have its own rules and quotas, and besides them exactly those of the source.
 fn check_equal(own: &BTreeSet<Acl>) {
     world(|world| {
-        let (source, target) = (&world.source.rights, &world.target.rights);
+        let (source, target) = (&world.source.permissions, &world.target.permissions);
         assert_eq!(target.acls, &source.acls | own);
         let mut quotas = source.quotas.clone();
         quotas.insert(quota("carl"), target.quotas[&quota("carl")]);
@@ -252,9 +254,9 @@ async fn history() {
         BTreeSet::from([rule(ALLOW, "ada", READ, "a", "*"), rule(DENY, "bob", ALL, "b", "*")]);
     let has_invalid = world(|world| {
         world.create(Source, "u", 1, &[]);
-        world.target.rights.acls.clone_from(&own);
-        world.target.rights.quotas.insert(quota("carl"), 10.0);
-        world.source.rights.quotas.insert(quota("carl"), 5.0);
+        world.target.permissions.acls.clone_from(&own);
+        world.target.permissions.quotas.insert(quota("carl"), 10.0);
+        world.source.permissions.quotas.insert(quota("carl"), 5.0);
         world.rng.random_bool(0.5)
     });
     // The copy of `t` is never deleted, so the ledger must survive.
@@ -268,8 +270,8 @@ async fn history() {
             }
             3 => pause(&mut mirror, Pause::Freeze, |world| world.skipped_ms += 25_000).await,
             4..6 => world(|world| world.failure_rate = pick(world, &[0.0, 0.0, 0.02, 0.1])),
-            6 => world(|world| world.target.rights.is_read_only = world.rng.random_bool(0.3)),
-            7 => world(|world| world.source.rights.is_hidden = world.rng.random_bool(0.3)),
+            6 => world(|world| world.target.permissions.is_read_only = world.rng.random_bool(0.3)),
+            7 => world(|world| world.source.permissions.is_hidden = world.rng.random_bool(0.3)),
             8 => world(|world| world.delete(Target, "u")),
             9 => {
                 wait(12).await;
@@ -287,18 +289,18 @@ async fn history() {
         sleep(Duration::from_millis(ms)).await;
     }
     world(|world| {
-        (world.failure_rate, world.source.rights.is_hidden) = (0.0, false);
-        world.target.rights.is_read_only = false;
+        (world.failure_rate, world.source.permissions.is_hidden) = (0.0, false);
+        world.target.permissions.is_read_only = false;
     });
     mirror = Mirror::start(&BOTH);
     wait(10).await;
     world(|world| {
         let denies = own.iter().filter(|rule| rule.permission == DENY);
-        let copies = allowed(world.target.rights.own_acls.iter().chain(denies));
-        let widened = &copies - &allowed(world.source.rights.acls.iter());
+        let copies = allowed(world.target.permissions.own_acls.iter().chain(denies));
+        let widened = &copies - &allowed(world.source.permissions.acls.iter());
         assert!(widened.is_empty(), "{widened:?}");
-        world.source.rights.acls.retain(|rule| !is_invalid(rule));
-        world.source.rights.quotas.remove(&quota(INVALID));
+        world.source.permissions.acls.retain(|rule| !is_invalid(rule));
+        world.source.permissions.quotas.remove(&quota(INVALID));
     });
     wait(10).await;
     mirror.expect("in sync");
@@ -306,7 +308,7 @@ async fn history() {
 }
 
 #[test]
-fn random_changes_of_acls_and_quotas_are_copied_and_widen_no_right() {
+fn random_changes_of_acls_and_quotas_are_copied_and_widen_no_permission() {
     (0..seeds() * 3).for_each(|seed| simulate(seed, history));
 }
 
@@ -320,7 +322,7 @@ fn refused_deny_is_reported_and_holds_back_only_the_allows_that_it_may_restrict(
             rule(ALLOW, "ada", READ, "u", "*"),
         ];
         let deny = rule(DENY, "ada", READ, "t", "a.example");
-        rights(Source, |it| {
+        permissions(Source, |it| {
             it.acls.extend(others.clone());
             it.acls.extend([deny, rule(ALLOW, "*", ALL, "t*", "*")]);
         });
@@ -328,7 +330,7 @@ fn refused_deny_is_reported_and_holds_back_only_the_allows_that_it_may_restrict(
         wait(5).await;
         mirror.expect("[Deny User:ada Read on Topic t from a.example] is not copied: invalid host");
         mirror.expect("[Allow User:* All on Topic t*] is not copied: it may allow too much");
-        assert_eq!(rights(Target, |it| it.acls.clone()), others.into());
+        assert_eq!(permissions(Target, |it| it.acls.clone()), others.into());
         drop(mirror);
         Mirror::once(&["--acls"], Err("invalid host")).await;
     });
@@ -343,15 +345,15 @@ fn ranges_are_copied_only_if_both_clusters_evaluate_them() {
             rule(DENY, "ada", READ, "t", "10.0.0.0/8"),
             rule(ALLOW, "bob", READ, "t", "fd00::/8"),
         ];
-        rights(Source, |it| it.acls.extend(rules.clone()));
+        permissions(Source, |it| it.acls.extend(rules.clone()));
         for side in [Source, Target] {
-            rights(side, |it| it.ignores_ranges = true);
+            permissions(side, |it| it.ignores_ranges = true);
             Mirror::once(&["--acls"], Err("ignores address ranges")).await;
-            assert!(rights(Target, |it| it.acls.is_empty()));
-            rights(side, |it| it.ignores_ranges = false);
+            assert!(permissions(Target, |it| it.acls.is_empty()));
+            permissions(side, |it| it.ignores_ranges = false);
         }
         Mirror::once(&["--acls"], Ok(())).await;
-        assert_eq!(rights(Target, |it| it.acls.clone()), rules.into());
+        assert_eq!(permissions(Target, |it| it.acls.clone()), rules.into());
     });
 }
 
@@ -362,15 +364,15 @@ fn allows_are_copied_for_selected_topics_and_denies_for_all() {
         let allow = |name| rule(ALLOW, "ada", READ, name, "*");
         let copied = [allow("t"), allow("t*"), allow("*"), rule(DENY, "ada", READ, "u", "*")];
         let left_out = [allow("u"), allow("tu*"), allow("__audit"), allow("secret:t")];
-        rights(Source, |it| it.acls.extend(copied.iter().chain(&left_out).cloned()));
+        permissions(Source, |it| it.acls.extend(copied.iter().chain(&left_out).cloned()));
         Mirror::once(&["--acls", "--topics=t"], Ok(())).await;
-        assert_eq!(rights(Target, |it| it.acls.clone()), copied.into());
+        assert_eq!(permissions(Target, |it| it.acls.clone()), copied.into());
         let status = world(|world| world.status.join("\n"));
         assert!(status.contains("left out 4 ACLs for topics that are not selected"), "{status}");
         // A mirror of other topics does not remove them.
         Mirror::once(&["--acls"], Ok(())).await;
         Mirror::once(&["--acls", "--topics=t"], Ok(())).await;
-        assert_eq!(rights(Target, |it| it.acls.len()), 6);
+        assert_eq!(permissions(Target, |it| it.acls.len()), 6);
     });
 }
 
@@ -380,7 +382,7 @@ fn copies_are_removed_after_a_restart_although_their_topic_was_deleted() {
         original(1, &[], "a");
         // More than two pages of the ledger.
         let rules = (0..330).map(|user| rule(DENY, &user.to_string(), READ, "t", "*"));
-        rights(Source, |it| it.acls.extend(rules));
+        permissions(Source, |it| it.acls.extend(rules));
         let mirror = Mirror::start(&["--acls"]);
         wait(5).await;
         world(|world| world.delete(Target, "t"));
@@ -389,9 +391,9 @@ fn copies_are_removed_after_a_restart_although_their_topic_was_deleted() {
             "in sync  partitions 1  records behind 0  groups 0  waiting 0  switched 0  acls 330",
         );
         drop(mirror);
-        rights(Source, |it| it.acls.clear());
+        permissions(Source, |it| it.acls.clear());
         Mirror::once(&["--acls"], Ok(())).await;
-        assert_eq!(rights(Target, |it| it.acls.len()), 0);
+        assert_eq!(permissions(Target, |it| it.acls.len()), 0);
     });
 }
 
@@ -401,16 +403,16 @@ fn ledger_that_other_users_can_change_removes_only_what_this_run_has_seen() {
         original(1, &[], "a");
         let any_group = Acl { resource: 3, ..rule(ALLOW, "bob", READ, "*", "*") };
         let [old, new] = USERS.map(|user| rule(DENY, user, READ, "t", "*"));
-        rights(Source, |it| it.acls.extend([any_group, old.clone(), new.clone()]));
+        permissions(Source, |it| it.acls.extend([any_group, old.clone(), new.clone()]));
         Mirror::once(&["--acls"], Ok(())).await;
-        rights(Source, |it| it.acls.remove(&old));
+        permissions(Source, |it| it.acls.remove(&old));
         let mirror = Mirror::start(&["--acls"]);
         wait(5).await;
-        rights(Source, |it| it.acls.remove(&new));
+        permissions(Source, |it| it.acls.remove(&new));
         wait(5).await;
         let is_outbound = world(|world| world.is_outbound);
         mirror.expect(if is_outbound { "ada Read on Topic t] is recorded" } else { "in sync" });
-        let has = rights(Target, |it| [&old, &new].map(|rule| it.acls.contains(rule)));
+        let has = permissions(Target, |it| [&old, &new].map(|rule| it.acls.contains(rule)));
         assert_eq!(has, [is_outbound, false]);
         drop(mirror);
         Mirror::once(&["--acls"], Ok(())).await;
@@ -418,19 +420,19 @@ fn ledger_that_other_users_can_change_removes_only_what_this_run_has_seen() {
 }
 
 #[test]
-fn missing_right_is_named_and_changes_nothing() {
+fn missing_permission_is_named_and_changes_nothing() {
     simulate(0, async || {
         original(1, &[], "a");
-        rights(Source, |it| it.acls.insert(rule(ALLOW, "ada", READ, "t", "*")));
-        rights(Source, |it| it.quotas.insert(quota("ada"), 1.0));
-        rights(Target, |it| it.is_read_only = true);
+        permissions(Source, |it| it.acls.insert(rule(ALLOW, "ada", READ, "t", "*")));
+        permissions(Source, |it| it.quotas.insert(quota("ada"), 1.0));
+        permissions(Target, |it| it.is_read_only = true);
         Mirror::once(&["--acls"], Err("needs alter on that cluster")).await;
         Mirror::once(&["--quotas"], Err("needs alter-configs on that cluster")).await;
-        rights(Target, |it| it.is_read_only = false);
+        permissions(Target, |it| it.is_read_only = false);
         Mirror::once(&BOTH, Ok(())).await;
-        rights(Source, |it| it.is_hidden = true);
+        permissions(Source, |it| it.is_hidden = true);
         Mirror::once(&BOTH, Err("cannot read the ACLs of source")).await;
-        assert_eq!(rights(Target, |it| (it.acls.len(), it.quotas.len())), (1, 1));
+        assert_eq!(permissions(Target, |it| (it.acls.len(), it.quotas.len())), (1, 1));
         Mirror::once(&[], Ok(())).await;
     });
 }
@@ -440,11 +442,11 @@ fn users_without_a_password_in_the_target_are_listed() {
     simulate(0, async || {
         original(1, &[], "a");
         let named = ["ada", "dan", "CN=app", "*"].map(|user| rule(ALLOW, user, READ, "t", "*"));
-        rights(Source, |it| {
+        permissions(Source, |it| {
             it.acls.extend(named);
             it.users = ["bob", "ada", "carl"].map(str::to_owned).into();
         });
-        rights(Target, |it| it.users.push("carl".to_owned()));
+        permissions(Target, |it| it.users.push("carl".to_owned()));
         Mirror::once(&["--acls"], Ok(())).await;
         assert_eq!(
             world(|world| world.status[1..].to_vec()),

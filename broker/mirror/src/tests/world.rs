@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use vltava_findings::mirror::is_of_mirror;
 use vltava_protocol::ids::{Offset, PartitionIndex, ProducerId, TopicId};
 
-use super::access::Rights;
+use super::access::Permissions;
 use super::log::{Kind, Log, Record};
 
 const DEFAULTS: [(&str, &str); 3] = [
@@ -57,11 +57,11 @@ pub(super) struct Position {
 pub(super) struct Cluster {
     pub topics: BTreeMap<String, Topic>,
     pub groups: BTreeMap<String, BTreeMap<(String, PartitionIndex), Position>>,
-    /// Whether the mirror's user has no right on the cluster and its groups.
+    /// Whether the mirror's user has no permission on the cluster and its groups.
     pub hides_groups: bool,
-    /// The topics to which it has no right.
+    /// The topics on which it has no permission.
     pub hidden_topics: BTreeSet<String>,
-    pub rights: Rights,
+    pub permissions: Permissions,
     /// The number of node failures. Each one breaks all existing clients.
     pub node_failures: u32,
 }

@@ -151,7 +151,7 @@ impl Collector {
         self.alerting().ledger.lock().due().len()
     }
 
-    /// Not filtered by the rights of the caller.
+    /// Not filtered by the permissions of the caller.
     pub(crate) fn alerting(&self) -> &Alerting {
         &self.shared.alerting
     }

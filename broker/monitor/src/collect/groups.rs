@@ -18,7 +18,7 @@ use super::trackers::{Trackers, short_client_id};
 
 /// Groups in the statistics of a node: those with the greatest lag.
 const GROUPS_MAX: usize = 1_000;
-/// Longer names of groups cannot be cut, because rights and commands depend on them.
+/// Longer names of groups cannot be cut, because permissions and commands depend on them.
 const NAME_BYTES_MAX: usize = 255;
 /// The total size of such long names in the statistics of a node.
 const LONG_NAMES_BYTES_MAX: usize = 64 << 10;

@@ -7,7 +7,7 @@ use vltava_protocol::format::Since;
 
 use super::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
 
-/// Asks a node about its process. The node that started the query checks the rights of its caller.
+/// Asks a node about its process. The node that started the query checks the permissions of its caller.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ProcessQuery;
 

@@ -41,14 +41,14 @@ mod store;
 /// Rates are not measured over a shorter time, such as that from the start of the node to the next step.
 const INTERVAL_MS_MIN: i64 = 2_000;
 
-/// What a node has measured. It is not filtered by rights: only recorders send it.
+/// What a node has measured. It is not filtered by permissions: only recorders send it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Measure {
     /// Node ids, each with the [`Reading::mark_ms`] of its previous response.
     marks: Vec<(i32, i64)>,
 }
 
-/// The points of one series. The node that started the query has checked the rights of its caller.
+/// The points of one series. The node that started the query has checked the permissions of its caller.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Series {
     key: Key,
@@ -81,7 +81,7 @@ impl ClusterQuery for Series {
 
 impl Collector {
     /// One sample for each point of the span, from the node that knows most about it, and the nodes that
-    /// did not answer. Does not check rights.
+    /// did not answer. Does not check permissions.
     pub async fn series(&self, key: Key, span: Span) -> (Vec<Sample>, Vec<i32>) {
         let responses = self.query_all(Series { key, span }).await;
         let best = |at: usize| {

@@ -81,7 +81,7 @@ impl ClusterQuery for OutputQuery {
                 let Outcome::Processed(effects) = outcome else { return None };
                 return Some(Followed { record: None, effects });
             }
-            // Without the right, the output is left out, and no refusal is logged.
+            // Without the permission, the output is left out, and no refusal is logged.
             let access = collector.access();
             access
                 .metadata()
@@ -160,7 +160,7 @@ pub(super) async fn follow(
     outcomes.into_iter().enumerate().map(trace).collect()
 }
 
-/// An effect in words, with the rights that the caller has now. `stats` are the pipeline's on each node.
+/// An effect in words, with the permissions that the caller has now. `stats` are the pipeline's on each node.
 fn describe(
     collector: &Collector,
     stats: &[&PipelineStats],

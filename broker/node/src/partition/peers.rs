@@ -65,7 +65,7 @@ impl Partition {
 
     /// Makes a quiescent replica take the next tick, which wakes it. This does not wait for its lock.
     pub(crate) fn end_quiescence(&self) {
-        self.rests.store(0, Ordering::Relaxed);
+        self.skippable_ticks.store(0, Ordering::Relaxed);
     }
 
     /// Handles the return of a node. It may have restarted and not know the leader.

@@ -1,4 +1,4 @@
-//! Which secrets and authorities the nodes have, and the end of connections whose secret was retired.
+//! Which secrets and CAs the nodes have, and the end of connections whose secret was retired.
 
 use std::future::pending;
 
@@ -17,7 +17,7 @@ use super::{Expected, Peers};
 pub struct KeyIds {
     /// The secrets of the cluster.
     pub secrets: Vec<String>,
-    /// The generated authorities that vouch for its certificate.
+    /// The generated CAs that vouch for its certificate.
     pub authorities: Vec<String>,
 }
 

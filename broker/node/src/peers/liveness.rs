@@ -1,7 +1,7 @@
 //! Decides when another node counts as failed: when its connection ends, or after `cluster.node.timeout.ms`
 //! of silence.
 //!
-//! **Invariant:** silence counts only while this node runs. A node that was suspended, or got no processor
+//! **Invariant:** silence counts only while this node runs. A node that was suspended, or got no CPU
 //! time, has not listened, so it cannot know who was silent.
 
 use std::time::{Duration, Instant};

@@ -1,8 +1,8 @@
 //! Mutual TLS between nodes, based on a secret that all nodes of a cluster share.
 //!
 //! The private key of a certificate authority is derived from each secret. A node signs its own certificate
-//! with an intermediate key, and that key with each of its authorities. So two nodes can connect exactly if
-//! they have a secret in common, and nobody else can: certificates of clients have another authority.
+//! with an intermediate key, and that key with each of its CAs. So two nodes can connect exactly if
+//! they have a secret in common, and nobody else can: certificates of clients have another CA.
 //!
 //! The file with the secrets is read again when it changes. No resumed session outlasts that.
 //!
@@ -37,7 +37,7 @@ use super::directory_key::{DirectoryKey, KnownKeys, Proof, Side};
 
 /// How often to check whether the secrets have changed.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Distinguishes the authority's key from other keys that are derived from a secret.
+/// Distinguishes the CA's key from other keys that are derived from a secret.
 const AUTHORITY: &[u8] = b"vltava node authority 1";
 /// The name in the certificate of every node. The certificate only proves that the peer is a node; its
 /// [`DirectoryKey`] proves which one.

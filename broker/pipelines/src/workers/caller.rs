@@ -46,7 +46,7 @@ struct Failing {
     reason: String,
 }
 
-/// The right to one call. Dropping it frees the call.
+/// A permit for one call. Dropping it frees the call.
 pub(super) struct Turn {
     caller: Arc<Caller>,
     /// `None` once it is returned.

@@ -40,7 +40,7 @@ struct Outage {
     probers: BTreeSet<usize>,
 }
 
-/// The right to one call. It must be returned with [`Gate::leave`].
+/// A permit for one call. It must be returned with [`Gate::leave`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Pass {
     Regular,

@@ -89,7 +89,7 @@ impl Runner<'_> {
         let write = self.bind_write(statement)?;
         let (access, name) = (self.session.access().clone(), write.topic());
         let topic = access.topic(Operation::Write, name).map_err(|_| {
-            let permission = command::right(Operation::Write, ResourceType::Topic, name);
+            let permission = command::permission(Operation::Write, ResourceType::Topic, name);
             let help = format!("this needs the permission `{permission}`");
             failed(
                 format!("not authorized to write {name}"),

@@ -54,7 +54,7 @@ fn bodies() -> Vec<PeerBody> {
             hint_term: 3,
             commit: index(4),
         },
-        PeerBody::Heartbeat { commit: index(u64::MAX), rests: true },
+        PeerBody::Heartbeat { commit: index(u64::MAX), is_quiescent: true },
         PeerBody::HeartbeatResponse { commit: index(0) },
         PeerBody::TimeoutNow,
         PeerBody::Reachable,

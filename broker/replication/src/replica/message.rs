@@ -81,7 +81,7 @@ pub enum PeerBody {
         /// The commit index, never above what the follower has acknowledged.
         commit: LogIndex,
         /// The group is idle: there will be no heartbeats for a while.
-        rests: bool,
+        is_quiescent: bool,
     },
     /// The answer to a [`PeerBody::Heartbeat`].
     HeartbeatResponse {

@@ -89,7 +89,7 @@ impl<W> Replica<W> {
             campaign_in: None,
             campaigns_left: 0,
             quiet_ticks: 0,
-            rests: 0,
+            skippable_ticks: 0,
             away: Vec::new(),
         }
     }

@@ -28,7 +28,7 @@ const TOKEN_SETTING: &str = "sasl.oauthbearer.server.bearer.token.location";
 #[derive(Debug)]
 pub(super) struct Source {
     location: Location,
-    /// The authorities of the provider's certificate. The file is read for each request.
+    /// The CAs of the provider's certificate. The file is read for each request.
     truststore: Option<PathBuf>,
     token: Option<TokenFile>,
 }

@@ -36,7 +36,7 @@ pub(super) struct Keystore {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Signer {
-    /// Clients have their own copy. That includes a generated authority with its cross-certificate.
+    /// Clients have their own copy. That includes a generated CA with its cross-certificate.
     Root,
     Intermediate,
 }

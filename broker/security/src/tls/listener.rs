@@ -168,7 +168,7 @@ impl ClientCertificate {
 }
 
 /// Completes when the certificate of a connection would no longer be accepted: it or its chain has expired,
-/// or its authority was removed. Returns the reason. Never completes without a certificate. Cancel-safe.
+/// or its CA was removed. Returns the reason. Never completes without a certificate. Cancel-safe.
 pub async fn certificate_ended(certificate: Option<&ClientCertificate>) -> String {
     match certificate {
         Some(certificate) => certificate.ended().await,

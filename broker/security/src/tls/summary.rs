@@ -23,7 +23,7 @@ pub enum Role {
     Node,
     /// It has issued the node's certificate, and is sent with it.
     Issuer,
-    /// It is sent with these. Clients may have another path to an authority, without it.
+    /// It is sent with these. Clients may have another path to a CA, without it.
     Chain,
     /// It is in a truststore.
     ClientAuthority,

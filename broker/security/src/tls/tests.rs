@@ -262,7 +262,7 @@ async fn session_is_resumed_only_if_no_certificate_is_asked_for() {
     }
 }
 
-/// The model: a client is in while its authority is in the last truststore that could be read, and neither
+/// The model: a client is in while its CA is in the last truststore that could be read, and neither
 /// its certificate nor the intermediate one has expired.
 #[tokio::test]
 async fn logins_and_connections_follow_the_truststore_and_the_clock() {

@@ -1,8 +1,8 @@
 //! Decides whether to trust the certificate of a client.
 //!
 //! The rules are those of rustls. Two kinds of certificate are accepted in addition, as in Kafka: one that is
-//! itself in the truststore, and one of version 1 whose issuer is. The dates of an authority in the
-//! truststore are not checked (RFC 5280, section 6.1.1). An entry that is no authority can issue nothing.
+//! itself in the truststore, and one of version 1 whose issuer is. The dates of a CA in the
+//! truststore are not checked (RFC 5280, section 6.1.1). An entry that is not a CA can issue nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ const CHAIN_LENGTH_MAX: usize = 10;
 #[derive(Debug)]
 pub(super) struct Truststore {
     entries: Vec<CertificateDer<'static>>,
-    /// Verifies paths to the entries that are authorities, if there are any.
+    /// Verifies paths to the entries that are CAs, if there are any.
     paths: Option<Arc<dyn ClientCertVerifier>>,
     pub(super) algorithms: WebPkiSupportedAlgorithms,
     /// The issuers by which a client selects its certificate.
@@ -62,7 +62,7 @@ impl Truststore {
         }
         let provider = provider();
         let algorithms = provider.signature_verification_algorithms;
-        // This fails only without an authority.
+        // This fails only without a CA.
         let paths =
             WebPkiClientVerifier::builder_with_provider(roots.into(), provider).build().ok();
         Ok(Self { entries, paths, algorithms, hints, summaries })

@@ -1,6 +1,6 @@
 //! How the logs differ for the pipeline of a SQL statement.
 //!
-//! It creates its outputs with its owner's rights, and never an input. What it leaves in the cluster,
+//! It creates its outputs with its owner's permissions, and never an input. What it leaves in the cluster,
 //! internal topics and offsets, is [fenced](Fence). These topics count toward its owner's limits.
 
 use std::sync::Arc;

@@ -13,7 +13,7 @@ use vltava_metadata::decide::ControlError;
 use vltava_metadata::security::{Caller, Operation, Resource};
 use vltava_monitor::collect::visible::is_protected;
 
-use super::guard::missing_right;
+use super::guard::missing_permission;
 use super::pipelines::failed;
 use crate::http::Requester;
 use crate::http::routing::{get, post};
@@ -63,7 +63,7 @@ async fn backup(Operator(access): Operator, RawQuery(query): RawQuery, body: Byt
     let Ok(call) = serde_json::from_slice::<BackupCall>(&body) else { return invalid_body() };
     match access.call_backup(call, query.as_deref() == Some("accept_loss")).await {
         Err(ControlError::Denied(_)) if !call.needs_super_user() => {
-            failed(StatusCode::FORBIDDEN, &missing_right(Operation::Alter, Resource::Cluster))
+            failed(StatusCode::FORBIDDEN, &missing_permission(Operation::Alter, Resource::Cluster))
         }
         result => respond(result),
     }

@@ -1,6 +1,6 @@
-//! The rights that the pages of the admin listener need. Without an authorizer, they need none.
+//! The permissions that the pages of the admin listener need. Without an authorizer, they need none.
 //!
-//! | page | right |
+//! | page | permission |
 //! | --- | --- |
 //! | `/health` | none; the reasons need that of `/metrics` |
 //! | `/ready` | none |
@@ -41,7 +41,7 @@ pub(super) struct Guard {
     pub(super) login: HttpLogin,
 }
 
-/// Processes a request only if its sender has the necessary right. Adds the sender's [`Access`] to it.
+/// Processes a request only if its sender has the necessary permission. Adds the sender's [`Access`] to it.
 pub(super) async fn authorize(
     State(guard): State<Guard>,
     route: Option<MatchedPath>,
@@ -112,7 +112,7 @@ pub(super) async fn authorize(
     } else if is_anonymous {
         refuse(StatusCode::UNAUTHORIZED, "this page needs a login".to_owned())
     } else {
-        refuse(StatusCode::FORBIDDEN, missing_right(operation, resource))
+        refuse(StatusCode::FORBIDDEN, missing_permission(operation, resource))
     }
 }
 
@@ -163,19 +163,19 @@ fn without_reasons(status: StatusCode) -> &'static str {
     if status.is_success() { "ok\n" } else { "not ok\n" }
 }
 
-/// Names a right that the caller lacks, in the words of `vltava acl`.
-pub(super) fn missing_right(operation: Operation, resource: Resource<'_>) -> String {
+/// Names a permission that the caller lacks, in the words of `vltava acl`.
+pub(super) fn missing_permission(operation: Operation, resource: Resource<'_>) -> String {
     let (kind, name) = match resource {
         Resource::Group(name) => (ResourceType::Group, name),
         _ => (ResourceType::Cluster, ""),
     };
     format!(
         "not authorized: this needs the permission `{}`",
-        command::right(operation, kind, &text::excerpt(name))
+        command::permission(operation, kind, &text::excerpt(name))
     )
 }
 
-/// The right that a request of this route needs, for the pipeline of this name.
+/// The permission that a request of this route needs, for the pipeline of this name.
 fn needed<'a>(method: &Method, route: &str, name: &'a str) -> (Operation, Resource<'a>) {
     let mut parts = route.trim_start_matches('/').split('/');
     let (section, has_name, rest) = (parts.next(), parts.next().is_some(), parts.next());
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_route_requires_its_right() {
+    fn each_route_requires_its_permission() {
         let cluster = Resource::Cluster;
         let group = Resource::Group("orders");
         for (method, route, operation, resource) in [

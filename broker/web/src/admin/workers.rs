@@ -21,7 +21,7 @@ use vltava_monitor::collect::Collector;
 use vltava_monitor::collect::visible::is_protected;
 use vltava_monitor::collect::worker_deletion::DeleteWorkerError;
 
-use super::guard::missing_right;
+use super::guard::missing_permission;
 use super::pipelines::failed;
 use crate::http::routing::{get, post};
 
@@ -136,9 +136,10 @@ async fn delete(
     };
     match collector.delete_worker(&access, &name, force).await {
         Ok(pipelines) => Json(json!({ "pipelines": pipelines })).into_response(),
-        Err(DeleteWorkerError::DescribeDenied) => {
-            failed(StatusCode::FORBIDDEN, &missing_right(Operation::Describe, Resource::Cluster))
-        }
+        Err(DeleteWorkerError::DescribeDenied) => failed(
+            StatusCode::FORBIDDEN,
+            &missing_permission(Operation::Describe, Resource::Cluster),
+        ),
         Err(DeleteWorkerError::InUse(reason)) => {
             failed(StatusCode::CONFLICT, &format!("{reason}; --force deletes it anyway"))
         }
@@ -160,7 +161,7 @@ fn no_worker(access: &Access, name: &str) -> Response {
 fn refused(error: &ControlError) -> Response {
     match error {
         ControlError::Denied(_) => {
-            failed(StatusCode::FORBIDDEN, &missing_right(Operation::Alter, Resource::Cluster))
+            failed(StatusCode::FORBIDDEN, &missing_permission(Operation::Alter, Resource::Cluster))
         }
         ControlError::Worker(Refusal::Exists(_)) => {
             failed(StatusCode::CONFLICT, &format!("{error}; --replace replaces it"))

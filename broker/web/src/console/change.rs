@@ -6,7 +6,8 @@
 //! ```
 //!
 //! **Invariant:** a change is applied only if it still has the effects that the user has seen. It runs
-//! through `Access`, so it needs the rights and gets the audit event of the same change from a Kafka client.
+//! through `Access`, so it needs the permissions and gets the audit event of the same change from a Kafka
+//! client.
 
 use axum::Json;
 use axum::extract::rejection::JsonRejection;
@@ -25,7 +26,7 @@ use crate::http::routing::post;
 
 /// A change that a user can make from a page.
 pub(super) trait Change: DeserializeOwned + Send + Sync + 'static {
-    /// Checks the user's rights and the fields, and describes the effects. Changes nothing.
+    /// Checks the user's permissions and the fields, and describes the effects. Changes nothing.
     fn preview(
         &self,
         cx: &RequestContext,

@@ -1,7 +1,7 @@
 //! The charts of the cluster, a node, a topic, a group or a pipeline.
 //!
 //! A visitor sees those of what they may describe. The lag in a topic is that of any group, so it also needs
-//! the right to describe the cluster.
+//! the permission to describe the cluster.
 
 use std::collections::BTreeMap;
 
@@ -73,7 +73,7 @@ async fn charts(
 }
 
 impl Subject {
-    /// Checks the visitor's rights.
+    /// Checks the visitor's permissions.
     fn key(&self, cx: &RequestContext) -> Result<Key, ApiError> {
         let name = self.name.as_str();
         let if_visible = |kind, key| {

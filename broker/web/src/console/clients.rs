@@ -1,4 +1,4 @@
-//! The page of the clients, by client id. It needs the right to describe the cluster.
+//! The page of the clients, by client id. It needs the permission to describe the cluster.
 
 use std::cmp::Ordering;
 

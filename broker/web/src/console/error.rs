@@ -42,7 +42,7 @@ impl ApiError {
         Self::Field { field: field.into(), error: error.into() }
     }
 
-    /// The user lacks the right to a change.
+    /// The user lacks the permission for a change.
     pub(super) fn denied() -> Self {
         Self::Forbidden("You are not authorized to make this change.")
     }

@@ -91,7 +91,7 @@ async fn search(
             "This text is too costly to search for. Use a shorter one, with fewer repetitions.";
         return Err(ApiError::BadRequest(error.to_owned()));
     }
-    // A search takes seconds, and rights may have been revoked meanwhile.
+    // A search takes seconds, and permissions may have been revoked meanwhile.
     for part in &mut parts {
         part.matches.retain(|record| cx.may_read(&record.topic));
     }

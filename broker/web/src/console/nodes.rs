@@ -1,4 +1,4 @@
-//! The pages of the nodes. They need the right to describe the cluster.
+//! The pages of the nodes. They need the permission to describe the cluster.
 
 use axum::{Json, Router};
 use serde::Serialize;
@@ -19,7 +19,7 @@ use crate::http::routing::get;
 #[derive(Debug, Default, Serialize)]
 struct ClusterPage {
     cluster_id: String,
-    /// Without this right, the rest is empty.
+    /// Without this permission, the rest is empty.
     may_describe: bool,
     /// The version that all nodes support.
     cluster_version: Option<u16>,

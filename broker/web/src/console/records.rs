@@ -2,7 +2,8 @@
 //!
 //! A page lies between two cursors, and the next one begins at either of them. To follow, the browser asks
 //! again and again for the last records after its cursor; `gaps` lists what it does not get. The broker keeps
-//! no state between requests, and checks the rights for each. Reading counts against the quotas of a search.
+//! no state between requests, and checks the permissions for each. Reading counts against the quotas of a
+//! search.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -177,7 +178,7 @@ async fn read(
 ) -> Result<Page, ApiError> {
     let responses = ask_leaders(&cx.collector, topic, query).await;
     charge.end(responses.parts.iter().map(|part| part.took_us));
-    // The right may have been revoked meanwhile, or the topic deleted.
+    // The permission may have been revoked meanwhile, or the topic deleted.
     if readable(cx, &topic.name)?.id != topic.id {
         return Err(recreated());
     }

@@ -17,8 +17,8 @@ use crate::http::routing::get;
 
 mod acls;
 mod consequences;
+mod permissions;
 mod quotas;
-mod rights;
 mod users;
 
 pub(super) fn routes() -> Router<ConsoleState> {

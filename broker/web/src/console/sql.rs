@@ -1,4 +1,4 @@
-//! `POST /sql`: runs statements with the rights of the caller. [`vltava_sql::answer`] has the format.
+//! `POST /sql`: runs statements with the permissions of the caller. [`vltava_sql::answer`] has the format.
 //!
 //! The status is 200 once the request is understood. The last line says whether its statements have run.
 

@@ -65,7 +65,7 @@ pub(super) async fn records(
     if found.as_ref().is_ok_and(|found| !found.batches.is_empty()) {
         api.usage.keep_turn(&api.access, Turn::Decode).await?;
     }
-    // The right may have been revoked while the client waited.
+    // The permission may have been revoked while the client waited.
     api.topic(Operation::Read, &topic.name)?;
     let found = found.map_err(read_error)?;
     if found.is_out_of_range {

@@ -190,7 +190,7 @@ impl Choice {
             }
             Some(Source::Text(text)) => {
                 let schema = NewSchema::from(self.definition(text));
-                // A client may use a known schema without the right to register.
+                // A client may use a known schema without the permission to register.
                 match schemas.lookup(subject, schema.clone(), Deleted::Exclude).await {
                     Err(error) if error.is_not_found() => schemas.register(subject, schema).await?,
                     found => found?,

@@ -39,7 +39,7 @@ impl RecordWriter {
         Self(Api::new(access, sealed, HttpShutdown::default()))
     }
 
-    /// The same writer for one request, with the rights and the quotas of its caller.
+    /// The same writer for one request, with the permissions and the quotas of its caller.
     pub(crate) async fn admit(&self, access: &Access) -> Result<Self, RestError> {
         let api = Api { access: access.clone(), usage: Arc::default(), ..self.0.clone() };
         api.usage.admit(access, QuotaKey::RequestPercentage).await?;

@@ -251,7 +251,7 @@ impl Stream {
             identities.push(key.map(|key| key.with_body("application/json", body)));
             self.number += 1;
         }
-        // No schema is registered for a client that has lost its right.
+        // No schema is registered for a client that has lost its permission.
         let (drafts, shapes): (Vec<_>, Vec<_>) = match self.api.topic(Operation::Write, &self.topic)
         {
             Ok(_) => drafts(&self.api, &self.topic, parsed).await.into_iter().unzip(),

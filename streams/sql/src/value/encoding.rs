@@ -213,7 +213,7 @@ pub(crate) fn read_value<'a>(bytes: &mut &'a [u8]) -> Option<Value<'a>> {
 /// The bit of each byte of a varint that says whether another byte follows.
 const CONTINUES: u32 = 0x8080_8080;
 
-/// Appends a zigzag varint. Up to four bytes take no loop, whose length the processor could not predict.
+/// Appends a zigzag varint. Up to four bytes take no loop, whose length the CPU could not predict.
 #[inline]
 pub(crate) fn write_integer(integer: i128, out: &mut Vec<u8>) {
     if !(0..1 << 27).contains(&integer) {

@@ -144,7 +144,7 @@ impl SinkTask {
         let is_leader = view.role == Role::Leader;
         // Two writers would do no harm, but one is enough.
         self.status.task.set_standby(!is_leader);
-        let is_resting = !is_leader || self.pipeline.is_paused();
+        let is_inactive = !is_leader || self.pipeline.is_paused();
         let transaction = Cause::transaction(&self.status.task.tp, &view, self.narrowing.position);
         let failure =
             (self.errors > 0).then(|| Cause::new(WaitReason::Sink, &self.status.task.tp, 0));
@@ -153,8 +153,8 @@ impl SinkTask {
         let download =
             self.download.map(|at| Cause::new(WaitReason::Download, &self.status.task.tp, at.0));
         let cause = download.or(failure).or(transaction).or(quota);
-        self.status.task.waits.set(cause.filter(|_| !is_resting), Instant::now());
-        if is_resting {
+        self.status.task.waits.set(cause.filter(|_| !is_inactive), Instant::now());
+        if is_inactive {
             (self.connection, self.polled_at, self.download) = (None, None, None);
             if !is_leader {
                 // An error on this node does not matter any more.

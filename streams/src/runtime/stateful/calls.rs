@@ -78,7 +78,7 @@ impl Calls {
         }
         cx.task.inboxes_mut().0.now = cx.pipeline.access().now();
         if cx.is_halted() {
-            // A task at rest emits nothing more, so its calls would only keep others from being made.
+            // A halted task emits nothing more, so its calls would only keep others from being made.
             let sent = self.sent.drain(..).map(|(call, _)| call);
             let inboxes = cx.task.inboxes_mut().0;
             sent.chain(self.answered.drain(..)).for_each(|call| inboxes.put_back(call));

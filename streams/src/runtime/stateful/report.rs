@@ -75,7 +75,9 @@ impl StatefulExecutor {
         if is_reading {
             causes.append(&mut workers);
             causes.extend(self.schemas.cause(&self.cx.task));
-            causes.extend(self.rests_until.map(|_| Cause::new(WaitReason::CpuLimit, &first.tp, 0)));
+            causes.extend(
+                self.throttled_until.map(|_| Cause::new(WaitReason::CpuLimit, &first.tp, 0)),
+            );
             let access = self.cx.pipeline.access().as_ref();
             causes.extend(Cause::crash(&first.tp, &self.cx.notes, access));
             if self.quota.is_throttled() {

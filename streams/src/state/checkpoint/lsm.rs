@@ -128,7 +128,7 @@ struct Summaries {
 struct Filter(Arc<[u64]>);
 
 impl Filter {
-    /// Adds all keys in one loop, during which the words stay in the processor's cache.
+    /// Adds all keys in one loop, during which the words stay in the CPU's cache.
     fn new(hashes: &[u64]) -> Self {
         let mut words = vec![0_u64; hashes.len() / 4 + 1];
         for hash in hashes {

@@ -1,4 +1,4 @@
-//! A pipeline that has used its share of the processor.
+//! A pipeline that has reached its limit of CPU time.
 
 use rustix::time::{ClockId, clock_gettime};
 use vltava_streams::{Limits, Topology, WaitReason, raw, utf8};
@@ -8,7 +8,7 @@ use super::{runtime, start, until};
 use crate::ms;
 
 #[test]
-fn task_rests_when_its_pipeline_has_used_its_share_and_says_so() {
+fn task_is_throttled_at_the_cpu_limit_of_its_pipeline_and_says_so() {
     let used = || std::time::Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap();
     let app = Topology::new("busy").limits(Limits { cpu_share: Some(0.01), ..Limits::default() });
     // At this share, that takes longer than any test waits.

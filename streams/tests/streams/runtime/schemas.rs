@@ -23,7 +23,7 @@ fn task_waits_for_the_registry_and_fails_only_what_does_not_exist() {
     let cases = [false, true].map(|is_at_least_once| {
         let log = MemoryLog::new(&[("in", 1), ("out", 1), ("errors", 1)]);
         *log.registry.lock() = Some(if is_at_least_once {
-            |_| Err(NoSchema::Refused("no right".to_owned()))
+            |_| Err(NoSchema::Refused("no permission".to_owned()))
         } else {
             |_| Err(NoSchema::Unavailable("no leader".to_owned()))
         });

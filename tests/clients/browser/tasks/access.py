@@ -103,7 +103,7 @@ def task_delete_a_user(admin):
     expect(admin.row("billing")).to_contain_text("None")
 
 
-def task_guest_sees_and_changes_only_with_rights(node, guest):
+def task_guest_sees_and_changes_only_with_permissions(node, guest):
     guest.open("users")
     guest.sees("you need permission to describe the cluster")
     node.allow("describe,describe-configs", "--cluster")

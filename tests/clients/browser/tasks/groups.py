@@ -122,7 +122,7 @@ def task_group_with_a_hostile_name_is_deleted_and_one_with_members_is_not(node, 
     assert "<img" not in node.vltava("group", "list")
 
 
-def task_guest_resets_only_with_the_rights_to_the_group_and_the_topic(node, guest):
+def task_guest_resets_only_with_permissions_on_the_group_and_the_topic(node, guest):
     guest.open("groups")
     expect(guest.row("")).to_have_text([re.compile("^billing")])
     guest.press("billing")

@@ -131,7 +131,7 @@ def task_record_is_produced_with_a_schema_and_deleted(admin):
     expect(admin.row("Tombstone")).to_contain_text(HOSTILE)
 
 
-def task_following_says_what_it_skips_and_ends_with_the_right(node, guest):
+def task_following_says_what_it_skips_and_ends_with_the_permission(node, guest):
     guest.open(ORDERS)
     guest.sees("You may not see these records")
     guest.open("topics/live?tab=records")

@@ -97,10 +97,11 @@ impl World {
             .collect()
     }
 
-    /// Whether a replica is at rest, so that it needs no ticks.
-    pub(super) fn rests(&self, node: NodeId, id: ReplicaId) -> bool {
+    /// Whether a replica is quiescent, so that it needs no ticks.
+    pub(super) fn is_quiescent(&self, node: NodeId, id: ReplicaId) -> bool {
         let slots = self.machines[node].broker.as_ref().map(|broker| &broker.slots);
-        matches!(slots.and_then(|slots| slots.get(&id)), Some(Slot::Open(live)) if live.replica.rests() > 0)
+        let slot = slots.and_then(|slots| slots.get(&id));
+        matches!(slot, Some(Slot::Open(live)) if live.replica.skippable_ticks() > 0)
     }
 
     /// How many living replicas of its group have a higher priority.

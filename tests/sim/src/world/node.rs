@@ -154,8 +154,8 @@ impl World {
                     replica.tick(|peer| away.contains(&peer), output);
                 }
             });
-            if !away.is_empty() && self.rests(node, id) {
-                self.coverage.hit("rested without a node");
+            if !away.is_empty() && self.is_quiescent(node, id) {
+                self.coverage.hit("was quiescent without a node");
             }
         }
         self.count_in_sync(node);

@@ -1,4 +1,4 @@
-//! Two SQL pipelines with workers that sometimes fail, with the rights of an ordinary user.
+//! Two SQL pipelines with workers that sometimes fail, with the permissions of an ordinary user.
 //!
 //! The first worker keeps a token for each key, and draws a new one for every event that it sees. Each result
 //! has the token before it and its own. A result that counts twice, or without its state, breaks the chain.

@@ -31,7 +31,7 @@ use super::site::Site;
 use crate::harness::{Clients, Tested};
 
 /// The time between two requests of a client. The rates are low, because faults find more than load does,
-/// and because saturated processors stall workloads by themselves.
+/// and because saturated CPUs stall workloads by themselves.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Running clients, and the history of what the cluster has promised them.

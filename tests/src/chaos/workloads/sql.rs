@@ -1,6 +1,6 @@
-//! Two SQL pipelines, with the rights of an ordinary user: one copies a topic, and one sums it into a table,
-//! which every audit rebuilds. Each record is copied once, and every row that the table ever has is the sum
-//! of a beginning of its partition. Every third audit also lets the pipelines exhaust their quotas.
+//! Two SQL pipelines, with the permissions of an ordinary user: one copies a topic, and one sums it into a
+//! table, which every audit rebuilds. Each record is copied once, and every row that the table ever has is
+//! the sum of a beginning of its partition. Every third audit also lets the pipelines exhaust their quotas.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};

@@ -12,7 +12,7 @@ mod disasters;
 const HEAVY: [&str; 2] = ["pipeline", "tables"];
 
 pub(super) fn add(suite: &mut Suite) {
-    // They check for progress, which nodes cannot make on saturated processors. Without optimization, all
+    // They check for progress, which nodes cannot make on saturated CPUs. Without optimization, all
     // workloads together saturate two slow cores.
     suite.add(clients_and_sql_survive_faults_and_an_operator).exclusive();
     suite.add(rust_pipelines_and_tables_survive_faults_and_an_operator).exclusive();

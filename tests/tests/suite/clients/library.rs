@@ -3,9 +3,9 @@
 //! All programs take the same arguments, whatever their language: `exchange BOOTSTRAP`, `transactions
 //! BOOTSTRAP`, `member BOOTSTRAP GROUP TOPIC default|range|consumer old|new`, `describe BOOTSTRAP GROUP
 //! TOPIC` and `delete BOOTSTRAP GROUP TOPIC`. With `CLIENT_LOGIN="MECHANISM USER PASSWORD AUTHORITY"` they
-//! use TLS and log in; the authority is a PEM file. With the mechanism `SSL`, the password is a PEM file with
-//! the client's certificate and key. They print `ok NAME` for every successful run or call, and exit with a
-//! nonzero status at the first failure. A member prints what it owns and reads.
+//! use TLS and log in; `AUTHORITY` is the CA's PEM file. With the mechanism `SSL`, the password is a PEM file
+//! with the client's certificate and key. They print `ok NAME` for every successful run or call, and exit
+//! with a nonzero status at the first failure. A member prints what it owns and reads.
 
 use std::process::Command;
 use std::time::Duration;

@@ -158,7 +158,7 @@ fn add_user(kafka: &mut RawClient, name: &str) -> Tested {
 }
 
 /// Both clusters must have the same ACLs and quotas for a user.
-fn check_rights(source: &str, target: &str, user: &str) -> Tested {
+fn check_permissions(source: &str, target: &str, user: &str) -> Tested {
     for command in ["acl list", "quota list"] {
         let lines = |bootstrap| -> Tested<BTreeSet<Vec<String>>> {
             let printed = on(bootstrap, command)?.replace("0:0:0:0:0:0:0:", "::");
@@ -204,7 +204,7 @@ pub(crate) fn three_libraries_move_from_apache_kafka_and_back(broker: &Broker) -
     consumers.stop()?;
     following.stop()?;
     let printed = finish(broker, from, &topic)?;
-    check_rights(kafka.bootstrap(), broker.bootstrap(), &topic)?;
+    check_permissions(kafka.bootstrap(), broker.bootstrap(), &topic)?;
     let users = format!("users that need a password in {}: {topic}\n", broker.bootstrap());
     assert!(printed.contains(&users), "{printed}");
     // The next run learns from the target what this one has created.
@@ -214,7 +214,7 @@ pub(crate) fn three_libraries_move_from_apache_kafka_and_back(broker: &Broker) -
     // Kafka's broker learns of changes after it has acknowledged them.
     eventually("Kafka shows the new quota", || Ok(on(kafka.bootstrap(), "quota list")? != before))?;
     finish(broker, from, &topic)?;
-    check_rights(kafka.bootstrap(), broker.bootstrap(), &topic)?;
+    check_permissions(kafka.bootstrap(), broker.bootstrap(), &topic)?;
 
     consumers.start(broker.bootstrap())?;
     write(broker.bootstrap(), &topic, 800..1200)?;
@@ -225,7 +225,7 @@ pub(crate) fn three_libraries_move_from_apache_kafka_and_back(broker: &Broker) -
     on(broker.bootstrap(), &format!("acl deny User:{topic} write --topic {topic} --host ::2"))?;
     on(broker.bootstrap(), &format!("quota set --user {topic} request_percentage=12.5"))?;
     finish(broker, to, &topic)?;
-    check_rights(broker.bootstrap(), kafka.bootstrap(), &topic)?;
+    check_permissions(broker.bootstrap(), kafka.bootstrap(), &topic)?;
     // Kafka would not match another spelling.
     assert!(on(kafka.bootstrap(), "acl list")?.contains("from 0:0:0:0:0:0:0:2"));
     consumers.start(kafka.bootstrap())?;

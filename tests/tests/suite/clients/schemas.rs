@@ -86,7 +86,8 @@ pub(super) fn serializers_read_each_other_on_three_secured_nodes() -> Tested {
     Ok(())
 }
 
-/// Three nodes with TLS on all listeners of clients, the topics, and a user with only the rights it needs.
+/// Three nodes with TLS on all listeners of clients, the topics, and a user with only the permissions it
+/// needs.
 fn secured_cluster(keys: &Path) -> Tested<Cluster> {
     // Before the nodes start at the same time.
     Setup::prepare(keys)?;
@@ -106,7 +107,7 @@ fn secured_cluster(keys: &Path) -> Tested<Cluster> {
     };
     let first = &addresses[0].plain;
     run(first, &format!("user add {USER}"))?;
-    let allow = |right: &str| run(first, &format!("acl allow User:{USER} {right}"));
+    let allow = |permission: &str| run(first, &format!("acl allow User:{USER} {permission}"));
     allow("read --group *")?;
     allow("read,write --subject shop/*")?;
     for topic in TOPICS {
@@ -118,7 +119,7 @@ fn secured_cluster(keys: &Path) -> Tested<Cluster> {
         let request = requests::create_topic_request(topic, 1, &configs);
         assert_eq!(RawClient::connect(first)?.call(7, &request)?.topics[0].error_code, 0);
     }
-    // A node that knows the last topic also knows the user and the rights.
+    // A node that knows the last topic also knows the user and the permissions.
     for Addresses { plain, .. } in &addresses {
         for topic in TOPICS {
             requests::await_elected(&mut RawClient::connect(plain)?, topic)?;

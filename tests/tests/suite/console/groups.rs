@@ -117,8 +117,12 @@ fn reset_is_rejected_if_invalid_or_outdated(console: &Console) -> Tested {
         assert_eq!(admin.request(&path)?.json()?["field"], field, "{form}");
     }
     let change = plan(&admin, &group, "to=earliest")?;
-    for right in [format!("read --group {group}"), format!("read --topic {topic}")] {
-        assert_eq!(console.guest(&[&right])?.refusal("reset-offsets", &change)?.0, 403, "{right}");
+    for permission in [format!("read --group {group}"), format!("read --topic {topic}")] {
+        assert_eq!(
+            console.guest(&[&permission])?.refusal("reset-offsets", &change)?.0,
+            403,
+            "{permission}"
+        );
     }
     let mut forged = change.clone();
     forged["offsets"][0]["after"] = json!(11);

@@ -84,12 +84,13 @@ impl Console {
         Ok(self.visitor(name, password))
     }
 
-    /// A new user with only these rights, each in the words of `vltava acl allow`: `read --topic orders`.
-    fn guest(&self, rights: &[&str]) -> Tested<Visitor> {
+    /// A new user with only these permissions, each in the words of `vltava acl allow`:
+    /// `read --topic orders`.
+    fn guest(&self, permissions: &[&str]) -> Tested<Visitor> {
         let name = requests::unique("guest");
         self.vltava(&format!("user add {name}"))?;
-        for right in rights {
-            self.vltava(&format!("acl allow User:{name} {right}"))?;
+        for permission in permissions {
+            self.vltava(&format!("acl allow User:{name} {permission}"))?;
         }
         Ok(self.visitor(&name, PASSWORD))
     }
@@ -99,7 +100,7 @@ impl Console {
         Visitor { name: name.to_owned(), sql }
     }
 
-    /// Runs `vltava ARGUMENTS` in a shell, with all rights, and returns its output. It must succeed.
+    /// Runs `vltava ARGUMENTS` in a shell, with all permissions, and returns its output. It must succeed.
     fn vltava(&self, arguments: &str) -> Tested<String> {
         let bootstrap = self.broker.bootstrap();
         shell(&format!("VLTAVA_BOOTSTRAP={bootstrap} vltava {arguments}"))

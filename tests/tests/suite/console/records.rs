@@ -81,8 +81,8 @@ fn following_shows_or_reports_every_offset(console: &Console) -> Tested {
 fn cursor_ends_with_its_topic_and_its_permission(console: &Console) -> Tested {
     let (mut client, topic) = create(console)?;
     write(&mut client, &topic, 0, &RawBatch::of(1, now_ms()))?;
-    let (right, path) = (format!("read --topic {topic}"), format!("topics/{topic}/records"));
-    let guest = console.guest(&[&right])?;
+    let (permission, path) = (format!("read --topic {topic}"), format!("topics/{topic}/records"));
+    let guest = console.guest(&[&permission])?;
     let follow = next(&topic, &guest.get(&path)?, "follow");
     for (query, field) in
         [("partition=1", "partition"), ("offset=-1", "offset"), ("text=/(/", "text")]
@@ -95,7 +95,7 @@ fn cursor_ends_with_its_topic_and_its_permission(console: &Console) -> Tested {
     console.vltava(&format!("topic create {topic}"))?;
     assert_eq!(guest.request(&follow)?.status, 409, "its offsets belong to the old topic");
     let follow = next(&topic, &guest.get(&path)?, "follow");
-    console.vltava(&format!("acl remove User:{} {right}", guest.name))?;
+    console.vltava(&format!("acl remove User:{} {permission}", guest.name))?;
     for path in [follow, format!("{path}/0/0")] {
         assert_eq!(guest.request(&path)?.status, 403, "{path}");
     }

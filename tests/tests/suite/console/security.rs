@@ -215,7 +215,9 @@ fn quota_changes_equal_their_commands(console: &Console) -> Tested {
 
 fn security_pages_and_changes_need_their_permissions(console: &Console) -> Tested {
     let guest = console.guest(&[])?;
-    let grant = |right| console.vltava(&format!("acl allow User:{} {right} --cluster", guest.name));
+    let grant = |permission| {
+        console.vltava(&format!("acl allow User:{} {permission} --cluster", guest.name))
+    };
     let statuses = || {
         let pages = ["users", "acls", "quotas"].into_iter();
         pages.map(|page| Ok(guest.request(page)?.status)).collect::<Tested<Vec<_>>>()
@@ -241,11 +243,11 @@ fn security_pages_and_changes_need_their_permissions(console: &Console) -> Teste
         ("alter", "acls", "delete-acl", json!({ "rule": rows(&guest, "acls", &guest.name)?[0] })),
     ];
     for changes in changes.chunk_by(|a, b| a.0 == b.0) {
-        for has_right in [false, true] {
+        for has_permission in [false, true] {
             for (_, page, kind, change) in changes {
                 let status = guest.post(kind, &json!({ "change": change }))?.status;
-                assert_eq!(status != 403, has_right, "{kind}: {status}");
-                assert_eq!(guest.get(page)?["may_change"], has_right, "{page}");
+                assert_eq!(status != 403, has_permission, "{kind}: {status}");
+                assert_eq!(guest.get(page)?["may_change"], has_permission, "{page}");
             }
             grant(changes[0].0)?;
         }

@@ -122,8 +122,9 @@ fn topic_with_many_groups_lists_the_late_ones(console: &Console) -> Tested {
     for group in &groups {
         commit(&console.broker, group, &topic, i64::from(*group != groups[51]))?;
     }
-    let rights = [format!("describe --topic {topic}"), format!("describe --group {}", groups[50])];
-    let guest = console.guest(&rights.each_ref().map(String::as_str))?;
+    let permissions =
+        [format!("describe --topic {topic}"), format!("describe --group {}", groups[50])];
+    let guest = console.guest(&permissions.each_ref().map(String::as_str))?;
     for (visitor, listed, more) in [(console.admin()?, &groups[51], 2), (guest, &groups[50], 0)] {
         let page = until("the group is listed", || {
             let page = visitor.get(&format!("topics/{topic}"))?;

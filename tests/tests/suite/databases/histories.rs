@@ -434,7 +434,7 @@ pub(crate) fn silent_server_blocks_no_other_task(case: &Case<'_>) -> Tested {
     Ok(())
 }
 
-/// Who asks for encryption gets it, from a server that his authority knows, or nothing.
+/// A sink that asks for encryption connects only with TLS, to a server that its CA has certified.
 pub(crate) fn tls_verifies_the_server(case: &Case<'_>) -> Tested {
     case.prepare()?;
     let at = |authority: &Path| {

@@ -103,7 +103,7 @@ impl Server {
         Ok(server)
     }
 
-    /// Makes an authority, and a certificate of it for this server.
+    /// Creates a CA, and a certificate from it for this server.
     fn certify(&self) {
         let authority = KeyPair::generate().unwrap();
         let mut named = CertificateParams::new(Vec::new()).unwrap();
@@ -122,7 +122,7 @@ impl Server {
         }
     }
 
-    /// The file with the authority that its certificate is of.
+    /// The file with the CA that issued its certificate.
     pub(crate) fn authority(&self) -> PathBuf {
         self.path("authority")
     }

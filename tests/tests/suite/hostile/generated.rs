@@ -1,9 +1,9 @@
 //! Hostile requests of every API, generated from the schemas: each list repeated, each string long, nested or
 //! full of control characters, and each number at its ends.
 //!
-//! They are variants of the valid calls in [`rights`], and of invented requests in the oldest and the newest
-//! version that is served. Each request must stay within the bounds below, and the log must have no panic and
-//! no unescaped text of a client. A new API needs a row in `tests/fuzz/served.rs`.
+//! They are variants of the valid calls in [`permissions`], and of invented requests in the oldest and the
+//! newest version that is served. Each request must stay within the bounds below, and the log must have no
+//! panic and no unescaped text of a client. A new API needs a row in `tests/fuzz/served.rs`.
 //!
 //! The variants with thousands of entries take most of the time. The longest form of each list is sent for
 //! the first example of every API, and a seeded sample of the others. `VLTAVA_TEST_SCALE=10` sends all, and
@@ -30,12 +30,12 @@ use super::costs;
 use crate::suite::BINARY;
 use crate::suite::security::permissions;
 
-/// The most processor time for a request, and for each entry of a repeated list, in a build without
+/// The most CPU time for a request, and for each entry of a repeated list, in a build without
 /// optimization. It stands for the work, which cannot be counted from outside of a process. An audit event
 /// for each entry takes two thirds of it on a slow core. Comparing each entry of the longest list with all
 /// others takes more than all of it.
-const PROCESSOR_TIME_MAX: Duration = Duration::from_secs(5);
-const PROCESSOR_TIME_PER_ENTRY_MAX: Duration = Duration::from_micros(100);
+const CPU_TIME_MAX: Duration = Duration::from_secs(5);
+const CPU_TIME_PER_ENTRY_MAX: Duration = Duration::from_micros(100);
 /// The most that one request may add to the broker's memory at any time.
 const MEMORY_BYTES_MAX: u64 = 128 << 20;
 /// A request that repeats an entry may get the state that it names once, and a multiple of its own size.
@@ -230,7 +230,7 @@ fn check_bounds(
     let memory = broker.take_peak_bytes()?.unwrap_or(0).saturating_sub(resident.unwrap_or(0));
     let is_amplified =
         request.repeats == FEW && answered > STATE_BYTES_MAX + AMPLIFICATION_MAX * asked;
-    let time_max = PROCESSOR_TIME_MAX + PROCESSOR_TIME_PER_ENTRY_MAX * request.repeats as u32;
+    let time_max = CPU_TIME_MAX + CPU_TIME_PER_ENTRY_MAX * request.repeats as u32;
     if time > time_max || memory > MEMORY_BYTES_MAX || is_amplified {
         return Err(format!(
             "{asked} bytes cost {time:?}, {memory} of memory, {answered} of response"

@@ -43,7 +43,7 @@ pub(crate) fn settings_of(broker: &Broker, user: &str, password: &str) -> Tested
     Ok(settings.replace(login, &own))
 }
 
-/// The mirror's user gets the documented rights on the source, one after the other.
+/// The mirror's user gets the documented permissions on the source, one after the other.
 pub(crate) fn mirror_reports_groups_that_it_may_not_list(source: &Broker) -> Tested {
     let target = Broker::start(BrokerOptions::new(BINARY))?;
     let [user, topic, group] = ["ada", "orders", "shop"].map(requests::unique);
@@ -137,7 +137,7 @@ pub(crate) fn commands_manage_users_and_acls(broker: &Broker) -> Tested {
     std::fs::write(&own_settings, settings_of(broker, &user, PASSWORD)?)?;
     let own_settings = own_settings.display().to_string();
 
-    // The refusal in the log has the command that grants the right.
+    // The refusal in the log has the command that grants the permission.
     let describe = format!("topic describe {topic}");
     assert!(!run_as(broker, &own_settings, &describe)?.status.success());
     let grant = format!("acl allow User:{user} describe --topic {topic}");

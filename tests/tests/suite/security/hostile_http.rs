@@ -1,4 +1,4 @@
-//! Hostile requests to every HTTP route, by a user with no right or with one.
+//! Hostile requests to every HTTP route, by a user with no permission or with one.
 //!
 //! Each part of a request is in turn long, deeply nested, and full of control characters. No response may be
 //! a server error, be much larger than its request, or contain what the user may not see. A foreign web
@@ -255,9 +255,9 @@ const REGISTRY_ROUTES: &[Route] = &[
     (Rest, "DELETE /subjects/{subject}/versions/{version}", "", ""),
 ];
 
-/// The value of the record that needs the right to read.
+/// The value of the record that needs the permission to read.
 const VALUE: &str = "value-0";
-/// The title of the topic's schema, which needs the right to read or write.
+/// The title of the topic's schema, which needs the permission to read or write.
 const TITLE: &str = "title-0";
 /// A response may be this much larger than its request.
 const RESPONSE_BYTES_MAX: usize = 32 << 10;
@@ -409,7 +409,7 @@ fn hostile_http_requests_get_small_responses_without_secrets() -> Tested {
         routes.iter().map(|route| (route.0, scene.requests(route))).collect()
     };
     let (all, registry) = (requests(ROUTES), requests(REGISTRY_ROUTES));
-    for (right, visible) in [
+    for (permission, visible) in [
         (None, &[][..]),
         (Some((GROUP, group, DESCRIBE)), &[group.as_str()]),
         (Some((TOPIC, topic, READ)), &[topic, VALUE, TITLE]),
@@ -417,22 +417,22 @@ fn hostile_http_requests_get_small_responses_without_secrets() -> Tested {
         (Some((CLUSTER, &cluster, ALTER)), &[]),
     ] {
         rules.clear()?;
-        if let Some((resource, name, operation)) = right {
+        if let Some((resource, name, operation)) = permission {
             rules.allow_on(resource, name, operation)?;
         }
         let mut unseen = visible.to_vec();
-        // The right to change workers also shows the whole cluster on the other pages.
-        let is_admin = right.is_some_and(|(resource, ..)| resource == CLUSTER);
+        // The permission to change workers also shows the whole cluster on the other pages.
+        let is_admin = permission.is_some_and(|(resource, ..)| resource == CLUSTER);
         let is_sent = |(line, _): &&(String, String)| {
             !is_admin || line.contains(" /workers") || line.contains(" /backup")
         };
-        // To the registry, the right to write a topic is the same as that to read it.
-        let registry = registry.iter().filter(|_| right.is_none_or(|(.., it)| it == READ));
+        // To the registry, the permission to write a topic is the same as that to read it.
+        let registry = registry.iter().filter(|_| permission.is_none_or(|(.., it)| it == READ));
         for (listener, requests) in all.iter().chain(registry) {
             let address = if *listener == Admin { broker.admin() } else { broker.http()? };
             for (line, body) in requests.iter().filter(is_sent) {
                 let text = harmless_response(address, line, &headers, body)?;
-                let what = format!("{line:.200} {body:.80} with {right:?}: {text:.2000}");
+                let what = format!("{line:.200} {body:.80} with {permission:?}: {text:.2000}");
                 // A response may repeat its request.
                 let is_new = |it: &&str| !line.contains(it) && !body.contains(it);
                 let secrets = [topic, group, VALUE, TITLE].into_iter().filter(is_new);
@@ -442,9 +442,9 @@ fn hostile_http_requests_get_small_responses_without_secrets() -> Tested {
                 }
             }
         }
-        assert!(unseen.is_empty(), "no response shows {unseen:?} with {right:?}");
+        assert!(unseen.is_empty(), "no response shows {unseen:?} with {permission:?}");
     }
-    // Only with all rights do requests reach the code that changes the registry, or starts a restore.
+    // Only with all permissions do requests reach the code that changes the registry, or starts a restore.
     let changes = registry.iter().flat_map(|(_, all)| all).filter(|it| !it.0.starts_with("GET"));
     for (line, body) in changes {
         harmless_response(broker.http()?, line, &[], body)?;

@@ -1,5 +1,5 @@
-//! A right to one thing gives no access to another: not through an internal topic, a dead letter topic, a
-//! similar name or a finding.
+//! A permission on one thing gives no access to another: not through an internal topic, a dead letter topic,
+//! a similar name or a finding.
 
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
@@ -111,7 +111,7 @@ fn permission_on_all_topics_does_not_change_internal_ones(broker: &Broker) -> Te
     };
     assert_eq!(change()?, [31; 4]);
     rules.allow(CLUSTER, ALTER)?;
-    // No right allows the retention or the partitions, with which a pipeline would lose its state.
+    // No permission allows the retention or the partitions, with which a pipeline would lose its state.
     assert_eq!(change()?, [44, 40, 17, 0]);
     sql.run("DROP PIPELINE guarded")?;
     Ok(())

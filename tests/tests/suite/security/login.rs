@@ -144,7 +144,7 @@ pub(crate) fn deleted_user_is_disconnected(broker: &Broker) -> Tested {
     Ok(())
 }
 
-/// A real client is refused with a wrong password, and without the right to write.
+/// A real client is refused with a wrong password, and without the permission to write.
 pub(crate) fn librdkafka_writes_only_after_login_and_grant(broker: &Broker) -> Tested {
     const DEADLINE: Duration = Duration::from_mins(1);
     let user = new_user(broker)?;
@@ -171,8 +171,8 @@ pub(crate) fn librdkafka_writes_only_after_login_and_grant(broker: &Broker) -> T
         producer.flush(DEADLINE)?;
         Tested::Ok(requests::list_offsets(&mut super_user, 7, &topic, -1)?.offset)
     };
-    assert_eq!(write()?, 0, "without the right");
+    assert_eq!(write()?, 0, "without the permission");
     Rules::of(broker, &user)?.allow(TOPIC, WRITE)?;
-    assert_eq!(write()?, 1, "with the right");
+    assert_eq!(write()?, 1, "with the permission");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The same users and rights over HTTP: the pages of operators, the console, and records.
+//! The same users and permissions over HTTP: the pages of operators, the console, and records.
 
 use std::process::Command;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::suite::BINARY;
 /// How long the browser may take.
 const BROWSER_DEADLINE: Duration = Duration::from_mins(3);
 
-/// A request, the right that it needs, and the status without and with it.
+/// A request, the permission that it needs, and the status without and with it.
 type Case = (Listener, &'static str, (i8, i8), u16, u16);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,7 +36,7 @@ pub(super) enum Listener {
 
 const CASES: &[Case] = &[
     (Listener::Admin, "GET /metrics", (CLUSTER, DESCRIBE), 403, 200),
-    // With the right, there is no such pipeline.
+    // With the permission, there is no such pipeline.
     (Listener::Admin, "GET /pipelines/NAME", (GROUP, DESCRIBE), 403, 404),
     (Listener::Admin, "GET /pipelines/NAME/explain", (GROUP, DESCRIBE), 403, 404),
     (Listener::Admin, "GET /pipelines/NAME/stores/s", (GROUP, READ), 403, 404),
@@ -57,14 +57,14 @@ const CASES: &[Case] = &[
         404,
         200,
     ),
-    // With the right, there is no such subject.
+    // With the permission, there is no such subject.
     (Listener::Admin, "GET /console/api/schema?subject=NAME-value", (TOPIC, READ), 403, 404),
     (Listener::Admin, "GET /console/api/users", (CLUSTER, DESCRIBE), 403, 200),
     (Listener::Admin, "GET /console/api/acls", (CLUSTER, DESCRIBE), 403, 200),
     (Listener::Admin, "GET /console/api/quotas", (CLUSTER, DESCRIBE_CONFIGS), 403, 200),
     // There is no such pipeline; the test in `pipelines` has one.
     (Listener::Admin, "GET /console/api/pipelines/NAME", (GROUP, DESCRIBE), 404, 404),
-    // With the right, the form is checked.
+    // With the permission, the form is checked.
     (Listener::Admin, "GET /console/api/groups/NAME/reset?to=never", (GROUP, READ), 403, 400),
     (
         Listener::Admin,
@@ -80,8 +80,8 @@ const CASES: &[Case] = &[
     (Listener::Rest, "POST /topics/NAME/partitions/0", (TOPIC, WRITE), 404, 200),
 ];
 
-/// A page that omits what a user may not see, a right, and a text that it has only with that right. Without
-/// rights, none has `NAME`.
+/// A page that omits what a user may not see, a permission, and a text that it has only with that permission.
+/// Without permissions, none has `NAME`.
 type Filtered = (&'static str, (i8, i8), Option<&'static str>);
 
 const FILTERED: &[Filtered] = &[
@@ -148,9 +148,9 @@ pub(crate) fn every_page_needs_its_permissions(broker: &Broker) -> Tested {
         };
         rules.clear()?;
         check(status(&wrong), 401, "with a wrong password")?;
-        check(status(&right), without, "without rights")?;
+        check(status(&right), without, "without permissions")?;
         rules.allow(resource, operation)?;
-        check(status(&right), with, "with its right")?;
+        check(status(&right), with, "with its permission")?;
     }
     for (line, (resource, operation), text) in FILTERED.iter().copied() {
         let line = line.replace("NAME", &name);
@@ -165,7 +165,7 @@ pub(crate) fn every_page_needs_its_permissions(broker: &Broker) -> Tested {
             assert!(with.body.contains(&text), "{line}: {}", with.body);
         }
     }
-    // A registration without a text returns the latest schema, so it needs both rights.
+    // A registration without a text returns the latest schema, so it needs both permissions.
     rules.clear()?;
     for (operation, status) in [(WRITE, 403), (READ, 422)] {
         rules.allow(TOPIC, operation)?;
@@ -189,7 +189,7 @@ pub(crate) fn every_page_needs_its_permissions(broker: &Broker) -> Tested {
     Ok(())
 }
 
-/// A button of the console needs the right that the same change needs from a Kafka client.
+/// A button of the console needs the permission that the same change needs from a Kafka client.
 pub(crate) fn console_action_needs_its_permission(broker: &Broker) -> Tested {
     let user = new_user(broker)?;
     let mut super_user = RawClient::connect(broker.bootstrap())?;

@@ -21,14 +21,14 @@ mod modern;
 pub(super) mod streams;
 mod transactions;
 
-/// A right: resource type, operation, and the error code without it.
-type Right = (i8, i8, i16);
+/// A permission: resource type, operation, and the error code without it.
+type Permission = (i8, i8, i16);
 
 /// One API.
 struct Row {
     key: i16,
     /// All of them.
-    needs: &'static [Right],
+    needs: &'static [Permission],
     /// Calls it for a topic and a group of this name, and returns all error codes.
     call: fn(&mut RawClient, &str) -> Tested<Vec<i16>>,
 }
@@ -176,11 +176,11 @@ pub(crate) fn record_calls(
 /// Needs one of two permissions, so denying only one of them does not reject the request.
 const WRITE_TXN_MARKERS: i16 = 27;
 
-/// No right, all of them, and all but one.
+/// No permission, all of them, and all but one.
 pub(crate) fn every_api_needs_its_permissions(broker: &Broker) -> Tested {
     let user = new_user(broker)?;
     let mut super_user = RawClient::connect(broker.bootstrap())?;
-    let name = requests::create_topic(&mut super_user, "rights", 1, &[])?;
+    let name = requests::create_topic(&mut super_user, "permissions", 1, &[])?;
     new_group(broker.bootstrap(), &name)?;
     let advertised: BTreeSet<i16> = requests::advertised(&mut super_user)?.into_keys().collect();
     let known = calls::ROWS.iter().map(|row| row.key).chain(FOR_EVERYBODY).collect();
@@ -207,7 +207,7 @@ pub(crate) fn every_api_needs_its_permissions(broker: &Broker) -> Tested {
         call("all permissions that it needs", None)?;
         for (resource, operation, refusal) in row.needs {
             rules.clear()?;
-            row.needs.iter().try_for_each(|right| rules.allow(right.0, ALL))?;
+            row.needs.iter().try_for_each(|permission| rules.allow(permission.0, ALL))?;
             call("more permissions than it needs", None)?;
             if row.key == WRITE_TXN_MARKERS {
                 continue;

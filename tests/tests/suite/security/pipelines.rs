@@ -1,4 +1,4 @@
-//! A user with rights on one pipeline and its topics sees and queries it, and nothing else.
+//! A user with permissions on one pipeline and its topics sees and queries it, and nothing else.
 
 use serde_json::Value;
 use vltava_tests::harness::broker::Addresses;
@@ -46,19 +46,19 @@ pub(super) fn user_sees_and_queries_only_own_pipelines() -> Tested {
     assert_eq!(get(&format!("/pipelines/{COUNTS}"))?.status, 200);
     eventually("the console shows the pipeline", || Ok(in_console()? == (true, 200)))?;
 
-    // The story of the record has only that pipeline, and its output only with the right to read it.
-    let story = || -> Tested<String> {
-        let story =
+    // The trace of the record has only that pipeline, and its output only with the permission to read it.
+    let trace = || -> Tested<String> {
+        let trace =
             get(&format!("/console/api/record?topic={NUMBERS}&partition=0&offset=0"))?.json()?;
-        assert_eq!(story["pipelines"].as_array().map(Vec::len), Some(1), "{story}");
-        Ok(story["pipelines"][0].to_string())
+        assert_eq!(trace["pipelines"].as_array().map(Vec::len), Some(1), "{trace}");
+        Ok(trace["pipelines"][0].to_string())
     };
-    eventually("the output is hidden", || Ok(story()?.contains("a topic that you may not see")))?;
-    assert!(!story()?.contains(COUNTED));
+    eventually("the output is hidden", || Ok(trace()?.contains("a topic that you may not see")))?;
+    assert!(!trace()?.contains(COUNTED));
     rules.allow_on(TOPIC, COUNTED, READ)?;
     eventually(
         "the output is shown",
-        || Ok(story()?.contains(&format!(r#""topic":"{COUNTED}""#))),
+        || Ok(trace()?.contains(&format!(r#""topic":"{COUNTED}""#))),
     )?;
 
     // The statistics certainly have the pipeline now.

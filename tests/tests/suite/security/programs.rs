@@ -1,4 +1,4 @@
-//! Kafka Streams, Kafka Connect and an old Java client, each with a login and the rights that Kafka's
+//! Kafka Streams, Kafka Connect and an old Java client, each with a login and the permissions that Kafka's
 //! documentation names. They work with these, and fail with Kafka's error if one is missing.
 
 use std::fmt::Write;
@@ -17,19 +17,19 @@ use super::commands::{run_as_admin, settings_of};
 
 const DEADLINE: Duration = Duration::from_mins(3);
 
-/// A right as `vltava acl allow` takes it, and what a program prints without it.
-type Right = (String, String);
+/// A permission as `vltava acl allow` takes it, and what a program prints without it.
+type Permission = (String, String);
 
-/// Creates a user with these rights, and a file with the settings of its clients.
+/// Creates a user with these permissions, and a file with the settings of its clients.
 fn user_with<'a>(
     broker: &Broker,
     directory: &Path,
-    rights: impl Iterator<Item = &'a Right>,
+    permissions: impl Iterator<Item = &'a Permission>,
 ) -> Tested<String> {
     let user = requests::unique("program");
     run_as_admin(broker, &format!("user add {user}"))?;
-    for (right, _) in rights {
-        run_as_admin(broker, &format!("acl allow User:{user} {right}"))?;
+    for (permission, _) in permissions {
+        run_as_admin(broker, &format!("acl allow User:{user} {permission}"))?;
     }
     write(&directory.join(user.clone()), &settings_of(broker, &user, PASSWORD)?)
 }
@@ -40,16 +40,16 @@ fn write(path: &Path, text: &str) -> Tested<String> {
     Ok(path.display().to_string())
 }
 
-/// Runs a program without each of the rights, and then with all.
+/// Runs a program without each of the permissions, and then with all.
 fn needs_exactly(
     broker: &Broker,
-    rights: &[Right],
+    permissions: &[Permission],
     program: impl Fn(&str) -> Tested<Command>,
     has_worked: impl Fn() -> Tested<bool>,
 ) -> Tested {
     let scratch = paths::fresh("program")?;
-    for missing in rights.iter().map(Some).chain([None]) {
-        let granted = rights.iter().filter(|right| Some(*right) != missing);
+    for missing in permissions.iter().map(Some).chain([None]) {
+        let granted = permissions.iter().filter(|permission| Some(*permission) != missing);
         let settings = user_with(broker, scratch.path(), granted)?;
         let log = scratch.path().join("log");
         #[allow(clippy::disallowed_methods, reason = "the program's output")]
@@ -76,7 +76,8 @@ fn needs_exactly(
     Ok(())
 }
 
-/// The docs of Kafka Streams ask for all rights to topics and groups that begin with the application's id.
+/// The docs of Kafka Streams ask for all permissions on topics and groups that begin with the application's
+/// id.
 pub(crate) fn kafka_streams_needs_its_permissions(broker: &Broker, protocol: &str) -> Tested {
     let java = toolchain::java()?;
     let mut client = RawClient::connect(broker.bootstrap())?;
@@ -94,7 +95,7 @@ pub(crate) fn kafka_streams_needs_its_permissions(broker: &Broker, protocol: &st
     } else {
         to_topic(&input)
     };
-    let rights = [
+    let permissions = [
         (format!("read --topic {input}"), to_input),
         (format!("write --topic {output}"), to_topic(&output)),
         (format!("all --topic {application}*"), "TopicAuthorizationException".to_owned()),
@@ -114,7 +115,7 @@ pub(crate) fn kafka_streams_needs_its_permissions(broker: &Broker, protocol: &st
         let mut client = RawClient::connect(broker.bootstrap())?;
         Ok(requests::list_offsets(&mut client, 7, &output, -1)?.offset > 0)
     };
-    needs_exactly(broker, &rights, program, has_worked)
+    needs_exactly(broker, &permissions, program, has_worked)
 }
 
 /// A worker copies lines from a file to a topic, and from there to another file.
@@ -134,7 +135,7 @@ pub(crate) fn kafka_connect_needs_its_permissions(broker: &Broker) -> Tested {
     let source = connector("source", "FileStreamSource", "from", "topic")?;
     let target = connector(&sink, "FileStreamSink", "to", "topics")?;
     let to_topic = format!("Not authorized to access topics: [{topic}]");
-    let rights = [
+    let permissions = [
         (format!("write --topic {topic}"), to_topic.clone()),
         (format!("read --topic {topic}"), to_topic),
         (
@@ -165,7 +166,7 @@ pub(crate) fn kafka_connect_needs_its_permissions(broker: &Broker) -> Tested {
     };
     let has_worked =
         || Ok(std::fs::read_to_string(file("to")).is_ok_and(|it| it.contains("one line")));
-    needs_exactly(broker, &rights, program, has_worked)
+    needs_exactly(broker, &permissions, program, has_worked)
 }
 
 /// The console tools of Kafka 2.8 log in with each mechanism, write and read.
@@ -174,9 +175,9 @@ pub(crate) fn old_java_client_logs_in(broker: &Broker) -> Tested {
     let scratch = paths::fresh("old-client")?;
     let topic =
         requests::create_topic(&mut RawClient::connect(broker.bootstrap())?, "old", 1, &[])?;
-    let rights = ["read --group old", "write --topic old", "read --topic old"];
-    let rights = rights.map(|right| (format!("{right}*"), String::new()));
-    let settings = user_with(broker, scratch.path(), rights.iter())?;
+    let permissions = ["read --group old", "write --topic old", "read --topic old"];
+    let permissions = permissions.map(|permission| (format!("{permission}*"), String::new()));
+    let settings = user_with(broker, scratch.path(), permissions.iter())?;
     let scram = std::fs::read_to_string(&settings)?;
     let run = |java: &Java, tool: &str, arguments: &str, input: &str| -> Tested<String> {
         let mut command = java.command(&format!("kafka.tools.{tool}"));

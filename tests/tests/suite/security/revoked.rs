@@ -1,4 +1,4 @@
-//! A request that waits or streams does not outlast its right or its login.
+//! A request that waits or streams does not outlast its permission or its login.
 
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::share_fetch_request::{FetchPartition, FetchTopic};

@@ -1,4 +1,5 @@
-//! The secret and the authority of a cluster change while it runs, and generated certificates fit.
+//! The secret and the certificate authority of a cluster change while it runs, and generated certificates
+//! fit.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

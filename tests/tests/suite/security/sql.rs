@@ -1,4 +1,4 @@
-//! `POST /sql` acts with the rights of its caller, and only for as long as it has them.
+//! `POST /sql` acts with the permissions of its caller, and only for as long as it has them.
 
 use serde_json::json;
 use vltava_tests::harness::http::request;
@@ -26,11 +26,11 @@ fn sql_query_needs_its_permission_and_ends_with_it(broker: &Broker) -> Tested {
     let mut produce =
         |value| requests::produce(admin, &topic, RawBatch::of_value(value, now_ms()).encode());
     let select = format!("SELECT a FROM \"{topic}\" EMIT CHANGES");
-    let right = format!("this needs the permission `read --topic {topic}`");
+    let permission = format!("this needs the permission `read --topic {topic}`");
 
     rules.allow_on(TOPIC, &topic, DESCRIBE)?;
     for sql in [&select, &format!("DESCRIBE \"{topic}\"")] {
-        assert_eq!(send(sql)?.read()?["error"]["help"], *right);
+        assert_eq!(send(sql)?.read()?["error"]["help"], *permission);
     }
     rules.allow_on(TOPIC, &topic, READ)?;
     let create = format!("CREATE PIPELINE copy AS INSERT INTO copied SELECT * FROM \"{topic}\"");
@@ -42,7 +42,7 @@ fn sql_query_needs_its_permission_and_ends_with_it(broker: &Broker) -> Tested {
     assert_eq!(lines.read()?["change"]["value"], json!({ "a": 1 }));
     rules.clear()?;
     produce(r#"{"a":2}"#)?;
-    assert_eq!(lines.read()?["error"]["help"], *right);
+    assert_eq!(lines.read()?["error"]["help"], *permission);
     Ok(())
 }
 

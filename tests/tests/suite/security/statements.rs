@@ -1,4 +1,4 @@
-//! A statement runs with the rights of its owner, for as long as the owner has them.
+//! A statement runs with the permissions of its owner, for as long as the owner has them.
 
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ use crate::suite::BINARY;
 
 const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
 
-/// A statement that copies a topic, with the rights that it needs, in the order in which they are asked for.
+/// A statement that copies a topic, with the permissions that it needs, in the order in which they are asked
+/// for.
 struct Copier {
     input: String,
     text: String,
@@ -35,7 +36,7 @@ impl Copier {
     }
 
     /// Each with the part of the error that names it.
-    fn rights(&self) -> [(String, i8, &str, i8); 8] {
+    fn permissions(&self) -> [(String, i8, &str, i8); 8] {
         let input = self.input.as_str();
         [
             ("alter-configs --group copier".to_owned(), GROUP, "copier", ALTER_CONFIGS),
@@ -77,7 +78,7 @@ pub(super) fn statement_runs_only_while_its_owner_has_the_permissions() -> Teste
     let (mut of_ada, mut of_bob) = (Rules::of(&broker, &ada)?, Rules::of(&broker, bob)?);
     let as_ada = Sql::at(broker.admin()).logged_in(&ada, PASSWORD);
     let as_bob = Sql::at(broker.admin()).with_token(&issuer.token(bob));
-    for (missing, resource, name, operation) in copier.rights() {
+    for (missing, resource, name, operation) in copier.permissions() {
         as_ada.refuse(&copier.text, &missing)?;
         of_ada.allow_on(resource, name, operation)?;
     }
@@ -100,7 +101,7 @@ pub(super) fn statement_runs_only_while_its_owner_has_the_permissions() -> Teste
     assert_eq!(copies(&broker)?, 1);
 
     of_ada.clear()?;
-    for (_, resource, name, operation) in copier.rights() {
+    for (_, resource, name, operation) in copier.permissions() {
         of_ada.allow_on(resource, name, operation)?;
     }
     eventually("it continues", || Ok(copies(&broker)? == 2))?;
@@ -111,7 +112,7 @@ pub(super) fn statement_runs_only_while_its_owner_has_the_permissions() -> Teste
     );
 
     delete_user(&broker, &ada)?;
-    for (_, resource, name, operation) in copier.rights() {
+    for (_, resource, name, operation) in copier.permissions() {
         of_bob.allow_on(resource, name, operation)?;
     }
     await_reason(&as_bob, "no longer exists")?;

@@ -145,7 +145,7 @@ fn start(has_default_limits: bool, memory_bytes: u64) -> Tested<Broker> {
     Ok(broker)
 }
 
-/// A user with a topic, and all rights to topics, groups and transactional ids.
+/// A user with a topic, and all permissions on topics, groups and transactional ids.
 fn new_tenant(broker: &Broker) -> Tested<Tenant> {
     let user = new_user(broker)?;
     let mut rules = Rules::of(broker, &user)?;

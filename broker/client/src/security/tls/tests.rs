@@ -103,7 +103,7 @@ fn certificates_of_private_clusters_are_accepted() {
 
 #[test]
 fn certificate_of_another_issuer_is_rejected() {
-    // It has the name of the true authority.
+    // It has the name of the true CA.
     let other = trusting("other-authority") + NO_NAME_CHECK;
     for settings in [&*other, NO_NAME_CHECK] {
         check(settings, broker("modern"), Err("certificate"));

@@ -39,7 +39,7 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Copies the set-aside records of one partition for one group.
 struct Copier {
-    /// Has the rights of the node. Only for the coordinator: it does not authorize a copy.
+    /// Has the permissions of the node. Only for the coordinator: it does not authorize a copy.
     access: Access,
     group: String,
     to: String,

@@ -195,8 +195,8 @@ impl<'a> ShareMember<'a> {
         ids.into_iter().map(target).collect()
     }
 
-    /// Checks the rights again after a wait. Fails without the right to the group, and gives an error to
-    /// each target whose topic may no longer be read. False if any target has an error.
+    /// Checks the permissions again after a wait. Fails without the permission on the group, and gives an
+    /// error to each target whose topic may no longer be read. False if any target has an error.
     pub(super) fn is_still_authorized(&self, targets: &mut [Target]) -> Result<bool, ErrorCode> {
         self.cx.group(Operation::Read, &self.key.0)?;
         let mut is_authorized = targets.iter().all(|it| it.partition.is_ok());

@@ -191,7 +191,7 @@ fn other_resources_exist_as_long_as_something_is_set() {
     assert!(image.resource_configs.is_empty());
 }
 
-/// Otherwise a user could have records copied with the rights of one who has only chosen the topic.
+/// Otherwise a user could have records copied with the permissions of one who has only chosen the topic.
 #[test]
 fn setting_the_content_of_dead_letters_changes_their_owner() {
     let caller = "User:ada 127.0.0.1";

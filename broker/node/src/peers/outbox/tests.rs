@@ -17,7 +17,7 @@ fn chunk(to: u64, bytes: usize) -> PeerMessage {
 }
 
 fn notification(to: u64, term: u64) -> PeerMessage {
-    let body = PeerBody::Heartbeat { commit: LogIndex(1), rests: false };
+    let body = PeerBody::Heartbeat { commit: LogIndex(1), is_quiescent: false };
     PeerMessage { from: ReplicaId(1), to: ReplicaId(to), term, body }
 }
 

@@ -66,7 +66,7 @@ pub(super) fn from_raft(mut message: Message, durability: Durability) -> Option<
             hint_term: message.log_term,
             commit,
         },
-        MessageType::MsgHeartbeat => PeerBody::Heartbeat { commit, rests: false },
+        MessageType::MsgHeartbeat => PeerBody::Heartbeat { commit, is_quiescent: false },
         MessageType::MsgHeartbeatResponse => PeerBody::HeartbeatResponse { commit },
         MessageType::MsgTimeoutNow => PeerBody::TimeoutNow,
         MessageType::MsgSnapshot => {

@@ -69,7 +69,7 @@ struct GroupPage<'a> {
     processes_total: usize,
     rebalances: &'a [RebalanceReport],
     findings: Vec<&'a ShownFinding>,
-    /// Whether the user may reset and redrive it, given the right to read its topics.
+    /// Whether the user may reset and redrive it, given the permission to read its topics.
     may_reset: bool,
     may_delete: bool,
     list: Option<List<'a>>,

@@ -7,7 +7,8 @@
 //!
 //! **Invariant:** the offsets of the plan are applied, and no others. They are looked up once, because
 //! producers move the end of a log, and members the committed offsets, while the user reads the preview.
-//! A plan is not trusted: it needs the same rights as any commit, and its offsets must be inside their logs.
+//! A plan is not trusted: it needs the same permissions as any commit, and its offsets must be inside their
+//! logs.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -21,7 +21,7 @@ pub(super) fn is_queue(report: &GroupReport) -> bool {
     report.kind == SHARE
 }
 
-/// The report on a group on which the user has the right that a change needs.
+/// The report on a group on which the user has the permission that a change needs.
 pub(super) async fn report(
     cx: &RequestContext,
     operation: Operation,
@@ -52,7 +52,7 @@ pub(super) fn scope(topic: &str, partitions: &str) -> Result<Option<Scope>, ApiE
     Ok(Some(Scope { topic: topic.to_owned(), partitions }))
 }
 
-/// The partitions of a scope, in order. The user must have the right to read them.
+/// The partitions of a scope, in order. The user must have the permission to read them.
 pub(super) fn partitions(
     cx: &RequestContext,
     scope: &Scope,

@@ -21,7 +21,7 @@ use crate::console::error::ApiError;
 /// The most versions that the preview of a deletion lists one by one.
 const LISTED_MAX: usize = 20;
 
-/// `register-schema`. Its preview also needs the right to read the subject.
+/// `register-schema`. Its preview also needs the permission to read the subject.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RegisterSchema {

@@ -49,12 +49,12 @@ struct SubjectPage {
     referenced_by: Vec<Listed>,
     referenced_by_count: usize,
     comparison: Option<Comparison>,
-    may: Rights,
+    may: Permissions,
 }
 
 /// Which changes the user may make.
 #[derive(Serialize)]
-struct Rights {
+struct Permissions {
     register: bool,
     configure: bool,
     delete: bool,
@@ -123,7 +123,7 @@ pub(super) async fn subject(
     let page = SubjectPage {
         mode: registry.mode(Some(&subject), true).await?,
         topic: topic_of(&cx, &subject),
-        may: Rights {
+        may: Permissions {
             register: may(Operation::Write),
             configure: may(Operation::AlterConfigs),
             delete: may(Operation::Delete),

@@ -21,7 +21,7 @@ use vltava_metadata::security::acl::{
 use vltava_metadata::shell;
 
 use super::consequences::{Transition, pattern_text, resource_text};
-use super::rights::{self, Enforcement, blocking};
+use super::permissions::{self, Enforcement, blocking};
 use crate::console::change::{Change, Effect, Preview};
 use crate::console::context::RequestContext;
 use crate::console::error::ApiError;
@@ -58,7 +58,8 @@ pub(super) async fn list(
     Query(params): Query<ListParams>,
     Query(only): Query<AclParams>,
 ) -> Result<Json<AclList>, ApiError> {
-    let (image, enforcement) = (rights::users_and_acls(cx.access())?, Enforcement::of(cx.access()));
+    let (image, enforcement) =
+        (permissions::users_and_acls(cx.access())?, Enforcement::of(cx.access()));
     let page = blocking(&cx, move |_| {
         let (applies, matches) = (only.filter(), params.filter());
         let rules = image.acls.iter().filter(|rule| {
@@ -76,7 +77,7 @@ pub(super) async fn list(
         page: page.await?,
         enforcement,
         allows_without_acl: cx.access().config().allow_everyone_if_no_acl_found,
-        may_change: enforcement != Enforcement::Off && rights::may_change_security(&cx),
+        may_change: enforcement != Enforcement::Off && permissions::may_change_security(&cx),
     }))
 }
 
@@ -218,7 +219,7 @@ fn creation(access: &Access, image: Arc<MetadataImage>, rules: &[AclBinding]) ->
     });
     let first = &rules[0];
     let mut warnings = losses(&transition, first);
-    let takes_rights = first.permission == Permission::Deny || !warnings.is_empty();
+    let revokes_permissions = first.permission == Permission::Deny || !warnings.is_empty();
     for surprise in rules.iter().flat_map(|rule| transition.surprises_of_new(rule)) {
         if !warnings.contains(&surprise) {
             warnings.push(surprise);
@@ -229,7 +230,7 @@ fn creation(access: &Access, image: Arc<MetadataImage>, rules: &[AclBinding]) ->
         effects: rules.iter().map(|it| Effect::added(subject(it), grant_text(it))).collect(),
         warnings,
         command: String::new(),
-        confirm_name: takes_rights.then(|| confirm_name(first)),
+        confirm_name: revokes_permissions.then(|| confirm_name(first)),
     }
 }
 
@@ -292,10 +293,10 @@ fn image_to_change(access: &Access) -> Result<Arc<MetadataImage>, ApiError> {
         let error = "This node has no authorizer: set `authorizer.class.name` first.";
         return Err(ApiError::Conflict(error.to_owned()));
     }
-    rights::users_and_acls_to_change(access)
+    permissions::users_and_acls_to_change(access)
 }
 
-/// The warnings about those who lose rights or protection, the visitor first.
+/// The warnings about those who lose permissions or protection, the visitor first.
 fn losses(transition: &Transition<'_>, rule: &AclBinding) -> Vec<String> {
     let of_resource = transition.own_loss(rule).into_iter().chain(transition.openness(rule));
     of_resource.chain(transition.stopped_work()).collect()

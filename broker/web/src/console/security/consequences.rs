@@ -13,7 +13,7 @@ use vltava_metadata::security::acl::{
 };
 use vltava_metadata::security::{Caller, Operation, Policy, Principal, Resource};
 
-use super::rights::{Enforcement, strict_policy};
+use super::permissions::{Enforcement, strict_policy};
 
 /// Pipelines that get a warning each. The others are counted.
 const PIPELINES_MAX: usize = 10;
@@ -37,7 +37,7 @@ impl<'a> Transition<'a> {
         Self { access, policy: strict_policy(access), before, after: Arc::new(after) }
     }
 
-    /// The pipelines and dead letters whose owners lose a right that they need.
+    /// The pipelines and dead letters whose owners lose a permission that they need.
     pub(super) fn stopped_work(&self) -> Vec<String> {
         let pipelines = self.access.pipelines_stopped_by(&self.after);
         let stops = |(pipeline, reason): &(String, String)| {

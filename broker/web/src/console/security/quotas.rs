@@ -21,7 +21,7 @@ use vltava_metadata::security::{Operation, Resource, acl};
 use vltava_metadata::shell;
 use vltava_monitor::collect::Responses;
 
-use super::rights::{self, blocking};
+use super::permissions::{self, blocking};
 use crate::console::change::{Change, Effect, Preview};
 use crate::console::context::RequestContext;
 use crate::console::error::ApiError;
@@ -63,10 +63,10 @@ pub(super) async fn list(
     cx: RequestContext,
     Query(params): Query<ListParams>,
 ) -> Result<Json<QuotaList>, ApiError> {
-    rights::quotas(cx.access())?;
+    permissions::quotas(cx.access())?;
     let responses = cx.collector.visible_stats().await;
     // Again, because a node may have taken seconds.
-    let image = rights::quotas(cx.access())?;
+    let image = permissions::quotas(cx.access())?;
     let (unanswered, Responses { parts, .. }) = (responses.missing(), responses);
     let is_throttled_complete = unanswered.is_empty()
         && cx.access().metadata().may(Operation::Describe, Resource::Cluster)
@@ -161,7 +161,7 @@ impl SetQuota {
 impl Change for SetQuota {
     async fn preview(&self, cx: &RequestContext) -> Result<Preview, ApiError> {
         cx.require(Operation::AlterConfigs, Resource::Cluster)?;
-        let (image, key) = (rights::quotas(cx.access())?, self.key);
+        let (image, key) = (permissions::quotas(cx.access())?, self.key);
         let (entity, rate) = self.checked()?;
         for decision in decide::alter(&image, &[change(&entity, key, Some(rate))]) {
             decision.map_err(|it| ApiError::field("value", text::sentence(&it.to_string())))?;
@@ -228,7 +228,8 @@ pub(super) struct DeleteQuota {
 impl Change for DeleteQuota {
     async fn preview(&self, cx: &RequestContext) -> Result<Preview, ApiError> {
         cx.require(Operation::AlterConfigs, Resource::Cluster)?;
-        let (image, entity, key) = (rights::quotas(cx.access())?, self.entity.clone(), self.key);
+        let (image, entity, key) =
+            (permissions::quotas(cx.access())?, self.entity.clone(), self.key);
         let missing = || ApiError::NotFound("This quota does not exist.".to_owned());
         let rate = rate_of(&image, &entity, key).ok_or_else(missing)?;
         Ok(Preview {

@@ -21,7 +21,7 @@ use vltava_metadata::statements::{Phase, REBUILD_INFIX};
 use vltava_security::login::credentials_of;
 
 use super::consequences::Transition;
-use super::rights::{self, Enforcement, blocking, strict_policy};
+use super::permissions::{self, Enforcement, blocking, strict_policy};
 use crate::console::change::{Change, Effect, Preview};
 use crate::console::context::RequestContext;
 use crate::console::error::ApiError;
@@ -43,12 +43,12 @@ struct UserRow {
     /// Empty without a password.
     mechanisms: Vec<&'static str>,
     is_visitor: bool,
-    /// Both are unknown without the right to describe the settings of the cluster.
+    /// Both are unknown without the permission to describe the settings of the cluster.
     is_super_user: Option<bool>,
     quotas: Option<usize>,
     /// The ACLs that name this user.
     acls: usize,
-    /// The SQL pipelines that run with its rights.
+    /// The SQL pipelines that run with its permissions.
     pipelines: usize,
 }
 
@@ -56,14 +56,14 @@ pub(super) async fn list(
     cx: RequestContext,
     Query(params): Query<ListParams>,
 ) -> Result<Json<UserList>, ApiError> {
-    let image = rights::users_and_acls(cx.access())?;
+    let image = permissions::users_and_acls(cx.access())?;
     let page = blocking(&cx, move |access| {
         let (mut rows, matches) = (rows(access, &image), params.filter());
         rows.retain(|row| matches(&row.name));
         params.page(rows, Vec::new(), &|a, b| compare(&params.sort, a, b))
     });
     let (enforcement, may_change) =
-        (Enforcement::of(cx.access()), rights::may_change_security(&cx));
+        (Enforcement::of(cx.access()), permissions::may_change_security(&cx));
     Ok(Json(UserList { page: page.await?, enforcement, may_change }))
 }
 
@@ -142,7 +142,7 @@ pub(super) struct CreateUser {
 
 impl Change for CreateUser {
     async fn preview(&self, cx: &RequestContext) -> Result<Preview, ApiError> {
-        let image = rights::users_and_acls_to_change(cx.access())?;
+        let image = permissions::users_and_acls_to_change(cx.access())?;
         check_name(&self.name)
             .map_err(|error| ApiError::field("name", text::sentence(&error.to_string())))?;
         if image.users.contains_key(&self.name) {
@@ -194,7 +194,7 @@ pub(super) struct SetPassword {
 
 impl Change for SetPassword {
     async fn preview(&self, cx: &RequestContext) -> Result<Preview, ApiError> {
-        let image = rights::users_and_acls_to_change(cx.access())?;
+        let image = permissions::users_and_acls_to_change(cx.access())?;
         existing(&image, &self.name)?;
         check_password(&self.password)?;
         let closed = "The user's connections will be closed. Its clients cannot log in again \
@@ -224,7 +224,7 @@ pub(super) struct DeleteUser {
 
 impl Change for DeleteUser {
     async fn preview(&self, cx: &RequestContext) -> Result<Preview, ApiError> {
-        let image = rights::users_and_acls_to_change(cx.access())?;
+        let image = permissions::users_and_acls_to_change(cx.access())?;
         let changes = [(self.name.clone(), deletion(existing(&image, &self.name)?))];
         let super_users = strict_policy(cx.access()).super_users;
         for decision in alter_users(&image, &changes, &super_users) {
@@ -240,7 +240,7 @@ impl Change for DeleteUser {
     }
 
     async fn apply(&self, cx: &RequestContext) -> Result<(), ApiError> {
-        let image = rights::users_and_acls(cx.access())?;
+        let image = permissions::users_and_acls(cx.access())?;
         let changes = vec![(self.name.clone(), deletion(existing(&image, &self.name)?))];
         let results = access_to_change(cx, &self.name).alter_users(changes).await;
         Ok(results.into_iter().collect::<Result<(), _>>()?)

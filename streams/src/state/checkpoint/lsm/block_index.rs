@@ -1,6 +1,6 @@
 //! A compact index of the blocks of a file, in memory.
 //!
-//! The index in a file has two levels of full keys. With a large state, a search in it misses the processor's
+//! The index in a file has two levels of full keys. With a large state, a search in it misses the CPU's
 //! cache so often that it costs as much as reading the row. This one has 16 bytes per block. Consecutive
 //! blocks form a *group*, and each keeps the 8 bytes of its last key that follow the group's common prefix.
 
@@ -35,7 +35,7 @@ struct Group {
     /// The length of the prefix that the last keys of all its blocks share.
     prefix: usize,
     blocks: Box<[Entry]>,
-    /// The last part of each chunk of blocks. These are few, so they stay in the processor's cache.
+    /// The last part of each chunk of blocks. These are few, so they stay in the CPU's cache.
     chunk_ends: Box<[u64]>,
 }
 

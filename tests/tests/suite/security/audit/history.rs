@@ -1,4 +1,4 @@
-//! Random changes by users with different rights. A model predicts the event of each.
+//! Random changes by users with different permissions. A model predicts the event of each.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -90,13 +90,13 @@ impl Model {
 pub(super) fn audit_log_equals_a_model_also_after_crashes() -> Tested {
     let mut broker = Broker::start(options().set("audit.interval.ms", "200"))?;
     let users = [new_user(&broker)?, new_user(&broker)?];
-    for (rule, user, right) in [
+    for (rule, user, permission) in [
         ("allow", 0, "all --topic shop.*"),
         ("deny", 0, "delete --topic shop.ledger"),
         ("allow", 1, "create --cluster"),
         ("allow", 1, "delete --topic *"),
     ] {
-        run_as_admin(&broker, &format!("acl {rule} User:{} {right}", users[user]))?;
+        run_as_admin(&broker, &format!("acl {rule} User:{} {permission}", users[user]))?;
     }
     let (mut model, mut random) =
         (Model { users, topics: BTreeMap::new() }, ChaCha8Rng::seed_from_u64(SEED));

@@ -44,23 +44,23 @@ use vltava_tests::harness::{RawBatch, RawClient, Tested, now_ms, requests};
 use super::super::text;
 use super::{
     ALLOW, ALTER, ALTER_CONFIGS, ANY, CLUSTER, CLUSTER_ACTION, CREATE, DELETE, DESCRIBE,
-    DESCRIBE_CONFIGS, GROUP, IDEMPOTENT_WRITE, LITERAL, READ, Right, Row, TOPIC, TRANSACTIONAL_ID,
-    WRITE, modern, streams, transactions,
+    DESCRIBE_CONFIGS, GROUP, IDEMPOTENT_WRITE, LITERAL, Permission, READ, Row, TOPIC,
+    TRANSACTIONAL_ID, WRITE, modern, streams, transactions,
 };
 use crate::suite::admin::log_dirs;
 
-const READ_TOPIC: Right = (TOPIC, READ, 29);
-const WRITE_TOPIC: Right = (TOPIC, WRITE, 29);
-const DESCRIBE_TOPIC: Right = (TOPIC, DESCRIBE, 29);
-const READ_GROUP: Right = (GROUP, READ, 30);
-const DESCRIBE_GROUP: Right = (GROUP, DESCRIBE, 30);
-const DELETE_GROUP: Right = (GROUP, DELETE, 30);
-const WRITE_ID: Right = (TRANSACTIONAL_ID, WRITE, 53);
-const DESCRIBE_ID: Right = (TRANSACTIONAL_ID, DESCRIBE, 53);
-const DESCRIBE_CLUSTER: Right = (CLUSTER, DESCRIBE, 31);
-const ALTER_CLUSTER: Right = (CLUSTER, ALTER, 31);
+const READ_TOPIC: Permission = (TOPIC, READ, 29);
+const WRITE_TOPIC: Permission = (TOPIC, WRITE, 29);
+const DESCRIBE_TOPIC: Permission = (TOPIC, DESCRIBE, 29);
+const READ_GROUP: Permission = (GROUP, READ, 30);
+const DESCRIBE_GROUP: Permission = (GROUP, DESCRIBE, 30);
+const DELETE_GROUP: Permission = (GROUP, DELETE, 30);
+const WRITE_ID: Permission = (TRANSACTIONAL_ID, WRITE, 53);
+const DESCRIBE_ID: Permission = (TRANSACTIONAL_ID, DESCRIBE, 53);
+const DESCRIBE_CLUSTER: Permission = (CLUSTER, DESCRIBE, 31);
+const ALTER_CLUSTER: Permission = (CLUSTER, ALTER, 31);
 
-/// By key. A key may come again with another right that is enough, too.
+/// By key. A key may come again with another permission that is enough, too.
 pub(super) const ROWS: &[Row] = &[
     Row { key: 0, needs: &[WRITE_TOPIC], call: produce },
     Row { key: 1, needs: &[READ_TOPIC], call: fetch },

@@ -1,17 +1,17 @@
-//! Idle groups rest: they need neither ticks nor heartbeats.
+//! Idle groups are quiescent: they need neither ticks nor heartbeats.
 //!
 //! ```text
-//! leader      quiet for a while, and all have its log  ──Heartbeat { rests }──>  looks again now and then
-//! followers   have all of it, too, and it is committed                           wait to be woken
+//! leader      idle for a while, all have its log  ──Heartbeat { is_quiescent }──>  looks again now and then
+//! followers   have all of it, and it is committed                                  wait to be woken
 //! ```
 //!
 //! Instead of heartbeats, the connection between two nodes shows that the leaders on them are alive.
-//! When a node fails, [`Replica::on_peer_gone`] wakes the other replicas of its groups. They rest again
+//! When a node fails, [`Replica::on_peer_gone`] wakes the other replicas of its groups. They quiesce again
 //! without it if they are a majority. When the node returns, [`Replica::on_peer_back`] wakes the
 //! leader, which sends the missing entries. If a leader stops without notice, its followers wake by
 //! themselves after some time.
 //!
-//! **Invariant:** a resting replica ignores only ticks. Everything else wakes it.
+//! **Invariant:** a quiescent replica ignores only ticks. Everything else wakes it.
 
 use vltava_storage::ids::{LogIndex, ReplicaId};
 use vltava_storage::state::Membership;
@@ -20,13 +20,13 @@ use super::message::{PeerBody, PeerMessage};
 use super::raft_node::{RaftNode, Role};
 use super::{Output, Replica, State};
 
-/// Idle ticks before a leader rests.
+/// Idle ticks before a leader becomes quiescent.
 const QUIET_TICKS: u32 = 20;
-/// Ticks after which a resting leader checks whether its followers are still there.
-const LEADER_REST_TICKS: u32 = 300;
-/// Ticks after which a resting follower expects to have heard from its
+/// Ticks after which a quiescent leader checks whether its followers are still there.
+const LEADER_QUIESCENCE_TICKS: u32 = 300;
+/// Ticks after which a quiescent follower expects to have heard from its
 /// leader: three of the leader's checks.
-const FOLLOWER_REST_TICKS: u32 = 900;
+const FOLLOWER_QUIESCENCE_TICKS: u32 = 900;
 
 impl<W> Replica<W> {
     /// Whether this replica needs ticks. A leader without other members does not, unless work is left.
@@ -47,13 +47,13 @@ impl<W> Replica<W> {
     }
 
     /// How many ticks may be skipped.
-    pub fn rests(&self) -> u32 {
-        self.rests
+    pub fn skippable_ticks(&self) -> u32 {
+        self.skippable_ticks
     }
 
-    /// Ends the rest, for a caller that has skipped its ticks.
-    pub fn end_rest(&mut self) {
-        self.rests = 0;
+    /// Ends the quiescence, for a caller that has skipped its ticks.
+    pub fn end_quiescence(&mut self) {
+        self.skippable_ticks = 0;
     }
 
     /// Handles the loss of another replica's node, which Raft would notice only after an election
@@ -83,12 +83,16 @@ impl<W> Replica<W> {
         let Membership { voters, outgoing, learners, .. } = self.membership();
         let members = voters.into_iter().chain(outgoing).chain(learners);
         for peer in members.filter(|peer| *peer != self.id) {
-            self.send(peer, PeerBody::Heartbeat { commit: LogIndex(0), rests: false }, output);
+            self.send(
+                peer,
+                PeerBody::Heartbeat { commit: LogIndex(0), is_quiescent: false },
+                output,
+            );
         }
     }
 
     /// Wakes the leader when a replica that cannot reach it asks for votes. The request also wakes this
-    /// follower, which would mistake the silence of a leader that continues to rest for a failure.
+    /// follower, which would mistake the silence of a leader that stays quiescent for a failure.
     pub(super) fn wake_leader(&self, output: &mut Output<W>) {
         let following = self.group().filter(|group| group.role() == Role::Follower);
         if let Some(leader) = following.and_then(RaftNode::leader) {
@@ -106,14 +110,14 @@ impl<W> Replica<W> {
     }
 
     pub(super) fn wake(&mut self) {
-        (self.rests, self.quiet_ticks) = (0, 0);
+        (self.skippable_ticks, self.quiet_ticks) = (0, 0);
         self.away = Vec::new();
     }
 
-    /// Lets a leader rest when its group has been idle for a while, and announces that to the
+    /// Makes a leader quiescent when its group has been idle for a while, and announces that to the
     /// followers. Nodes that are away do not prevent it: they may stay away for days, and would
     /// keep all their groups awake.
-    pub(super) fn rest_if_quiet(
+    pub(super) fn quiesce_if_idle(
         &mut self,
         is_away: impl Fn(ReplicaId) -> bool,
         output: &mut Output<W>,
@@ -134,28 +138,28 @@ impl<W> Replica<W> {
         let before = output.messages.len();
         self.guarded(output, |replica, _| replica.active().ping());
         for message in &mut output.messages[before..] {
-            if let PeerBody::Heartbeat { rests, .. } = &mut message.body {
-                *rests = true;
+            if let PeerBody::Heartbeat { is_quiescent, .. } = &mut message.body {
+                *is_quiescent = true;
             }
         }
         self.save_progress();
-        self.rests = LEADER_REST_TICKS;
+        self.skippable_ticks = LEADER_QUIESCENCE_TICKS;
     }
 
-    /// Whether a resting replica continues to rest after this message.
-    pub(super) fn leaves_at_rest(message: &PeerMessage) -> bool {
+    /// Whether a replica stays quiescent after this message.
+    pub(super) fn keeps_quiescence(message: &PeerMessage) -> bool {
         matches!(
             message.body,
-            PeerBody::Heartbeat { rests: true, .. } | PeerBody::HeartbeatResponse { .. }
+            PeerBody::Heartbeat { is_quiescent: true, .. } | PeerBody::HeartbeatResponse { .. }
         )
     }
 
-    /// Lets a follower rest together with its leader, if it has everything that is committed.
-    pub(super) fn rest_with(&mut self, leader: ReplicaId) {
+    /// Makes a follower quiescent together with its leader, if it has everything that is committed.
+    pub(super) fn quiesce_with(&mut self, leader: ReplicaId) {
         let follows = self.group().is_some_and(|group| group.leader() == Some(leader));
         if follows && self.is_quiet() {
             self.save_progress();
-            self.rests = FOLLOWER_REST_TICKS;
+            self.skippable_ticks = FOLLOWER_QUIESCENCE_TICKS;
         } else {
             self.wake();
         }

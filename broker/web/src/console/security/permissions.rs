@@ -68,7 +68,7 @@ fn image(access: &Access, operation: Operation) -> Option<Arc<MetadataImage>> {
     access.metadata().image(operation, Resource::Cluster).ok().cloned().map(Arc::new)
 }
 
-/// Runs `work` on the blocking pool, with the visitor's rights.
+/// Runs `work` on the blocking pool, with the visitor's permissions.
 pub(super) async fn blocking<T: Send + 'static>(
     cx: &RequestContext,
     work: impl FnOnce(&Access) -> T + Send + 'static,
