@@ -299,7 +299,7 @@ pub(crate) fn until_served<T>(
     let end = Instant::now() + RESPONSE_WITHIN;
     loop {
         match attempt() {
-            Err(BenchError::Refused { code, .. }) if NOT_YET.contains(&code) => {}
+            Err(BenchError::Rejected { code, .. }) if NOT_YET.contains(&code) => {}
             Err(BenchError::Io { .. } | BenchError::Kit(_)) => {}
             done => return done,
         }
@@ -314,7 +314,7 @@ pub(crate) fn until_served<T>(
 pub(crate) fn check(what: &'static str, code: Option<i16>) -> Result<(), BenchError> {
     match code {
         Some(0) => Ok(()),
-        Some(code) => Err(BenchError::Refused { what, code }),
+        Some(code) => Err(BenchError::Rejected { what, code }),
         None => Err(BenchError::Malformed(what)),
     }
 }

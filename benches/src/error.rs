@@ -30,7 +30,7 @@ pub(crate) enum BenchError {
     },
     /// The broker responded with an error.
     #[error("the broker rejected {what}: {}", describe(*code))]
-    Refused {
+    Rejected {
         /// The request.
         what: &'static str,
         /// Kafka's error code.

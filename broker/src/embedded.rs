@@ -350,8 +350,8 @@ impl Config {
     /// Returns the complete configuration, with the data in `data_dir`.
     fn read(&self, data_dir: &Path) -> Result<BrokerConfig, BrokerError> {
         let address = |address: &str| {
-            let refused = |reason| BrokerError::Address { address: address.to_owned(), reason };
-            broker::address(address).map_err(refused)
+            let rejected = |reason| BrokerError::Address { address: address.to_owned(), reason };
+            broker::address(address).map_err(rejected)
         };
         let http = self.http.as_deref().map(address).transpose()?;
         let listen_peers = self.listen_peers.as_deref().map(address).transpose()?;

@@ -49,7 +49,7 @@ use vltava_node::coordinator::hanging::{CheckTransactions, check_here};
 use vltava_node::coordinator::markers::WriteMarkers;
 use vltava_node::partition::damage::Verification;
 use vltava_node::partitions::Partitions;
-use vltava_node::peers::appends::{Append, Appending, Refused};
+use vltava_node::peers::appends::{Append, Appending, BatchRejection};
 use vltava_node::peers::identity::NodeIdentity;
 use vltava_node::peers::indirect::{Announcement, ListLeaders};
 use vltava_node::peers::listener::PeerService;
@@ -61,7 +61,7 @@ use vltava_node::peers::messages::{
 };
 use vltava_node::peers::reads::{Opened, Read};
 use vltava_node::peers::request::relay::Relay;
-use vltava_node::peers::request::{Call, PeerRefusal, PeerRequest, Reply, THIS_NODE, newer};
+use vltava_node::peers::request::{Call, PeerRejection, PeerRequest, Reply, THIS_NODE, newer};
 use vltava_node::peers::{Peers, membership};
 use vltava_objects::backups::BackupStep;
 use vltava_objects::restores::{self, ReportRestore};
@@ -91,7 +91,7 @@ const METADATA_BYTES_MAX: usize = 64 << 20;
 /// The same for a step of a backup, which has up to 200 bytes for each partition of the cluster.
 const BACKUP_BYTES_MAX: usize = 64 << 20;
 /// The response to an append while this node is starting, which makes the sender retry.
-const STARTING: Refused = Refused::new(u8::MAX, 0);
+const STARTING: BatchRejection = BatchRejection::new(u8::MAX, 0);
 
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
@@ -258,7 +258,7 @@ static HANDLERS: &[Handler] = &[
     query!(LogBounds).relayed(),
     handler!(|cx, it: StoreVersion| {
         let executed = it.execute(cx.service.partitions.log_dir().version.clone()).await;
-        executed.map_err(|reason| PeerRefusal::new(ErrorCode::FeatureUpdateFailed, reason))?;
+        executed.map_err(|reason| PeerRejection::new(ErrorCode::FeatureUpdateFailed, reason))?;
     }),
     handler!(|cx, _: ReportReplicas| rollout::report(&cx.node()?.kernel, cx.from.node_id()).await),
     handler!(|cx, it: VerifyReplica| {
@@ -302,7 +302,7 @@ static HANDLERS: &[Handler] = &[
 fn describe_pipeline(
     cx: &PeerContext<'_>,
     request: &DescribePipeline,
-) -> Result<PipelineState, PeerRefusal> {
+) -> Result<PipelineState, PeerRejection> {
     let pipeline = cx.node()?.pipelines.get(&request.pipeline);
     Ok(PipelineState {
         is_running: pipeline.as_ref().is_some_and(Pipeline::is_running),
@@ -317,7 +317,7 @@ fn describe_pipeline(
 async fn query_pipeline(
     cx: &PeerContext<'_>,
     request: QueryPipeline,
-) -> Result<Option<Box<RawValue>>, PeerRefusal> {
+) -> Result<Option<Box<RawValue>>, PeerRejection> {
     let Some(pipeline) = cx.node()?.pipelines.get(&request.pipeline) else { return Ok(None) };
     // This waits for the task.
     let answer = tasks::spawn_blocking(move || pipeline.answer(request.query.get()));
@@ -329,7 +329,7 @@ async fn query_pipeline(
 fn report_compaction(
     cx: &PeerContext<'_>,
     request: ReportCompaction,
-) -> Result<Vec<bool>, PeerRefusal> {
+) -> Result<Vec<bool>, PeerRejection> {
     let partitions = &cx.node()?.partitions;
     let recorded = request.of.into_iter().map(|((topic, index), replica, end)| {
         partitions.get_by_id(topic, index).is_some_and(|it| it.note_compacted(replica, end))
@@ -338,10 +338,10 @@ fn report_compaction(
 }
 
 /// Sends a verified batch of a local replica to a node whose own copy of it is damaged.
-async fn copy_batch(cx: &PeerContext<'_>, request: CopyBatch) -> Result<BatchCopy, PeerRefusal> {
+async fn copy_batch(cx: &PeerContext<'_>, request: CopyBatch) -> Result<BatchCopy, PeerRejection> {
     let partitions = cx.node()?.partitions.clone();
     let read = tasks::spawn_blocking(move || request.read(&partitions)).await;
-    let failed = |reason: String| PeerRefusal::new(ErrorCode::KafkaStorageError, reason);
+    let failed = |reason: String| PeerRejection::new(ErrorCode::KafkaStorageError, reason);
     read.map_err(|panic| failed(panic.to_string()))?.map_err(|error| failed(error.to_string()))
 }
 
@@ -393,11 +393,11 @@ impl PeerHandlers {
     async fn dispatch(&self, from: &NodeIdentity, api: u8, call: Bytes) -> Reply {
         let Some(handler) = find(api) else {
             let reason = format!("no API has the number {api}");
-            return Err(PeerRefusal::new(ErrorCode::UnsupportedVersion, reason));
+            return Err(PeerRejection::new(ErrorCode::UnsupportedVersion, reason));
         };
         if !handler.is_open && !self.is_member(from).await {
             let reason = format!("node {} is not a member of the cluster", from.node);
-            return Err(PeerRefusal::new(ErrorCode::InvalidRequest, reason));
+            return Err(PeerRejection::new(ErrorCode::InvalidRequest, reason));
         }
         let Call { by, request } = from_json(&call).map_err(unsupported)?;
         (handler.respond)(PeerContext { service: self, from, by }, request).await
@@ -405,29 +405,29 @@ impl PeerHandlers {
 }
 
 impl PeerContext<'_> {
-    fn node(&self) -> Result<&Arc<Node>, PeerRefusal> {
+    fn node(&self) -> Result<&Arc<Node>, PeerRejection> {
         self.running().map(|(node, _)| node)
     }
 
-    fn collector(&self) -> Result<&Collector, PeerRefusal> {
+    fn collector(&self) -> Result<&Collector, PeerRejection> {
         self.running().map(|(_, collector)| collector)
     }
 
-    fn running(&self) -> Result<&(Arc<Node>, Collector), PeerRefusal> {
-        let starting = || PeerRefusal::new(ErrorCode::NotController, "the node is starting");
+    fn running(&self) -> Result<&(Arc<Node>, Collector), PeerRejection> {
+        let starting = || PeerRejection::new(ErrorCode::NotController, "the node is starting");
         self.service.running.get().ok_or_else(starting)
     }
 
     /// Access to this node with the permissions of the original caller.
-    fn access(&self) -> Result<Access, PeerRefusal> {
+    fn access(&self) -> Result<Access, PeerRejection> {
         Ok(Access::new(self.node()?.clone(), self.by.clone()))
     }
 }
 
 /// A newer node may send a request that this version cannot decode.
 #[allow(clippy::needless_pass_by_value)] // It is an argument of `map_err`.
-fn unsupported(error: serde_json::Error) -> PeerRefusal {
-    PeerRefusal::new(ErrorCode::UnsupportedVersion, newer("request", &error).to_string())
+fn unsupported(error: serde_json::Error) -> PeerRejection {
+    PeerRejection::new(ErrorCode::UnsupportedVersion, newer("request", &error).to_string())
 }
 
 fn find(api: u8) -> Option<&'static Handler> {
@@ -457,7 +457,7 @@ impl PeerService for PeerHandlers {
         serde_json::to_vec(&reply).expect("a reply is valid JSON")
     }
 
-    fn append(&self, append: Append) -> Result<Appending, Refused> {
+    fn append(&self, append: Append) -> Result<Appending, BatchRejection> {
         match self.running.get() {
             Some((node, _)) if append.is_alone => Ok(append_request(node.clone(), append)),
             Some((node, _)) => append_for(node, append),

@@ -1,7 +1,7 @@
 //! Starts and stops a node, in the right order. This module connects all parts of the broker; only the
 //! command line and embedding programs use it.
 //!
-//! Starting first acquires everything that can be refused, the ports and the lock on the directory, and
+//! Starting first acquires everything that can be rejected, the ports and the lock on the directory, and
 //! only then writes. A node of a cluster serves its partitions before most other nodes are up, and
 //! [registers](RunningNode::registered) once they are. Stopping closes the logs and marks the directory as
 //! clean, so that the next start knows that no page-cache topic has lost its latest records.
@@ -588,7 +588,7 @@ impl RunningNode {
         lost_metadata(&self.node, || self.node.controller.image().controllers.members.len()).await
     }
 
-    /// Stops the node in order: refuses new requests, answers the pending ones, closes the logs, and marks
+    /// Stops the node in order: rejects new requests, answers the pending ones, closes the logs, and marks
     /// the directory as clean.
     pub async fn shutdown(self) {
         self.shutdown_within(Duration::from_millis(DRAIN_MS_MAX)).await;

@@ -257,8 +257,8 @@ async fn stopped_pipeline_can_be_resumed_without_a_restart() {
     assert_eq!(resume().await.state, "running");
     assert_eq!(receive(&mut client, 2).await, ["a", "b"]);
     // Others must not set offsets that the running pipeline would overwrite at once.
-    let refused = client.set_offsets("picky", &offsets(0)).await.unwrap_err();
-    assert!(refused.to_string().contains("UNKNOWN_MEMBER_ID"), "{refused}");
+    let rejected = client.set_offsets("picky", &offsets(0)).await.unwrap_err();
+    assert!(rejected.to_string().contains("UNKNOWN_MEMBER_ID"), "{rejected}");
     http::post(&admin, "/pipelines/picky/pause", TIMEOUT, &ClientSecurity::default())
         .await
         .unwrap();

@@ -85,7 +85,7 @@ impl<const VERSION: u16, T> Since<VERSION, T> {
     }
 }
 
-/// A process that acts as an older build refuses the field, as that build would.
+/// A process that acts as an older build rejects the field, as that build would.
 impl<'de, const VERSION: u16, T: Deserialize<'de>> Deserialize<'de> for Since<VERSION, T> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         if ClusterVersion::newest().0 < VERSION {

@@ -62,7 +62,7 @@ pub struct FrameDecoder {
 }
 
 impl FrameDecoder {
-    /// Creates a decoder that refuses frames longer than `max_bytes`.
+    /// Creates a decoder that rejects frames longer than `max_bytes`.
     pub fn new(max_bytes: usize) -> Self {
         Self { max_bytes }
     }
@@ -83,7 +83,7 @@ impl FrameDecoder {
         Ok(Some(buf.split_to(len).freeze()))
     }
 
-    /// Refuses the first frame if it is longer than `max_bytes` allows for its API. The check needs only
+    /// Rejects the first frame if it is longer than `max_bytes` allows for its API. The check needs only
     /// the API key, not the rest of the frame.
     pub fn check_api(
         &self,
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_impossible_lengths() {
+    fn rejects_impossible_lengths() {
         let mut decoder = FrameDecoder::new(4);
         for (bytes, expected) in [
             ([0xff; 4], FrameError::Negative(-1)),
@@ -271,11 +271,11 @@ mod tests {
     fn size_limit_applies_once_the_api_key_is_read() {
         let decoder = FrameDecoder::new(100);
         let max_bytes = |api_key| if api_key == 0 { usize::MAX } else { 10 };
-        let refused = FrameError::TooLargeForApi { api_key: 3, len: 90, max: 10 };
+        let rejected = FrameError::TooLargeForApi { api_key: 3, len: 90, max: 10 };
         for (bytes, expected) in [
             (&[0, 0, 0, 90][..], Ok(())),
             (&[0, 0, 0, 90, 0], Ok(())),
-            (&[0, 0, 0, 90, 0, 3], Err(refused)),
+            (&[0, 0, 0, 90, 0, 3], Err(rejected)),
             (&[0, 0, 0, 10, 0, 3], Ok(())),
             (&[0, 0, 0, 90, 0, 0], Ok(())),
             (&[0, 0, 0, 101], Err(FrameError::TooLarge { len: 101, max: 100 })),

@@ -284,7 +284,7 @@ pub const RESULTS_PREFIX: &str = "__results.";
 /// Longest legal topic name in bytes: a file name minus room for `-<partition>` (`Topic.java`).
 pub const TOPIC_NAME_BYTES_MAX: usize = 249;
 
-/// Why a topic name is refused.
+/// Why a topic name is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidTopicName {
     /// No characters at all.

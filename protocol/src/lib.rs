@@ -21,7 +21,7 @@ pub mod version;
 
 pub use error_code::ErrorCode;
 
-/// The system allocator may refuse the memory that hostile array counts reserve: see [`messages`].
+/// The system allocator may deny the memory that hostile array counts reserve: see [`messages`].
 #[cfg(test)]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -140,7 +140,7 @@ pub struct NoSpace {
 }
 
 /// Checks that segments with `bytes` of batches fit on a disk. An attempt to write them would otherwise fill
-/// it, and make it refuse the records of all other logs.
+/// it, and make it reject the records of all other logs.
 ///
 /// Those logs grow meanwhile, so a margin must stay free. It is a part of `bytes`, and not of the disk: on a
 /// disk that is nearly full, a compaction must still be able to free space, and a small replica to catch up.

@@ -501,7 +501,7 @@ impl PartitionLog {
         let admission =
             self.producers.check(header, ahead, now, self.config.producer_expiration_ms)?;
         // A log that never had a record cannot have lost a client's earlier batches: they are still on their
-        // way, and would be refused after this one (KAFKA-15591).
+        // way, and would be rejected after this one (KAFKA-15591).
         let (producer, got) = (header.producer_id, header.base_sequence);
         let is_of_client = header.has_producer() && !producer.is_task() && !producer.is_request();
         if self.tail.offset == Offset::ZERO && is_of_client && got != Sequence(0) {

@@ -614,7 +614,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fence_refuses_older_epochs_and_keeps_the_sequence() {
+    fn a_fence_rejects_older_epochs_and_keeps_the_sequence() {
         let mut table = table(&[(1, 0, 3)]);
         table.fence(ProducerId(7), ProducerEpoch(4));
         assert_eq!(table.last_of(ProducerId(7)), Some((ProducerEpoch(4), Sequence(2))));

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_format_is_refused() {
+    fn a_newer_format_is_rejected() {
         // The version, and both ranges of zeros.
         for at in [5, 6, 48, 59] {
             let mut bytes = header().encode();

@@ -159,7 +159,7 @@ pub(crate) fn walk_indexes(
 }
 
 /// The whole batches at `range`: at least one, then up to `max_bytes`. Checksums are verified, also of recent
-/// batches: a follower would refuse a damaged one again and again.
+/// batches: a follower would reject a damaged one again and again.
 pub(crate) fn read_batches(
     segments: &[Arc<Segment>],
     range: Range<LogIndex>,

@@ -380,7 +380,7 @@ impl StreamTask {
     fn on_timer(&mut self, timer: Timer<'_>, may_run: bool) -> bool {
         let Self { inputs, resources, .. } = self;
         // Call the operator in any case: it may hold something that only this timer releases.
-        resources.is_refused = !may_run;
+        resources.is_rejected = !may_run;
         take_failure();
         let [Input { source, position, stages, .. }, others @ ..] = &mut inputs[..] else {
             return false;

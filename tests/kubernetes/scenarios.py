@@ -102,7 +102,7 @@ def roll_with_a_pod_down(release, observer):
     before = release.brokers()
     until("the budget allows an eviction", lambda: release.may_evict(2))
     observer.kill(before[0])
-    until("the budget refuses an eviction", lambda: not release.may_evict(2))
+    until("the budget rejects an eviction", lambda: not release.may_evict(2))
     release.apply(podAnnotations={"rolled": "again"})
     until("Kubernetes deletes pod 2 in spite of the budget", before[2].is_deleted)
     until("node 2 says why it does not stop", lambda: "waiting to stop" in before[2].output())
@@ -146,7 +146,7 @@ def shrink_too_early(release, observer):
     before = release.uids()
     for status, output in [release.try_apply(replicas=3), release.try_helm("rollback", NAME, "1")]:
         assert status != 0 and "the cluster still has nodes 3, 4" in output, output
-    # Helm leaves a refused rollback pending, which blocks upgrades. This is the remedy of the guide.
+    # Helm leaves a rejected rollback pending, which blocks upgrades. This is the remedy of the guide.
     status, output = release.try_helm("rollback", NAME, release.deployed_revision())
     assert status == 0, output
     assert release.uids() == before and not any(it.is_deleted() for it in release.brokers().values())

@@ -19,7 +19,7 @@ use crate::harness::load;
 /// The topology's name, which is also its input topic.
 pub const NUMBERS: &str = "numbers";
 /// The topic for rejected records.
-pub const REFUSED: &str = "numbers.refused";
+pub const REJECTED: &str = "numbers.refused";
 /// The reason for the rejection.
 pub const REASON: &str = "ends with a seven";
 /// The topics of the parts.
@@ -54,7 +54,7 @@ pub struct Part {
 impl Part {
     /// All parts of a record, in order; none if it is rejected.
     pub fn of(producer: u32, partition: i32, number: u64) -> impl Iterator<Item = Self> {
-        let count = if is_refused(number) { 0 } else { 1 + number % 3 };
+        let count = if is_rejected(number) { 0 } else { 1 + number % 3 };
         (0..count).map(move |part| Self { producer, partition, number, part })
     }
 
@@ -89,7 +89,7 @@ impl fmt::Display for Part {
 }
 
 /// Whether the pipeline rejects a producer's record with this number.
-pub fn is_refused(number: u64) -> bool {
+pub fn is_rejected(number: u64) -> bool {
     number % 10 == 7
 }
 
@@ -99,13 +99,13 @@ pub fn topology() -> Topology {
     let good = t.stream(NUMBERS, (raw(), utf8())).try_map(utf8(), |r, out| {
         let made = load::parse(r.value.as_bytes());
         let (producer, number) = made.ok_or_else(|| Reject::new("not of a producer"))?;
-        if is_refused(number) {
+        if is_rejected(number) {
             return Err(Reject::new(REASON));
         }
         write!(out, "{producer} {number}");
         Ok(())
     });
-    good.rejects_to(REFUSED)
+    good.rejects_to(REJECTED)
         .flat_map((utf8(), utf8()), |r, out| {
             let (producer, number) =
                 load::parse(r.value.as_bytes()).expect("the node before wrote it");
@@ -184,6 +184,6 @@ mod tests {
             let parts = read.iter().map(|record| Part::parse(record.value.as_ref()?));
             assert_eq!(parts.collect::<Option<Vec<_>>>(), Some(expected));
         }
-        assert_eq!(driver.read(REFUSED).len(), 4);
+        assert_eq!(driver.read(REJECTED).len(), 4);
     }
 }

@@ -199,7 +199,7 @@ impl Nodes {
                 client.create_replicated_topic(topic, partitions, NODES as i16)
             });
             match created {
-                Err(BenchError::Refused { code: TOO_FEW, .. }) if Instant::now() < end => {
+                Err(BenchError::Rejected { code: TOO_FEW, .. }) if Instant::now() < end => {
                     thread::sleep(Duration::from_millis(100));
                 }
                 created => return created,

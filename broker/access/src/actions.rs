@@ -16,7 +16,7 @@ use vltava_metadata::decide::quotas::QuotaChange;
 use vltava_metadata::decide::security::{AclFilter, CredentialChanges};
 use vltava_metadata::decide::{MorePartitions, NewTopic, Reassignment, TopicRef};
 use vltava_metadata::security::acl::AclBinding;
-use vltava_metadata::security::refusals::shortened;
+use vltava_metadata::security::rejections::shortened;
 use vltava_metadata::workers::{Worker, WorkerUrl};
 use vltava_node::audit::details;
 use vltava_node::controller::unclean::PartitionKey;

@@ -58,7 +58,7 @@ impl Access {
         let may = |access: &Self, name: &String| {
             access.check_creation(name)?;
             let Some(exceeded) = &exceeded else { return Ok(()) };
-            access.node.limits.refuse(exceeded.clone());
+            access.node.limits.reject(exceeded.clone());
             Err(ErrorCode::ThrottlingQuotaExceeded)
         };
         let create =
@@ -349,7 +349,11 @@ impl Access {
         let mut change = change.allowed_by(Self::check_security)?;
         let create = async |it: Controller| {
             let url = workers::check(name, &worker)?;
-            self.node.workers.check_url(&url).await.map_err(workers::Refusal::NotAllowed)?;
+            self.node
+                .workers
+                .check_url(&url)
+                .await
+                .map_err(workers::WorkerRejection::NotAllowed)?;
             it.create_worker(name, &worker, may_replace).await
         };
         change.commit(create).await

@@ -13,12 +13,12 @@ use vltava_metadata::security::Caller;
 use vltava_node::Kernel;
 use vltava_node::partition::Partition;
 use vltava_node::partition::admission::Writer;
-use vltava_node::peers::appends::{Append, Appending, Refused};
+use vltava_node::peers::appends::{Append, Appending, BatchRejection};
 use vltava_node::router::{FailedAttempt, Location, Retry};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, ProducerId, Timestamp};
 use vltava_protocol::record::BatchHeader;
-use vltava_replication::replica::AppendRefused;
+use vltava_replication::replica::AppendRejection;
 
 use super::restoring::READ_ONLY;
 use super::{Topic, validation};
@@ -186,10 +186,10 @@ async fn append_here(
     let ready = timeout_at(deadline, partition.wait_for_capacity(validated.batch.len())).await;
     ready.map_err(|_| ErrorCode::RequestTimedOut)?;
     let appended = partition.append(&admission, &validated, node.clock.steady());
-    let appended = appended.map_err(|refused| NotCommitted {
+    let appended = appended.map_err(|rejected| NotCommitted {
         // A replica that is fenced during the append may already have written the batch.
-        is_unknown: matches!(refused, AppendRefused::NotServing) && !leadership.is_offline,
-        ..refused.code().into()
+        is_unknown: matches!(rejected, AppendRejection::NotServing) && !leadership.is_offline,
+        ..rejected.code().into()
     })?;
     let committed = timeout_at(deadline, appended.ack).await;
     partition.traffic().write_latency.observe(begun.elapsed());
@@ -200,12 +200,12 @@ async fn append_here(
     }
 }
 
-fn on_the_wire(NotCommitted { code, is_unknown, reason }: NotCommitted) -> Refused {
+fn on_the_wire(NotCommitted { code, is_unknown, reason }: NotCommitted) -> BatchRejection {
     let value = code.code().into();
-    Refused { code: if is_unknown { UNKNOWN } else { UNTOUCHED }, value, reason }
+    BatchRejection { code: if is_unknown { UNKNOWN } else { UNTOUCHED }, value, reason }
 }
 
-fn of_the_wire(Refused { code, value, reason }: Refused) -> NotCommitted {
+fn of_the_wire(BatchRejection { code, value, reason }: BatchRejection) -> NotCommitted {
     let known = i16::try_from(value).ok().and_then(ErrorCode::from_code);
     let known = known.unwrap_or(ErrorCode::UnknownServerError);
     match code {
@@ -259,14 +259,14 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn refusals_round_trip_between_nodes() {
-        let starting = Refused::new(u8::MAX, 0);
+    fn rejections_round_trip_between_nodes() {
+        let starting = BatchRejection::new(u8::MAX, 0);
         assert_eq!(of_the_wire(starting), ErrorCode::NotLeaderOrFollower.into());
-        for refused in [
+        for rejected in [
             NotCommitted { reason: "no key".to_owned(), ..ErrorCode::InvalidRecord.into() },
             NotCommitted::unknown(ErrorCode::RequestTimedOut),
         ] {
-            assert_eq!(of_the_wire(on_the_wire(refused.clone())), refused);
+            assert_eq!(of_the_wire(on_the_wire(rejected.clone())), rejected);
         }
     }
 }

@@ -33,7 +33,7 @@ const ROUTINE: Limits = Limits { individual_events: 10, ..MADE };
 /// For those of a user who has used up the budget of the action.
 const SUMMARIZED: Limits = Limits { individual_events: 0, ..MADE };
 /// For attempts that anybody can make.
-const REFUSED: Limits = Limits { individual_events: 10, keys: 200, per_user: 300 };
+const REJECTED: Limits = Limits { individual_events: 10, keys: 200, per_user: 300 };
 /// The most rules in an event.
 const RULES_MAX: usize = 8;
 
@@ -129,7 +129,7 @@ impl Access {
         let mut checks = 0_u64;
         while let Some(exceeded) = self.exceeded_audit_limit() {
             if checks.is_multiple_of(CHECKS_PER_REPORT) {
-                self.node.limits.refuse(exceeded);
+                self.node.limits.reject(exceeded);
             }
             checks += 1;
             tokio::time::sleep(RECHECK_INTERVAL).await;
@@ -163,13 +163,13 @@ impl Access {
             let (principal, count, max) =
                 (&self.caller.principal, items.len(), RESOURCES_PER_REQUEST_MAX);
             tracing::warn!(%principal, count, max, "cannot make so many changes in one request");
-            let refuse = |item: T| {
+            let reject = |item: T| {
                 let attempt = self.begin_if(!validate_only, || describe(&item));
                 let attempt = attempt.allowed_by(|access| may(access, &item))?;
                 attempt.finish(Err(ErrorCode::PolicyViolation));
                 Err(ControlError::TooManyResources)
             };
-            return items.into_iter().map(refuse).collect();
+            return items.into_iter().map(reject).collect();
         }
         if !validate_only && !items.is_empty() {
             self.wait_for_audit_quota().await;
@@ -334,7 +334,7 @@ impl Change {
         let is_summarized =
             charged.is_some_and(|user| audit.budgets.is_used_up(user, &event.action));
         let limits = match result {
-            Outcome::Denied | Outcome::Failed => REFUSED,
+            Outcome::Denied | Outcome::Failed => REJECTED,
             _ if is_summarized => SUMMARIZED,
             _ if self.is_routine => ROUTINE,
             _ => MADE,

@@ -94,7 +94,7 @@ impl Group<'_> {
         request: GroupRequest,
     ) -> Result<Response<GroupShard>, ErrorCode> {
         restoring::check_group(&self.access.node, self.id, &request)?;
-        let refusal = match &request {
+        let rejection = match &request {
             GroupRequest::OffsetCommit(commit) if commit.generation < 0 => {
                 Some(ErrorCode::UnknownMemberId)
             }
@@ -103,7 +103,7 @@ impl Group<'_> {
             GroupRequest::Delete => Some(ErrorCode::NonEmptyGroup),
             _ => None,
         };
-        if let Some(code) = refusal
+        if let Some(code) = rejection
             && !self.access.caller.is_system()
             && let Some(pipeline) = self.access.node.pipelines.get(self.id)
             && (pipeline.is_running() || moves_running_task(&request, &pipeline))

@@ -71,7 +71,7 @@ impl Access {
     /// Changes a group through its coordinator, on any node. Returns how many records were redriven.
     ///
     /// Errors: those of authorization, `UNKNOWN_TOPIC_OR_PARTITION`, `COORDINATOR_NOT_AVAILABLE` and the
-    /// refusals of the coordinator; `REQUEST_TIMED_OUT` if the result is unknown.
+    /// rejections of the coordinator; `REQUEST_TIMED_OUT` if the result is unknown.
     pub async fn change_group(&self, group: &str, change: GroupChange) -> Result<u64, ErrorCode> {
         let attempt = self.begin(|| change.action(group));
         let changed = async {

@@ -1,4 +1,4 @@
-//! The TLS handshakes of a listener. One in which a certificate names a user, or is refused, is a login.
+//! The TLS handshakes of a listener. One in which a certificate names a user, or is rejected, is a login.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ impl Handshakes {
         &self.access
     }
 
-    /// [`ListenerTls::accept`] for the client at `from`. Reports a login, and the reason of a refusal.
+    /// [`ListenerTls::accept`] for the client at `from`. Reports a login, and the reason of a rejection.
     pub async fn accept(
         &self,
         socket: TcpStream,
@@ -39,7 +39,7 @@ impl Handshakes {
             Ok((_, Some(ClientCertificate { login: Some(login), .. }))) => {
                 self.access.report_login(from, login.method(), Some(&login.name), Ok(()));
             }
-            Err(HandshakeError::Refused(reason)) => {
+            Err(HandshakeError::Rejected(reason)) => {
                 self.access.report_login(from, BY_CERTIFICATE, None, Err(reason));
             }
             Ok(_) | Err(HandshakeError::Failed(_)) => {}

@@ -12,7 +12,7 @@ use vltava_base::clock::Clock;
 use vltava_base::supervisor::Supervisor;
 use vltava_base::telemetry::failures::Failures;
 use vltava_base::telemetry::metrics::Metrics;
-use vltava_base::telemetry::metrics::clients::{ClientTraffic, RefusedRecords};
+use vltava_base::telemetry::metrics::clients::{ClientTraffic, RejectedRecords};
 use vltava_metadata::MetadataImage;
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::broker::HostPort;
@@ -189,9 +189,9 @@ impl Access {
         self.node.policy.is_enforced
     }
 
-    /// Whether a request without the necessary permission is refused: not without an
+    /// Whether a request without the necessary permission is rejected: not without an
     /// authorizer, and not in a dry run.
-    pub fn refuses(&self) -> bool {
+    pub fn rejects(&self) -> bool {
         self.node.policy.is_enforced && !self.node.policy.is_dry_run
     }
 
@@ -200,7 +200,7 @@ impl Access {
         self.node.metadata.image()
     }
 
-    /// Waits while the first user of a new cluster is being created. Before that, a login would refuse the
+    /// Waits while the first user of a new cluster is being created. Before that, a login would reject the
     /// right password, and clients do not retry after that error. The caller limits the time.
     pub async fn await_first_user(&self) {
         if self.node.config.cluster_first_user_file.is_some() {
@@ -208,9 +208,9 @@ impl Access {
         }
     }
 
-    /// Notes for the findings that records of the caller were refused. Only for a topic that exists: any
+    /// Notes for the findings that records of the caller were rejected. Only for a topic that exists: any
     /// other name is a text of the client's choice, which must not reach an alert.
-    pub fn note_refusal(
+    pub fn note_rejection(
         &self,
         traffic: &ClientTraffic,
         topic: TopicKey<'_>,
@@ -222,7 +222,7 @@ impl Access {
         }
         let topic = Topic { node: &self.node, caller: &self.caller, key: topic };
         let Ok(topic) = topic.image() else { return };
-        traffic.refused(RefusedRecords {
+        traffic.rejected(RejectedRecords {
             user: self.caller.principal.name().to_owned(),
             topic: topic.name.to_string(),
             code,

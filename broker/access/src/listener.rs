@@ -93,7 +93,7 @@ pub struct ClientConnection {
     users: Arc<UserConnections>,
     counted: OnceLock<Counted>,
     /// Notified if its user has too many connections.
-    refused: Notify,
+    rejected: Notify,
 }
 
 /// Signals the server's shutdown to requests in progress. Clones are cheap.
@@ -171,7 +171,7 @@ impl ClientConnection {
             ended: watch::Sender::new(false),
             users: Arc::default(),
             counted: OnceLock::new(),
-            refused: Notify::new(),
+            rejected: Notify::new(),
         }
     }
 
@@ -179,7 +179,7 @@ impl ClientConnection {
     /// connection is closed without a response: clients retry after that, but not after a failed login.
     pub async fn count_for(&self, access: &Access, user: &Arc<str>) {
         if self.try_count_for(access, user).is_err() {
-            self.refused.notify_one();
+            self.rejected.notify_one();
             std::future::pending::<()>().await;
         }
     }
@@ -386,7 +386,7 @@ impl Acceptor {
     fn charge(&self, addr: SocketAddr) -> Option<(Duration, Duration)> {
         let Some(quotas) = &self.security.quotas else { return Some(Default::default()) };
         let Some(delay) = quotas.admit_address(addr.ip()) else {
-            self.metrics.refused.inc();
+            self.metrics.rejected.inc();
             return None;
         };
         Some((delay, quotas.admit_connection()))
@@ -401,7 +401,7 @@ impl Acceptor {
     ) {
         let of_ip = self.per_ip.get(&addr.ip()).copied().unwrap_or(0);
         if of_ip >= self.limits.borrow().of(addr.ip()) {
-            self.metrics.refused.inc();
+            self.metrics.rejected.inc();
             debug!(peer = %addr, "connection rejected: too many connections from this address");
             return;
         }
@@ -413,7 +413,7 @@ impl Acceptor {
             }
         };
         let Ok(unauthenticated) = self.admit_unauthenticated(addr.ip()) else {
-            self.metrics.refused.inc();
+            self.metrics.rejected.inc();
             debug!(peer = %addr, "connection rejected: too many unauthenticated connections");
             return;
         };
@@ -441,8 +441,8 @@ impl Acceptor {
             tokio::select! {
                 () = serving => {}
                 // The limit has logged it.
-                () = peer.refused.notified() => {
-                    metrics.refused.inc();
+                () = peer.rejected.notified() => {
+                    metrics.rejected.inc();
                 }
                 cause = login_expired(&peer, unauthenticated, login_timeout) => {
                     metrics.closed_for_cause.inc();

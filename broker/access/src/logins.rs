@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use vltava_metadata::audit::{Event, Kind, Outcome};
-use vltava_metadata::security::refusals::shortened;
+use vltava_metadata::security::rejections::shortened;
 use vltava_node::audit::Limits;
 use vltava_security::guesses::Slot;
 

@@ -8,7 +8,7 @@ use vltava_metadata::image::{AUDIT_TOPIC, BrokerInfo, TopicImage};
 use vltava_metadata::security::acl::{
     Authorization, CLUSTER_NAME, ResourceType, SUBJECT_PREFIX, WILDCARD, command,
 };
-use vltava_metadata::security::refusals::{self, Report};
+use vltava_metadata::security::rejections::{self, Report};
 use vltava_metadata::security::{Caller, Operation, Policy, Principal, Resource, TopicKey};
 use vltava_metadata::statements::{Statements, base_name, namespace_of};
 use vltava_metadata::workers::{Worker, Workers};
@@ -42,7 +42,7 @@ impl<'a> Metadata<'a> {
         Self { audit: is_audited.then_some((audit, trail)), ..self }
     }
 
-    /// Checks a permission. A refusal is logged with the command that grants it.
+    /// Checks a permission. A rejection is logged with the command that grants it.
     pub fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<(), ErrorCode> {
         let checked = self.check_rules(operation, resource);
         let is_waived = checked.is_err() && self.is_waived(operation, resource);
@@ -62,12 +62,12 @@ impl<'a> Metadata<'a> {
     /// Logs and audits a permission that the caller is known to lack.
     pub fn report_denial(&self, operation: Operation, resource: Resource<'_>) {
         if let Some((kind, name)) = self.name_of(resource) {
-            self.log_refusal(operation, kind, &refusals::shortened(&name));
+            self.log_rejection(operation, kind, &rejections::shortened(&name));
         }
         self.report(operation, resource, false);
     }
 
-    /// Like [`Metadata::check`], but also refuses in a dry run.
+    /// Like [`Metadata::check`], but also rejects the request in a dry run.
     pub(super) fn check_even_in_dry_run(
         &self,
         operation: Operation,
@@ -103,31 +103,31 @@ impl<'a> Metadata<'a> {
         let Some((kind, name)) = self.name_of(resource) else {
             return Err(ErrorCode::UnknownTopicId);
         };
-        self.log_refusal(operation, kind, &refusals::shortened(&name));
+        self.log_rejection(operation, kind, &rejections::shortened(&name));
         Err(resource.denied())
     }
 
-    fn log_refusal(&self, operation: Operation, kind: ResourceType, name: &str) {
+    fn log_rejection(&self, operation: Operation, kind: ResourceType, name: &str) {
         let Caller { principal, host } = self.caller;
         let grant = || command::grant(&principal.to_string(), operation, kind, name);
         let verdict = if self.policy.is_dry_run { "would be denied" } else { "denied" };
-        match self.policy.refusals.count(
+        match self.policy.rejections.count(
             principal.name(),
             tokio::time::Instant::now().into_std(),
             grant,
         ) {
             Report::Nothing => {}
-            Report::Refusal(_, times) if *principal == Principal::Anonymous => {
+            Report::Rejection(_, times) if *principal == Principal::Anonymous => {
                 let wants = command::permission(operation, kind, name);
                 tracing::info!(%host, times, %wants, "{verdict}: the client has not logged in");
             }
             // In a command, this name would stand for all names with its prefix.
-            Report::Refusal(_, times) if name.ends_with(WILDCARD) => {
+            Report::Rejection(_, times) if name.ends_with(WILDCARD) => {
                 let text = "`vltava acl` cannot grant a permission for only this name";
                 tracing::info!(%principal, %host, times, ?operation, ?kind, name, "{verdict}: {text}");
             }
             // With `Display`: `Debug` would quote the shell command a second time.
-            Report::Refusal(grant, times) => {
+            Report::Rejection(grant, times) => {
                 tracing::info!(%principal, %host, times, %grant, "{verdict}");
             }
             Report::LimitReached => {

@@ -11,7 +11,7 @@ use vltava_metadata::config::resource::{PAUSED, ResourceKind};
 use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
 use vltava_metadata::decide::{ControlError, TopicRef};
 use vltava_metadata::security::acl::ResourceType;
-use vltava_metadata::security::refusals::shortened;
+use vltava_metadata::security::rejections::shortened;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::statements::{base_name, namespace_of};
 use vltava_node::peers::messages::ResumePipeline;

@@ -68,7 +68,8 @@ pub enum RegistryRequest {
 pub enum Failure {
     /// Nothing was done, for this reason. The request can be sent again, to whichever node leads then.
     NotDone(String),
-    Refused(RegistryError),
+    #[serde(rename = "Refused")]
+    Rejected(RegistryError),
 }
 
 /// This node's part of the registry.
@@ -138,10 +139,10 @@ impl RegistryRuntime {
         };
         let result = match result {
             Ok(response) => Ok(response),
-            Err(Failure::Refused(error)) => Err(error),
+            Err(Failure::Rejected(error)) => Err(error),
             Err(not_done) => return Err(not_done),
         };
-        // Callers refuse records for such an answer, so it must not come from a deposed leader.
+        // Callers reject records for such an answer, so it must not come from a deposed leader.
         if request.is_denied_by(result.as_ref()) {
             leader.confirm().await?;
         }
@@ -419,8 +420,8 @@ impl Failure {
     /// The failure of a request that has already written records. It must not say that nothing was done.
     fn after_write(self) -> Self {
         let reason = match self {
-            Self::NotDone(reason) | Self::Refused(RegistryError::Unavailable(reason)) => reason,
-            Self::Refused(error) => error.to_string(),
+            Self::NotDone(reason) | Self::Rejected(RegistryError::Unavailable(reason)) => reason,
+            Self::Rejected(error) => error.to_string(),
         };
         RegistryError::Unavailable(reason).into()
     }
@@ -428,6 +429,6 @@ impl Failure {
 
 impl From<RegistryError> for Failure {
     fn from(error: RegistryError) -> Self {
-        Self::Refused(error)
+        Self::Rejected(error)
     }
 }

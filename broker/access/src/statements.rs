@@ -162,7 +162,7 @@ impl Access {
             return Some(self.acting_as(Caller::from_setting(setting)?));
         }
         let exists = |owner: &Caller| match &owner.principal {
-            Principal::User(name) => image.users.contains_key(&**name) || !self.refuses(),
+            Principal::User(name) => image.users.contains_key(&**name) || !self.rejects(),
             Principal::Anonymous | Principal::System(_) => true,
         };
         Some(self.acting_as(Caller::from_setting(setting).filter(exists)?))

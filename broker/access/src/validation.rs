@@ -2,14 +2,14 @@
 //! the topic has `confluent.key.schema.validation` or `confluent.value.schema.validation`.
 //!
 //! ```text
-//! pass over the records ──all schemas are cached──> accepted, or refused with INVALID_RECORD
+//! pass over the records ──all schemas are cached──> accepted, or rejected with INVALID_RECORD
 //!   ▲         │ some are not
 //!   └─────────┴─> ask the registry's leader ──no answer──> deferred: the writer retries
 //! ```
 //!
-//! **Invariant:** a record is refused for its schema's id only if the registry's leader has said so after the
-//! batch arrived. Producers do not retry `INVALID_RECORD`, and one may have registered the schema a moment
-//! ago, at another node.
+//! **Invariant:** a record is rejected for its schema's id only if the registry's leader has said so after
+//! the batch arrived. Producers do not retry `INVALID_RECORD`, and one may have registered the schema a
+//! moment ago, at another node.
 //!
 //! A batch that is large and compressed, or whose payloads are decoded, is validated on the blocking pool,
 //! when it is the turn of its user.
@@ -273,7 +273,7 @@ fn conclude(
 ) -> Result<Result<Validated, Rejected>, Vec<Question>> {
     outcome.or_else(|objection| match objection {
         Objection::Invalid(rejected) => {
-            partition.traffic().schema_refusals.fetch_add(1, Ordering::Relaxed);
+            partition.traffic().schema_rejections.fetch_add(1, Ordering::Relaxed);
             Ok(Err(rejected))
         }
         Objection::TooSlow => {

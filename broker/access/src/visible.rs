@@ -42,7 +42,7 @@ pub fn is_protected(access: &Access) -> bool {
     } else {
         (config.flags.admin, config.console_url.is_empty())
     };
-    address.is_none_or(|addr| addr.ip().is_loopback() && is_direct) || access.refuses()
+    address.is_none_or(|addr| addr.ip().is_loopback() && is_direct) || access.rejects()
 }
 
 /// Whether that port shows records to callers with the Read permission.

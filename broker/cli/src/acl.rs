@@ -184,8 +184,8 @@ async fn create(args: RuleArgs, permission: Permission) -> Result<(), CommandErr
     let mut client = args.client.connect().await?;
     let results = client.create_acls(&rules.iter().map(encode_acl).collect::<Vec<_>>()).await?;
     for (rule, result) in rules.iter().zip(results) {
-        if let Err(ClientError::Refused { code, message, .. }) = result {
-            return Err(ClientError::Refused { what: rule.to_string(), code, message }.into());
+        if let Err(ClientError::Rejected { code, message, .. }) = result {
+            return Err(ClientError::Rejected { what: rule.to_string(), code, message }.into());
         }
     }
     print(&rules, args.client.json)

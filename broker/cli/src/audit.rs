@@ -146,7 +146,7 @@ async fn offset_at(
 
 fn explained(error: ClientError) -> CommandError {
     let code = match &error {
-        ClientError::Refused { code, .. } => ErrorCode::from_code(*code),
+        ClientError::Rejected { code, .. } => ErrorCode::from_code(*code),
         _ => None,
     };
     CommandError::Failed(match code {

@@ -128,7 +128,7 @@ async fn consume(args: ConsumeArgs) -> Result<(), CommandError> {
 }
 
 fn out_of_range(topic: &ClusterTopic, partition: PartitionIndex, offset: Offset) -> ClientError {
-    ClientError::Refused {
+    ClientError::Rejected {
         what: format!("fetch from {}-{partition} at offset {offset}", topic.name),
         code: ErrorCode::OffsetOutOfRange.code(),
         message: None,

@@ -104,7 +104,7 @@ pub async fn run(command: GroupCommand) -> Result<(), CommandError> {
 /// Adds what to do when a group is in use.
 fn with_advice(mut error: ClientError) -> ClientError {
     let in_use = [ErrorCode::NonEmptyGroup, ErrorCode::UnknownMemberId].map(ErrorCode::code);
-    if let ClientError::Refused { code, message, .. } = &mut error
+    if let ClientError::Rejected { code, message, .. } = &mut error
         && in_use.contains(code)
     {
         *message = Some(
@@ -113,7 +113,7 @@ fn with_advice(mut error: ClientError) -> ClientError {
                 .to_owned(),
         );
     }
-    if let ClientError::Refused { code, message, .. } = &mut error
+    if let ClientError::Rejected { code, message, .. } = &mut error
         && *code == PROTECTED_ERROR.code()
     {
         *message = Some(format!("the cluster is being restored, or {PROTECTED_REASON}"));

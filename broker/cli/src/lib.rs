@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_arguments_are_refused() {
+    fn invalid_arguments_are_rejected() {
         for line in [
             "vltava",
             "vltava serve --peers a:1",

@@ -216,14 +216,14 @@ async fn serve(
     args: &ServeArgs,
     setup: Option<Setup>,
 ) -> Result<(), CommandError> {
-    let refused = |error: StartError| CommandError::Failed(error.to_string());
+    let rejected = |error: StartError| CommandError::Failed(error.to_string());
     // Before the start, so that no signal is lost.
     let mut signals = StopSignals::take()
         .map_err(|error| CommandError::Io { what: "signals".to_owned(), error })?;
     let data_dir = config.flags.data_dir.display().to_string();
     let node_id = config.flags.node_id;
     let running = tokio::select! {
-        started = start::start_with_faults(config, sealed, faults) => started.map_err(refused)?,
+        started = start::start_with_faults(config, sealed, faults) => started.map_err(rejected)?,
         // The start may wait for other nodes.
         _ = signals.next() => return Ok(()),
     };
@@ -233,7 +233,7 @@ async fn serve(
     };
     if !matches!(is_registered, Ok(true)) {
         running.shutdown().await;
-        return is_registered.map(drop).map_err(refused);
+        return is_registered.map(drop).map_err(rejected);
     }
     if cfg!(debug_assertions) {
         tracing::info!("this is a development build; production and measurements need --release");
@@ -262,7 +262,7 @@ async fn serve(
         output::lines(&instructions(&setup, &host_and_port(&host, port)))?;
     }
     let stdin_ended = stdin_ended(args.until_stdin_ends);
-    process::run(running, signals, args.stop_timeout, stdin_ended).await.map_err(refused)
+    process::run(running, signals, args.stop_timeout, stdin_ended).await.map_err(rejected)
 }
 
 /// Prepares certificates and the first user, if that is asked for.
@@ -273,7 +273,7 @@ fn secure(args: &ServeArgs) -> Result<Option<Setup>, CommandError> {
         Some(None | Some("" | "true" | "1")) => args.data_dir.join(setup::DIR),
         Some(Some(dir)) => dir.into(),
     };
-    // A directory that is refused must stay unchanged.
+    // A directory that is rejected must stay unchanged.
     start::check_directory(&args.data_dir).map_err(CommandError::failed)?;
     let prepared = Setup::prepare(&dir);
     let what = dir.display().to_string();
@@ -329,7 +329,7 @@ fn flags(args: &ServeArgs) -> Flags {
 
 /// Reads the file, the environment and the options.
 fn configuration(args: &ServeArgs, setup: Option<&Setup>) -> Result<Configured, CommandError> {
-    let refuse = |error: &dyn std::fmt::Display| CommandError::Failed(error.to_string());
+    let reject = |error: &dyn std::fmt::Display| CommandError::Failed(error.to_string());
     let file = match &args.config {
         None => None,
         Some(path) => {
@@ -350,15 +350,15 @@ fn configuration(args: &ServeArgs, setup: Option<&Setup>) -> Result<Configured, 
         is_key.then(|| (name, value.to_string_lossy().into_owned()))
     });
     let Collected { mut settings, ignored } =
-        Settings::collect(file, environment, &args.sets).map_err(|error| refuse(&error))?;
+        Settings::collect(file, environment, &args.sets).map_err(|error| reject(&error))?;
     let pages = [args.admin.0, args.http.0, args.registry.0];
     let mut defaults = setup.map(|setup| setup.defaults(args.listen, &pages)).unwrap_or_default();
     if setup.is_some() && args.postgres.0.is_some() {
         defaults.push(("postgres.ssl.enable", "true".to_owned()));
     }
     let overridden =
-        settings.set_defaults(&defaults, "--secure").map_err(|error| refuse(&error))?;
-    let config = BrokerConfig::new(flags(args), settings).map_err(|error| refuse(&error))?;
+        settings.set_defaults(&defaults, "--secure").map_err(|error| reject(&error))?;
+    let config = BrokerConfig::new(flags(args), settings).map_err(|error| reject(&error))?;
     Ok(Configured { config, ignored, overridden })
 }
 

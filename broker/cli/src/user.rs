@@ -189,11 +189,11 @@ async fn delete(args: DeleteArgs) -> Result<(), CommandError> {
         let request = AlterUserScramCredentialsRequest::default().with_deletions(deletions);
         let response = client.ask(Versions::of(0, 0), |_| request).await?;
         let answer = response.results.first();
-        let refused = answer.map_or(Ok(()), |answer| {
+        let rejected = answer.map_or(Ok(()), |answer| {
             let what = || format!("user {name}");
             ClientError::check(what, answer.error_code, answer.error_message.as_ref())
         });
-        results.push(refused.map(|()| name));
+        results.push(rejected.map(|()| name));
     }
     let (deleted, failed) = split_results(results);
     for principal in deleted.iter().map(|name| format!("User:{name}")) {

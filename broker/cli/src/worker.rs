@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn options_of_try_that_contradict_each_other_are_refused() {
+    fn options_of_try_that_contradict_each_other_are_rejected() {
         for (options, is_valid) in [
             ("--push --formats bytes,int64", true),
             ("--keyed --key-field a --batch 500", true),

@@ -121,7 +121,7 @@ impl Client {
     ) -> Result<BTreeMap<PartitionIndex, Offset>, ClientError> {
         let mut wait = Wait::begin();
         let mut found = self.offsets_now(topic, partitions, timestamp).await;
-        while let Err(error @ ClientError::Refused { .. }) = &found
+        while let Err(error @ ClientError::Rejected { .. }) = &found
             && error.is_transient()
             && wait.retry(self.timeout(), error).await
         {

@@ -152,7 +152,7 @@ impl Client {
             let node = self.coordinator(key).await?;
             let response = self.ask_node(node, versions, &build).await?;
             let code = code(&response);
-            let reason = || ClientError::Refused { what: key.to_string(), code, message: None };
+            let reason = || ClientError::Rejected { what: key.to_string(), code, message: None };
             if !is_unsettled(code) || !wait.retry(self.timeout(), &reason()).await {
                 return Ok(response);
             }
@@ -172,7 +172,7 @@ impl Client {
 
 fn unavailable(topic: &str, reason: String) -> ClientError {
     let code = ErrorCode::CoordinatorNotAvailable.code();
-    ClientError::Refused {
+    ClientError::Rejected {
         what: format!("the coordinators in {topic}"),
         code,
         message: Some(reason),

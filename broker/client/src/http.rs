@@ -142,7 +142,7 @@ async fn authorization(
     Ok(security.user().map(basic))
 }
 
-fn refusal(address: &str, reason: &'static str) -> ClientError {
+fn rejection(address: &str, reason: &'static str) -> ClientError {
     ClientError::Connect { address: address.to_owned(), error: io::Error::other(reason) }
 }
 
@@ -167,7 +167,7 @@ async fn send(
             .header(header::CONTENT_LENGTH, json.len());
         let response = send_once(request, &url, json, login.as_deref(), limit, tls).await?;
         if let (401, Some(Login::Token(login))) = (response.status, &security.login) {
-            login.refused();
+            login.rejected();
         }
         let left = limit.saturating_sub(begun.elapsed());
         let time = retry_after(&response.response.head.headers);
@@ -192,27 +192,27 @@ async fn send_once(
         request = request.header(header::AUTHORIZATION, authorization);
     }
     let request = request.uri(url).body(Full::new(Bytes::from(body.to_owned())));
-    let request = request.map_err(|_| refusal(url, "this is not a valid URL"))?;
+    let request = request.map_err(|_| rejection(url, "this is not a valid URL"))?;
     let address = address_of(request.uri());
     let tls = match request.uri().scheme_str() {
         Some("http") => None,
         Some("https") if tls.is_some() => tls,
         Some("https") => {
-            return Err(refusal(&address, "https:// needs security.protocol=SSL or SASL_SSL"));
+            return Err(rejection(&address, "https:// needs security.protocol=SSL or SASL_SSL"));
         }
-        _ => return Err(refusal(url, "this is not a valid URL")),
+        _ => return Err(rejection(url, "this is not a valid URL")),
     };
     let stream = dial(&address, limit, tls).await?;
     if authorization.is_some() && tls.is_none() && !stream.is_local() {
         let reason = "a password or token needs TLS: write https:// before the address";
-        return Err(refusal(&address, reason));
+        return Err(rejection(&address, reason));
     }
     let what = format!("{} {}", request.method(), request.uri().path());
     let exchange = async { Connection::over(Box::new(stream), None).await?.send(request).await };
     let response = match step(&address, &what, limit, Box::pin(exchange)).await {
         Err(ClientError::Broken { error, .. }) if error.kind() == Unsupported => {
             let reason = "the response is not HTTP; for TLS, write https:// before the address";
-            return Err(refusal(&address, reason));
+            return Err(rejection(&address, reason));
         }
         response => response?,
     };

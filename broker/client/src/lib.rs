@@ -2,7 +2,7 @@
 //!
 //! There is one connection per broker, opened on first use, and it carries one request at a time.
 //! Each request uses the highest version that both the broker and the caller support. Every step has
-//! the same timeout. A request is repeated only if a broker refused it because a leader or
+//! the same timeout. A request is repeated only if a broker rejected it because a leader or
 //! coordinator has moved, and never if it may have been executed; only a [`Producer`], which is idempotent,
 //! repeats more. [`admin`] changes the cluster, [`group`] manages groups and joins them, and [`transaction`]
 //! shows and aborts transactions.
@@ -114,7 +114,7 @@ pub enum ClientError {
     },
     /// The broker returned an error.
     #[error("{}", error_text::sentence(.what, *.code, .message.as_deref()))]
-    Refused {
+    Rejected {
         /// The subject of the request.
         what: String,
         /// The error code.
@@ -151,7 +151,7 @@ impl ClientError {
             return Ok(());
         }
         let message = message.filter(|message| !message.is_empty()).map(ToString::to_string);
-        Err(Self::Refused { what: what(), code, message })
+        Err(Self::Rejected { what: what(), code, message })
     }
 
     /// Whether a retry may succeed, as after a broken connection or while the cluster elects a leader.
@@ -159,7 +159,7 @@ impl ClientError {
         match self {
             Self::Connect { .. } | Self::Broken { .. } | Self::Timeout { .. } => true,
             Self::Token { is_transient, .. } => *is_transient,
-            Self::Refused { code, .. } => {
+            Self::Rejected { code, .. } => {
                 ErrorCode::from_code(*code).is_some_and(ErrorCode::is_retriable)
             }
             _ => false,

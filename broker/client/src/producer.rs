@@ -259,7 +259,7 @@ impl<'a> Producer<'a> {
         match error {
             _ if self.identity.is_some() => error.is_transient(),
             ClientError::Connect { .. } => true,
-            ClientError::Refused { code, .. } => leadership_moved(*code),
+            ClientError::Rejected { code, .. } => leadership_moved(*code),
             _ => false,
         }
     }
@@ -364,7 +364,7 @@ fn base_offset(
     Ok(Offset(answer.base_offset))
 }
 
-/// Whether a broker refused a batch, without appending it, because it is not the leader.
+/// Whether a broker rejected a batch, without appending it, because it is not the leader.
 fn leadership_moved(code: i16) -> bool {
     matches!(
         ErrorCode::from_code(code),
@@ -389,7 +389,7 @@ pub(super) fn by_leader(
         let is_it = |partition: &&ClusterPartition| partition.index == index;
         let partition = topic.partitions.iter().find(is_it).ok_or_else(missing)?;
         // A leader will be elected, so this is the same retriable error that a broker would return.
-        let leader = partition.leader.ok_or_else(|| ClientError::Refused {
+        let leader = partition.leader.ok_or_else(|| ClientError::Rejected {
             what: place(),
             code: ErrorCode::LeaderNotAvailable.code(),
             message: None,

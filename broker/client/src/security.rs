@@ -97,16 +97,16 @@ impl fmt::Debug for ClientSecurity {
 impl ClientSecurity {
     /// Reads the security settings of a properties file, and the certificates that they refer to.
     pub fn from_properties(text: &str) -> Result<Self, SecurityError> {
-        let refuse = |key, reason: String| SecurityError { key, reason };
+        let reject = |key, reason: String| SecurityError { key, reason };
         let mut settings =
-            Properties::parse(text).map_err(|reason| refuse("properties", reason))?;
+            Properties::parse(text).map_err(|reason| reject("properties", reason))?;
         let protocol = settings.take("security.protocol").map(|it| it.to_uppercase());
         let (is_encrypted, needs_login) = match protocol.as_deref().unwrap_or("PLAINTEXT") {
             "PLAINTEXT" => (false, false),
             "SSL" => (true, false),
             "SASL_PLAINTEXT" => (false, true),
             "SASL_SSL" => (true, true),
-            other => return Err(refuse("security.protocol", format!("unknown protocol {other}"))),
+            other => return Err(reject("security.protocol", format!("unknown protocol {other}"))),
         };
         let login = needs_login.then(|| Login::from_properties(&mut settings)).transpose()?;
         let tls = is_encrypted.then(|| tls::config(&mut settings)).transpose()?;
@@ -118,12 +118,12 @@ impl ClientSecurity {
     /// if `is_encrypted` the `ssl.*` keys. Each may have `schema.registry.` in front.
     pub fn for_registry(text: &str, is_encrypted: bool) -> Result<Self, SecurityError> {
         const LOGIN: &str = "basic.auth.user.info";
-        let refuse = |key, reason: String| SecurityError { key, reason };
+        let reject = |key, reason: String| SecurityError { key, reason };
         let mut settings =
-            Properties::parse(text).map_err(|reason| refuse("properties", reason))?;
+            Properties::parse(text).map_err(|reason| reject("properties", reason))?;
         settings.strip_prefix("schema.registry.");
         let login = settings.take(LOGIN).map(|login| {
-            let wrong = || refuse(LOGIN, "expected USER:PASSWORD".to_owned());
+            let wrong = || reject(LOGIN, "expected USER:PASSWORD".to_owned());
             let (user, password) = login.split_once(':').ok_or_else(wrong)?;
             let (user, password) = (user.to_owned(), password.to_owned());
             Ok(Login::Password(ClientLogin { mechanism: LoginMechanism::Plain, user, password }))
@@ -149,23 +149,23 @@ impl ClientSecurity {
 
 impl Login {
     fn from_properties(settings: &mut Properties) -> Result<Self, SecurityError> {
-        let refuse = |key, reason: String| SecurityError { key, reason };
+        let reject = |key, reason: String| SecurityError { key, reason };
         let mechanism = match settings.take("sasl.mechanism").as_deref().unwrap_or("GSSAPI") {
             OAUTHBEARER => return Ok(Self::Token(TokenLogin::from_properties(settings)?.into())),
             "PLAIN" => LoginMechanism::Plain,
             name => ScramMechanism::named(name).map(LoginMechanism::Scram).ok_or_else(|| {
                 let name = if name == "GSSAPI" { "GSSAPI (Kerberos)" } else { name };
                 let supported = "PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER";
-                refuse("sasl.mechanism", format!("{name} is not supported: use {supported}"))
+                reject("sasl.mechanism", format!("{name} is not supported: use {supported}"))
             })?,
         };
         let mut options = jaas_options(&settings.take("sasl.jaas.config").unwrap_or_default());
         if options.get("tokenauth").is_some_and(|it| it.eq_ignore_ascii_case("true")) {
             let reason = "delegation tokens (tokenauth) are not supported".to_owned();
-            return Err(refuse("sasl.jaas.config", reason));
+            return Err(reject("sasl.jaas.config", reason));
         }
         let mut option = |name: &str| {
-            let missing = || refuse("sasl.jaas.config", format!("{name} is missing"));
+            let missing = || reject("sasl.jaas.config", format!("{name} is missing"));
             options.remove(name).ok_or_else(missing)
         };
         let (user, password) = (option("username")?, option("password")?);

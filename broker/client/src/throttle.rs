@@ -124,7 +124,7 @@ impl<'a, I: Clone, T> Rounds<'a, I, T> {
 fn is_open<T>(result: Option<&Result<T, ClientError>>) -> bool {
     let exceeded = ErrorCode::ThrottlingQuotaExceeded.code();
     result
-        .is_none_or(|it| matches!(it, Err(ClientError::Refused { code, .. }) if *code == exceeded))
+        .is_none_or(|it| matches!(it, Err(ClientError::Rejected { code, .. }) if *code == exceeded))
 }
 
 /// The field of the responses to the requests that this client sends. They have no trait for it.

@@ -26,7 +26,7 @@
 //! | `records`, `request`, `response` | what goes into and out of a shard |
 //! | `usage`, `store`, `context` | a group's access to the shard |
 //! | `classic`, `roster`, `modern`, `streams_group` | the groups |
-//! | `offsets`, `transactions`, `expiry`, `describe`, `refusal`, `summary` | operations on any group |
+//! | `offsets`, `transactions`, `expiry`, `describe`, `rollback`, `summary` | operations on any group |
 //! | `pipelines` | which requests may change the offsets of a pipeline |
 //! | `limits` | what a request may add, and for whom it counts |
 
@@ -48,10 +48,10 @@ pub mod modern;
 mod offsets;
 pub mod pipelines;
 pub mod records;
-mod refusal;
 mod rejection;
 pub mod request;
 pub mod response;
+mod rollback;
 pub mod roster;
 pub mod share;
 mod store;
@@ -448,7 +448,7 @@ impl CoordinatorShard for GroupShard {
                 Err(pipelines::PROTECTED_ERROR)
             }
             Ok(()) => match self.admit(sender, &id, &request) {
-                Err(refusal) => Ok(Some(GroupResponse::Rejected(refusal))),
+                Err(rejection) => Ok(Some(GroupResponse::Rejected(rejection))),
                 Ok(mut new_owner) => {
                     let outcome = self.dispatch(token, &id, request, &mut new_owner, now, out);
                     if let Some(user) = new_owner {
@@ -496,11 +496,11 @@ impl CoordinatorShard for GroupShard {
         self.settle(out);
     }
 
-    fn on_refused(&mut self, seq: Seq, code: ErrorCode, now: Timestamp, out: &mut Vec<Effect>) {
+    fn on_rejected(&mut self, seq: Seq, code: ErrorCode, now: Timestamp, out: &mut Vec<Effect>) {
         if !self.leading {
             return;
         }
-        let (rolled_back, modern_keys, waiting) = self.store.refuse(seq);
+        let (rolled_back, modern_keys, waiting) = self.store.reject(seq);
         self.roll_back_deliveries(&modern_keys);
         for group_id in &rolled_back {
             self.recount(group_id);
@@ -509,7 +509,7 @@ impl CoordinatorShard for GroupShard {
             self.restore(&group_id, now, out);
         }
         for after in waiting {
-            self.refused(after, code, now, out);
+            self.rejected(after, code, now, out);
         }
         self.update_charges();
     }

@@ -30,7 +30,7 @@ const DEPTH_MAX: u32 = 50;
 /// The most character classes in an expression that ignores case.
 const FOLDED_CLASSES_MAX: usize = 16;
 
-/// Why an expression is refused.
+/// Why an expression is rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PatternError {
     #[error("it has {0} bytes, more than {PATTERN_BYTES_MAX}")]
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_or_too_deep_pattern_is_refused() {
+    fn invalid_or_too_deep_pattern_is_rejected() {
         let deep = format!("{}a{}", "(".repeat(60), ")".repeat(60));
         for pattern in
             ["(", "[a", "[z-a]", r"[a-\d]", "a)|(b", "a\\", r"\p{Nothing}", "a{1000000}", &deep]
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn costly_pattern_is_refused_before_it_is_compiled() {
+    fn costly_pattern_is_rejected_before_it_is_compiled() {
         for (start, part, count, error) in [
             ("", r"\Q\E", 20_000, PatternError::TooLong(80_000)),
             ("", r"\w", 100_000, PatternError::TooLong(200_000)),

@@ -40,9 +40,9 @@ impl Sender<'_> {
 pub enum Effect<R, A, W = Infallible> {
     /// Append these records as one batch. The shard already treats them as appended.
     ///
-    /// If the log refuses them, the caller calls [`CoordinatorShard::on_refused`] with this `seq` at once and
-    /// skips every later `Append` of the same call, because the shard rolls back everything from `seq` on.
-    /// Later `Reply`s remain valid.
+    /// If the log rejects them, the caller calls [`CoordinatorShard::on_rejected`] with this `seq` at once
+    /// and skips every later `Append` of the same call, because the shard rolls back everything from `seq`
+    /// on. Later `Reply`s remain valid.
     Append {
         /// The number of the append, one higher than the last one.
         seq: Seq,
@@ -115,8 +115,8 @@ pub trait CoordinatorShard: Send + 'static {
     /// Everything appended up to `seq` is committed.
     fn on_committed(&mut self, seq: Seq, now: Timestamp, out: &mut Vec<EffectOf<Self>>);
 
-    /// The log refused the append `seq` and all after it. `code` is the error that Produce would return.
-    fn on_refused(
+    /// The log rejected the append `seq` and all after it. `code` is the error that Produce would return.
+    fn on_rejected(
         &mut self,
         seq: Seq,
         code: ErrorCode,

@@ -46,7 +46,7 @@ pub trait Log {
         now: Timestamp,
     ) -> Result<Offset, ErrorCode>;
 
-    /// The size above which a batch is refused with `MESSAGE_TOO_LARGE`.
+    /// The size above which a batch is rejected with `MESSAGE_TOO_LARGE`.
     fn batch_bytes_max(&self) -> usize {
         usize::MAX
     }
@@ -326,17 +326,17 @@ impl<S: CoordinatorShard> CoordinatorState<S> {
     fn execute(&mut self, now: Timestamp, log: &mut dyn Log, replies: &mut Replies<S>) {
         while !self.effects.is_empty() {
             let mut effects = std::mem::take(&mut self.effects);
-            let mut is_refused = false;
+            let mut is_rejected = false;
             for effect in effects.drain(..) {
                 match effect {
                     Effect::Reply { token, response } => replies.push((token, response)),
                     Effect::Start(work) => self.work.push(work),
-                    // The shard rolled it back together with the refused append before it.
-                    Effect::Append { .. } if is_refused => {}
+                    // The shard rolled it back together with the rejected append before it.
+                    Effect::Append { .. } if is_rejected => {}
                     Effect::Append { seq, records } => {
                         if let Err(code) = self.append(seq, &records, now, log) {
-                            is_refused = true;
-                            self.shard.on_refused(seq, code, now, &mut self.effects);
+                            is_rejected = true;
+                            self.shard.on_rejected(seq, code, now, &mut self.effects);
                         }
                     }
                 }

@@ -110,8 +110,8 @@ impl<K: Ord + Clone, V: Clone> TimelineMap<K, V> {
         }
     }
 
-    /// Rolls back the appends from `seq` on, which the log refused. Returns their keys, newest first.
-    pub fn refuse(&mut self, seq: Seq) -> Vec<K> {
+    /// Rolls back the appends from `seq` on, which the log rejected. Returns their keys, newest first.
+    pub fn reject(&mut self, seq: Seq) -> Vec<K> {
         let mut keys = Vec::new();
         while self.appends.back().is_some_and(|(last, _)| *last >= seq) {
             let (_, key) = self.appends.pop_back().expect("it was just found");
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn both_views_follow_appends_commits_and_refusals() {
+    fn both_views_follow_appends_commits_and_rejections() {
         let mut timeline = TimelineMap::default();
         for key in [1, 3, 5] {
             timeline.apply_committed(key, Some('a'));
@@ -217,7 +217,7 @@ mod tests {
         assert_eq!(view(&timeline, 3), "3c6d");
         assert_eq!((timeline.get(&5), timeline.get_committed(&5)), (None, Some(&'a')));
 
-        assert_eq!(timeline.refuse(Seq(3)), [6, 5]);
+        assert_eq!(timeline.reject(Seq(3)), [6, 5]);
         assert_eq!(view(&timeline, 0), "1a2b3c5a");
         timeline.commit(Seq(1));
         assert_eq!(

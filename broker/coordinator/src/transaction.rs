@@ -47,7 +47,7 @@ use crate::replay::Replayed;
 /// An action that the shard asks for. Actions are executed in order.
 pub type Effect = EffectOf<TransactionShard>;
 
-/// The delay before a change that the log has refused is retried.
+/// The delay before a change that the log has rejected is retried.
 const RETRY_MS: i64 = 1_000;
 /// After a failover, a producer has at least this long to find the new coordinator and end its transaction.
 const FAILOVER_GRACE_MS: i64 = 2_000;
@@ -64,10 +64,10 @@ pub struct IdExpiry {
 /// The purpose of a timer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Timer {
-    /// A transaction times out, or a change that the log has refused is due again.
+    /// A transaction times out, or a change that the log has rejected is due again.
     Transaction(TransactionalId),
     Expiry,
-    /// The log has refused the records of retired producer ids.
+    /// The log has rejected the records of retired producer ids.
     Retired,
 }
 
@@ -442,8 +442,8 @@ impl CoordinatorShard for TransactionShard {
         }
     }
 
-    fn on_refused(&mut self, seq: Seq, code: ErrorCode, now: Timestamp, out: &mut Vec<Effect>) {
-        for id in self.ids.refuse(seq) {
+    fn on_rejected(&mut self, seq: Seq, code: ErrorCode, now: Timestamp, out: &mut Vec<Effect>) {
+        for id in self.ids.reject(seq) {
             if self.ids.get(&id).is_some_and(|current| current.is_retired()) {
                 self.timers.set(Timer::Retired, Timestamp(now.0.saturating_add(RETRY_MS)));
             }

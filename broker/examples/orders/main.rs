@@ -151,7 +151,7 @@ async fn create_topics(client: &mut Client) -> Result<(), Failure> {
     let there = ErrorCode::TopicAlreadyExists.code();
     for created in client.create_topics(&topics, false).await? {
         match created {
-            Err(ClientError::Refused { code, .. }) if code == there => {}
+            Err(ClientError::Rejected { code, .. }) if code == there => {}
             created => _ = created?,
         }
     }

@@ -28,7 +28,8 @@ pub(crate) struct Now {
 struct Shown {
     /// Since the start.
     orders: u64,
-    refused: u64,
+    #[serde(rename = "refused")]
+    rejected: u64,
     /// Orders that have arrived and were not read yet.
     waiting: i64,
     /// The latency from an order's arrival to its results: median and 99th percentile.
@@ -93,7 +94,7 @@ impl Now {
             shown.a_second.pop_front();
         }
         shown.orders = orders;
-        shown.refused = node("receive").map_or(0, |receive| receive.rejects);
+        shown.rejected = node("receive").map_or(0, |receive| receive.rejects);
         let incoming = status.tasks.iter().filter(|task| task.topic == INCOMING);
         shown.waiting = incoming.map(|task| task.lag).sum();
         shown.p50_ms = status.latency_us.p50 as f64 / 1000.0;

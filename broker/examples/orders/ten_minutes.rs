@@ -114,7 +114,7 @@ fn pipeline_detects_all_planted_anomalies() {
 }
 
 #[test]
-fn an_order_is_refused_with_a_reason_and_without_its_card() {
+fn an_order_is_rejected_with_a_reason_and_without_its_card() {
     let order = |change: fn(&mut Value)| {
         let mut order = serde_json::json!({
             "id": "o1", "customer": "c1", "card": card(1),
@@ -136,9 +136,9 @@ fn an_order_is_refused_with_a_reason_and_without_its_card() {
         (order(|_| {})[1..].to_owned(), "json expected: the text is not JSON"),
     ] {
         driver.send(INCOMING, TestRecord::new("o1", &order));
-        let [refused] = &driver.read(INVALID)[..] else { panic!("{reason}") };
-        assert_eq!(refused.header_text(REASON_HEADER), Some(reason));
-        assert_eq!(keys().open(refused.value_text().unwrap()), Some(order));
+        let [rejected] = &driver.read(INVALID)[..] else { panic!("{reason}") };
+        assert_eq!(rejected.header_text(REASON_HEADER), Some(reason));
+        assert_eq!(keys().open(rejected.value_text().unwrap()), Some(order));
     }
     // The corrected order was accepted, and not mistaken for a duplicate.
     driver.send(INCOMING, TestRecord::new("o1", order(|_| {})));

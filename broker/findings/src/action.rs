@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "do")]
 pub enum Action {
-    /// Raises `retention.ms` of a topic. The console refuses a shorter time than the current one.
+    /// Raises `retention.ms` of a topic. The console rejects a shorter time than the current one.
     ExtendRetention { topic: String, retention_ms: i64 },
     /// Pauses a pipeline on all nodes.
     PausePipeline { pipeline: String },

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// A user who has most of what a limit allows, or whose requests were refused by it within two minutes.
+/// A user who has most of what a limit allows, or whose requests were rejected by it within two minutes.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LimitStats {
@@ -11,9 +11,10 @@ pub struct LimitStats {
     pub setting: String,
     /// What it counts, in the plural.
     pub unit: String,
-    /// What the user has, or would have had with the last request that was refused.
+    /// What the user has, or would have had with the last request that was rejected.
     pub amount: u64,
     pub max: u64,
-    /// The refused requests since there was none for two minutes.
-    pub refusals: u64,
+    /// The rejected requests since there was none for two minutes.
+    #[serde(rename = "refusals")]
+    pub rejections: u64,
 }

@@ -69,7 +69,7 @@ pub struct NodeStats {
     pub group_shards: Vec<i32>,
     pub group_shards_total: u64,
     pub pipelines: Vec<PipelineStats>,
-    /// The clients whose records are refused, and those with the most traffic.
+    /// The clients whose records are rejected, and those with the most traffic.
     pub clients: Vec<ClientStats>,
     /// The clients that quotas have delayed most.
     pub throttled: Vec<ThrottledClient>,
@@ -543,10 +543,11 @@ pub struct ClientStats {
     pub bytes_out_per_s: f64,
     /// Topics that it wrote to in the last minutes.
     pub writes: Vec<String>,
-    /// Records that were refused in the last minutes.
-    pub refused: Option<RefusedWrites>,
+    /// Records that were rejected in the last minutes.
+    #[serde(rename = "refused")]
+    pub rejected: Option<RejectedWrites>,
     /// The same for records whose user may not write them.
-    pub denied: Option<RefusedWrites>,
+    pub denied: Option<RejectedWrites>,
     /// Records that are not JSON, in a topic where the others are.
     pub non_json: Option<NonJsonRecords>,
     pub wrong_timestamps: Option<WrongTimestamps>,
@@ -575,10 +576,10 @@ pub struct WrongTimestamps {
     pub are_seconds: bool,
 }
 
-/// Records of a producer that were refused, and would be again.
+/// Records of a producer that were rejected, and would be again.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct RefusedWrites {
+pub struct RejectedWrites {
     /// The user who sent them. Unlike the client id, a client cannot choose it.
     pub user: String,
     pub topic: String,
@@ -668,7 +669,7 @@ pub fn all_clients(nodes: &[NodeStats]) -> Vec<ClientStats> {
         whole.writes.extend(part.writes.iter().cloned());
         whole.writes.sort_unstable();
         whole.writes.dedup();
-        whole.refused = whole.refused.take().or_else(|| part.refused.clone());
+        whole.rejected = whole.rejected.take().or_else(|| part.rejected.clone());
         whole.denied = whole.denied.take().or_else(|| part.denied.clone());
         whole.non_json = whole.non_json.take().or_else(|| part.non_json.clone());
         whole.wrong_timestamps =

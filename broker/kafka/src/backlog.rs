@@ -120,7 +120,7 @@ impl Backlog {
         let (limit, user) = (Limit::RequestBacklog, self.user.clone());
         let wanted = self.bytes.load(Ordering::Relaxed);
         let (max, is_lowered) = (self.current_max(), self.limits.is_short());
-        self.limits.refuse(Exceeded { limit, user, wanted, max, is_lowered });
+        self.limits.reject(Exceeded { limit, user, wanted, max, is_lowered });
     }
 }
 

@@ -155,7 +155,7 @@ impl Service for Router {
         let mut body = frame.clone();
         let head = match parse_head(&mut body) {
             Ok(head) => head,
-            Err(error) => return Some(done(refuse(&error))),
+            Err(error) => return Some(done(reject(&error))),
         };
         let Some(handler) = find(head.api_key, head.api_version) else {
             let (api_key, api_version) = (head.api_key, head.api_version);
@@ -332,7 +332,7 @@ impl Router {
 
 /// Like Kafka, closes the connection on an unknown API or version, without a response. Only `ApiVersions` is
 /// answered, so that the client can try an older version (KIP-35).
-fn refuse(error: &HeadError) -> Reply {
+fn reject(error: &HeadError) -> Reply {
     match *error {
         HeadError::UnsupportedVersion { api_key, correlation_id, .. }
             if api_key == ApiKey::ApiVersions as i16 =>

@@ -60,7 +60,7 @@ impl Throttle {
             self.quota.get_or_insert_with(|| access.quota(&String::from_utf8_lossy(client_id)));
         if api_key == ApiKey::Produce as i16 {
             quota.join(QuotaKey::ProducerByteRate);
-        } else if is_unrefusable_mutation(api_key, version) {
+        } else if is_unrejectable_mutation(api_key, version) {
             quota.join(QuotaKey::ControllerMutationRate);
         }
         if !self.is_spared {
@@ -154,7 +154,7 @@ impl Throttle {
 }
 
 /// Whether a request changes partitions, in a version that does not know `THROTTLING_QUOTA_EXCEEDED`.
-pub(crate) fn is_unrefusable_mutation(api_key: i16, version: i16) -> bool {
+pub(crate) fn is_unrejectable_mutation(api_key: i16, version: i16) -> bool {
     [(ApiKey::CreateTopics, 6), (ApiKey::CreatePartitions, 3), (ApiKey::DeleteTopics, 5)]
         .into_iter()
         .any(|(api, knows_from)| api_key == api as i16 && version < knows_from)

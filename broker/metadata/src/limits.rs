@@ -1,10 +1,10 @@
-//! What each user holds on this node, and the refusals of what would exceed a [`Limit`].
+//! What each user holds on this node, and the rejections of what would exceed a [`Limit`].
 //!
 //! Whatever a user holds, such as a connection or a group, owns a [`Charge`], which is released when it is
 //! dropped. So no path can forget to release it, and nothing here is persistent: a coordinator that takes
 //! over makes new charges from its records.
 //!
-//! Only growth is refused. A user can be above a limit after it was lowered, or after a failover, and keeps
+//! Only growth is rejected. A user can be above a limit after it was lowered, or after a failover, and keeps
 //! what it has.
 //!
 //! While the node is short of memory, most limits are lower. That differs between nodes and over time, so
@@ -27,10 +27,10 @@ use crate::live_config::LiveConfig;
 
 /// The time between two log lines about the same user and limit.
 const LOG_INTERVAL_MS: i64 = 60_000;
-/// How long refusals are reported after the last one.
+/// How long rejections are reported after the last one.
 const RECENT_MS: i64 = 120_000;
-/// The most pairs of a user and a limit whose refusals are remembered and logged. All are counted.
-const REFUSED_MAX: usize = 1_000;
+/// The most pairs of a user and a limit whose rejections are remembered and logged. All are counted.
+const REJECTED_MAX: usize = 1_000;
 /// While the node is short of memory, a user may have this part of a limit.
 const SHORTAGE_DIVISOR: usize = 16;
 /// A user may also exceed its usage at the start of the shortage by this part of the limit, so that the
@@ -63,7 +63,7 @@ pub struct UserLimits {
     /// The usage at the start of the last shortage. It outlives the charges.
     used_before: RwLock<BTreeMap<Key, usize>>,
     usages: Mutex<BTreeMap<Key, Weak<UserUsage>>>,
-    refusals: Mutex<Refusals>,
+    rejections: Mutex<Rejections>,
     clock: SteadyClock,
 }
 
@@ -83,7 +83,7 @@ pub struct Charge {
     amount: usize,
 }
 
-/// Why a request is refused.
+/// Why a request is rejected.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Exceeded {
     pub limit: Limit,
@@ -104,13 +104,13 @@ pub struct Usage {
 }
 
 #[derive(Debug, Default)]
-struct Refusals {
+struct Rejections {
     totals: BTreeMap<Limit, u64>,
-    recent: BTreeMap<(Limit, String), Refused>,
+    recent: BTreeMap<(Limit, String), RecentRejection>,
 }
 
 #[derive(Debug)]
-struct Refused {
+struct RecentRejection {
     last: Exceeded,
     times: u64,
     at: Timestamp,
@@ -147,7 +147,7 @@ impl fmt::Display for Exceeded {
 impl std::error::Error for Exceeded {}
 
 impl Default for UserLimits {
-    /// Counts, but refuses nothing.
+    /// Counts, but rejects nothing.
     fn default() -> Self {
         Self::new(Maxima::unlimited())
     }
@@ -162,7 +162,7 @@ impl UserLimits {
             is_short: AtomicBool::new(false),
             used_before: RwLock::default(),
             usages: Mutex::default(),
-            refusals: Mutex::default(),
+            rejections: Mutex::default(),
             clock: SteadyClock(Box::new(|| Timestamp(0))),
         }
     }
@@ -236,7 +236,7 @@ impl UserLimits {
         before.saturating_add(max / MARGIN_DIVISOR).clamp(max.div_ceil(SHORTAGE_DIVISOR), max)
     }
 
-    /// Checks a usage that the caller has counted itself. A refusal is [noted](Self::refuse).
+    /// Checks a usage that the caller has counted itself. A rejection is [noted](Self::reject).
     pub fn check(&self, limit: Limit, user: &str, wanted: usize) -> Result<(), Exceeded> {
         let current = self.current_max(limit, user);
         if wanted <= current {
@@ -245,7 +245,7 @@ impl UserLimits {
         let usual = self.max(limit, user);
         let is_lowered = wanted <= usual;
         let max = if is_lowered { current } else { usual };
-        Err(self.refuse(Exceeded { limit, user: user.to_owned(), wanted, max, is_lowered }))
+        Err(self.reject(Exceeded { limit, user: user.to_owned(), wanted, max, is_lowered }))
     }
 
     /// A new charge of 0.
@@ -261,26 +261,26 @@ impl UserLimits {
         Charge { usage, amount: 0 }
     }
 
-    /// Counts a refusal and remembers it for the findings. Logs one a minute for each user and limit.
-    pub fn refuse(&self, exceeded: Exceeded) -> Exceeded {
+    /// Counts a rejection and remembers it for the findings. Logs one a minute for each user and limit.
+    pub fn reject(&self, exceeded: Exceeded) -> Exceeded {
         let (now, key) = (self.clock.0(), (exceeded.limit, exceeded.user.clone()));
-        let mut refusals = self.refusals.lock();
-        *refusals.totals.entry(exceeded.limit).or_default() += 1;
-        if refusals.recent.get(&key).is_none_or(|known| now.0 - known.at.0 >= RECENT_MS) {
-            refusals.recent.retain(|_, refused| now.0 - refused.at.0 < RECENT_MS);
-            if refusals.recent.len() >= REFUSED_MAX {
+        let mut rejections = self.rejections.lock();
+        *rejections.totals.entry(exceeded.limit).or_default() += 1;
+        if rejections.recent.get(&key).is_none_or(|known| now.0 - known.at.0 >= RECENT_MS) {
+            rejections.recent.retain(|_, rejected| now.0 - rejected.at.0 < RECENT_MS);
+            if rejections.recent.len() >= REJECTED_MAX {
                 return exceeded;
             }
         }
-        let new = || Refused { last: exceeded.clone(), times: 0, at: now, logged_at: None };
-        let refused = refusals.recent.entry(key).or_insert_with(new);
-        (refused.last.wanted, refused.last.max) = (exceeded.wanted, exceeded.max);
-        refused.last.is_lowered = exceeded.is_lowered;
-        (refused.times, refused.at) = (refused.times + 1, now);
-        if refused.logged_at.is_none_or(|logged_at| now.0 - logged_at.0 >= LOG_INTERVAL_MS) {
-            refused.logged_at = Some(now);
+        let new = || RecentRejection { last: exceeded.clone(), times: 0, at: now, logged_at: None };
+        let rejected = rejections.recent.entry(key).or_insert_with(new);
+        (rejected.last.wanted, rejected.last.max) = (exceeded.wanted, exceeded.max);
+        rejected.last.is_lowered = exceeded.is_lowered;
+        (rejected.times, rejected.at) = (rejected.times + 1, now);
+        if rejected.logged_at.is_none_or(|logged_at| now.0 - logged_at.0 >= LOG_INTERVAL_MS) {
+            rejected.logged_at = Some(now);
             // Not a warning: the log limits those by call site, so one user could hide the others.
-            tracing::info!(times = refused.times, reason = %exceeded, "limit reached");
+            tracing::info!(times = rejected.times, reason = %exceeded, "limit reached");
         }
         exceeded
     }
@@ -297,17 +297,18 @@ impl UserLimits {
         usage.filter(|usage| usage.used > 0).collect()
     }
 
-    /// The last refusal of each user and limit within two minutes, and how many there were in a row.
-    pub fn recent_refusals(&self) -> Vec<(Exceeded, u64)> {
+    /// The last rejection of each user and limit within two minutes, and how many there were in a row.
+    pub fn recent_rejections(&self) -> Vec<(Exceeded, u64)> {
         let now = self.clock.0();
-        let refusals = self.refusals.lock();
-        let recent = refusals.recent.values().filter(|refused| now.0 - refused.at.0 < RECENT_MS);
-        recent.map(|refused| (refused.last.clone(), refused.times)).collect()
+        let rejections = self.rejections.lock();
+        let recent =
+            rejections.recent.values().filter(|rejected| now.0 - rejected.at.0 < RECENT_MS);
+        recent.map(|rejected| (rejected.last.clone(), rejected.times)).collect()
     }
 
-    /// The number of refusals since the start.
-    pub fn refusal_count(&self, limit: Limit) -> u64 {
-        self.refusals.lock().totals.get(&limit).copied().unwrap_or(0)
+    /// The number of rejections since the start.
+    pub fn rejection_count(&self, limit: Limit) -> u64 {
+        self.rejections.lock().totals.get(&limit).copied().unwrap_or(0)
     }
 }
 
@@ -399,14 +400,14 @@ mod tests {
         let (mut first, mut second, mut other) = (charge("a"), charge("a"), charge("b"));
         first.try_set(3).unwrap();
         other.try_set(5).unwrap();
-        let refused = second.try_set(3).unwrap_err();
+        let rejected = second.try_set(3).unwrap_err();
         let text = "user a would have 6 groups, and user.max.groups allows 5";
-        assert_eq!(refused.to_string(), text);
-        assert_eq!(limits.recent_refusals(), [(refused, 1)]);
+        assert_eq!(rejected.to_string(), text);
+        assert_eq!(limits.recent_rejections(), [(rejected, 1)]);
         second.try_set(2).unwrap();
 
         limits.configure(Maxima::unlimited().with(Limit::Groups, 1));
-        first.try_set(2).expect("only growth is refused");
+        first.try_set(2).expect("only growth is rejected");
         drop((first, other));
         assert_eq!(limits.usage(), [Usage { limit: Limit::Groups, user: "a".into(), used: 2 }]);
         drop(second);
@@ -419,18 +420,18 @@ mod tests {
         limits.check(Limit::Groups, "a", 1).unwrap_err();
         for (now_ms, reported) in [(RECENT_MS - 1, 1), (RECENT_MS, 0)] {
             limits.clock = SteadyClock(Box::new(move || Timestamp(now_ms)));
-            assert_eq!(limits.recent_refusals().len(), reported);
+            assert_eq!(limits.recent_rejections().len(), reported);
         }
     }
 
     #[test]
-    fn refusals_of_many_users_are_all_counted_but_not_all_kept() {
+    fn rejections_of_many_users_are_all_counted_but_not_all_kept() {
         let limits = UserLimits::new(Maxima::unlimited().with(Limit::Groups, 0));
-        for user in 0..2 * REFUSED_MAX {
+        for user in 0..2 * REJECTED_MAX {
             limits.check(Limit::Groups, &user.to_string(), 1).unwrap_err();
         }
-        assert_eq!(limits.recent_refusals().len(), REFUSED_MAX);
-        assert_eq!(limits.refusal_count(Limit::Groups), 2 * REFUSED_MAX as u64);
+        assert_eq!(limits.recent_rejections().len(), REJECTED_MAX);
+        assert_eq!(limits.rejection_count(Limit::Groups), 2 * REJECTED_MAX as u64);
     }
 
     #[test]

@@ -12,12 +12,12 @@ use std::sync::Arc;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::TopicId;
 
-use self::refusals::Refusals;
+use self::rejections::Rejections;
 use crate::config::BrokerConfig;
 
 pub mod acl;
 pub mod credentials;
-pub mod refusals;
+pub mod rejections;
 pub mod scram;
 
 /// The authorizer in Kafka's default configuration files (`authorizer.class.name`).
@@ -204,14 +204,14 @@ impl Resource<'_> {
 pub struct Policy {
     /// Whether an authorizer is configured. Without one, everything is allowed.
     pub is_enforced: bool,
-    /// Whether requests without the necessary permission are logged instead of refused.
+    /// Whether requests without the necessary permission are logged instead of rejected.
     pub is_dry_run: bool,
     /// `allow.everyone.if.no.acl.found`. It never applies to the cluster resource: the first principal to
     /// grant itself a permission on it would lock out all others.
     pub allows_without_acl: bool,
     /// The names of the super users.
     pub super_users: BTreeSet<String>,
-    pub refusals: Refusals,
+    pub rejections: Rejections,
 }
 
 impl Policy {
@@ -222,7 +222,7 @@ impl Policy {
             is_dry_run: false,
             allows_without_acl: false,
             super_users: BTreeSet::new(),
-            refusals: Refusals::new(),
+            rejections: Rejections::new(),
         }
     }
 
@@ -233,7 +233,7 @@ impl Policy {
             is_dry_run: config.authorizer_dry_run,
             allows_without_acl: config.allow_everyone_if_no_acl_found,
             super_users: config.super_user_names().expect("they were checked at the start"),
-            refusals: Refusals::new(),
+            rejections: Rejections::new(),
         }
     }
 

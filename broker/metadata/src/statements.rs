@@ -121,7 +121,7 @@ impl Uses {
     }
 }
 
-/// One state of a statement. Work that is done for it is refused once the statement has changed, so a node
+/// One state of a statement. Work that is done for it is rejected once the statement has changed, so a node
 /// that is behind cannot leave anything to a later statement with the same name.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Fence {

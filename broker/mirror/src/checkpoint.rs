@@ -2,7 +2,7 @@
 //!
 //! A checkpoint is saved before each append, as the metadata of an offset of [`CHECKPOINTS_GROUP`] in the
 //! target. So the copy never has a record from the mirror that its checkpoint does not cover. Checkpoints may
-//! be lost at any time: then the copy is compared in full, or refused.
+//! be lost at any time: then the copy is compared in full, or rejected.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

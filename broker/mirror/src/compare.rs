@@ -14,7 +14,7 @@ use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
 
 use super::copy::{committed, fetch_at, records_from};
 use super::environment::Client;
-use super::refusal::Refusal;
+use super::rejection::CopyRejection;
 use super::topics::TopicCopy;
 use super::{Clients, MirrorError};
 
@@ -30,7 +30,7 @@ pub(super) struct Compared {
     pub has_same: bool,
     /// Whether the original still has a value for each key that has one in the compared part of the copy.
     pub has_all_keys: bool,
-    pub refusal: Option<Refusal>,
+    pub rejection: Option<CopyRejection>,
 }
 
 /// Compares a range of offsets. It ends earlier at a transaction that is open in the original.
@@ -45,7 +45,7 @@ pub(super) async fn compare(
     own: Option<Range<Offset>>,
 ) -> Result<Compared, MirrorError> {
     let own = own.unwrap_or(Offset(i64::MAX)..Offset(i64::MAX));
-    let mut compared = Compared { end: at, has_same: false, has_all_keys: true, refusal: None };
+    let mut compared = Compared { end: at, has_same: false, has_all_keys: true, rejection: None };
     let mut unexplained = Unexplained::default();
     while at < until {
         let original = part(source, &copy.source, partition, at, until).await?;
@@ -93,8 +93,8 @@ pub(super) async fn compare(
                 (None, None) => true,
             };
             if !is_explained {
-                let refusal = Some(Refusal::Diverged(partition, offset));
-                return Ok(Compared { end: offset, refusal, ..compared });
+                let rejection = Some(CopyRejection::Diverged(partition, offset));
+                return Ok(Compared { end: offset, rejection, ..compared });
             }
         }
         at = end;
@@ -114,9 +114,10 @@ pub(super) async fn compare(
     }
     match unexplained.keys.into_values().min() {
         Some(OnlyIn::Original(offset)) => {
-            (compared.end, compared.refusal) = (offset, Some(Refusal::Diverged(partition, offset)));
+            (compared.end, compared.rejection) =
+                (offset, Some(CopyRejection::Diverged(partition, offset)));
         }
-        Some(OnlyIn::Copy) => compared.refusal = Some(Refusal::Tombstones(partition)),
+        Some(OnlyIn::Copy) => compared.rejection = Some(CopyRejection::Tombstones(partition)),
         None => {}
     }
     Ok(compared)

@@ -14,7 +14,7 @@ use vltava_protocol::record::record::Record;
 
 use super::checkpoint::{Checkpoints, Observation};
 use super::environment::{Client, now_ms, warn};
-use super::refusal::Refusal;
+use super::rejection::CopyRejection;
 use super::settings::Settings;
 use super::topics::TopicCopy;
 use super::{Clients, Clusters, MirrorError};
@@ -36,7 +36,7 @@ struct Fetched {
     end: Offset,
 }
 
-/// Fetches once, and advances the positions of a copy or refuses it. Returns the partitions that wait for an
+/// Fetches once, and advances the positions of a copy or rejects it. Returns the partitions that wait for an
 /// open transaction, or `None` if the copy must be verified again.
 pub(super) async fn step(
     clusters: &Clusters,
@@ -67,7 +67,7 @@ pub(super) async fn step(
         if !is_just_compared {
             return Ok(None);
         }
-        copy.refuse(Refusal::Tombstones(partition));
+        copy.reject(CopyRejection::Tombstones(partition));
         return Ok(Some(Vec::new()));
     }
     for Fetched { partition, batches, .. } in &fetched {
@@ -122,7 +122,7 @@ pub(super) async fn fetch_at(
             return Ok(fetched);
         }
     }
-    Err(ClientError::Refused {
+    Err(ClientError::Rejected {
         what: format!("{}-{partition}", topic.name),
         code: ErrorCode::RequestTimedOut.code(),
         message: Some(format!("the broker has not read offset {at} from tiered storage in time")),
@@ -209,7 +209,7 @@ async fn write(
         // A new copy starts where the original does. If that is not allowed, it starts with empty batches.
         // Later deletions are not copied: emptying the old cluster must not empty the new one.
         let deleted = target.delete_records(&copy.target, &[(partition, end)].into()).await;
-        if !matches!(deleted, Err(ClientError::Refused { .. })) {
+        if !matches!(deleted, Err(ClientError::Rejected { .. })) {
             deleted?;
         }
     }
@@ -225,7 +225,7 @@ async fn append(
     batches: Bytes,
 ) -> Result<bool, ClientError> {
     match target.produce_batches(&copy.target, partition, batches, Some(MIRROR)).await {
-        Err(ClientError::Refused { code, .. }) if code == ErrorCode::OffsetOutOfRange.code() => {
+        Err(ClientError::Rejected { code, .. }) if code == ErrorCode::OffsetOutOfRange.code() => {
             Ok(false)
         }
         done => done.map(|_| true),

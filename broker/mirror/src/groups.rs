@@ -79,7 +79,7 @@ struct MirroredGroup {
 
 impl MirroredGroup {
     /// A group whose positions cannot be read or committed.
-    fn refused(error: &ClientError) -> Self {
+    fn rejected(error: &ClientError) -> Self {
         let now = Instant::now();
         Self {
             positions: Positions::new(),
@@ -244,11 +244,11 @@ impl Lane {
                 Ok(Some(mirrored)) => drop(self.known.lock().insert(group, mirrored)),
                 Ok(None) => drop(self.known.lock().remove(&group)),
                 // The others may succeed.
-                Err(error @ ClientError::Refused { .. }) if error.is_transient() => {
+                Err(error @ ClientError::Rejected { .. }) if error.is_transient() => {
                     result = Err(error);
                 }
-                Err(error @ ClientError::Refused { .. }) => {
-                    self.known.lock().insert(group, MirroredGroup::refused(&error));
+                Err(error @ ClientError::Rejected { .. }) => {
+                    self.known.lock().insert(group, MirroredGroup::rejected(&error));
                 }
                 Err(error) => return (None, Err(error)),
             }
@@ -368,7 +368,9 @@ impl Lane {
             )
             .await?;
         match target.set_noted_offsets(group, &reached).await {
-            Err(ClientError::Refused { code, .. }) if code == ErrorCode::UnknownMemberId.code() => {
+            Err(ClientError::Rejected { code, .. })
+                if code == ErrorCode::UnknownMemberId.code() =>
+            {
                 mirrored.has_switched = true;
                 mirrored.is_waiting = false;
                 // The members may belong to a test, and leave again.

@@ -43,7 +43,7 @@ mod groups;
 mod monitor;
 mod progress;
 mod purge;
-mod refusal;
+mod rejection;
 mod renumber;
 mod report;
 mod resume;

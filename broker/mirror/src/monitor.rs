@@ -110,7 +110,7 @@ impl Monitor<'_> {
                 match topics::find(source, &known.name).await {
                     // The list also omits a topic once the permission on it is revoked. Its worker reports
                     // that.
-                    Err(ClientError::Refused { .. }) => topics.push(known),
+                    Err(ClientError::Rejected { .. }) => topics.push(known),
                     found => topics.extend(found?),
                 }
             }

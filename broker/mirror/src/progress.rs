@@ -200,7 +200,7 @@ impl Progress {
             topic.undecided = undecided.iter().map(|it| (*it, since(it))).collect();
             topic.problem =
                 copy.problem(clusters).map(|reason| Problem { reason, is_transient: false });
-            let lossy = copy.lossy_settings(clusters).filter(|_| copy.refusal.is_none());
+            let lossy = copy.lossy_settings(clusters).filter(|_| copy.rejection.is_none());
             topic.warning = lossy.map(|lossy| {
                 format!("{name} retains less data in {to} than in {from}, with {lossy}")
             });

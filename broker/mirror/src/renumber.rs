@@ -282,7 +282,7 @@ impl Tables {
 /// Adds the offsets that the target has rejected to an error, and advice.
 fn with_advice(error: ClientError, from: Offset, end: Offset) -> MirrorError {
     let advice = match &error {
-        ClientError::Refused { code, .. } if !error.is_transient() => {
+        ClientError::Rejected { code, .. } if !error.is_transient() => {
             match ErrorCode::from_code(*code) {
                 Some(ErrorCode::MessageTooLarge) => {
                     ". Raise max.message.bytes of the topic in both clusters"

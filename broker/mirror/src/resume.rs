@@ -15,14 +15,14 @@ use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex};
 use super::checkpoint::{Checkpoints, Extent, Observation, Origin};
 use super::compare::compare;
 use super::environment::{Client, now_ms};
-use super::refusal::Refusal;
+use super::rejection::CopyRejection;
 use super::topics::{TopicCopy, leader_epoch};
 use super::{Clients, Clusters, MirrorError};
 
 type Offsets = BTreeMap<PartitionIndex, Offset>;
 type OriginalEnds = BTreeMap<PartitionIndex, OriginalEnd>;
 
-/// Returns a copy with its positions, or with a refusal. Returns `None` if it must be called again, because
+/// Returns a copy with its positions, or with a rejection. Returns `None` if it must be called again, because
 /// one of the two topics has changed meanwhile.
 pub(super) async fn resume(
     clusters: &Clusters,
@@ -35,11 +35,11 @@ pub(super) async fn resume(
     let ends = clients.1.list_offsets(&copy.target, &all, LATEST).await?;
     let mut verified = checkpoints.clone();
     let verification = Verification { clusters, copy: &mut copy, checkpoints: &mut verified, ends };
-    let refusal = verification.run(clients).await?;
+    let rejection = verification.run(clients).await?;
     if !copy.is_unchanged(clients).await? {
         return Ok(None);
     }
-    if let Some(refusal) = refusal {
+    if let Some(rejection) = rejection {
         if checkpoints.origin.is_none_or(|origin| origin.original != copy.source.id) {
             copy.positions.clear();
         } else {
@@ -47,7 +47,7 @@ pub(super) async fn resume(
             for (partition, checkpoint) in &mut checkpoints.partitions {
                 let extent = &mut checkpoint.extent;
                 extent.truncated_at = verified.partitions[partition].extent.truncated_at;
-                if let Refusal::Diverged(diverged, at) = refusal
+                if let CopyRejection::Diverged(diverged, at) = rejection
                     && diverged == *partition
                     && !clusters.is_outbound()
                 {
@@ -56,7 +56,7 @@ pub(super) async fn resume(
             }
             checkpoints.save(&mut clients.1, name).await?;
         }
-        copy.refuse(refusal);
+        copy.reject(rejection);
         return Ok(Some(copy));
     }
     verified.save(&mut clients.1, name).await?;
@@ -78,21 +78,21 @@ struct Verification<'a> {
 }
 
 impl Verification<'_> {
-    async fn run(mut self, clients: &mut Clients) -> Result<Option<Refusal>, MirrorError> {
+    async fn run(mut self, clients: &mut Clients) -> Result<Option<CopyRejection>, MirrorError> {
         let (original, copy) = (self.copy.source.id, self.copy.target.id);
         let origin = self.checkpoints.origin;
         let is_created = origin.is_some_and(|origin| origin.is_created);
         let is_empty = self.ends.values().all(|end| *end == Offset::ZERO);
         let is_known = origin.is_some_and(|origin| origin.original == original);
         if !is_known {
-            let refusal = match origin {
-                _ if is_empty => self.copy.lossy_settings(self.clusters).map(Refusal::Lossy),
-                Some(_) => Some(Refusal::Recreated),
+            let rejection = match origin {
+                _ if is_empty => self.copy.lossy_settings(self.clusters).map(CopyRejection::Lossy),
+                Some(_) => Some(CopyRejection::Recreated),
                 // There, the offsets do not show which records to compare.
-                None => self.clusters.is_outbound().then_some(Refusal::Foreign),
+                None => self.clusters.is_outbound().then_some(CopyRejection::Foreign),
             };
-            if refusal.is_some() {
-                return Ok(refusal);
+            if rejection.is_some() {
+                return Ok(rejection);
             }
             *self.checkpoints = Checkpoints::new(Origin { original, copy, is_created });
         }
@@ -100,16 +100,16 @@ impl Verification<'_> {
             self.checkpoints.partitions.entry(partition).or_default();
         }
         let originals = self.original_ends(&mut clients.0).await?;
-        let refusal = if let Some(tables) = &self.clusters.tables {
-            let refusal = tables.resume(clients, self.copy, self.checkpoints).await?;
-            self.truncation(&self.copy.positions, &originals).or(refusal)
+        let rejection = if let Some(tables) = &self.clusters.tables {
+            let rejection = tables.resume(clients, self.copy, self.checkpoints).await?;
+            self.truncation(&self.copy.positions, &originals).or(rejection)
         } else if let Some(truncation) = self.truncation(&self.ends, &originals) {
             Some(truncation)
         } else {
             self.compare(clients, &originals, is_known || is_empty).await?
         };
-        if refusal.is_some() {
-            return Ok(refusal);
+        if rejection.is_some() {
+            return Ok(rejection);
         }
         for (&partition, &position) in &self.copy.positions {
             let is_empty = self.copy.copied_end(self.clusters, partition) == Offset::ZERO;
@@ -133,7 +133,7 @@ impl Verification<'_> {
             .any(|(partition, end)| *end > self.copy.copied_end(self.clusters, *partition));
         let is_fit = original == copy
             || if original > copy { is_created && !is_in_use } else { is_known && is_in_use };
-        Ok((!is_fit).then_some(Refusal::Partitions { original, copy }))
+        Ok((!is_fit).then_some(CopyRejection::Partitions { original, copy }))
     }
 
     /// Where the leader epochs of the checkpoints end in one of the two topics.
@@ -167,11 +167,11 @@ impl Verification<'_> {
     }
 
     /// Finds an original that has lost records which the mirror has appended before these positions.
-    fn truncation(&self, positions: &Offsets, originals: &OriginalEnds) -> Option<Refusal> {
+    fn truncation(&self, positions: &Offsets, originals: &OriginalEnds) -> Option<CopyRejection> {
         originals.iter().find_map(|(partition, original)| {
             let fetched = self.checkpoints.partitions[partition].extent.fetched;
             let is_lost = original.intact < fetched.min(*positions.get(partition)?);
-            is_lost.then_some(Refusal::Truncated(*partition, original.intact))
+            is_lost.then_some(CopyRejection::Truncated(*partition, original.intact))
         })
     }
 
@@ -182,11 +182,11 @@ impl Verification<'_> {
         clients: &mut Clients,
         originals: &OriginalEnds,
         is_known: bool,
-    ) -> Result<Option<Refusal>, MirrorError> {
+    ) -> Result<Option<CopyRejection>, MirrorError> {
         if !is_known && let Some(problem) = self.copy.problem(self.clusters) {
             return Err(MirrorError::Failed(problem));
         }
-        let (mut refusal, mut has_same) = (None, false);
+        let (mut rejection, mut has_same) = (None, false);
         let kept_ms = self.copy.settings.tombstones_kept_ms();
         let intact = self.epoch_ends(&mut clients.1, &self.copy.target, |it| it.copy_epoch).await?;
         for (&partition, original) in originals {
@@ -217,13 +217,15 @@ impl Verification<'_> {
                 checkpoint.restart(Observation { end: Offset::ZERO, at_ms, kept_ms });
             }
             // An open transaction may have ended the comparison among the records that are known.
-            let known = if compared.refusal.is_none() { copied.min(intact) } else { Offset::ZERO };
+            let known =
+                if compared.rejection.is_none() { copied.min(intact) } else { Offset::ZERO };
             self.copy.positions.insert(partition, compared.end.max(known));
             has_same |= compared.has_same;
-            let longer = (!is_known && end > original.end).then_some(Refusal::Longer(partition));
-            refusal = refusal.or(compared.refusal).or(longer);
+            let longer =
+                (!is_known && end > original.end).then_some(CopyRejection::Longer(partition));
+            rejection = rejection.or(compared.rejection).or(longer);
         }
-        Ok(if is_known || has_same { refusal } else { Some(Refusal::Foreign) })
+        Ok(if is_known || has_same { rejection } else { Some(CopyRejection::Foreign) })
     }
 }
 

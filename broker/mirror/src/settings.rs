@@ -77,7 +77,7 @@ impl Settings {
                 PLACEMENT_FOLLOWS | "remote.log.copy.disable" | "remote.log.delete.on.disable" => {
                     return None;
                 }
-                // Kafka would refuse the topic.
+                // Kafka would reject the topic.
                 ROWS | TABLE if is_outbound => return None,
                 // All records would get new timestamps.
                 "message.timestamp.type" if is_outbound => "CreateTime".to_owned(),

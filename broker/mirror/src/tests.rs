@@ -267,7 +267,7 @@ fn compact_during_long_pause(world: &mut World, words: &str) {
 }
 
 #[test]
-fn copy_that_has_missed_a_tombstone_is_refused() {
+fn copy_that_has_missed_a_tombstone_is_rejected() {
     for how in [Pause::Kill, Pause::Freeze, Pause::Suspend] {
         for loses_checkpoints in [false, true] {
             simulate(0, async || {

@@ -13,7 +13,7 @@ use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 use super::checkpoint::{Checkpoints, Origin};
 use super::environment::{Client, warn};
 use super::purge;
-use super::refusal::Refusal;
+use super::rejection::CopyRejection;
 use super::settings::Settings;
 use super::{Clients, Clusters};
 
@@ -43,7 +43,7 @@ pub(super) struct TopicCopy {
     /// Up to where partitions are copied, in offsets of the original. Omits those without a leader.
     pub positions: BTreeMap<PartitionIndex, Offset>,
     /// Why nothing is copied, and when to check that again.
-    pub refusal: Option<(Refusal, Instant)>,
+    pub rejection: Option<(CopyRejection, Instant)>,
 }
 
 impl TopicCopy {
@@ -79,7 +79,7 @@ impl TopicCopy {
             reviewed: None,
             is_new,
             is_just_compared: true,
-            refusal: None,
+            rejection: None,
         })
     }
 
@@ -151,19 +151,19 @@ impl TopicCopy {
     }
 
     /// Stops copying all partitions.
-    pub(super) fn refuse(&mut self, refusal: Refusal) {
-        if !refusal.keeps_positions() {
+    pub(super) fn reject(&mut self, rejection: CopyRejection) {
+        if !rejection.keeps_positions() {
             self.positions.clear();
         }
-        let recheck = Instant::now() + refusal.recheck_interval();
-        self.refusal = Some((refusal, recheck));
+        let recheck = Instant::now() + rejection.recheck_interval();
+        self.rejection = Some((rejection, recheck));
     }
 
     /// Why the topic, or a part of it, is not copied.
     pub(super) fn problem(&self, clusters: &Clusters) -> Option<String> {
         let (name, from, to) = (&self.name, clusters.source_name(), clusters.target_name());
-        if let Some((refusal, _)) = &self.refusal {
-            return Some(refusal.explain(name, from, to));
+        if let Some((rejection, _)) = &self.rejection {
+            return Some(rejection.explain(name, from, to));
         }
         if let Some((partition, start)) = self.purged {
             return Some(format!(
@@ -210,7 +210,7 @@ pub(super) async fn find(
 }
 
 pub(super) fn has_code(error: &ClientError, codes: &[ErrorCode]) -> bool {
-    matches!(error, ClientError::Refused { code, .. } if codes.iter().any(|it| it.code() == *code))
+    matches!(error, ClientError::Rejected { code, .. } if codes.iter().any(|it| it.code() == *code))
 }
 
 /// Describes a topic as soon as it has so many partitions, and all of them have leaders.

@@ -159,7 +159,7 @@ impl Work {
             None => clients.insert(clusters.connect().await?),
         };
         let is_due =
-            |copy: &TopicCopy| copy.refusal.as_ref().is_some_and(|it| it.1 < Instant::now());
+            |copy: &TopicCopy| copy.rejection.as_ref().is_some_and(|it| it.1 < Instant::now());
         let mut copy = job.copy.take().filter(|copy| !is_due(copy));
         // A fetch only waits for records once everything is copied and saved.
         let wait =
@@ -168,7 +168,7 @@ impl Work {
             copy = resume::resume(clusters, clients, &job.name, &mut job.checkpoints).await?;
         }
         let Some(mut copy) = copy else { return Ok(()) };
-        let stepped = if copy.refusal.is_some() || copy.positions.is_empty() {
+        let stepped = if copy.rejection.is_some() || copy.positions.is_empty() {
             job.due = Instant::now() + BLOCKED_PAUSE;
             Ok(copy.is_unchanged(clients).await?.then(Vec::new))
         } else {

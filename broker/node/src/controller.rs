@@ -396,7 +396,7 @@ impl Controller {
         let decide = |image: &MetadataImage| {
             let records = decide::register(image, cluster, &controllers, own.node_id(), info);
             records.map_or_else(
-                |refusal| vec![Err(refusal)],
+                |rejection| vec![Err(rejection)],
                 |records| records.into_iter().map(|record| Ok((Some(record), ()))).collect(),
             )
         };
@@ -439,8 +439,8 @@ impl Controller {
     /// Plans to skip the metadata record at `offset`. Fails unless that record has stopped this node.
     pub fn plan_skip(&self, offset: Offset) -> Result<Plan, ControlError> {
         let Some(failure) = self.loader.failure() else {
-            let refused = "nothing to skip: this node can apply the whole metadata log";
-            return Err(ControlError::Request(refused.to_owned()));
+            let rejected = "nothing to skip: this node can apply the whole metadata log";
+            return Err(ControlError::Request(rejected.to_owned()));
         };
         let reason = failure.reason_to_skip(offset);
         let reason = reason.ok_or_else(|| ControlError::Follow(failure.to_string()))?;
@@ -456,13 +456,13 @@ impl Controller {
             let _appending = self.appending.lock().await;
             let epoch = self.wait_until_committed().await?;
             let record = MetadataRecord::SkippedRecord { offset: offset.0 };
-            return self.append(epoch, &record).await?.await.map_err(refusal);
+            return self.append(epoch, &record).await?.await.map_err(rejection);
         }
         let leader = leadership.leader.ok_or(ControlError::Log(ErrorCode::NotController))?;
         let passed = self.peers.ask(leader, &SkipMetadata { offset }).await;
         passed.map_err(|error| match error {
-            PeerError::Refused(refusal) => {
-                ControlError::Request(format!("node {leader}: {refusal}"))
+            PeerError::Rejected(rejection) => {
+                ControlError::Request(format!("node {leader}: {rejection}"))
             }
             PeerError::Unanswered(_) => ControlError::Log(ErrorCode::NotController),
         })
@@ -527,9 +527,9 @@ impl Controller {
         let now = self.clock.now();
         let batch = batch_of(records, now);
         self.group_zero.wait_for_capacity(batch.batch.len()).await;
-        let admission = self.group_zero.admit(Writer::Coordinator(epoch)).map_err(refusal)?;
+        let admission = self.group_zero.admit(Writer::Coordinator(epoch)).map_err(rejection)?;
         let appended = self.group_zero.append(&admission, &batch, now);
-        appended.map(|appended| appended.ack).map_err(|refused| refusal(refused.code()))
+        appended.map(|appended| appended.ack).map_err(|rejected| rejection(rejected.code()))
     }
 }
 
@@ -548,7 +548,7 @@ fn forget_ids(results: Vec<Result<TopicId, ControlError>>) -> Vec<Result<(), Con
 }
 
 /// Converts an error of group 0's log to that of the controller.
-fn refusal(code: ErrorCode) -> ControlError {
+fn rejection(code: ErrorCode) -> ControlError {
     ControlError::Log(match code {
         ErrorCode::NotLeaderOrFollower => ErrorCode::NotController,
         other => other,

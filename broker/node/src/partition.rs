@@ -22,7 +22,7 @@ use vltava_protocol::ids::{
 use vltava_replication::in_sync::{InSync, PATIENCE_TICKS, RaftProgress};
 use vltava_replication::replica::compaction::CompactedReplicas;
 use vltava_replication::replica::message::PeerMessage;
-use vltava_replication::replica::raft_node::{MessageRefused, Role};
+use vltava_replication::replica::raft_node::{MessageRejection, Role};
 use vltava_replication::replica::{Answer, AppendInfo, Replica};
 use vltava_storage::ids::{LogIndex, ReplicaId};
 use vltava_storage::log::{Durability, PartitionLog};
@@ -308,7 +308,7 @@ impl Partition {
         }
         self.drive(|replica, output| match replica.propose_log_start(offset, output) {
             Ok(info) => Ok((offset, wait(replica, &info, 1))),
-            Err(refused) => Err(refused.code()),
+            Err(rejected) => Err(rejected.code()),
         })
     }
 
@@ -381,14 +381,14 @@ impl Partition {
             return;
         }
         match self.drive(|replica, output| replica.step(message, output)) {
-            Err(refused @ MessageRefused::Impossible { .. }) => {
+            Err(rejected @ MessageRejection::Impossible { .. }) => {
                 tracing::warn!(
-                    partition = %self.identity.tp, %node, %refused, "rejected a Raft message"
+                    partition = %self.identity.tp, %node, refused = %rejected, "rejected a Raft message"
                 );
             }
-            Err(refused) => {
+            Err(rejected) => {
                 tracing::debug!(
-                    partition = %self.identity.tp, %node, %refused, "rejected a Raft message"
+                    partition = %self.identity.tp, %node, refused = %rejected, "rejected a Raft message"
                 );
             }
             Ok(()) => {}

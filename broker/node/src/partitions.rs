@@ -152,7 +152,7 @@ impl Partitions {
     }
 
     /// Waits until the leaders of a topic's local replicas have announced themselves, so that its creator
-    /// can use it at once; at most for `timeout`. Between its election and then, a leader refuses requests.
+    /// can use it at once; at most for `timeout`. Between its election and then, a leader rejects requests.
     pub async fn await_leaders(&self, topic: TopicId, timeout: Duration) {
         let partitions: Vec<_> = {
             let table = self.table.read();
@@ -262,7 +262,7 @@ impl Partitions {
                     }
                 }
             };
-            // Raft refuses records during a transfer, so an unsuccessful one is aborted soon.
+            // Raft rejects records during a transfer, so an unsuccessful one is aborted soon.
             let _ = tokio::time::timeout(TRANSFER_BATCH_TIMEOUT, all_led_elsewhere).await;
             if Instant::now() >= deadline {
                 return;

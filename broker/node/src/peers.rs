@@ -41,7 +41,7 @@ use self::addresses::AddressHistory;
 use self::appends::Appends;
 use self::disk_stall::DiskStall;
 use self::events::Events;
-use self::hello::{Hello, NO_CLUSTER_YET, Purpose, Refusal};
+use self::hello::{HandshakeRejection, Hello, NO_CLUSTER_YET, Purpose};
 use self::identity::NodeIdentity;
 use self::keys::KeyIds;
 use self::liveness::{Heard, Pauses};
@@ -137,9 +137,9 @@ struct Peer {
     relayed_at: Mutex<Option<Instant>>,
     /// The directory id and the broker epoch of the node's last known process.
     process: Mutex<Option<(String, u64)>>,
-    /// The reason why it refuses this node, if it does.
-    refusal: Mutex<Option<String>>,
-    /// Set instead of `refusal` if the reason is its own disk.
+    /// The reason why it rejects this node, if it does.
+    rejection: Mutex<Option<String>>,
+    /// Set instead of `rejection` if the reason is its own disk.
     disk_stall: Mutex<Option<DiskStall>>,
     /// How far its clock is ahead of this node's steady one.
     clock_ahead_ms: Mutex<Option<i64>>,
@@ -394,7 +394,7 @@ impl Peers {
             heard: Mutex::default(),
             relayed_at: Mutex::default(),
             process: Mutex::default(),
-            refusal: Mutex::default(),
+            rejection: Mutex::default(),
             disk_stall: Mutex::default(),
             clock_ahead_ms: Mutex::default(),
             keys: Mutex::default(),
@@ -406,8 +406,8 @@ impl Peers {
 
     /// Handles the result of a handshake. If this node runs on an older copy of its data, it closes all its
     /// links, because nodes that do not know this might trust it.
-    fn on_answer(&self, node: NodeId, refusal: Option<&Refusal>) {
-        if refusal.is_some_and(|refusal| refusal.is_old_copy) {
+    fn on_answer(&self, node: NodeId, rejection: Option<&HandshakeRejection>) {
+        if rejection.is_some_and(|rejection| rejection.is_old_copy) {
             let mut nodes = self.nodes.write();
             if !self.is_old_copy.send_replace(true) {
                 tracing::error!(
@@ -417,9 +417,9 @@ impl Peers {
             }
             nodes.clear();
         } else if let Some(peer) = self.nodes.read().get(&node) {
-            *peer.disk_stall.lock() = refusal.and_then(|refusal| refusal.disk_stall.clone());
-            let refusal = refusal.filter(|refusal| refusal.disk_stall.is_none());
-            *peer.refusal.lock() = refusal.map(|refusal| refusal.reason.clone());
+            *peer.disk_stall.lock() = rejection.and_then(|rejection| rejection.disk_stall.clone());
+            let rejection = rejection.filter(|rejection| rejection.disk_stall.is_none());
+            *peer.rejection.lock() = rejection.map(|rejection| rejection.reason.clone());
         }
     }
 
@@ -446,7 +446,7 @@ impl Peers {
             match self.ask(node, &heartbeat).await {
                 Ok(HeartbeatResponse::OldCopy) => {
                     let reason = "an older copy of the node's data".to_owned();
-                    self.on_answer(node, Some(&Refusal::of_old_copy(reason)));
+                    self.on_answer(node, Some(&HandshakeRejection::of_old_copy(reason)));
                 }
                 Ok(HeartbeatResponse::Replaced) => return true,
                 _ => {}
@@ -479,8 +479,8 @@ impl Peers {
         *self.is_old_copy.borrow()
     }
 
-    /// The reasons why other nodes refuse this one.
-    pub fn refusals(&self) -> Vec<String> {
+    /// The reasons why other nodes reject this one.
+    pub fn rejections(&self) -> Vec<String> {
         if self.has_left() {
             return vec![
                 "this is an outdated copy of the node's data: move it aside, and keep it"
@@ -488,16 +488,16 @@ impl Peers {
             ];
         }
         let nodes = self.nodes.read();
-        let refusal = |(node, peer): (&NodeId, &Peer)| {
-            let reason = peer.refusal.lock().clone().filter(|it| it != NO_CLUSTER_YET)?;
+        let rejection = |(node, peer): (&NodeId, &Peer)| {
+            let reason = peer.rejection.lock().clone().filter(|it| it != NO_CLUSTER_YET)?;
             Some(format!("node {node} rejected the connection: {reason}"))
         };
-        nodes.iter().filter_map(refusal).collect()
+        nodes.iter().filter_map(rejection).collect()
     }
 
     /// The members at whose address a process with an empty data directory waits for admission.
     pub fn waiting_nodes(&self) -> Vec<NodeId> {
-        let is_waiting = |peer: &Peer| peer.refusal.lock().as_deref() == Some(NO_CLUSTER_YET);
+        let is_waiting = |peer: &Peer| peer.rejection.lock().as_deref() == Some(NO_CLUSTER_YET);
         let nodes = self.nodes.read();
         nodes.iter().filter(|(_, peer)| is_waiting(peer)).map(|(node, _)| *node).collect()
     }

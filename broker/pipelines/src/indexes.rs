@@ -16,7 +16,7 @@ use vltava_base::resources::CpuPool;
 use vltava_metadata::config::topic::INDEX;
 use vltava_metadata::image::{TopicImage, TopicKind};
 use vltava_node::partition::{Partition, Waiter};
-use vltava_node::peers::request::PeerRefusal;
+use vltava_node::peers::request::PeerRejection;
 use vltava_protocol::ErrorCode;
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::read_view::ReadView;
@@ -77,7 +77,7 @@ pub enum Miss {
     /// Only a scan can find the records, for this reason.
     Scan(String),
     /// Another attempt may succeed.
-    Unavailable(PeerRefusal),
+    Unavailable(PeerRejection),
 }
 
 impl From<ErrorCode> for Miss {

@@ -49,7 +49,7 @@ mod guard;
 mod secrets;
 mod stats;
 
-/// The header with the cluster's id that every call has. The cluster's own HTTP listeners refuse such a
+/// The header with the cluster's id that every call has. The cluster's own HTTP listeners reject such a
 /// request, so that no proxy or unknown port leads a call back to them.
 pub const CLUSTER_HEADER: &str = "vltava-cluster";
 

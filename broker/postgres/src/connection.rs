@@ -294,7 +294,7 @@ impl Connection {
         match error.state {
             SqlState::AdminShutdown => {}
             SqlState::IdleSessionTimeout => _ = metrics.closed_idle.inc(),
-            SqlState::TooManyConnections => _ = metrics.refused.inc(),
+            SqlState::TooManyConnections => _ = metrics.rejected.inc(),
             _ => _ = metrics.closed_for_cause.inc(),
         }
         let fields = messages::fields("FATAL", error.state.code(), &error.message, &error.help);

@@ -96,7 +96,7 @@ pub(super) struct Session {
     /// The secrets that its latest query uses.
     pub(super) secrets: Vec<String>,
     /// The schemas of which it has warned.
-    refused_schemas: BTreeSet<SchemaKey>,
+    rejected_schemas: BTreeSet<SchemaKey>,
     /// The time of work for which it has not paused yet.
     worked: Duration,
     pub(super) quota: Arc<ClientQuota>,
@@ -128,7 +128,7 @@ impl Session {
             unsent_bytes: 0,
             topics: Vec::new(),
             secrets: Vec::new(),
-            refused_schemas: BTreeSet::new(),
+            rejected_schemas: BTreeSet::new(),
             worked,
         };
         (session, lines)
@@ -366,11 +366,11 @@ impl Session {
         let found =
             self.wait(self.access().request_schema(&SchemaRequest::Named { key, subject }))?;
         match &found {
-            Err(NoSchema::Refused(reason)) if self.refused_schemas.insert(key) => {
+            Err(NoSchema::Rejected(reason)) if self.rejected_schemas.insert(key) => {
                 let warning = format!("the records with the schema {key} cannot be read: {reason}");
                 self.send(&Line::Warning(warning)).map(|()| found)
             }
-            Ok(_) | Err(NoSchema::Missing | NoSchema::Refused(_)) => Ok(found),
+            Ok(_) | Err(NoSchema::Missing | NoSchema::Rejected(_)) => Ok(found),
             Err(NoSchema::Unavailable(reason)) => {
                 Err(Stop::failed(format!("cannot get the schema {key}: {reason}"), "try again"))
             }

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! All integers are big-endian; `length` counts what follows it. A frame with an unknown kind of head, or
-//! with more fields in a head, is refused as a whole: the other heads may depend on it.
+//! with more fields in a head, is rejected as a whole: the other heads may depend on it.
 //!
 //! The frame's CRC-32 covers version, epoch, time and heads, and the 17 bytes of each batch that
 //! the batch's own CRC-32C does not cover. Other bulk data has a CRC-32 in its head. So damaged
@@ -37,7 +37,7 @@ use crate::replica::message::{Known, Payload, PeerBody, PeerEntry, PeerMessage, 
 /// Bytes of a batch that its own checksum does not cover, apart from the checksum itself:
 /// the prefix and the magic.
 const BATCH_UNCHECKED_BYTES: usize = BATCH_PREFIX_BYTES + 1;
-/// The version of this format. A peer of another version is refused.
+/// The version of this format. A peer of another version is rejected.
 pub const FRAME_VERSION: u8 = 4;
 /// Maximum size of a frame, including its length field: the largest client request (Kafka's
 /// `socket.request.max.bytes`) plus room for heads.

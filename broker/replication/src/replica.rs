@@ -47,7 +47,7 @@ use vltava_storage::state::Membership;
 
 use self::message::{Payload, PeerBody, PeerMessage};
 use self::pending::Pending;
-use self::raft_node::{GroupConfig, MessageRefused, RaftNode, Role};
+use self::raft_node::{GroupConfig, MessageRejection, RaftNode, Role};
 use self::ready::{Entries, Ready};
 use self::snapshot::{SnapshotReceived, SnapshotsSent};
 use self::unpersisted::Unpersisted;
@@ -78,7 +78,7 @@ mod unpersisted;
 pub mod vote_suspension;
 
 pub use output::{Answer, Output, TailLoss};
-pub use propose::{AppendInfo, AppendRefused, Conditions};
+pub use propose::{AppendInfo, AppendRejection, Conditions};
 pub use transactions::TransactionEnd;
 
 /// Ticks between two saves of the applied index, if it moved and nothing else saved it.
@@ -273,7 +273,7 @@ impl<W> Replica<W> {
         &mut self,
         message: PeerMessage,
         output: &mut Output<W>,
-    ) -> Result<(), MessageRefused> {
+    ) -> Result<(), MessageRejection> {
         let Some(message) = self.defer_message(message, output) else { return Ok(()) };
         let (keeps_quiescence, from) = (Self::keeps_quiescence(&message), message.from);
         let is_leader_quiescent =
@@ -293,8 +293,8 @@ impl<W> Replica<W> {
         } else if self.skippable_ticks > 0 && !self.is_quiet() {
             self.wake();
         }
-        if let Err(refused @ MessageRefused::Diverged { .. }) = &result {
-            self.fence_diverged(refused.to_string(), output);
+        if let Err(rejected @ MessageRejection::Diverged { .. }) = &result {
+            self.fence_diverged(rejected.to_string(), output);
         }
         result
     }

@@ -39,7 +39,7 @@ pub const CERTIFICATES: &str = "ca.pem";
 pub const KEY: &str = "ca.key";
 pub(super) const DAY: Duration = Duration::from_hours(24);
 const AUTHORITY_DAYS: u32 = 30 * 365;
-/// Apple's systems refuse certificates of servers that are valid for much longer.
+/// Apple's systems reject certificates of servers that are valid for much longer.
 pub(super) const BROKER_DAYS: u32 = 365;
 /// The common name of an authority, before its id.
 const NAME: &str = "Vltava authority ";

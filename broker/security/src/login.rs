@@ -38,7 +38,7 @@ mod bearer;
 /// How many ApiVersions requests a client may send before the login. It may repeat the request after an
 /// error; one more is allowed to be safe.
 const VERSIONS_MAX: u8 = 3;
-/// The shortest time between two re-authentications of a connection. Kafka refuses an earlier one; here it
+/// The shortest time between two re-authentications of a connection. Kafka rejects an earlier one; here it
 /// waits.
 const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Requests before the login: tokens are the longest.
@@ -95,9 +95,9 @@ pub enum LoginError {
     AnotherUser,
     #[error(transparent)]
     Token(#[from] TokenError),
-    /// The client has acknowledged the refusal of its token, which was reported before.
+    /// The client has acknowledged the rejection of its token, which was reported before.
     #[error("the token was rejected")]
-    Refused,
+    Rejected,
     #[error("the connection of {0} cannot re-authenticate as another user")]
     UserChanged(Arc<str>),
 }
@@ -113,7 +113,7 @@ impl LoginError {
     }
 }
 
-/// Why a handshake is refused.
+/// Why a handshake is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HandshakeError {
     /// A login is in progress, or is complete and cannot be renewed.
@@ -167,15 +167,15 @@ enum State {
     Checking {
         is_raw: bool,
     },
-    /// The server has refused a token, and waits for the client to acknowledge that.
-    Refused {
+    /// The server has rejected a token, and waits for the client to acknowledge that.
+    Rejected {
         is_raw: bool,
     },
     Done(Session),
     Failed,
 }
 
-/// The result of processing a message. All but a challenge lead to [`Login::finish`] or [`Login::refuse`].
+/// The result of processing a message. All but a challenge lead to [`Login::finish`] or [`Login::reject`].
 #[derive(Debug)]
 pub enum Step {
     /// The response, after which another message follows.
@@ -238,7 +238,7 @@ impl Login {
             self.progress.lock().state,
             State::Agreed { is_raw: true, .. }
                 | State::Scram { is_raw: true, .. }
-                | State::Refused { is_raw: true }
+                | State::Rejected { is_raw: true }
         )
     }
 
@@ -250,7 +250,7 @@ impl Login {
                 *versions <= VERSIONS_MAX
             }
             State::New { .. } => api_key == ApiKey::SaslHandshake as i16,
-            State::Agreed { .. } | State::Scram { .. } | State::Refused { .. } => {
+            State::Agreed { .. } | State::Scram { .. } | State::Rejected { .. } => {
                 [ApiKey::SaslAuthenticate as i16, ApiKey::SaslHandshake as i16].contains(&api_key)
             }
             State::Done(_) => true,
@@ -338,14 +338,14 @@ impl Login {
 
     /// Ends the login after an error, unless it is complete. An invalid token first gets the challenge that
     /// is returned, and the login fails with the client's next message (RFC 7628, section 3.2.3).
-    pub fn refuse(&self, error: LoginError) -> Result<Vec<u8>, LoginError> {
+    pub fn reject(&self, error: LoginError) -> Result<Vec<u8>, LoginError> {
         let progress = &mut *self.progress.lock();
         let is_invalid_token =
             matches!(&error, LoginError::Token(error) if *error != TokenError::Unavailable);
         match progress.state {
             State::Done(_) => Err(error),
             State::Checking { is_raw } if is_invalid_token => {
-                progress.state = State::Refused { is_raw };
+                progress.state = State::Rejected { is_raw };
                 Ok(INVALID_TOKEN.into())
             }
             _ => Err(self.fail(progress, error)),
@@ -378,7 +378,7 @@ impl State {
                 let user = LoggedIn::with_password(&name, user);
                 Ok((Self::Checking { is_raw }, Step::Proved(user, proof.into_bytes())))
             }
-            Self::Refused { .. } => Err(LoginError::Refused),
+            Self::Rejected { .. } => Err(LoginError::Rejected),
             Self::New { .. } | Self::Checking { .. } | Self::Done(_) | Self::Failed => {
                 Err(LoginError::State)
             }
@@ -514,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn delegation_token_is_refused_as_unsupported() {
+    fn delegation_token_is_rejected_as_unsupported() {
         let step = agreed("SCRAM-SHA-256").take(b"n,,n=ada,r=x,tokenauth=true", &image());
         assert_eq!(step.unwrap_err(), LoginError::DelegationToken);
     }

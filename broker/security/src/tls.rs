@@ -126,10 +126,10 @@ impl TlsFiles {
     }
 
     /// Why files that have changed are not in use.
-    pub fn refusals(&self) -> Vec<TlsError> {
+    pub fn rejections(&self) -> Vec<TlsError> {
         let truststores = self.truststores.lock();
-        let others = truststores.iter().filter_map(|it| it.refusal());
-        self.keystore.refusal().into_iter().chain(others).collect()
+        let others = truststores.iter().filter_map(|it| it.rejection());
+        self.keystore.rejection().into_iter().chain(others).collect()
     }
 
     fn refresh(&self) {

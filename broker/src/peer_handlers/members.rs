@@ -4,7 +4,7 @@ use vltava_metadata::ClusterVersion;
 use vltava_node::peers::identity::is_directory_id;
 use vltava_node::peers::membership;
 use vltava_node::peers::messages::{Heartbeat, HeartbeatResponse, JoinCluster, NodeDescription};
-use vltava_node::peers::request::PeerRefusal;
+use vltava_node::peers::request::PeerRejection;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::NodeId;
 use vltava_storage::node::MetadataReplica;
@@ -38,19 +38,19 @@ pub(super) fn describe_node(cx: &PeerContext<'_>) -> NodeDescription {
 pub(super) async fn join_cluster(
     cx: &PeerContext<'_>,
     request: JoinCluster,
-) -> Result<NodeDescription, PeerRefusal> {
+) -> Result<NodeDescription, PeerRejection> {
     let JoinCluster { node: joining, directory_id, address, has_lost, newest } = request;
-    let refused = |reason: String| PeerRefusal::new(ErrorCode::InvalidRequest, reason);
+    let rejected = |reason: String| PeerRejection::new(ErrorCode::InvalidRequest, reason);
     if !is_directory_id(&directory_id) {
-        return Err(refused("a node must name its directory id".to_owned()));
+        return Err(rejected("a node must name its directory id".to_owned()));
     }
     if (joining, &directory_id) != (cx.from.node_id(), &cx.from.directory_id) {
-        return Err(refused("a node may only join on its own behalf".to_owned()));
+        return Err(rejected("a node may only join on its own behalf".to_owned()));
     }
     let own = cx.service.partitions.log_dir().node();
     if cx.service.address.is_empty() {
         let node = own.node_id;
-        return Err(refused(format!(
+        return Err(rejected(format!(
             "node {node} does not listen for other nodes: node {joining} could not reach it"
         )));
     }
@@ -69,11 +69,11 @@ pub(super) async fn join_cluster(
 pub(super) fn heartbeat(
     cx: &PeerContext<'_>,
     request: Heartbeat,
-) -> Result<HeartbeatResponse, PeerRefusal> {
+) -> Result<HeartbeatResponse, PeerRejection> {
     let Heartbeat { directory_id, directory_epoch, replica, is_full, keys, .. } = request;
     if directory_id != cx.from.directory_id {
         let reason = "a node may only send heartbeats for itself";
-        return Err(PeerRefusal::new(ErrorCode::InvalidRequest, reason));
+        return Err(PeerRejection::new(ErrorCode::InvalidRequest, reason));
     }
     let image = cx.node().ok().map(|node| node.metadata.image());
     let mut members = image.iter().flat_map(|image| &image.controllers.members);
@@ -94,12 +94,12 @@ pub(super) fn heartbeat(
 }
 
 /// Discards this node's replica of the metadata, if the sender has continued without it.
-pub(super) async fn discard_metadata(cx: &PeerContext<'_>) -> Result<(), PeerRefusal> {
+pub(super) async fn discard_metadata(cx: &PeerContext<'_>) -> Result<(), PeerRejection> {
     let node = cx.node()?;
     let state = node.partitions.log_dir().node();
     if !membership::has_replaced(&node.peers, &state, cx.from.node_id()).await {
         let reason = "the metadata there still names this node's replica";
-        return Err(PeerRefusal::new(ErrorCode::InvalidRequest, reason));
+        return Err(PeerRejection::new(ErrorCode::InvalidRequest, reason));
     }
     node.controller.lose_metadata();
     Ok(())

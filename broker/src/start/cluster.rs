@@ -160,7 +160,7 @@ pub(super) fn peers(
     Ok(peers)
 }
 
-/// Refuses to start if ACL rules are enforced, but any machine could bypass them by connecting as a node.
+/// Fails the start if ACL rules are enforced, but any machine could bypass them by connecting as a node.
 fn check_links(
     config: &BrokerConfig,
     policy: &Policy,
@@ -346,7 +346,7 @@ pub(super) fn observe_topics(
 }
 
 /// Starts the listener for other nodes, if there is one. Also waits in the background for other nodes to
-/// refuse this one as an older copy; it then leaves the cluster.
+/// reject this one as an older copy; it then leaves the cluster.
 pub(super) fn listen(
     listener: Option<TcpListener>,
     peers: &Arc<Peers>,

@@ -41,13 +41,13 @@ async fn create_if_missing(node: &Arc<Node>) -> Result<(), StartError> {
     let Some(path) = node.config.cluster_first_user_file.as_ref().filter(|_| !has_users) else {
         return Ok(());
     };
-    let refuse =
+    let reject =
         |reason: &dyn std::fmt::Display| StartError::FirstUser(format!("{path}: {reason}"));
-    let text = std::fs::read_to_string(path).map_err(|error| refuse(&error))?;
+    let text = std::fs::read_to_string(path).map_err(|error| reject(&error))?;
     // Only the login is needed. The files for TLS may be those of another machine.
     let text = text + "\n\nsecurity.protocol=SASL_PLAINTEXT\n";
-    let security = ClientSecurity::from_properties(&text).map_err(|error| refuse(&error))?;
-    let (name, password) = security.user().ok_or_else(|| refuse(&"it has no login"))?;
+    let security = ClientSecurity::from_properties(&text).map_err(|error| reject(&error))?;
+    let (name, password) = security.user().ok_or_else(|| reject(&"it has no login"))?;
     if node.policy.is_enforced && !node.policy.super_users.contains(name) {
         tracing::warn!(user = name, "the first user has no permissions: it is not in super.users");
     }

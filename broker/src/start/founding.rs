@@ -325,7 +325,7 @@ const NO_LEADER: &str = "If this persists, the cluster's metadata has no leader:
                          no node is intact, follow \"Damaged metadata\" in docs/operate/troubleshooting.md";
 
 /// Asks these members in turn for admission, until one of them agrees. They may include this node, which
-/// refuses like any other that has no cluster yet.
+/// rejects connections like any other that has no cluster yet.
 ///
 /// Fails if another node with this id stays alive, or if this build is too old for the cluster.
 async fn join(
@@ -352,15 +352,15 @@ async fn join(
                     tracing::info!(cluster = cluster_id, "joined");
                     return Ok(Cluster { id: cluster_id, controllers, is_founder: false, version });
                 }
-                Err(PeerError::Refused(it)) if it.code() == ErrorCode::UnsupportedVersion => {
+                Err(PeerError::Rejected(it)) if it.code() == ErrorCode::UnsupportedVersion => {
                     return Err(StartError::NotAdmitted(it.reason));
                 }
-                Err(PeerError::Refused(it)) if it.code() == ErrorCode::NotController => {
+                Err(PeerError::Rejected(it)) if it.code() == ErrorCode::NotController => {
                     (format!("{}. {NO_LEADER}", it.reason), false)
                 }
-                Err(PeerError::Refused(refusal)) => {
-                    let is_taken = refusal.code() == ErrorCode::DuplicateBrokerRegistration;
-                    (refusal.reason, is_taken)
+                Err(PeerError::Rejected(rejection)) => {
+                    let is_taken = rejection.code() == ErrorCode::DuplicateBrokerRegistration;
+                    (rejection.reason, is_taken)
                 }
                 Err(PeerError::Unanswered(error)) => (error.to_string(), false),
             };

@@ -80,7 +80,7 @@ pub(super) fn broker_info(
     BrokerInfo { host, port, rack, version, listeners, external }
 }
 
-/// Refuses to start if any client on another machine would be a super user. Also warns if passwords for HTTP
+/// Fails the start if any client on another machine would be a super user. Also warns if passwords for HTTP
 /// are not encrypted, or if a reverse proxy leads to a console without logins.
 fn check_anonymous(
     config: &BrokerConfig,

@@ -36,7 +36,7 @@ pub enum Obstacle {
     Version(#[from] VersionError),
 }
 
-/// Refuses a data directory of another version, or of Apache Kafka, which would otherwise be taken for an
+/// Rejects a data directory of another version, or of Apache Kafka, which would otherwise be taken for an
 /// empty one. Writes nothing. A directory that cannot be read is reported when it is opened.
 pub fn check_directory(dir: &Path) -> Result<(), Obstacle> {
     match VersionFile::check(dir) {
@@ -73,7 +73,7 @@ fn holds_segment(dir: &Path) -> bool {
     entries.any(|entry| entry.path().extension().is_some_and(|extension| extension == "log"))
 }
 
-/// Refuses resource limits that are too low to write a log.
+/// Rejects resource limits that are too low to write a log.
 pub(super) fn check_limits(disk: &MappedDisk) -> Result<(), Obstacle> {
     let needed = TopicConfig::of_metadata().log_config(0).segment_bytes;
     // Enough for the metadata log and one more.
@@ -96,22 +96,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_of_kafka_is_refused() {
-        let refusal = |dir: &Path| check_directory(dir).err().map(|error| error.to_string());
+    fn a_directory_of_kafka_is_rejected() {
+        let rejection = |dir: &Path| check_directory(dir).err().map(|error| error.to_string());
         let dir = tempfile::tempdir().unwrap();
-        assert!(refusal(&dir.path().join("none")).is_none());
+        assert!(rejection(&dir.path().join("none")).is_none());
         for other in ["lost+found", "backup-2024", "-", "x-"] {
             create_dir(dir.path().join(other)).unwrap();
         }
-        assert_eq!(refusal(dir.path()), None);
+        assert_eq!(rejection(dir.path()), None);
         create_dir(dir.path().join("x-0")).unwrap();
         write(dir.path().join("x-0/00000000000000000000.log"), "").unwrap();
-        assert!(refusal(dir.path()).unwrap().contains("it contains x-0/."));
+        assert!(rejection(dir.path()).unwrap().contains("it contains x-0/."));
         write(dir.path().join(KAFKA_FILE), "version=1").unwrap();
-        assert!(refusal(dir.path()).unwrap().contains("it contains meta.properties."));
+        assert!(rejection(dir.path()).unwrap().contains("it contains meta.properties."));
         let disk = MappedDisk::open(dir.path()).unwrap();
         VersionFile::open(disk, dir.path(), vltava_protocol::ids::Timestamp(0)).unwrap();
         create_dir(dir.path().join(WAL_DIR)).unwrap();
-        assert_eq!(refusal(dir.path()), None, "it is ours");
+        assert_eq!(rejection(dir.path()), None, "it is ours");
     }
 }

@@ -202,7 +202,7 @@ impl SqlCatalog {
             let request =
                 SchemaRequest::Named { key: SchemaKey::Id(*id), subject: subject.clone() };
             let found = match access.request_schema(&request).await {
-                Err(NoSchema::Missing) => Err(NoSchema::Refused(format!(
+                Err(NoSchema::Missing) => Err(NoSchema::Rejected(format!(
                     "the schema {id} of {subject} was deleted: replace the statement"
                 ))),
                 found => found,
@@ -239,7 +239,7 @@ impl SqlCatalog {
                 Some(outage) => Err(outage),
                 None if self.schema_weight() > self.access.resources().query_bytes() => {
                     let reason = "the statement's other schemas take all the memory of a query";
-                    Err(NoSchema::Refused(reason.to_owned()))
+                    Err(NoSchema::Rejected(reason.to_owned()))
                 }
                 None => self.access.request_schema(&SchemaRequest::Latest(subject.clone())).await,
             };

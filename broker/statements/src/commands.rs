@@ -19,7 +19,7 @@ use vltava_access::{Access, Action, Change};
 use vltava_base::tasks::spawn_blocking;
 use vltava_metadata::audit::Outcome;
 use vltava_metadata::decide::statements::{
-    Mode, NAME_BYTES_MAX, NewStatement, Refusal, begin_drop, check_name, define_limited,
+    Mode, NAME_BYTES_MAX, NewStatement, StatementRejection, begin_drop, check_name, define_limited,
 };
 use vltava_metadata::decide::{ControlError, NewTopic};
 use vltava_metadata::security::acl::{ResourceType, SUBJECT_PREFIX};
@@ -122,10 +122,10 @@ impl SqlAccess<'_> {
         confirmed: Option<&str>,
     ) -> Result<Created, StatementError> {
         let (name, node) = (&create.name, self.node());
-        check_name(&name.text).map_err(|refusal| refused(refusal.into(), name.span))?;
+        check_name(&name.text).map_err(|rejection| rejected(rejection.into(), name.span))?;
         self.require(Operation::AlterConfigs, name)?;
         let owner = self.owner_setting();
-        let image = node.controller.newest_image().await.map_err(|it| refused(it, name.span))?;
+        let image = node.controller.newest_image().await.map_err(|it| rejected(it, name.span))?;
         let plan = self.bind_new(create, samples, image.version).await?;
         let dialect = if image.version < ClusterVersion::V6 { FIRST_DIALECT } else { DIALECT };
         let old = image.statements.get(&name.text).filter(|_| create.or_replace);
@@ -155,13 +155,13 @@ impl SqlAccess<'_> {
                 "To keep its state, it keeps the plan and the rules for schemas of release 1.0.";
             preview.notes.extend(keeps_dialect.then(|| note.to_owned()));
         }
-        let refusal = |error| match &error {
-            ControlError::Statement(Refusal::Cycle(topic) | Refusal::Internal(topic)) => {
-                refused(error.clone(), span_of(topic, create, &plan))
-            }
-            _ => refused(error, name.span),
+        let rejection = |error| match &error {
+            ControlError::Statement(
+                StatementRejection::Cycle(topic) | StatementRejection::Internal(topic),
+            ) => rejected(error.clone(), span_of(topic, create, &plan)),
+            _ => rejected(error, name.span),
         };
-        define_limited(&image, self.limited(), &new).map_err(refusal)?;
+        define_limited(&image, self.limited(), &new).map_err(rejection)?;
         self.create_outputs(outputs.clone(), true, create, &plan).await?;
         match preview {
             Some(preview) if confirmed != Some(&preview.token) => {
@@ -181,7 +181,7 @@ impl SqlAccess<'_> {
         new.uses.schemas.extend(self.register_schema(create, &plan).await?);
         self.create_outputs(outputs, false, create, &plan).await?;
         if dialect > FIRST_DIALECT && plan.reads.iter().all(|it| it.is_table) {
-            let newest = node.controller.newest_image().await.map_err(refusal)?;
+            let newest = node.controller.newest_image().await.map_err(rejection)?;
             let table = new.uses.table.as_ref().and_then(|table| newest.topic(table));
             let layout = table.map(|it| (it.id, it.partitions.len()));
             let continued = old.filter(|_| !create.rebuild);
@@ -189,7 +189,7 @@ impl SqlAccess<'_> {
         }
         let decide = |image: &MetadataImage| define_limited(image, self.limited(), &new);
         let stored = change.commit(async |it| it.change_statement(&decide).await).await;
-        let fence = stored.map_err(refusal)?;
+        let fence = stored.map_err(rejection)?;
         tracing::info!(pipeline = fence.name, owner = %self.caller().principal, "stored a statement");
         let notes = notes.into_iter().chain(waits).chain(self.other_writer(&image, &new));
         let notes = notes.chain(self.ignored_schemas(&plan).await);
@@ -248,8 +248,10 @@ impl SqlAccess<'_> {
         let node = self.node();
         let decide = |image: &MetadataImage| begin_drop(image, &name.text);
         let fence = match change.commit(async |it| it.change_statement(&decide).await).await {
-            Err(ControlError::Statement(Refusal::Missing(_))) if if_exists => return Ok(false),
-            begun => begun.map_err(|error| refused(error, name.span))?,
+            Err(ControlError::Statement(StatementRejection::Missing(_))) if if_exists => {
+                return Ok(false);
+            }
+            begun => begun.map_err(|error| rejected(error, name.span))?,
         };
         tracing::info!(pipeline = fence.name, by = %self.caller().principal, "dropping a statement");
         let is_gone = || fence.statement(&node.metadata.image().statements).is_none();
@@ -506,7 +508,7 @@ impl SqlAccess<'_> {
                     return Err(self.denied(&permission, span));
                 }
                 Err(error @ (ControlError::Log(_) | ControlError::Follow(_))) => {
-                    return Err(refused(error, span));
+                    return Err(rejected(error, span));
                 }
                 Err(error) => {
                     let message = format!(
@@ -642,33 +644,37 @@ fn span_of(topic: &str, create: &CreatePipeline, plan: &Plan) -> Span {
     }
 }
 
-fn refused(error: ControlError, span: Span) -> StatementError {
-    let refusal = match error {
-        ControlError::Statement(refusal) => refusal,
+fn rejected(error: ControlError, span: Span) -> StatementError {
+    let rejection = match error {
+        ControlError::Statement(rejection) => rejection,
         ControlError::Limit(exceeded) => {
             let help = "drop pipelines that are no longer needed, or ask for a higher limit";
             return StatementError::Invalid(SqlError::new(span, exceeded, help));
         }
         other => return StatementError::Failed(other.to_string()),
     };
-    let help = match &refusal {
-        Refusal::Name => {
+    let help = match &rejection {
+        StatementRejection::Name => {
             format!("use up to {NAME_BYTES_MAX} letters, digits, `_` and `-`, without `--rebuild`")
         }
-        Refusal::Exists(_) => "write CREATE OR REPLACE PIPELINE, or choose another name".to_owned(),
-        Refusal::Missing(_) => {
+        StatementRejection::Exists(_) => {
+            "write CREATE OR REPLACE PIPELINE, or choose another name".to_owned()
+        }
+        StatementRejection::Missing(_) => {
             "SHOW PIPELINES lists them; only SQL pipelines can be dropped".to_owned()
         }
-        Refusal::Changed(_) | Refusal::Dropping(_) | Refusal::Switching(_) => {
-            "try again in a moment".to_owned()
-        }
-        Refusal::Rebuilding(_, rebuild) => {
+        StatementRejection::Changed(_)
+        | StatementRejection::Dropping(_)
+        | StatementRejection::Switching(_) => "try again in a moment".to_owned(),
+        StatementRejection::Rebuilding(_, rebuild) => {
             format!("wait until that is done, or cancel it with `DROP PIPELINE \"{rebuild}\"`")
         }
-        Refusal::Leftovers(_) => "choose another name".to_owned(),
-        Refusal::Internal(_) => "use a name that does not start with `__`".to_owned(),
-        Refusal::Cycle(_) | Refusal::SharedTable(_) => "write to another topic".to_owned(),
-        Refusal::Limit => "drop pipelines that are no longer needed".to_owned(),
+        StatementRejection::Leftovers(_) => "choose another name".to_owned(),
+        StatementRejection::Internal(_) => "use a name that does not start with `__`".to_owned(),
+        StatementRejection::Cycle(_) | StatementRejection::SharedTable(_) => {
+            "write to another topic".to_owned()
+        }
+        StatementRejection::Limit => "drop pipelines that are no longer needed".to_owned(),
     };
-    StatementError::Invalid(SqlError::new(span, refusal, help))
+    StatementError::Invalid(SqlError::new(span, rejection, help))
 }

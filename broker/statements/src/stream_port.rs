@@ -300,7 +300,7 @@ impl LogAccess for NodeLogs {
         let (image, mut access) = (node.metadata.image(), access(node));
         if let Some(running) = &self.statement {
             let Some(owner) = access.acting_as_owner(&image, &running.statement.owner) else {
-                return Box::new(NoSchema::Refused(
+                return Box::new(NoSchema::Rejected(
                     "the pipeline's owner no longer exists".to_owned(),
                 ));
             };

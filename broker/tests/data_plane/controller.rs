@@ -159,8 +159,8 @@ async fn record_that_stops_the_node_can_be_skipped() {
     let group_zero = controller.group_zero();
     let (epoch, offset) = (group_zero.leadership().epoch, group_zero.view().log_end_offset);
     let unknown = MetadataRecord::TopicDeleted { id: TopicId::from_bits(7) };
-    let refused = controller.append_all(epoch, std::slice::from_ref(&unknown)).await;
-    assert!(matches!(refused, Err(ControlError::InvalidRecord(_))), "{refused:?}");
+    let rejected = controller.append_all(epoch, std::slice::from_ref(&unknown)).await;
+    assert!(matches!(rejected, Err(ControlError::InvalidRecord(_))), "{rejected:?}");
     let _ = controller.append(epoch, &unknown).await.unwrap().await;
     let stuck = controller.create_topics(None, vec![topic("b", 1)], false).await;
     assert!(matches!(stuck[..], [Err(ControlError::Follow(_))]), "{stuck:?}");

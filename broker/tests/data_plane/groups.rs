@@ -69,9 +69,9 @@ fn join(group: &str, member: &str) -> JoinGroupRequest {
 
 /// Joins with the id that it is given, and syncs as the leader of a group of one.
 fn lead(client: &mut RawClient, group: &str) -> (StrBytes, i32) {
-    let refused = client.call(5, &join(group, "")).unwrap();
-    assert_eq!(refused.error_code, 79, "{refused:?}");
-    let request = join(group, &refused.member_id);
+    let rejected = client.call(5, &join(group, "")).unwrap();
+    assert_eq!(rejected.error_code, 79, "{rejected:?}");
+    let request = join(group, &rejected.member_id);
     let joined = client.call(5, &request).unwrap();
     assert_eq!((joined.error_code, &joined.leader), (0, &joined.member_id));
     let request = sync(group, &joined.member_id, joined.generation_id);
@@ -362,8 +362,8 @@ fn a_parked_join_waits_for_others_and_ends_with_its_connection() {
     let (mut a, mut b) = (node.connect(), node.connect());
     find(&mut a, "g");
     let (first, _) = lead(&mut a, "g");
-    let refused = b.call(5, &join("g", "")).unwrap();
-    let second = refused.member_id;
+    let rejected = b.call(5, &join("g", "")).unwrap();
+    let second = rejected.member_id;
     b.send(5, &join("g", &second)).unwrap();
     // A waiting request does not block others.
     let beat = HeartbeatRequest::default()

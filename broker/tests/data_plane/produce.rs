@@ -1,4 +1,4 @@
-//! Produce: acknowledgments, order, refusals.
+//! Produce: acknowledgments, order, rejections.
 
 use bytes::Bytes;
 use vltava_kit::requests::topic_name;
@@ -85,7 +85,7 @@ fn without_acknowledgment_there_is_no_answer_and_an_error_closes() {
 }
 
 #[test]
-fn refusals_carry_their_codes() {
+fn rejections_carry_their_codes() {
     let node = TestNode::start();
     node.create("t", 1, &[]);
     node.create("compact", 1, &["cleanup.policy=compact"]);
@@ -125,7 +125,7 @@ fn refusals_carry_their_codes() {
     }
     let response = produce(&mut client, 9, &request("t", 0, good).with_acks(2));
     assert_eq!(response.error_code, 21);
-    assert_eq!(append(&mut client, "t", batch(&["b"])), 1, "refused ones leave nothing");
+    assert_eq!(append(&mut client, "t", batch(&["b"])), 1, "rejected ones leave nothing");
 }
 
 #[test]

@@ -84,7 +84,7 @@ pub fn start(
     let (metrics, ready) = (collector.metrics(), ready_page(collector.clone()));
     let (cluster_id, monitor) = (access.cluster_id().to_owned(), collector.clone());
     let problems: HealthProblems = Arc::new(move || monitor.health_problems());
-    let exposure = if access.refuses() {
+    let exposure = if access.rejects() {
         Exposure::Nothing
     } else if shows_records(&access) {
         Exposure::Everything
@@ -153,7 +153,7 @@ fn serve(
         exposure,
         proxied,
         urgent: &["/health", "/ready"],
-        error_response: refuse,
+        error_response: reject,
         tls,
         responses: ResponseMemory::default(),
         failures: access.map(Access::failures).unwrap_or_default(),
@@ -169,24 +169,24 @@ fn connections_max() -> usize {
     usize::try_from(descriptors / 64).unwrap_or(usize::MAX).clamp(CONNECTIONS_MIN, CONNECTIONS_MAX)
 }
 
-fn refuse(status: StatusCode, reason: &'static str) -> Response {
+fn reject(status: StatusCode, reason: &'static str) -> Response {
     (status, format!("{reason}\n")).into_response()
 }
 
-/// Receives the body of a change before its login is checked, so that a slow sender can be evicted. Refuses
+/// Receives the body of a change before its login is checked, so that a slow sender can be evicted. Rejects
 /// changes that are not posted as JSON, which no form of a foreign web page can send.
 async fn receive_json(request: Request, next: Next) -> Response {
     if *request.method() != Method::POST {
         return next.run(request).await;
     }
     if !is_json(request.headers()) {
-        return refuse(StatusCode::FORBIDDEN, "changes need content-type: application/json");
+        return reject(StatusCode::FORBIDDEN, "changes need content-type: application/json");
     }
     let (head, body) = request.into_parts();
     match tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, BODY_BYTES_MAX)).await {
         Ok(Ok(body)) => next.run(Request::from_parts(head, Body::from(body))).await,
-        Ok(Err(_)) => refuse(StatusCode::PAYLOAD_TOO_LARGE, "the body is too large or incomplete"),
-        Err(_) => refuse(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time"),
+        Ok(Err(_)) => reject(StatusCode::PAYLOAD_TOO_LARGE, "the body is too large or incomplete"),
+        Err(_) => reject(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time"),
     }
 }
 
@@ -201,7 +201,7 @@ async fn reserve_response(request: Request, next: Next) -> Response {
     let Some(memory) = usage.responses.get().filter(|_| is_counted) else { return response };
     let Some(reservation) = memory.reserve(bytes).await else {
         let reason = "unsent responses use all memory: try again later";
-        let rejection = refuse(StatusCode::TOO_MANY_REQUESTS, reason);
+        let rejection = reject(StatusCode::TOO_MANY_REQUESTS, reason);
         return ([(header::RETRY_AFTER, "1")], rejection).into_response();
     };
     let (head, body) = response.into_parts();
@@ -216,7 +216,7 @@ async fn unless_disk_hangs(
     next: Next,
 ) -> Response {
     let response = collector.unless_disk_hangs(next.run(request)).await;
-    response.unwrap_or_else(|| refuse(StatusCode::SERVICE_UNAVAILABLE, "the disk has stalled"))
+    response.unwrap_or_else(|| reject(StatusCode::SERVICE_UNAVAILABLE, "the disk has stalled"))
 }
 
 fn is_json(headers: &HeaderMap) -> bool {
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn post_without_json_content_type_is_refused() {
+    async fn post_without_json_content_type_is_rejected() {
         let pages = Router::new().route("/change", post(async || "done"));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let server =
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn request_is_refused_if_its_body_arrives_too_late() {
+    async fn request_is_rejected_if_its_body_arrives_too_late() {
         let server = start_with_login_page().await;
         let mut socket = withhold_body(server.addr()).await;
         tokio::time::pause();

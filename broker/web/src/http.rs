@@ -1,5 +1,5 @@
 //! The HTTP listener of the admin pages and of the REST API. Handles everything that does not depend on the
-//! pages: accepting, limits, slow clients, refusals and shutdown.
+//! pages: accepting, limits, slow clients, rejections and shutdown.
 //!
 //! * Idle connections cannot block new ones: at the limit, the longest idle one is evicted
 //!   ([`vltava_base::limits::connections`]). One address gets half of the connections at most, and a reserve
@@ -7,7 +7,7 @@
 //! * A request counts as idle until it is authenticated, and ends with its login (`requester`).
 //! * No user can occupy the listener or its threads (`admission`), and all work is charged (`usage`).
 //! * A request must send its headers in time, and a client must read its response (`socket`).
-//! * Requests from foreign web pages are refused (`origin_guard`).
+//! * Requests from foreign web pages are rejected (`origin_guard`).
 
 use std::convert::Infallible;
 use std::io;
@@ -79,7 +79,7 @@ pub(crate) struct HttpConfig {
     pub(crate) write_timeout: Duration,
     /// How long a closing connection waits for more data from its client.
     pub(crate) linger_timeout: Duration,
-    /// Requests that name this cluster in [`CLUSTER_HEADER`] are its own calls to workers, and are refused.
+    /// Requests that name this cluster in [`CLUSTER_HEADER`] are its own calls to workers, and are rejected.
     pub(crate) cluster_id: String,
     /// What the pages offer without a login.
     pub(crate) exposure: Exposure,
@@ -87,7 +87,7 @@ pub(crate) struct HttpConfig {
     pub(crate) proxied: Option<ConsoleUrl>,
     /// The paths that the reserve connection serves.
     pub(crate) urgent: &'static [&'static str],
-    /// Formats a refusal the way the pages format their errors.
+    /// Formats a rejection the way the pages format their errors.
     pub(crate) error_response: fn(StatusCode, &'static str) -> Response<Body>,
     /// Set if the listener uses TLS.
     pub(crate) tls: Option<HttpTls>,
@@ -244,11 +244,11 @@ impl Shared {
     }
 
     /// The response to a request that does not reach the pages.
-    fn refusal(&self, client: Client, request: &Request<Incoming>) -> Option<Response<Body>> {
-        let refuse = self.config.error_response;
+    fn rejection(&self, client: Client, request: &Request<Incoming>) -> Option<Response<Body>> {
+        let reject = self.config.error_response;
         if client.is_reserve && !self.config.urgent.contains(&request.uri().path()) {
             let reason = "too many requests at a time: try again later";
-            let mut response = refuse(StatusCode::SERVICE_UNAVAILABLE, reason);
+            let mut response = reject(StatusCode::SERVICE_UNAVAILABLE, reason);
             let headers = response.headers_mut();
             headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -256,15 +256,15 @@ impl Shared {
         }
         // A proxy may have checked another one than the pages would use (RFC 9112, section 3.2).
         if request.headers().get_all(header::HOST).iter().count() > 1 {
-            return Some(refuse(StatusCode::BAD_REQUEST, "the request has several Host headers"));
+            return Some(reject(StatusCode::BAD_REQUEST, "the request has several Host headers"));
         }
         let mut callers = request.headers().get_all(CLUSTER_HEADER).iter();
         if callers.any(|id| *id == self.config.cluster_id) {
-            return Some(refuse(StatusCode::FORBIDDEN, "a cluster cannot be its own worker"));
+            return Some(reject(StatusCode::FORBIDDEN, "a cluster cannot be its own worker"));
         }
         let (exposure, proxied) = (self.config.exposure, self.config.proxied.as_ref());
-        let reason = origin_guard::refusal(self.is_local, exposure, proxied, request)?;
-        Some(refuse(StatusCode::FORBIDDEN, reason))
+        let reason = origin_guard::rejection(self.is_local, exposure, proxied, request)?;
+        Some(reject(StatusCode::FORBIDDEN, reason))
     }
 
     /// The target of a request without the path of `console.url`, if it has that. A proxy that removes the
@@ -327,14 +327,14 @@ async fn serve(stream: TcpStream, guard: SlotGuard<Client>, shared: Arc<Shared>)
         if let Some(uri) = shared.unprefixed(&request) {
             *request.uri_mut() = uri;
         }
-        let response = match shared.refusal(slot.key, &request) {
-            Some(refusal) => Err(refusal),
+        let response = match shared.rejection(slot.key, &request) {
+            Some(rejection) => Err(rejection),
             None => Ok(pages.call(request)),
         };
         async move {
             let response = match response {
                 Ok(response) => response.await?,
-                Err(refusal) => refusal,
+                Err(rejection) => rejection,
             };
             Ok::<_, Infallible>(response.map(|body| ActiveBody { body, _requester: requester }))
         }

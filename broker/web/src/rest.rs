@@ -6,8 +6,8 @@
 //! http (limits, foreign pages) ─> authorization, topic, content type, memory ─> body ─> records
 //! ```
 //!
-//! Every node serves every partition, and appends on the leader if that is another node. What can be refused
-//! is refused before the body is read, such as with 429 while the node is overloaded. Clients log in with
+//! Every node serves every partition, and appends on the leader if that is another node. What can be rejected
+//! is rejected before the body is read, such as with 429 while the node is overloaded. Clients log in with
 //! `Authorization: Basic`, if there is an authorizer. The listener is off by default.
 
 use std::collections::BTreeMap;
@@ -145,7 +145,7 @@ pub fn start(
         write_timeout: WRITE_TIMEOUT,
         linger_timeout: LINGER_TIMEOUT,
         cluster_id: access.cluster_id().to_owned(),
-        exposure: if access.refuses() { Exposure::Nothing } else { Exposure::Everything },
+        exposure: if access.rejects() { Exposure::Nothing } else { Exposure::Everything },
         proxied: None,
         urgent: &[],
         error_response: |status, reason| RestError::new(status, reason).into_response(),
@@ -195,7 +195,7 @@ impl Api {
         self.access.compute(work).await
     }
 
-    /// Refuses a request that would write, before its body is read, if there is no quota or memory for it.
+    /// Rejects a request that would write, before its body is read, if there is no quota or memory for it.
     async fn admit(&self, headers: &HeaderMap) -> Result<(), RestError> {
         self.usage.admit(&self.access, QuotaKey::ProducerByteRate).await?;
         let bytes = announced(headers).unwrap_or(0).min(BODY_BYTES_MAX);

@@ -111,7 +111,7 @@ impl ProtobufSchema {
 
     pub(crate) fn serialized(&self) -> String {
         let mut file = self.file.clone();
-        // A client would refuse a descriptor whose imports it cannot get.
+        // A client would reject a descriptor whose imports it cannot get.
         for imports in [&mut file.imports, &mut file.public_imports] {
             imports.retain(|name| !self.missing_imports.contains(name));
         }

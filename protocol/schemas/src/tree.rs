@@ -250,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tree_with_too_many_values_is_refused() {
+    fn tree_with_too_many_values_is_rejected() {
         let parse = |item: &str, count: usize| {
             let text = format!("[{}0]", format!("{item},").repeat(count - 1));
             Json::parse(text.as_bytes()).map(drop).map_err(|error| error.reason)

@@ -1,4 +1,4 @@
-//! A deserializer that refuses unknown fields of all structs in a value.
+//! A deserializer that rejects unknown fields of all structs in a value.
 //!
 //! `deny_unknown_fields` would have to be on every type, and some types are also read from sources that may
 //! add fields, such as another schema registry.

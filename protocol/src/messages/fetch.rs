@@ -518,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_versions_it_does_not_know() {
+    fn rejects_versions_it_does_not_know() {
         for version in [-1, 3, 19] {
             let error = <FetchResponse>::default().encode(1, version).unwrap_err();
             assert_eq!((error.api_key, error.version), (ApiKey::Fetch, version));

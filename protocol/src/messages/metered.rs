@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn request_with_too_many_values_is_refused() {
+    fn request_with_too_many_values_is_rejected() {
         let names = |count| decode_request::<DescribeGroupsRequest>(list_of(count, &[1]), 5);
         assert_eq!(names(100_000).unwrap().groups.len(), 100_000);
         let error = names(3_000_000).unwrap_err().to_string();

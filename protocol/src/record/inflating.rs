@@ -221,7 +221,7 @@ impl<'a> RecordHeads<'a> {
         let has_key = self.nullable()?;
         self.nullable()?;
         let headers = usize::try_from(self.number(read_varint)?).ok();
-        // A header has at least two bytes, so an absurd count is refused without a loop.
+        // A header has at least two bytes, so an absurd count is rejected without a loop.
         let headers =
             headers.filter(|count| *count <= self.body / 2).ok_or(RecordError::Headers)?;
         for _ in 0..headers {
@@ -310,8 +310,8 @@ mod tests {
         let raw = snap::raw::Encoder::new().compress_vec(&payload).unwrap();
         assert_eq!(heads(Codec::Snappy, &raw, count).unwrap(), expected);
         let mut short = Inflating::new(Codec::Snappy, &raw, payload.len() - 1).unwrap();
-        let refused = short.read(&mut [0]).expect_err("before it takes memory");
-        assert!(matches!(refused, CompressionError::TooLarge(_)));
+        let rejected = short.read(&mut [0]).expect_err("before it takes memory");
+        assert!(matches!(rejected, CompressionError::TooLarge(_)));
     }
 
     #[test]

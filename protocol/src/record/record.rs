@@ -144,7 +144,7 @@ fn parse_body<'a>(body: &mut &'a [u8]) -> Option<Record<'a>> {
     let key = read_nullable(body)?;
     let value = read_nullable(body)?;
     let count = read_varint(body)?;
-    // A negative count becomes `u32::MAX`, which `check_headers` refuses.
+    // A negative count becomes `u32::MAX`, which `check_headers` rejects.
     let headers = Headers { rest: body, count: u32::try_from(count).unwrap_or(u32::MAX) };
     let attributes = attributes as i8;
     Some(Record { attributes, timestamp_delta, offset_delta, key, value, headers })
@@ -152,7 +152,7 @@ fn parse_body<'a>(body: &mut &'a [u8]) -> Option<Record<'a>> {
 
 #[inline]
 fn check_headers(mut rest: &[u8], count: u32) -> Result<(), RecordError> {
-    // A header has at least two bytes, so an absurd count is refused without a loop.
+    // A header has at least two bytes, so an absurd count is rejected without a loop.
     if count as usize > rest.len() / 2 {
         return Err(RecordError::Headers);
     }

@@ -29,7 +29,7 @@ const PROBE_BYTES: usize = 64 << 10;
 const DIRECT_BYTES: u64 = 4096;
 
 /// The errors of calls that are not supported.
-const CALL_REFUSED: [Errno; 5] =
+const CALL_REJECTED: [Errno; 5] =
     [Errno::INVAL, Errno::NOSYS, Errno::NOTSUP, Errno::PERM, Errno::SPIPE];
 
 /// Asks the kernel to start writing a range.
@@ -43,7 +43,7 @@ pub(super) fn finish_write_back(file: &File, range: Range<u64>) -> io::Result<()
     let flags = SYNC_FILE_RANGE_WAIT_BEFORE | SYNC_FILE_RANGE_WRITE | SYNC_FILE_RANGE_WAIT_AFTER;
     match sync_range(file, range, flags).map_err(|error| (error.raw_os_error(), error)) {
         // The sandbox or the file system does not support the call: the kernel writes the range by itself.
-        Err((Some(code), _)) if CALL_REFUSED.iter().any(|known| known.raw_os_error() == code) => {
+        Err((Some(code), _)) if CALL_REJECTED.iter().any(|known| known.raw_os_error() == code) => {
             Ok(())
         }
         done => done.map_err(|(_, error)| error),

@@ -105,8 +105,8 @@ impl MappedDisk {
     /// Whether the process can map a file that grows to `bytes`. Errors of the file itself do not count.
     pub fn can_map(&self, bytes: u64) -> bool {
         let file = OpenOptions::new().read(true).open(self.root.join(LOCK_FILE));
-        let refused = file.and_then(|file| Map::new(&file, bytes)).err();
-        refused.is_none_or(|error| error.kind() != ErrorKind::OutOfMemory)
+        let rejected = file.and_then(|file| Map::new(&file, bytes)).err();
+        rejected.is_none_or(|error| error.kind() != ErrorKind::OutOfMemory)
     }
 
     fn mapped(&self, file: Arc<OpenFile>, written: u64, capacity: u64) -> MappedFile {
@@ -313,7 +313,7 @@ impl Map {
     fn release_before(&self, end: usize) {
         let start = self.bytes.as_ptr().cast_mut().cast();
         // SAFETY: the range is within a map of ours, read-only and backed by a file, so all readers, now or
-        // later, find the same bytes again. If the kernel refuses, the pages stay mapped.
+        // later, find the same bytes again. If the call fails, the pages stay mapped.
         let _ = unsafe { madvise(start, end.min(self.bytes.len()), unix::LET_GO) };
     }
 }
@@ -642,11 +642,11 @@ mod tests {
     }
 
     #[test]
-    fn the_second_broker_is_refused() {
+    fn the_second_broker_is_rejected() {
         let (_dir, disk) = disk();
         let lock = DirLock::acquire(disk.root()).unwrap();
-        let refused = DirLock::acquire(disk.root()).unwrap_err();
-        assert!(refused.to_string().ends_with("is in use by another broker"));
+        let rejected = DirLock::acquire(disk.root()).unwrap_err();
+        assert!(rejected.to_string().ends_with("is in use by another broker"));
         drop(lock);
         DirLock::acquire(disk.root()).unwrap();
     }

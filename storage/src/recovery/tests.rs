@@ -614,7 +614,7 @@ fn assert_newer(log: &Harness, case: &str) {
 }
 
 #[test]
-fn side_file_of_a_newer_version_is_refused_and_kept() {
+fn side_file_of_a_newer_version_is_rejected_and_kept() {
     // Another magic, another version, a flag, and a longer body.
     let edits: [fn(&mut Vec<u8>); 4] =
         [|file| file[0] = b'X', |file| file[5] += 1, |file| file[7] = 1, |file| file.push(0)];

@@ -225,7 +225,7 @@ fn damage_in_transit_is_detected() {
         install.abandon();
         follower.check();
     }
-    assert!(SnapshotInstall::begin(&leader.log, manifest).is_err(), "a stale one is refused");
+    assert!(SnapshotInstall::begin(&leader.log, manifest).is_err(), "a stale one is rejected");
 }
 
 #[test]
@@ -255,7 +255,7 @@ fn noop() -> Bytes {
 }
 
 #[test]
-fn hostile_manifests_are_refused() {
+fn hostile_manifests_are_rejected() {
     let good = described(&leader()).encode();
     for position in 0..good.len() {
         let mut bad = good.to_vec();

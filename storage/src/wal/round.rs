@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn another_format_is_refused() {
+    fn another_format_is_rejected() {
         let mut bytes = build(&[], &HEADER);
         bytes[5] = 3;
         let mut hasher = crc32fast::Hasher::new();

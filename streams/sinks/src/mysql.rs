@@ -411,9 +411,9 @@ mod tests {
     #[test]
     fn reason_is_the_message_of_the_cause() {
         let (state, message) = ("22001".to_owned(), "Data too long".to_owned());
-        let refused = error(MySqlError { state, message, code: 1406 }.into());
+        let rejected = error(MySqlError { state, message, code: 1406 }.into());
         assert!(
-            matches!(refused, SinkError::Record { reason, .. } if reason == "Data too long (1406)")
+            matches!(rejected, SinkError::Record { reason, .. } if reason == "Data too long (1406)")
         );
         let broken = error(std::io::Error::other("reset").into());
         assert!(matches!(broken, SinkError::Transient(reason) if reason == "reset"));
@@ -421,8 +421,8 @@ mod tests {
 
     #[test]
     fn address_is_validated_without_revealing_its_password() {
-        let refused = MySql::at("mysql://me:secret@host:x/db").unwrap_err().to_string();
-        assert!(!refused.contains("secret"), "{refused}");
+        let rejected = MySql::at("mysql://me:secret@host:x/db").unwrap_err().to_string();
+        assert!(!rejected.contains("secret"), "{rejected}");
         assert!(MySql::at("mysql://me@host").is_err());
         let shown = format!("{:?}", MySql::at("mysql://me:secret@host/db").unwrap());
         assert_eq!(shown, "MySql { host: \"host\" }");

@@ -393,8 +393,8 @@ mod tests {
 
     #[test]
     fn address_is_validated_without_revealing_its_password() {
-        let refused = Postgres::at("postgres://me:secret@host:x/db").unwrap_err().to_string();
-        assert!(!refused.contains("secret"), "{refused}");
+        let rejected = Postgres::at("postgres://me:secret@host:x/db").unwrap_err().to_string();
+        assert!(!rejected.contains("secret"), "{rejected}");
         let shown = format!("{:?}", Postgres::at("postgres://me:secret@host/db").unwrap());
         assert!(!shown.contains("secret"), "{shown}");
     }

@@ -189,15 +189,15 @@ impl Mapping {
         let mut changes = Changes { rows: Vec::new(), deleted: Vec::new() };
         for record in records {
             let key = std::str::from_utf8(record.key.unwrap_or_default());
-            let key = key.map_err(|_| refused(record.offset, "its key is not UTF-8"))?;
+            let key = key.map_err(|_| rejected(record.offset, "its key is not UTF-8"))?;
             let Some(value) = record.value else {
                 changes.deleted.push(key);
                 continue;
             };
             let value =
-                Json::checked(value).map_err(|it| refused(record.offset, &it.to_string()))?;
+                Json::checked(value).map_err(|it| rejected(record.offset, &it.to_string()))?;
             if !value.text().starts_with('{') {
-                return Err(refused(record.offset, "its value is not a JSON object"));
+                return Err(rejected(record.offset, "its value is not a JSON object"));
             }
             let cell = |column: &Column| (column.part)(value).filter(|part| !part.is_null());
             let cells = self.columns.iter().map(cell).collect();
@@ -269,7 +269,7 @@ impl Row<'_> {
         kind: &Kind,
     ) -> Result<Option<Cow<'_, str>>, SinkError> {
         let text = self.cells[at].map(|cell| text_in(cell, kind, column.unit)).transpose();
-        text.map_err(|reason| refused(self.offset, &format!("{}: {reason}", column.name)))
+        text.map_err(|reason| rejected(self.offset, &format!("{}: {reason}", column.name)))
     }
 }
 
@@ -278,7 +278,7 @@ pub(crate) fn to_run(what: &str, statement: &str) -> SinkError {
     SinkError::Stop(format!("{what}. Run this in the database: {statement};"))
 }
 
-pub(crate) fn refused(offset: Offset, reason: &str) -> SinkError {
+pub(crate) fn rejected(offset: Offset, reason: &str) -> SinkError {
     SinkError::Record { offset: Some(offset), reason: reason.to_owned() }
 }
 
@@ -362,8 +362,8 @@ mod tests {
     fn non_object_value_is_rejected_with_its_offset() {
         for value in ["oops", "3", "[]", "{\"a\":1} x"] {
             with_changes(Some(value), |changes| {
-                let refused = changes.map(|_| ()).unwrap_err();
-                assert!(matches!(refused, SinkError::Record { offset: Some(Offset(7)), .. }));
+                let rejected = changes.map(|_| ()).unwrap_err();
+                assert!(matches!(rejected, SinkError::Record { offset: Some(Offset(7)), .. }));
             });
         }
     }

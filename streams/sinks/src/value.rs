@@ -1,5 +1,5 @@
 //! What a value of JSON becomes in a column, whichever the database. What a server would change on the way is
-//! refused here: servers take `3.7` for 4, and a time in seconds for a day of another year.
+//! rejected here: servers take `3.7` for 4, and a time in seconds for a day of another year.
 
 use std::borrow::Cow;
 
@@ -46,7 +46,7 @@ pub(crate) enum Unit {
     Millis,
 }
 
-/// Numbers with more digits than this are the server's to refuse.
+/// Numbers with more digits than this are left for the server to reject.
 const DIGITS_MAX: i32 = 80;
 
 /// The text of a value for a column of a kind, or why there is none that says the same.

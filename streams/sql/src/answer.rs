@@ -14,7 +14,7 @@ pub const ROWS_MAX: usize = 100_000;
 /// The rows of an answer if neither the request nor a `LIMIT` gives their number.
 pub const ROWS_DEFAULT: usize = 100;
 
-/// Statements to run, in order, up to the first that fails. Unknown fields are refused, so that a misspelled
+/// Statements to run, in order, up to the first that fails. Unknown fields are rejected, so that a misspelled
 /// `dry_run` changes nothing.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -350,7 +350,7 @@ fn truth(value: Value<'_>, label: &str) -> Result<Option<bool>, Failure> {
     match value {
         Value::Bool(value) => Ok(Some(value)),
         Value::Null => Ok(None),
-        _ => Err(Param::Bool.refuse(value, label)),
+        _ => Err(Param::Bool.reject(value, label)),
     }
 }
 
@@ -377,7 +377,7 @@ impl Call {
             && args.iter().any(|arg| matches!(arg, Value::Number(_)))
             && let Some((text, (_, label))) = fields.next()
         {
-            return Param::Number.refuse(*text, label);
+            return Param::Number.reject(*text, label);
         }
         match &self.label {
             Some(label) => failure.within(label),
@@ -415,7 +415,7 @@ impl Expression {
         Ok(Self { fields, program })
     }
 
-    /// Its value for a record, as JSON, or why a pipeline would refuse the record.
+    /// Its value for a record, as JSON, or why a pipeline would reject the record.
     pub fn evaluate(&self, record: &[u8]) -> Result<String, Reject> {
         with_arena(|arena| {
             let slots = arena.slots(self.fields.iter().count());

@@ -2,7 +2,7 @@
 //!
 //! A topic need not have a schema, so types belong to values and not to columns. A value borrows from the
 //! record, or from the [`Arena`] of that record. Nothing here converts between text and numbers on its own:
-//! what does not fit is a [`Failure`], which refuses the record.
+//! what does not fit is a [`Failure`], which rejects the record.
 
 mod arena;
 mod decimal;
@@ -409,7 +409,7 @@ impl OwnedValue {
     }
 }
 
-/// Why a record is refused. The reason names fields and types, but no values: those may be confidential.
+/// Why a record is rejected. The reason names fields and types, but no values: those may be confidential.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Failure(Box<Cause>);
 

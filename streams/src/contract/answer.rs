@@ -1,7 +1,7 @@
 //! Checks and reads the response of a worker.
 //!
 //! The text is read one level at a time. So an error can name its place, and a list that is too long is
-//! refused before it takes any memory.
+//! rejected before it takes any memory.
 
 use std::borrow::Cow;
 use std::fmt;

@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_sealed_or_refused() {
+    fn fields_are_sealed_or_rejected() {
         let keys = keys(&["a"]);
         let seal = |object: &str| {
             let mut out = Buffer::default();

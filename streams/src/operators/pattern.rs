@@ -381,11 +381,11 @@ where
         let view = self.formats.0.view(Some(key)).map_err(|malformed| next.fault(malformed))?;
         let pattern = self.pattern.clone();
         let mut search = Search::new(&pattern, self.formats.1, view, &key_prefix, head);
-        let (mut panic, is_refused) = (None, cx.task.is_refused);
+        let (mut panic, is_rejected) = (None, cx.task.is_rejected);
         let mut nothing = |_: Found<'_, K, V>, _: &mut Buffer| {};
         loop {
             let mut writers = writers(&mut self.write, self.half.as_ref());
-            if is_refused {
+            if is_rejected {
                 writers = Writers { found: &mut nothing, half: None };
             }
             let expire = || search.expire(&cx.task.state, now, &mut writers);
@@ -398,7 +398,7 @@ where
         let outcomes = std::mem::take(&mut search.outcomes);
         self.close(&key_prefix, key, search, cx.task);
         let done = self.pass_on(key, outcomes, next, cx, true);
-        if is_refused {
+        if is_rejected {
             cx.task.savepoint();
             return next.attempt(cx.origin.with(Some(key), None), cx, |_, _| Ok(())).map(|()| true);
         }

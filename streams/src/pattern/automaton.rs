@@ -41,7 +41,7 @@ pub(crate) enum Guard {
     /// If the first holds, the transition closes, until the second has held once.
     CloseUntil(RuleId, RuleId),
     /// If this holds, the record is skipped.
-    Refuse(RuleId),
+    Reject(RuleId),
 }
 
 type Guards = BTreeSet<Guard>;
@@ -146,7 +146,7 @@ impl Automaton {
             let Transition { to, kind, guards } = &self.transitions[usize::from(id)];
             let is_closed = guards.iter().any(|guard| match guard {
                 Guard::Close(rule) | Guard::CloseUntil(rule, _) => holds(*rule),
-                Guard::Refuse(_) => false,
+                Guard::Reject(_) => false,
             });
             if is_closed {
                 continue;
@@ -157,9 +157,9 @@ impl Automaton {
                 continue;
             };
             let state = &self.states[usize::from(*to)];
-            let is_refused =
-                guards.iter().any(|guard| matches!(guard, Guard::Refuse(rule) if holds(*rule)));
-            let is_taken = !is_refused && holds(state.rule);
+            let is_rejected =
+                guards.iter().any(|guard| matches!(guard, Guard::Reject(rule) if holds(*rule)));
+            let is_taken = !is_rejected && holds(state.rule);
             if is_taken {
                 outcome.take(state);
             }
@@ -338,7 +338,7 @@ impl Automaton {
             }
             let back = until.map(|until| fragment.guard_entries(Guard::Close(until)));
             if let Some(until) = until {
-                let guard = if turn > 1 { Guard::Close(*until) } else { Guard::Refuse(*until) };
+                let guard = if turn > 1 { Guard::Close(*until) } else { Guard::Reject(*until) };
                 fragment.first = fragment.guard_entries(guard);
             }
             if max.is_none() && turn == count {

@@ -115,7 +115,7 @@ fn turns(repeat: &Repeat<RuleId>, longest: usize) -> Readings {
     let guard = |rule| until.map_or(Guard::Close(rule), |until| Guard::CloseUntil(rule, until));
     let is_greedy = *is_greedy && *max != Some(*min);
     let greedy: Guards = if is_greedy { first.map(guard).collect() } else { Guards::new() };
-    let turns = [Guard::Refuse, Guard::Close].map(|guard| {
+    let turns = [Guard::Reject, Guard::Close].map(|guard| {
         let mut turn = turn.clone();
         for first in turn.iter_mut().filter_map(|reading| reading.items.first_mut()) {
             first.guards.extend(until.map(guard));
@@ -163,7 +163,7 @@ impl Case {
         guards.retain(|guard| !matches!(guard, Guard::CloseUntil(_, until) if holds(until)));
         guards.iter().any(|guard| match guard {
             Guard::Close(rule) | Guard::CloseUntil(rule, _) => holds(rule),
-            Guard::Refuse(_) => false,
+            Guard::Reject(_) => false,
         })
     }
 
@@ -199,13 +199,13 @@ impl Case {
                 guards.clone_from(&item.guards);
             }
             let is_closed = self.guards(&mut guards, record, taken);
-            let mut refuses = item.guards.iter().filter_map(|guard| match guard {
-                Guard::Refuse(rule) => Some(*rule),
+            let mut rejects = item.guards.iter().filter_map(|guard| match guard {
+                Guard::Reject(rule) => Some(*rule),
                 _ => None,
             });
             let is_taken = !is_closed
                 && self.holds(item.rule, record, taken)
-                && !refuses.any(|rule| self.holds(rule, record, taken));
+                && !rejects.any(|rule| self.holds(rule, record, taken));
             if is_taken {
                 taken.push((record, item.name.clone()));
                 self.extend(reading, taken, all);

@@ -36,7 +36,7 @@ pub enum FinishError {
     NoState,
     /// A task is paused or has stopped.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     /// Some tasks are still working, or do not respond. It is safe to try again.
     #[error("not all tasks have finished yet")]
     TimedOut,
@@ -66,7 +66,7 @@ impl Pipeline {
             return Err(FinishError::NoState);
         }
         if let Some(reason) = self.why_unfinished() {
-            return Err(FinishError::Refused(reason));
+            return Err(FinishError::Rejected(reason));
         }
         let deadline = Instant::now() + timeout.min(Duration::from_hours(24 * 365));
         // No time advances before all tasks have read everything.
@@ -124,7 +124,7 @@ impl Pipeline {
         let tp = TopicPartition::new(topic.clone(), partition);
         if self.access().topic(topic).is_none_or(|it| it.partitions <= partition.0) {
             // The caller may lack the permission to see its name.
-            return Err(FinishError::Refused("an input topic was deleted".to_owned()));
+            return Err(FinishError::Rejected("an input topic was deleted".to_owned()));
         }
         let stable = retry(deadline, || self.access().find_offset(&tp, None));
         let stable = stable.map_err(|_| FinishError::TimedOut)?;
@@ -146,17 +146,17 @@ impl Pipeline {
     ) -> Result<(), FinishError> {
         let mut pending = requests.collect::<Result<Vec<_>, _>>()?;
         let ask_all = || {
-            let mut refusal = None;
+            let mut rejection = None;
             pending.retain(|(tp, request)| {
                 let now = Instant::now();
-                let is_open = refusal.is_none() && now < deadline;
+                let is_open = rejection.is_none() && now < deadline;
                 let reply = is_open.then(|| self.ask_once(tp, request, now + query::TIMEOUT));
                 let reply = reply.flatten().unwrap_or_default();
-                refusal = refusal.take().or(reply.refusal);
+                rejection = rejection.take().or(reply.rejection);
                 !reply.is_finished
             });
-            let refused = refusal.map(|reason| Err(FinishError::Refused(reason)));
-            refused.or(pending.is_empty().then_some(Ok(())))
+            let rejected = rejection.map(|reason| Err(FinishError::Rejected(reason)));
+            rejected.or(pending.is_empty().then_some(Ok(())))
         };
         repeat(deadline, ask_all).unwrap_or(Err(FinishError::TimedOut))
     }

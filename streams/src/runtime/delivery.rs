@@ -75,7 +75,7 @@ impl Delivery {
         access.coalesce(&mut || {
             for (tp, sender) in &mut self.senders {
                 if let Err(error) = sender.advance(access, tp, waker, &mut delivered) {
-                    let found = sender.on_refused(&error, self.epoch, &mut delivered);
+                    let found = sender.on_rejected(&error, self.epoch, &mut delivered);
                     failure.get_or_insert(found);
                 }
             }
@@ -171,7 +171,7 @@ impl Sender {
     }
 
     /// Sends everything again that may be uncommitted, except for what the partition reports that it has.
-    fn on_refused(
+    fn on_rejected(
         &mut self,
         error: &AppendError,
         task_epoch: ProducerEpoch,

@@ -247,7 +247,7 @@ impl TaskExecutor {
                     Poll::Ready(Err(error)) => {
                         let tp = batch.tp.clone();
                         self.take_back(&tp);
-                        return Err(self.refused(&error));
+                        return Err(self.rejected(&error));
                     }
                 },
             }
@@ -273,7 +273,7 @@ impl TaskExecutor {
     }
 
     /// Handles the rejection of the first batch in `unsent`.
-    fn refused(&mut self, error: &AppendError) -> Pause {
+    fn rejected(&mut self, error: &AppendError) -> Pause {
         let tp = self.unsent[0].tp.clone();
         match error {
             AppendError::Full | AppendError::Elsewhere(_) => {
@@ -318,7 +318,7 @@ impl TaskExecutor {
                     let sent = Sent { batch, ticket, since: self.since };
                     self.in_flight.push_back(InFlight::Batch(sent));
                 }
-                Err(error) => return Err(self.refused(&error)),
+                Err(error) => return Err(self.rejected(&error)),
             }
         }
         Ok(())

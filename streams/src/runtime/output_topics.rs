@@ -36,9 +36,9 @@ impl OutputTopics {
                 let pipeline = pipeline.name();
                 tracing::warn!(pipeline, %topic, ?code, "cannot create a topic");
             }
-            let is_refused = refuse(task, topic, created);
+            let is_rejected = reject(task, topic, created);
             self.creating = None;
-            if is_refused {
+            if is_rejected {
                 return Ok(false);
             }
             if task.unknown_topics().all(|topic| access.topic(topic).is_none()) {
@@ -55,7 +55,7 @@ impl OutputTopics {
                     self.creating = Some((name, ticket));
                     return Err(Pause::Woken);
                 };
-                if refuse(task, &name, created) {
+                if reject(task, &name, created) {
                     return Ok(false);
                 }
                 topic = access.topic(&name);
@@ -86,8 +86,8 @@ impl OutputTopics {
             };
             task.resources_mut().describe(&name, topic);
         }
-        let refused: Vec<_> = task.resources().refused().cloned().collect();
-        for name in refused {
+        let rejected: Vec<_> = task.resources().rejected().cloned().collect();
+        for name in rejected {
             if let Some(topic) = pipeline.access().topic(&name) {
                 task.resources_mut().describe(&name, topic);
             }
@@ -101,14 +101,14 @@ impl OutputTopics {
                 task.resources_mut().describe(name, topic);
             }
         }
-        for name in former.resources().refused() {
-            task.resources_mut().refuse(name);
+        for name in former.resources().rejected() {
+            task.resources_mut().reject(name);
         }
     }
 }
 
-/// Whether the records for a topic fail from now on, because the cluster refuses the name that they have
+/// Whether the records for a topic fail from now on, because the cluster rejects the name that they have
 /// chosen. After other errors they wait.
-fn refuse(task: &mut StreamTask, topic: &TopicName, created: Result<(), ErrorCode>) -> bool {
-    created == Err(ErrorCode::InvalidTopicException) && task.resources_mut().refuse(topic)
+fn reject(task: &mut StreamTask, topic: &TopicName, created: Result<(), ErrorCode>) -> bool {
+    created == Err(ErrorCode::InvalidTopicException) && task.resources_mut().reject(topic)
 }

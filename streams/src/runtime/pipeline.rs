@@ -343,8 +343,8 @@ impl Pipeline {
         let all = self.shared.sinks.all();
         let task = &all.iter().find(|it| it.sink == sink && it.task.tp == *tp)?.task;
         let is_finished = task.committable_offset() >= end;
-        let refusal = self.shared.why_unfinished(task.is_stopped());
-        (!task.is_standby()).then(|| StoreReply { refusal, is_finished, ..StoreReply::default() })
+        let rejection = self.shared.why_unfinished(task.is_stopped());
+        (!task.is_standby()).then(|| StoreReply { rejection, is_finished, ..StoreReply::default() })
     }
 
     /// Why it cannot finish a backfill, as far as this node knows. Tasks with an obstacle may have no

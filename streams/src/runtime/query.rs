@@ -62,7 +62,7 @@ pub enum QueryError {
     Nothing(String),
     /// The task has rejected the request.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     /// No task has responded in time, here or on another node.
     #[error("the task with this store did not respond in time")]
     Unanswered,
@@ -136,8 +136,8 @@ impl Pipeline {
             for partition in (0..self.partitions(&source)).map(PartitionIndex) {
                 let tp = TopicPartition::new(source.clone(), partition);
                 let reply = self.ask_anywhere(&tp, &StoreRequest::Forget(store.to_owned()))?;
-                if let Some(reason) = reply.refusal {
-                    return Err(QueryError::Refused(reason));
+                if let Some(reason) = reply.rejection {
+                    return Err(QueryError::Rejected(reason));
                 }
                 was_there |= !reply.rows.is_empty();
             }
@@ -159,10 +159,10 @@ impl Pipeline {
             let exists = (0..log.partitions).contains(&partition);
             exists.then(|| TopicPartition::new(source, PartitionIndex(partition)))
         };
-        let unknown = || QueryError::Refused(format!("{id:?} is not an event of this pipeline"));
+        let unknown = || QueryError::Rejected(format!("{id:?} is not an event of this pipeline"));
         let tp = self.program().first_topics().into_iter().find_map(task_of).ok_or_else(unknown)?;
         let reply = self.ask_anywhere(&tp, &StoreRequest::Skip(id.to_owned()))?;
-        reply.refusal.map_or(Ok(()), |reason| Err(QueryError::Refused(reason)))
+        reply.rejection.map_or(Ok(()), |reason| Err(QueryError::Rejected(reason)))
     }
 
     pub(super) fn ask_here(

@@ -76,7 +76,7 @@ impl SchemaFetcher {
     pub(crate) fn cause(&self, task: &StreamTask) -> Option<Cause> {
         let (_, source) = task.resources().schemas.wanted()?;
         let reason = match self.failure {
-            Some(NoSchema::Refused(_)) => WaitReason::SchemaRefused,
+            Some(NoSchema::Rejected(_)) => WaitReason::SchemaRejected,
             _ => WaitReason::Registry,
         };
         Some(Cause::new(reason, source, task.records() as i64))

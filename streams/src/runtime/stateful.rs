@@ -523,7 +523,7 @@ impl StatefulExecutor {
             }
         }
         self.cx.task.index_events();
-        if let Some(step) = self.steps.take_refused() {
+        if let Some(step) = self.steps.take_rejected() {
             self.append(step)?;
         }
         if !self.cx.has_changes {
@@ -561,7 +561,7 @@ impl StatefulExecutor {
                 Ok(())
             }
             Err(AppendError::Full) => {
-                self.steps.on_refused(step, &mut self.cx.task.permits);
+                self.steps.on_rejected(step, &mut self.cx.task.permits);
                 Err(Pause::Retry)
             }
             Err(AppendError::Elsewhere(_) | AppendError::Fenced) => {

@@ -121,7 +121,8 @@ pub(crate) struct StoreReply {
     /// Topic, partition and offset.
     pub(crate) positions: Vec<(String, i32, i64)>,
     /// Why the task has rejected the request.
-    pub(crate) refusal: Option<String>,
+    #[serde(rename = "refusal")]
+    pub(crate) rejection: Option<String>,
     /// A [`StoreRequest::Finish`] is complete and its outputs are committed, or a sink has written enough.
     #[serde(default)]
     pub(crate) is_finished: bool,

@@ -68,7 +68,8 @@ pub enum WaitReason {
     /// The task reads it, and needs the schema of a record from a registry that does not respond.
     Registry,
     /// The task reads it, and the schema of a record is forbidden to the pipeline's owner, or invalid.
-    SchemaRefused,
+    #[serde(rename = "schema_refused")]
+    SchemaRejected,
     /// It is the changelog from which the task restores its state.
     Restore,
     /// A process has ended while the task read it, and a missing node may have crashed there, too. It needs
@@ -105,7 +106,7 @@ impl WaitReason {
         Self::Checkpoint,
         Self::Coordinator,
         Self::Registry,
-        Self::SchemaRefused,
+        Self::SchemaRejected,
         Self::Restore,
         Self::Crash,
         Self::CpuLimit,
@@ -133,7 +134,7 @@ impl WaitReason {
             Self::Checkpoint => "checkpoint",
             Self::Coordinator => "coordinator",
             Self::Registry => "registry",
-            Self::SchemaRefused => "schema_refused",
+            Self::SchemaRejected => "schema_refused",
             Self::Restore => "restore",
             Self::Crash => "crash",
             Self::CpuLimit => "cpu_limit",
@@ -199,7 +200,7 @@ impl fmt::Display for Wait {
             WaitReason::Registry => {
                 write!(f, "the schema registry does not respond for a record of {tp}")
             }
-            WaitReason::SchemaRefused => {
+            WaitReason::SchemaRejected => {
                 write!(
                     f,
                     "a record of {tp} has a schema that is invalid, or that the owner may not read"

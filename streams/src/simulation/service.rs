@@ -81,7 +81,7 @@ pub(super) fn is_poison(value: &str) -> bool {
 }
 
 /// Whether `count` answers this record with an error.
-pub(super) fn is_refused(value: &str) -> bool {
+pub(super) fn is_rejected(value: &str) -> bool {
     number_of(value) % 50 == 7
 }
 
@@ -230,8 +230,8 @@ impl Service {
                 self.fail(format!("the timer is not the one that was set: {item}"));
             }
             is_dead |= is_poison(value);
-            if is_refused(value) {
-                results.push(json!({ "error": "refused" }));
+            if is_rejected(value) {
+                results.push(json!({ "error": "rejected" }));
                 continue;
             }
             let before = std::mem::replace(&mut state, self.random.random_range(1..1 << 50));

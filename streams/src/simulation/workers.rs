@@ -19,7 +19,7 @@ use vltava_protocol::ids::{PartitionIndex, TopicPartition};
 use super::checker::Plain;
 use super::disks::Disks;
 use super::programs::{self, Found, GRACE, Program};
-use super::service::{is_jam, is_poison, is_refused, number_of};
+use super::service::{is_jam, is_poison, is_rejected, number_of};
 use super::{World, number_in};
 use crate::bugs::{Bug, plant};
 use crate::runtime::status::TaskInfo;
@@ -153,7 +153,7 @@ impl World {
         for record in &traces {
             if is_jam(&record.value) {
                 jams.entry(&record.key).or_insert(number_of(&record.value));
-            } else if !jams.contains_key(&record.key) && !is_refused(&record.value) {
+            } else if !jams.contains_key(&record.key) && !is_rejected(&record.value) {
                 free.push(record);
             }
         }
@@ -169,7 +169,7 @@ impl World {
         let errors = self.committed("errors");
         let service = &self.cluster.0.lock().service;
         ensure(traces.len() == inputs[0].len(), "not all records are read")?;
-        let fails = |it: &&Plain| is_poison(&it.value) || is_refused(&it.value);
+        let fails = |it: &&Plain| is_poison(&it.value) || is_rejected(&it.value);
         if let Some(healthy) = errors.iter().find(|it| !fails(it)) {
             return Err(format!("{healthy:?} has failed"));
         }

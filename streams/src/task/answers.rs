@@ -178,7 +178,7 @@ impl StreamTask {
         let (node, usage) = (ProcessorId(inbox.step.node), inbox.step.usage);
         let timer = Timer { due: resources.time.now, store: inbox.queue, payload: ANSWER };
         let found: Vec<Output> = result.map_err(|why| {
-            // A worker may quote the values that it refuses.
+            // A worker may quote the values that it rejects.
             let sealed = resources.failures.seal.as_ref().and_then(|seal| seal(why.as_bytes()));
             resources.failures.of_closure(node, sealed.unwrap_or(why))
         })?;

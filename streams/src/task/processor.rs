@@ -146,7 +146,7 @@ pub enum FaultCause {
     #[error(
         "its output topic cannot be created: the name differs from that of another topic only in `.` and `_`"
     )]
-    TopicRefused,
+    TopicRejected,
     #[error("it has no key, but its output topic is compacted")]
     NoKeyToCompact,
     #[error("it takes too much work, with the records that are made from it")]

@@ -71,7 +71,7 @@ pub struct Resources {
     /// Whether long searches run on their own threads. Not in virtual time.
     pub(crate) has_search_threads: bool,
     /// Processes have crashed at the current timer: the records that it emits fail, and its state is removed.
-    pub(crate) is_refused: bool,
+    pub(crate) is_rejected: bool,
 }
 
 impl Resources {
@@ -97,7 +97,7 @@ impl Resources {
             usage: Usage::default(),
             records: 0,
             has_search_threads: false,
-            is_refused: false,
+            is_rejected: false,
         }
     }
 

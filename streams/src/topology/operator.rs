@@ -133,7 +133,7 @@ impl<N> Next<'_, N> {
         cx: &mut TaskContext<'_>,
         work: impl FnOnce(&mut Self, &mut TaskContext<'_>) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
-        let done = if cx.task.is_refused {
+        let done = if cx.task.is_rejected {
             Err(self.fault(FaultCause::Crashed))
         } else {
             catch_unwind(AssertUnwindSafe(|| work(self, cx))).unwrap_or_else(|panic| {

@@ -342,9 +342,9 @@ fn record_in_the_wrong_partition_is_rejected() {
         send_by_librdkafka(&mut driver, "customers", 4, &format!("c{number}"), "python");
         send_by_librdkafka(&mut driver, "orders", 4, &number.to_string(), &format!("c{number}"));
     }
-    let (met, refused) = (driver.read("out").len(), driver.read("dead"));
-    assert_eq!(met + refused.len(), 40);
-    assert!(refused[0].header_text(REASON_HEADER).unwrap().contains("murmur2_random"));
+    let (met, rejected) = (driver.read("out").len(), driver.read("dead"));
+    assert_eq!(met + rejected.len(), 40);
+    assert!(rejected[0].header_text(REASON_HEADER).unwrap().contains("murmur2_random"));
 }
 
 #[test]

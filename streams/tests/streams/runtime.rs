@@ -1,4 +1,4 @@
-//! Pipelines at work on the stream threads, over a log in memory that can refuse and lose batches.
+//! Pipelines at work on the stream threads, over a log in memory that can reject and lose batches.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Barrier, mpsc};
@@ -273,17 +273,17 @@ const PASSING: [AppendError; 3] =
     [AppendError::Full, AppendError::Elsewhere(None), AppendError::Elsewhere(Some(NodeId(2)))];
 
 #[test]
-fn a_refused_batch_is_appended_again() {
+fn a_rejected_batch_is_appended_again() {
     let both =
         |error: AppendError| [(error.clone(), shouting()), (error, shouting().at_least_once())];
     for (error, topology) in PASSING.into_iter().flat_map(both) {
         let (log, runtime) = (MemoryLog::new(&[("in", 1), ("out", 1)]), runtime());
-        log.refuse("out", Some(error));
+        log.reject("out", Some(error));
         let pipeline = start(topology, &log, &runtime);
         log.append("in", 0, "a");
         until("the record", || pipeline.status().tasks[0].position == 1);
         assert_eq!(pipeline.status().tasks[0].committable_offset, 0);
-        log.refuse("out", None);
+        log.reject("out", None);
         until("the commit", || pipeline.status().tasks[0].committable_offset == 1);
         assert_eq!((log.values("out"), pipeline.status().nodes[0].records), (vec!["A".into()], 1));
     }
@@ -292,7 +292,7 @@ fn a_refused_batch_is_appended_again() {
 #[test]
 fn late_rejection_resends_the_batch_and_its_successors() {
     let (log, runtime) = (MemoryLog::new(&[("in", 1), ("out", 2)]), runtime());
-    log.refuse_later("out", &PASSING);
+    log.reject_later("out", &PASSING);
     log.hold_commits("out");
     let pipeline = start(shouting().at_least_once(), &log, &runtime);
     // Records without a key go to one partition after the other, a batch each.
@@ -317,13 +317,13 @@ fn a_batch_that_its_topic_does_not_accept_stops_its_task_alone() {
         let (log, runtime) = (MemoryLog::new(&[("in", 2), ("out", 1)]), runtime());
         let pipeline = start(shouting().at_least_once(), &log, &runtime);
         if is_late {
-            log.refuse_later("out", std::slice::from_ref(&error));
+            log.reject_later("out", std::slice::from_ref(&error));
         } else {
-            log.refuse("out", Some(error.clone()));
+            log.reject("out", Some(error.clone()));
         }
         log.append("in", 0, "a");
         until("a stopped task", || pipeline.status().tasks[0].stopped.is_some());
-        log.refuse("out", None);
+        log.reject("out", None);
         log.append("in", 1, "b");
         until("the other task", || log.values("out") == ["B"]);
         let status = pipeline.status();
@@ -355,7 +355,7 @@ fn the_first_record_of_a_new_topic_may_be_too_large() {
 }
 
 #[test]
-fn record_that_its_routed_topic_would_refuse_fails_alone() {
+fn record_that_its_routed_topic_would_reject_fails_alone() {
     for is_exactly_once in [true, false] {
         let (log, runtime) = (MemoryLog::new(&[("in", 1), ("a_b", 1)]), runtime());
         // In this log, the topics that start with `keyed-` are compacted.

@@ -354,8 +354,8 @@ fn aggregate_never_continues_state_of_another_version() {
     };
     let mut driver = begun(sum::<Quantity>(None));
     driver.upgrade(sum::<Pieces>(None)).unwrap();
-    let refused = driver.upgrade(sum::<Total>(None)).unwrap_err();
-    assert!(refused.contains("vltava pipeline forget t sum"), "{refused}");
+    let rejected = driver.upgrade(sum::<Total>(None)).unwrap_err();
+    assert!(rejected.contains("vltava pipeline forget t sum"), "{rejected}");
     let mut driver = begun(sum::<Quantity>(Some("sum(quantity)")));
     driver.upgrade(sum::<Quantity>(Some("sum(quantity)"))).unwrap();
     assert!(driver.upgrade(sum::<Quantity>(Some("sum(total)"))).is_err());

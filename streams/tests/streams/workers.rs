@@ -151,11 +151,11 @@ fn stop_at_an_event_applies_nothing_of_its_item() {
 #[test]
 fn outage_fails_nothing_and_a_failure_only_its_cause() {
     let is_down = Arc::new(AtomicBool::new(true));
-    let is_refusing = is_down.clone();
+    let is_rejecting = is_down.clone();
     let mut driver = shouting(OnFault::Skip).worker_with("w", move |request| {
         let call: Value = serde_json::from_slice(&request.body).unwrap();
         match () {
-            () if is_refusing.load(Ordering::Relaxed) => Err(CallError::Outage(String::new())),
+            () if is_rejecting.load(Ordering::Relaxed) => Err(CallError::Outage(String::new())),
             () if call.to_string().contains("kill") => Ok("oops".into()),
             () => Ok(json!({ "items": [upper(call["items"][0].clone())] }).to_string().into()),
         }

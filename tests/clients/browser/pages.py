@@ -19,9 +19,9 @@ SCREENS = {
     },
 }
 DEADLINE_S = int(os.environ.get("DEADLINE_S", 60))
-# The browser logs these requests if they are refused, which a page is expected to handle. It may load the icon at any
+# The browser logs these requests if they are rejected, which a page is expected to handle. It may load the icon at any
 # time, also while a task has stopped the broker.
-REFUSABLE = r"/console/api/|/sql$|/favicon.ico$|/icon.svg$"
+REJECTABLE = r"/console/api/|/sql$|/favicon.ico$|/icon.svg$"
 # The name of the reverse proxy in the documentation. Its certificate is self-signed.
 PROXY_HOST = "ops.example"
 ARGUMENTS = [
@@ -62,8 +62,8 @@ def watched_tab(browser, url, screen):
     context = browser.new_context(**SCREENS[screen])
     tab = context.new_page()
     tab.set_default_timeout(DEADLINE_S * 1000)
-    is_refusal = lambda m: m.text.startswith("Failed to load resource") and re.search(REFUSABLE, m.location["url"])
-    tab.on("console", lambda m: expect(m.type != "error" or is_refusal(m), f"{screen}: {m.text} {m.location['url']}"))
+    is_rejection = lambda m: m.text.startswith("Failed to load resource") and re.search(REJECTABLE, m.location["url"])
+    tab.on("console", lambda m: expect(m.type != "error" or is_rejection(m), f"{screen}: {m.text} {m.location['url']}"))
     tab.on("pageerror", lambda error: failures.append(f"{screen}: {error}"))
     tab.on("dialog", lambda dialog: (failures.append(f"{screen}: a name was run as a script"), dialog.dismiss()))
     tab.on("request", lambda r: expect(r.url.startswith((url, "about:")), f"{screen}: asks {r.url}"))

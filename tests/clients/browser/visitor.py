@@ -125,7 +125,7 @@ class Visitor:
         expect(self.dialog).to_have_count(0)
         return command
 
-    def is_refused_at(self, label, text):
+    def is_rejected_at(self, label, text):
         """Waits for an error at a field, which has the focus."""
         expect(self.field(label)).to_have_attribute("aria-invalid", "true")
         expect(self.field(label)).to_be_focused()

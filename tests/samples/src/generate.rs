@@ -38,8 +38,8 @@ struct Search {
     targets: RefCell<VecDeque<Path>>,
     /// The enums whose variants are in `targets`, or were.
     enums: RefCell<BTreeSet<&'static str>>,
-    /// How many texts were refused at each path.
-    refused: RefCell<BTreeMap<Path, usize>>,
+    /// How many texts were rejected at each path.
+    rejected: RefCell<BTreeMap<Path, usize>>,
     /// The path of the last text, which is the likely cause of an error.
     last_text: Cell<Option<Path>>,
 }
@@ -63,8 +63,8 @@ pub(crate) fn values(
         let (path, outer) = (Path::new(), Vec::new());
         let json = encode(Generator { search: &search, path, outer, is_recursive: false });
         if let (Err(_), Some(path)) = (&json, search.last_text.take()) {
-            let mut refused = search.refused.borrow_mut();
-            let count = refused.entry(path).or_default();
+            let mut rejected = search.rejected.borrow_mut();
+            let count = rejected.entry(path).or_default();
             if *count + 1 < listed("*").len() {
                 *count += 1;
                 continue;
@@ -126,7 +126,7 @@ impl Generator<'_> {
 
     fn text(&self) -> &'static str {
         self.search.last_text.set(Some(self.path.clone()));
-        listed("*")[self.search.refused.borrow().get(&self.path).copied().unwrap_or(0)]
+        listed("*")[self.search.rejected.borrow().get(&self.path).copied().unwrap_or(0)]
     }
 }
 

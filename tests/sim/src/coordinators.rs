@@ -401,7 +401,7 @@ impl Log for SimLog<'_> {
                 info.push_back(done);
                 Ok(done.base_offset + i64::from(batch.header.record_count))
             }
-            Some(Err(refused)) => Err(refused.code()),
+            Some(Err(rejected)) => Err(rejected.code()),
             None => Err(ErrorCode::NotLeaderOrFollower),
         }
     }

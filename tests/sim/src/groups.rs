@@ -321,8 +321,8 @@ impl Groups {
             return Ok(());
         }
         if !leading.contains(&coordinator) {
-            let refused = GroupResponse::Failed(ErrorCode::NotCoordinator);
-            return self.answer(token, refused, None);
+            let rejected = GroupResponse::Failed(ErrorCode::NotCoordinator);
+            return self.answer(token, rejected, None);
         }
         let request = (group.into(), request);
         let sent = self.coordinators.ask(coordinator, token, request, &mut self.world)?;

@@ -124,7 +124,7 @@ pub(crate) enum Slot {
     /// It participates, or will as soon as its log is durable.
     Open(Box<Live>),
     /// Recovery has rejected its log.
-    Refused,
+    Rejected,
 }
 
 /// The producer that waits for a batch, and the durability that the acknowledgement must have.
@@ -562,7 +562,7 @@ impl World {
             Ok(None) => return self.violate("a frame arrived in part".to_owned()),
             Err(error) if self.machines[from].was_damaged => {
                 self.coverage.hit("damage noticed by a peer");
-                self.note(|| format!("node {to} refuses a frame of node {from}: {error}"));
+                self.note(|| format!("node {to} rejects a frame of node {from}: {error}"));
                 return;
             }
             Err(error) => return self.violate(format!("node {to}: {error} (from {from})")),
@@ -581,10 +581,10 @@ impl World {
     fn deliver(&mut self, node: NodeId, message: PeerMessage) {
         let to = message.to;
         let what = self.trace.is_some().then(|| format!("{message:?}"));
-        let refused = self.drive(node, to, |replica, output| replica.step(message, output));
-        if let Some(Err(error)) = refused {
-            self.note(|| format!("refused: {error}: {}", what.unwrap_or_default()));
-            self.coverage.hit("peer message refused");
+        let rejected = self.drive(node, to, |replica, output| replica.step(message, output));
+        if let Some(Err(error)) = rejected {
+            self.note(|| format!("rejected: {error}: {}", what.unwrap_or_default()));
+            self.coverage.hit("peer message rejected");
         }
     }
 
@@ -619,7 +619,7 @@ impl World {
         let slots = self.machines[node].broker.iter().flat_map(|broker| &broker.slots);
         slots.filter_map(|(id, slot)| match slot {
             Slot::Open(live) => Some((*id, &**live)),
-            Slot::Refused => None,
+            Slot::Rejected => None,
         })
     }
 

@@ -234,7 +234,7 @@ impl Machine {
         }
     }
 
-    /// Starts a copy of the current directory with one flipped bit. The broker must either refuse it with a
+    /// Starts a copy of the current directory with one flipped bit. The broker must either reject it with a
     /// one-line error or serve it, and must never panic.
     fn start_damaged_copy(&mut self) -> Tested {
         let copy = paths::fresh("copy")?;
@@ -256,7 +256,7 @@ impl Machine {
                 broker.terminate()?;
                 broker.stderr_tail()
             }
-            Err(refused) => refused.message().unwrap_or_default().to_owned(),
+            Err(rejected) => rejected.message().unwrap_or_default().to_owned(),
         };
         if said.contains("panicked") {
             let path = path.display();

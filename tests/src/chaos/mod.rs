@@ -149,7 +149,7 @@ impl Round<'_> {
             }
             Step::Upgrade { node } => self.nodes.upgrade(node),
             Step::RollBack { node } => self.nodes.roll_back(node),
-            Step::RefusedRollBack { node } => self.nodes.fail_to_roll_back(node),
+            Step::RejectedRollBack { node } => self.nodes.fail_to_roll_back(node),
             Step::UseNewFeatures => self.use_new_features(),
             Step::StoreOutage { fault } => self.fail_store(fault),
             Step::Restore { nodes, choice, fault } => self.restore(nodes, choice, fault),

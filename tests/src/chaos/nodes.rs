@@ -290,7 +290,7 @@ impl Nodes {
 
     pub(super) fn fail_to_roll_back(&mut self, node: usize) -> Tested {
         self.check_running()?;
-        self.old.check_refuses(self.cluster.node(node), "or later")?;
+        self.old.check_rejects(self.cluster.node(node), "or later")?;
         self.new.restart(self.cluster.node(node))
     }
 

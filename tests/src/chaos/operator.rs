@@ -17,7 +17,7 @@ use super::site::{Change, Site, Topic};
 use crate::harness::timeline::Span;
 use crate::harness::{Failed, RawClient, Tested, requests, until};
 
-/// Keys, and values that lose no record and refuse none.
+/// Keys, and values that lose no record and reject none.
 const TOPIC_SETTINGS: [(&str, [&str; 2]); 4] = [
     ("durability", ["fsync", "page-cache"]),
     ("max.message.bytes", ["500000", "1000000"]),

@@ -157,8 +157,8 @@ pub enum Step {
     RollBack {
         node: usize,
     },
-    /// The same, but it must refuse its directory, and starts as the newer release again.
-    RefusedRollBack {
+    /// The same, but it must reject its directory, and starts as the newer release again.
+    RejectedRollBack {
         node: usize,
     },
     /// The nodes restart with the settings that release 1.0 lacks, and the workloads that need them start.
@@ -223,7 +223,7 @@ impl Schedule {
         fixed.extend(planner.for_each_node(|node| Step::RollBack { node }));
         fixed.extend(planner.for_each_node(|node| Step::Upgrade { node }));
         fixed.push(Step::Command(Command::Finalize, planner.fault()));
-        fixed.push(Step::RefusedRollBack { node: planner.node() });
+        fixed.push(Step::RejectedRollBack { node: planner.node() });
         fixed.extend((release == Release::First).then_some(Step::UseNewFeatures));
         for (stage, step) in fixed.iter().enumerate() {
             planner.steps.push(*step);

@@ -74,7 +74,7 @@ impl Release {
     }
 
     /// Kills a broker, and checks that this release exits with `reason` and changes no byte of its directory.
-    pub fn check_refuses(self, broker: &mut Broker, reason: &str) -> Tested {
+    pub fn check_rejects(self, broker: &mut Broker, reason: &str) -> Tested {
         broker.kill9()?;
         let (before, logged) = (files(broker.data_dir())?, broker.stderr()?.len());
         if self.restart(broker).is_ok() {

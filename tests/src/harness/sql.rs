@@ -63,7 +63,7 @@ impl Sql {
     }
 
     /// Checks that a statement fails, with an error that contains `expected`.
-    pub fn refuse(&self, text: &str, expected: &str) -> Tested {
+    pub fn reject(&self, text: &str, expected: &str) -> Tested {
         let last = self.send(text, &Value::Null)?;
         let is_expected =
             last.get("error").is_some_and(|error| error.to_string().contains(expected));

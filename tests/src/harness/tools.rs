@@ -182,7 +182,7 @@ impl Tools {
     }
 
     /// Runs a tool that must fail and print `expected` somewhere.
-    pub fn refuse(&mut self, command: &str, expected: &str) -> Tested {
+    pub fn reject(&mut self, command: &str, expected: &str) -> Tested {
         let result = self.run(command)?;
         assert_ne!(result.code, 0, "{command}: {result:#?}");
         let all = format!("{}{}", result.out, result.err);

@@ -10,7 +10,7 @@ use vltava_streams::{ORIGIN_HEADER, REASON_HEADER, Reject, Topology, int64, raw,
 
 use super::audit::{PARTITIONS, await_equal, header, parse_count, read, window_start};
 use super::parts::{part, read_input};
-use super::{NUMBERS, Part, REASON, WINDOW_MS, is_refused};
+use super::{NUMBERS, Part, REASON, WINDOW_MS, is_rejected};
 use crate::harness::Tested;
 
 /// The topology, its table, and its topics for windows and for rejected records.
@@ -72,7 +72,7 @@ pub fn rows() -> String {
 /// The event time of the record with this number and this timestamp in the log, unless it is unreadable.
 fn time_of(number: u64, timestamp: i64) -> Option<i64> {
     let delay_ms = DELAYS_MS[number as usize % DELAYS_MS.len()];
-    (!is_refused(number)).then_some(timestamp - AGE_MS - delay_ms)
+    (!is_rejected(number)).then_some(timestamp - AGE_MS - delay_ms)
 }
 
 fn key_of(number: u64) -> u32 {

@@ -56,13 +56,13 @@ pub(super) fn produce(run: &Run<'_>) -> Result<u64, BenchError> {
         let key = number.to_be_bytes();
         value[..key.len()].copy_from_slice(&key);
         let mut record = BaseRecord::to(run.topic).key(&key[..]).payload(&value[..]);
-        while let Err((error, refused)) = producer.send(record) {
+        while let Err((error, rejected)) = producer.send(record) {
             if error.rdkafka_error_code() != Some(RDKafkaErrorCode::QueueFull) {
                 return Err(failed("producing")(error));
             }
             // `poll` returns at the first delivery, but may have missed it.
             producer.poll(QUEUE_FULL_BACKOFF);
-            record = refused;
+            record = rejected;
         }
         if number % SERVE_EVERY == 0 {
             producer.poll(Duration::ZERO);

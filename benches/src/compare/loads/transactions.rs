@@ -90,12 +90,12 @@ fn send(producer: &BaseProducer, topic: &str, number: u64) -> Result<(), KafkaEr
     let (key, mut value) = (number.to_be_bytes(), [b'a'; RECORD_BYTES]);
     value[..key.len()].copy_from_slice(&key);
     let mut record = BaseRecord::to(topic).key(&key[..]).payload(&value[..]);
-    while let Err((error, refused)) = producer.send(record) {
+    while let Err((error, rejected)) = producer.send(record) {
         if error.rdkafka_error_code() != Some(RDKafkaErrorCode::QueueFull) {
             return Err(error);
         }
         producer.poll(Duration::from_millis(1));
-        record = refused;
+        record = rejected;
     }
     producer.poll(Duration::ZERO);
     Ok(())

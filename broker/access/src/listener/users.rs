@@ -54,7 +54,7 @@ impl UserConnections {
         let max = (counts.max - counts.max / 4).min(for_all.saturating_sub(counts.total - own));
         if own >= max {
             let (limit, user) = (Limit::ListenerConnections, user.to_owned());
-            return Err(limits.refuse(Exceeded {
+            return Err(limits.reject(Exceeded {
                 limit,
                 user,
                 wanted: own + 1,

@@ -2,7 +2,7 @@
 
 use vltava_metadata::audit::{Event, Kind, Outcome};
 use vltava_metadata::security::acl::{Authorization, ResourceType, SUBJECT_PREFIX};
-use vltava_metadata::security::refusals::shortened;
+use vltava_metadata::security::rejections::shortened;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_node::audit::{Audit, Limits};
 

@@ -68,7 +68,7 @@ impl From<QueryError> for PipelineError {
         let kind = match &error {
             QueryError::NoStore(_) | QueryError::Nothing(_) => ErrorKind::NotFound,
             QueryError::NoRange(_) => ErrorKind::Invalid,
-            QueryError::Refused(_) => ErrorKind::Conflict,
+            QueryError::Rejected(_) => ErrorKind::Conflict,
             QueryError::Unanswered => ErrorKind::Unavailable,
         };
         kind.because(error)

@@ -117,14 +117,14 @@ impl<'a> Leader<'a> {
                         return Err(ErrorCode::MessageTooLarge);
                     }
                     it.at = Some(at);
-                    self.partition.append(&it, &batch, now).map_err(|refused| refused.code())
+                    self.partition.append(&it, &batch, now).map_err(|rejected| rejected.code())
                 });
             let ack = match appended {
                 Ok(appended) => appended.ack,
-                Err(code) if at == start => return Err(refusal(code)),
-                Err(code) => return Err(refusal(code).after_write()),
+                Err(code) if at == start => return Err(rejection(code)),
+                Err(code) => return Err(rejection(code).after_write()),
             };
-            ack.await.map_err(|code| refusal(code).after_write())?;
+            ack.await.map_err(|code| rejection(code).after_write())?;
             at = at + i64::from(batch.header.record_count);
             builder.clear();
         }
@@ -136,7 +136,7 @@ fn not_leader() -> Failure {
     Failure::NotDone(format!("the topic {SCHEMAS_TOPIC} has no leader"))
 }
 
-fn refusal(code: ErrorCode) -> Failure {
+fn rejection(code: ErrorCode) -> Failure {
     match code {
         ErrorCode::MessageTooLarge => {
             RegistryError::TooLarge(format!("raise max.message.bytes of {SCHEMAS_TOPIC}")).into()

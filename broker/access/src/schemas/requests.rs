@@ -16,7 +16,7 @@ impl Access {
                 let user = &self.caller().principal;
                 let reason =
                     format!("not authorized: {user} may read no subject with the schema {key}");
-                return Err(NoSchema::Refused(reason));
+                return Err(NoSchema::Rejected(reason));
             }
             // Who may only describe a topic can still name it, if it has no schema.
             (Err(denied @ RegistryError::Forbidden(_)), SchemaRequest::Latest(subject)) => schemas
@@ -58,6 +58,6 @@ fn failure(error: &RegistryError) -> NoSchema {
     if error.is_retriable() {
         NoSchema::Unavailable(error.to_string())
     } else {
-        NoSchema::Refused(error.to_string())
+        NoSchema::Rejected(error.to_string())
     }
 }

@@ -121,7 +121,7 @@ impl Schemas {
 fn classify(failure: Failure, request: &RegistryRequest) -> FailedAttempt<RegistryError> {
     let (is_unknown, error) = match failure {
         Failure::NotDone(reason) => (false, RegistryError::Unavailable(reason)),
-        Failure::Refused(error) => (error.is_retriable() && request.may_write(), error),
+        Failure::Rejected(error) => (error.is_retriable() && request.may_write(), error),
     };
     FailedAttempt { is_unknown, is_temporary: error.is_retriable(), error }
 }
@@ -137,12 +137,12 @@ mod tests {
     async fn retry_of_a_change_that_may_be_stored_is_not_rejected() {
         let unset = RegistryRequest::Change(Change::UnsetLevel(None));
         let query = RegistryRequest::Query(Query::Fetch(Vec::new()));
-        let lost = Failure::Refused(RegistryError::Unavailable("no response".to_owned()));
+        let lost = Failure::Rejected(RegistryError::Unavailable("no response".to_owned()));
         let not_done = Failure::NotDone("no leader".to_owned());
         for (request, first, code) in
             [(&unset, &lost, 50_004), (&unset, &not_done, 40_408), (&query, &lost, 40_408)]
         {
-            let missing = Failure::Refused(RegistryError::NoConfig("orders".to_owned()));
+            let missing = Failure::Rejected(RegistryError::NoConfig("orders".to_owned()));
             let failures = [first.clone(), missing].map(|it| classify(it, request));
             let error = error_after(Retry::Idempotent, failures).await;
             assert_eq!(error.map(|it| it.code()), Some(code), "{request:?}, {first:?}");

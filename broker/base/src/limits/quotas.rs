@@ -80,7 +80,7 @@ struct Windows {
     all: Duration,
 }
 
-/// How often clients were delayed or refused since the start, and for how long.
+/// How often clients were delayed or rejected since the start, and for how long.
 #[derive(Debug, Default)]
 struct Totals {
     times: AtomicU64,
@@ -172,7 +172,7 @@ impl ClientQuotas {
         self.is_on.load(Ordering::Relaxed)
     }
 
-    /// Charges a new connection to its address. Returns how long it must wait, or `None` if it is refused.
+    /// Charges a new connection to its address. Returns how long it must wait, or `None` if it is rejected.
     pub fn admit_address(&self, address: IpAddr) -> Option<Duration> {
         const KEY: QuotaKey = QuotaKey::ConnectionCreationRate;
         if !self.is_on() {
@@ -243,7 +243,7 @@ impl ClientQuotas {
         of_clients.chain(of_node).collect()
     }
 
-    /// How often quotas of this key have delayed or refused clients, and the sum of the delays.
+    /// How often quotas of this key have delayed or rejected clients, and the sum of the delays.
     pub fn totals(&self, key: QuotaKey) -> (u64, Duration) {
         let Totals { times, micros } = &self.totals[key as usize];
         (times.load(Ordering::Relaxed), Duration::from_micros(micros.load(Ordering::Relaxed)))

@@ -83,8 +83,8 @@ pub struct ConnectionMetrics {
     pub open: Gauge,
     /// Accepted since the start.
     pub accepted: Counter,
-    /// Refused by a limit, at accept or after the login.
-    pub refused: Counter,
+    /// Rejected by a limit, at accept or after the login.
+    pub rejected: Counter,
     /// Closed by the server because of what the client sent.
     pub closed_for_cause: Counter,
     /// Closed by the server because they were idle.
@@ -131,8 +131,8 @@ pub struct Traffic {
     pub records_in: AtomicU64,
     /// Batch bytes sent to clients.
     pub bytes_out: AtomicU64,
-    /// Batches that were refused because of the schema of a record.
-    pub schema_refusals: AtomicU64,
+    /// Batches that were rejected because of the schema of a record.
+    pub schema_rejections: AtomicU64,
     /// Batches whose schemas could not be checked, so that their writers must retry.
     pub schema_deferrals: AtomicU64,
     /// For each batch of a client, the time until it was committed, or until the wait for that ended.
@@ -249,7 +249,7 @@ impl Metrics {
         of.register(
             "refused",
             "Client connections rejected because of a limit",
-            connections.refused.clone(),
+            connections.rejected.clone(),
         );
         let closed = connections.closed_for_cause.clone();
         of.register("closed_for_cause", "Client connections closed by the broker", closed);

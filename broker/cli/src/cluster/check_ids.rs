@@ -1,7 +1,7 @@
 //! `vltava cluster check-ids`: the check before a deployment that numbers its nodes from 0 is scaled down.
 //!
 //! It passes if no node answers, or it would also block the change that repairs a cluster. A node that
-//! refuses the login, or has a certificate that is not trusted, has answered.
+//! rejects the login, or has a certificate that is not trusted, has answered.
 
 use std::io::ErrorKind;
 

@@ -1,5 +1,5 @@
 //! `vltava cluster finalize`: raises the cluster version to the newest one that any node supports. The
-//! cluster refuses that unless all of them do, so a forgotten node is an error, and not "nothing to do".
+//! cluster rejects that unless all of them do, so a forgotten node is an error, and not "nothing to do".
 
 use clap::Args;
 use serde_json::json;

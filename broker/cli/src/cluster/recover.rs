@@ -274,13 +274,13 @@ pub(super) async fn request_plan(
     let json = serde_json::to_vec(call).map_err(CommandError::failed)?;
     match client.call_recovery(json.into()).await {
         Ok(plan) => serde_json::from_slice(&plan).map_err(CommandError::failed),
-        Err(ClientError::Refused { code, .. })
+        Err(ClientError::Rejected { code, .. })
             if !call.metadata && code == ErrorCode::NotController.code() =>
         {
             Err(CommandError::Failed(NO_CONTROLLER.to_owned()))
         }
         // The node cannot decode the call.
-        Err(ClientError::Refused { code, message: None, .. })
+        Err(ClientError::Rejected { code, message: None, .. })
             if code == ErrorCode::InvalidRequest.code() =>
         {
             Err(CommandError::Failed(format!(

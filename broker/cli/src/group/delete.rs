@@ -83,7 +83,7 @@ pub(super) async fn offsets(args: DeleteOffsetsArgs) -> Result<(), CommandError>
         0 => Ok((topic, partition)),
         code => {
             let what = format!("offset of group {group} for {topic}-{partition}");
-            Err(ClientError::Refused { what, code, message: None })
+            Err(ClientError::Rejected { what, code, message: None })
         }
     };
     let (deleted, failed) = split_results(answers.into_iter().map(result));

@@ -220,7 +220,7 @@ pub(crate) async fn plan_all(
     plan(client, group, targets, &committed).await
 }
 
-/// Refuses a group with members. A missing one is fine, as the reset creates it.
+/// Rejects a group with members. A missing one is fine, as the reset creates it.
 async fn check_inactive(client: &mut Client, group: &str) -> Result<(), CommandError> {
     match client.describe_group(group).await {
         Err(ClientError::Missing(_)) => Ok(()),

@@ -211,10 +211,12 @@ async fn delete_group(client: &mut Client, name: &str) -> Result<(), ClientError
     let deadline = Instant::now() + TIMEOUT;
     loop {
         match client.delete_group(name).await {
-            Err(ClientError::Refused { code, .. }) if code == ErrorCode::GroupIdNotFound.code() => {
+            Err(ClientError::Rejected { code, .. })
+                if code == ErrorCode::GroupIdNotFound.code() =>
+            {
                 return Ok(());
             }
-            Err(ClientError::Refused { code, .. })
+            Err(ClientError::Rejected { code, .. })
                 if code == PROTECTED_ERROR.code() && Instant::now() < deadline =>
             {
                 tokio::time::sleep(RETRY_INTERVAL).await;
@@ -261,25 +263,25 @@ async fn outputs(
     status: &PipelineStatus,
     named: &[String],
 ) -> Result<Vec<ClusterTopic>, CommandError> {
-    let refuse = |reason| Err(CommandError::Failed(reason));
+    let reject = |reason| Err(CommandError::Failed(reason));
     let drained = status.nodes.iter().filter(|node| node.kind() == Some(OperatorKind::Drain));
     let mut drained = drained.filter_map(|node| node.topic.as_ref());
     if let Some(topic) = drained.find(|topic| !TopicKind::of(topic).is_internal()) {
-        return refuse(format!(
+        return reject(format!(
             "records of {topic} are deleted once read, so the outputs could not be created again"
         ));
     }
     if named.is_empty() && status.nodes.iter().any(|node| node.kind() == Some(OperatorKind::ToEach))
     {
         let name = &status.name;
-        return refuse(format!(
+        return reject(format!(
             "{name} chooses output topics record by record: name them with --drop-outputs=TOPIC,..."
         ));
     }
     let all = if named.is_empty() { &status.named_outputs } else { named };
     if named.is_empty() && all.iter().any(|name| TopicName::validate(name).is_err()) {
         // The broker has replaced its name.
-        return refuse(
+        return reject(
             "you may not describe one of its output topics, so that topic cannot be emptied"
                 .to_owned(),
         );
@@ -287,14 +289,14 @@ async fn outputs(
     let mut topics = client.cluster(None, false).await?.topics;
     topics.retain(|topic| all.contains(&topic.name) && !TopicKind::of(&topic.name).is_internal());
     if let Some(missing) = named.iter().find(|name| topics.iter().all(|it| it.name != **name)) {
-        return refuse(format!("topic {missing} does not exist"));
+        return reject(format!("topic {missing} does not exist"));
     }
     let resources: Vec<_> = topics.iter().map(|it| Resource::Topic(it.name.clone())).collect();
     for (topic, config) in topics.iter().zip(client.describe_configs(&resources).await?) {
         let policy = config?.into_iter().find(|entry| entry.name == "cleanup.policy");
         if policy.and_then(|it| it.value).is_some_and(|policy| !policy.contains("delete")) {
             let name = &topic.name;
-            return refuse(format!("{name} is compacted: its records cannot be deleted"));
+            return reject(format!("{name} is compacted: its records cannot be deleted"));
         }
     }
     Ok(topics)

@@ -334,7 +334,7 @@ async fn configure_one(
     if let Some(wanted) = &wanted.config
         && config.is_none_or(|config| wanted.clone().over(&config) != config)
     {
-        // A read-only subject refuses a new level.
+        // A read-only subject rejects a new level.
         if scope().is_some() && old == Some(Mode::ReadOnly) {
             call::<()>(client, &set_mode(Mode::Import)).await?;
             mode = Some(Mode::Import);

@@ -134,7 +134,7 @@ pub(super) async fn check(
 pub(super) async fn register(args: RegisterArgs) -> Result<(), CommandError> {
     let (subject, schema) = (args.subject.clone(), args.read()?);
     let mut client = args.client.connect().await?;
-    // Only a check has warnings. If it is refused, the registration gives the reason, or needs no check.
+    // Only a check has warnings. If it is rejected, the registration gives the reason, or needs no check.
     let check = Call::Check { subject: subject.clone(), schema: schema.clone(), with: None };
     let warnings = match registry::call::<Compatibility>(&mut client, &check).await {
         Err(CommandError::Registry(error)) if !error.is_retriable() => Vec::new(),

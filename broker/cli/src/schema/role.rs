@@ -72,7 +72,7 @@ async fn set(
 async fn mirror_state(client: &mut Client) -> Result<Option<MirrorState>, ClientError> {
     let wanted = Partitions::from([(SCHEMAS_TOPIC.to_owned(), vec![PartitionIndex(0)])]);
     let reports = match client.committed(GROUP, Some(&wanted)).await {
-        Err(error @ ClientError::Refused { .. }) if !error.is_transient() => return Ok(None),
+        Err(error @ ClientError::Rejected { .. }) if !error.is_transient() => return Ok(None),
         reports => reports?,
     };
     Ok(reports.values().find_map(|report| serde_json::from_str(&report.metadata).ok()))

@@ -122,13 +122,13 @@ impl Connection {
         if answer.auth_bytes.is_empty() {
             return Ok(answer.session_lifetime_ms);
         }
-        login.refused();
+        login.rejected();
         // The answer is an error, which the client must acknowledge (RFC 7628, 3.2.3). The response to that
         // only repeats it.
         self.authenticate(what, vec![1], limit).await.ok();
         let reason = format!("{} has rejected it; the broker's log has the reason", self.address);
         let code = ErrorCode::SaslAuthenticationFailed.code();
-        Err(ClientError::Refused { what: what.to_owned(), code, message: Some(reason) })
+        Err(ClientError::Rejected { what: what.to_owned(), code, message: Some(reason) })
     }
 
     async fn agree_on(&mut self, mechanism: &str, limit: Duration) -> Result<(), ClientError> {

@@ -29,7 +29,7 @@ use vltava_protocol::messages::{
 
 use super::assignor::{RANGE, Subscriber, range};
 use super::of_consumer;
-use super::offsets::{OFFSET_COMMIT, Offsets, commit_request, is_rebalance, refusals};
+use super::offsets::{OFFSET_COMMIT, Offsets, commit_request, is_rebalance, rejections};
 use super::protocol::{self, CONSUMER, Partitions};
 use crate::connection::{Connection, Versions};
 use crate::coordinator::CoordinatorKey;
@@ -149,7 +149,7 @@ impl Member {
                 return Ok(Attempt::Again);
             }
             Some(ErrorCode::RebalanceInProgress) => return Ok(Attempt::Again),
-            _ => return Err(self.refused("join", response.error_code)),
+            _ => return Err(self.rejected("join", response.error_code)),
         }
         self.id = response.member_id.to_string();
         self.generation = response.generation_id;
@@ -222,7 +222,7 @@ impl Member {
                 self.id.clear();
                 Ok(Attempt::Again)
             }
-            _ => Err(self.refused("join", response.error_code)),
+            _ => Err(self.rejected("join", response.error_code)),
         }
     }
 
@@ -261,7 +261,7 @@ impl Member {
             .with_member_id(text(&self.id));
         let limit = client.timeout();
         let response = self.call(client, limit, OFFSET_COMMIT, |_| request).await?;
-        let code = refusals(&response).next().map_or(0, |(_, _, code)| code);
+        let code = rejections(&response).next().map_or(0, |(_, _, code)| code);
         if is_rebalance(code) { Ok(Standing::Rebalance) } else { self.standing("commit", code) }
     }
 
@@ -294,7 +294,7 @@ impl Member {
         if code == 0 || ErrorCode::from_code(code) == Some(ErrorCode::UnknownMemberId) {
             return Ok(());
         }
-        Err(self.refused("leave", code))
+        Err(self.rejected("leave", code))
     }
 
     fn standing(&mut self, what: &str, code: i16) -> Result<Standing, ClientError> {
@@ -307,14 +307,14 @@ impl Member {
                 self.id.clear();
                 Ok(Standing::Lost)
             }
-            _ => Err(self.refused(what, code)),
+            _ => Err(self.rejected(what, code)),
         }
     }
 
-    /// Returns an error for a refused request. The next request looks up the coordinator again.
-    fn refused(&mut self, what: &str, code: i16) -> ClientError {
+    /// Returns an error for a rejected request. The next request looks up the coordinator again.
+    fn rejected(&mut self, what: &str, code: i16) -> ClientError {
         self.connection = None;
-        ClientError::Refused {
+        ClientError::Rejected {
             what: format!("{what} group {}", self.options.group),
             code,
             message: None,

@@ -93,7 +93,7 @@ impl Client {
     }
 
     /// Like [`Client::set_offsets`], also for a group with members: they join again, and continue from these
-    /// offsets. Only Vltava can do this; other brokers refuse it.
+    /// offsets. Only Vltava can do this; other brokers reject it.
     pub async fn restart_from(
         &mut self,
         group: &str,
@@ -105,7 +105,7 @@ impl Client {
     }
 
     /// Like [`Client::set_offsets`], with metadata for each offset. Many offsets take several commits. If one
-    /// is refused, the others are still sent.
+    /// is rejected, the others are still sent.
     pub async fn set_noted_offsets(
         &mut self,
         group: &str,
@@ -114,7 +114,7 @@ impl Client {
         let mut result = Ok(());
         for request in noted_commit_requests(group, offsets) {
             match self.commit(group, request).await {
-                Err(refused @ ClientError::Refused { .. }) => result = result.and(Err(refused)),
+                Err(rejected @ ClientError::Rejected { .. }) => result = result.and(Err(rejected)),
                 done => done?,
             }
         }
@@ -129,10 +129,10 @@ impl Client {
         let build = |_| request.clone();
         let response = self
             .ask_coordinator(CoordinatorKey::Group(group), OFFSET_COMMIT, build, |response| {
-                refusals(response).map(|(_, _, code)| code).next().unwrap_or(0)
+                rejections(response).map(|(_, _, code)| code).next().unwrap_or(0)
             })
             .await?;
-        match refusals(&response).next() {
+        match rejections(&response).next() {
             None => Ok(()),
             Some((topic, partition, code)) => {
                 let what = || format!("offset of group {group} for {topic}-{partition}");
@@ -253,19 +253,19 @@ fn noted_commit_requests(group: &str, offsets: &NotedOffsets) -> Vec<OffsetCommi
     requests
 }
 
-/// The partitions of a commit that were refused, with their error codes.
-pub(super) fn refusals(
+/// The partitions of a commit that were rejected, with their error codes.
+pub(super) fn rejections(
     response: &OffsetCommitResponse,
 ) -> impl Iterator<Item = (String, PartitionIndex, i16)> {
     response.topics.iter().flat_map(|topic| {
-        let refused = topic.partitions.iter().filter(|answer| answer.error_code != 0);
-        refused.map(|answer| {
+        let rejected = topic.partitions.iter().filter(|answer| answer.error_code != 0);
+        rejected.map(|answer| {
             (topic.name.to_string(), PartitionIndex(answer.partition_index), answer.error_code)
         })
     })
 }
 
-/// Whether a commit was refused because the group is rebalancing.
+/// Whether a commit was rejected because the group is rebalancing.
 pub(super) fn is_rebalance(code: i16) -> bool {
     ErrorCode::from_code(code) == Some(ErrorCode::RebalanceInProgress)
 }

@@ -139,7 +139,7 @@ impl Client {
         })
     }
 
-    /// Makes a share group continue from these offsets. Other brokers refuse it if the group has members.
+    /// Makes a share group continue from these offsets. Other brokers reject it if the group has members.
     pub async fn restart_share_group(
         &mut self,
         group: &str,

@@ -69,7 +69,7 @@ async fn fetch(provider: &Provider, limit: Duration) -> Result<Arc<str>, ClientE
         _ => failed(error.to_string(), error.is_transient()),
     })?;
     if response.status != 200 {
-        return Err(failed(refusal(&response), matches!(response.status, 429 | 500..)));
+        return Err(failed(rejection(&response), matches!(response.status, 429 | 500..)));
     }
     let (token, lifetime) = parse_response(&response.body).map_err(|it| failed(it, false))?;
     cache.lock().store(token.clone(), lifetime, asked);
@@ -77,7 +77,7 @@ async fn fetch(provider: &Provider, limit: Duration) -> Result<Arc<str>, ClientE
 }
 
 /// The status and the error of a provider (RFC 6749, 5.2).
-fn refusal(response: &HttpResponse) -> String {
+fn rejection(response: &HttpResponse) -> String {
     let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
     let mut text = format!("status {}", response.status);
     for part in ["error", "error_description"].iter().filter_map(|key| body[key].as_str()) {

@@ -147,11 +147,11 @@ impl Pem {
 
     /// `conversion` is the command that converts a Java keystore.
     fn of_file(key: &'static str, path: &str, conversion: &str) -> Result<Self, SecurityError> {
-        let refuse = |reason| SecurityError { key, reason };
-        let bytes = std::fs::read(path).map_err(|error| refuse(format!("{path}: {error}")))?;
+        let reject = |reason| SecurityError { key, reason };
+        let bytes = std::fs::read(path).map_err(|error| reject(format!("{path}: {error}")))?;
         let text = String::from_utf8_lossy(&bytes).into_owned();
         if !text.contains("-----BEGIN ") {
-            return Err(refuse(format!(
+            return Err(reject(format!(
                 "{path} is not a PEM file. To convert JKS or PKCS #12, run: {conversion}"
             )));
         }

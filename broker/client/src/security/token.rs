@@ -59,7 +59,7 @@ pub(crate) struct Provider {
 
 impl TokenLogin {
     pub(super) fn from_properties(settings: &mut Properties) -> Result<Self, SecurityError> {
-        let refuse = |key, reason: &str| SecurityError { key, reason: reason.to_owned() };
+        let reject = |key, reason: &str| SecurityError { key, reason: reason.to_owned() };
         // This is what the classes of Kafka do. Any other one is reported as ignored.
         for key in ["sasl.login.callback.handler.class", "sasl.oauthbearer.jwt.retriever.class"] {
             settings.take_if(key, |class| {
@@ -75,20 +75,20 @@ impl TokenLogin {
             if !is_name || !is_value || name.is_empty() || value.is_empty() {
                 let rule =
                     "needs a name of letters other than auth, and a value of printable ASCII";
-                return Err(refuse(JAAS, &format!("{key} {rule}")));
+                return Err(reject(JAAS, &format!("{key} {rule}")));
             }
             extensions.extend([name, "=", value, "\x01"]);
         }
         let expected =
             "expected the https:// URL of a token endpoint, or file: and the path of a token";
-        let url = settings.take(URL).ok_or_else(|| refuse(URL, expected))?;
+        let url = settings.take(URL).ok_or_else(|| reject(URL, expected))?;
         let source = if let Some(path) = url.strip_prefix("file:") {
             let path = percent_decode_str(path.strip_prefix("//").unwrap_or(path));
             TokenSource::File(path.decode_utf8_lossy().into_owned().into())
         } else if url.starts_with("https://") || url.starts_with("http://") {
             TokenSource::Provider(Provider::new(url, settings, options.into())?)
         } else {
-            return Err(refuse(URL, expected));
+            return Err(reject(URL, expected));
         };
         Ok(Self { source, extensions })
     }
@@ -98,10 +98,10 @@ impl TokenLogin {
         format!("n,,\x01auth=Bearer {token}\x01{}\x01", self.extensions).into_bytes()
     }
 
-    /// Notes that a broker has refused the token. It may be revoked, or have expired during a suspension.
-    pub(crate) fn refused(&self) {
+    /// Notes that a broker has rejected the token. It may be revoked, or have expired during a suspension.
+    pub(crate) fn rejected(&self) {
         if let TokenSource::Provider(provider) = &self.source {
-            provider.cache.lock().refused();
+            provider.cache.lock().rejected();
         }
     }
 }
@@ -144,7 +144,7 @@ fn form_encoded(text: &str) -> String {
     percent_encoding::utf8_percent_encode(text, RESERVED).to_string()
 }
 
-/// Refuses a text that could not be sent as a token (RFC 6750, 2.1).
+/// Rejects a text that could not be sent as a token (RFC 6750, 2.1).
 pub(crate) fn checked(token: &str) -> Result<Arc<str>, String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~+/=".contains(&byte);
     match token.trim() {
@@ -218,7 +218,7 @@ impl TokenCache {
         self.0 = Some(Cached { token, asked, due, expires });
     }
 
-    fn refused(&mut self) {
+    fn rejected(&mut self) {
         if let Some(cached) = &mut self.0 {
             cached.due = cached.due.min(cached.asked + REFRESH_BACKOFF);
         }
@@ -310,10 +310,10 @@ mod tests {
     }
 
     #[test]
-    fn refused_token_is_replaced_but_not_at_every_login() {
+    fn rejected_token_is_replaced_but_not_at_every_login() {
         let (start, mut cache) = (Instant::now(), TokenCache::default());
         cache.store("t".into(), Duration::from_hours(1), start);
-        cache.refused();
+        cache.rejected();
         assert!(matches!(cache.next(start), Next::Use(_)));
         assert!(matches!(cache.next(start + REFRESH_BACKOFF), Next::Refresh(..)));
     }

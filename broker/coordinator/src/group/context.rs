@@ -66,7 +66,7 @@ impl GroupContext<'_> {
     ) {
         self.answer_join(
             member,
-            JoinResponse::refused(member_id.clone(), ErrorCode::RebalanceInProgress),
+            JoinResponse::rejected(member_id.clone(), ErrorCode::RebalanceInProgress),
         );
         self.store.park(token, ParkedRequest::Join(group_id.clone(), member_id.clone()));
         member.join = Some(Waiting { token: Some(token) });

@@ -37,7 +37,7 @@ pub enum Cause {
     /// Members joined, but did not send a SyncGroup in time.
     SyncTimedOut,
     /// The assignment could not be written to the log.
-    AssignmentRefused(ErrorCode),
+    AssignmentRejected(ErrorCode),
     /// The group was loaded with more members than `group.max.size` allows.
     OverCapacity,
     /// Topics that members read were created or deleted, or have more partitions.
@@ -64,7 +64,7 @@ impl Cause {
             Self::LeaderRejoined => "leader rejoined".into(),
             Self::StaticReplaced => "static member replaced".into(),
             Self::SyncTimedOut => "members did not sync in time".into(),
-            Self::AssignmentRefused(code) => format!("assignment not written: {code}"),
+            Self::AssignmentRejected(code) => format!("assignment not written: {code}"),
             Self::OverCapacity => "group over group.max.size".into(),
             Self::TopicsChanged => "topics or partitions changed".into(),
             Self::RevocationTimedOut => "partitions not revoked in time".into(),

@@ -1,8 +1,8 @@
-//! Refuses requests that would make a member, a group, or the groups of a user too large.
+//! Rejects requests that would make a member, a group, or the groups of a user too large.
 //!
 //! A group counts for its *owner*: the first user with limits who has added something to it. The owner is a
 //! record, so the next coordinator knows it. What a request adds is estimated before it is handled, and a
-//! request that adds nothing is never refused: members continue to commit and to rebalance at the limit.
+//! request that adds nothing is never rejected: members continue to commit and to rebalance at the limit.
 
 use vltava_metadata::limits::{Exceeded, Limit};
 use vltava_protocol::ErrorCode;
@@ -29,7 +29,7 @@ impl GroupShard {
         id: &GroupId,
         request: &GroupRequest,
     ) -> Result<Option<&'a str>, Rejection> {
-        let refuse = |exceeded: Exceeded| {
+        let reject = |exceeded: Exceeded| {
             let error = match request {
                 _ if exceeded.limit == Limit::NameBytes && exceeded.wanted == id.len() => {
                     ErrorCode::InvalidGroupId
@@ -42,12 +42,12 @@ impl GroupShard {
             Rejection { error, message: exceeded.to_string() }
         };
         let growth = match request {
-            GroupRequest::Join(join) => self.join_growth(sender, id, join).map_err(refuse)?,
+            GroupRequest::Join(join) => self.join_growth(sender, id, join).map_err(reject)?,
             GroupRequest::ModernHeartbeat(heartbeat) => {
-                self.heartbeat_growth(sender, id, heartbeat).map_err(refuse)?
+                self.heartbeat_growth(sender, id, heartbeat).map_err(reject)?
             }
             GroupRequest::StreamsHeartbeat(heartbeat) => {
-                self.streams_growth(sender, id, heartbeat).map_err(refuse)?
+                self.streams_growth(sender, id, heartbeat).map_err(reject)?
             }
             _ if !sender.is_limited => 0,
             GroupRequest::Sync(sync) => self.sync_growth(id, sync),
@@ -61,7 +61,7 @@ impl GroupShard {
         if growth == 0 || !sender.is_limited {
             return Ok(None);
         }
-        let is_new_owner = self.check_owner(sender.user, id, growth).map_err(refuse)?;
+        let is_new_owner = self.check_owner(sender.user, id, growth).map_err(reject)?;
         Ok(is_new_owner.then_some(sender.user))
     }
 
@@ -229,8 +229,8 @@ impl GroupShard {
         gone
     }
 
-    /// Updates the charges, and removes the owners of groups that are gone. Not after a refused append, since
-    /// the log would refuse this one too, and so on forever. Those owners stay until the next election.
+    /// Updates the charges, and removes the owners of groups that are gone. Not after a rejected append,
+    /// since the log would reject this one too, and so on forever. Those owners stay until the next election.
     pub(super) fn settle(&mut self, out: &mut Vec<Effect>) {
         let mut gone = self.update_charges();
         gone.retain(|id| self.store.usages.all.remove(id).is_some());

@@ -2,7 +2,7 @@
 //! Consumer groups (KIP-848) and share groups (KIP-932) are such groups.
 //!
 //! Everything that must survive is in [records](super::records::modern), and a group is the sum of them.
-//! So a new coordinator continues exactly where the old one stopped, and if the log refuses a batch, the
+//! So a new coordinator continues exactly where the old one stopped, and if the log rejects a batch, the
 //! group is loaded again. The members and their assignments are in a [`Roster`].
 //!
 //! | file | contains |

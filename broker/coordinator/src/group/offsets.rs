@@ -56,7 +56,7 @@ impl GroupShard {
         Ok(None)
     }
 
-    /// Removes all members, so that they join again. What they commit meanwhile is refused.
+    /// Removes all members, so that they join again. What they commit meanwhile is rejected.
     fn restart_members(&mut self, group_id: &GroupId, now: Timestamp, out: &mut Vec<Effect>) {
         self.with_classic(group_id, now, out, ClassicGroup::restart);
         self.with_modern(group_id, now, out, |group, cx| {

@@ -256,7 +256,7 @@ impl NameFilter {
 }
 
 impl GroupRequest {
-    /// Refuses invalid ids: an empty group id if the API forbids it
+    /// Rejects invalid ids: an empty group id if the API forbids it
     /// (`GroupCoordinatorService.isGroupIdNotEmpty`), and strings too long for a record, which Kafka already
     /// rejects when it parses the request.
     pub(crate) fn check(&self, group_id: &str) -> Result<(), ErrorCode> {

@@ -93,7 +93,7 @@ pub struct JoinResponse {
 
 impl JoinResponse {
     /// An error response, which repeats the member id.
-    pub fn refused(member_id: MemberId, error: ErrorCode) -> Self {
+    pub fn rejected(member_id: MemberId, error: ErrorCode) -> Self {
         Self {
             error,
             generation: -1,

@@ -42,7 +42,7 @@ pub(crate) struct GroupStore {
     parked: BTreeMap<Token, ParkedRequest>,
 }
 
-/// The action that follows the commit of an append. If the append is refused, its effects are rolled back
+/// The action that follows the commit of an append. If the append is rejected, its effects are rolled back
 /// instead.
 #[derive(Debug)]
 pub(crate) enum AfterCommit {
@@ -255,7 +255,7 @@ impl GroupStore {
     }
 
     /// Sends the response once everything appended so far is committed. The number to wait for is not
-    /// [`last`](Self::last), because the log may have refused that append.
+    /// [`last`](Self::last), because the log may have rejected that append.
     pub(crate) fn reply_after_last(
         &mut self,
         token: Token,
@@ -284,14 +284,14 @@ impl GroupStore {
         if *awaited > seq { None } else { self.awaiting.pop_front().map(|(_, after)| after) }
     }
 
-    /// Rolls back the appends from `seq` on, which the log refused. Returns the groups that they belonged to,
-    /// the keys of modern groups among them, and the actions that would have followed.
-    pub(crate) fn refuse(&mut self, seq: Seq) -> (Vec<GroupId>, Vec<ModernKey>, Vec<AfterCommit>) {
-        let mut groups: Vec<GroupId> = self.metadata.refuse(seq);
-        groups.extend(self.offsets.refuse(seq).into_iter().map(|key| key.group_id));
-        groups.extend(self.pending.refuse(seq).into_iter().map(|key| key.group_id));
-        groups.extend(self.owners.refuse(seq));
-        let modern = self.modern.refuse(seq);
+    /// Rolls back the appends from `seq` on, which the log rejected. Returns the groups that they belonged
+    /// to, the keys of modern groups among them, and the actions that would have followed.
+    pub(crate) fn reject(&mut self, seq: Seq) -> (Vec<GroupId>, Vec<ModernKey>, Vec<AfterCommit>) {
+        let mut groups: Vec<GroupId> = self.metadata.reject(seq);
+        groups.extend(self.offsets.reject(seq).into_iter().map(|key| key.group_id));
+        groups.extend(self.pending.reject(seq).into_iter().map(|key| key.group_id));
+        groups.extend(self.owners.reject(seq));
+        let modern = self.modern.reject(seq);
         groups.extend(modern.iter().map(|key| key.group_id.clone()));
         let kept = self.awaiting.partition_point(|(awaited, _)| *awaited < seq);
         let waiting = self.awaiting.split_off(kept).into_iter().map(|(_, after)| after);

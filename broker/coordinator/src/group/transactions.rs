@@ -29,7 +29,7 @@ use super::{Effect, GroupShard, Token};
 /// transactions.
 const ENDED_MAX: usize = 10_000;
 
-/// The newest ended transaction of each producer, on a leader. Offsets that arrive later are refused.
+/// The newest ended transaction of each producer, on a leader. Offsets that arrive later are rejected.
 #[derive(Debug, Default)]
 pub(crate) struct EndedTransactions(BTreeMap<ProducerId, Timestamp>);
 

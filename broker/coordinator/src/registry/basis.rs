@@ -306,14 +306,14 @@ impl Basis {
 
     /// Does all that needs parsed schemas, to register one that [`lookup`](Self::lookup) has not found.
     pub fn prepare(&self, parse: Parse<'_>, is_strict: bool) -> Result<Prepared, RegistryError> {
-        let refusal = match (self.mode, self.id) {
+        let rejection = match (self.mode, self.id) {
             (Mode::ReadWrite, None) | (Mode::Import, Some(_)) => None,
             (Mode::ReadOnly | Mode::ReadOnlyOverride, _) => Some("in read-only mode"),
             (Mode::ReadWrite, Some(_)) => Some("not in import mode"),
             (Mode::Import, None) => Some("not in read-write mode"),
         };
-        if let Some(refusal) = refusal {
-            let text = format!("Subject {} is {refusal}", self.subject);
+        if let Some(rejection) = rejection {
+            let text = format!("Subject {} is {rejection}", self.subject);
             return Err(RegistryError::NotPermitted(text));
         }
         let Compatibility { problems, warnings } = self.check(parse, is_strict)?;

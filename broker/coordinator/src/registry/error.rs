@@ -1,9 +1,9 @@
-//! Why the registry refuses a request. The texts that clients search for are those of Confluent's registry.
+//! Why the registry rejects a request. The texts that clients search for are those of Confluent's registry.
 
 use serde::{Deserialize, Serialize};
 use vltava_schemas::SchemaError;
 
-/// A refusal of the registry. `Display` gives the message of Confluent's API, and [`code`](Self::code) its
+/// A rejection of the registry. `Display` gives the message of Confluent's API, and [`code`](Self::code) its
 /// `error_code`.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]
 pub enum RegistryError {

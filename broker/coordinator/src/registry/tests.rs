@@ -213,7 +213,7 @@ fn level_selects_the_direction_and_the_versions() {
 }
 
 #[test]
-fn changed_unit_is_reported_or_refused() {
+fn changed_unit_is_reported_or_rejected() {
     let time = |unit| avro(&json!({"type": "long", "logicalType": unit}).to_string());
     let mut scene = Scene { is_strict: true, ..Scene::default() };
     scene.register("s", time("timestamp-millis")).unwrap();
@@ -328,7 +328,7 @@ fn import_keeps_ids_and_is_idempotent() {
 }
 
 #[test]
-fn read_only_mode_finds_schemas_and_refuses_changes() {
+fn read_only_mode_finds_schemas_and_rejects_changes() {
     let mut scene = Scene::default();
     scene.register("s", record(&["a"])).unwrap();
     scene.set_mode(Some("open"), Mode::ReadWrite, false).unwrap();

@@ -119,7 +119,7 @@ impl CoordinatorShard for Toy {
         }
     }
 
-    fn on_refused(
+    fn on_rejected(
         &mut self,
         seq: Seq,
         code: ErrorCode,

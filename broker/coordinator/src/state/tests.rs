@@ -7,7 +7,7 @@ use crate::shard::toy::{Ask, Toy};
 #[derive(Default)]
 struct ListLog {
     batches: Vec<Validated>,
-    refuses: Option<ErrorCode>,
+    rejects: Option<ErrorCode>,
     bytes_max: Option<usize>,
 }
 
@@ -18,7 +18,7 @@ impl Log for ListLog {
         batch: &Validated,
         _: Timestamp,
     ) -> Result<Offset, ErrorCode> {
-        if let Some(code) = self.refuses {
+        if let Some(code) = self.rejects {
             return Err(code);
         }
         self.batches.push(batch.clone());
@@ -63,11 +63,11 @@ fn response_is_sent_when_its_append_is_committed() {
 }
 
 #[test]
-fn a_refused_append_is_answered_at_once() {
+fn a_rejected_append_is_answered_at_once() {
     let mut log = ListLog::default();
     let mut state = leading(&mut log);
     put(&mut state, 1, "a", &mut log);
-    log.refuses = Some(ErrorCode::MessageTooLarge);
+    log.rejects = Some(ErrorCode::MessageTooLarge);
     let replies = put(&mut state, 2, "b", &mut log);
     assert_eq!(replies, [(Token(2), Err(ErrorCode::MessageTooLarge))]);
     let mut replies = Vec::new();
@@ -76,7 +76,7 @@ fn a_refused_append_is_answered_at_once() {
 }
 
 #[test]
-fn too_large_batch_is_refused_before_it_is_built() {
+fn too_large_batch_is_rejected_before_it_is_built() {
     let mut log = ListLog { bytes_max: Some(1_000), ..ListLog::default() };
     let mut state = leading(&mut log);
     let replies = put(&mut state, 1, &"x".repeat(1_000), &mut log);
@@ -85,15 +85,15 @@ fn too_large_batch_is_refused_before_it_is_built() {
 }
 
 #[test]
-fn nothing_is_appended_after_refused_append() {
-    let mut log = ListLog { refuses: Some(ErrorCode::KafkaStorageError), ..ListLog::default() };
+fn nothing_is_appended_after_rejected_append() {
+    let mut log = ListLog { rejects: Some(ErrorCode::KafkaStorageError), ..ListLog::default() };
     let mut state = leading(&mut log);
     let mut replies = Vec::new();
     let twice = Ask::PutTwice("k", ["a".into(), "b".into()]);
     state.handle(Token(1), twice, NOW, &mut log, &mut replies);
     assert_eq!(replies.len(), 2, "both were taken back");
     assert!(log.batches.is_empty());
-    log.refuses = None;
+    log.rejects = None;
     put(&mut state, 2, "c", &mut log);
     replies.clear();
     state.on_committed(NOW, &mut log, &mut replies);

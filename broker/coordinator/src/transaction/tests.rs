@@ -218,12 +218,12 @@ fn abort_ends_only_the_named_transaction_unless_it_commits() {
         let started = Timestamp(scene.shard.get("t").unwrap().started.0 + later_ms);
         TransactionRequest::Abort { started }
     };
-    let (mut scene, refused) = (Scene::new(), failed(ErrorCode::InvalidTxnState));
+    let (mut scene, rejected) = (Scene::new(), failed(ErrorCode::InvalidTxnState));
     scene.ask(init(None, 7));
     scene.ask(verify(producer(7, 0), true));
-    assert_eq!(scene.ask(abort(&scene, 1)), refused, "another transaction");
+    assert_eq!(scene.ask(abort(&scene, 1)), rejected, "another transaction");
     scene.send(end(producer(7, 0), COMMIT, true));
-    assert_eq!(scene.ask(abort(&scene, 0)), refused, "its commit is being replicated");
+    assert_eq!(scene.ask(abort(&scene, 0)), rejected, "its commit is being replicated");
     scene.write_markers();
     scene.ask(verify(producer(7, 1), true));
     let last = Scene::in_last_epoch();
@@ -345,20 +345,20 @@ fn a_transaction_ends_after_its_timeout() {
 }
 
 #[test]
-fn a_refused_append_changes_nothing() {
+fn a_rejected_append_changes_nothing() {
     let mut scene = Scene::new();
     scene.ask(init(None, 7));
     scene.ask(add(producer(7, 0), 1));
     let ending = scene.send(end(producer(7, 0), COMMIT, false));
     let (seq, _) = scene.appended.pop().unwrap();
-    scene.act(|shard, now, out| shard.on_refused(seq, ErrorCode::KafkaStorageError, now, out));
+    scene.act(|shard, now, out| shard.on_rejected(seq, ErrorCode::KafkaStorageError, now, out));
     assert_eq!(scene.replies.remove(&ending), Some(failed(ErrorCode::NotCoordinator)));
     assert_eq!(scene.ask(end(producer(7, 0), COMMIT, false)), is(7, 0));
-    // The markers are written, but the log refuses the record of that.
+    // The markers are written, but the log rejects the record of that.
     let work = scene.work.pop().unwrap();
     scene.send(TransactionRequest::Complete { started: work.started });
     let (seq, _) = scene.appended.pop().unwrap();
-    scene.act(|shard, now, out| shard.on_refused(seq, ErrorCode::KafkaStorageError, now, out));
+    scene.act(|shard, now, out| shard.on_rejected(seq, ErrorCode::KafkaStorageError, now, out));
     scene.advance(RETRY_MS as i32);
     assert_eq!(scene.work, [work]);
 }
@@ -542,7 +542,7 @@ fn usage_equals_a_recount_in_random_histories() {
                 2 => {
                     if let Some((seq, _)) = scene.appended.pop() {
                         let code = ErrorCode::NotEnoughReplicas;
-                        scene.act(|shard, now, out| shard.on_refused(seq, code, now, out));
+                        scene.act(|shard, now, out| shard.on_rejected(seq, code, now, out));
                     }
                 }
                 3..6 => {
@@ -561,8 +561,8 @@ fn usage_equals_a_recount_in_random_histories() {
             assert!(ids.map(|(_, used)| *used).max() <= Some(3), "seed {seed}, step {step}");
         }
     }
-    assert!(limits.refusal_count(Limit::TransactionalIds) > 20);
-    assert!(limits.refusal_count(Limit::TransactionPartitions) > 20);
+    assert!(limits.rejection_count(Limit::TransactionalIds) > 20);
+    assert!(limits.rejection_count(Limit::TransactionPartitions) > 20);
 }
 
 #[test]

@@ -5,17 +5,17 @@ use vltava_metadata::shell::word;
 use vltava_protocol::error_code::ErrorCode;
 
 use super::{About, Commands, Finding, Level, Rule, step};
-use crate::stats::{ClientStats, NonJsonRecords, RefusedWrites, WrongTimestamps};
+use crate::stats::{ClientStats, NonJsonRecords, RejectedWrites, WrongTimestamps};
 use crate::text::{duration, name, plural, printable};
 
 /// New connections per minute.
 const CONNECTS_MIN: i64 = 20;
-/// Fewer refusals are single bad records, for which their producer has got an error.
-const REFUSALS_MIN: u64 = 3;
+/// Fewer rejections are single bad records, for which their producer has got an error.
+const REJECTIONS_MIN: u64 = 3;
 
 pub(super) fn client(client: &ClientStats, commands: &Commands) -> Vec<Finding> {
     let found = [
-        refused(client, commands),
+        rejected(client, commands),
         denied(client, commands),
         non_json(client, commands),
         wrong_timestamps(client, commands),
@@ -53,9 +53,10 @@ fn reconnects(client: &ClientStats, commands: &Commands) -> Option<Finding> {
     })
 }
 
-/// A client whose records are refused, and would be again.
-fn refused(client: &ClientStats, commands: &Commands) -> Option<Finding> {
-    let RefusedWrites { user, topic, code, reason, batches, ahead_ms } = client.refused.as_ref()?;
+/// A client whose records are rejected, and would be again.
+fn rejected(client: &ClientStats, commands: &Commands) -> Option<Finding> {
+    let RejectedWrites { user, topic, code, reason, batches, ahead_ms } =
+        client.rejected.as_ref()?;
     let code = ErrorCode::from_code(*code)?;
     let (shown, named) = (name(&client.client_id), name(topic));
     let describe = || commands.about("topic describe", topic);
@@ -102,7 +103,7 @@ fn refused(client: &ClientStats, commands: &Commands) -> Option<Finding> {
     let is_anonymous = user == Principal::Anonymous.name();
     let by = if is_anonymous { String::new() } else { format!(" as the user {}", name(user)) };
     Some(Finding {
-        level: if *batches < REFUSALS_MIN { Level::Info } else { Level::Critical },
+        level: if *batches < REJECTIONS_MIN { Level::Info } else { Level::Critical },
         rule: Rule::RecordsRefused,
         title: format!("Records of client {shown} are rejected"),
         cause: format!("{cause}. So {writes} to topic {named}{by} failed."),
@@ -114,7 +115,7 @@ fn refused(client: &ClientStats, commands: &Commands) -> Option<Finding> {
 /// A user who writes without the permission. Every user can cause this finding, so it is not urgent, it does
 /// not repeat the client id, and its command grants nothing.
 fn denied(client: &ClientStats, commands: &Commands) -> Option<Finding> {
-    let RefusedWrites { user, topic, .. } = client.denied.as_ref()?;
+    let RejectedWrites { user, topic, .. } = client.denied.as_ref()?;
     let explain =
         format!("acl explain {} write --topic {}", word(&format!("User:{user}")), word(topic));
     Some(Finding {
@@ -204,29 +205,29 @@ mod tests {
     use crate::stats::{NodeStats, RecordPosition};
 
     #[test]
-    fn refused_producer_is_reported_with_the_reason() {
-        let refused = |code: ErrorCode, ahead_ms| {
+    fn rejected_producer_is_reported_with_the_reason() {
+        let rejected = |code: ErrorCode, ahead_ms| {
             let (user, topic) = ("meters".into(), "metering".into());
             let (code, reason) = (code.code(), Some("the value is\nnot Avro".to_owned()));
-            let refused = RefusedWrites { user, topic, code, reason, batches: 239, ahead_ms };
+            let rejected = RejectedWrites { user, topic, code, reason, batches: 239, ahead_ms };
             let client = ClientStats {
                 client_id: "gateway-8".into(),
                 address: "10.0.0.8".into(),
-                refused: Some(refused),
+                rejected: Some(rejected),
                 ..ClientStats::default()
             };
-            let found = super::refused(&client, &Commands::default()).unwrap();
+            let found = super::rejected(&client, &Commands::default()).unwrap();
             assert_eq!(found.title, "Records of client `gateway-8` are rejected");
             (found.cause, found.steps[0].command.clone())
         };
-        let (cause, command) = refused(ErrorCode::InvalidTimestamp, 2 * 86_400_000);
+        let (cause, command) = rejected(ErrorCode::InvalidTimestamp, 2 * 86_400_000);
         assert!(cause.starts_with("Their timestamps are 2 days ahead. "), "{cause}");
         assert!(
             cause.ends_with(" So 239 writes to topic `metering` as the user `meters` failed."),
             "{cause}"
         );
         assert_eq!(command, "timedatectl");
-        let (cause, _) = refused(ErrorCode::InvalidRecord, 0);
+        let (cause, _) = rejected(ErrorCode::InvalidRecord, 0);
         assert!(cause.contains("“the value is\u{fffd}not Avro”. So 239"), "{cause}");
     }
 
@@ -236,7 +237,7 @@ mod tests {
         let client = ClientStats {
             client_id: "billing".into(),
             user: "billing".into(),
-            denied: Some(RefusedWrites { user, topic, ..RefusedWrites::default() }),
+            denied: Some(RejectedWrites { user, topic, ..RejectedWrites::default() }),
             ..ClientStats::default()
         };
         let found = super::client(&client, &Commands::default());
@@ -300,12 +301,14 @@ mod tests {
     }
 
     #[test]
-    fn refusals_need_a_person_only_if_they_repeat() {
-        for (batches, level) in [(REFUSALS_MIN - 1, Level::Info), (REFUSALS_MIN, Level::Critical)] {
+    fn rejections_need_a_person_only_if_they_repeat() {
+        for (batches, level) in
+            [(REJECTIONS_MIN - 1, Level::Info), (REJECTIONS_MIN, Level::Critical)]
+        {
             let code = ErrorCode::MessageTooLarge.code();
-            let writes = RefusedWrites { code, batches, ..RefusedWrites::default() };
-            let client = ClientStats { refused: Some(writes), ..ClientStats::default() };
-            assert_eq!(refused(&client, &Commands::default()).unwrap().level, level);
+            let writes = RejectedWrites { code, batches, ..RejectedWrites::default() };
+            let client = ClientStats { rejected: Some(writes), ..ClientStats::default() };
+            assert_eq!(rejected(&client, &Commands::default()).unwrap().level, level);
         }
     }
 }

@@ -144,7 +144,7 @@ mod tests {
     fn full_disk_is_not_also_filling_or_failing() {
         let problem = |kind, line: &str| HealthProblem { kind, line: line.to_owned() };
         let problems = vec![
-            problem(ProblemKind::DiskFull, "the disk is full: records are refused"),
+            problem(ProblemKind::DiskFull, "the disk is full: records are rejected"),
             problem(ProblemKind::DiskFailed, "1 partition accepts no records"),
             problem(ProblemKind::Other, "something new"),
         ];

@@ -22,20 +22,21 @@ pub(super) fn all(nodes: &[NodeStats], commands: &Commands) -> Vec<Finding> {
 }
 
 fn user(limits: &[(i32, &LimitStats)], commands: &Commands) -> Option<Finding> {
-    let (node, worst) = limits.iter().max_by_key(|(node, it)| (it.refusals, &it.setting, *node))?;
-    let LimitStats { user, setting, unit, amount, max, refusals } = worst;
+    let (node, worst) =
+        limits.iter().max_by_key(|(node, it)| (it.rejections, &it.setting, *node))?;
+    let LimitStats { user, setting, unit, amount, max, rejections } = worst;
     let [amount, max] = [amount, max].map(|it| count(i64::try_from(*it).unwrap_or(i64::MAX)));
     let (shown, setting) = (name(user), excerpt(setting));
     let is = |limit: Limit| worst.setting == limit.setting();
-    let (level, title, mut cause) = if *refusals > 0 {
-        let refused = plural(*refusals, "request");
+    let (level, title, mut cause) = if *rejections > 0 {
+        let rejected = plural(*rejections, "request");
         let delaying = [Limit::AuditRate, Limit::AuditBacklog, Limit::RequestBacklog];
         let verb = if delaying.into_iter().any(is) { "delayed" } else { "rejected" };
         (
             Level::Warning,
             format!("The user {shown} has reached {setting}"),
             format!(
-                "Node {node} has {verb} {refused}. The last one would have raised the total to \
+                "Node {node} has {verb} {rejected}. The last one would have raised the total to \
                  {amount} {}, and {max} are allowed.",
                 excerpt(unit)
             ),
@@ -105,10 +106,10 @@ mod tests {
 
     #[test]
     fn user_gets_one_finding_that_names_all_its_limits() {
-        let node = |node, setting: &str, refusals| {
+        let node = |node, setting: &str, rejections| {
             let (user, setting, unit) = ("shop".into(), setting.into(), "groups".into());
             let limits =
-                vec![LimitStats { user, setting, unit, amount: 1_001, max: 1_000, refusals }];
+                vec![LimitStats { user, setting, unit, amount: 1_001, max: 1_000, rejections }];
             NodeStats { node, limits, ..NodeStats::default() }
         };
         let nodes = [node(1, "user.max.partitions", 0), node(2, "user.max.groups", 3)];

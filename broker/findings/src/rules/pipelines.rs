@@ -248,7 +248,7 @@ mod tests {
             records_per_s: 50.0,
             ..PipelineStats::default()
         };
-        let refusing = PipelineStats {
+        let rejecting = PipelineStats {
             rejects_per_s: 1.7,
             dead_letter_topic: Some("orders.invalid".to_owned()),
             reasons: vec![
@@ -301,7 +301,7 @@ mod tests {
             ["W Pipeline `fulfilment` reads topics that are not co-partitioned"]
         );
         assert!(found[0].steps[0].text.contains("partitioner=murmur2_random"));
-        let found = of(&refusing);
+        let found = of(&rejecting);
         assert_eq!(titles(&found), ["I Pipeline `fulfilment` rejects 102 records per minute"]);
         assert_eq!(
             found[0].cause,

@@ -490,7 +490,7 @@ async fn full_backlog_delays_its_user_until_the_client_that_does_not_read_is_clo
     assert!(began.elapsed() >= UNREAD_TIMEOUT);
     assert!(matches!(stalled.server.await.unwrap(), Ended::Closed(CloseCause::Limit(_))));
     assert!(!backlog.is_full());
-    assert_eq!(limits.refusal_count(Limit::RequestBacklog), 1);
+    assert_eq!(limits.rejection_count(Limit::RequestBacklog), 1);
 }
 
 #[tokio::test]

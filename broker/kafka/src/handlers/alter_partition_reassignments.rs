@@ -37,12 +37,12 @@ pub async fn handle(
         }
     };
     let mut wanted = Vec::new();
-    let mut refused = Vec::new();
+    let mut rejected = Vec::new();
     for topic in &request.topics {
         for partition in &topic.partitions {
             let has_other_number = !request.allow_replication_factor_change
                 && changes_number(image, &topic.name, partition);
-            refused.push(has_other_number);
+            rejected.push(has_other_number);
             if !has_other_number {
                 wanted.push(reassignment(&topic.name, partition));
             }
@@ -52,9 +52,9 @@ pub async fn handle(
     let moving = within(request.timeout_ms, cx.access.clone().reassign(wanted)).await;
     let mut results =
         moving.unwrap_or_else(|| vec![Err(ControlError::TimedOut); count]).into_iter();
-    let mut refused = refused.into_iter();
+    let mut rejected = rejected.into_iter();
     let mut answer = |partition: &ReassignablePartition| {
-        let (code, text) = if refused.next().unwrap_or_default() {
+        let (code, text) = if rejected.next().unwrap_or_default() {
             let text = "The replication factor is changed and the request does not allow it.";
             (ErrorCode::InvalidReplicationFactor, Some(text.to_owned()))
         } else {

@@ -65,16 +65,16 @@ fn by_user(request: &AlterUserScramCredentialsRequest) -> BTreeMap<&str, Changes
     let mut add = |name, mechanism: i8, change: Result<Option<ScramCredential>, _>| {
         let user = users.entry(name).or_insert_with(|| Ok(CredentialChanges::with_capacity(1)));
         let Ok(changes) = user else { return };
-        let refusal = match (ScramMechanism::from_code(mechanism), change) {
+        let rejection = match (ScramMechanism::from_code(mechanism), change) {
             (None, _) => (ErrorCode::UnsupportedSaslMechanism, "Unknown SCRAM mechanism"),
-            (_, Err(refusal)) => refusal,
+            (_, Err(rejection)) => rejection,
             (Some(mechanism), Ok(change)) if changes.iter().all(|(it, _)| *it != mechanism) => {
                 changes.push((mechanism, change));
                 return;
             }
             _ => (ErrorCode::DuplicateResource, TWICE),
         };
-        *user = Err(refusal);
+        *user = Err(rejection);
     };
     for deletion in &request.deletions {
         add(&*deletion.name, deletion.mechanism, Ok(None));

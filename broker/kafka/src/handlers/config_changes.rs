@@ -77,9 +77,9 @@ pub fn resource_target(cx: &RequestContext, kind: i8, name: &str) -> Result<Targ
             match name.parse::<i32>() {
                 Ok(id) if id == own.0 => ConfigTarget::Broker(Some(own)),
                 Ok(_) => {
-                    let refused =
+                    let rejected =
                         format!("Unexpected broker id, expected {own}, but received {name}");
-                    return Err(ControlError::Request(refused));
+                    return Err(ControlError::Request(rejected));
                 }
                 Err(_) => return Err(not_a_number(name)),
             }
@@ -154,18 +154,18 @@ type Checked = (Target, bool, Vec<(String, ConfigOperation)>);
 
 /// The checks that do not depend on the meaning of the keys.
 fn checked(one: RequestedChange, is_repeated: bool) -> Result<Checked, ControlError> {
-    let refuse = |text: &str| Err(ControlError::Request(text.to_owned()));
+    let reject = |text: &str| Err(ControlError::Request(text.to_owned()));
     if is_repeated {
-        return refuse("Each resource must appear at most once.");
+        return reject("Each resource must appear at most once.");
     }
     let mut keys = HashSet::new();
     if !one.operations.iter().all(|(name, _)| keys.insert(name)) {
-        return refuse("Error due to duplicate config keys");
+        return reject("Error due to duplicate config keys");
     }
     let without_value = one.operations.iter().filter(|(_, operation)| operation.is_none());
     let without_value: Vec<&str> = without_value.map(|(name, _)| name.as_str()).collect();
     if !without_value.is_empty() {
-        return refuse(&format!("Null value not supported for : {}", without_value.join(", ")));
+        return reject(&format!("Null value not supported for : {}", without_value.join(", ")));
     }
     let target = one.target?;
     let operations = one.operations.into_iter().map(|(name, operation)| {
@@ -205,14 +205,14 @@ fn set_levels(
     match name.parse::<i32>() {
         Ok(id) if id == own.0 => {}
         Ok(_) => {
-            let refused = format!("Unexpected node id. Expected {own}, but received {name}");
-            return Err(ControlError::Request(refused));
+            let rejected = format!("Unexpected node id. Expected {own}, but received {name}");
+            return Err(ControlError::Request(rejected));
         }
         Err(_) => return Err(not_a_number(name)),
     }
     let mut changes = Vec::new();
     for (logger, operation) in operations {
-        let refused = |operation: &str| {
+        let rejected = |operation: &str| {
             let text =
                 format!("{operation} operation is not allowed for the BROKER_LOGGER resource");
             Err(ControlError::Request(text))
@@ -220,8 +220,8 @@ fn set_levels(
         match operation {
             ConfigOperation::Set(level) => changes.push((logger.clone(), Some(level.clone()))),
             ConfigOperation::Delete => changes.push((logger.clone(), None)),
-            ConfigOperation::Append(_) => return refused("APPEND"),
-            ConfigOperation::Subtract(_) => return refused("SUBTRACT"),
+            ConfigOperation::Append(_) => return rejected("APPEND"),
+            ConfigOperation::Subtract(_) => return rejected("SUBTRACT"),
         }
     }
     loggers::alter(&changes, validate_only).map_err(|error| match error {

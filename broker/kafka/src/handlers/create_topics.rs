@@ -7,7 +7,7 @@
 //! the request gets one result, which comes after the others (`ControllerApis.createTopics`).
 //!
 //! Unlike in Kafka 4.3, two names in one request that are the same in metrics (`a.b`, `a_b`) are a collision,
-//! and the second one is refused, just as if the first one already existed.
+//! and the second one is rejected, just as if the first one already existed.
 
 use std::collections::HashSet;
 
@@ -45,7 +45,7 @@ pub async fn handle(
     let metadata = cx.metadata();
     let layers = |name: &str| {
         let topic = Resource::Topic(TopicKey::Name(name));
-        // The client has not asked for them, so this is no refusal for the log or the audit.
+        // The client has not asked for them, so this is no rejection for the log or the audit.
         if !metadata.may(Operation::DescribeConfigs, topic) {
             return Err(topic.denied());
         }
@@ -180,10 +180,10 @@ mod tests {
             if let Some(retention) = retention {
                 assert_eq!((retention.value.as_deref(), retention.config_source), (Some("5"), 1));
             }
-            let refused =
+            let rejected =
                 answer_topic(fresh(), Err(ControlError::Exists("t".into())), layers(), version);
-            assert_eq!(refused.error_code, 36);
-            let response = CreateTopicsResponse::default().with_topics(vec![answer, refused]);
+            assert_eq!(rejected.error_code, 36);
+            let response = CreateTopicsResponse::default().with_topics(vec![answer, rejected]);
             encode_response(1, ApiKey::CreateTopics, version, &response).unwrap();
         }
     }

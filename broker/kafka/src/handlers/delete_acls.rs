@@ -26,18 +26,18 @@ pub async fn handle(cx: &RequestContext, request: DeleteAclsRequest) -> DeleteAc
         Err(code) => Some(Err(ControlError::User(code, DISABLED.to_owned()))),
     };
     let deleted = deleted.unwrap_or(Err(ControlError::Log(ErrorCode::NotController)));
-    let refuse = |code: ErrorCode, message: &str| {
+    let reject = |code: ErrorCode, message: &str| {
         cx.count(code);
         DeleteAclsFilterResult::default()
             .with_error_code(code.code())
             .with_error_message(Some(text(message)))
     };
     let results = match deleted {
-        Err(error) => filters.iter().map(|_| refuse(error.code(), &error.to_string())).collect(),
+        Err(error) => filters.iter().map(|_| reject(error.code(), &error.to_string())).collect(),
         Ok(matching) => {
             let mut matching = matching.into_iter();
             let result = |filter: &Result<AclFilter, UnknownCode>| match filter {
-                Err(error) => refuse(ErrorCode::InvalidRequest, &error.to_string()),
+                Err(error) => reject(ErrorCode::InvalidRequest, &error.to_string()),
                 Ok(_) => DeleteAclsFilterResult::default()
                     .with_error_message(None)
                     .with_matching_acls(matching.next().iter().flatten().map(encode).collect()),

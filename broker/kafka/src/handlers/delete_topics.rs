@@ -52,7 +52,7 @@ pub async fn handle(cx: &RequestContext, request: DeleteTopicsRequest) -> Delete
                 }
                 answer(&topic, result.map(|(name, id)| (name.to_string(), id)), cx.api_version)
             }
-            Err(refused) => refused,
+            Err(rejected) => rejected,
         };
         if let Some(code) = ErrorCode::from_code(answer.error_code) {
             cx.count(code);
@@ -64,7 +64,7 @@ pub async fn handle(cx: &RequestContext, request: DeleteTopicsRequest) -> Delete
 
 /// The topics of a request. An error for a topic without name and id, or with both.
 fn asked(request: &DeleteTopicsRequest) -> Vec<Result<TopicRef, DeletableTopicResult>> {
-    let refuse = |answer: DeletableTopicResult, message| {
+    let reject = |answer: DeletableTopicResult, message| {
         Err(answer
             .with_error_code(ErrorCode::InvalidRequest.code())
             .with_error_message(Some(StrBytes::from_static_str(message))))
@@ -76,9 +76,9 @@ fn asked(request: &DeleteTopicsRequest) -> Vec<Result<TopicRef, DeletableTopicRe
             .with_topic_id(topic.topic_id);
         match (&topic.name, TopicId(topic.topic_id)) {
             (Some(name), TopicId::ZERO) => Ok(TopicRef::Name(name.to_string())),
-            (None, TopicId::ZERO) => refuse(answer, "Neither topic name nor id were specified."),
+            (None, TopicId::ZERO) => reject(answer, "Neither topic name nor id were specified."),
             (None, id) => Ok(TopicRef::Id(id)),
-            (Some(_), _) => refuse(answer, "You may not specify both topic name and topic id."),
+            (Some(_), _) => reject(answer, "You may not specify both topic name and topic id."),
         }
     });
     names.chain(topics).collect()
@@ -136,8 +136,8 @@ mod tests {
         let asked = asked(&request);
         assert_eq!(asked[0], Ok(TopicRef::Name("t".into())));
         assert_eq!(asked[1], Ok(TopicRef::Id(TopicId(id))));
-        for refused in &asked[2..] {
-            assert_eq!(refused.as_ref().unwrap_err().error_code, 42);
+        for rejected in &asked[2..] {
+            assert_eq!(rejected.as_ref().unwrap_err().error_code, 42);
         }
         let old = DeleteTopicsRequest::default()
             .with_topic_names(vec![StrBytes::from_static_str("t").into()]);

@@ -16,19 +16,19 @@ use crate::context::RequestContext;
 pub const API: Api = Api::new(ApiKey::DescribeAcls, 1..=3);
 
 pub async fn handle(cx: &RequestContext, request: DescribeAclsRequest) -> DescribeAclsResponse {
-    let refuse = |code: ErrorCode, message: &str| {
+    let reject = |code: ErrorCode, message: &str| {
         cx.count(code);
         DescribeAclsResponse::default()
             .with_error_code(code.code())
             .with_error_message(Some(text(message)))
     };
     if let Err(code) = check_enabled(cx) {
-        return refuse(code, "No Authorizer is configured on the broker");
+        return reject(code, "No Authorizer is configured on the broker");
     }
     let metadata = cx.metadata();
     let image = match metadata.image(Operation::Describe, Resource::Cluster) {
         Ok(image) => image,
-        Err(code) => return refuse(code, code.name()),
+        Err(code) => return reject(code, code.name()),
     };
     let filter = WireFilter {
         resource_type: request.resource_type_filter,
@@ -41,7 +41,7 @@ pub async fn handle(cx: &RequestContext, request: DescribeAclsRequest) -> Descri
     };
     let filter = match filter.read() {
         Ok(filter) => filter,
-        Err(error) => return refuse(ErrorCode::InvalidRequest, &error.to_string()),
+        Err(error) => return reject(ErrorCode::InvalidRequest, &error.to_string()),
     };
     let mut resources: BTreeMap<_, Vec<AclDescription>> = BTreeMap::new();
     for rule in image.acls.iter().filter(|rule| filter.matches(rule)) {

@@ -34,18 +34,18 @@ pub async fn handle(
     cx: &RequestContext,
     request: DescribeClusterRequest,
 ) -> DescribeClusterResponse {
-    let refuse = |code: ErrorCode, message| {
+    let reject = |code: ErrorCode, message| {
         cx.count(code);
         DescribeClusterResponse::default()
             .with_error_code(code.code())
             .with_error_message(Some(StrBytes::from_static_str(message)))
     };
-    if let Some((code, message)) = refusal(request.endpoint_type) {
-        return refuse(code, message);
+    if let Some((code, message)) = rejection(request.endpoint_type) {
+        return reject(code, message);
     }
     if let Some(call) = request.unknown_tagged_fields.get(&REGISTRY_TAG) {
         let Ok(answer) = schema_calls::answer(&cx.schemas(), call).await else {
-            return refuse(ErrorCode::InvalidRequest, "this broker does not know the call");
+            return reject(ErrorCode::InvalidRequest, "this broker does not know the call");
         };
         return DescribeClusterResponse::default()
             .with_unknown_tagged_field(REGISTRY_TAG, answer.into());
@@ -54,7 +54,7 @@ pub async fn handle(
         return match cx.verdict().await {
             Ok(verdict) => DescribeClusterResponse::default()
                 .with_unknown_tagged_field(VERDICT_TAG, verdict.into()),
-            Err(code) => refuse(code, code.name()),
+            Err(code) => reject(code, code.name()),
         };
     }
     let metadata = if request.include_fenced_brokers { cx.metadata() } else { cx.live_metadata() };
@@ -85,7 +85,7 @@ pub async fn handle(
     response
 }
 
-fn refusal(endpoint_type: i8) -> Option<(ErrorCode, &'static str)> {
+fn rejection(endpoint_type: i8) -> Option<(ErrorCode, &'static str)> {
     match endpoint_type {
         BROKERS => None,
         CONTROLLERS => Some((
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn controllers_are_not_described_here() {
-        let code = |kind| refusal(kind).map(|(code, _)| code);
+        let code = |kind| rejection(kind).map(|(code, _)| code);
         assert_eq!(code(BROKERS), None);
         assert_eq!(code(CONTROLLERS), Some(ErrorCode::MismatchedEndpointType));
         assert_eq!(code(3), Some(ErrorCode::UnsupportedEndpointType));

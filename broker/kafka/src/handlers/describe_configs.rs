@@ -139,7 +139,7 @@ fn entries(
     let node = config.flags.node_id;
     let layers = image.layers(node, &config.settings);
     let name = &*resource.resource_name;
-    let refuse = |text: &str| Err((ErrorCode::InvalidRequest, text.to_owned()));
+    let reject = |text: &str| Err((ErrorCode::InvalidRequest, text.to_owned()));
     let of_resource = |kind| {
         let own = image.resource_configs.get(&(kind, name.to_owned()));
         resource_entries(kind, own, &layers).into_iter().map(Described::Key).collect()
@@ -167,19 +167,19 @@ fn entries(
             entries.extend(broker_entries(&layers).into_iter().map(Described::Key));
             entries
         }
-        LOGGERS if name.is_empty() => return refuse("Broker id must not be empty"),
+        LOGGERS if name.is_empty() => return reject("Broker id must not be empty"),
         LOGGERS => {
             own_id(name, node, "Unexpected broker id, expected {} but received")?;
             let logger = |(name, level)| Described::Logger { name, level };
             loggers::describe().into_iter().map(logger).collect()
         }
         CLIENT_METRICS if name.is_empty() => {
-            return refuse("Client metrics subscription name must not be empty");
+            return reject("Client metrics subscription name must not be empty");
         }
-        GROUP if name.is_empty() => return refuse("Group name must not be empty"),
+        GROUP if name.is_empty() => return reject("Group name must not be empty"),
         CLIENT_METRICS => of_resource(ResourceKind::ClientMetrics),
         GROUP => of_resource(ResourceKind::Group),
-        _ => return refuse(UNKNOWN_KIND),
+        _ => return reject(UNKNOWN_KIND),
     };
     // Both null and an empty list mean all keys (`ConfigHelper.describeConfigs`).
     if let Some(names) = &resource.configuration_keys
@@ -384,8 +384,8 @@ mod tests {
             (3, "1", ErrorCode::InvalidRequest),
             (0, "", ErrorCode::InvalidRequest),
         ] {
-            let refused = entries(&image(), &config, &resource(kind, name)).unwrap_err();
-            assert_eq!(refused.0, expected, "{kind} {name}");
+            let rejected = entries(&image(), &config, &resource(kind, name)).unwrap_err();
+            assert_eq!(rejected.0, expected, "{kind} {name}");
         }
     }
 

@@ -56,7 +56,7 @@ fn answer_topic(
     budget: &mut ResponseBudget,
 ) -> Result<TopicResponse, CloseCause> {
     let name = asked.name.as_str();
-    let refusal = match (cx.metadata().topic(Operation::Read, name), TopicName::validate(name)) {
+    let rejection = match (cx.metadata().topic(Operation::Read, name), TopicName::validate(name)) {
         (Ok(_), _) => None,
         (Err(ErrorCode::UnknownTopicOrPartition), Err(error)) => {
             Some(ControlError::name(name, error))
@@ -69,11 +69,11 @@ fn answer_topic(
     let answer = |index: i32| {
         let answer =
             PartitionResponse::default().with_partition_index(index).with_error_message(None);
-        if let Some(refusal) = &refusal {
-            cx.count(refusal.code());
+        if let Some(rejection) = &rejection {
+            cx.count(rejection.code());
             return answer
-                .with_error_code(refusal.code().code())
-                .with_error_message(Some(StrBytes::from_string(refusal.to_string())));
+                .with_error_code(rejection.code().code())
+                .with_error_message(Some(StrBytes::from_string(rejection.to_string())));
         }
         match producers(cx, name, PartitionIndex(index)) {
             Ok(producers) => {

@@ -55,7 +55,7 @@ fn describe(
     replication: &Replication<'_>,
 ) -> DescribeTopicPartitionsResponse {
     let Some(names) = names(metadata, request) else {
-        return refused(&request.topics);
+        return rejected(&request.topics);
     };
     let mut remaining = request.response_partition_limit.min(most).max(1).unsigned_abs() as usize;
     let mut response = DescribeTopicPartitionsResponse::default().with_next_cursor(None);
@@ -107,14 +107,14 @@ fn names<'a>(
     Some(names)
 }
 
-fn refused(topics: &[TopicRequest]) -> DescribeTopicPartitionsResponse {
-    let refuse = |topic: &TopicRequest| {
+fn rejected(topics: &[TopicRequest]) -> DescribeTopicPartitionsResponse {
+    let reject = |topic: &TopicRequest| {
         DescribeTopicPartitionsResponseTopic::default()
             .with_error_code(ErrorCode::InvalidRequest.code())
             .with_name(Some(topic.name.clone()))
     };
     DescribeTopicPartitionsResponse::default()
-        .with_topics(topics.iter().map(refuse).collect())
+        .with_topics(topics.iter().map(reject).collect())
         .with_next_cursor(None)
 }
 

@@ -43,13 +43,13 @@ pub async fn handle(
                 *times.entry(&user.name).or_default() += 1;
             }
             let answer = |(name, times): (&str, usize)| match image.users.get(name) {
-                _ if times > 1 => refuse(
+                _ if times > 1 => reject(
                     name,
                     ErrorCode::DuplicateResource,
                     "Cannot describe SCRAM credentials for the same user twice in a single request",
                 ),
                 Some(user) => describe(name, user),
-                None => refuse(
+                None => reject(
                     name,
                     ErrorCode::ResourceNotFound,
                     "Attempt to describe a user credential that does not exist",
@@ -73,7 +73,7 @@ fn describe(name: &str, user: &User) -> DescribeUserScramCredentialsResult {
         .with_credential_infos(infos.collect())
 }
 
-fn refuse(name: &str, code: ErrorCode, message: &str) -> DescribeUserScramCredentialsResult {
+fn reject(name: &str, code: ErrorCode, message: &str) -> DescribeUserScramCredentialsResult {
     DescribeUserScramCredentialsResult::default()
         .with_user(text(name))
         .with_error_code(code.code())

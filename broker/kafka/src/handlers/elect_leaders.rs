@@ -23,7 +23,7 @@ use vltava_metadata::MetadataImage;
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::image::TopicImage;
 use vltava_metadata::recovery::{Plan, RecoveryCall};
-use vltava_metadata::security::refusals::shortened;
+use vltava_metadata::security::rejections::shortened;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_node::controller::unclean::PartitionKey;
 use vltava_protocol::ErrorCode;
@@ -60,7 +60,7 @@ type Partition = (Arc<TopicImage>, PartitionIndex);
 struct Election {
     kind: i8,
     /// The error, if the whole request fails.
-    refusal: Option<ElectionResult>,
+    rejection: Option<ElectionResult>,
     /// The partitions that an unclean election has recovered.
     recovered: BTreeSet<PartitionKey>,
 }
@@ -76,7 +76,7 @@ pub async fn handle(cx: &RequestContext, request: ElectLeadersRequest) -> ElectL
         return response.with_unknown_tagged_field(RECOVERY_TAG, body.into());
     }
     let kind = request.election_type;
-    let mut refusal = if let Err(code) = cx.cluster(Operation::Alter) {
+    let mut rejection = if let Err(code) = cx.cluster(Operation::Alter) {
         Some((code, None))
     } else if request.timeout_ms <= 0 {
         Some((ErrorCode::RequestTimedOut, None))
@@ -86,15 +86,15 @@ pub async fn handle(cx: &RequestContext, request: ElectLeadersRequest) -> ElectL
         None
     };
     let mut recovered = BTreeSet::new();
-    let is_valid = refusal.is_none();
+    let is_valid = rejection.is_none();
     if is_valid && kind == UNCLEAN {
         match elect_unclean(cx, &request).await {
             Ok(elected) => recovered = elected,
-            Err(error) => refusal = Some(error),
+            Err(error) => rejection = Some(error),
         }
     }
-    let election = Election { kind, refusal, recovered };
-    let top = election.refusal.as_ref().map_or(ErrorCode::None, |(code, _)| *code);
+    let election = Election { kind, rejection, recovered };
+    let top = election.rejection.as_ref().map_or(ErrorCode::None, |(code, _)| *code);
     cx.count(top);
     let mut results = Vec::new();
     match &request.topic_partitions {
@@ -261,8 +261,8 @@ async fn answer_topic(
     let topic = image.and_then(|image| image.topic(&asked.topic));
     let mut results = Vec::with_capacity(asked.partitions.len());
     for &index in &asked.partitions {
-        let verdict = match (&election.refusal, topic) {
-            (Some(refusal), _) => refusal.clone(),
+        let verdict = match (&election.rejection, topic) {
+            (Some(rejection), _) => rejection.clone(),
             (None, None)
                 if election.kind == UNCLEAN && *asked.topic == *METADATA_TOPIC && index == 0 =>
             {
@@ -313,8 +313,8 @@ async fn elect(
     }
     let kind = election.kind;
     let leader = cx.leadership(topic, PartitionIndex(index)).leader;
-    if let (Some(refusal), None) = (&election.refusal, leader) {
-        return refusal.clone();
+    if let (Some(rejection), None) = (&election.rejection, leader) {
+        return rejection.clone();
     }
     let preferred = partition.replicas.first().map(|&(_, node)| node);
     if kind == PREFERRED

@@ -109,7 +109,7 @@ pub(super) async fn fail(cx: RequestContext, request: FetchRequest, code: ErrorC
             | ErrorCode::InvalidFetchSessionEpoch
             | ErrorCode::FetchSessionTopicIdError
     ) {
-        return respond::refuse(&cx, code);
+        return respond::reject(&cx, code);
     }
     let turn = turn_of(&cx, &request).await;
     match Fetch::open(cx, &request, turn) {
@@ -197,7 +197,7 @@ impl Fetch {
         turn: Option<OwnedSemaphorePermit>,
     ) -> Result<Self, Reply> {
         if is_from_replica(request, cx.api_version) {
-            return Err(respond::refuse_partitions(
+            return Err(respond::reject_partitions(
                 &cx,
                 request,
                 ErrorCode::TopicAuthorizationFailed,
@@ -216,7 +216,7 @@ impl Fetch {
         let sessions = &cx.shared.fetch_sessions;
         let context = sessions
             .open(now, &cx.caller().principal, session, by_id, named, &forgotten)
-            .map_err(|code| respond::refuse(&cx, code))?;
+            .map_err(|code| respond::reject(&cx, code))?;
         let targets = context.partitions().iter().map(|fetch| find(&cx, &fetch.key)).collect();
         let size = |bytes: i32| usize::try_from(bytes).unwrap_or(0);
         let max_bytes = size(request.max_bytes.min(cx.config().fetch_max_bytes));

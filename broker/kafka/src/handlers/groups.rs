@@ -156,7 +156,7 @@ impl Outcomes {
     }
 
     /// The same error for all partitions; `topics` gives the number of partitions of each topic.
-    pub(super) fn refused(topics: impl Iterator<Item = usize>, code: ErrorCode) -> Self {
+    pub(super) fn rejected(topics: impl Iterator<Item = usize>, code: ErrorCode) -> Self {
         Self { topics: topics.map(|partitions| vec![Some(code); partitions]).collect() }
     }
 

@@ -87,7 +87,7 @@ fn respond(
 ) -> JoinGroupResponse {
     let joined = match response {
         GroupResponse::Join(joined) => joined,
-        other => JoinResponse::refused(member_id.clone(), failure(&other)),
+        other => JoinResponse::rejected(member_id.clone(), failure(&other)),
     };
     cx.count(joined.error);
     encode(joined, cx.api_version)
@@ -143,14 +143,14 @@ mod tests {
             member_id: "m".into(),
             members: vec![member],
         };
-        let refused = JoinResponse::refused("m".into(), ErrorCode::MemberIdRequired);
+        let rejected = JoinResponse::rejected("m".into(), ErrorCode::MemberIdRequired);
         for version in API.min..=API.max {
-            for answer in [&joined, &refused] {
+            for answer in [&joined, &rejected] {
                 let response = encode(answer.clone(), version);
                 encode_response(1, ApiKey::JoinGroup, version, &response).unwrap();
                 assert_eq!(response.skip_assignment, version >= 9 && answer.error.is_none());
             }
-            let name = encode(refused.clone(), version).protocol_name;
+            let name = encode(rejected.clone(), version).protocol_name;
             assert_eq!(name.is_none(), version >= 7, "{version}");
         }
     }

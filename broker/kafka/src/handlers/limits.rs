@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn too_long_names_and_too_many_partitions_are_refused() {
+    fn too_long_names_and_too_many_partitions_are_rejected() {
         for (name_bytes, topics, partitions, is_accepted) in [
             (TOPIC_NAME_BYTES_MAX + 1, 2, PARTITIONS_MAX / 2, true),
             (NAME_BYTES_MAX + 1, 1, 1, false),

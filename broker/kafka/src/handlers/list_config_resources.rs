@@ -31,12 +31,12 @@ pub async fn handle(
         (_, named) => named,
     };
     if !wanted.iter().all(|kind| ALL.contains(kind)) {
-        return refuse(cx, ErrorCode::UnsupportedVersion);
+        return reject(cx, ErrorCode::UnsupportedVersion);
     }
     let metadata = cx.metadata();
     let image = match metadata.image(Operation::DescribeConfigs, Resource::Cluster) {
         Ok(image) => image,
-        Err(code) => return refuse(cx, code),
+        Err(code) => return reject(cx, code),
     };
     let kinds = ALL.into_iter().filter(|kind| wanted.contains(kind));
     let resources = kinds.flat_map(|kind| {
@@ -50,7 +50,7 @@ pub async fn handle(
     ListConfigResourcesResponse::default().with_config_resources(resources.collect())
 }
 
-fn refuse(cx: &RequestContext, code: ErrorCode) -> ListConfigResourcesResponse {
+fn reject(cx: &RequestContext, code: ErrorCode) -> ListConfigResourcesResponse {
     cx.count(code);
     ListConfigResourcesResponse::default().with_error_code(code.code())
 }

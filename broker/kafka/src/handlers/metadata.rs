@@ -74,7 +74,7 @@ pub async fn handle(cx: &RequestContext, request: MetadataRequest) -> Reply {
     let mut missing = missing_topics(&cx.metadata(), &request, cx.api_version);
     // Clients cannot create the topics of pipelines, so these are reported as unknown.
     missing.retain(|name| !TopicKind::of(name).belongs_to_pipeline());
-    let mut refused = HashMap::new();
+    let mut rejected = HashMap::new();
     let may_create = request.allow_auto_topic_creation && cx.config().auto_create_topics_enable;
     if may_create && !missing.is_empty() {
         let results = auto_create(cx, missing.clone()).await;
@@ -86,10 +86,10 @@ pub async fn handle(cx: &RequestContext, request: MetadataRequest) -> Reply {
                 // The topic is reported as unknown, and the client asks again.
                 Err(error) if error.code() == ErrorCode::ThrottlingQuotaExceeded => {}
                 Err(ControlError::Denied(_)) => {
-                    refused.insert(name, ErrorCode::TopicAuthorizationFailed);
+                    rejected.insert(name, ErrorCode::TopicAuthorizationFailed);
                 }
                 Err(error @ ControlError::Limit(_)) => {
-                    refused.insert(name, error.code());
+                    rejected.insert(name, error.code());
                 }
                 Err(error) => failed.push((name, error)),
             }
@@ -102,7 +102,7 @@ pub async fn handle(cx: &RequestContext, request: MetadataRequest) -> Reply {
     await_first_leaders(cx, &request).await;
     let mut response = respond(cx, &request);
     for topic in &mut response.topics {
-        if let Some(code) = topic.name.as_ref().and_then(|name| refused.get(name.as_str())) {
+        if let Some(code) = topic.name.as_ref().and_then(|name| rejected.get(name.as_str())) {
             topic.error_code = code.code();
         }
         if let Some(code) = ErrorCode::from_code(topic.error_code)
@@ -142,7 +142,7 @@ async fn await_first_leaders(cx: &RequestContext, request: &MetadataRequest) {
 }
 
 /// Whether a current or former leader has announced itself for every partition of the requested topics.
-/// Between its election and then, it would refuse the client.
+/// Between its election and then, it would reject the client.
 fn had_leaders(cx: &RequestContext, request: &MetadataRequest) -> bool {
     let metadata = cx.metadata();
     let mut all = Vec::new();
@@ -166,7 +166,7 @@ fn had_leaders(cx: &RequestContext, request: &MetadataRequest) -> bool {
 
 /// The requested names that do not exist, without duplicates.
 fn missing_topics(metadata: &Metadata<'_>, request: &MetadataRequest, version: i16) -> Vec<String> {
-    if refusal(request, version).is_some() || is_by_id(request) {
+    if rejection(request, version).is_some() || is_by_id(request) {
         return Vec::new();
     }
     let names = request.topics.iter().flatten().filter_map(|topic| topic.name.as_ref());
@@ -175,10 +175,10 @@ fn missing_topics(metadata: &Metadata<'_>, request: &MetadataRequest, version: i
 }
 
 /// Rejects requests by topic id below version 12 (`KafkaApis.handleTopicMetadataRequest`).
-fn refusal(request: &MetadataRequest, version: i16) -> Option<ErrorCode> {
-    let refused = |topic: &MetadataRequestTopic| topic.name.is_none() || !topic.topic_id.is_nil();
-    let has_refused = version < 12 && request.topics.iter().flatten().any(refused);
-    has_refused.then_some(ErrorCode::InvalidRequest)
+fn rejection(request: &MetadataRequest, version: i16) -> Option<ErrorCode> {
+    let rejected = |topic: &MetadataRequestTopic| topic.name.is_none() || !topic.topic_id.is_nil();
+    let has_rejected = version < 12 && request.topics.iter().flatten().any(rejected);
+    has_rejected.then_some(ErrorCode::InvalidRequest)
 }
 
 /// Whether topics are requested by id; names are then ignored. The Java client sends empty names in this
@@ -200,7 +200,7 @@ fn describe(
         Ok(topic) => found(topic),
         Err(code) => absent(None, id, code, version),
     };
-    let topics = match (&request.topics, refusal(request, version)) {
+    let topics = match (&request.topics, rejection(request, version)) {
         (Some(topics), Some(code)) => once_each(topics)
             .map(|topic| absent(topic.name.clone(), TopicId::ZERO, code, version))
             .collect(),
@@ -507,6 +507,6 @@ mod tests {
         asked.push(by_id(9));
         let request = MetadataRequest::default().with_topics(Some(asked));
         assert!(missing_topics(&metadata(), &request, 13).is_empty(), "ids are asked for");
-        assert!(missing_topics(&metadata(), &request, 10).is_empty(), "a refused request");
+        assert!(missing_topics(&metadata(), &request, 10).is_empty(), "a rejected request");
     }
 }

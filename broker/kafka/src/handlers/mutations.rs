@@ -2,7 +2,7 @@
 //! (KIP-599).
 //!
 //! A topic is admitted unless the quota is in debt, however many partitions it has. Versions that do not know
-//! `THROTTLING_QUOTA_EXCEEDED` are never refused: they wait afterwards, and before the first change of a
+//! `THROTTLING_QUOTA_EXCEEDED` are never rejected: they wait afterwards, and before the first change of a
 //! connection. A topic that is not changed in the end costs nothing.
 
 use vltava_access::Metadata;
@@ -13,7 +13,7 @@ use vltava_metadata::security::{Operation, Resource, TopicKey};
 use vltava_protocol::ErrorCode;
 
 use crate::context::RequestContext;
-use crate::throttle::is_unrefusable_mutation;
+use crate::throttle::is_unrejectable_mutation;
 
 const KEY: QuotaKey = QuotaKey::ControllerMutationRate;
 
@@ -22,13 +22,13 @@ pub(super) struct Mutations<'a> {
     quota: Option<&'a ClientQuota>,
     is_strict: bool,
     may_wait: bool,
-    /// The partitions of each topic; `None` if it is refused.
+    /// The partitions of each topic; `None` if it is rejected.
     charged: Vec<Option<usize>>,
 }
 
 impl<'a> Mutations<'a> {
     /// Charges the topics, and returns those that are admitted. `partitions` is 0 for a topic that will be
-    /// refused for another reason, and must not reveal a topic that the caller may not see.
+    /// rejected for another reason, and must not reveal a topic that the caller may not see.
     pub(super) fn admit<T>(
         cx: &'a RequestContext,
         mut topics: Vec<T>,
@@ -36,7 +36,7 @@ impl<'a> Mutations<'a> {
     ) -> (Self, Vec<T>) {
         let quota = cx.throttle.quota().map(|quota| &**quota);
         let quota = quota.filter(|quota| quota.window(KEY).is_some());
-        let is_strict = !is_unrefusable_mutation(cx.api_key, cx.api_version);
+        let is_strict = !is_unrejectable_mutation(cx.api_key, cx.api_version);
         let mut charged = Vec::new();
         if let Some(quota) = quota {
             topics.retain(|topic| {
@@ -82,7 +82,7 @@ impl<'a> Mutations<'a> {
             if self.may_wait {
                 quota.throttle(KEY);
             } else {
-                quota.note_refusal(KEY);
+                quota.note_rejection(KEY);
             }
         }
         settled
@@ -90,7 +90,7 @@ impl<'a> Mutations<'a> {
 }
 
 /// The number of partitions of a topic, if it exists and the caller has this permission on it. Logs no
-/// refusal.
+/// rejection.
 pub(super) fn existing_partitions(
     metadata: &Metadata<'_>,
     operation: Operation,
@@ -111,7 +111,7 @@ pub(super) async fn auto_create(
     mutations.without_wait().settle(cx.auto_create_topics(names).await)
 }
 
-/// Whether the caller may create a topic of this name. Logs no refusal.
+/// Whether the caller may create a topic of this name. Logs no rejection.
 pub(super) fn may_create(metadata: &Metadata<'_>, name: &str) -> bool {
     let resources = [Resource::Cluster, Resource::Topic(name.into())];
     resources.into_iter().any(|resource| metadata.may(Operation::Create, resource))

@@ -57,7 +57,9 @@ pub async fn start(cx: RequestContext, request: AnyOffsetCommit) -> Stage {
     let group = access.group(Operation::Read, &request.group_id);
     let (outcomes, topics) = match &group {
         Ok(_) => sort(&cx, &request.topics, cx.api_version),
-        Err(code) => (Outcomes::refused(asked.iter().map(|it| it.partitions.len()), *code), vec![]),
+        Err(code) => {
+            (Outcomes::rejected(asked.iter().map(|it| it.partitions.len()), *code), vec![])
+        }
     };
     if topics.is_empty() {
         let codes = outcomes.merge(Vec::new());

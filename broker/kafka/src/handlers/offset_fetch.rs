@@ -127,7 +127,7 @@ async fn fetch(
     let response = response.and_then(|group| group.submit(GroupRequest::OffsetFetch(fetch)));
     let fetched = match await_response(response).await {
         GroupResponse::OffsetFetch(fetched) => fetched,
-        other => return Ok(refuse(cx, group, failure(&other))),
+        other => return Ok(reject(cx, group, failure(&other))),
     };
     cx.admit_listing().await;
     let mut topics = Vec::with_capacity(fetched.len());
@@ -161,7 +161,7 @@ async fn fetch(
 }
 
 /// An error for a group. It includes the partitions only in version 1, which has no error code for the group.
-fn refuse(
+fn reject(
     cx: &RequestContext,
     group: &OffsetFetchRequestGroup,
     code: ErrorCode,

@@ -70,24 +70,24 @@ struct Entry {
     index: i32,
     /// `None` if this node has no replica.
     partition: Option<Arc<Partition>>,
-    outcome: Result<Appended, Refusal>,
+    outcome: Result<Appended, ProduceRejection>,
 }
 
 /// The reason why nothing was appended, or why the commit is uncertain.
 #[derive(Debug, PartialEq, Eq)]
-struct Refusal {
+struct ProduceRejection {
     code: ErrorCode,
     message: Option<Cow<'static, str>>,
     record_errors: Vec<(i32, Option<Cow<'static, str>>)>,
 }
 
-impl From<ErrorCode> for Refusal {
+impl From<ErrorCode> for ProduceRejection {
     fn from(code: ErrorCode) -> Self {
         Self { code, message: None, record_errors: Vec::new() }
     }
 }
 
-impl From<Rejected> for Refusal {
+impl From<Rejected> for ProduceRejection {
     fn from(rejected: Rejected) -> Self {
         let Rejected { code, message, record_errors } = rejected;
         Self { code, message: Some(message), record_errors }
@@ -131,7 +131,7 @@ async fn append_all(cx: RequestContext, request: ProduceRequest) -> Stage {
             let index = data.index;
             let (partition, mut outcome) =
                 append_to_partition(&cx, &topic, data, (acks, &verification), deadline).await;
-            if let Err(Refusal { record_errors, .. }) = &mut outcome {
+            if let Err(ProduceRejection { record_errors, .. }) = &mut outcome {
                 // Without them, clients fail all records of the batch with the error of the partition.
                 if record_errors.len() > record_errors_left {
                     *record_errors = Vec::new();
@@ -146,7 +146,7 @@ async fn append_all(cx: RequestContext, request: ProduceRequest) -> Stage {
     let kept: usize = topics.iter().map(|(_, _, entries)| 1 + entries.len()).sum();
     let charged = cx.charge_entries(kept + RECORD_ERRORS_MAX - record_errors_left);
     match acks {
-        Ok(Acks::None) => match refusal_of(&cx, &topics) {
+        Ok(Acks::None) => match rejection_of(&cx, &topics) {
             Some(close) => Stage::Done(close),
             None => Stage::Ordered(Box::pin(async move {
                 await_commits(&mut topics, &cx.alarm, cx.begun, deadline).await;
@@ -165,17 +165,17 @@ async fn append_all(cx: RequestContext, request: ProduceRequest) -> Stage {
 
 /// Answers with an error for every partition, and appends nothing.
 pub(super) fn fail(cx: &RequestContext, request: ProduceRequest, code: ErrorCode) -> Reply {
-    let refused = |data: &PartitionProduceData| Entry {
+    let rejected = |data: &PartitionProduceData| Entry {
         index: data.index,
         partition: None,
         outcome: Err(code.into()),
     };
     let topics = request.topic_data.into_iter().map(|topic| {
-        (topic.name, topic.topic_id, topic.partition_data.iter().map(refused).collect())
+        (topic.name, topic.topic_id, topic.partition_data.iter().map(rejected).collect())
     });
     let topics: Topics = topics.collect();
     match Acks::try_from(request.acks) {
-        Ok(Acks::None) => refusal_of(cx, &topics).unwrap_or(Reply::Silent),
+        Ok(Acks::None) => rejection_of(cx, &topics).unwrap_or(Reply::Silent),
         _ => respond::reply(cx, topics),
     }
 }
@@ -183,12 +183,12 @@ pub(super) fn fail(cx: &RequestContext, request: ProduceRequest, code: ErrorCode
 type Topics = Vec<(vltava_protocol::messages::TopicName, uuid::Uuid, Vec<Entry>)>;
 
 /// With acks 0, closes the connection if any partition failed, since there is no response.
-fn refusal_of(cx: &RequestContext, topics: &Topics) -> Option<Reply> {
+fn rejection_of(cx: &RequestContext, topics: &Topics) -> Option<Reply> {
     for (name, _, entries) in topics {
         for entry in entries {
-            if let Err(refusal) = &entry.outcome {
-                cx.count(refusal.code);
-                let (index, code) = (entry.index, refusal.code.name());
+            if let Err(rejection) = &entry.outcome {
+                cx.count(rejection.code);
+                let (index, code) = (entry.index, rejection.code.name());
                 let cause = format!("{}-{index}: {code}", &**name);
                 return Some(Reply::Close(CloseCause::Unacknowledged(cause)));
             }
@@ -204,39 +204,42 @@ async fn append_to_partition(
     data: &PartitionProduceData,
     (acks, verification): (Result<Acks, ErrorCode>, &Verification),
     deadline: Instant,
-) -> (Option<Arc<Partition>>, Result<Appended, Refusal>) {
+) -> (Option<Arc<Partition>>, Result<Appended, ProduceRejection>) {
     let (index, key) = (PartitionIndex(data.index), topic_key(topic, cx.api_version));
     let topic = cx.topic(Operation::Write, key);
     if topic.is_ok() && cx.is_restoring() {
         let message = Some(READ_ONLY.into());
-        return (None, Err(Refusal { message, ..Refusal::from(ErrorCode::PolicyViolation) }));
+        return (
+            None,
+            Err(ProduceRejection { message, ..ProduceRejection::from(ErrorCode::PolicyViolation) }),
+        );
     }
     let found = topic.and_then(|topic| acks.and_then(|acks| Ok((topic.partition(index)?, acks))));
     match found {
         Ok((partition, acks)) => {
             let records = data.records.clone().unwrap_or_default();
             let outcome = append(cx, &partition, records, (acks, verification), deadline).await;
-            if let Err(refusal) = &outcome {
-                note_refusal(cx, key, data, refusal);
+            if let Err(rejection) = &outcome {
+                note_rejection(cx, key, data, rejection);
             }
             (Some(partition), outcome)
         }
         Err(code) => {
-            let refusal = Refusal::from(code);
-            note_refusal(cx, key, data, &refusal);
-            (None, Err(refusal))
+            let rejection = ProduceRejection::from(code);
+            note_rejection(cx, key, data, &rejection);
+            (None, Err(rejection))
         }
     }
 }
 
 /// Records a permanent rejection, for the console.
-fn note_refusal(
+fn note_rejection(
     cx: &RequestContext,
     topic: TopicKey<'_>,
     data: &PartitionProduceData,
-    refusal: &Refusal,
+    rejection: &ProduceRejection,
 ) {
-    let code = refusal.code;
+    let code = rejection.code;
     let is_permanent = matches!(
         code,
         ErrorCode::InvalidTimestamp
@@ -249,10 +252,10 @@ fn note_refusal(
         let header = data.records.as_ref().and_then(|records| BatchHeader::parse(records).ok());
         let now = cx.clock().now().0;
         let ahead_ms = header.map_or(0, |header| header.max_timestamp.0.saturating_sub(now));
-        let first = refusal.record_errors.first().and_then(|(_, message)| message.as_deref());
-        let reason = first.or(refusal.message.as_deref());
+        let first = rejection.record_errors.first().and_then(|(_, message)| message.as_deref());
+        let reason = first.or(rejection.message.as_deref());
         let reason = reason.filter(|_| code == ErrorCode::InvalidRecord);
-        cx.note_refusal(&cx.traffic, topic, (code, reason), ahead_ms);
+        cx.note_rejection(&cx.traffic, topic, (code, reason), ahead_ms);
     }
 }
 
@@ -270,7 +273,7 @@ async fn append(
     records: Bytes,
     (acks, verification): (Acks, &Verification),
     deadline: Instant,
-) -> Result<Appended, Refusal> {
+) -> Result<Appended, ProduceRejection> {
     if let Verification::Mirror(allowed) = verification {
         (*allowed)?;
         return append_mirrored(cx, partition, records, deadline).await;
@@ -283,14 +286,14 @@ async fn append(
     // Nothing is appended yet, so a client that times out can retry safely.
     let ready = cx.alarm.before(deadline, partition.wait_for_capacity(validated.batch.len())).await;
     ready.ok_or(ErrorCode::RequestTimedOut)?;
-    cx.charge_producer(partition, &validated.header).map_err(|exceeded| Refusal {
+    cx.charge_producer(partition, &validated.header).map_err(|exceeded| ProduceRejection {
         message: Some(exceeded.to_string().into()),
-        ..Refusal::from(ErrorCode::PolicyViolation)
+        ..ProduceRejection::from(ErrorCode::PolicyViolation)
     })?;
     let appended = partition.append(&admission, &validated, cx.clock().steady());
-    let appended = appended.map_err(|refused| {
-        debug!(partition = %partition.tp(), code = refused.code().name(), "append rejected");
-        Refusal::from(refused.code())
+    let appended = appended.map_err(|rejected| {
+        debug!(partition = %partition.tp(), code = rejected.code().name(), "append rejected");
+        ProduceRejection::from(rejected.code())
     })?;
     let by_producer =
         appended.log_append_time == Timestamp::NONE && validated.header.max_timestamp.0 >= 0;
@@ -314,7 +317,7 @@ async fn append_mirrored(
     partition: &Partition,
     records: Bytes,
     deadline: Instant,
-) -> Result<Appended, Refusal> {
+) -> Result<Appended, ProduceRejection> {
     let admission = partition.admit(Writer::Mirror)?;
     let ready = cx.alarm.before(deadline, partition.wait_for_capacity(records.len())).await;
     ready.ok_or(ErrorCode::RequestTimedOut)?;
@@ -323,7 +326,7 @@ async fn append_mirrored(
     let mut last = Err(ErrorCode::InvalidRecord.into());
     for batch in &batches {
         let appended = partition.append(&admission, batch, cx.clock().steady());
-        last = Ok(appended.map_err(|refused| Refusal::from(refused.code()))?);
+        last = Ok(appended.map_err(|rejected| ProduceRejection::from(rejected.code()))?);
     }
     last
 }

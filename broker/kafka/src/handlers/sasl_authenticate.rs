@@ -52,7 +52,7 @@ pub async fn handle(
         Err(LoginError::State) => {
             (ErrorCode::IllegalSaslState, "SaslAuthenticate must follow SaslHandshake")
         }
-        Err(LoginError::Refused | LoginError::Token(_)) => (failed, INVALID_TOKEN),
+        Err(LoginError::Rejected | LoginError::Token(_)) => (failed, INVALID_TOKEN),
         Err(LoginError::Bearer | LoginError::AnotherUser) => {
             (failed, "Authentication failed: Invalid OAUTHBEARER client first message")
         }
@@ -106,7 +106,7 @@ async fn authenticate(cx: &RequestContext, message: &[u8]) -> Result<Accepted, L
         }
         Ok(Step::Verify(bearer)) => verify(cx, &bearer).await.map(|user| (user, Vec::new())),
         // Neither is an attempt to log in.
-        Err(error @ (LoginError::State | LoginError::Refused)) => return Err(error),
+        Err(error @ (LoginError::State | LoginError::Rejected)) => return Err(error),
         Err(error) => Err(error),
     };
     let proved = proved.and_then(|(user, answer)| login.check_user(&user).map(|()| (user, answer)));
@@ -118,7 +118,7 @@ async fn authenticate(cx: &RequestContext, message: &[u8]) -> Result<Accepted, L
         }
         Err(error) => {
             cx.delay_failed_login().await;
-            login.refuse(error).map(|challenge| (challenge, None))
+            login.reject(error).map(|challenge| (challenge, None))
         }
     }
 }

@@ -17,11 +17,11 @@ use crate::context::RequestContext;
 pub const API: Api = Api::new(ApiKey::SaslHandshake, 0..=1);
 
 pub async fn handle(cx: &RequestContext, request: SaslHandshakeRequest) -> SaslHandshakeResponse {
-    let refuse = |code: ErrorCode| {
+    let reject = |code: ErrorCode| {
         cx.count(code);
         SaslHandshakeResponse::default().with_error_code(code.code())
     };
-    let Some(login) = &cx.login else { return refuse(ErrorCode::IllegalSaslState) };
+    let Some(login) = &cx.login else { return reject(ErrorCode::IllegalSaslState) };
     let (offered, now) = (login.mechanisms(), Instant::now());
     let mechanism = request.mechanism.as_str();
     let response = match login.agree(mechanism, cx.api_version == 0, now) {
@@ -31,7 +31,7 @@ pub async fn handle(cx: &RequestContext, request: SaslHandshakeRequest) -> SaslH
             }
             SaslHandshakeResponse::default()
         }
-        Err(HandshakeError::State) => return refuse(ErrorCode::IllegalSaslState),
+        Err(HandshakeError::State) => return reject(ErrorCode::IllegalSaslState),
         Err(HandshakeError::Mechanism) => {
             let reason = match mechanism {
                 "GSSAPI" => "Kerberos is not supported",
@@ -42,7 +42,7 @@ pub async fn handle(cx: &RequestContext, request: SaslHandshakeRequest) -> SaslH
             };
             let offered = offered.join(",");
             tracing::warn!(peer = %cx.peer, mechanism, reason, offered, "cannot use a client's SASL mechanism");
-            refuse(ErrorCode::UnsupportedSaslMechanism)
+            reject(ErrorCode::UnsupportedSaslMechanism)
         }
     };
     response.with_mechanisms(offered.into_iter().map(StrBytes::from_static_str).collect())

@@ -26,10 +26,10 @@ pub async fn handle(
 ) -> Reply {
     let (response, lock_ms) = acknowledge(cx, &request).await.unwrap_or_else(|code| {
         cx.count(code);
-        let refused = ShareAcknowledgeResponse::default()
+        let rejected = ShareAcknowledgeResponse::default()
             .with_error_code(code.code())
             .with_error_message(Some(text(code.name())));
-        (refused, 0)
+        (rejected, 0)
     });
     let frame = encode_share_acknowledge(cx.correlation_id, cx.api_version, &response, lock_ms);
     cx.reply_encoded(frame.map(ResponseFrame::into_frame_of))

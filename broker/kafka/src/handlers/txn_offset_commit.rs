@@ -41,7 +41,7 @@ pub async fn handle(
     let may = may.and_then(|()| cx.group(Operation::Read, &request.group_id).map(drop));
     let (outcomes, topics) = match may {
         Ok(()) => sort(cx, &asked, offset_commit_version(cx.api_version)),
-        Err(code) => (Outcomes::refused(count, code), Vec::new()),
+        Err(code) => (Outcomes::rejected(count, code), Vec::new()),
     };
     let codes = if topics.is_empty() {
         outcomes.merge(Vec::new())

@@ -6,8 +6,8 @@
 
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::decide::ControlError;
-use vltava_metadata::decide::version::Refusal;
-use vltava_metadata::security::refusals::shortened;
+use vltava_metadata::decide::version::VersionRejection;
+use vltava_metadata::security::rejections::shortened;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::version::FEATURE;
 use vltava_protocol::api::{Api, ApiKey};
@@ -36,7 +36,7 @@ pub async fn handle(cx: &RequestContext, request: UpdateFeaturesRequest) -> Upda
                 None if request.validate_only || request.timeout_ms <= 0 => {
                     Err(ControlError::TimedOut)
                 }
-                None => Err(Refusal::Unfinished(version).into()),
+                None => Err(VersionRejection::Unfinished(version).into()),
             }
         }
         unchanged => {
@@ -62,7 +62,7 @@ fn wanted_version(
     updates: &[FeatureUpdateKey],
     current: ClusterVersion,
     node: NodeId,
-) -> Result<Option<ClusterVersion>, Refusal> {
+) -> Result<Option<ClusterVersion>, VersionRejection> {
     let mut wanted = None;
     for update in updates {
         let (name, level) = (update.feature.as_str(), update.max_version_level);
@@ -83,7 +83,7 @@ fn wanted_version(
                 continue;
             }
         };
-        return Err(Refusal::Feature(format!(
+        return Err(VersionRejection::Feature(format!(
             "The update failed for all features since the following feature had an error: Invalid \
              update version {level} for feature {}. {reason}",
             shortened(name)

@@ -59,7 +59,7 @@ async fn connect(server: &Server) -> (TcpStream, bool) {
 }
 
 #[tokio::test]
-async fn per_address_limit_refuses_connections_until_one_closes() {
+async fn per_address_limit_rejects_connections_until_one_closes() {
     let overridden = Limits {
         connections_max: 100,
         connections_per_ip_max: 0,
@@ -71,7 +71,7 @@ async fn per_address_limit_refuses_connections_until_one_closes() {
         let (_second, served) = connect(&server).await;
         assert!(served);
         assert!(!connect(&server).await.1);
-        assert_eq!(metrics.refused.get(), 1);
+        assert_eq!(metrics.rejected.get(), 1);
         drop(first);
         // The accept task notices that the first connection has closed, because it handles both.
         while !connect(&server).await.1 {}
@@ -95,7 +95,7 @@ async fn total_limit_delays_connections_until_one_closes() {
     drop(first);
     assert!(third.as_mut().await.1);
     drop(third);
-    assert_eq!((metrics.accepted.get(), metrics.refused.get()), (3, 0));
+    assert_eq!((metrics.accepted.get(), metrics.rejected.get()), (3, 0));
     server.shutdown_within(TIMEOUT).await;
 }
 

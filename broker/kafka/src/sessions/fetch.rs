@@ -205,7 +205,7 @@ impl FetchSessions {
 
     /// Opens the context of a request: the partitions of its session, updated with those in the
     /// request (`FetchManager.newContext`). Returns the top-level error code of the response if
-    /// the request is refused.
+    /// the request is rejected.
     pub fn open(
         &self,
         now: Timestamp,
@@ -299,7 +299,7 @@ impl FetchSessions {
             let (limit, user, max) = (Limit::FetchSessions, owner.name().to_owned(), self.slots);
             let wanted = 1 + table.slots.values().filter(|slot| slot.owner == owner).count();
             drop(table);
-            self.limits.refuse(Exceeded { limit, user, wanted, max, is_lowered: false });
+            self.limits.reject(Exceeded { limit, user, wanted, max, is_lowered: false });
             return None;
         };
         let id = table.fresh_id();

@@ -10,7 +10,7 @@ use super::offset_reset::OffsetReset;
 use super::value::{ConfigType, ConfigValue, ConnectionsPerIp, words};
 use crate::ClusterVersion;
 
-/// Why a value or a set of values was refused, with Kafka's messages (`ConfigException`). The message is one
+/// Why a value or a set of values was rejected, with Kafka's messages (`ConfigException`). The message is one
 /// line and names the key.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ConfigError {
@@ -318,19 +318,19 @@ impl ConfigKey {
     /// Checks a value, and converts it to the form in which it is stored and shown.
     pub fn normalize(&self, value: &str) -> Result<String, ConfigError> {
         let text = value.trim();
-        let refuse = |value: &str, rule: String| ConfigError::Value {
+        let reject = |value: &str, rule: String| ConfigError::Value {
             name: self.name,
             value: shown(value),
             rule,
         };
-        let not_a_number = || refuse(text, format!("Not a number of type {}", self.kind.name()));
+        let not_a_number = || reject(text, format!("Not a number of type {}", self.kind.name()));
         let normal = match self.kind {
             ConfigType::Boolean => match text.to_ascii_lowercase().as_str() {
                 "true" => "true".to_owned(),
                 "false" => "false".to_owned(),
                 _ => {
                     let rule = "Expected value to be either true or false";
-                    return Err(refuse(text, rule.to_owned()));
+                    return Err(reject(text, rule.to_owned()));
                 }
             },
             ConfigType::Short => text.parse::<i16>().map_err(|_| not_a_number())?.to_string(),
@@ -350,7 +350,7 @@ impl ConfigKey {
         };
         match self.broken_rule(&normal) {
             None => Ok(normal),
-            Some((value, rule)) => Err(refuse(&value, rule)),
+            Some((value, rule)) => Err(reject(&value, rule)),
         }
     }
 
@@ -477,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_normalized_or_refused() {
+    fn values_are_normalized_or_rejected() {
         use ConfigType::{Boolean, Double, Int, List, Long, Short, String};
         let k = key("a.key", "1");
         check(k, Boolean, " TRUE ", Ok("true"));
@@ -522,7 +522,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_value_stays_on_one_line() {
+    fn a_rejected_value_stays_on_one_line() {
         let error = key("a.key", "1").typed(ConfigType::Int, "").normalize("1\n2").unwrap_err();
         assert!(!error.to_string().contains('\n'));
     }

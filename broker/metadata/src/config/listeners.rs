@@ -22,7 +22,7 @@ pub struct Listener {
 /// How a listener authenticates clients by their certificates.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClientAuth {
-    /// Whether a client without a certificate is refused.
+    /// Whether a client without a certificate is rejected.
     pub is_required: bool,
     /// `ssl.truststore.location`.
     pub truststore: String,
@@ -102,7 +102,7 @@ impl BrokerConfig {
 
     /// All listeners, at least one.
     pub fn listeners(&self) -> Result<Vec<Listener>, ConfigError> {
-        let refuse = |name, value: &str, rule: String| ConfigError::Value {
+        let reject = |name, value: &str, rule: String| ConfigError::Value {
             name,
             value: value.to_owned(),
             rule,
@@ -111,17 +111,17 @@ impl BrokerConfig {
         for pair in &self.listener_security_protocol_map {
             let protocol = pair.split_once(':').filter(|(name, _)| !name.is_empty());
             let (name, protocol) = protocol.ok_or_else(|| {
-                refuse("listener.security.protocol.map", pair, "expected NAME:PROTOCOL".to_owned())
+                reject("listener.security.protocol.map", pair, "expected NAME:PROTOCOL".to_owned())
             })?;
             protocols.insert(name, protocol);
         }
         let mut advertised = BTreeMap::new();
         for one in self.advertised_listeners.iter().flatten() {
             let (name, host, port) =
-                split(one).map_err(|rule| refuse("advertised.listeners", one, rule))?;
+                split(one).map_err(|rule| reject("advertised.listeners", one, rule))?;
             if host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()) {
                 let rule = "clients cannot connect to this address; name a host".to_owned();
-                return Err(refuse("advertised.listeners", one, rule));
+                return Err(reject("advertised.listeners", one, rule));
             }
             advertised.insert(name, (host.to_owned(), port));
         }
@@ -131,7 +131,7 @@ impl BrokerConfig {
         advertised.retain(|name, _| !is_for_controllers(name));
         let mut listeners: Vec<Listener> = Vec::new();
         for one in &self.listeners {
-            let (name, host, port) = split(one).map_err(|rule| refuse("listeners", one, rule))?;
+            let (name, host, port) = split(one).map_err(|rule| reject("listeners", one, rule))?;
             if is_for_controllers(name) {
                 continue;
             }
@@ -140,13 +140,13 @@ impl BrokerConfig {
                 Some((host, advertised)) if host.is_empty() && advertised == port => None,
                 Some((host, _)) if host.is_empty() => {
                     let rule = "another port than the listener's needs a host".to_owned();
-                    return Err(refuse("advertised.listeners", name, rule));
+                    return Err(reject("advertised.listeners", name, rule));
                 }
                 advertise => advertise,
             };
-            let refuse = |rule: String| refuse("listeners", one, rule);
+            let reject = |rule: String| reject("listeners", one, rule);
             if listeners.iter().any(|known| known.name == name) {
-                return Err(refuse("each listener needs a unique name".to_owned()));
+                return Err(reject("each listener needs a unique name".to_owned()));
             }
             let protocol = protocols.get(name).copied().unwrap_or_default();
             let (is_encrypted, needs_login) = match protocol {
@@ -156,12 +156,12 @@ impl BrokerConfig {
                 "SASL_SSL" => (true, true),
                 _ => {
                     let rule = "listener.security.protocol.map has no protocol for this name";
-                    return Err(refuse(rule.to_owned()));
+                    return Err(reject(rule.to_owned()));
                 }
             };
             let host = if host.is_empty() { "::" } else { host };
             listeners.push(Listener {
-                listen: address(&host_and_port(host, port)).map_err(refuse)?,
+                listen: address(&host_and_port(host, port)).map_err(reject)?,
                 advertise,
                 name: name.to_owned(),
                 is_encrypted,
@@ -175,7 +175,7 @@ impl BrokerConfig {
         }
         if let Some(name) = advertised.keys().next() {
             let rule = "listeners has no listener of this name".to_owned();
-            return Err(refuse("advertised.listeners", name, rule));
+            return Err(reject("advertised.listeners", name, rule));
         }
         // A misspelled name would leave a listener open.
         for (name, key) in self.settings.listener_keys() {
@@ -187,11 +187,11 @@ impl BrokerConfig {
             {
                 let protocol = if is_for_tls { "TLS" } else { "SASL" };
                 let rule = format!("listeners has no listener of this name that uses {protocol}");
-                return Err(refuse(key, &format!("listener.name.{name}"), rule));
+                return Err(reject(key, &format!("listener.name.{name}"), rule));
             }
         }
         if listeners.is_empty() {
-            return Err(refuse("listeners", "", "a broker needs a listener".to_owned()));
+            return Err(reject("listeners", "", "a broker needs a listener".to_owned()));
         }
         Ok(listeners)
     }

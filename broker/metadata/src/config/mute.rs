@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_mutes_are_refused() {
+    fn invalid_mutes_are_rejected() {
         for (text, error) in [
             ("GroupStuck", MuteError::Syntax),
             ("rule=A;rule=B", MuteError::Syntax),

@@ -13,7 +13,7 @@ use super::unsupported::missing_feature;
 /// The prefix of an environment variable that sets a key.
 pub const ENVIRONMENT_PREFIX: &str = "VLTAVA_";
 
-/// Why the settings of a source were refused. One line that names the source.
+/// Why the settings of a source were rejected. One line that names the source.
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
     /// One of its keys or values is wrong.
@@ -106,19 +106,19 @@ impl Settings {
     }
 
     fn set(&mut self, name: &str, value: &str, origin: &str) -> Result<(), SettingsError> {
-        let refuse = |error| SettingsError::Key { origin: origin.to_owned(), error };
+        let reject = |error| SettingsError::Key { origin: origin.to_owned(), error };
         if let Some(text) = missing_feature(name) {
             let reason = format!("{}: {text}", name.escape_debug());
             return Err(SettingsError::Syntax { origin: origin.to_owned(), reason });
         }
         let (listener, name) = split_listener(name);
         let key: &'static ConfigKey = broker_key(name).ok_or_else(|| {
-            refuse(ConfigError::Unknown { scope: "broker", name: name.escape_debug().to_string() })
+            reject(ConfigError::Unknown { scope: "broker", name: name.escape_debug().to_string() })
         })?;
         if let Some(reason) = key.flag {
-            return Err(refuse(ConfigError::NotSettable { name: key.name, reason }));
+            return Err(reject(ConfigError::NotSettable { name: key.name, reason }));
         }
-        let value = key.normalize(value).map_err(refuse)?;
+        let value = key.normalize(value).map_err(reject)?;
         match listener {
             Some(listener) => self.insert_for(listener, key.name, value),
             None => self.insert(key.name, value),
@@ -149,7 +149,7 @@ fn key_of_variable(variable: &str) -> Option<String> {
 
 /// The keys and values of a file.
 fn entries(file: SettingsFile<'_>) -> Result<Vec<(String, String)>, SettingsError> {
-    let refuse = |reason: &str| SettingsError::Syntax {
+    let reject = |reason: &str| SettingsError::Syntax {
         origin: file.path.to_owned(),
         reason: reason.trim().replace('\n', " "),
     };
@@ -157,12 +157,12 @@ fn entries(file: SettingsFile<'_>) -> Result<Vec<(String, String)>, SettingsErro
         .extension()
         .is_some_and(|extension| extension.eq_ignore_ascii_case("toml"));
     if !is_toml {
-        return properties::parse(file.text).map_err(|reason| refuse(&reason));
+        return properties::parse(file.text).map_err(|reason| reject(&reason));
     }
     let table: toml::Table =
-        file.text.parse().map_err(|error: toml::de::Error| refuse(&error.to_string()))?;
+        file.text.parse().map_err(|error: toml::de::Error| reject(&error.to_string()))?;
     let mut entries = Vec::new();
-    flatten(&mut entries, "", table).map_err(|reason| refuse(&reason))?;
+    flatten(&mut entries, "", table).map_err(|reason| reject(&reason))?;
     Ok(entries)
 }
 

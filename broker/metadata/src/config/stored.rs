@@ -39,7 +39,7 @@ impl<'a> Stored<'a> {
         versions.max().unwrap_or_default()
     }
 
-    /// Refuses keys and values that are newer than the `current` version of the cluster.
+    /// Rejects keys and values that are newer than the `current` version of the cluster.
     pub fn check_finalized(self, current: ClusterVersion) -> Result<(), ConfigError> {
         for (name, value, key) in self.entries() {
             let since = key.map_or(ClusterVersion::FIRST, |key| value_since(key, value));

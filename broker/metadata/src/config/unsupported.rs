@@ -1,8 +1,8 @@
 //! Kafka's broker keys that are unknown here and need a restart in Kafka.
 //!
 //! Kafka stores any key that is set for a broker at run time, even an unknown one, and so does this broker.
-//! But Kafka refuses known keys that need a restart (`DynamicBrokerConfig.nonDynamicConfigs`). The same
-//! keys are refused here, so that their setting does not seem to work. The list is that of Kafka 4.3.
+//! But Kafka rejects known keys that need a restart (`DynamicBrokerConfig.nonDynamicConfigs`). The same
+//! keys are rejected here, so that their setting does not seem to work. The list is that of Kafka 4.3.
 
 /// The keys, sorted.
 pub static READ_ONLY_KEYS: &[&str] = &[
@@ -147,7 +147,7 @@ pub static READ_ONLY_KEYS: &[&str] = &[
     "transaction.two.phase.commit.enable",
 ];
 
-/// Whether Kafka would refuse to change this key of a broker at run time.
+/// Whether Kafka would reject a change to this key of a broker at run time.
 pub fn is_read_only(name: &str) -> bool {
     READ_ONLY_KEYS.binary_search(&name).is_ok()
 }

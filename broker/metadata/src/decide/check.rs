@@ -263,8 +263,8 @@ mod tests {
             (members(&[(1, 2)], &[1]), "already in use"),
             (MetadataRecord::ProducerIds { next: i64::MAX }, "too large"),
         ] {
-            let refused = check(&image(), std::slice::from_ref(&record)).unwrap_err().to_string();
-            assert!(refused.contains(expected), "{record:?}: {refused}");
+            let rejected = check(&image(), std::slice::from_ref(&record)).unwrap_err().to_string();
+            assert!(rejected.contains(expected), "{record:?}: {rejected}");
         }
         let moved = replicas(&[(1000, 1), (1001, 2)], &[1001]);
         check(&image(), &[moved, topic(2, &[(1002, 1), (1003, 2)])]).unwrap();

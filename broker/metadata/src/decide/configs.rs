@@ -151,7 +151,7 @@ pub(super) fn alter(
             check_resource_name(*kind, name)?;
             let config = kind.normalize(&wanted, config).map_err(|error| match kind {
                 ResourceKind::Group => ControlError::Config(error),
-                ResourceKind::ClientMetrics => client_metrics_refusal(error),
+                ResourceKind::ClientMetrics => client_metrics_rejection(error),
             })?;
             MetadataRecord::ResourceConfig { kind: *kind, name: name.clone(), config }
         }
@@ -272,8 +272,8 @@ fn check_topic(
     config: &BrokerConfig,
 ) -> Result<Overrides, ControlError> {
     if name.is_empty() {
-        let refused = "Default topic resources are not allowed.";
-        return Err(ControlError::Request(refused.to_owned()));
+        let rejected = "Default topic resources are not allowed.";
+        return Err(ControlError::Request(rejected.to_owned()));
     }
     TopicName::validate(name).map_err(|error| ControlError::name(name, error))?;
     let layers = image.layers(config.flags.node_id, &config.settings);
@@ -322,16 +322,16 @@ fn check_resource_name(kind: ResourceKind, name: &str) -> Result<(), ControlErro
     if !name.is_empty() {
         return Ok(());
     }
-    let refused = match kind {
+    let rejected = match kind {
         ResourceKind::Group => "Default group resources are not allowed.",
         ResourceKind::ClientMetrics => "Subscription name can't be empty",
     };
-    Err(ControlError::Request(refused.to_owned()))
+    Err(ControlError::Request(rejected.to_owned()))
 }
 
 /// As in Kafka, an unknown key and a number out of range are `INVALID_REQUEST` for client metrics. Only a
 /// value that cannot be parsed is `INVALID_CONFIG`.
-fn client_metrics_refusal(error: ConfigError) -> ControlError {
+fn client_metrics_rejection(error: ConfigError) -> ControlError {
     match &error {
         ConfigError::Unknown { name, .. } => {
             ControlError::Request(format!("Unknown client metrics configuration: {name}"))

@@ -221,13 +221,13 @@ pub enum ControlError {
     User(ErrorCode, String),
     /// A statement cannot be created, changed or dropped.
     #[error("{0}")]
-    Statement(super::statements::Refusal),
+    Statement(super::statements::StatementRejection),
     /// A worker cannot be created, replaced or deleted.
     #[error("{0}")]
-    Worker(super::workers::Refusal),
+    Worker(super::workers::WorkerRejection),
     /// The cluster version cannot be changed, or a node does not support it.
     #[error("{0}")]
-    Version(#[from] super::version::Refusal),
+    Version(#[from] super::version::VersionRejection),
     /// The change would exceed a limit of its user, or of the cluster.
     #[error("{0}")]
     Limit(#[from] Exceeded),
@@ -332,7 +332,7 @@ impl ControlError {
             Self::RegistryPartitions => ErrorCode::InvalidPartitions,
             Self::DeletionDisabled => ErrorCode::TopicDeletionDisabled,
             Self::NoProducerIds | Self::Follow(_) => ErrorCode::UnknownServerError,
-            Self::Version(refusal) => refusal.code(),
+            Self::Version(rejection) => rejection.code(),
             Self::IdTaken(..) => ErrorCode::DuplicateBrokerRegistration,
             Self::IdKept(..) | Self::DiskNeeded { .. } | Self::PartnersUnverified { .. } => {
                 ErrorCode::BrokerNotAvailable

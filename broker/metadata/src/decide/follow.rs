@@ -58,7 +58,7 @@ pub fn towards(
     nodes
 }
 
-/// Refuses a change of a topic's configuration that makes it follow a missing topic, or itself.
+/// Rejects a change of a topic's configuration that makes it follow a missing topic, or itself.
 pub(super) fn check_setting(
     image: &MetadataImage,
     topic: &str,

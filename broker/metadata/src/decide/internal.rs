@@ -37,7 +37,7 @@ fn fixed_config(topic: &str) -> &'static [(&'static str, &'static str)] {
     }
 }
 
-/// Adds the fixed settings to a topic's own, so that no default of a broker applies in their place. Refuses
+/// Adds the fixed settings to a topic's own, so that no default of a broker applies in their place. Rejects
 /// other values for them.
 pub(super) fn with_fixed_config(
     topic: &str,
@@ -52,7 +52,7 @@ pub(super) fn with_fixed_config(
     Ok(config)
 }
 
-/// Refuses to reset a fixed setting.
+/// Rejects a reset of a fixed setting.
 pub(super) fn check_reset(topic: &str, key: &str) -> Result<(), ControlError> {
     match fixed_config(topic).iter().find(|(name, _)| *name == key) {
         Some((name, fixed)) => Err(ControlError::ConfigOperation(rule(topic, name, fixed))),
@@ -64,7 +64,7 @@ fn rule(topic: &str, name: &str, fixed: &str) -> String {
     format!("The internal topic {topic} always has {name}={fixed}")
 }
 
-/// Refuses more partitions, except those that a pipeline adds for the new partitions of its source.
+/// Rejects more partitions, except those that a pipeline adds for the new partitions of its source.
 pub(super) fn check_growth(wanted: &MorePartitions) -> Result<(), ControlError> {
     match TopicKind::of(&wanted.topic) {
         TopicKind::Data => Ok(()),

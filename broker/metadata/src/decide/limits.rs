@@ -26,7 +26,7 @@ pub struct Limited<'a> {
     pub limits: &'a UserLimits,
 }
 
-/// Refuses the decisions that would exceed a limit. No two of them may change the same topic or group.
+/// Rejects the decisions that would exceed a limit. No two of them may change the same topic or group.
 ///
 /// The result has the same decisions in the same order, followed by the records of new owners, whose result
 /// is `None`.
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_and_usage_equal_a_model_also_after_snapshots() {
+    fn rejections_and_usage_equal_a_model_also_after_snapshots() {
         let maxima = MAXIMA.iter().fold(Maxima::unlimited(), |all, it| all.with(it.0, it.1));
         let limits = UserLimits::new(maxima);
         for seed in 0..20 {
@@ -225,9 +225,9 @@ mod tests {
                 let record = change(&mut rng, &mut next, user, number);
                 let by = user.map(|user| Limited { user, limits: &limits });
                 let decisions = apply(&image, by, vec![Ok((Some(record), ()))]);
-                let is_refused = matches!(decisions[..], [Err(ControlError::Limit(_))]);
+                let is_rejected = matches!(decisions[..], [Err(ControlError::Limit(_))]);
                 let expected = user.is_some() && grows_beyond_a_limit(&model, &next);
-                assert_eq!(is_refused, expected, "seed {seed}, step {step}");
+                assert_eq!(is_rejected, expected, "seed {seed}, step {step}");
                 for (record, _) in decisions.into_iter().flatten() {
                     image.apply(image.applied, record.unwrap()).unwrap();
                     model.clone_from(&next);
@@ -244,7 +244,7 @@ mod tests {
                 }
             }
         }
-        assert!(MAXIMA.iter().all(|(limit, _)| limits.refusal_count(*limit) > 10));
+        assert!(MAXIMA.iter().all(|(limit, _)| limits.rejection_count(*limit) > 10));
     }
 
     #[test]

@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_change_is_refused() {
+    fn invalid_change_is_rejected() {
         let (user, ip) = (&[("user", "ada")][..], &[("ip", "10.0.0.1")][..]);
         let long = "a".repeat(NAME_BYTES_MAX + 1);
         for (entity, key, value, expected) in [
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn repeated_entity_is_refused_and_others_are_changed() {
+    fn repeated_entity_is_rejected_and_others_are_changed() {
         let of = |name| change(&[("user", name)], &[("request_percentage", Some(1.0))]);
         let decided = alter(&MetadataImage::default(), &[of("a"), of("b"), of("a")]);
         assert_eq!(decided.iter().map(Result::is_ok).collect::<Vec<_>>(), [false, true, false]);

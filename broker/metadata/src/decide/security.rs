@@ -93,9 +93,9 @@ pub fn delete_acls(image: &MetadataImage, filters: &[AclFilter]) -> Decision<Vec
     let filters_max = COMPARISONS_MAX / image.acls.len().max(1);
     if filters.len() > filters_max {
         let rules = image.acls.len();
-        let refused =
+        let rejected =
             format!("with {rules} ACLs, a request can have at most {filters_max} filters");
-        return Err(ControlError::Request(refused));
+        return Err(ControlError::Request(rejected));
     }
     let mut matching = vec![Vec::new(); filters.len()];
     for rule in image.acls.iter() {
@@ -250,8 +250,8 @@ mod tests {
         assert_eq!(again[0].as_ref().unwrap_err().code(), ErrorCode::ResourceNotFound);
         let last: CredentialChanges = [(ScramMechanism::Sha512, None)].into();
         let last = [("ada".to_owned(), last)];
-        let refused = alter_users(&image, &last, &["ada".to_owned()].into());
-        assert_eq!(refused[0].as_ref().unwrap_err().code(), ErrorCode::PolicyViolation);
+        let rejected = alter_users(&image, &last, &["ada".to_owned()].into());
+        assert_eq!(rejected[0].as_ref().unwrap_err().code(), ErrorCode::PolicyViolation);
         let another: CredentialChanges =
             [(ScramMechanism::Sha256, credential(ScramMechanism::Sha256))].into();
         let another = [("ada".to_owned(), another)];

@@ -31,7 +31,7 @@ pub const NAME_BYTES_MAX: usize = 64;
 
 /// Why a statement is not created, changed or dropped.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Refusal {
+pub enum StatementRejection {
     #[error("this is not a valid name of a pipeline")]
     Name,
     #[error("pipeline {0} already exists")]
@@ -107,7 +107,7 @@ pub fn define(image: &MetadataImage, new: &NewStatement) -> Decision<Fence> {
         || copied > COPIED_BYTES_MAX
         || sizes.iter().sum::<usize>() + new.text.len() + copied > TEXTS_BYTES_MAX
     {
-        return Err(Refusal::Limit.into());
+        return Err(StatementRejection::Limit.into());
     }
     check_topics(&new.uses)?;
     let others = others.filter(|(_, other)| other.phase != Phase::Dropping);
@@ -177,67 +177,75 @@ fn store(name: String, statement: Statement) -> (Option<MetadataRecord>, Fence) 
 }
 
 /// Checks a name that a user has chosen.
-pub fn check_name(name: &str) -> Result<(), Refusal> {
+pub fn check_name(name: &str) -> Result<(), StatementRejection> {
     let is_valid = (1..=NAME_BYTES_MAX).contains(&name.len())
         && name.bytes().all(|it| it.is_ascii_alphanumeric() || b"_-".contains(&it))
         // Also not together with the infix of its own rebuild.
         && !format!("{name}-").contains(REBUILD_INFIX);
-    if is_valid { Ok(()) } else { Err(Refusal::Name) }
+    if is_valid { Ok(()) } else { Err(StatementRejection::Name) }
 }
 
 /// A new statement must not inherit state, which may have records that its owner may not read.
-fn check_free(image: &MetadataImage, name: &str) -> Result<(), Refusal> {
+fn check_free(image: &MetadataImage, name: &str) -> Result<(), StatementRejection> {
     match image.statements.get(name).map(|known| known.phase) {
-        Some(Phase::Dropping) => Err(Refusal::Dropping(name.to_owned())),
-        Some(_) => Err(Refusal::Exists(name.to_owned())),
+        Some(Phase::Dropping) => Err(StatementRejection::Dropping(name.to_owned())),
+        Some(_) => Err(StatementRejection::Exists(name.to_owned())),
         None if image.topics().any(|topic| namespace_of(&topic.name) == Some(name)) => {
-            Err(Refusal::Leftovers(name.to_owned()))
+            Err(StatementRejection::Leftovers(name.to_owned()))
         }
         None => Ok(()),
     }
 }
 
 /// The statement, if it is still in this state.
-pub fn fenced<'i>(image: &'i MetadataImage, fence: &Fence) -> Result<&'i Statement, Refusal> {
+pub fn fenced<'i>(
+    image: &'i MetadataImage,
+    fence: &Fence,
+) -> Result<&'i Statement, StatementRejection> {
     let statement = fence.statement(&image.statements);
-    statement.map(|it| &**it).ok_or_else(|| Refusal::Changed(fence.name.clone()))
+    statement.map(|it| &**it).ok_or_else(|| StatementRejection::Changed(fence.name.clone()))
 }
 
-fn replaceable<'i>(image: &'i MetadataImage, fence: &Fence) -> Result<&'i Statement, Refusal> {
+fn replaceable<'i>(
+    image: &'i MetadataImage,
+    fence: &Fence,
+) -> Result<&'i Statement, StatementRejection> {
     let (statement, name) = (fenced(image, fence)?, fence.name.clone());
     match (statement.phase, rebuild_of(&image.statements, &name)) {
-        (Phase::Dropping, _) => Err(Refusal::Dropping(name)),
-        (Phase::Switching, _) => Err(Refusal::Switching(name)),
-        (Phase::Running, Some((rebuild, _))) => Err(Refusal::Rebuilding(name, rebuild.clone())),
+        (Phase::Dropping, _) => Err(StatementRejection::Dropping(name)),
+        (Phase::Switching, _) => Err(StatementRejection::Switching(name)),
+        (Phase::Running, Some((rebuild, _))) => {
+            Err(StatementRejection::Rebuilding(name, rebuild.clone()))
+        }
         (Phase::Running, None) => Ok(statement),
     }
 }
 
-fn check_own_table(image: &MetadataImage, new: &NewStatement) -> Result<(), Refusal> {
+fn check_own_table(image: &MetadataImage, new: &NewStatement) -> Result<(), StatementRejection> {
     let Some(table) = &new.uses.table else { return Ok(()) };
     let mut others = image.statements.iter().filter(|(name, _)| base_name(name) != new.name);
     if others.any(|(_, other)| other.phase != Phase::Dropping && other.uses.writes_to(table)) {
-        return Err(Refusal::SharedTable(table.clone()));
+        return Err(StatementRejection::SharedTable(table.clone()));
     }
     Ok(())
 }
 
 /// Tasks may write to internal topics, and a rule for all topics covers their names. So no statement may name
 /// one.
-fn check_topics(uses: &Uses) -> Result<(), Refusal> {
+fn check_topics(uses: &Uses) -> Result<(), StatementRejection> {
     let mut topics = uses.reads.keys().chain(&uses.writes);
     let named = topics.find(|topic| TopicKind::of(topic).is_internal());
     // The names of all internal topics start like this.
     let prefix = uses.prefix.as_ref().filter(|it| it.starts_with("__") || "__".starts_with(&**it));
-    named.or(prefix).map_or(Ok(()), |topic| Err(Refusal::Internal(topic.clone())))
+    named.or(prefix).map_or(Ok(()), |topic| Err(StatementRejection::Internal(topic.clone())))
 }
 
 /// Follows the outputs of a statement through the others, each of which is visited once.
-fn check_cycles<'u>(new: &'u Uses, mut unvisited: Vec<&'u Uses>) -> Result<(), Refusal> {
+fn check_cycles<'u>(new: &'u Uses, mut unvisited: Vec<&'u Uses>) -> Result<(), StatementRejection> {
     let mut reached = vec![new];
     while let Some(writer) = reached.pop() {
         if let Some(input) = new.reads.keys().find(|input| writer.writes_to(input)) {
-            return Err(Refusal::Cycle(input.clone()));
+            return Err(StatementRejection::Cycle(input.clone()));
         }
         let reads_it = |other: &mut &Uses| other.reads.keys().any(|input| writer.writes_to(input));
         reached.extend(unvisited.extract_if(.., reads_it));
@@ -247,14 +255,15 @@ fn check_cycles<'u>(new: &'u Uses, mut unvisited: Vec<&'u Uses>) -> Result<(), R
 
 /// Stops a statement for good, and with it its rebuild. The result is the state whose end completes the drop.
 pub fn begin_drop(image: &MetadataImage, name: &str) -> Decision<Fence> {
-    let statement = image.statements.get(name).ok_or_else(|| Refusal::Missing(name.to_owned()))?;
+    let statement =
+        image.statements.get(name).ok_or_else(|| StatementRejection::Missing(name.to_owned()))?;
     if statement.phase == Phase::Dropping {
         return Ok((None, statement.fence(name)));
     }
     let base = base_name(name);
     // The state of the old statement may be gone already.
     if base != name && image.statements.get(base).is_some_and(|it| it.phase == Phase::Switching) {
-        return Err(Refusal::Switching(base.to_owned()).into());
+        return Err(StatementRejection::Switching(base.to_owned()).into());
     }
     let (revision, phase) = (image.applied, Phase::Dropping);
     Ok(store(name.to_owned(), Statement { revision, phase, ..Statement::clone(statement) }))
@@ -264,7 +273,7 @@ pub fn begin_drop(image: &MetadataImage, name: &str) -> Decision<Fence> {
 pub fn delete_state(image: &MetadataImage, fence: &Fence) -> Vec<Decision<()>> {
     let statement = match fenced(image, fence) {
         Ok(statement) if statement.phase != Phase::Running => statement,
-        _ => return vec![Err(Refusal::Changed(fence.name.clone()).into())],
+        _ => return vec![Err(StatementRejection::Changed(fence.name.clone()).into())],
     };
     let others = image.statements.iter().filter(|(name, _)| **name != fence.name);
     let used: BTreeSet<_> = others.map(|(_, other)| other.namespace.as_str()).collect();
@@ -279,7 +288,7 @@ pub fn delete_state(image: &MetadataImage, fence: &Fence) -> Vec<Decision<()>> {
 /// Completes a drop, after the offsets were deleted. The record goes last, so a crash leaves the rest to do.
 pub fn finish_drop(image: &MetadataImage, fence: &Fence) -> Vec<Decision<()>> {
     if !fenced(image, fence).is_ok_and(|statement| statement.phase == Phase::Dropping) {
-        return vec![Err(Refusal::Changed(fence.name.clone()).into())];
+        return vec![Err(StatementRejection::Changed(fence.name.clone()).into())];
     }
     let (mut decisions, name) = (delete_state(image, fence), fence.name.clone());
     let kind = ResourceKind::Group;
@@ -297,7 +306,7 @@ pub fn begin_switch(image: &MetadataImage, rebuild: &Fence) -> Decision<Fence> {
     let name = base_name(&rebuild.name);
     let is_running = fenced(image, rebuild)?.phase == Phase::Running;
     let old = image.statements.get(name).filter(|old| is_running && old.phase == Phase::Running);
-    let old = old.ok_or_else(|| Refusal::Changed(name.to_owned()))?;
+    let old = old.ok_or_else(|| StatementRejection::Changed(name.to_owned()))?;
     let (revision, phase) = (image.applied, Phase::Switching);
     Ok(store(name.to_owned(), Statement { revision, phase, ..Statement::clone(old) }))
 }
@@ -306,16 +315,16 @@ pub fn begin_switch(image: &MetadataImage, rebuild: &Fence) -> Decision<Fence> {
 pub fn finish_switch(image: &MetadataImage, fence: &Fence) -> Decision<Fence> {
     let is_switching = fenced(image, fence)?.phase == Phase::Switching;
     let rebuild = rebuild_of(&image.statements, &fence.name).filter(|_| is_switching);
-    let (_, rebuild) = rebuild.ok_or_else(|| Refusal::Changed(fence.name.clone()))?;
+    let (_, rebuild) = rebuild.ok_or_else(|| StatementRejection::Changed(fence.name.clone()))?;
     Ok(store(
         fence.name.clone(),
         Statement { revision: image.applied, ..Statement::clone(rebuild) },
     ))
 }
 
-impl From<Refusal> for ControlError {
-    fn from(refusal: Refusal) -> Self {
-        Self::Statement(refusal)
+impl From<StatementRejection> for ControlError {
+    fn from(rejection: StatementRejection) -> Self {
+        Self::Statement(rejection)
     }
 }
 

@@ -173,8 +173,8 @@ fn topics_of_one_request_are_decided_independently() {
 #[test]
 fn many_topics_of_one_request_share_the_limit() {
     let request = [counts("a", 6000, 1), counts("b", 6000, 1)];
-    let refused = Err(ErrorCode::PolicyViolation);
-    assert_eq!(create(&mut image(1), &request, &[]), [refused.clone(), refused]);
+    let rejected = Err(ErrorCode::PolicyViolation);
+    assert_eq!(create(&mut image(1), &request, &[]), [rejected.clone(), rejected]);
     assert!(create(&mut image(1), &request[..1], &[])[0].is_ok());
 }
 
@@ -394,8 +394,8 @@ fn a_node_registers_once_and_when_it_moves() {
     }
     let mut leaving = image.clone();
     Arc::make_mut(&mut leaving.controllers).members[0].leaves = true;
-    let refused = register(&leaving, other, &[], NodeId(1), &info(2));
-    assert_eq!(refused, Err(ControlError::NoNode(NodeId(1))));
+    let rejected = register(&leaving, other, &[], NodeId(1), &info(2));
+    assert_eq!(rejected, Err(ControlError::NoNode(NodeId(1))));
     assert_eq!(image.cluster_id, "cluster");
     for (directory_id, expected) in [("a", "l"), ("another", "")] {
         let (_, members) = admit(&image, NodeId(1), directory_id, "h:1", true).unwrap();
@@ -428,8 +428,8 @@ fn internal_topics_get_partitions_only_from_their_pipeline() {
     for (name, is_of_pipeline) in INTERNAL.into_iter().zip([false, false, true, true]) {
         let mut image = image(1);
         create(&mut image, &[counts(name, 2, 1), counts("t", 3, 1)], &[]);
-        let refused = [Err(ErrorCode::InvalidTopicException)];
-        assert_eq!(grow(&mut image, &[more(name, 3, None)]), refused, "{name}");
+        let rejected = [Err(ErrorCode::InvalidTopicException)];
+        assert_eq!(grow(&mut image, &[more(name, 3, None)]), rejected, "{name}");
         let by_pipeline = MorePartitions { is_by_pipeline: true, ..more(name, 3, None) };
         assert_eq!(grow(&mut image, &[by_pipeline])[0].is_ok(), is_of_pipeline, "{name}");
     }

@@ -19,7 +19,7 @@ use crate::{ClusterVersion, MetadataImage};
 
 /// Why the cluster version does not change, or a node cannot join.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Refusal {
+pub enum VersionRejection {
     /// The request is for another feature, or for a level that does not exist.
     #[error("{0}")]
     Feature(String),
@@ -50,7 +50,7 @@ pub enum Refusal {
     OldNode { node: NodeId, newest: ClusterVersion, current: ClusterVersion },
 }
 
-impl Refusal {
+impl VersionRejection {
     /// The Kafka error code.
     pub fn code(&self) -> ErrorCode {
         match self {
@@ -65,9 +65,9 @@ impl Refusal {
 }
 
 /// Whether `wanted` is above the version of the cluster. Fails if it is below.
-pub fn is_raise(image: &MetadataImage, wanted: ClusterVersion) -> Result<bool, Refusal> {
+pub fn is_raise(image: &MetadataImage, wanted: ClusterVersion) -> Result<bool, VersionRejection> {
     if wanted < image.version {
-        return Err(Refusal::Lower { current: image.version, wanted });
+        return Err(VersionRejection::Lower { current: image.version, wanted });
     }
     Ok(wanted > image.version)
 }
@@ -87,19 +87,19 @@ pub fn finalize(
     };
     if let Some(new) = image.controllers.members.iter().find(|member| !is_prepared(member)) {
         let reason = format!("node {} has joined meanwhile", new.node);
-        return Err(Refusal::Interrupted(version, reason).into());
+        return Err(VersionRejection::Interrupted(version, reason).into());
     }
     Ok((Some(MetadataRecord::Version { version }), ()))
 }
 
-/// Refuses to admit a node whose `newest` version is below that of the cluster.
+/// Rejects a node whose `newest` version is below that of the cluster.
 pub fn check_joining(
     image: &MetadataImage,
     node: NodeId,
     newest: ClusterVersion,
-) -> Result<(), Refusal> {
+) -> Result<(), VersionRejection> {
     if newest < image.version {
-        return Err(Refusal::OldNode { node, newest, current: image.version });
+        return Err(VersionRejection::OldNode { node, newest, current: image.version });
     }
     Ok(())
 }

@@ -17,7 +17,7 @@ const TIMEOUTS_MS: RangeInclusive<u32> = 100..=900_000;
 
 /// Why a worker is not created, replaced or deleted.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Refusal {
+pub enum WorkerRejection {
     #[error("the name of a worker has 1 to {NAME_BYTES_MAX} letters, digits, `_` and `-`")]
     Name,
     #[error("worker {0} already exists")]
@@ -39,36 +39,36 @@ pub enum Refusal {
     Limit,
 }
 
-impl From<Refusal> for ControlError {
-    fn from(refusal: Refusal) -> Self {
-        Self::Worker(refusal)
+impl From<WorkerRejection> for ControlError {
+    fn from(rejection: WorkerRejection) -> Self {
+        Self::Worker(rejection)
     }
 }
 
 /// Checks all that does not depend on the cluster, and returns the URL.
-pub fn check(name: &str, worker: &Worker) -> Result<WorkerUrl, Refusal> {
+pub fn check(name: &str, worker: &Worker) -> Result<WorkerUrl, WorkerRejection> {
     check_name(name)?;
     let is_user = |user: &String| {
         let name = user.strip_prefix("User:").unwrap_or_default();
         (1..=USER_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control)
     };
     if worker.users.len() > USERS_MAX || !worker.users.iter().all(is_user) {
-        return Err(Refusal::Users);
+        return Err(WorkerRejection::Users);
     }
     if !CONCURRENCIES.contains(&worker.concurrency) {
-        return Err(Refusal::Concurrency);
+        return Err(WorkerRejection::Concurrency);
     }
     if !TIMEOUTS_MS.contains(&worker.timeout_ms) {
-        return Err(Refusal::Timeout);
+        return Err(WorkerRejection::Timeout);
     }
-    worker.url.parse().map_err(Refusal::Url)
+    worker.url.parse().map_err(WorkerRejection::Url)
 }
 
 /// The name is also that of a file in `workers.secrets.dir`, so it must not be a path.
-fn check_name(name: &str) -> Result<(), Refusal> {
+fn check_name(name: &str) -> Result<(), WorkerRejection> {
     let is_valid = (1..=NAME_BYTES_MAX).contains(&name.len())
         && name.bytes().all(|it| it.is_ascii_alphanumeric() || b"_-".contains(&it));
-    is_valid.then_some(()).ok_or(Refusal::Name)
+    is_valid.then_some(()).ok_or(WorkerRejection::Name)
 }
 
 /// Creates a worker, or replaces one if that is allowed. The result is whether one was replaced.
@@ -81,10 +81,10 @@ pub fn create(
     check(name, worker)?;
     let exists = image.workers.contains_key(name);
     if exists && !may_replace {
-        return Err(Refusal::Exists(name.to_owned()).into());
+        return Err(WorkerRejection::Exists(name.to_owned()).into());
     }
     if !exists && image.workers.len() >= WORKERS_MAX {
-        return Err(Refusal::Limit.into());
+        return Err(WorkerRejection::Limit.into());
     }
     let record = MetadataRecord::Worker { name: name.to_owned(), state: Some(worker.clone()) };
     Ok((Some(record), exists))
@@ -94,7 +94,7 @@ pub fn create(
 pub fn delete(image: &MetadataImage, name: &str) -> Decision<()> {
     check_name(name)?;
     if !image.workers.contains_key(name) {
-        return Err(Refusal::Missing(name.to_owned()).into());
+        return Err(WorkerRejection::Missing(name.to_owned()).into());
     }
     Ok((Some(MetadataRecord::Worker { name: name.to_owned(), state: None }), ()))
 }
@@ -115,29 +115,35 @@ mod tests {
         let (old, new) = (Worker::at("https://old"), Worker::at("https://new"));
         let created = create(&image, "score", &old, true);
         assert!(!apply(&mut image, created));
-        assert_eq!(create(&image, "score", &new, false), Err(Refusal::Exists(name()).into()));
+        assert_eq!(
+            create(&image, "score", &new, false),
+            Err(WorkerRejection::Exists(name()).into())
+        );
         let replaced = create(&image, "score", &new, true);
         assert!(apply(&mut image, replaced));
         assert_eq!(*image.workers["score"], new);
         let deleted = delete(&image, "score");
         apply(&mut image, deleted);
-        assert_eq!(delete(&image, "score"), Err(Refusal::Missing(name()).into()));
+        assert_eq!(delete(&image, "score"), Err(WorkerRejection::Missing(name()).into()));
     }
 
     #[test]
-    fn invalid_worker_is_refused() {
+    fn invalid_worker_is_rejected() {
         let valid = || Worker::at("https://a");
         for name in ["", "../cluster.secret", "a/b", "a.b", "ä", &"a".repeat(65)] {
-            assert_eq!(check(name, &valid()), Err(Refusal::Name), "{name}");
+            assert_eq!(check(name, &valid()), Err(WorkerRejection::Name), "{name}");
         }
-        for (worker, refusal) in [
-            (Worker { users: ["ada".to_owned()].into(), ..valid() }, Refusal::Users),
-            (Worker { users: ["User:".to_owned()].into(), ..valid() }, Refusal::Users),
-            (Worker { concurrency: 0, ..valid() }, Refusal::Concurrency),
-            (Worker { timeout_ms: 0, ..valid() }, Refusal::Timeout),
-            (Worker::at("https://a:0"), Refusal::Url("invalid port")),
+        for (worker, rejection) in [
+            (Worker { users: ["ada".to_owned()].into(), ..valid() }, WorkerRejection::Users),
+            (Worker { users: ["User:".to_owned()].into(), ..valid() }, WorkerRejection::Users),
+            (Worker { concurrency: 0, ..valid() }, WorkerRejection::Concurrency),
+            (Worker { timeout_ms: 0, ..valid() }, WorkerRejection::Timeout),
+            (Worker::at("https://a:0"), WorkerRejection::Url("invalid port")),
         ] {
-            assert_eq!(create(&MetadataImage::default(), "a", &worker, true), Err(refusal.into()));
+            assert_eq!(
+                create(&MetadataImage::default(), "a", &worker, true),
+                Err(rejection.into())
+            );
         }
     }
 
@@ -148,7 +154,7 @@ mod tests {
             let created = create(&image, &number.to_string(), &worker, false);
             apply(&mut image, created);
         }
-        assert_eq!(create(&image, "more", &worker, true), Err(Refusal::Limit.into()));
+        assert_eq!(create(&image, "more", &worker, true), Err(WorkerRejection::Limit.into()));
         assert!(create(&image, "7", &worker, true).is_ok());
     }
 }

@@ -35,7 +35,7 @@ impl PartitionImage {
 impl MetadataImage {
     /// This name, the name that its topic follows, and so on up to the root of the group.
     pub fn placement_chain<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
-        // The controller refuses cycles, but a skipped record can leave one.
+        // The controller rejects cycles, but a skipped record can leave one.
         let chain = std::iter::successors(Some(name), |name| self.topic(name)?.follows());
         chain.take(self.topic_count() + 1)
     }

@@ -181,7 +181,7 @@ fn suspects_are_in_snapshots_until_their_topic_is_deleted() {
 }
 
 #[test]
-fn a_log_that_contradicts_itself_is_refused() {
+fn a_log_that_contradicts_itself_is_rejected() {
     let mut image = MetadataImage::default();
     apply(&mut image, topic("a", 1, &[1000])).unwrap();
     apply(&mut image, MetadataRecord::Cluster { id: "x".into() }).unwrap();

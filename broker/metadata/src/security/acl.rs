@@ -125,7 +125,7 @@ pub struct AclBinding {
     pub permission: Permission,
 }
 
-/// Why a rule is refused: it would never match.
+/// Why a rule is rejected: it would never match.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AclError {
     #[error("invalid principal {0:?}: write User:NAME, or User:* for all users")]
@@ -141,7 +141,7 @@ pub enum AclError {
 }
 
 impl AclBinding {
-    /// Refuses a rule that can never match, and normalizes its host for comparisons
+    /// Rejects a rule that can never match, and normalizes its host for comparisons
     /// with clients' addresses.
     pub fn checked(mut self) -> Result<Self, AclError> {
         if self.principal.strip_prefix(USER).is_none_or(str::is_empty) {

@@ -18,7 +18,7 @@ pub const ITERATIONS_MAX: u32 = 16_384;
 pub const ITERATIONS: u32 = 8_192;
 /// The length of a random salt.
 pub const SALT_BYTES: usize = 24;
-/// The maximum length of a PLAIN password. Longer ones are refused without a check.
+/// The maximum length of a PLAIN password. Longer ones are rejected without a check.
 pub const PASSWORD_BYTES_MAX: usize = 1_024;
 /// The maximum length of a user's name. Kafka has no limit.
 pub const NAME_BYTES_MAX: usize = 249;
@@ -98,7 +98,7 @@ pub enum NameError {
     Reserved,
 }
 
-/// Checks the name of a user. Refuses names that could be mistaken for others.
+/// Checks the name of a user. Rejects names that could be mistaken for others.
 pub fn check_name(name: &str) -> Result<(), NameError> {
     if name.is_empty() {
         Err(NameError::Empty)
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_mislead_are_refused() {
+    fn names_that_mislead_are_rejected() {
         for (name, is_good) in [
             ("ada", true),
             ("Ada Lovelace", true),

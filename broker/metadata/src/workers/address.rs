@@ -113,9 +113,9 @@ mod tests {
         for text in ["10.0.0.0/8", "10.1.2.3/32", "::1/128", "fd12:3456::/32"] {
             assert!(internal_range(text).is_ok(), "{text}");
         }
-        let refused = "0.0.0.0/0 ::/0 10.0.0.0/7 10.0.0.0/33 10.0.0.1 8.8.8.0/24 169.254.0.0/16 \
+        let rejected = "0.0.0.0/0 ::/0 10.0.0.0/7 10.0.0.0/33 10.0.0.1 8.8.8.0/24 169.254.0.0/16 \
                        ::ffff:10.0.0.0/104 ::ffff:10.0.0.0/8 fe80::/10 a/8";
-        for text in refused.split(' ') {
+        for text in rejected.split(' ') {
             assert!(internal_range(text).is_err(), "{text}");
         }
     }

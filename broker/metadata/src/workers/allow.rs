@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn url_must_match_scheme_host_port_and_path() {
-        for (entry, allowed, refused) in [
+        for (entry, allowed, rejected) in [
             (
                 "https://a.example",
                 "https://a.example https://A.example:443/x?y",
@@ -179,7 +179,7 @@ mod tests {
             for url in allowed.split(' ') {
                 assert!(permit(entry, url, false).is_ok(), "{entry}: {url}");
             }
-            for url in refused.split(' ') {
+            for url in rejected.split(' ') {
                 assert!(permit(entry, url, true).is_err(), "{entry}: {url}");
             }
         }
@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn name_resolves_only_to_public_and_listed_addresses() {
-        for (entries, url, allowed, refused) in [
+        for (entries, url, allowed, rejected) in [
             ("https://a", "https://a", "8.8.8.8", "127.0.0.1 ::1 10.0.0.1 0.0.0.0 169.254.169.254"),
             (
                 "https://a,10.1.0.0/16",
@@ -202,7 +202,7 @@ mod tests {
             let permit = permit(entries, url, false).unwrap();
             let check = |address: &str| permit.check(address.parse().unwrap());
             assert!(allowed.split(' ').all(|it| check(it).is_ok()), "{entries}");
-            assert!(refused.split(' ').all(|it| check(it).is_err()), "{entries}");
+            assert!(rejected.split(' ').all(|it| check(it).is_err()), "{entries}");
         }
     }
 
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_would_allow_too_much_are_refused() {
+    fn entries_that_would_allow_too_much_are_rejected() {
         let entries = "* https://* https://*a.example https://a.*.example https://*.1.2.3.4 https://a/* \
                        https://a?b https://a@b http://169.254.169.254 http://0.0.0.0:* a.example";
         for entry in entries.split(' ') {

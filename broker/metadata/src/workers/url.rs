@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn ambiguous_urls_are_refused() {
+    fn ambiguous_urls_are_rejected() {
         for (expected, texts) in [
             ("starts with", &["", "a.example", "ftp://a", "HTTP://a", " http://a", "http:/a"][..]),
             (

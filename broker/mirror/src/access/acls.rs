@@ -2,7 +2,7 @@
 //!
 //! **Invariant:** no change of the mirror lets the copied rules allow what the source's rules do not. So a
 //! pass adds denies, removes allows, adds allows and removes denies, in this order, and ends at the first
-//! request that fails. If the target refuses a deny, it gets none of the allows which that deny may restrict.
+//! request that fails. If the target rejects a deny, it gets none of the allows which that deny may restrict.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv6Addr;
@@ -25,7 +25,7 @@ const CHANGES_PER_REQUEST: usize = 100;
 /// The rules of a cluster: each in the form in which rules are compared, and as that cluster spells it.
 type Rules = BTreeMap<Acl, Acl>;
 /// Rules that are not copied, with the reasons.
-type Refused = BTreeMap<Acl, String>;
+type RejectedRules = BTreeMap<Acl, String>;
 
 /// Returns how many rules of the source the target has.
 pub(super) async fn copy(
@@ -44,13 +44,13 @@ pub(super) async fn copy(
     let copies_ranges = source.keys().filter_map(decode_acl).any(|rule| rule.has_range())
         && pass.source.knows_address_ranges().await.map_err(unreadable(from))?
         && pass.target.knows_address_ranges().await.map_err(unreadable(to))?;
-    let (wanted, mut refused) = select(pass, &source, topics, copies_ranges);
+    let (wanted, mut rejected) = select(pass, &source, topics, copies_ranges);
     let missing = wanted.iter().copied().filter(|rule| !target.contains_key(rule));
     let (allows, denies): (Vec<&Acl>, Vec<&Acl>) = missing.partition(|rule| is_allow(rule));
     ledger.save(pass, allows.iter().chain(&denies).map(|rule| hash(rule)).collect()).await?;
-    create(pass, &denies, &mut refused).await?;
+    create(pass, &denies, &mut rejected).await?;
 
-    let lacking: Vec<Acl> = refused.keys().filter(|rule| !is_allow(rule)).cloned().collect();
+    let lacking: Vec<Acl> = rejected.keys().filter(|rule| !is_allow(rule)).cloned().collect();
     let restriction =
         |rule: &Acl| lacking.iter().find(|deny| is_allow(rule) && may_restrict(deny, rule));
     let (own, foreign): (Vec<&Acl>, Vec<&Acl>) =
@@ -64,12 +64,12 @@ pub(super) async fn copy(
     let mut safe = Vec::new();
     for rule in allows {
         if let Some(deny) = restriction(rule) {
-            refused.insert(rule.clone(), format!("it may allow too much without {}", shown(deny)));
+            rejected.insert(rule.clone(), format!("it may allow too much without {}", shown(deny)));
         } else {
             safe.push(rule);
         }
     }
-    create(pass, &safe, &mut refused).await?;
+    create(pass, &safe, &mut rejected).await?;
     let (doubtful, foreign): (Vec<&Acl>, Vec<&Acl>) =
         foreign.into_iter().partition(|rule| ledger.is_doubtful(hash(rule)));
     // An allow that may be obsolete still needs its denies.
@@ -79,10 +79,10 @@ pub(super) async fn copy(
     report_doubts(pass, &doubtful.into_iter().map(shown).collect::<Vec<_>>());
 
     // The denies come first: they are the cause of other lines.
-    let mut refused: Vec<_> = refused.into_iter().collect();
-    refused.sort_by_key(|(rule, _)| is_allow(rule));
+    let mut rejected: Vec<_> = rejected.into_iter().collect();
+    rejected.sort_by_key(|(rule, _)| is_allow(rule));
     let line = |(rule, reason): &(Acl, String)| format!("{} is not copied: {reason}", shown(rule));
-    pass.status.problems.extend(first_lines(refused.iter().map(line).collect(), "ACL"));
+    pass.status.problems.extend(first_lines(rejected.iter().map(line).collect(), "ACL"));
     let foreign = foreign.into_iter().filter(|rule| !source.contains_key(rule));
     let foreign: Vec<_> = foreign.map(shown).collect();
     if !foreign.is_empty() {
@@ -100,20 +100,20 @@ fn select<'a>(
     source: &'a Rules,
     topics: &Selection,
     copies_ranges: bool,
-) -> (BTreeSet<&'a Acl>, Refused) {
-    let (mut wanted, mut refused) = (BTreeSet::new(), Refused::new());
+) -> (BTreeSet<&'a Acl>, RejectedRules) {
+    let (mut wanted, mut rejected) = (BTreeSet::new(), RejectedRules::new());
     let (mut unselected, mut ineffective) = (Vec::new(), Vec::new());
     for rule in source.keys() {
         match decode_acl(rule).map(AclBinding::checked) {
             _ if is_allow(rule) && !is_selected(rule, topics) => unselected.push(shown(rule)),
             Some(Ok(checked)) if checked.has_range() && !copies_ranges => {
                 let reason = "Kafka ignores address ranges before metadata version 4.4";
-                refused.insert(rule.clone(), reason.to_owned());
+                rejected.insert(rule.clone(), reason.to_owned());
             }
             Some(Ok(_)) => _ = wanted.insert(rule),
             Some(Err(AclError::Operation(..))) => ineffective.push(shown(rule)),
-            Some(Err(error)) => _ = refused.insert(rule.clone(), error.to_string()),
-            None => _ = refused.insert(rule.clone(), "it has an unknown code".to_owned()),
+            Some(Err(error)) => _ = rejected.insert(rule.clone(), error.to_string()),
+            None => _ = rejected.insert(rule.clone(), "it has an unknown code".to_owned()),
         }
     }
     for (rules, why) in [
@@ -124,7 +124,7 @@ fn select<'a>(
             format!("left out {} {why}: {}", plural(rules.len(), "ACL"), plain_list(&rules));
         pass.status.warnings.extend((!rules.is_empty()).then_some(warning));
     }
-    (wanted, refused)
+    (wanted, rejected)
 }
 
 /// A topic that is not copied may be another one in the target. Internal topics and secrets always are.
@@ -152,8 +152,12 @@ fn may_restrict(deny: &Acl, allow: &Acl) -> bool {
         && operations.is_none_or(|(deny, allow)| deny == Operation::All || allow.implies(deny))
 }
 
-/// Adds the rules that the target refuses to `refused`.
-async fn create(pass: &mut Pass<'_>, rules: &[&Acl], refused: &mut Refused) -> Result<(), Failure> {
+/// Adds the rules that the target rejects to `rejected`.
+async fn create(
+    pass: &mut Pass<'_>,
+    rules: &[&Acl],
+    rejected: &mut RejectedRules,
+) -> Result<(), Failure> {
     let failure = failure("create ACLs in", pass.to, "alter");
     for rules in rules.chunks(CHANGES_PER_REQUEST) {
         let sent: Vec<_> = rules.iter().map(|rule| as_kafka_compares(rule)).collect();
@@ -162,7 +166,7 @@ async fn create(pass: &mut Pass<'_>, rules: &[&Acl], refused: &mut Refused) -> R
             match result {
                 Ok(()) => pass.has_changed = true,
                 Err(error) if is_general(&error) => return Err(failure(error)),
-                Err(error) => _ = refused.insert((*rule).clone(), error.to_string()),
+                Err(error) => _ = rejected.insert((*rule).clone(), error.to_string()),
             }
         }
     }

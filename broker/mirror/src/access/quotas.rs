@@ -53,7 +53,7 @@ pub(super) async fn copy(pass: &mut Pass<'_>, ledger: &mut Ledger) -> Result<usi
 
 /// Sets values, or removes those that are `None`.
 async fn alter(pass: &mut Pass<'_>, changes: Vec<(&Key, Option<f64>)>) -> Result<(), Failure> {
-    let (failure, mut refused) =
+    let (failure, mut rejected) =
         (failure("change quotas in", pass.to, "alter-configs"), Vec::new());
     for ((entity, name), value) in changes {
         let quota = format!("[{} {name}]", shown(entity));
@@ -65,10 +65,10 @@ async fn alter(pass: &mut Pass<'_>, changes: Vec<(&Key, Option<f64>)>) -> Result
                 }
             }
             Err(error) if is_general(&error) => return Err(failure(error)),
-            Err(error) => refused.push(format!("{quota} is not copied: {error}")),
+            Err(error) => rejected.push(format!("{quota} is not copied: {error}")),
         }
     }
-    pass.status.problems.extend(first_lines(refused, "quota"));
+    pass.status.problems.extend(first_lines(rejected, "quota"));
     Ok(())
 }
 

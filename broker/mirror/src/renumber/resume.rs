@@ -11,7 +11,7 @@ use vltava_protocol::record::batch::BatchHeader;
 
 use super::super::copy::fetch_at;
 use super::super::environment::Client;
-use super::super::refusal::Refusal;
+use super::super::rejection::CopyRejection;
 use super::super::topics::TopicCopy;
 use super::translate::between;
 use super::{Table, Tables, Writer};
@@ -30,7 +30,7 @@ impl Tables {
         (source, target): &mut Clients,
         copy: &mut TopicCopy,
         checkpoints: &Checkpoints,
-    ) -> Result<Option<Refusal>, MirrorError> {
+    ) -> Result<Option<CopyRejection>, MirrorError> {
         self.producer.get_or_try_init(|| target.init_producer()).await?;
         let (name, partitions) = (copy.name.clone(), copy.partitions());
         // The state of a deleted copy is obsolete.
@@ -52,7 +52,7 @@ impl Tables {
         self.owner.check(target, &name).await?;
         let starts = source.list_offsets(&copy.source, &partitions, EARLIEST).await?;
         let ends = source.list_offsets(&copy.source, &partitions, LATEST).await?;
-        let mut refusal = None;
+        let mut rejection = None;
         for (partition, (end, saved)) in saved {
             let tp = (name.clone(), partition);
             let writer = self.writer(&tp);
@@ -63,26 +63,27 @@ impl Tables {
             let known = known.filter(|_| extent.has_records);
             let is_table_lost = extent.has_records && known.is_none();
             if is_table_lost && end > Offset::ZERO {
-                return Ok(Some(Refusal::Foreign));
+                return Ok(Some(CopyRejection::Foreign));
             }
             let start = starts.get(&partition).copied().unwrap_or_default();
             let mut table = known.unwrap_or_else(|| Table::new(copy.source.id, start));
             if !has_last_batch(target, copy, partition, &table, end).await? {
                 // The table was saved before the batch was sent.
                 if table.last().original <= extent.copied {
-                    return Ok(Some(Refusal::CopyTruncated(partition)));
+                    return Ok(Some(CopyRejection::CopyTruncated(partition)));
                 }
                 table.remove_last();
             }
             let last = table.last();
             if end < last.copy {
-                return Ok(Some(Refusal::CopyTruncated(partition)));
+                return Ok(Some(CopyRejection::CopyTruncated(partition)));
             }
             // Producers have switched. That is fine if all that they wrote before is there.
             if end > last.copy {
                 let until = ends.get(&partition).copied().unwrap_or_default();
                 if between(source, &tp, last.original, until).await?.records > 0 {
-                    refusal = refusal.or(Some(Refusal::Diverged(partition, last.original)));
+                    rejection =
+                        rejection.or(Some(CopyRejection::Diverged(partition, last.original)));
                 }
             }
             let mut writer = Writer {
@@ -101,7 +102,7 @@ impl Tables {
             // Positions before a divergence are still translated.
             self.writers.lock().insert(tp, writer);
         }
-        Ok(refusal)
+        Ok(rejection)
     }
 }
 

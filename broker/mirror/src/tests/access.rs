@@ -11,7 +11,7 @@ use vltava_client::quotas::QuotaEntity as Entity;
 use vltava_protocol::ErrorCode;
 
 use super::checker::require;
-use super::environment::{Client, refused, world};
+use super::environment::{Client, rejected, world};
 use super::history::pick;
 use super::world::Side::{Source, Target};
 use super::world::{Side, World};
@@ -29,7 +29,7 @@ const WRITE: i8 = 4;
 const DESCRIBE: i8 = 8;
 const DENY: i8 = 2;
 const ALLOW: i8 = 3;
-/// The target refuses rules and quotas for this user.
+/// The target rejects rules and quotas for this user.
 const INVALID: &str = "eve";
 
 #[derive(Default, Debug)]
@@ -107,7 +107,7 @@ impl Client {
     async fn read<T>(&self, read: impl FnOnce(&mut Permissions) -> T) -> Answer<T> {
         self.request(|world, side| match &mut world.cluster(side).permissions {
             permissions if permissions.is_hidden => {
-                Err(refused(ErrorCode::ClusterAuthorizationFailed))
+                Err(rejected(ErrorCode::ClusterAuthorizationFailed))
             }
             permissions => Ok(read(permissions)),
         })
@@ -123,7 +123,7 @@ impl Client {
             assert_eq!(side, Target);
             let each = |item| {
                 if world.target.permissions.is_read_only {
-                    return Err(refused(ErrorCode::ClusterAuthorizationFailed));
+                    return Err(rejected(ErrorCode::ClusterAuthorizationFailed));
                 }
                 world.note(&format!("mirror changes {item:?}"));
                 change(world, item)
@@ -148,7 +148,7 @@ impl Client {
     pub(crate) async fn create_acls(&mut self, rules: &[Acl]) -> Answer<Vec<Answer<()>>> {
         self.change(rules, |world, rule| {
             if rule.principal.ends_with(INVALID) {
-                return Err(refused(ErrorCode::InvalidRequest));
+                return Err(rejected(ErrorCode::InvalidRequest));
             }
             change_acls(world, |permissions| {
                 if permissions.acls.insert(rule.clone()) {
@@ -190,7 +190,7 @@ impl Client {
     ) -> Answer<()> {
         let results = self.change(values, |world, (key, value)| {
             if *entity == quota(INVALID).0 {
-                return Err(refused(ErrorCode::InvalidRequest));
+                return Err(rejected(ErrorCode::InvalidRequest));
             }
             let (key, permissions) = ((entity.clone(), key.clone()), &mut world.target.permissions);
             let old = permissions.quotas.remove(&key);
@@ -313,7 +313,7 @@ fn random_changes_of_acls_and_quotas_are_copied_and_widen_no_permission() {
 }
 
 #[test]
-fn refused_deny_is_reported_and_holds_back_only_the_allows_that_it_may_restrict() {
+fn rejected_deny_is_reported_and_holds_back_only_the_allows_that_it_may_restrict() {
     simulate(0, async || {
         original(1, &[], "a");
         let others = [

@@ -140,9 +140,9 @@ impl Client {
             assert_eq!(side, Side::Target);
             let settings: Vec<_> = configs.iter().map(|(key, value)| (&**key, &**value)).collect();
             if world.target.topics.contains_key(name) {
-                return Ok(vec![Err(refused(ErrorCode::TopicAlreadyExists))]);
+                return Ok(vec![Err(rejected(ErrorCode::TopicAlreadyExists))]);
             } else if world.is_outbound && settings.iter().any(|(key, _)| *key == "durability") {
-                return Ok(vec![Err(refused(ErrorCode::InvalidConfig))]);
+                return Ok(vec![Err(rejected(ErrorCode::InvalidConfig))]);
             } else if validate_only {
                 return Ok(Vec::new());
             }
@@ -163,7 +163,7 @@ impl Client {
     ) -> Answer<()> {
         self.request(|world, side| {
             if find(world, side, name)?.logs.len() >= count as usize {
-                return Err(refused(ErrorCode::InvalidPartitions));
+                return Err(rejected(ErrorCode::InvalidPartitions));
             }
             checker::new_partitions(world, name);
             world.topic(side, name).logs.resize(count as usize, Log::default());
@@ -328,7 +328,7 @@ impl Client {
     ) -> Answer<BTreeMap<(String, PartitionIndex), Committed>> {
         self.request(|world, side| {
             if world.cluster(side).hides_groups {
-                return Err(refused(ErrorCode::GroupAuthorizationFailed));
+                return Err(rejected(ErrorCode::GroupAuthorizationFailed));
             }
             let mut positions = world.cluster(side).groups.get(group).cloned().unwrap_or_default();
             positions.retain(|(topic, partition), _| {
@@ -385,14 +385,14 @@ fn append(
         let log = log(world, Side::Target, name, partition)?;
         let (base, producer) = (log.end, header.producer_id);
         if keeps_offsets && header.base_offset.0 != base {
-            return Err(refused(ErrorCode::OffsetOutOfRange));
+            return Err(rejected(ErrorCode::OffsetOutOfRange));
         }
         match log.producers.get(&producer).filter(|_| header.has_producer()) {
             Some((sequence, base, _)) if *sequence == header.base_sequence => {
                 return Ok(Offset(*base));
             }
             Some((sequence, _, count)) if Sequence(sequence.0 + count) != header.base_sequence => {
-                return Err(refused(ErrorCode::OutOfOrderSequenceNumber));
+                return Err(rejected(ErrorCode::OutOfOrderSequenceNumber));
             }
             _ => log.producers.insert(producer, (header.base_sequence, base, header.record_count)),
         };
@@ -417,13 +417,13 @@ fn append(
 
 fn find<'a>(world: &'a mut World, side: Side, name: &str) -> Answer<&'a mut Topic> {
     if world.cluster(side).hidden_topics.contains(name) {
-        return Err(refused(ErrorCode::TopicAuthorizationFailed));
+        return Err(rejected(ErrorCode::TopicAuthorizationFailed));
     }
     world
         .cluster(side)
         .topics
         .get_mut(name)
-        .ok_or_else(|| refused(ErrorCode::UnknownTopicOrPartition))
+        .ok_or_else(|| rejected(ErrorCode::UnknownTopicOrPartition))
 }
 
 fn log<'a>(
@@ -433,7 +433,7 @@ fn log<'a>(
     partition: PartitionIndex,
 ) -> Answer<&'a mut Log> {
     let log = find(world, side, name)?.logs.get_mut(partition.0 as usize);
-    log.ok_or_else(|| refused(ErrorCode::UnknownTopicOrPartition))
+    log.ok_or_else(|| rejected(ErrorCode::UnknownTopicOrPartition))
 }
 
 fn describe(name: &str, topic: &Topic) -> ClusterTopic {
@@ -449,8 +449,8 @@ fn describe(name: &str, topic: &Topic) -> ClusterTopic {
     ClusterTopic { name: name.to_owned(), id: topic.id, internal: false, error: 0, partitions }
 }
 
-pub(super) fn refused(code: ErrorCode) -> ClientError {
-    ClientError::Refused { what: "request".to_owned(), code: code.code(), message: None }
+pub(super) fn rejected(code: ErrorCode) -> ClientError {
+    ClientError::Rejected { what: "request".to_owned(), code: code.code(), message: None }
 }
 
 fn timed_out() -> ClientError {

@@ -18,8 +18,8 @@ const STEPS: usize = 120;
 /// The longest backoff, and time to catch up.
 const SETTLING: Duration = Duration::from_secs(30);
 
-/// What may make the mirror refuse a topic. Each history has only some of them, so that the topics are also
-/// copied for a while, and a refusal without a cause is noticed.
+/// What may make the mirror reject a topic. Each history has only some of them, so that the topics are also
+/// copied for a while, and a rejection without a cause is noticed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Hazard {
     ForeignTopic,
@@ -191,9 +191,9 @@ impl History {
         may
     }
 
-    /// The topics that the mirror refuses. Each must have a cause.
-    fn refused(&self, world: &mut World) -> Vec<String> {
-        let mut refused = Vec::new();
+    /// The topics that the mirror rejects. Each must have a cause.
+    fn rejected(&self, world: &mut World) -> Vec<String> {
+        let mut rejected = Vec::new();
         for line in world.status.clone() {
             let Some((name, reason)) = line.split_once(" is not copied") else { continue };
             // The mirror may have lost the response to its creation of a topic.
@@ -208,22 +208,22 @@ impl History {
                         .get(name)
                         .is_some_and(|it| it.logs.iter().any(|log| log.start > 0));
             if !has_cause {
-                world.violations.push(format!("refused without a cause: {line}"));
+                world.violations.push(format!("rejected without a cause: {line}"));
             }
-            refused.push(name.to_owned());
+            rejected.push(name.to_owned());
         }
-        refused
+        rejected
     }
 
-    /// An operator deletes the copies that the mirror refuses.
+    /// An operator deletes the copies that the mirror rejects.
     fn repair(&self, world: &mut World) {
-        for name in self.refused(world) {
+        for name in self.rejected(world) {
             world.note(&format!("the operator deletes the copy of {name}"));
             world.delete(Target, &name);
         }
     }
 
-    /// Once the faults end, each topic is either copied or refused. After a repair, all are in sync.
+    /// Once the faults end, each topic is either copied or rejected. After a repair, all are in sync.
     async fn finish(self, mut mirror: Mirror) {
         world(|world| {
             world.note("the faults end");
@@ -238,11 +238,11 @@ impl History {
         }
         sleep(SETTLING).await;
         world(|world| {
-            let refused = self.refused(world);
-            let names = world.source.topics.keys().filter(|name| !refused.contains(name));
+            let rejected = self.rejected(world);
+            let names = world.source.topics.keys().filter(|name| !rejected.contains(name));
             let stuck = names.filter_map(|name| checker::difference(world, name, i64::MAX));
             let stuck: Vec<_> =
-                stuck.map(|it| format!("neither copied nor refused: {it}")).collect();
+                stuck.map(|it| format!("neither copied nor rejected: {it}")).collect();
             world.violations.extend(stuck);
             self.repair(world);
         });

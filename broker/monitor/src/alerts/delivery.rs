@@ -25,14 +25,14 @@ pub(super) struct Delivery {
     collector: Collector,
     /// The value of `findings.webhook.file`.
     path: String,
-    /// The alerts whose messages the webhook has refused. They go last, so that they block no others.
-    refused: HashSet<Key>,
+    /// The alerts whose messages the webhook has rejected. They go last, so that they block no others.
+    rejected: HashSet<Key>,
     repeated_at: Option<Instant>,
 }
 
 impl Delivery {
     pub(super) fn new(collector: Collector, path: String) -> Self {
-        Self { collector, path, refused: HashSet::new(), repeated_at: None }
+        Self { collector, path, rejected: HashSet::new(), repeated_at: None }
     }
 
     /// Delivers whenever `checks` gets the other nodes that have responded to a check.
@@ -60,10 +60,10 @@ impl Delivery {
         let webhook = spawn_blocking(move || Webhook::read(&path)).await??;
         let mut due = self.collector.alerting().ledger.lock().due();
         let keys: HashSet<_> = due.iter().map(|message| message.finding.key()).collect();
-        self.refused.retain(|key| keys.contains(key));
+        self.rejected.retain(|key| keys.contains(key));
         let mut result = Ok(());
         if !due.is_empty() {
-            due.sort_by_cached_key(|message| self.refused.contains(&message.finding.key()));
+            due.sort_by_cached_key(|message| self.rejected.contains(&message.finding.key()));
             due.truncate(MESSAGES_MAX);
             // A successor must know of every alert that the webhook may have.
             self.collector.exchange_alerts(others).await;
@@ -102,7 +102,7 @@ impl Delivery {
                     node,
                 ),
                 Err(error) if error.may_concern_only_the_message() => {
-                    self.refused.insert(message.finding.key());
+                    self.rejected.insert(message.finding.key());
                     result = Err(error);
                 }
                 Err(error) => return Err(error),

@@ -15,7 +15,7 @@ use vltava_findings::text::printable;
 use vltava_metadata::time;
 use vltava_protocol::ids::Timestamp;
 
-/// The most bytes of a name in a label. PagerDuty refuses a `dedup_key` of more than 255.
+/// The most bytes of a name in a label. PagerDuty rejects a `dedup_key` of more than 255.
 const LABEL_BYTES_MAX: usize = 200;
 
 /// The configured endpoint.
@@ -41,7 +41,7 @@ pub(super) enum WebhookError {
 }
 
 impl WebhookError {
-    /// Whether the webhook may accept other messages. Firewalls refuse suspicious names with 403 or 406.
+    /// Whether the webhook may accept other messages. Firewalls reject suspicious names with 403 or 406.
     pub(super) fn may_concern_only_the_message(&self) -> bool {
         matches!(self, Self::Status(400 | 403 | 406 | 413 | 422))
     }

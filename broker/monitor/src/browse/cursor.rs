@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cursor_round_trips_and_damaged_ones_are_refused() {
+    fn cursor_round_trips_and_damaged_ones_are_rejected() {
         let positions =
             vec![Position::Start, Position::End, Position::Time(5), Position::Before(i64::MAX)];
         let cursor = Cursor { topic: TopicId::ZERO, first: 7, positions };

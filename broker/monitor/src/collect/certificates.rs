@@ -9,14 +9,14 @@ use vltava_security::tls::{Role, Summary, TlsFiles};
 const WARNING_MS_MAX: i64 = 30 * 86_400_000;
 
 pub(super) fn problems(files: &TlsFiles, now: Timestamp) -> Vec<HealthProblem> {
-    let refusals = files.refusals().into_iter().map(|refusal| HealthProblem {
+    let rejections = files.rejections().into_iter().map(|rejection| HealthProblem {
         kind: ProblemKind::CertificateNotReloaded,
         line: format!(
             "the previous content of {} stays in use: {}",
-            refusal.setting, refusal.reason
+            rejection.setting, rejection.reason
         ),
     });
-    expiry(&files.summaries(), now).into_iter().chain(refusals).collect()
+    expiry(&files.summaries(), now).into_iter().chain(rejections).collect()
 }
 
 /// One problem at most, about the most urgent certificate.

@@ -31,7 +31,7 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
             format!("this node cannot apply the cluster's metadata: {failure}"),
         );
     }
-    for line in node.peers.refusals() {
+    for line in node.peers.rejections() {
         add(ProblemKind::RejectedByPeers, line);
     }
     for line in missing_leaders(node) {

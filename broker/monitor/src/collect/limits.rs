@@ -1,4 +1,4 @@
-//! The usage and the refusals of the limits per user, for findings and metrics.
+//! The usage and the rejections of the limits per user, for findings and metrics.
 
 use std::cmp::Reverse;
 use std::fmt;
@@ -39,7 +39,7 @@ fn usage(node: &Node) -> Vec<(Usage, f64)> {
     all
 }
 
-/// The users whose requests were refused, and those that are near a limit.
+/// The users whose requests were rejected, and those that are near a limit.
 pub(super) fn stats(node: &Node) -> Vec<LimitStats> {
     let version = node.metadata.image().version;
     stats_at(version, &node.limits, usage(node))
@@ -50,21 +50,21 @@ fn stats_at(
     limits: &UserLimits,
     usages: Vec<(Usage, f64)>,
 ) -> Vec<LimitStats> {
-    let stats = |limit: Limit, user: &str, amount: usize, max: usize, refusals| LimitStats {
+    let stats = |limit: Limit, user: &str, amount: usize, max: usize, rejections| LimitStats {
         user: user.to_owned(),
         setting: limit.setting().to_owned(),
         unit: limit.unit().to_owned(),
         amount: amount as u64,
         max: max as u64,
-        refusals,
+        rejections,
     };
     let is_known = |limit: Limit| version >= ClusterVersion::V6 || !SINCE_V6.contains(&limit);
-    let mut refused = limits.recent_refusals();
+    let mut rejected = limits.recent_rejections();
     // A consumer without a fetch session only sends larger requests.
-    refused.retain(|(it, _)| it.limit != Limit::FetchSessions && is_known(it.limit));
-    refused.sort_by_key(|(_, times)| Reverse(*times));
-    let refused =
-        refused.iter().map(|(Exceeded { limit, user, wanted, max, is_lowered }, times)| {
+    rejected.retain(|(it, _)| it.limit != Limit::FetchSessions && is_known(it.limit));
+    rejected.sort_by_key(|(_, times)| Reverse(*times));
+    let rejected =
+        rejected.iter().map(|(Exceeded { limit, user, wanted, max, is_lowered }, times)| {
             let stats = stats(*limit, user, *wanted, *max, *times);
             // The finding for this name speaks of rejections, and a backlog only delays.
             if *is_lowered && *limit != Limit::RequestBacklog {
@@ -77,11 +77,12 @@ fn stats_at(
     let near = near.map(|(Usage { limit, user, used }, _)| {
         stats(limit, &user, used, limits.max(limit, &user), 0)
     });
-    refused.chain(near).take(LISTED_MAX).collect()
+    rejected.chain(near).take(LISTED_MAX).collect()
 }
 
 pub(super) fn write_metrics(node: &Node, page: &mut Page<'_>) -> fmt::Result {
-    let count = |limit: &Limit| ([("setting", limit.setting())], node.limits.refusal_count(*limit));
+    let count =
+        |limit: &Limit| ([("setting", limit.setting())], node.limits.rejection_count(*limit));
     let help = "Requests and connections that a limit has rejected or delayed";
     page.counters("limit_refusals", help, Limit::ALL.iter().map(count))?;
     let usages = usage(node);
@@ -100,7 +101,7 @@ mod tests {
     fn limits_that_release_1_0_lacks_are_sent_from_version_6_on() {
         let limits = UserLimits::default();
         for limit in [Limit::Groups, Limit::HttpRequests, Limit::AuditRate, Limit::AuditBacklog] {
-            limits.refuse(Exceeded {
+            limits.reject(Exceeded {
                 limit,
                 user: "ada".to_owned(),
                 wanted: 2,

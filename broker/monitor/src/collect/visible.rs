@@ -43,7 +43,7 @@ pub(crate) fn hide_records(stats: &mut NodeStats, may_read: impl Fn(&str) -> boo
     for uneven in &mut stats.uneven {
         uneven.key = uneven.key.take().filter(|_| may_read(&uneven.topic));
     }
-    for rejection in stats.clients.iter_mut().filter_map(|client| client.refused.as_mut()) {
+    for rejection in stats.clients.iter_mut().filter_map(|client| client.rejected.as_mut()) {
         rejection.reason.take_if(|_| !may_read(&rejection.topic));
     }
     for pipeline in &mut stats.pipelines {

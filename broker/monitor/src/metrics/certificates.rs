@@ -21,6 +21,6 @@ pub(super) fn write(node: &Node, page: &mut Page<'_>) -> fmt::Result {
     });
     page.gauges(name, help, expiries)?;
     let help = "Keystores and truststores that have changed and cannot be used";
-    let rejected = node.tls.as_ref().map_or(0, |files| files.refusals().len());
+    let rejected = node.tls.as_ref().map_or(0, |files| files.rejections().len());
     page.gauge("certificate_files_refused", help, rejected)
 }

@@ -13,13 +13,13 @@ use vltava_node::partitions::{Partitions, Unopened};
 struct TopicMetrics {
     partitions: u64,
     leaders: u64,
-    refusing: u64,
+    rejecting: u64,
     size_bytes: u64,
     term_max: u64,
     bytes_in: u64,
     records_in: u64,
     bytes_out: u64,
-    schema_refusals: u64,
+    schema_rejections: u64,
     schema_deferrals: u64,
 }
 
@@ -31,19 +31,19 @@ fn by_topic(partitions: &Partitions) -> Vec<(String, TopicMetrics)> {
         let (status, traffic) = (partition.status(), partition.traffic());
         topic.partitions += 1;
         topic.leaders += u64::from(partition.leadership().is_leader);
-        topic.refusing += u64::from(partition.rejects_records());
+        topic.rejecting += u64::from(partition.rejects_records());
         topic.size_bytes += partition.view().size_bytes();
         topic.term_max = topic.term_max.max(status.term);
         topic.bytes_in += traffic.bytes_in.load(Ordering::Relaxed);
         topic.records_in += traffic.records_in.load(Ordering::Relaxed);
         topic.bytes_out += traffic.bytes_out.load(Ordering::Relaxed);
-        topic.schema_refusals += traffic.schema_refusals.load(Ordering::Relaxed);
+        topic.schema_rejections += traffic.schema_rejections.load(Ordering::Relaxed);
         topic.schema_deferrals += traffic.schema_deferrals.load(Ordering::Relaxed);
     }
     for Unopened { tp, .. } in partitions.unopened() {
         let topic = topics.entry(tp.topic.to_string()).or_default();
         topic.partitions += 1;
-        topic.refusing += 1;
+        topic.rejecting += 1;
     }
     let mut topics: Vec<_> = topics.into_iter().collect();
     topics.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
@@ -53,7 +53,7 @@ fn by_topic(partitions: &Partitions) -> Vec<(String, TopicMetrics)> {
 const GAUGES: &[Metric<TopicMetrics>] = &[
     ("topic_partitions", "Replicas on this node", |t| t.partitions),
     ("topic_leaders", "Partitions led by this node", |t| t.leaders),
-    ("topic_partitions_refusing", "Partitions that reject records", |t| t.refusing),
+    ("topic_partitions_refusing", "Partitions that reject records", |t| t.rejecting),
     ("topic_size_bytes", "Bytes of batches on disk", |t| t.size_bytes),
     ("topic_raft_term_max", "Highest term of a partition", |t| t.term_max),
 ];
@@ -62,7 +62,7 @@ const COUNTERS: &[Metric<TopicMetrics>] = &[
     ("topic_bytes_in", "Batch bytes appended by clients", |t| t.bytes_in),
     ("topic_records_in", "Records appended by clients", |t| t.records_in),
     ("topic_bytes_out", "Batch bytes sent to clients", |t| t.bytes_out),
-    ("topic_schema_refusals", "Batches rejected by schema validation", |t| t.schema_refusals),
+    ("topic_schema_refusals", "Batches rejected by schema validation", |t| t.schema_rejections),
     ("topic_schema_deferrals", "Batches whose schemas could not be checked", |t| {
         t.schema_deferrals
     }),

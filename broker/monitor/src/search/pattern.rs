@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn costly_text_is_refused_before_it_is_compiled() {
+    fn costly_text_is_rejected_before_it_is_compiled() {
         let check = |text: &str| Pattern::new(text).map(drop);
         let folded = format!("/(?i){}/", r"[\s\S]".repeat(100));
         assert_eq!(check(&folded), Err(PatternError::TooManyClasses));

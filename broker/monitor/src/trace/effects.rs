@@ -81,7 +81,7 @@ impl ClusterQuery for OutputQuery {
                 let Outcome::Processed(effects) = outcome else { return None };
                 return Some(Followed { record: None, effects });
             }
-            // Without the permission, the output is left out, and no refusal is logged.
+            // Without the permission, the output is left out, and no rejection is logged.
             let access = collector.access();
             access
                 .metadata()

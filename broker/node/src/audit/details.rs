@@ -19,7 +19,7 @@ struct Budget {
 }
 
 /// Shortens details, and marks them with `"truncated": true` if it does. Anybody can cause an attempt that is
-/// refused, so these keep less.
+/// rejected, so these keep less.
 pub fn limited(details: Map<String, Value>, result: Outcome) -> Map<String, Value> {
     let (values, text_bytes) = match result {
         // A text gets half of what is left, and that of a pipeline must fit.
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_attempt_keeps_few_values() {
+    fn rejected_attempt_keeps_few_values() {
         let limited = limit(json!({"items": vec![7; 1000]}), Outcome::Denied);
         assert_eq!(limited, json!({"items": vec![7; 15], "truncated": true}));
     }

@@ -104,7 +104,7 @@ impl Appender {
         partition.wait_for_capacity(batch.batch.len()).await;
         let admission = partition.admit(Writer::Coordinator(epoch))?;
         let appended = partition.append(&admission, &batch, now);
-        appended.map_err(|refused| refused.code())?.ack.await
+        appended.map_err(|rejected| rejected.code())?.ack.await
     }
 }
 

@@ -100,8 +100,8 @@ impl Controller {
         let partners =
             if replaces(&self.image()) { self.partners(node).await } else { Partners::default() };
         let decide = |image: &MetadataImage| {
-            if let Err(refusal) = decide::version::check_joining(image, node, newest) {
-                return vec![Err(refusal.into())];
+            if let Err(rejection) = decide::version::check_joining(image, node, newest) {
+                return vec![Err(rejection.into())];
             }
             let mut members = image.controllers.members.iter();
             if let Some(known) = members.find(|it| it.node == node.0 && is_another(it)) {

@@ -13,7 +13,7 @@ use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, NodeId};
 
-use super::{Controller, audit, refusal};
+use super::{Controller, audit, rejection};
 use crate::partition::Leadership;
 use crate::peers::messages::{AppendMetadata, MetadataAppend};
 use crate::peers::request::PeerError;
@@ -100,7 +100,7 @@ impl Controller {
             acks.push(appended.map_err(|error| of_append(error, acks.len()))?);
         }
         for ack in acks {
-            ack.await.map_err(|code| unknown(refusal(code)))?;
+            ack.await.map_err(|code| unknown(rejection(code)))?;
         }
         Ok(())
     }
@@ -171,11 +171,11 @@ pub(super) fn for_peer(
 
 fn of_peer(error: &PeerError, has_records: bool) -> FailedAttempt<ControlError> {
     let (code, may_be_appended) = match error {
-        PeerError::Refused(refusal) if refusal.code() == NOT_APPENDED => {
+        PeerError::Rejected(rejection) if rejection.code() == NOT_APPENDED => {
             (ErrorCode::NotController, false)
         }
         // Any other error does not say whether the leader has failed before or after its append.
-        PeerError::Refused(refusal) => (refusal.code(), true),
+        PeerError::Rejected(rejection) => (rejection.code(), true),
         PeerError::Unanswered(cause) if cause.kind() == ErrorKind::TimedOut => {
             (ErrorCode::RequestTimedOut, true)
         }
@@ -194,7 +194,7 @@ mod tests {
     async fn handover_before_the_first_append_does_not_hide_a_rejection() {
         let exists = || ControlError::Exists("orders".into());
         let remote =
-            |failed, version| of_peer(&PeerError::Refused(for_peer(failed, version).into()), true);
+            |failed, version| of_peer(&PeerError::Rejected(for_peer(failed, version).into()), true);
         let failed_disk = || ControlError::Log(ErrorCode::KafkaStorageError);
         for (first, expected) in [
             (of_append(NO_LEADER, 0), exists()),
@@ -212,7 +212,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn rejection_is_reported_only_if_no_earlier_attempt_may_be_in_the_log() {
         let unanswered = |kind: ErrorKind| PeerError::Unanswered(kind.into());
-        let deposed = || PeerError::Refused(ErrorCode::NotController.into());
+        let deposed = || PeerError::Rejected(ErrorCode::NotController.into());
         let exists = || ControlError::Exists("orders".into());
         for (first, has_records, expected) in [
             (unanswered(ErrorKind::ConnectionRefused), true, exists()),

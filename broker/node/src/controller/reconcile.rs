@@ -17,7 +17,7 @@ use vltava_protocol::record::InternalKind;
 use vltava_remote::encryption::Keys;
 use vltava_remote::key_choice;
 
-use super::{Controller, refusal};
+use super::{Controller, rejection};
 
 /// The metadata log is cut once it has this many records, and several times as many as its snapshot.
 const SNAPSHOT_AFTER_MIN: usize = 10_000;
@@ -160,10 +160,10 @@ impl Controller {
             written.push(self.append_batch(epoch, batch).await?);
         }
         for written in written {
-            written.await.map_err(refusal)?;
+            written.await.map_err(rejection)?;
         }
-        let (_, cut) = self.group_zero.delete_records(start).map_err(refusal)?;
-        cut.await.map_err(refusal)?;
+        let (_, cut) = self.group_zero.delete_records(start).map_err(rejection)?;
+        cut.await.map_err(rejection)?;
         self.wait_for_image().await
     }
 

@@ -41,7 +41,7 @@ impl Controller {
             Ok(_) => self.with_living(image, |image| {
                 decide::create_topics(image, &topics, &self.config, &mut random_id)
             }),
-            Err(refusal) => vec![Err(refusal.into())],
+            Err(rejection) => vec![Err(rejection.into())],
         };
         let created = self.change_within(by, decide).await?.remove(0)?;
         self.partitions.await_leaders(created.id, LEADER_WAIT).await;

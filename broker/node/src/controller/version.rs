@@ -6,7 +6,7 @@ use tokio::task::JoinSet;
 use vltava_base::tasks;
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::decide::ControlError;
-use vltava_metadata::decide::version::{Refusal, finalize, is_raise};
+use vltava_metadata::decide::version::{VersionRejection, finalize, is_raise};
 use vltava_protocol::ids::NodeId;
 use vltava_storage::node::MetadataReplica;
 
@@ -30,7 +30,7 @@ impl Controller {
             // Checked first, so that one node that is down does not keep the others from going back.
             let checked =
                 self.ask_all(members, StoreVersion { version, validate_only: true }).await;
-            checked.map_err(|reasons| Refusal::NotReady(version, reasons))?;
+            checked.map_err(|reasons| VersionRejection::NotReady(version, reasons))?;
         }
         if validate_only {
             return Ok(());
@@ -38,11 +38,11 @@ impl Controller {
         if is_raise {
             let stored =
                 self.ask_all(members, StoreVersion { version, validate_only: false }).await;
-            stored.map_err(|reasons| Refusal::Interrupted(version, reasons))?;
+            stored.map_err(|reasons| VersionRejection::Interrupted(version, reasons))?;
         }
         match self.change(|image| vec![finalize(image, version, members)]).await {
             Err(error) if is_raise => {
-                return Err(Refusal::Interrupted(version, error.to_string()).into());
+                return Err(VersionRejection::Interrupted(version, error.to_string()).into());
             }
             changed => changed?.remove(0)?,
         }
@@ -73,12 +73,12 @@ impl Controller {
         for node in members.iter().map(|member| NodeId(member.node)) {
             let (peers, file) = (self.peers.clone(), self.partitions.log_dir().version.clone());
             asking.spawn(async move {
-                let refused = |reason: String| format!("node {node}: {reason}");
+                let rejected = |reason: String| format!("node {node}: {reason}");
                 let answer = if node == peers.own_id() {
-                    request.execute(file).await.map_err(refused)
+                    request.execute(file).await.map_err(rejected)
                 } else {
                     peers.ask(node, &request).await.map_err(|error| match error {
-                        PeerError::Refused(refusal) => refused(refusal.reason),
+                        PeerError::Rejected(rejection) => rejected(rejection.reason),
                         PeerError::Unanswered(error) => {
                             format!("node {node} does not respond ({error})")
                         }

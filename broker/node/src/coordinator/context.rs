@@ -265,7 +265,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         inner.state.epoch().ok_or(ErrorCode::NotCoordinator)
     }
 
-    /// Why the log cannot be loaded, if requests are refused because of that.
+    /// Why the log cannot be loaded, if requests are rejected because of that.
     pub fn failure(&self) -> Option<String> {
         Some(self.lock_unless_stuck()?.load_failure.as_ref()?.message.clone())
     }
@@ -676,7 +676,7 @@ impl Log for ContextLog<'_> {
             return Err(ErrorCode::MessageTooLarge);
         }
         let appended = self.partition.append(&admission, batch, now);
-        let appended = appended.map_err(|refused| refused.code())?;
+        let appended = appended.map_err(|rejected| rejected.code())?;
         self.acks.push_back(appended.ack);
         Ok(appended.base_offset + i64::from(batch.header.record_count))
     }

@@ -38,7 +38,7 @@ const UNKNOWN_MIN: u32 = 2;
 const TRANSACTIONS_MAX: usize = 1_000;
 
 /// Checks whether these transactions are open or about to end, according to the coordinators on the
-/// receiver. Refused with `NOT_COORDINATOR` if it does not run all of them.
+/// receiver. Rejected with `NOT_COORDINATOR` if it does not run all of them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CheckTransactions {
     /// Partitions of `__transaction_state`.

@@ -111,7 +111,7 @@ impl MarkerWriter {
         }
         let complete = TransactionRequest::Complete { started: work.started };
         if let Ok(response) = context.submit((work.id, complete)) {
-            // If the log refuses the record, the shard asks for the markers again.
+            // If the log rejects the record, the shard asks for the markers again.
             let _ = response.wait().await;
         }
     }

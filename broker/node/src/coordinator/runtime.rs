@@ -183,7 +183,7 @@ impl<S: CoordinatorShard> CoordinatorRuntime<S> {
         self.contexts().iter().filter(|context| !context.housekeep()).count()
     }
 
-    /// Stops all tasks. Parked requests are answered, new ones are refused.
+    /// Stops all tasks. Parked requests are answered, new ones are rejected.
     pub async fn shutdown(&self) {
         {
             let mut contexts = self.contexts.write();

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! It is written before anything else in a new directory, and replaced atomically. Every release must keep
-//! the first two fields, since older builds read them to explain their refusal. The others are optional.
+//! the first two fields, since older builds read them to explain their rejection. The others are optional.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -151,7 +151,7 @@ impl VersionFile {
         Timestamp(self.content.lock().build_since_ms)
     }
 
-    /// Makes builds that do not support `version` refuse the directory. Blocks until that is durable.
+    /// Makes builds that do not support `version` reject the directory. Blocks until that is durable.
     pub fn raise(&self, version: ClusterVersion) -> Result<(), VersionError> {
         Self::check_supported(version)?;
         let _writing = self.writing.lock();
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn directory_of_another_version_is_refused_unchanged() {
+    fn directory_of_another_version_is_rejected_unchanged() {
         for (content, expected) in [
             (None, "before Vltava 1.0"),
             (Some(r#"{"cluster_version":4,"first_release":"0.9"}"#), "before Vltava 1.0"),

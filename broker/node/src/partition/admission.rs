@@ -27,7 +27,7 @@ use vltava_protocol::record::validate::{
     validate_visiting,
 };
 use vltava_protocol::record::{BatchHeader, Codec, TimestampType};
-use vltava_replication::replica::{AppendRefused, Conditions};
+use vltava_replication::replica::{AppendRejection, Conditions};
 
 use super::{AckFuture, Partition, position, wait};
 
@@ -159,9 +159,9 @@ impl Partition {
             _ => (config.min_insync_replicas.unsigned_abs() as usize).min(self.replica_count()),
         };
         // The broker's own writers wait until enough replicas are back.
-        let is_refused_early =
+        let is_rejected_early =
             matches!(writer, Writer::Client { acks: Acks::All, .. } | Writer::Http);
-        if is_refused_early && !leadership.is_offline && self.in_sync_count() < min_insync_replicas
+        if is_rejected_early && !leadership.is_offline && self.in_sync_count() < min_insync_replicas
         {
             return Err(ErrorCode::NotEnoughReplicas);
         }
@@ -202,9 +202,9 @@ impl Partition {
         admission: &Admission,
         batch: &Validated,
         now: Timestamp,
-    ) -> Result<Appended, AppendRefused> {
+    ) -> Result<Appended, AppendRejection> {
         if self.lacks_space() {
-            return Err(AppendRefused::DiskFull);
+            return Err(AppendRejection::DiskFull);
         }
         let only_in = match admission.writer {
             Writer::Client { .. } | Writer::Http | Writer::Mirror => None,
@@ -226,7 +226,7 @@ impl Partition {
             }
             let log_append_time =
                 if info.is_duplicate { info.timestamp } else { batch.log_append_time };
-            Ok::<_, AppendRefused>(Appended {
+            Ok::<_, AppendRejection>(Appended {
                 base_offset: info.base_offset,
                 log_append_time,
                 log_start_offset: position(replica).1,

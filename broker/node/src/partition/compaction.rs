@@ -129,7 +129,7 @@ impl Partition {
     fn propose_drop_tombstones(&self, offset: Offset) -> Result<AckFuture, ErrorCode> {
         self.drive(|replica, output| match replica.propose_drop_tombstones(offset, output) {
             Ok(info) => Ok(wait(replica, &info, 1)),
-            Err(refused) => Err(refused.code()),
+            Err(rejected) => Err(rejected.code()),
         })
     }
 }

@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn leader_that_refuses_does_not_redirect_to_itself() {
+    fn leader_that_rejects_requests_does_not_redirect_to_itself() {
         let node = Some(NodeId(1));
         for (leader, is_leader, code, expected) in [
             (node, false, ErrorCode::NotLeaderOrFollower, node),

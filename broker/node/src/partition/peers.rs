@@ -143,7 +143,7 @@ impl Partition {
         let start = self.view().log_start_offset;
         self.drive(|replica, output| match replica.propose_log_start(start, output) {
             Ok(info) => Ok(wait(replica, &info, 1)),
-            Err(refused) => Err(refused.code()),
+            Err(rejected) => Err(rejected.code()),
         })
     }
 

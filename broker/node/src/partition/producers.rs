@@ -63,7 +63,7 @@ impl Partition {
                 charge.check(1)?;
             }
             if let Some(counted) = &of_node {
-                node_limit.check(counted).map_err(|exceeded| limits.refuse(exceeded))?;
+                node_limit.check(counted).map_err(|exceeded| limits.reject(exceeded))?;
             }
         }
         if let Some(charge) = &mut of_user {

@@ -12,7 +12,7 @@ use vltava_protocol::record::Codec;
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::validate::Validated;
 use vltava_replication::replica::raft_node::GroupConfig;
-use vltava_replication::replica::{AppendRefused, Output};
+use vltava_replication::replica::{AppendRejection, Output};
 use vltava_storage::disk::sim::SimDisk;
 use vltava_storage::flush::FlushItem;
 use vltava_storage::flusher::Flusher;
@@ -94,7 +94,7 @@ fn batch_of(producer: i64) -> Validated {
     Validated::own(builder.build(&fields).unwrap())
 }
 
-fn append(partition: &Partition, batch: &Validated) -> Result<Appended, AppendRefused> {
+fn append(partition: &Partition, batch: &Validated) -> Result<Appended, AppendRejection> {
     partition.append(&partition.admit(Writer::Http).unwrap(), batch, Timestamp(0))
 }
 
@@ -121,7 +121,7 @@ async fn panic_during_a_change_fences_the_replica_and_fails_its_waiters() {
         assert!(partition.replica.status().is_fenced && partition.leadership().is_offline);
         assert_eq!(ack.outcome(), Some(Err(ErrorCode::KafkaStorageError)));
         let retried = partition.append(&admission, &batch, Timestamp(0));
-        assert!(matches!(retried, Err(AppendRefused::NotServing)), "{retried:?}");
+        assert!(matches!(retried, Err(AppendRejection::NotServing)), "{retried:?}");
         leader.flush();
         assert!(!leader.log_dir.queue.is_poisoned(), "the other replicas of the disk continue");
     }

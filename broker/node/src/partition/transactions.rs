@@ -26,7 +26,7 @@ impl Partition {
     ) -> Result<AckFuture, ErrorCode> {
         self.drive(|replica, output| match replica.end_transaction(end, now, output) {
             Ok(info) => Ok(wait(replica, &info, 1)),
-            Err(refused) => Err(refused.code()),
+            Err(rejected) => Err(rejected.code()),
         })
     }
 }

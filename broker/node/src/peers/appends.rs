@@ -18,7 +18,7 @@
 //! outcome is then unknown.
 //!
 //! **Invariant:** the batches of an [`AppendSession`] are in the log in the order of the
-//! calls. Once a batch was refused or its outcome is unknown, no later one is appended.
+//! calls. Once a batch was rejected or its outcome is unknown, no later one is appended.
 //! Records from HTTP need no session.
 
 use std::collections::{HashMap, HashSet};
@@ -74,12 +74,12 @@ const PING_EVERY: Duration = Duration::from_secs(1);
 const SILENT_MAX: Duration = Duration::from_secs(10);
 // A few lost pings do not end a connection.
 const _: () = assert!(3 * PING_EVERY.as_millis() < SILENT_MAX.as_millis());
-/// Refuses a batch because an earlier one of the session was refused, or because the queue is full.
-const BEHIND: Refused = Refused::new(u8::MAX, 0);
+/// Rejects a batch because an earlier one of the session was rejected, or because the queue is full.
+const BEHIND: BatchRejection = BatchRejection::new(u8::MAX, 0);
 
 /// Why a batch was not appended. The two callers define the codes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Refused {
+pub struct BatchRejection {
     /// Never 0.
     pub code: u8,
     pub value: i64,
@@ -87,8 +87,8 @@ pub struct Refused {
     pub reason: String,
 }
 
-impl Refused {
-    /// A refusal without a reason.
+impl BatchRejection {
+    /// A rejection without a reason.
     pub const fn new(code: u8, value: i64) -> Self {
         Self { code, value, reason: String::new() }
     }
@@ -109,7 +109,7 @@ pub struct Append {
 }
 
 /// Resolves once the batch is committed or has failed. Returns the offset of its first record.
-pub type Appending = Pin<Box<dyn Future<Output = Result<Offset, Refused>> + Send>>;
+pub type Appending = Pin<Box<dyn Future<Output = Result<Offset, BatchRejection>> + Send>>;
 
 /// A sequence of batches from one writer to one partition, through the node that leads it.
 #[derive(Clone, Debug)]
@@ -121,7 +121,7 @@ pub struct AppendSession {
     is_ended: Arc<AtomicBool>,
 }
 
-type Answer = oneshot::Sender<Result<Offset, Refused>>;
+type Answer = oneshot::Sender<Result<Offset, BatchRejection>>;
 
 struct Outgoing {
     session: AppendSession,
@@ -186,7 +186,7 @@ impl Peers {
         (topic, partition): (TopicId, PartitionIndex),
         transaction: Option<Timestamp>,
         batch: Bytes,
-    ) -> oneshot::Receiver<Result<Offset, Refused>> {
+    ) -> oneshot::Receiver<Result<Offset, BatchRejection>> {
         let alone = AppendSession { node, topic, partition, id: ALONE, is_ended: Arc::default() };
         self.enqueue_append(
             &alone,
@@ -201,7 +201,7 @@ impl Peers {
         session: &AppendSession,
         epoch: Option<LeaderEpoch>,
         batch: Bytes,
-    ) -> oneshot::Receiver<Result<Offset, Refused>> {
+    ) -> oneshot::Receiver<Result<Offset, BatchRejection>> {
         let (topic, partition) = (session.topic, session.partition);
         let append = Append { topic, partition, epoch, batch, is_alone: false, transaction: None };
         self.enqueue_append(session, append)
@@ -211,7 +211,7 @@ impl Peers {
         self: &Arc<Self>,
         session: &AppendSession,
         append: Append,
-    ) -> oneshot::Receiver<Result<Offset, Refused>> {
+    ) -> oneshot::Receiver<Result<Offset, BatchRejection>> {
         let (answer, answered) = oneshot::channel();
         let mut to = self.appends.to.lock();
         let sender = to.entry(session.node).or_insert_with(|| {
@@ -390,12 +390,12 @@ impl AppendSession {
 pub(super) async fn receive(
     stream: impl AsyncRead + AsyncWrite,
     mut intake: Intake,
-    append: impl Fn(Append) -> Result<Appending, Refused>,
+    append: impl Fn(Append) -> Result<Appending, BatchRejection>,
 ) -> io::Result<()> {
     let (mut reader, mut writer) = tokio::io::split(stream);
     let mut ended = HashSet::new();
     // Aborted when the connection ends.
-    let mut commits: JoinSet<(u64, u64, Result<Offset, Refused>)> = JoinSet::new();
+    let mut commits: JoinSet<(u64, u64, Result<Offset, BatchRejection>)> = JoinSet::new();
     let mut answers = BytesMut::new();
     let mut ping = tokio::time::interval(PING_EVERY);
     ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -425,11 +425,11 @@ pub(super) async fn receive(
                 Ok(appending) => {
                     commits.spawn(async move { (id, session, appending.await) });
                 }
-                Err(refused) => {
+                Err(rejected) => {
                     if session != ALONE {
                         ended.insert(session);
                     }
-                    put_answer(&mut answers, id, Err(refused));
+                    put_answer(&mut answers, id, Err(rejected));
                 }
             }
         }
@@ -441,9 +441,9 @@ pub(super) async fn receive(
     }
 }
 
-fn put_answer(answers: &mut BytesMut, id: u64, result: Result<Offset, Refused>) {
-    let committed = |offset: Offset| Refused::new(COMMITTED, offset.0);
-    let Refused { code, value, reason } = result.map_or_else(|refused| refused, committed);
+fn put_answer(answers: &mut BytesMut, id: u64, result: Result<Offset, BatchRejection>) {
+    let committed = |offset: Offset| BatchRejection::new(COMMITTED, offset.0);
+    let BatchRejection { code, value, reason } = result.map_or_else(|rejected| rejected, committed);
     answers.put_u64(id);
     answers.put_u8(code);
     answers.put_i64(value);
@@ -453,13 +453,13 @@ fn put_answer(answers: &mut BytesMut, id: u64, result: Result<Offset, Refused>) 
 }
 
 /// Takes the next complete answer from `answers`. Returns the id of its append, and the result.
-fn take_answer(answers: &mut BytesMut) -> Option<(u64, Result<Offset, Refused>)> {
+fn take_answer(answers: &mut BytesMut) -> Option<(u64, Result<Offset, BatchRejection>)> {
     let length = usize::from(u16::from_be_bytes(*answers.get(..ANSWER_BYTES)?.last_chunk()?));
     let reason = String::from_utf8_lossy(answers[ANSWER_BYTES..].get(..length)?).into_owned();
     let (id, code, value) = (answers.get_u64(), answers.get_u8(), answers.get_i64());
     answers.advance(size_of::<u16>() + length);
-    let refused = Refused { code, value, reason };
-    Some((id, if code == COMMITTED { Ok(Offset(value)) } else { Err(refused) }))
+    let rejected = BatchRejection { code, value, reason };
+    Some((id, if code == COMMITTED { Ok(Offset(value)) } else { Err(rejected) }))
 }
 
 /// Takes the next complete append from `buffer`. Returns its id, its session and the append.
@@ -533,15 +533,16 @@ mod tests {
 
     #[test]
     fn answers_arrive_as_they_were_sent() {
-        let refused = Refused { reason: "no schéma".to_owned(), ..Refused::new(5, 87) };
+        let rejected =
+            BatchRejection { reason: "no schéma".to_owned(), ..BatchRejection::new(5, 87) };
         let mut buffer = BytesMut::new();
         put_answer(&mut buffer, 1, Ok(Offset(7)));
-        put_answer(&mut buffer, 2, Err(refused.clone()));
+        put_answer(&mut buffer, 2, Err(rejected.clone()));
         let mut part = buffer.split_to(buffer.len() - 1);
         assert_eq!(take_answer(&mut part), Some((1, Ok(Offset(7)))));
         assert_eq!(take_answer(&mut part), None, "the last byte is missing");
         part.unsplit(buffer);
-        assert_eq!(take_answer(&mut part), Some((2, Err(refused))));
+        assert_eq!(take_answer(&mut part), Some((2, Err(rejected))));
         assert!(part.is_empty());
     }
 
@@ -592,7 +593,7 @@ mod tests {
         let (server, _) = listener.accept().await.unwrap();
         let intake = Intake::new(RequestMemory::new(None));
         let serving = tokio::spawn(receive(server, intake, |append| match &append.batch[..] {
-            b"bad" => Err(Refused::new(4, 2)),
+            b"bad" => Err(BatchRejection::new(4, 2)),
             _ => Ok(Box::pin(async { Ok(Offset(5)) })),
         }));
         let mut sent = BytesMut::new();
@@ -627,7 +628,7 @@ mod tests {
         }
         let stream = tokio::io::join(&sent[..], tokio::io::sink());
         let intake = Intake::new(RequestMemory::new(None));
-        let error = receive(stream, intake, |_| Err(Refused::new(4, 2))).await.unwrap_err();
+        let error = receive(stream, intake, |_| Err(BatchRejection::new(4, 2))).await.unwrap_err();
         assert!(error.to_string().contains("too many sessions"), "{error}");
     }
 
@@ -640,9 +641,9 @@ mod tests {
             bytes.put_slice(&one.batch);
             samples.bytes("append", &bytes);
         }
-        let refused = Refused { reason: "why".to_owned(), ..Refused::new(5, 6) };
+        let rejected = BatchRejection { reason: "why".to_owned(), ..BatchRejection::new(5, 6) };
         for (id, result) in
-            [(1, Ok(Offset(7))), (2, Err(refused)), (3, Err(BEHIND)), (PING, Ok(Offset(0)))]
+            [(1, Ok(Offset(7))), (2, Err(rejected)), (3, Err(BEHIND)), (PING, Ok(Offset(0)))]
         {
             let mut bytes = BytesMut::new();
             put_answer(&mut bytes, id, result);

@@ -17,7 +17,7 @@ use vltava_base::limits::request_memory::RequestMemory;
 use vltava_client::net::TcpStream;
 use vltava_protocol::ids::NodeId;
 
-use super::hello::{self, Answer, HELLO_MAX, Purpose, Refusal};
+use super::hello::{self, Answer, HELLO_MAX, HandshakeRejection, Purpose};
 use super::intake::Intake;
 use super::outbox::Lane;
 use super::{Peers, tls};
@@ -83,7 +83,8 @@ impl Peers {
             return Ok(());
         }
         let reason = "its disk has stalled".to_owned();
-        let rejection = Refusal { disk_stall: Some(stall), ..Refusal::new(reason) };
-        hello::write(&mut stream, &Answer::Refused(rejection)).await
+        let rejection =
+            HandshakeRejection { disk_stall: Some(stall), ..HandshakeRejection::new(reason) };
+        hello::write(&mut stream, &Answer::Rejected(rejection)).await
     }
 }

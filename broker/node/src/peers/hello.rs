@@ -1,4 +1,4 @@
-//! The handshake between two nodes. Both send their identity, and the listener may refuse.
+//! The handshake between two nodes. Both send their identity, and the listener may reject the other.
 //!
 //! ```text
 //! dialer      "VLTV" | length u32 | Hello as JSON
@@ -31,7 +31,7 @@ const MAGIC: [u8; 4] = *b"VLTV";
 /// The maximum size of a response: the largest possible batch, in base64.
 const RESPONSE_BYTES_MAX: usize = 160 << 20;
 const HELLO_BYTES_MAX: usize = 128 << 10;
-/// The reason for refusing frames while a cluster is being founded.
+/// The reason for rejecting frames while a cluster is being founded.
 pub(super) const NO_CLUSTER_YET: &str = "one of the two nodes has not joined a cluster yet";
 /// How long the other side may take to accept a TCP connection.
 pub(super) const CONNECT_MAX: Duration = Duration::from_secs(1);
@@ -79,22 +79,23 @@ pub enum Answer {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         proof: Option<Proof>,
     },
-    Refused(Refusal),
+    #[serde(rename = "Refused")]
+    Rejected(HandshakeRejection),
 }
 
-/// Why a node refuses a connection from another one.
+/// Why a node rejects a connection from another one.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 #[error("{reason}")]
-pub struct Refusal {
+pub struct HandshakeRejection {
     pub reason: String,
-    /// Whether the refused node runs on an older copy of its data, and must not take part any more.
+    /// Whether the rejected node runs on an older copy of its data, and must not take part any more.
     pub is_old_copy: bool,
     /// From cluster version 7 on: the disk that blocks the listener. Nothing is wrong with the dialer then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_stall: Option<DiskStall>,
 }
 
-impl Refusal {
+impl HandshakeRejection {
     pub(super) fn new(reason: String) -> Self {
         Self { reason, is_old_copy: false, disk_stall: None }
     }
@@ -114,7 +115,7 @@ impl Hello {
         let NodeIdentity { cluster_id, node, directory_id, .. } = &self.from;
         let is_frames = matches!(self.purpose, Purpose::Frames(_));
         let lacks_cluster_id = cluster_id.is_empty() || own.cluster_id.is_empty();
-        let refused = if !lacks_cluster_id && *cluster_id != own.cluster_id {
+        let rejected = if !lacks_cluster_id && *cluster_id != own.cluster_id {
             Some(format!(
                 "node {node} belongs to cluster {cluster_id}, this one to {}",
                 own.cluster_id
@@ -130,8 +131,8 @@ impl Hello {
         } else {
             None
         };
-        match refused {
-            Some(reason) => Answer::Refused(Refusal::new(reason)),
+        match rejected {
+            Some(reason) => Answer::Rejected(HandshakeRejection::new(reason)),
             None => Answer::Welcome { node: own.clone(), version: FRAME_VERSION, proof: None },
         }
     }
@@ -154,7 +155,7 @@ pub async fn dial(
                 node.key = proven_key(&stream, Side::Listener, proof);
                 Ok((stream, node))
             }
-            Answer::Refused(refusal) => Err(io::Error::other(refusal)),
+            Answer::Rejected(rejection) => Err(io::Error::other(rejection)),
         }
     };
     let begun = tokio::time::timeout(HELLO_MAX, begun).await;
@@ -255,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_and_duplicate_nodes_are_refused() {
+    fn foreign_and_duplicate_nodes_are_rejected() {
         let own = node("c", 1, "a");
         let frames = Purpose::Frames(Lane::Data);
         for (from, purpose, expected) in [
@@ -270,7 +271,7 @@ mod tests {
             let hello = Hello::new(from, purpose);
             match (hello.validate(&own), expected) {
                 (Answer::Welcome { node, .. }, None) => assert_eq!(node, own),
-                (Answer::Refused(Refusal { reason, .. }), Some(expected)) => {
+                (Answer::Rejected(HandshakeRejection { reason, .. }), Some(expected)) => {
                     assert!(reason.contains(expected), "{reason}");
                 }
                 (answer, _) => panic!("{hello:?}: {answer:?}"),

@@ -167,8 +167,8 @@ mod tests {
         let end = intake.text::<String>(&mut sent, 10).await.unwrap_err();
         assert_eq!(end.kind(), io::ErrorKind::UnexpectedEof);
         let mut long = &text(11)[..];
-        let refused = intake.text::<String>(&mut long, 10).await.unwrap_err();
-        assert!(refused.to_string().contains("too large"), "{refused}");
+        let rejected = intake.text::<String>(&mut long, 10).await.unwrap_err();
+        assert!(rejected.to_string().contains("too large"), "{rejected}");
     }
 
     #[tokio::test(start_paused = true)]

@@ -18,7 +18,7 @@ use vltava_client::stream::Stream;
 use vltava_protocol::ids::NodeId;
 
 use super::frame_writer::FrameWriter;
-use super::hello::{self, Hello, Purpose, Refusal};
+use super::hello::{self, HandshakeRejection, Hello, Purpose};
 use super::identity::NodeIdentity;
 use super::intake::SILENT_TIMEOUTS;
 use super::outbox::{Lane, Outbox};
@@ -157,7 +157,7 @@ impl Link {
 
     /// Records a failed attempt to connect. `sent_directory_epoch` is the epoch in the hello of that attempt.
     fn on_connect_failed(&self, error: &io::Error, address: &str, sent_directory_epoch: u64) {
-        let rejection = error.get_ref().and_then(|it| it.downcast_ref::<Refusal>());
+        let rejection = error.get_ref().and_then(|it| it.downcast_ref::<HandshakeRejection>());
         let Some(peers) = self.peers.upgrade() else { return };
         let is_control = self.lane == Lane::Control;
         let is_hello_current = peers.own().directory_epoch == sent_directory_epoch;

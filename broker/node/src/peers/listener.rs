@@ -21,9 +21,9 @@ use vltava_protocol::ids::NodeId;
 use vltava_replication::codec::{EpochFilter, FRAME_VERSION, PeerFrame, decode};
 use vltava_replication::replica::message::PeerMessage;
 
-use super::appends::{self, Append, Appending, Refused};
+use super::appends::{self, Append, Appending, BatchRejection};
 use super::directory_key::{Side, proven_key};
-use super::hello::{Answer, HELLO_MAX, Hello, NO_CLUSTER_YET, Purpose, Refusal};
+use super::hello::{Answer, HELLO_MAX, HandshakeRejection, Hello, NO_CLUSTER_YET, Purpose};
 use super::identity::NodeIdentity;
 use super::intake::{Intake, READ_BYTES};
 use super::outbox::Lane;
@@ -64,7 +64,7 @@ pub trait PeerService: Send + Sync + 'static {
     ) -> impl Future<Output = Vec<u8>> + Send;
 
     /// Appends a batch to a partition that this node leads.
-    fn append(&self, append: Append) -> Result<Appending, Refused>;
+    fn append(&self, append: Append) -> Result<Appending, BatchRejection>;
 
     /// The local replica that another node wants to read, for a pipeline or for the client `by`.
     fn open(&self, read: &Read, by: Option<security::Caller>) -> Opened;
@@ -181,30 +181,34 @@ impl<S: PeerService> Shared<S> {
         admitted.ok_or_else(|| io::ErrorKind::ResourceBusy.into())
     }
 
-    /// Returns the reason why the node of a hello is refused, if there is one.
-    async fn refuse(&self, hello: &Hello) -> Option<Refusal> {
+    /// Returns the reason why the node of a hello is rejected, if there is one.
+    async fn reject(&self, hello: &Hello) -> Option<HandshakeRejection> {
         let node = hello.from.node;
         if self.peers.has_its_key(&hello.from) == Some(false) {
             let reason = format!("node {node} does not have the key of its data directory");
-            return Some(Refusal::new(reason));
+            return Some(HandshakeRejection::new(reason));
         }
         // Others may send requests, too: that is how they join.
         if hello.purpose != Purpose::Requests && !self.service.is_member(&hello.from).await {
-            return Some(Refusal::new(format!("node {node} is not a member of the cluster")));
+            return Some(HandshakeRejection::new(format!(
+                "node {node} is not a member of the cluster"
+            )));
         }
-        self.refuse_copy(hello)
+        self.reject_copy(hello)
     }
 
     /// Returns the reason why a node must not send messages to replicas, if there is one. A node that was
-    /// copied with its data is refused: neither copy knows what the other one has promised.
-    fn refuse_copy(&self, hello: &Hello) -> Option<Refusal> {
+    /// copied with its data is rejected: neither copy knows what the other one has promised.
+    fn reject_copy(&self, hello: &Hello) -> Option<HandshakeRejection> {
         if !matches!(hello.purpose, Purpose::Frames(_)) {
             return None;
         }
         let NodeIdentity { node, directory_id, broker_epoch, .. } = &hello.from;
         let id = hello.from.node_id();
         if self.peers.is_taken(id, *broker_epoch) {
-            return Some(Refusal::new(format!("another process is running as node {node}")));
+            return Some(HandshakeRejection::new(format!(
+                "another process is running as node {node}"
+            )));
         }
         let is_past = self.heard.lock().is_past(&(id, directory_id.clone()), *broker_epoch);
         if !is_past && self.service.is_newest(&hello.from) {
@@ -214,7 +218,7 @@ impl<S: PeerService> Shared<S> {
             "node {node} has reported a higher epoch before: unless this handshake was delayed, \
              it runs on an outdated copy of its data"
         );
-        Some(Refusal::of_old_copy(reason))
+        Some(HandshakeRejection::of_old_copy(reason))
     }
 }
 
@@ -247,7 +251,7 @@ async fn serve(
     let mut answer = hello.validate(&shared.peers.own());
     if let Answer::Welcome { proof, .. } = &mut answer {
         *proof = shared.peers.tls.as_ref().and_then(|tls| tls.prove(&stream, Side::Listener));
-        answer = shared.refuse(&hello).await.map_or(answer, Answer::Refused);
+        answer = shared.reject(&hello).await.map_or(answer, Answer::Rejected);
     }
     let (node, is_welcome) = (hello.from.node_id(), matches!(answer, Answer::Welcome { .. }));
     // Everything except requests requires a member.
@@ -266,7 +270,7 @@ async fn serve(
             Err(io::ErrorKind::PermissionDenied.into())
         }
     };
-    // If the connection was replaced or refused, its end does not mean that the node is down.
+    // If the connection was replaced or rejected, its end does not mean that the node is down.
     let is_last = is_welcome && !guard.is_evicted();
     if is_last && hello.purpose == Purpose::Frames(Lane::Control) && shared.peers.is_gone(node) {
         shared.service.on_node_gone(node);
@@ -283,7 +287,7 @@ async fn serve_connection(
     slot: &Arc<Slot<Caller>>,
 ) -> io::Result<()> {
     hello::write(&mut stream, &answer).await?;
-    if let Answer::Refused(Refusal { reason, .. }) = answer {
+    if let Answer::Rejected(HandshakeRejection { reason, .. }) = answer {
         if reason == NO_CLUSTER_YET {
             shared.peers.on_cluster_seen();
         } else {

@@ -6,7 +6,7 @@
 //! response   length u32 | Reply as JSON
 //! ```
 //!
-//! An unknown API, variant or field is refused, in requests and in responses: ignoring it could change the
+//! An unknown API, variant or field is rejected, in requests and in responses: ignoring it could change the
 //! meaning of the rest. Each request contains the original caller, so that all nodes authorize the same
 //! principal.
 //!
@@ -75,12 +75,12 @@ pub struct Call {
 }
 
 /// The envelope of a response.
-pub type Reply = Result<Box<RawValue>, PeerRefusal>;
+pub type Reply = Result<Box<RawValue>, PeerRejection>;
 
-/// Why another node refuses a request.
+/// Why another node rejects a request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 #[error("{reason}")]
-pub struct PeerRefusal {
+pub struct PeerRejection {
     /// Kafka's error code.
     code: i16,
     /// A readable description.
@@ -91,7 +91,7 @@ pub struct PeerRefusal {
 #[derive(Debug, thiserror::Error)]
 pub enum PeerError {
     #[error(transparent)]
-    Refused(#[from] PeerRefusal),
+    Rejected(#[from] PeerRejection),
     /// The node could not be reached, or it is unknown whether it has executed the request.
     #[error(transparent)]
     Unanswered(#[from] io::Error),
@@ -107,7 +107,7 @@ impl PeerError {
     /// returns `unanswered`.
     pub(crate) fn code_or(&self, unanswered: ErrorCode, api: u8, node: NodeId) -> ErrorCode {
         match self {
-            Self::Refused(refusal) => refusal.code(),
+            Self::Rejected(rejection) => rejection.code(),
             Self::Unanswered(error) => {
                 tracing::debug!(api, %node, %error, "cannot forward request");
                 unanswered
@@ -116,7 +116,7 @@ impl PeerError {
     }
 }
 
-impl PeerRefusal {
+impl PeerRejection {
     pub fn new(code: ErrorCode, reason: impl Into<String>) -> Self {
         Self { code: code.code(), reason: reason.into() }
     }
@@ -126,13 +126,13 @@ impl PeerRefusal {
     }
 }
 
-impl From<ErrorCode> for PeerRefusal {
+impl From<ErrorCode> for PeerRejection {
     fn from(code: ErrorCode) -> Self {
         Self::new(code, code.name())
     }
 }
 
-impl From<ControlError> for PeerRefusal {
+impl From<ControlError> for PeerRejection {
     fn from(error: ControlError) -> Self {
         Self::new(error.code(), error.to_string())
     }
@@ -392,12 +392,12 @@ mod tests {
     #[test]
     fn response_with_an_unknown_field_is_newer() {
         let response = RawValue::from_string(r#"{"code":1,"reason":"","more":1}"#.into()).unwrap();
-        let error = decode::<PeerRefusal>(Ok(response)).unwrap_err().to_string();
+        let error = decode::<PeerRejection>(Ok(response)).unwrap_err().to_string();
         assert!(error.contains("`more`") && error.contains("newer version"), "{error}");
     }
 
     #[test]
-    fn field_of_the_next_version_is_refused() {
+    fn field_of_the_next_version_is_rejected() {
         let heartbeat = |version| Heartbeat {
             directory_id: "d".to_owned(),
             directory_epoch: 1,

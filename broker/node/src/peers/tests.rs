@@ -10,13 +10,13 @@ use vltava_metadata::security::Caller;
 use vltava_port::log_access::remote::ReadError;
 use vltava_replication::codec::FRAME_VERSION;
 
-use super::appends::{Append, Appending, Refused};
+use super::appends::{Append, Appending, BatchRejection};
 use super::hello::{Answer, receive_hello};
 use super::intake::Intake;
 use super::listener::{PeerListener, PeerService};
 use super::messages::{DiscardMetadata, NodeDescription};
 use super::reads::{Opened, Read};
-use super::request::{PeerRefusal, PeerRequest};
+use super::request::{PeerRejection, PeerRequest};
 use super::tls::tests::TestTls;
 use super::*;
 
@@ -93,7 +93,7 @@ async fn outdated_metadata_does_not_replace_a_reported_address() {
 }
 
 #[tokio::test]
-async fn all_addresses_of_a_node_are_tried_in_turn_also_after_refusals() {
+async fn all_addresses_of_a_node_are_tried_in_turn_also_after_rejections() {
     let bind = || async { TcpListener::bind("127.0.0.1:0").await.unwrap() };
     let listeners = [bind().await, bind().await, bind().await];
     let [configured, stored, reported] =
@@ -108,8 +108,8 @@ async fn all_addresses_of_a_node_are_tried_in_turn_also_after_refusals() {
         tokio::spawn(async move {
             loop {
                 let (mut stream, hello) = accept_hello(&listener).await;
-                let refusal = Refusal::new("another cluster".to_owned());
-                hello::write(&mut stream, &Answer::Refused(refusal)).await.unwrap();
+                let rejection = HandshakeRejection::new("another cluster".to_owned());
+                hello::write(&mut stream, &Answer::Rejected(rejection)).await.unwrap();
                 if hello.purpose == Purpose::Frames(Lane::Control) {
                     sender.send(index).unwrap();
                 }
@@ -176,8 +176,8 @@ async fn delayed_hello_is_not_mistaken_for_an_outdated_copy() {
         let (mut stream, hello) = handshake.expect("it reconnects");
         assert_eq!(hello.from.directory_epoch, epoch);
         peers.send_heartbeats(2, ReplicaId(1), KeyIds::default(), ClusterVersion::FIRST).await;
-        let refusal = Refusal::of_old_copy(String::new());
-        hello::write(&mut stream, &Answer::Refused(refusal)).await.unwrap();
+        let rejection = HandshakeRejection::of_old_copy(String::new());
+        hello::write(&mut stream, &Answer::Rejected(rejection)).await.unwrap();
     }
     assert!(tokio::time::timeout(TIMEOUT, peers.is_old_copy()).await.unwrap());
 }
@@ -244,13 +244,14 @@ impl PeerService for Counting {
     async fn respond(&self, _: &NodeIdentity, api: u8, _: Bytes) -> Vec<u8> {
         if api == messages::DescribeNode::API {
             self.described.notify_one();
-            return serde_json::to_vec(&Ok::<_, PeerRefusal>(NodeDescription::default())).unwrap();
+            return serde_json::to_vec(&Ok::<_, PeerRejection>(NodeDescription::default()))
+                .unwrap();
         }
-        serde_json::to_vec(&Ok::<(), PeerRefusal>(())).unwrap()
+        serde_json::to_vec(&Ok::<(), PeerRejection>(())).unwrap()
     }
 
-    fn append(&self, _: Append) -> Result<Appending, Refused> {
-        Err(Refused::new(1, 0))
+    fn append(&self, _: Append) -> Result<Appending, BatchRejection> {
+        Err(BatchRejection::new(1, 0))
     }
 
     fn open(&self, _: &Read, _: Option<Caller>) -> Opened {
@@ -330,8 +331,8 @@ async fn secret_alone_cannot_impersonate_a_node() {
         let hello = Hello::new(identity(2), purpose);
         let (_, found) = hello::dial(&address, &hello, Some(&second)).await.unwrap();
         assert_eq!(found.key.as_ref(), Some(&members[0].key));
-        let refused = hello::dial(&address, &hello, Some(&thief)).await.unwrap_err().to_string();
-        assert!(refused.contains("does not have the key of its data directory"), "{refused}");
+        let rejected = hello::dial(&address, &hello, Some(&thief)).await.unwrap_err().to_string();
+        assert!(rejected.contains("does not have the key of its data directory"), "{rejected}");
     }
     // With a directory of its own it may ask to join.
     let joining = Hello::new(identity(3), Purpose::Requests);
@@ -342,8 +343,8 @@ async fn secret_alone_cannot_impersonate_a_node() {
     let asking = Peers::new(identity(2), Arc::default(), Arc::default(), Some(second));
     asking.learn_keys(&members);
     asking.set_addresses(&[(NodeId(1), address)].into());
-    let refused = asking.ask(NodeId(1), &DiscardMetadata).await.unwrap_err().to_string();
-    assert!(refused.contains("does not have the key of its data directory"), "{refused}");
+    let rejected = asking.ask(NodeId(1), &DiscardMetadata).await.unwrap_err().to_string();
+    assert!(rejected.contains("does not have the key of its data directory"), "{rejected}");
 }
 
 /// Node 1 retires the secret with which a member and another process have connected.
@@ -363,7 +364,7 @@ async fn retired_secret_ends_connections_unless_their_node_has_a_current_one() {
     };
     let is_served = async |stream: &mut Stream| {
         hello::write_bytes(stream, b"anything").await.is_ok()
-            && hello::read::<Result<(), PeerRefusal>>(stream).await.is_ok()
+            && hello::read::<Result<(), PeerRejection>>(stream).await.is_ok()
     };
     let await_closed = async |stream: &mut Stream| while is_served(stream).await {};
     let (mut of_member, mut of_other) = (dial(2, &member).await, dial(3, &other).await);
@@ -397,7 +398,7 @@ async fn members_do_not_use_unauthenticated_slots() {
         members.push(hello::dial(&address, &speaks, None).await.unwrap());
     }
     hello::write_bytes(&mut unauthenticated, b"anything").await.unwrap();
-    hello::read::<Result<(), PeerRefusal>>(&mut unauthenticated).await.unwrap().unwrap();
+    hello::read::<Result<(), PeerRejection>>(&mut unauthenticated).await.unwrap().unwrap();
 }
 
 /// The metadata of this node is older than the other one's membership.
@@ -442,7 +443,7 @@ async fn closing_an_older_connection_keeps_the_node_alive() {
 async fn answer(mut stream: TcpStream) -> TcpStream {
     let mut intake = Intake::new(RequestMemory::new(None));
     intake.frame(&mut stream, |_| usize::MAX).await.unwrap();
-    hello::write(&mut stream, &Ok::<_, PeerRefusal>(NodeDescription::default())).await.unwrap();
+    hello::write(&mut stream, &Ok::<_, PeerRejection>(NodeDescription::default())).await.unwrap();
     stream
 }
 
@@ -481,7 +482,7 @@ async fn node_with_an_empty_directory_is_waiting_and_rejects_nobody() {
     let peers = Peers::new(identity(1), Arc::default(), Arc::default(), None);
     peers.set_addresses(&[(NodeId(2), "127.0.0.1:1".to_owned())].into());
     for (reason, expected) in [(NO_CLUSTER_YET, (1, 0)), ("another cluster", (0, 1))] {
-        peers.on_answer(NodeId(2), Some(&Refusal::new(reason.to_owned())));
-        assert_eq!((peers.waiting_nodes().len(), peers.refusals().len()), expected, "{reason}");
+        peers.on_answer(NodeId(2), Some(&HandshakeRejection::new(reason.to_owned())));
+        assert_eq!((peers.waiting_nodes().len(), peers.rejections().len()), expected, "{reason}");
     }
 }

@@ -253,7 +253,7 @@ fn authority_params(name: &str, levels_below: u8) -> CertificateParams {
 }
 
 impl Presented {
-    /// Waits for a change of the secrets after which these certificates would be refused.
+    /// Waits for a change of the secrets after which these certificates would be rejected.
     pub(super) async fn outdated(&mut self) {
         while self.credentials.changed().await.is_ok() {
             let verifier = self.credentials.borrow_and_update().verifier.clone();

@@ -23,7 +23,7 @@ pub(super) struct Caller {
     pub(super) name: String,
     pub(super) worker: Arc<Worker>,
     pub(super) latency: Histogram,
-    /// An error if another version has stored a URL that this one refuses.
+    /// An error if another version has stored a URL that this one rejects.
     client: Result<Client, &'static str>,
     runtime: Handle,
     state: Mutex<State>,

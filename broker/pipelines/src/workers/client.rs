@@ -120,7 +120,7 @@ impl Client {
             Err(_) => return Ok(Err(self.timed_out())),
         };
         if !response.status().is_success() {
-            return Ok(Err(refusal(response, secrets).await));
+            return Ok(Err(rejection(response, secrets).await));
         }
         let answer = self.read(response.into_body(), deadline).await;
         Ok(answer.inspect(|_| self.pool.keep(connection)))
@@ -197,7 +197,7 @@ impl Client {
 }
 
 /// The error for a status other than 2xx.
-async fn refusal(response: Response<Incoming>, secrets: &Secrets) -> Error {
+async fn rejection(response: Response<Incoming>, secrets: &Secrets) -> Error {
     let (status, mut body, mut bytes) = (response.status(), response.into_body(), Vec::new());
     let read = async {
         while bytes.len() < ERROR_BYTES_MAX

@@ -77,12 +77,12 @@ impl ConnectionPool {
         let addresses = timeout(CONNECT_MAX, self.resolve()).await;
         let addresses = addresses.unwrap_or_else(|_| Err("timed out".to_owned()));
         let addresses = addresses.map_err(|error| format!("cannot resolve {host}: {error}"))?;
-        let (mut refusal, mut failures) = (None, Vec::new());
+        let (mut rejection, mut failures) = (None, Vec::new());
         for address in addresses {
             if let Some((guard, permit)) = rules
                 && let Err(reason) = guard.check_address(permit, address).await
             {
-                refusal.get_or_insert(reason);
+                rejection.get_or_insert(reason);
                 continue;
             }
             let error = match timeout(CONNECT_MAX, self.connect(address)).await {
@@ -96,7 +96,7 @@ impl ConnectionPool {
                 break;
             }
         }
-        Err(failures.pop().or(refusal).unwrap_or_else(|| format!("{host} has no address")))
+        Err(failures.pop().or(rejection).unwrap_or_else(|| format!("{host} has no address")))
     }
 
     async fn resolve(&self) -> Result<Vec<SocketAddr>, String> {

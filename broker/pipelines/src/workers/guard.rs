@@ -68,7 +68,7 @@ impl Guard {
         let is_isolated = self.cluster.lock().is_single
             && !self.is_proxied
             && self.listeners.iter().all(|listener| listener.ip().to_canonical().is_loopback());
-        self.allowed.permit(url, is_isolated).map_err(|reason| self.refusal(&reason))
+        self.allowed.permit(url, is_isolated).map_err(|reason| self.rejection(&reason))
     }
 
     /// Checks all that can be checked without resolving the host.
@@ -88,9 +88,9 @@ impl Guard {
         permit: &Permit,
         address: SocketAddr,
     ) -> Result<(), String> {
-        permit.check(address.ip()).map_err(|reason| self.refusal(&reason))?;
+        permit.check(address.ip()).map_err(|reason| self.rejection(&reason))?;
         if self.is_of_cluster(address.ip().to_canonical(), address.port()).await {
-            return Err(self.refusal(&format!("{address} is a port of the cluster")));
+            return Err(self.rejection(&format!("{address} is a port of the cluster")));
         }
         Ok(())
     }
@@ -118,7 +118,7 @@ impl Guard {
         false
     }
 
-    fn refusal(&self, reason: &str) -> String {
+    fn rejection(&self, reason: &str) -> String {
         format!("not allowed on node {}: {reason}", self.node)
     }
 }

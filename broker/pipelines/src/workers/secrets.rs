@@ -74,8 +74,8 @@ impl SecretFile {
             }
             Err(error) => Err(error.to_string()),
         };
-        let refuse = |error| format!("cannot use the secret file {}: {error}", path.display());
-        Ok(cached.insert((Instant::now(), Arc::new(secrets.map_err(refuse)?))).1.clone())
+        let reject = |error| format!("cannot use the secret file {}: {error}", path.display());
+        Ok(cached.insert((Instant::now(), Arc::new(secrets.map_err(reject)?))).1.clone())
     }
 }
 
@@ -110,7 +110,7 @@ impl Secrets {
         self.keys.iter().map(sign).reduce(|first, second| format!("{first} {second}"))
     }
 
-    /// Removes the token from the text of an answer. Servers quote the tokens that they refuse.
+    /// Removes the token from the text of an answer. Servers quote the tokens that they reject.
     pub(super) fn redact(&self, text: &str) -> String {
         let header = self.authorization.as_ref().and_then(|value| value.to_str().ok());
         match header.and_then(|header| header.strip_prefix("Bearer ")) {
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn other_content_is_refused() {
+    fn other_content_is_rejected() {
         for text in ["", "Bearer t", "whsec_c2hvcnQ=", "postgres://ada:pw@db", &[KEY; 3].join("\n")]
         {
             assert!(Secrets::parse(text).is_err(), "{text}");

@@ -332,7 +332,7 @@ async fn each_address_of_a_name_is_checked_when_another_fails() {
 }
 
 #[tokio::test]
-async fn ports_of_the_cluster_are_refused_although_they_are_listed() {
+async fn ports_of_the_cluster_are_rejected_although_they_are_listed() {
     let allow = "workers.allow=http://a.example:*,127.0.0.0/8,::1/128,10.0.0.0/8,http://10.0.0.2:*";
     let mut node = TestNode::new(&[allow], "0.0.0.0:9644");
     node.add_node(2, "10.0.0.2", 9093);
@@ -360,15 +360,15 @@ async fn ports_of_the_cluster_are_refused_although_they_are_listed() {
 #[tokio::test]
 async fn loopback_needs_a_setting_once_the_node_is_not_isolated() {
     let mut server = Server::start(vec![send(OK)]).await;
-    let refused =
+    let rejected =
         format!("outage: not allowed on node 1: workers.allow has no entry for {}/", server.url());
     let mut public = TestNode::new(&[], "0.0.0.0:9092");
     public.set(Some(Worker::at(server.url())));
-    assert_eq!(public.call().await, refused);
+    assert_eq!(public.call().await, rejected);
     let mut node = TestNode::with(Worker::at(server.url()));
     assert_eq!(node.call().await, "ok");
     node.add_node(2, "127.0.0.1", 9093);
-    assert_eq!(node.call().await, refused, "not even on the open connection");
+    assert_eq!(node.call().await, rejected, "not even on the open connection");
     assert_eq!(server.connections(), 1);
 }
 

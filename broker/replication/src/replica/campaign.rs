@@ -85,7 +85,7 @@ impl<W> Replica<W> {
         }
     }
 
-    /// Repeats a campaign for a while, because others may have refused their votes before they noticed
+    /// Repeats a campaign for a while, because others may have withheld their votes before they noticed
     /// that the leader is gone. The number of attempts is limited: two replicas that campaign in lockstep
     /// would split the votes each time, until Raft's random timeouts separate them.
     pub(super) fn campaign_if_due(&mut self, output: &mut Output<W>) {

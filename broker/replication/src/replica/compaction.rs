@@ -7,7 +7,7 @@ use vltava_protocol::record::control::{InternalBatch, InternalKind};
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::log::{CompactionState, Followed};
 
-use super::{AppendInfo, AppendRefused, Output, Replica};
+use super::{AppendInfo, AppendRejection, Output, Replica};
 
 impl<W> Replica<W> {
     /// Deletes what earlier compactions have replaced, if readers and living followers no longer need it. A
@@ -38,7 +38,7 @@ impl<W> Replica<W> {
         &mut self,
         offset: Offset,
         output: &mut Output<W>,
-    ) -> Result<AppendInfo, AppendRefused> {
+    ) -> Result<AppendInfo, AppendRejection> {
         let body = InternalBatch::log_start_body(offset);
         self.propose_internal(InternalKind::DropTombstones, &body, output)
     }

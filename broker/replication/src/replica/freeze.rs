@@ -42,8 +42,8 @@ impl<W> Replica<W> {
             self.guarded(output, |replica, output| replica.complete_steps(ticket, output));
         }
         for response in deferred.responses {
-            if let Err(refused) = self.step(response, output) {
-                tracing::warn!(replica = %self.id, %refused, "rejected a Raft message");
+            if let Err(rejected) = self.step(response, output) {
+                tracing::warn!(replica = %self.id, refused = %rejected, "rejected a Raft message");
             }
         }
     }

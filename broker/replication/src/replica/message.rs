@@ -42,9 +42,9 @@ pub enum PeerBody {
     VoteResponse {
         /// It answers a pre-vote.
         pre: bool,
-        /// The vote was refused.
+        /// The request for a vote was rejected.
         reject: bool,
-        /// The last index that the voter knows to be committed (set if it refuses).
+        /// The last index that the voter knows to be committed (set if it rejects the request).
         commit: LogIndex,
         /// The term of that entry.
         commit_term: u64,
@@ -64,11 +64,11 @@ pub enum PeerBody {
     },
     /// The answer to an [`PeerBody::Append`] or an installed snapshot.
     AppendResponse {
-        /// The last index that is persisted, or the index refused.
+        /// The last index that is persisted, or the rejected index.
         index: LogIndex,
         /// The previous entry did not match.
         reject: bool,
-        /// Where the logs may agree, if refused.
+        /// Where the logs may agree, if rejected.
         hint_index: LogIndex,
         /// The term of that entry.
         hint_term: u64,

@@ -5,7 +5,7 @@ use vltava_storage::log::ReadError;
 
 use super::{Output, Replica, State};
 use crate::replica::message::{PeerBody, PeerMessage};
-use crate::replica::raft_node::{Batches, ColdRead, MessageRefused, RaftNode, StartedRead};
+use crate::replica::raft_node::{Batches, ColdRead, MessageRejection, RaftNode, StartedRead};
 use crate::replica::vote_suspension::{LogEnd, LogEndReport};
 
 impl<W> Replica<W> {
@@ -13,7 +13,7 @@ impl<W> Replica<W> {
         &mut self,
         message: PeerMessage,
         output: &mut Output<W>,
-    ) -> Result<(), MessageRefused> {
+    ) -> Result<(), MessageRejection> {
         let from = message.from;
         let is_from_any_leader = matches!(
             message.body,

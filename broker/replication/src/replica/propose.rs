@@ -1,4 +1,4 @@
-//! Appends batches and proposes them to raft. Every reason for which raft could refuse a proposal
+//! Appends batches and proposes them to raft. Every reason for which raft could reject a proposal
 //! is checked before a byte is written, because an append cannot be undone. The position of a
 //! failed write is sealed off.
 
@@ -13,14 +13,14 @@ use vltava_storage::log::{AppendError, PartitionLog};
 use vltava_storage::producers::{Admission, ProducerError};
 
 use super::{Output, Replica, State, epoch, transactions};
-use crate::replica::raft_node::{ProposeRefused, RaftNode};
+use crate::replica::raft_node::{ProposalRejection, RaftNode};
 
 /// Why a batch was not appended.
 #[derive(Debug, thiserror::Error)]
-pub enum AppendRefused {
+pub enum AppendRejection {
     /// This replica cannot propose entries now.
     #[error(transparent)]
-    Propose(#[from] ProposeRefused),
+    Propose(#[from] ProposalRejection),
     /// The batch does not follow the previous one of its producer.
     #[error(transparent)]
     Producer(#[from] ProducerError),
@@ -53,7 +53,7 @@ pub enum AppendRefused {
     NotServing,
 }
 
-impl AppendRefused {
+impl AppendRejection {
     /// The error code for a Produce response.
     pub fn code(&self) -> ErrorCode {
         match self {
@@ -127,7 +127,7 @@ impl AppendInfo {
 }
 
 impl<W> Replica<W> {
-    /// Appends a client's batch: checks every reason for a refusal, writes after the published end
+    /// Appends a client's batch: checks every reason for a rejection, writes after the published end
     /// of the log, and then proposes the batch to raft. After an error, the batch is not in the log,
     /// and raft is unchanged.
     pub fn append(
@@ -137,17 +137,17 @@ impl<W> Replica<W> {
         header: &BatchHeader,
         now: Timestamp,
         output: &mut Output<W>,
-    ) -> Result<AppendInfo, AppendRefused> {
+    ) -> Result<AppendInfo, AppendRejection> {
         let epoch = self.check_append()?;
         if conditions.only_in.is_some_and(|wanted| wanted != epoch) {
-            return Err(ProposeRefused::NotLeader.into());
+            return Err(ProposalRejection::NotLeader.into());
         }
         let log = self.log_mut();
         let admission = log.check_producer(header, now);
         let admission = if header.attributes.is_transactional() {
             transactions::check_batch(log, header, conditions, admission)
         } else {
-            admission.map_err(AppendRefused::from)
+            admission.map_err(AppendRejection::from)
         };
         if admission.is_err()
             && !self.group().is_some_and(RaftNode::is_confirmed)
@@ -156,7 +156,7 @@ impl<W> Replica<W> {
             // The batches that seem to be missing may be in the log of another replica, and may still be
             // committed. If the client learned of a gap, it would renumber its records and send them again,
             // and they would be duplicated.
-            return Err(ProposeRefused::Unconfirmed.into());
+            return Err(ProposalRejection::Unconfirmed.into());
         }
         let log = self.log_mut();
         if let Admission::Duplicate { base_offset, timestamp, .. } = admission? {
@@ -172,7 +172,7 @@ impl<W> Replica<W> {
         }
         let info = AppendInfo::next(log, epoch);
         if conditions.at.is_some_and(|at| at != info.base_offset) {
-            return Err(AppendRefused::OtherOffset);
+            return Err(AppendRejection::OtherOffset);
         }
         let written = log.write_ahead(epoch, batch, header, now);
         self.propose(written, output)?;
@@ -215,7 +215,7 @@ impl<W> Replica<W> {
         &mut self,
         offset: Offset,
         output: &mut Output<W>,
-    ) -> Result<AppendInfo, AppendRefused> {
+    ) -> Result<AppendInfo, AppendRejection> {
         self.propose_internal(
             InternalKind::LogStart,
             &InternalBatch::log_start_body(offset),
@@ -229,7 +229,7 @@ impl<W> Replica<W> {
         kind: InternalKind,
         body: &[u8],
         output: &mut Output<W>,
-    ) -> Result<AppendInfo, AppendRefused> {
+    ) -> Result<AppendInfo, AppendRejection> {
         let epoch = self.check_append()?;
         let log = self.log_mut();
         let info = AppendInfo::next(log, epoch);
@@ -240,7 +240,7 @@ impl<W> Replica<W> {
 
     /// Appends an [`InternalKind::Next`] if this replica leads, unless its newest segment has one. The
     /// cluster's version must allow it.
-    pub fn propose_next_kind(&mut self, output: &mut Output<W>) -> Result<(), AppendRefused> {
+    pub fn propose_next_kind(&mut self, output: &mut Output<W>) -> Result<(), AppendRejection> {
         let epoch = self.check_append()?;
         let log = self.log_mut();
         if !log.has_recent(InternalKind::Next) {
@@ -265,14 +265,14 @@ impl<W> Replica<W> {
         }
     }
 
-    pub(super) fn check_append(&self) -> Result<LeaderEpoch, AppendRefused> {
-        let group = self.group().ok_or(AppendRefused::NotServing)?;
+    pub(super) fn check_append(&self) -> Result<LeaderEpoch, AppendRejection> {
+        let group = self.group().ok_or(AppendRejection::NotServing)?;
         group.check_propose()?;
         if self.queue.is_poisoned() {
-            return Err(AppendRefused::NotServing);
+            return Err(AppendRejection::NotServing);
         }
         if group.log().has_failed_write() && !planted(Bug::AttemptedPositionReused) {
-            return Err(AppendRefused::FailedWrite);
+            return Err(AppendRejection::FailedWrite);
         }
         Ok(epoch(group.term()))
     }
@@ -281,14 +281,14 @@ impl<W> Replica<W> {
         &mut self,
         written: Result<Bytes, AppendError>,
         output: &mut Output<W>,
-    ) -> Result<(), AppendRefused> {
+    ) -> Result<(), AppendRejection> {
         self.wake();
         match written {
             Ok(batch) => {
                 self.guarded(output, |replica, _| replica.active().propose_written(batch));
                 match self.state {
                     State::Active(_) => Ok(()),
-                    _ => Err(AppendRefused::NotServing),
+                    _ => Err(AppendRejection::NotServing),
                 }
             }
             Err(error) => {

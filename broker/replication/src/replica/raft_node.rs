@@ -83,9 +83,9 @@ pub enum Role {
     Follower,
 }
 
-/// Why a proposal was refused. Nothing was written.
+/// Why a proposal was rejected. Nothing was written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum ProposeRefused {
+pub enum ProposalRejection {
     /// Another replica leads, or none.
     #[error("not the leader")]
     NotLeader,
@@ -105,7 +105,7 @@ pub enum ProposeRefused {
 
 /// Why a peer's message was dropped.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum MessageRefused {
+pub enum MessageRejection {
     /// It is not addressed to this replica, or its sender is invalid.
     #[error("message from {from} to {to} reached replica {replica}")]
     Misaddressed {
@@ -322,16 +322,16 @@ impl RaftNode {
     }
 
     /// Whether raft would accept a proposal. Checks every reason for which raft drops one.
-    pub fn check_propose(&self) -> Result<(), ProposeRefused> {
+    pub fn check_propose(&self) -> Result<(), ProposalRejection> {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader {
-            return Err(ProposeRefused::NotLeader);
+            return Err(ProposalRejection::NotLeader);
         }
         if raft.lead_transferee.is_some() {
-            return Err(ProposeRefused::Transferring);
+            return Err(ProposalRejection::Transferring);
         }
         if raft.prs().get(self.id.0).is_none() {
-            return Err(ProposeRefused::NotMember);
+            return Err(ProposalRejection::NotMember);
         }
         Ok(())
     }
@@ -352,10 +352,10 @@ impl RaftNode {
 
     /// Proposes a membership change, unless another one is under way: raft would replace it with an empty
     /// entry, on every attempt.
-    pub fn propose_membership(&mut self, step: &MembershipChange) -> Result<(), ProposeRefused> {
+    pub fn propose_membership(&mut self, step: &MembershipChange) -> Result<(), ProposalRejection> {
         self.check_propose()?;
         if self.node.raft.has_pending_conf() {
-            return Err(ProposeRefused::Changing);
+            return Err(ProposalRejection::Changing);
         }
         assert!(!matches!(step, MembershipChange::Transfer(_)), "a transfer is no entry");
         let mut change = ConfChangeV2::default();
@@ -372,7 +372,9 @@ impl RaftNode {
                 change.changes.push(single);
             }
         }
-        self.node.propose_conf_change(Vec::new(), change).map_err(|_| ProposeRefused::Transferring)
+        self.node
+            .propose_conf_change(Vec::new(), change)
+            .map_err(|_| ProposalRejection::Transferring)
     }
 
     /// Transfers leadership to `target`, once that has the whole log.
@@ -410,7 +412,7 @@ impl RaftNode {
 
     /// Forgets a leader that was silent for too long, so that another one can be elected. A
     /// replica that abstains needs this because it does not tick raft, which would otherwise
-    /// refuse every candidate forever.
+    /// reject every candidate forever.
     pub fn forget_leader(&mut self) {
         if self.role() == Role::Follower && self.leader().is_some() {
             self.stand_down();
@@ -435,7 +437,7 @@ impl RaftNode {
     }
 
     /// Handles a message of a peer.
-    pub fn step(&mut self, mut message: PeerMessage) -> Result<(), MessageRefused> {
+    pub fn step(&mut self, mut message: PeerMessage) -> Result<(), MessageRejection> {
         self.check(&message)?;
         self.count_ignorance(&mut message.body);
         if let PeerBody::Append { durability, .. } = &message.body

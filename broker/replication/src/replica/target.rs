@@ -97,7 +97,7 @@ impl<W> Replica<W> {
                 return;
             }
         }
-        // A refused change is tried again at the next tick.
+        // A rejected change is tried again at the next tick.
         match change {
             MembershipChange::Transfer(transferee) => self.transfer_to(transferee, output),
             change if self.check_append().is_ok() => {

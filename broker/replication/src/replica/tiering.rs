@@ -4,8 +4,8 @@ use vltava_protocol::ids::Offset;
 use vltava_protocol::record::control::{InternalBatch, InternalKind};
 use vltava_storage::remote_index::{REMOTE_SEGMENTS_MAX, RemoteSegment};
 
-use super::raft_node::ProposeRefused;
-use super::{AppendInfo, AppendRefused, Output, Replica};
+use super::raft_node::ProposalRejection;
+use super::{AppendInfo, AppendRejection, Output, Replica};
 use crate::codec::FRAME_BYTES_MAX;
 
 // The offer of a snapshot contains the index, and needs room for the producers too.
@@ -19,14 +19,14 @@ impl<W> Replica<W> {
         &mut self,
         segment: RemoteSegment,
         output: &mut Output<W>,
-    ) -> Result<AppendInfo, AppendRefused> {
+    ) -> Result<AppendInfo, AppendRejection> {
         if self.check_append()? != segment.epoch {
-            return Err(ProposeRefused::NotLeader.into());
+            return Err(ProposalRejection::NotLeader.into());
         }
         let view = self.view.read();
         // Such an entry has no effect now, but could have one when it is replayed after a restart.
         if segment.base_offset > view.upload_start() || segment.end_offset > view.high_watermark {
-            return Err(AppendRefused::OtherOffset);
+            return Err(AppendRejection::OtherOffset);
         }
         let (kind, body) = segment.entry();
         self.propose_internal(kind, &body, output)
@@ -38,7 +38,7 @@ impl<W> Replica<W> {
     pub fn propose_closing(
         &mut self,
         output: &mut Output<W>,
-    ) -> Result<Option<Offset>, AppendRefused> {
+    ) -> Result<Option<Offset>, AppendRejection> {
         let view = self.view.read();
         let Some(end) = view.remote.end().filter(|_| !view.remote.is_closed()) else {
             return Ok(None);
@@ -54,7 +54,7 @@ impl<W> Replica<W> {
         &mut self,
         segment: RemoteSegment,
         output: &mut Output<W>,
-    ) -> Result<AppendInfo, AppendRefused> {
+    ) -> Result<AppendInfo, AppendRejection> {
         let (kind, body) = RemoteSegment { is_lost: true, ..segment }.entry();
         self.propose_internal(kind, &body, output)
     }

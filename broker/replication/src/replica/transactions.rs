@@ -8,7 +8,7 @@ use vltava_storage::log::PartitionLog;
 use vltava_storage::producers::{Admission, EndedTransaction, ProducerError};
 
 use super::unclean_recovery::is_before_loss;
-use super::{AppendInfo, AppendRefused, Conditions, Output, Replica};
+use super::{AppendInfo, AppendRejection, Conditions, Output, Replica};
 
 /// How a producer's transaction ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,7 +34,7 @@ impl<W> Replica<W> {
         end: &TransactionEnd,
         now: Timestamp,
         output: &mut Output<W>,
-    ) -> Result<AppendInfo, AppendRefused> {
+    ) -> Result<AppendInfo, AppendRejection> {
         let epoch = self.check_append()?;
         let log = self.log_mut();
         let ended = log.ended_transaction(end.producer);
@@ -81,7 +81,7 @@ pub(super) fn check_batch(
     header: &BatchHeader,
     conditions: Conditions,
     admission: Result<Admission, ProducerError>,
-) -> Result<Admission, AppendRefused> {
+) -> Result<Admission, AppendRejection> {
     let producer = header.producer_id;
     match admission {
         Ok(Admission::BeginTransaction) => {
@@ -96,7 +96,7 @@ pub(super) fn check_batch(
             let ended = ended.filter(|_| !planted(Bug::VerificationNotCanceled));
             let has_ended = |start| ended.is_some_and(|ended| start <= ended.start);
             if conditions.transaction.is_none_or(has_ended) {
-                return Err(AppendRefused::NotInTransaction);
+                return Err(AppendRejection::NotInTransaction);
             }
         }
         Ok(Admission::Append) | Err(ProducerError::EarlierTransaction(_)) => {
@@ -104,7 +104,7 @@ pub(super) fn check_batch(
             // transaction, and a commit would bring aborted records back.
             let open = log.open_transaction(producer);
             if open.is_some_and(|(_, first_offset)| is_before_loss(log, first_offset)) {
-                return Err(AppendRefused::OpenAtLoss);
+                return Err(AppendRejection::OpenAtLoss);
             }
         }
         Ok(Admission::Duplicate { .. }) | Err(_) => {}
@@ -118,12 +118,12 @@ fn check_manual_abort(
     end: &TransactionEnd,
     epoch: Option<ProducerEpoch>,
     ended: Option<EndedTransaction>,
-) -> Result<(), AppendRefused> {
+) -> Result<(), AppendRejection> {
     if epoch.is_some_and(|epoch| end.epoch < epoch) {
-        return Err(AppendRefused::StaleMarker);
+        return Err(AppendRejection::StaleMarker);
     }
     if ended.is_some_and(|ended| end.coordinator_epoch < ended.coordinator_epoch) {
-        return Err(AppendRefused::StaleCoordinator);
+        return Err(AppendRejection::StaleCoordinator);
     }
     Ok(())
 }

@@ -37,7 +37,7 @@
 //!    under the one before is also on one of its voters. So an entry that is lost although all voters
 //!    were compared was lost by a quorum.
 //! 5. *Commits in the meantime* need acknowledgements from a quorum without any suspended replica. A
-//!    replica that gave one and votes afterwards is either intact, and refuses a smaller log, or has lost
+//!    replica that gave one and votes afterwards is either intact, and rejects a smaller log, or has lost
 //!    the entry since, and starts to ask again.
 //!
 //! **The replica with the greatest log may not know that it is a voter.** This happens to a learner

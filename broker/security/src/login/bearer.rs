@@ -6,7 +6,7 @@
 //!
 //! The other pairs are extensions (KIP-342). They are not signed, so they are ignored.
 
-/// The server's challenge to a token that it refuses (section 3.2.2). It is the same for all reasons.
+/// The server's challenge to a token that it rejects (section 3.2.2). It is the same for all reasons.
 pub const INVALID_TOKEN: &str = r#"{"status":"invalid_token"}"#;
 
 /// A token that is not verified yet.

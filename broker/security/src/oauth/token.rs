@@ -15,7 +15,7 @@ use crate::logged_in::{LoggedIn, Proof};
 /// The most keys that are tried for a token without a key id.
 const KEYS_TRIED_MAX: usize = 8;
 
-/// Why a token is refused. It is for the log: the client is not told. Texts in it are the client's.
+/// Why a token is rejected. It is for the log: the client is not told. Texts in it are the client's.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TokenError {
     #[error("tokens are not accepted: sasl.oauthbearer.expected.issuer is not set")]

@@ -1,7 +1,7 @@
 //! The TLS handshake of a listener, and the login by certificate.
 //!
-//! A client gets the same alert for every certificate that is refused; the reason is for the log. Sessions of
-//! listeners that ask for certificates are never resumed, because a resumed session is not verified again.
+//! A client gets the same alert for every certificate that is rejected; the reason is for the log. Sessions
+//! of listeners that ask for certificates are never resumed, because a resumed session is not verified again.
 
 use std::io;
 use std::sync::Arc;
@@ -72,7 +72,7 @@ pub struct ClientCertificate {
 pub enum HandshakeError {
     /// The client's certificate is missing or not accepted. Contains the reason.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     #[error(transparent)]
     Failed(io::Error),
 }
@@ -106,7 +106,7 @@ impl ListenerTls {
         };
         let login = clients.login(&Certificate::parse(own).expect("it was verified"));
         let certificate = ClientCertificate {
-            login: login.map_err(HandshakeError::Refused)?,
+            login: login.map_err(HandshakeError::Rejected)?,
             chain: chain.to_vec(),
             clients: clients.clone(),
             verified: (truststore, start),
@@ -203,26 +203,26 @@ fn config(
 
 fn classify(error: io::Error) -> HandshakeError {
     match error.get_ref().and_then(|it| it.downcast_ref::<Error>()) {
-        Some(Error::NoCertificatesPresented) => HandshakeError::Refused(
+        Some(Error::NoCertificatesPresented) => HandshakeError::Rejected(
             "the client has sent no certificate, and the listener requires one (ssl.client.auth). A client \
              may hold one back if its issuer is not in ssl.truststore.location"
                 .to_owned(),
         ),
         Some(Error::InvalidCertificate(CertificateError::Other(reason))) => {
-            HandshakeError::Refused(reason.to_string())
+            HandshakeError::Rejected(reason.to_string())
         }
         _ => HandshakeError::Failed(error),
     }
 }
 
-fn refusal(reason: String) -> Error {
-    CertificateError::Other(OtherError(Arc::new(HandshakeError::Refused(reason)))).into()
+fn rejection(reason: String) -> Error {
+    CertificateError::Other(OtherError(Arc::new(HandshakeError::Rejected(reason)))).into()
 }
 
-/// The refusal of a client whose signature of the handshake is not valid.
+/// The rejection of a client whose signature of the handshake is not valid.
 fn unproven(der: &CertificateDer<'_>) -> Error {
     let subject = Certificate::parse(der).map(|it| client_of(&it)).unwrap_or_default();
-    refusal(format!(
+    rejection(format!(
         "the client does not have the key of the certificate of {subject}, or that key is not \
          {SUPPORTED_KEYS}"
     ))
@@ -250,8 +250,8 @@ impl ClientCertVerifier for Verifier {
         _: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let verified = self.truststore.verify(der, intermediates, self.clients.clock.now());
-        // A name that is refused now ends the handshake with an alert, which clients report.
-        verified.and_then(|certificate| self.clients.login(&certificate)).map_err(refusal)?;
+        // A name that is rejected now ends the handshake with an alert, which clients report.
+        verified.and_then(|certificate| self.clients.login(&certificate)).map_err(rejection)?;
         Ok(ClientCertVerified::assertion())
     }
 

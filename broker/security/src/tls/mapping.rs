@@ -1,7 +1,7 @@
 //! `ssl.principal.mapping.rules` (KIP-371): from the subject of a certificate to the name of a user.
 //!
 //! The patterns are Java's. A rule must give the name that it gives in Kafka, so whatever our regular
-//! expressions would read differently is translated or refused. Text that is no rule and a reference to a
+//! expressions would read differently is translated or rejected. Text that is no rule and a reference to a
 //! missing group are errors.
 //!
 //! `SPIFFE:domain` is our own rule. No other rule reads the URI of a certificate.
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_that_would_be_read_differently_is_refused() {
+    fn rule_that_would_be_read_differently_is_rejected() {
         for (rules, reason) in [
             ("RULE:CN=(.*)/$1", "expected DEFAULT or RULE"),
             ("RULE:a/b/X", "expected DEFAULT or RULE"),

@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_escaped_and_invalid_ones_refused() {
+    fn values_are_escaped_and_invalid_ones_rejected() {
         const CN: &[u8] = &[0x55, 4, 3];
         const EMAIL: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 9, 1];
         for (id, tag, value, expected) in [

@@ -173,7 +173,7 @@ async fn handshake(
     let (connected, accepted) = tokio::join!(connecting, accepting);
     assert_eq!(connected.is_ok(), accepted.is_ok(), "{connected:?} {accepted:?}");
     accepted.map_err(|error| match error {
-        HandshakeError::Refused(reason) => reason,
+        HandshakeError::Rejected(reason) => reason,
         HandshakeError::Failed(error) => panic!("{error}"),
     })
 }
@@ -185,7 +185,7 @@ fn has_ended(certificate: &ClientCertificate) -> bool {
 }
 
 #[tokio::test]
-async fn client_is_named_by_a_trusted_certificate_or_refused_with_the_reason() {
+async fn client_is_named_by_a_trusted_certificate_or_rejected_with_the_reason() {
     let site = Site::new();
     let valid = |name| site.params(name, -1, 1);
     let (pinned, ada) = (sign(valid("pinned"), None), site.issue("ada", -1, 1));
@@ -285,7 +285,7 @@ async fn logins_and_connections_follow_the_truststore_and_the_clock() {
                     );
                     reload(&files);
                     let is_usable = !is_cut && !text.is_empty();
-                    assert_eq!(files.refusals().is_empty(), is_usable);
+                    assert_eq!(files.rejections().is_empty(), is_usable);
                     trusted = if is_usable { chosen } else { trusted };
                 }
                 1 => {
@@ -339,13 +339,13 @@ async fn unfitting_file_never_replaces_the_certificate() {
     ] {
         site.write("tls.crt", &text);
         reload(&files);
-        let [refusal] = &files.refusals()[..] else { panic!("{reason}") };
-        assert!(refusal.reason.contains(reason), "{reason}: {refusal}");
+        let [rejection] = &files.rejections()[..] else { panic!("{reason}") };
+        assert!(rejection.reason.contains(reason), "{reason}: {rejection}");
         assert_eq!(files.certificate(), first);
     }
     site.clock.jump(2 * HOUR_MS);
     files.refresh();
-    assert!(files.certificate() != first && files.refusals().is_empty(), "it has become valid");
+    assert!(files.certificate() != first && files.rejections().is_empty(), "it has become valid");
     site.write("tls.crt", &good.pem);
     site.write("tls.key", &good.key);
     files.refresh();
@@ -355,7 +355,7 @@ async fn unfitting_file_never_replaces_the_certificate() {
 }
 
 #[tokio::test]
-async fn renewal_without_its_intermediate_certificate_is_refused() {
+async fn renewal_without_its_intermediate_certificate_is_rejected() {
     let site = Site::new();
     let intermediate = || sign(authority(site.params("issuing", -1, 100)), Some(&site.authority));
     let (issuing, namesake) = (intermediate(), intermediate());
@@ -372,7 +372,12 @@ async fn renewal_without_its_intermediate_certificate_is_refused() {
         site.write("tls.crt", &[own.pem.as_str(), chain].concat());
         site.write("tls.key", &own.key);
         reload(&files);
-        assert_eq!(files.certificate() == own.der(), is_used, "row {row}: {:?}", files.refusals());
+        assert_eq!(
+            files.certificate() == own.der(),
+            is_used,
+            "row {row}: {:?}",
+            files.rejections()
+        );
     }
 }
 

@@ -27,7 +27,7 @@ struct State {
     /// The result of the last read.
     seen: Result<Vec<File>, String>,
     /// Why the files that were seen are not used.
-    refusal: Option<String>,
+    rejection: Option<String>,
 }
 
 impl<T> Watched<T> {
@@ -36,10 +36,10 @@ impl<T> Watched<T> {
         paths: Vec<PathBuf>,
         load: impl FnOnce(&[File]) -> Result<T, String>,
     ) -> Result<Arc<Self>, TlsError> {
-        let refuse = |reason| TlsError { setting, reason };
-        let used = read(&paths).map_err(refuse)?;
-        let current = watch::Sender::new(Arc::new(load(&used).map_err(refuse)?));
-        let state = Mutex::new(State { seen: Ok(used.clone()), used, refusal: None });
+        let reject = |reason| TlsError { setting, reason };
+        let used = read(&paths).map_err(reject)?;
+        let current = watch::Sender::new(Arc::new(load(&used).map_err(reject)?));
+        let state = Mutex::new(State { seen: Ok(used.clone()), used, rejection: None });
         Ok(Arc::new(Self { setting, paths, current, state }))
     }
 
@@ -55,12 +55,12 @@ impl<T> Watched<T> {
         self.current.subscribe()
     }
 
-    pub(super) fn refusal(&self) -> Option<TlsError> {
-        let reason = self.state.lock().refusal.clone()?;
+    pub(super) fn rejection(&self) -> Option<TlsError> {
+        let reason = self.state.lock().rejection.clone()?;
         Some(TlsError { setting: self.setting, reason })
     }
 
-    /// Reads the files. `load` gets them and the current value. Files that it refuses are tried again each
+    /// Reads the files. `load` gets them and the current value. Files that it rejects are tried again each
     /// time, because a certificate may become valid. Blocks.
     pub(super) fn refresh(&self, load: impl FnOnce(&[File], &T) -> Result<T, String>) {
         let (files, setting) = (read(&self.paths), self.setting);
@@ -70,23 +70,23 @@ impl<T> Watched<T> {
             return;
         }
         if files.as_ref() == Ok(&state.used) {
-            state.refusal = None;
+            state.rejection = None;
             return;
         }
         match files.and_then(|files| Ok((load(&files, &self.current())?, files))) {
             Ok((value, files)) => {
                 self.current.send_replace(Arc::new(value));
                 tracing::info!(setting, files = File::names(&files), "reloaded the certificates");
-                (state.used, state.refusal) = (files, None);
+                (state.used, state.rejection) = (files, None);
             }
-            Err(reason) if state.refusal.as_ref() == Some(&reason) => {}
+            Err(reason) if state.rejection.as_ref() == Some(&reason) => {}
             Err(reason) => {
                 tracing::warn!(
                     setting,
                     reason,
                     "cannot reload the certificates; keeping the old ones"
                 );
-                state.refusal = Some(reason);
+                state.rejection = Some(reason);
             }
         }
     }

@@ -151,8 +151,8 @@ pub async fn commit_here(
     match response.wait().await? {
         GroupResponse::OffsetCommit(topics) => {
             let codes = topics.into_iter().flat_map(|topic| topic.partitions);
-            let refused = codes.map(|(_, code)| code).find(|code| *code != ErrorCode::None);
-            refused.map_or(Ok(()), Err)
+            let rejected = codes.map(|(_, code)| code).find(|code| *code != ErrorCode::None);
+            rejected.map_or(Ok(()), Err)
         }
         other => Err(failure(&other)),
     }

@@ -16,7 +16,7 @@ use vltava_metadata::security::Principal;
 use vltava_node::partition::admission::{Appended, Writer};
 use vltava_node::partition::committed::read_verified;
 use vltava_node::partition::{AckFuture, Partition, Waiter};
-use vltava_node::peers::appends::{Append, AppendSession, Appending, Refused};
+use vltava_node::peers::appends::{Append, AppendSession, Appending, BatchRejection};
 use vltava_node::peers::reads::Read;
 use vltava_node::router::Location;
 use vltava_objects::tiering::DownloadError;
@@ -25,7 +25,7 @@ use vltava_protocol::ids::{
     LeaderEpoch, NodeId, Offset, Sequence, Timestamp, TopicId, TopicPartition,
 };
 use vltava_protocol::record::batch::BatchHeader;
-use vltava_replication::replica::AppendRefused;
+use vltava_replication::replica::AppendRejection;
 use vltava_storage::log::ReadError;
 use vltava_storage::producers::ProducerError;
 use vltava_streams::log_access::remote::{self, RemoteRead};
@@ -254,7 +254,7 @@ impl Ticket<Result<(), AppendError>> for Commit {
 }
 
 /// The outcome of a batch that was sent to another node.
-struct There(oneshot::Receiver<Result<Offset, Refused>>);
+struct There(oneshot::Receiver<Result<Offset, BatchRejection>>);
 
 impl Ticket<Result<(), AppendError>> for There {
     fn poll(&mut self, waker: &Waker) -> Poll<Result<(), AppendError>> {
@@ -267,7 +267,7 @@ impl Ticket<Result<(), AppendError>> for There {
 }
 
 /// Appends what a pipeline of another node writes.
-pub fn append_for(node: &Arc<Node>, append: Append) -> Result<Appending, Refused> {
+pub fn append_for(node: &Arc<Node>, append: Append) -> Result<Appending, BatchRejection> {
     let Append { topic, partition, epoch, batch, .. } = append;
     let local = node.partitions.get_by_id(topic, partition);
     let local = local.ok_or_else(|| on_the_wire(AppendError::Elsewhere(None)))?;
@@ -312,7 +312,7 @@ fn append_here(
         return Err(AppendError::Full);
     }
     let appended = partition.append(&admission, &validated, node.clock.steady());
-    appended.map_err(|refused| append_error(partition, epoch, &refused))
+    appended.map_err(|rejected| append_error(partition, epoch, &rejected))
 }
 
 /// Retry at the new leader, unless the task has lost its epoch.
@@ -328,40 +328,42 @@ fn not_led_here(partition: &Partition, epoch: Option<LeaderEpoch>) -> AppendErro
 fn append_error(
     partition: &Partition,
     epoch: Option<LeaderEpoch>,
-    refused: &AppendRefused,
+    rejected: &AppendRejection,
 ) -> AppendError {
-    match refused {
-        AppendRefused::Producer(ProducerError::OutOfOrderSequence { last, .. }) => {
+    match rejected {
+        AppendRejection::Producer(ProducerError::OutOfOrderSequence { last, .. }) => {
             AppendError::OutOfOrder { last: *last }
         }
-        AppendRefused::Producer(ProducerError::InvalidEpoch { .. }) => AppendError::Fenced,
+        AppendRejection::Producer(ProducerError::InvalidEpoch { .. }) => AppendError::Fenced,
         // Tasks write no transactional batches.
-        AppendRefused::Producer(_)
-        | AppendRefused::NotInTransaction
-        | AppendRefused::OpenAtLoss
-        | AppendRefused::StaleMarker
-        | AppendRefused::StaleCoordinator
-        | AppendRefused::OtherOffset => AppendError::Invalid(format!("{:?}", refused.code())),
-        AppendRefused::Propose(_) => not_led_here(partition, epoch),
-        AppendRefused::NotServing => AppendError::Elsewhere(partition.leadership().leader),
-        AppendRefused::Log(_) | AppendRefused::FailedWrite | AppendRefused::DiskFull => {
+        AppendRejection::Producer(_)
+        | AppendRejection::NotInTransaction
+        | AppendRejection::OpenAtLoss
+        | AppendRejection::StaleMarker
+        | AppendRejection::StaleCoordinator
+        | AppendRejection::OtherOffset => AppendError::Invalid(format!("{:?}", rejected.code())),
+        AppendRejection::Propose(_) => not_led_here(partition, epoch),
+        AppendRejection::NotServing => AppendError::Elsewhere(partition.leadership().leader),
+        AppendRejection::Log(_) | AppendRejection::FailedWrite | AppendRejection::DiskFull => {
             AppendError::Full
         }
     }
 }
 
-fn on_the_wire(error: AppendError) -> Refused {
+fn on_the_wire(error: AppendError) -> BatchRejection {
     let (code, value) = match error {
         AppendError::Fenced => (1, 0),
         AppendError::OutOfOrder { last } => (2, last.0.into()),
         AppendError::Full => (3, 0),
         AppendError::Elsewhere(leader) => (4, leader.map_or(-1, |leader| leader.0.into())),
-        AppendError::Invalid(reason) => return Refused { reason, ..Refused::new(5, 0) },
+        AppendError::Invalid(reason) => {
+            return BatchRejection { reason, ..BatchRejection::new(5, 0) };
+        }
     };
-    Refused::new(code, value)
+    BatchRejection::new(code, value)
 }
 
-fn of_the_wire(Refused { code, value, reason }: Refused) -> AppendError {
+fn of_the_wire(BatchRejection { code, value, reason }: BatchRejection) -> AppendError {
     let number = i32::try_from(value).unwrap_or(-1);
     match code {
         1 => AppendError::Fenced,
@@ -384,7 +386,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_round_trip_and_match_their_samples() {
+    fn rejections_round_trip_and_match_their_samples() {
         let mut samples = vltava_samples::Samples::new("peer-append-refusals");
         for error in [
             AppendError::Fenced,
@@ -394,9 +396,9 @@ mod tests {
             AppendError::Elsewhere(Some(NodeId(3))),
             AppendError::Invalid("MessageTooLarge".to_owned()),
         ] {
-            let refused = on_the_wire(error.clone());
-            samples.text(refused.code, format!("{} {:?}", refused.value, refused.reason));
-            assert_eq!(of_the_wire(refused), error);
+            let rejected = on_the_wire(error.clone());
+            samples.text(rejected.code, format!("{} {:?}", rejected.value, rejected.reason));
+            assert_eq!(of_the_wire(rejected), error);
         }
         samples.check();
     }

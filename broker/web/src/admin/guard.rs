@@ -49,14 +49,14 @@ pub(super) async fn authorize(
     request: Request,
     next: Next,
 ) -> Response {
-    let refuse = |status: StatusCode, reason: String| (status, reason + "\n").into_response();
+    let reject = |status: StatusCode, reason: String| (status, reason + "\n").into_response();
     let from = Requester::of(request.extensions());
     let route = route.as_ref().map_or("", MatchedPath::as_str);
     let name = names.ok().and_then(|names| Some(names.iter().next()?.1.to_owned()));
     let name = name.unwrap_or_default();
     let (operation, resource) = needed(request.method(), route, &name);
     if operation == Operation::Read && !shows_records(&guard.access) {
-        return refuse(StatusCode::FORBIDDEN, RECORDS_HIDDEN.to_owned());
+        return reject(StatusCode::FORBIDDEN, RECORDS_HIDDEN.to_owned());
     }
     // Without a proxy, the commands of release 1.0 change pipelines through any admin listener.
     if matches!(operation, Operation::AlterConfigs | Operation::Delete)
@@ -64,7 +64,7 @@ pub(super) async fn authorize(
         && !is_protected(&guard.access)
     {
         let reason = "changes need a login, because console.url is set";
-        return refuse(StatusCode::FORBIDDEN, reason.to_owned());
+        return reject(StatusCode::FORBIDDEN, reason.to_owned());
     }
     let usage = Arc::clone(Usage::of(request.extensions()));
     if !guard.access.has_authorizer() {
@@ -90,7 +90,7 @@ pub(super) async fn authorize(
     }
     let caller = match guard.login.caller(&guard.access, request.headers(), from).await {
         Ok(caller) => caller,
-        Err(error) => return refuse(error.status(), error.to_string()),
+        Err(error) => return reject(error.status(), error.to_string()),
     };
     let is_anonymous = caller.principal == Principal::Anonymous;
     let access = guard.access.acting_as(caller);
@@ -110,9 +110,9 @@ pub(super) async fn authorize(
     if is_open || access.metadata().check(operation, resource).is_ok() {
         run(access, &usage, operation, request, next).await
     } else if is_anonymous {
-        refuse(StatusCode::UNAUTHORIZED, "this page needs a login".to_owned())
+        reject(StatusCode::UNAUTHORIZED, "this page needs a login".to_owned())
     } else {
-        refuse(StatusCode::FORBIDDEN, missing_permission(operation, resource))
+        reject(StatusCode::FORBIDDEN, missing_permission(operation, resource))
     }
 }
 

@@ -14,7 +14,7 @@ use vltava_access::Access;
 use vltava_findings::text;
 use vltava_findings::worker_report::WorkerReport;
 use vltava_metadata::decide::ControlError;
-use vltava_metadata::decide::workers::Refusal;
+use vltava_metadata::decide::workers::WorkerRejection;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::workers::{CONCURRENCY, TIMEOUT_MS, Worker};
 use vltava_monitor::collect::Collector;
@@ -118,7 +118,7 @@ async fn create(
     };
     match access.create_worker(&name, worker, new.replace).await {
         Ok(replaced) => Json(json!({ "replaced": replaced })).into_response(),
-        Err(error) => refused(&error),
+        Err(error) => rejected(&error),
     }
 }
 
@@ -143,7 +143,7 @@ async fn delete(
         Err(DeleteWorkerError::InUse(reason)) => {
             failed(StatusCode::CONFLICT, &format!("{reason}; --force deletes it anyway"))
         }
-        Err(DeleteWorkerError::Control(error)) => refused(&error),
+        Err(DeleteWorkerError::Control(error)) => rejected(&error),
     }
 }
 
@@ -158,15 +158,15 @@ fn no_worker(access: &Access, name: &str) -> Response {
     failed(StatusCode::NOT_FOUND, reason.as_deref().unwrap_or("the worker does not exist"))
 }
 
-fn refused(error: &ControlError) -> Response {
+fn rejected(error: &ControlError) -> Response {
     match error {
         ControlError::Denied(_) => {
             failed(StatusCode::FORBIDDEN, &missing_permission(Operation::Alter, Resource::Cluster))
         }
-        ControlError::Worker(Refusal::Exists(_)) => {
+        ControlError::Worker(WorkerRejection::Exists(_)) => {
             failed(StatusCode::CONFLICT, &format!("{error}; --replace replaces it"))
         }
-        ControlError::Worker(Refusal::Missing(_)) => {
+        ControlError::Worker(WorkerRejection::Missing(_)) => {
             failed(StatusCode::NOT_FOUND, &error.to_string())
         }
         ControlError::Worker(_) => failed(StatusCode::BAD_REQUEST, &error.to_string()),

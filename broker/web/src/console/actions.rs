@@ -114,7 +114,7 @@ async fn preview_pipeline(
     })
 }
 
-/// Refuses a shorter time: somebody may have raised it since the finding was shown.
+/// Rejects a shorter time: somebody may have raised it since the finding was shown.
 fn preview_retention(
     cx: &RequestContext,
     topic: &str,

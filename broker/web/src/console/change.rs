@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn confirmation_is_refused_if_its_topic_was_created_again() {
+    fn confirmation_is_rejected_if_its_topic_was_created_again() {
         let (preview, old, new) =
             (Preview::default(), [TopicId::from_bits(1)], [TopicId::from_bits(2)]);
         let token = preview.token(&old);

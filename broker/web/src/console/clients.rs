@@ -40,8 +40,9 @@ struct ClientRow {
     bytes_in_per_s: Option<f64>,
     bytes_out_per_s: Option<f64>,
     writes: Vec<String>,
-    /// The topics that have refused its records in the last minutes, each with Kafka's name of the error.
-    refusals: Vec<(String, &'static str)>,
+    /// The topics that have rejected its records in the last minutes, each with Kafka's name of the error.
+    #[serde(rename = "refusals")]
+    rejections: Vec<(String, &'static str)>,
 }
 
 pub(super) fn routes() -> Router<ConsoleState> {
@@ -84,7 +85,7 @@ impl ClientRow {
         let nodes = nodes.iter().filter(|node| node.clients.iter().any(is_connected));
         let mut nodes: Vec<_> = nodes.map(|node| node.node).collect();
         nodes.sort_unstable();
-        let refusals = client.refused.into_iter().chain(client.denied).map(|it| {
+        let rejections = client.rejected.into_iter().chain(client.denied).map(|it| {
             (
                 it.topic,
                 ErrorCode::from_code(it.code).unwrap_or(ErrorCode::UnknownServerError).name(),
@@ -100,7 +101,7 @@ impl ClientRow {
             bytes_in_per_s: has_rates.then_some(client.bytes_in_per_s),
             bytes_out_per_s: has_rates.then_some(client.bytes_out_per_s),
             writes: client.writes,
-            refusals: refusals.collect(),
+            rejections: rejections.collect(),
         }
     }
 

@@ -136,12 +136,12 @@ impl RequestContext {
         ))
     }
 
-    /// Whether to offer a change that needs this permission. A refusal is neither logged nor audited.
+    /// Whether to offer a change that needs this permission. A rejection is neither logged nor audited.
     pub(super) fn may_change(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.check_changes().is_ok() && self.access().metadata().may(operation, resource)
     }
 
-    /// Fails if the user lacks the permission that a change needs. A refusal is logged and audited.
+    /// Fails if the user lacks the permission that a change needs. A rejection is logged and audited.
     pub(super) fn require(
         &self,
         operation: Operation,

@@ -75,7 +75,7 @@ async fn nodes(cx: RequestContext) -> Json<ClusterPage> {
         tokio::join!(cx.cluster(), cx.collector.query_all(ProcessQuery));
     let (access, metadata) = (cx.access(), cx.access().metadata());
     let cluster_id = metadata.cluster_id().to_owned();
-    // A page that refreshes would fill the audit log with refusals.
+    // A page that refreshes would fill the audit log with rejections.
     let may_describe = metadata.may(Operation::Describe, Resource::Cluster);
     let allowed = if may_describe { access.cluster(Operation::Describe).ok() } else { None };
     let Some(controllers) = allowed.map(|it| it.controllers()) else {

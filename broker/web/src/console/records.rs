@@ -74,8 +74,10 @@ struct Abilities {
     partition_count: usize,
     partitions_max: usize,
     /// Why the user cannot read records, or cannot write them.
-    read_refusal: Option<&'static str>,
-    write_refusal: Option<&'static str>,
+    #[serde(rename = "read_refusal")]
+    read_rejection: Option<&'static str>,
+    #[serde(rename = "write_refusal")]
+    write_rejection: Option<&'static str>,
 }
 
 pub(super) fn routes() -> Router<ConsoleState> {
@@ -93,11 +95,11 @@ async fn abilities(
     let metadata = cx.access().metadata();
     let topic = metadata.topic(Operation::Describe, name.as_str());
     let topic = topic.map_err(|_| ApiError::missing("topic", &name))?;
-    let read_refusal = match cx.check_records() {
+    let read_rejection = match cx.check_records() {
         Err(ApiError::Forbidden(reason)) => Some(reason),
         _ => (!cx.may_read(&name)).then_some(READ_DENIED),
     };
-    let write_refusal = if topic.kind() != TopicKind::Data {
+    let write_rejection = if topic.kind() != TopicKind::Data {
         Some(produce::INTERNAL)
     } else if cx.may_change(Operation::Write, Resource::Topic(name.as_str().into())) {
         None
@@ -108,8 +110,8 @@ async fn abilities(
     Ok(Json(Abilities {
         partition_count,
         partitions_max: PARTITIONS_MAX,
-        read_refusal,
-        write_refusal,
+        read_rejection,
+        write_rejection,
     }))
 }
 

@@ -102,7 +102,7 @@ async fn subjects(
 pub(super) async fn of_topic(access: &Access, topic: &str) -> Option<Vec<TopicSchema>> {
     let (registry, mut schemas) = (access.schemas(), Vec::new());
     for side in [Side::Value, Side::Key].into_iter().filter(|_| registry.exists()) {
-        // The list is filtered by the caller's permissions, so no refusal is logged at each refresh.
+        // The list is filtered by the caller's permissions, so no rejection is logged at each refresh.
         let (subject, deleted) = (side.subject(topic), Deleted::Exclude);
         let latest = async {
             if registry.subjects(&subject, deleted).await?.iter().all(|it| it.subject != subject) {

@@ -50,7 +50,7 @@ async fn settings(
     cx: RequestContext,
     Path(query): Path<SettingsQuery>,
 ) -> Result<Json<SettingsPage>, ApiError> {
-    // Not `require`: a page that refreshes would fill the audit log with refusals.
+    // Not `require`: a page that refreshes would fill the audit log with rejections.
     let may_see = cx.access().metadata().may(Operation::DescribeConfigs, query.resource());
     let settings = if may_see { Some(fetch(&query, &cx).await?) } else { None };
     let may_change = cx.may_change(Operation::AlterConfigs, query.resource());

@@ -1,6 +1,6 @@
 //! Closes a connection without losing its last response.
 //!
-//! A request may be refused before its body is read. If the socket is then closed while data still arrives,
+//! A request may be rejected before its body is read. If the socket is then closed while data still arrives,
 //! the kernel resets the connection, and the client may never see the response (RFC 9112, section 9.6). So
 //! the server closes only its own side, and discards what arrives until the client is done.
 

@@ -50,7 +50,7 @@ pub(crate) enum Exposure {
 
 /// Why a request is rejected, if it is. `is_local` is whether the listener is bound to loopback, and
 /// `proxied` is its address behind a reverse proxy.
-pub(super) fn refusal<B>(
+pub(super) fn rejection<B>(
     is_local: bool,
     exposure: Exposure,
     proxied: Option<&ConsoleUrl>,
@@ -149,14 +149,14 @@ mod tests {
 
     #[test]
     fn loopback_listener_accepts_only_its_own_names() {
-        let check = |host: &str| refusal(true, Everything, None, &request("GET /", host, &[]));
+        let check = |host: &str| rejection(true, Everything, None, &request("GET /", host, &[]));
         for host in ["localhost:9644", "127.0.0.1:9644", "[::1]:9644", "[::1]"] {
             assert_eq!(check(host), None, "{host}");
         }
         for host in ["evil.example:9644", "10.0.0.1", "0.0.0.0:9644", ""] {
             assert_eq!(check(host), Some(FOREIGN_HOST), "{host}");
         }
-        assert_eq!(refusal(true, Everything, None, &Request::new(())), None);
+        assert_eq!(rejection(true, Everything, None, &Request::new(())), None);
     }
 
     #[test]
@@ -183,7 +183,11 @@ mod tests {
             ("GET /topics", &[("user-agent", "node"), ("sec-fetch-mode", "cors")], None),
         ] {
             let request = request(line, "node:9644", headers);
-            assert_eq!(refusal(false, Everything, None, &request), expected, "{line} {headers:?}");
+            assert_eq!(
+                rejection(false, Everything, None, &request),
+                expected,
+                "{line} {headers:?}"
+            );
         }
     }
 
@@ -207,8 +211,8 @@ mod tests {
             ("evil.example:8080", forwarded, Some(FOREIGN_HOST)),
         ] {
             let request = request("GET /topics", host, &headers);
-            let refusal = refusal(true, Everything, url.as_ref(), &request);
-            assert_eq!(refusal, expected, "{host} {headers:?}");
+            let rejection = rejection(true, Everything, url.as_ref(), &request);
+            assert_eq!(rejection, expected, "{host} {headers:?}");
         }
     }
 
@@ -229,7 +233,7 @@ mod tests {
             (Nothing, "POST /console/api/login", name, &origin, None),
         ] {
             let request = request(line, host, headers);
-            assert_eq!(refusal(false, exposure, None, &request), expected, "{exposure:?} {line}");
+            assert_eq!(rejection(false, exposure, None, &request), expected, "{exposure:?} {line}");
         }
     }
 }

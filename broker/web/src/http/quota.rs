@@ -12,7 +12,7 @@ use vltava_metadata::quotas::QuotaKey;
 /// A request waits at most this long for its quota. Waiting occupies one of few connections.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// A request is refused with 429, because a quota is used up or a limit is reached.
+/// A request is rejected with 429, because a quota is used up or a limit is reached.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{cause}: try again in {seconds} s")]
 pub(crate) struct OverQuota {
@@ -42,7 +42,7 @@ impl OverQuota {
         if let Cause::Limit { limit: Exhausted::User(max) | Exhausted::Node(max), .. } = self.cause
         {
             let (limit, user) = (Limit::HttpRequests, access.sender().user.to_owned());
-            access.limits().refuse(Exceeded {
+            access.limits().reject(Exceeded {
                 limit,
                 user,
                 wanted: max + 1,

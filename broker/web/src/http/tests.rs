@@ -82,7 +82,7 @@ async fn urgent_pages_are_served_at_the_connection_limit() {
 }
 
 #[tokio::test]
-async fn request_with_two_hosts_is_refused() {
+async fn request_with_two_hosts_is_rejected() {
     let server = start(Router::new().route("/", get("here")), &config()).await;
     let request =
         "GET / HTTP/1.1\r\nhost: localhost\r\nhost: evil.example\r\nconnection: close\r\n\r\n";
@@ -102,7 +102,7 @@ async fn connection_is_closed_if_headers_arrive_too_late() {
 }
 
 #[tokio::test]
-async fn calls_of_the_own_cluster_are_refused() {
+async fn calls_of_the_own_cluster_are_rejected() {
     let server = start(Router::new(), &config()).await;
     for (cluster, status) in [("own", " 403 "), ("other", " 404 ")] {
         let request = format!("POST / HTTP/1.0\r\n{CLUSTER_HEADER}: {cluster}\r\n\r\n");

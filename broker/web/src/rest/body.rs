@@ -77,7 +77,7 @@ impl Incoming {
 
     /// The whole body.
     pub(super) async fn whole(&mut self) -> Result<Bytes, RestError> {
-        // Refuse it at once if the length is known.
+        // Reject it at once if the length is known.
         if self.body.size_hint().lower() > BODY_BYTES_MAX as u64 {
             return Err(RestError::too_large(BODY_BYTES_MAX));
         }

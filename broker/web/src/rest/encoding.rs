@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn records_that_grow_by_their_defaults_are_refused_at_a_limit() {
+    fn records_that_grow_by_their_defaults_are_rejected_at_a_limit() {
         let field = json!({ "name": "a", "type": "string", "default": "x".repeat(10_000) });
         let schema = json!({ "type": "record", "name": "R", "fields": [field] });
         let encodings = [Encoding::Plain(Format::Json), avro(&schema.to_string())];

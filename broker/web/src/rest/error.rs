@@ -15,7 +15,7 @@ use vltava_protocol::error_code::ErrorCode;
 
 use crate::http::quota::OverQuota;
 
-/// How long a refused producer should wait before it retries.
+/// How long a rejected producer should wait before it retries.
 const RETRY_AFTER_SECONDS: u64 = 1;
 /// The most bytes of a message. The errors of a parser quote its input.
 const MESSAGE_BYTES_MAX: usize = 400;
@@ -111,7 +111,7 @@ impl RestError {
         Self { code: 42_205, ..Self::unprocessable(reason.to_string()) }
     }
 
-    /// The registry has refused what a request for records needs. Its own codes mean something else there.
+    /// The registry has rejected what a request for records needs. Its own codes mean something else there.
     pub(super) fn of_schema(error: RegistryError) -> Self {
         match error {
             RegistryError::Forbidden(_) => error.into(),

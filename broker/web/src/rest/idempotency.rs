@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_repeated_or_long_keys_are_refused() {
+    fn empty_repeated_or_long_keys_are_rejected() {
         assert_eq!(IdempotencyKey::of(&HeaderMap::new(), &Principal::Anonymous), Ok(None));
         for values in [&[""][..], &["a", "b"], &["x".repeat(KEY_BYTES_MAX + 1).as_str()]] {
             let mut headers = HeaderMap::new();

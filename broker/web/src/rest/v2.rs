@@ -47,7 +47,7 @@ const RECORDS_MAX: usize = 100_000;
 /// More than the response needs for each record.
 const OFFSET_BYTES: usize = 256;
 
-/// Unknown fields are refused: a misspelled `value` would otherwise be a record without one.
+/// Unknown fields are rejected: a misspelled `value` would otherwise be a record without one.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ProduceRequest<'a> {
@@ -185,19 +185,19 @@ async fn produce_all(
 struct Produced<'a> {
     /// The error, if nothing was written.
     #[serde(flatten)]
-    refused: Option<Refused<'a>>,
+    rejected: Option<RequestRejection<'a>>,
     key_schema_id: Option<u32>,
     offsets: Vec<Written<'a>>,
     value_schema_id: Option<u32>,
 }
 
 #[derive(Serialize)]
-struct Refused<'a> {
+struct RequestRejection<'a> {
     error_code: u32,
     message: &'a str,
 }
 
-impl<'a> From<&'a RestError> for Refused<'a> {
+impl<'a> From<&'a RestError> for RequestRejection<'a> {
     fn from(error: &'a RestError) -> Self {
         Self { error_code: error.code, message: &error.message }
     }
@@ -219,17 +219,17 @@ fn produced(
     [key_schema_id, value_schema_id]: [Option<u32>; 2],
 ) -> Response {
     let errors = outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
-    let refused = errors.fold(None, |first, next| Some(RestError::of_request(first, next)));
-    let refused = refused.filter(|_| outcomes.iter().all(Result::is_err));
+    let rejected = errors.fold(None, |first, next| Some(RestError::of_request(first, next)));
+    let rejected = rejected.filter(|_| outcomes.iter().all(Result::is_err));
     let body = to_json(&Produced {
-        refused: refused.as_ref().map(Refused::from),
+        rejected: rejected.as_ref().map(RequestRejection::from),
         key_schema_id,
         offsets: outcomes.iter().map(written).collect(),
         value_schema_id,
     });
     let mut response = respond(headers, reservation, body);
-    if let Some(refused) = refused {
-        refused.mark(&mut response);
+    if let Some(rejected) = rejected {
+        rejected.mark(&mut response);
     }
     response
 }
@@ -355,7 +355,7 @@ mod tests {
             ("[1,2]", 422),
             (r#"[[["k","v"]]]"#, 422),
             (r#"{"records":[["k","v"]]}"#, 422),
-            // Refused before the malformed end is reached.
+            // Rejected before the malformed end is reached.
             (&format!(r#"{{"records":[{}"#, "{},".repeat(RECORDS_MAX + 2)), 422),
             ("{}", 422),
             (r#"{"records":[{}],"value_schema_id":"seven"}"#, 422),

@@ -59,7 +59,7 @@ const IDLE_MAX: Duration = Duration::from_mins(10);
 /// More than the response needs for each object.
 const LINE_BYTES: usize = 1280;
 /// A request of known length ends after so many bytes of errors, if nothing was written.
-const REFUSED_BYTES_MAX: usize = 1 << 20;
+const REJECTED_BYTES_MAX: usize = 1 << 20;
 
 /// `GET /v3/clusters`: a list with this cluster.
 pub(super) async fn clusters(api: Api) -> Json<Value> {
@@ -103,20 +103,20 @@ pub(super) async fn records(
         number: 0,
         is_finished: false,
         has_written: false,
-        refused: None,
+        rejected: None,
     };
     let (mut ready_lines, mut bytes) = (VecDeque::new(), 0);
-    while is_whole && !stream.has_written && bytes < REFUSED_BYTES_MAX {
+    while is_whole && !stream.has_written && bytes < REJECTED_BYTES_MAX {
         let Some(lines) = stream.next().await else { break };
         bytes += lines.len();
         ready_lines.push_back(lines);
     }
-    let refused = stream.refused.take().filter(|_| is_whole && !stream.has_written);
-    let next = refused.is_none().then(|| stream.into_next());
+    let rejected = stream.rejected.take().filter(|_| is_whole && !stream.has_written);
+    let next = rejected.is_none().then(|| stream.into_next());
     let body = Body::new(ResponseBody { ready_lines, next });
     let mut response = ([(header::CONTENT_TYPE, "application/json")], body).into_response();
-    if let Some(refused) = refused {
-        refused.mark(&mut response);
+    if let Some(rejected) = rejected {
+        rejected.mark(&mut response);
     }
     Ok(response)
 }
@@ -162,7 +162,7 @@ struct Stream {
     is_finished: bool,
     has_written: bool,
     /// Why nothing was written.
-    refused: Option<RestError>,
+    rejected: Option<RestError>,
 }
 
 impl Stream {
@@ -182,7 +182,7 @@ impl Stream {
             if objects.is_empty() && end.is_none() {
                 if let Err(error) = self.read().await {
                     self.is_finished = true;
-                    return Some(self.refuse(&error).into());
+                    return Some(self.reject(&error).into());
                 }
                 continue;
             }
@@ -196,11 +196,11 @@ impl Stream {
                 Ok(reservation) => reservation,
                 Err(busy) => {
                     self.is_finished = true;
-                    return Some(self.refuse(&busy).into());
+                    return Some(self.reject(&busy).into());
                 }
             };
             let mut lines = self.write(objects).await;
-            lines.extend(end.iter().flat_map(|error| self.refuse(error)));
+            lines.extend(end.iter().flat_map(|error| self.reject(error)));
             return Some(reservation.bytes(lines));
         }
         None
@@ -274,15 +274,15 @@ impl Stream {
     }
 
     /// The line of an object that was not written.
-    fn refuse(&mut self, error: &RestError) -> Vec<u8> {
-        self.refused = Some(RestError::of_request(self.refused.take(), error));
+    fn reject(&mut self, error: &RestError) -> Vec<u8> {
+        self.rejected = Some(RestError::of_request(self.rejected.take(), error));
         line(&error.to_json())
     }
 
     fn result_line(&mut self, outcome: &Outcome, shape: &Shape) -> Vec<u8> {
         let stored = match outcome {
             Ok(stored) => stored,
-            Err(error) => return self.refuse(error),
+            Err(error) => return self.reject(error),
         };
         self.has_written = true;
         let mut fields = json!({
@@ -410,12 +410,12 @@ async fn drafts(
     parsed: Vec<Result<Parsed, RestError>>,
 ) -> Vec<(Result<Draft, RestError>, Shape)> {
     let (mut parsed, mut drafts) = (parsed.into_iter().peekable(), Vec::new());
-    let refused = |error| (Err(error), Shape::default());
+    let rejected = |error| (Err(error), Shape::default());
     while let Some(first) = parsed.next() {
         let (choices, mut records) = match first {
             Ok((choices, record)) => (choices, vec![record]),
             Err(error) => {
-                drafts.push(refused(error));
+                drafts.push(rejected(error));
                 continue;
             }
         };
@@ -435,7 +435,7 @@ async fn drafts(
                     (draft, shape)
                 }));
             }
-            Err(error) => drafts.extend(vec![refused(error); records.len()]),
+            Err(error) => drafts.extend(vec![rejected(error); records.len()]),
         }
     }
     drafts
@@ -454,7 +454,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn valid_objects_become_records_and_invalid_ones_are_refused() {
+    fn valid_objects_become_records_and_invalid_ones_are_rejected() {
         let object = r#"{"partition_id":1,"timestamp":"2026-01-02T03:04:05Z",
             "headers":[{"name":"h","value":"aGk="},{"name":"none"}],
             "key":{"type":"STRING","data":"k"},"value":{"schema_version":"2","data":null}}"#;

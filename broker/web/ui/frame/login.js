@@ -25,7 +25,7 @@ export function reopenForms() {
   interrupted = [];
 }
 
-/** Closes all dialogs. `reason` is why the broker refused the last request. */
+/** Closes all dialogs. `reason` is why the broker rejected the last request. */
 export function loginPage(reason) {
   closeDialogs();
   const message = h("div", { role: "alert" }, isLoggedIn() && notice("critical", reason));

@@ -115,7 +115,7 @@ function results(found, wanted) {
   });
 }
 
-/** What was found, or `{ refused }` with the reason why nothing can be. */
+/** What was found, or `{ rejected }` with the reason why nothing can be. */
 async function search({ text, key, header: name, topic, since, limit = SHOWN, before, remote }) {
   const parameters = { text, key, header: name, topic, limit, remote, to: before, since: since && since * 60e3 };
   const id = JSON.stringify(parameters);
@@ -124,7 +124,7 @@ async function search({ text, key, header: name, topic, since, limit = SHOWN, be
     return last.found;
   } catch (error) {
     if (!error.isFromBroker || error.needsLogin) throw error;
-    return { refused: error.message };
+    return { rejected: error.message };
   }
 }
 
@@ -143,7 +143,7 @@ export async function page({ query }) {
     content: [
       header({ title: "Find a record" }),
       form(wanted),
-      found.refused && h("div", { role: "alert" }, notice("critical", prose(found.refused))),
+      found.rejected && h("div", { role: "alert" }, notice("critical", prose(found.rejected))),
       list && summary(found, wanted),
       list || record ? h("div", { class: classes("found", list && record && "two") }, list, record) : !found && start(),
     ],

@@ -272,7 +272,7 @@ fn other_spellings_and_extreme_values_are_kept() {
 }
 
 #[test]
-fn json_that_would_lose_something_is_refused() {
+fn json_that_would_lose_something_is_rejected() {
     let amount = record("{'name':'amount','type':{'type':'array','items':['null','int']}}");
     let cases: &[(&str, &str, &str)] = &[
         (&amount, "{'amount':[1,'x']}", "field amount[1]: expected null or an int, found 'x'"),
@@ -342,7 +342,7 @@ fn malformed_payload_gets_a_sentence() {
 }
 
 #[test]
-fn depth_of_64_works_and_more_is_refused() {
+fn depth_of_64_works_and_more_is_rejected() {
     let nested = |levels| {
         (0..levels).fold("'int'".to_owned(), |inner, level| {
             format!("{{'type':'record','name':'T{level}','fields':[{{'name':'a','type':['null',{inner}]}}]}}")
@@ -379,7 +379,7 @@ fn exponential_types_take_bounded_work() {
 }
 
 #[test]
-fn long_namespace_with_many_aliases_is_refused() {
+fn long_namespace_with_many_aliases_is_rejected() {
     let (namespace, aliases) = ("n".repeat(100_000), ["'a'"; 1000].join(","));
     let text = format!("{{'type':'fixed','size':1,'name':'{namespace}.F','aliases':[{aliases}]}}");
     assert_eq!(try_parse(&text).unwrap_err(), SchemaError::TooComplex);
@@ -437,8 +437,8 @@ fn defined_schema_has_its_columns_and_is_read_without_allocation() {
         schema.read_fields(&payload, &[true; 6], &mut buffer, &mut visit).unwrap();
     });
     assert_eq!((visits, allocations.count_total), (6, 0));
-    for refused in [column("a b", Type::Int, false), column("a", Type::Any, false)] {
-        Schema::define(SchemaType::Avro, "Order", &[refused]).unwrap_err();
+    for rejected in [column("a b", Type::Int, false), column("a", Type::Any, false)] {
+        Schema::define(SchemaType::Avro, "Order", &[rejected]).unwrap_err();
     }
 }
 

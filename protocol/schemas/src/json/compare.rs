@@ -186,7 +186,7 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    fn refuse(&mut self, note: Note<'_>) {
+    fn reject(&mut self, note: Note<'_>) {
         self.note(Grade::Incompatible, note);
     }
 
@@ -254,7 +254,7 @@ impl<'a> Comparison<'a> {
         if is_bytes(writer) && is_bytes(reader) {
             self.warn(Note { kind: "UNCHECKED_CONNECT_BYTES", ..note });
         } else {
-            self.refuse(note);
+            self.reject(note);
         }
     }
 }

@@ -52,7 +52,7 @@ fn normalized_text_orders_members_as_java_does_and_keeps_arrays() {
 }
 
 #[test]
-fn invalid_schema_is_refused_with_its_place() {
+fn invalid_schema_is_rejected_with_its_place() {
     for (text, expected) in [
         ("{'type':}", "invalid JSON at line 1, column 9: expected a value"),
         ("[]", "#: expected a schema: an object or a boolean, found an array"),

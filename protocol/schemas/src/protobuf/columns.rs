@@ -225,7 +225,7 @@ fn scalar_type(scalar: Scalar) -> Type {
 /// A proto3 file with one message, whose fields are numbered in the order of the columns.
 ///
 /// Protobuf has no null for a list or a map, nor inside of them: the first becomes empty, the second is
-/// refused.
+/// rejected.
 pub(crate) fn define(name: &str, columns: &[Column]) -> Parsed<String> {
     let mut imports = BTreeSet::new();
     let mut file = File { syntax: Some(Syntax::Proto3), ..File::default() };

@@ -519,7 +519,7 @@ impl<'a> Parser<'a> {
         found
     }
 
-    /// The next byte after spaces and comments. A comment without an end is left for the caller to refuse.
+    /// The next byte after spaces and comments. A comment without an end is left for the caller to reject.
     fn peek(&mut self) -> Option<u8> {
         loop {
             let rest = self.rest();

@@ -165,7 +165,7 @@ fn timestamps_must_be_within_the_allowed_range() {
 }
 
 #[test]
-fn a_claim_of_log_append_time_is_refused() {
+fn a_claim_of_log_append_time_is_rejected() {
     let attributes = Attributes::default().with_timestamp_type(TimestampType::LogAppendTime);
     let fields = BatchFields { attributes, ..BatchFields::default() };
     let batch = batch_of(Codec::None, &[NOW.0], &fields);
@@ -261,7 +261,7 @@ fn each_record_of_a_compressed_batch_is_limited() {
 }
 
 #[test]
-fn payloads_that_do_not_inflate_are_refused() {
+fn payloads_that_do_not_inflate_are_rejected() {
     let rules = ValidationRules { inflated_bytes_max: 1000, ..rules() };
     for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
         let mut builder = BatchBuilder::new(codec, None);
@@ -276,7 +276,7 @@ fn payloads_that_do_not_inflate_are_refused() {
 }
 
 #[test]
-fn a_clients_internal_batch_is_refused() {
+fn a_clients_internal_batch_is_rejected() {
     use crate::ids::LeaderEpoch;
     use crate::record::control::{InternalBatch, InternalKind};
     let batch = InternalBatch::encode(Offset(0), LeaderEpoch(0), InternalKind::Noop, &[]);

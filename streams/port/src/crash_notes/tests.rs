@@ -31,7 +31,7 @@ fn notes(process: &Arc<CrashNotes>, partition: i32) -> TaskNotes {
     process.clone().open("app", (TopicId::ZERO, PartitionIndex(partition)))
 }
 
-/// Processes records. Returns those that were refused.
+/// Processes records. Returns those that were rejected.
 fn work(notes: &mut TaskNotes, records: std::ops::Range<i64>) -> Vec<i64> {
     let failed = records.filter(|offset| !notes.admit(Offset(*offset)));
     failed.collect()

@@ -48,7 +48,7 @@ pub enum NoSchema {
     Missing,
     /// Somebody has to act: a permission is missing, or the schema is invalid or incompatible.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     /// The registry cannot respond now.
     #[error("{0}")]
     Unavailable(String),

@@ -369,7 +369,7 @@ impl<'a> Accumulator<'a> {
             (BoolAnd | BoolOr, Value::Bool(it)) => {
                 sum = Decimal::from(sign * i64::from(it)).into();
             }
-            (BoolAnd | BoolOr, _) => return Err(Param::Bool.refuse(value, "the value")),
+            (BoolAnd | BoolOr, _) => return Err(Param::Bool.reject(value, "the value")),
             (Sum | Avg, Value::Interval(it)) => kept = operators::interval(it.times(sign))?,
             (_, Value::Number(number)) => {
                 sum = if sign < 0 { number.negated() } else { number }.into();
@@ -377,7 +377,7 @@ impl<'a> Accumulator<'a> {
                     squares = sum.times(number.into()).ok_or_else(Failure::overflow)?;
                 }
             }
-            _ => return Err(Param::Number.refuse(value, "the value")),
+            _ => return Err(Param::Number.reject(value, "the value")),
         }
         self.add_rows(sign, [sum, squares], kept)
     }
@@ -415,7 +415,7 @@ impl<'a> Accumulator<'a> {
             squares = plus(squares, added[1]).ok_or_else(Failure::overflow)?;
         }
         let count = self.count.checked_add(rows).ok_or_else(Failure::overflow)?;
-        // The row that causes an overflow is refused. A window that closes later could refuse nothing.
+        // The row that causes an overflow is rejected. A window that closes later could reject nothing.
         // A row can always leave its group: then it is the result that fails.
         if rows > 0 && self.aggregate.has_squares() {
             Self { count, sum, squares, value, rounds, ..Self::new(self.aggregate) }.scalar()?;

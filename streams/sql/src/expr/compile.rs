@@ -353,7 +353,7 @@ impl Code {
             (Value::Text(_), Value::Text(_)) | (Value::Number(_), Value::Number(_)) => {
                 Ok(Value::Bool(list.binary_search_by(|it| it.get().total_cmp(values[0])).is_ok()))
             }
-            (text @ Value::Text(_), _) => Err(Param::Number.refuse(text, &label)),
+            (text @ Value::Text(_), _) => Err(Param::Number.reject(text, &label)),
             (value, _) => {
                 arena.charge(list.len() * 64)?;
                 let mut orders = list.iter().map(|it| value.compare(it.get()));

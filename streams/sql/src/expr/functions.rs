@@ -131,13 +131,13 @@ pub(super) struct Function {
 pub(super) type Plain = for<'s, 'a> fn(Args<'s, 'a>) -> Outcome<'a>;
 
 /// The index of the wrong argument, the message and the help.
-pub(super) type Refusal = (usize, String, &'static str);
+pub(super) type ArgumentRejection = (usize, String, &'static str);
 
 #[derive(Clone, Copy)]
 pub(super) enum Body {
     Plain(Plain),
     /// Makes the function from those of its arguments that are constant.
-    Prepared(fn(&[Option<Value<'_>>]) -> Result<Prepared, Refusal>),
+    Prepared(fn(&[Option<Value<'_>>]) -> Result<Prepared, ArgumentRejection>),
     /// The compiler or the scope knows it by name.
     Special,
 }
@@ -292,12 +292,12 @@ impl Param {
             (Self::Object, _) => only_if(value.is_object()),
             _ => None,
         };
-        converted.ok_or_else(|| self.refuse(value, label))
+        converted.ok_or_else(|| self.reject(value, label))
     }
 
     /// Why the value of the expression `label` does not fit.
     #[cold]
-    pub(super) fn refuse(self, value: Value<'_>, label: &str) -> Failure {
+    pub(super) fn reject(self, value: Value<'_>, label: &str) -> Failure {
         let is_text = matches!(value, Value::Text(_));
         let cast = match self {
             Self::Number | Self::Amount | Self::Integer if is_text => Some("decimal"),
@@ -374,7 +374,7 @@ impl<'a> Args<'_, 'a> {
     }
 }
 
-/// Refuses the record, with the argument as the reason.
+/// Rejects the record, with the argument as the reason.
 pub(super) fn reject<'a>(values: &[Value<'a>], arena: &'a Arena) -> Outcome<'a> {
     const REASON_BYTES_MAX: usize = 1024;
     let reason = values[0].to_text(arena)?.unwrap_or("the statement rejects it");

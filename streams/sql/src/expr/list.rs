@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn full_list_refuses_rows_until_one_is_removed() {
+    fn full_list_rejects_rows_until_one_is_removed() {
         let row = format!("[\"{}\"]", "x".repeat(1019));
         let mut list = List::default();
         (0..256).for_each(|_| list.push(&row).unwrap());

@@ -11,7 +11,7 @@ use regex_syntax::hir::{Hir, HirKind};
 
 use super::functions::Param::{self, Text};
 use super::functions::text::to_case;
-use super::functions::{Args, Body, Function, Prepared, Refusal};
+use super::functions::{Args, ArgumentRejection, Body, Function, Prepared};
 use super::{Outcome, Run};
 use crate::value::json::write_string;
 use crate::value::{Arena, Failure, Value};
@@ -46,7 +46,7 @@ type Constants<'s, 'a> = &'s [Option<Value<'a>>];
 const fn regex(
     name: &'static str,
     params: &'static [Param],
-    prepare: fn(Constants<'_, '_>) -> Result<Prepared, Refusal>,
+    prepare: fn(Constants<'_, '_>) -> Result<Prepared, ArgumentRejection>,
 ) -> Function {
     Function::with_body(name, params, Body::Prepared(prepare)).optional(1)
 }
@@ -101,7 +101,10 @@ struct Pattern {
 type Groups = [Option<NonMaxUsize>; 2 * GROUPS_MAX];
 type Apply = for<'s, 'a> fn(&Pattern, Args<'s, 'a>) -> Outcome<'a>;
 
-fn constant<'a>(args: Constants<'_, 'a>, index: usize) -> Result<Option<&'a str>, Refusal> {
+fn constant<'a>(
+    args: Constants<'_, 'a>,
+    index: usize,
+) -> Result<Option<&'a str>, ArgumentRejection> {
     match args.get(index) {
         None => Ok(None),
         Some(Some(Value::Text(text))) => Ok(Some(text)),
@@ -117,7 +120,7 @@ fn prepare(
     flags_at: usize,
     known: &str,
     apply: Apply,
-) -> Result<Prepared, Refusal> {
+) -> Result<Prepared, ArgumentRejection> {
     let flags = constant(args, flags_at)?.unwrap_or_default();
     if let Some(flag) = flags.chars().find(|flag| !known.contains(*flag)) {
         let help = "i ignores case, and g replaces all matches";
@@ -126,7 +129,7 @@ fn prepare(
     build(constant(args, 1)?.unwrap_or_default(), flags, apply)
 }
 
-fn build(text: &str, flags: &str, apply: Apply) -> Result<Prepared, Refusal> {
+fn build(text: &str, flags: &str, apply: Apply) -> Result<Prepared, ArgumentRejection> {
     let invalid = |reason: &dyn std::fmt::Display| {
         // The last line has the reason; those before it repeat the expression.
         let reason = reason.to_string();
@@ -238,7 +241,7 @@ fn translate(text: &str, ignores_case: bool) -> Result<String, String> {
     Ok(out)
 }
 
-fn similar_to(args: Constants<'_, '_>) -> Result<Prepared, Refusal> {
+fn similar_to(args: Constants<'_, '_>) -> Result<Prepared, ArgumentRejection> {
     let escape = constant(args, 2)?.unwrap_or("\\").chars().next();
     let mut symbols = constant(args, 1)?.unwrap_or_default().chars();
     let (mut regex, mut is_in_bracket) = ("^(?:".to_owned(), false);

@@ -33,7 +33,7 @@ const NAMES: [&str; 15] = [
 pub(crate) const FOREVER: Duration = Duration::from_hours(24 * 366 * 20_000);
 /// The longest window, grace period or other interval.
 const DURATION_MAX: Duration = Duration::from_hours(24 * 366 * 100);
-/// Topics refuse timestamps that are further in the future, by default.
+/// Topics reject timestamps that are further in the future, by default.
 const AHEAD: Duration = Duration::from_hours(1);
 
 /// See `docs/reference/sql.md`.

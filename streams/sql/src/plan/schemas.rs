@@ -216,7 +216,7 @@ impl Names<'_, '_> {
         Some(self.binder.keep_type(ty))
     }
 
-    /// Refuses to compare a field of a schema with a constant of another type: every record would fail.
+    /// Rejects a comparison of a field of a schema with a constant of another type: every record would fail.
     pub(super) fn check_comparison(&mut self, expr: &Expr) -> Result<(), SqlError> {
         use BinaryOperator::{Equal, Greater, GreaterOrEqual, Less, LessOrEqual, NotEqual};
         let ExprKind::Binary(

@@ -1,6 +1,6 @@
 //! The types of expressions, as far as they are known before a record is read.
 //!
-//! Values still carry their own types. These serve only to refuse mistakes early, and to define the schema
+//! Values still carry their own types. These serve only to reject mistakes early, and to define the schema
 //! of a result. A type that could lose digits is never guessed: the author has to cast.
 
 use vltava_schemas::Type;

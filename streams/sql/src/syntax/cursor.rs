@@ -119,7 +119,7 @@ impl<'a> Cursor<'a> {
 
     /// Fails if the next tokens start with one of these, which the dialect lacks although they could be read
     /// as something else.
-    pub(super) fn refuse(&self, starts: &[&str]) -> Parsed<()> {
+    pub(super) fn reject_lacking(&self, starts: &[&str]) -> Parsed<()> {
         let is_next = starts.iter().any(|start| self.sees(start));
         is_next
             .then(|| hints::lacking(&self.parser, self.parser.index()))

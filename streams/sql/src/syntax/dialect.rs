@@ -99,7 +99,7 @@ pub(super) struct Vltava {
     /// The tokens of the text that the names of windows have stood for.
     pub(super) copied: Cell<usize>,
     /// Why the dialect has stopped the parser.
-    refusal: RefCell<Option<SqlError>>,
+    rejection: RefCell<Option<SqlError>>,
 }
 
 impl Vltava {
@@ -114,8 +114,8 @@ impl Vltava {
 
     /// Our form of an error of the parser.
     pub(super) fn error(&self, parser: &Parser<'_>, error: &ParserError) -> SqlError {
-        if let Some(refusal) = self.refusal.take() {
-            return refusal;
+        if let Some(rejection) = self.rejection.take() {
+            return rejection;
         }
         let ParserError::ParserError(text) = error else {
             return too_deep(parser, self.furthest.get());
@@ -136,9 +136,9 @@ impl Vltava {
     }
 
     /// Stops the parser, with the one error after which it does not backtrack.
-    fn refuse(&self, error: SqlError) -> Result<Expr, ParserError> {
+    fn reject(&self, error: SqlError) -> Result<Expr, ParserError> {
         self.attempts_left.set(0);
-        self.refusal.borrow_mut().get_or_insert(error);
+        self.rejection.borrow_mut().get_or_insert(error);
         Err(ParserError::RecursionLimitExceeded)
     }
 
@@ -166,7 +166,7 @@ impl Vltava {
     ) -> Option<Result<Expr, ParserError>> {
         self.operators.set(self.operators.get() + more);
         (self.operators.get() > OPERATORS_MAX).then(|| {
-            self.refuse(SqlError::new(
+            self.reject(SqlError::new(
                 span_of(parser.peek_token_ref().span),
                 format_args!("the statement has more than {OPERATORS_MAX} operators"),
                 "write x IN (1, 2, …) instead of a chain of OR, or split it into several pipelines",
@@ -195,7 +195,7 @@ impl Vltava {
                 Some(special(parser, keyword))
             }
             _ if is_reserved(first) || is(first, "descriptor") && *second == Token::LParen => {
-                Some(self.refuse(unexpected(parser, parser.index(), OPERAND)))
+                Some(self.reject(unexpected(parser, parser.index(), OPERAND)))
             }
             _ => Some(named(self, parser)),
         }
@@ -281,7 +281,7 @@ impl Dialect for Vltava {
     fn parse_prefix(&self, parser: &mut Parser<'_>) -> Option<Result<Expr, ParserError>> {
         self.reach(parser);
         let Some(left) = self.attempts_left.get().checked_sub(1) else {
-            return Some(self.refuse(too_deep(parser, self.furthest.get())));
+            return Some(self.reject(too_deep(parser, self.furthest.get())));
         };
         self.attempts_left.set(left);
         if parser.get_current_token().token == Token::LParen
@@ -307,8 +307,8 @@ impl Dialect for Vltava {
                 let operand = parser.parse_subexpr(Level::Sign as u8);
                 Some(operand.map(|operand| Expr::UnaryOp { op, expr: Box::new(operand) }))
             }
-            Token::LBracket => Some(self.refuse(unexpected(parser, parser.index(), "ARRAY[…]"))),
-            _ => Some(self.refuse(unexpected(parser, parser.index(), OPERAND))),
+            Token::LBracket => Some(self.reject(unexpected(parser, parser.index(), "ARRAY[…]"))),
+            _ => Some(self.reject(unexpected(parser, parser.index(), OPERAND))),
         }
     }
 
@@ -322,7 +322,7 @@ impl Dialect for Vltava {
         let is_list =
             |at: &usize| starts_with((*at..).map(|at| parser.token_at(at)), "in ( ( ( ( ( (");
         if let Some(at) = (parser.index()..parser.index() + 2).find(is_list) {
-            return Some(self.refuse(too_deep(parser, at + 6)));
+            return Some(self.reject(too_deep(parser, at + 6)));
         }
         self.count_operators(parser, usize::from(self.mark(parser)))
     }

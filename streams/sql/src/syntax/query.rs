@@ -35,7 +35,7 @@ impl Cursor<'_> {
     pub(super) fn query(&mut self) -> Parsed<Query> {
         let outer = (std::mem::take(&mut self.windows), self.session.take());
         let with = self.list_after("WITH", |this| {
-            this.refuse(&["RECURSIVE"])?;
+            this.reject_lacking(&["RECURSIVE"])?;
             let name = this.name()?;
             let columns = this.columns()?;
             this.expect("AS")?;
@@ -101,7 +101,7 @@ impl Cursor<'_> {
 
     fn set_operator(&mut self, words: &[SetWord]) -> Parsed<Option<SetOperator>> {
         if !self.sees_subquery(1) {
-            self.refuse(&["EXCEPT ("])?;
+            self.reject_lacking(&["EXCEPT ("])?;
         }
         let span = self.span();
         let Some(&(_, all, distinct)) = words.iter().find(|it| self.eat(it.0)) else {
@@ -165,7 +165,7 @@ impl Cursor<'_> {
         let joins = if from.is_some() { self.joins()? } else { Vec::new() };
         let filter = self.expr_after("WHERE")?;
         let group_by = self.list_after("GROUP BY", |this| {
-            this.refuse(&["ROLLUP (", "CUBE (", "GROUPING SETS"])?;
+            this.reject_lacking(&["ROLLUP (", "CUBE (", "GROUPING SETS"])?;
             this.expr()
         })?;
         let having = self.expr_after("HAVING")?;
@@ -199,7 +199,7 @@ impl Cursor<'_> {
             return Ok(SelectItem::Expr { expr, alias: Some(self.label()?) });
         }
         let expr = self.expr()?;
-        self.refuse(&["IGNORE NULLS", "RESPECT NULLS"])?;
+        self.reject_lacking(&["IGNORE NULLS", "RESPECT NULLS"])?;
         if self.eat_new(". *") {
             return Ok(SelectItem::Fields(expr));
         }

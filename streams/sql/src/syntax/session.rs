@@ -33,7 +33,7 @@ const FORWARD_ONLY: &str = "a cursor only moves forward, as in FETCH 100 FROM na
 impl Cursor<'_> {
     /// Parses such a statement, if one comes next.
     pub(super) fn session_statement(&mut self) -> Parsed<Option<SessionStatement>> {
-        self.refuse(&["SHOW"])?;
+        self.reject_lacking(&["SHOW"])?;
         self.reject(&["MOVE"], FORWARD_ONLY)?;
         Ok(Some(if self.eat_any(&["BEGIN", "START TRANSACTION"]) {
             self.eat_any(&["WORK", "TRANSACTION"]);

@@ -32,7 +32,7 @@ impl Cursor<'_> {
     fn statement(&mut self) -> Parsed<Statement> {
         // Without a further word, the second one is the name of a topic.
         if matches!(self.peek(2), Token::Word(_)) {
-            self.refuse(&["DESCRIBE"])?;
+            self.reject_lacking(&["DESCRIBE"])?;
         }
         if self.eat("DROP PIPELINE") {
             let if_exists = self.eat("IF EXISTS");
@@ -88,7 +88,7 @@ impl Cursor<'_> {
         if !or_replace && !self.eat("CREATE PIPELINE") {
             return Err(self.unexpected(expected));
         }
-        self.refuse(&["IF NOT EXISTS"])?;
+        self.reject_lacking(&["IF NOT EXISTS"])?;
         let name = self.dotted_name()?;
         let rebuild = self.eat("REBUILD");
         let options = self.options()?;

@@ -1,7 +1,7 @@
 //! Arrays and objects by their meaning, as PostgreSQL's `jsonb`: white space and the order of fields do not
 //! count.
 //!
-//! These functions descend into nested values, at most [`DEPTH_MAX`] levels: [`Members`] refuses more. Each
+//! These functions descend into nested values, at most [`DEPTH_MAX`] levels: [`Members`] rejects more. Each
 //! level reads its text again, and is charged for it.
 //!
 //! [`DEPTH_MAX`]: vltava_schemas::scan::DEPTH_MAX

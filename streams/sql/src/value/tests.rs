@@ -96,7 +96,7 @@ fn without_numbers(value: serde_json::Value) -> serde_json::Value {
 }
 
 #[test]
-fn wanted_fields_are_read_exactly_or_the_record_is_refused() {
+fn wanted_fields_are_read_exactly_or_the_record_is_rejected() {
     for (record, expected) in [
         (r#"{"b":12345678901234567.89,"a":"x\ty"}"#, r#""x\ty" 12345678901234567.89"#),
         (r#"{"\u0061":1e2,"c":1e999}"#, "100 null"),

@@ -185,9 +185,9 @@ fn mutated_statements_and_records_get_results_or_errors() {
     });
 }
 
-/// Each shape grows until it is refused, and then to the size of the largest text.
+/// Each shape grows until it is rejected, and then to the size of the largest text.
 #[test]
-fn deep_and_long_statements_run_or_are_refused() {
+fn deep_and_long_statements_run_or_are_rejected() {
     on_small_stack(|| {
         let mut cluster = Cluster::default();
         cluster.send("t", TestRecord::new("k", r#"{"a":1,"s":"x","b":true,"l":[1,2]}"#));

@@ -145,7 +145,7 @@ impl Cluster {
     pub(crate) fn named(&self, key: SchemaKey) -> Result<Registered, NoSchema> {
         let found = self.schemas.iter().map(|it| &it.1).find(|it| key == SchemaKey::Id(it.id));
         found.cloned().ok_or(match key {
-            SchemaKey::Id(FORBIDDEN_SCHEMA) => NoSchema::Refused("not authorized".to_owned()),
+            SchemaKey::Id(FORBIDDEN_SCHEMA) => NoSchema::Rejected("not authorized".to_owned()),
             _ => NoSchema::Missing,
         })
     }

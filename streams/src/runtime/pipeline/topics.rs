@@ -91,8 +91,8 @@ fn find_topic(program: &Program, access: &dyn LogAccess, name: &TopicName) -> Re
         let created = wait(access.create_topic(name, partitions, follows).as_mut(), deadline);
         tracing::debug!(topic = %name, ?created, "a source topic did not exist");
         // In a starting cluster, there may not be enough nodes for its replicas yet.
-        let is_refused = created == Some(Err(ErrorCode::UnknownTopicOrPartition));
-        if is_refused || Instant::now() >= deadline {
+        let is_rejected = created == Some(Err(ErrorCode::UnknownTopicOrPartition));
+        if is_rejected || Instant::now() >= deadline {
             return Err(missing(program, name));
         }
         std::thread::sleep(RETRY_BACKOFF);

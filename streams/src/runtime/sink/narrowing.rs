@@ -45,7 +45,7 @@ impl Narrowing {
 
     /// The sink has rejected these records, because of the one at `culprit` if it is known. Returns the bad
     /// record once it is the first of the batch.
-    pub(super) fn refuse(&mut self, records: &[Offset], culprit: Option<Offset>) -> Option<Offset> {
+    pub(super) fn reject(&mut self, records: &[Offset], culprit: Option<Offset>) -> Option<Offset> {
         let (first, last) = (*records.first()?, *records.last()?);
         let known = culprit.and_then(|culprit| records.iter().position(|it| *it == culprit));
         let before = known.unwrap_or(records.len() / 2);
@@ -89,7 +89,7 @@ mod tests {
             let behind = log.iter().copied().filter(|offset| *offset >= position);
             let batch: Vec<Offset> = behind.take(narrowing.records_max).collect();
             if let Some(culprit) = batch.iter().find(|offset| bad.contains(offset)) {
-                if let Some(found) = narrowing.refuse(&batch, knows.then_some(*culprit)) {
+                if let Some(found) = narrowing.reject(&batch, knows.then_some(*culprit)) {
                     narrowing.skip(found);
                 }
                 continue;
@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn rejection_at_other_offsets_does_not_narrow_the_batch() {
         let mut narrowing = Narrowing::new(Offset(10));
-        assert_eq!(narrowing.refuse(&[Offset(10)], None), Some(Offset(10)));
+        assert_eq!(narrowing.reject(&[Offset(10)], None), Some(Offset(10)));
         narrowing.skip(Offset(10));
         assert_eq!(narrowing.arrive(Offset(5)), None);
         assert_eq!(narrowing, Narrowing::new(Offset(5)));

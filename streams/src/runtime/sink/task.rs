@@ -48,7 +48,7 @@ const SEALED_REASON_BYTES_MAX: usize = 1000;
 /// The most rejected keys that a task remembers.
 const REJECTED_MAX: usize = 100_000;
 /// What is shown for a record that is retried, if dead letters are encrypted.
-const SEALED_REFUSAL: &str = "it rejects a record, for a reason that may quote sealed values";
+const SEALED_REJECTION: &str = "it rejects a record, for a reason that may quote sealed values";
 
 /// Writes one partition to a sink, on its own thread.
 pub(super) struct SinkTask {
@@ -333,17 +333,17 @@ impl SinkTask {
     /// Handles an error, after the connection was closed. Sets when to retry.
     fn on_error(&mut self, error: SinkError) {
         let culprit = match &error {
-            SinkError::Record { offset, .. } => self.narrowing.refuse(&self.given, *offset),
-            SinkError::Conflict(_) => self.narrowing.refuse(&self.given, None),
+            SinkError::Record { offset, .. } => self.narrowing.reject(&self.given, *offset),
+            SinkError::Conflict(_) => self.narrowing.reject(&self.given, None),
             SinkError::Transient(_) => {
                 // If the transaction took too long, a smaller one may succeed.
-                let _ = self.narrowing.refuse(&self.given, None);
+                let _ = self.narrowing.reject(&self.given, None);
                 None
             }
             SinkError::Stop(_) => None,
         };
-        let is_refused = matches!(error, SinkError::Record { .. } | SinkError::Conflict(_));
-        if is_refused && culprit.is_none() && !self.given.is_empty() {
+        let is_rejected = matches!(error, SinkError::Record { .. } | SinkError::Conflict(_));
+        if is_rejected && culprit.is_none() && !self.given.is_empty() {
             // Try the first half at once.
             return;
         }
@@ -368,7 +368,7 @@ impl SinkTask {
             SinkError::Record { .. } | SinkError::Conflict(_)
                 if self.pipeline.program().seal.is_some() =>
             {
-                SEALED_REFUSAL.to_owned()
+                SEALED_REJECTION.to_owned()
             }
             error => error.to_string(),
         };
@@ -402,7 +402,7 @@ impl SinkTask {
     /// Handles a record that the sink will never accept, as the topology's `on_fault` says.
     fn handle_rejected(&mut self, offset: Offset, error: &SinkError) -> Result<(), SinkError> {
         let reason = error.to_string();
-        // Databases quote the values that they refuse.
+        // Databases quote the values that they reject.
         let start = &reason.as_bytes()[..reason.floor_char_boundary(SEALED_REASON_BYTES_MAX)];
         let sealed = self.pipeline.program().seal.as_ref().and_then(|seal| seal(start));
         let reason = sealed.unwrap_or(reason);
@@ -460,12 +460,12 @@ impl SinkTask {
         for batch in task.close() {
             let partition =
                 access.open(&batch.tp).ok_or_else(|| lost("its topic has no leader"))?;
-            let refused = |error| lost(&format!("{error}"));
+            let rejected = |error| lost(&format!("{error}"));
             let origin = (self.status.task.partition(), offset, self.chunk.epoch_at(offset));
             let letter = identified(batch.bytes, &self.key, origin);
-            let mut ticket = partition.append(None, &letter).map_err(refused)?;
+            let mut ticket = partition.append(None, &letter).map_err(rejected)?;
             let committed = wait(ticket.as_mut(), deadline).ok_or_else(|| lost("no response"))?;
-            committed.map_err(refused)?;
+            committed.map_err(rejected)?;
             bytes += letter.len();
         }
         task.report_outlets(&mut self.pipeline.state.lock().meters);

@@ -45,8 +45,9 @@ impl StatefulExecutor {
     fn skip(&mut self, id: &str) -> StoreReply {
         let (inboxes, rows) = self.cx.task.inboxes_mut();
         if !inboxes.sequence_of(id).is_some_and(|sequence| inboxes.skip(rows, sequence)) {
-            let refusal = format!("event {id} does not wait for a worker: it may be done already");
-            return StoreReply { refusal: Some(refusal), ..StoreReply::default() };
+            let rejection =
+                format!("event {id} does not wait for a worker: it may be done already");
+            return StoreReply { rejection: Some(rejection), ..StoreReply::default() };
         }
         tracing::warn!(pipeline = self.cx.pipeline.name(), id, "an event is skipped");
         self.cx.has_changes = true;
@@ -57,7 +58,7 @@ impl StatefulExecutor {
     /// Advances time to `until` if the inputs were read up to `ends`, by topic. The reply says whether all
     /// that follows from it has been delivered.
     fn finish(&mut self, ends: &[(String, Offset)], until: Option<Timestamp>) -> StoreReply {
-        let refusal = self.cx.pipeline.why_unfinished(self.cx.is_stopped());
+        let rejection = self.cx.pipeline.why_unfinished(self.cx.is_stopped());
         // A record that waits for a worker or for a page is not done.
         let has_reached = |position_of: fn(&TaskStatus) -> Offset,
                            unanswered: &[Option<Offset>]| {
@@ -67,9 +68,10 @@ impl StatefulExecutor {
                 end.is_some_and(|(_, end)| position_of(status).min(waiting) >= *end)
             })
         };
-        if refusal.is_some() || !has_reached(TaskStatus::position, &self.cx.task.first_unfinished())
+        if rejection.is_some()
+            || !has_reached(TaskStatus::position, &self.cx.task.first_unfinished())
         {
-            return StoreReply { refusal, ..StoreReply::default() };
+            return StoreReply { rejection, ..StoreReply::default() };
         }
         // Later steps do not count: under sustained input, there is always one in progress.
         let has_passed = |fired_before: Timestamp| until.is_none_or(|until| fired_before > until);

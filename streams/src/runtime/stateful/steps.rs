@@ -106,7 +106,7 @@ pub(super) struct Steps {
     /// The number of the last step. The first one is 1.
     last: u64,
     /// A step that the changelog has not accepted yet.
-    refused: Option<Step>,
+    rejected: Option<Step>,
     /// Each step has its ticket until that is ready.
     appended: VecDeque<(Step, Option<Pending<AppendError>>)>,
     /// Replies to queries, each with the step that must be committed before it is sent.
@@ -116,7 +116,7 @@ pub(super) struct Steps {
 impl Steps {
     /// Starts the next step, and returns its number.
     pub(super) fn begin(&mut self) -> u64 {
-        assert!(self.refused.is_none(), "a step begins before the previous one is appended");
+        assert!(self.rejected.is_none(), "a step begins before the previous one is appended");
         self.last += 1;
         self.last
     }
@@ -128,7 +128,7 @@ impl Steps {
 
     /// The number of the last committed step.
     pub(super) fn committed(&self) -> u64 {
-        self.last - (self.appended.len() + usize::from(self.refused.is_some())) as u64
+        self.last - (self.appended.len() + usize::from(self.rejected.is_some())) as u64
     }
 
     /// Whether all steps are committed.
@@ -142,21 +142,21 @@ impl Steps {
     }
 
     pub(super) fn on_appended(&mut self, step: Step, ticket: Pending<AppendError>) {
-        assert!(self.refused.is_none(), "a step is appended before an earlier one");
+        assert!(self.rejected.is_none(), "a step is appended before an earlier one");
         let step = Step { entry: Bytes::new(), entry_permit: None, ..step };
         self.appended.push_back((step, Some(ticket)));
     }
 
     /// Keeps a step that the changelog could not accept now. It must be appended again before any other.
-    pub(super) fn on_refused(&mut self, mut step: Step, permits: &mut Permits) {
+    pub(super) fn on_rejected(&mut self, mut step: Step, permits: &mut Permits) {
         if step.entry_permit.is_none() {
             step.entry_permit = permits.keep_or_take_thread(step.entry_bytes);
         }
-        assert!(self.refused.replace(step).is_none(), "a later step was appended first");
+        assert!(self.rejected.replace(step).is_none(), "a later step was appended first");
     }
 
-    pub(super) fn take_refused(&mut self) -> Option<Step> {
-        self.refused.take()
+    pub(super) fn take_rejected(&mut self) -> Option<Step> {
+        self.rejected.take()
     }
 
     /// The next committed step. After an error, the entry may be lost, and the steps must be abandoned.
@@ -204,7 +204,7 @@ impl Steps {
 
     /// Drops all uncommitted steps and their replies. Returns the entries that may still be committed.
     pub(super) fn abandon(&mut self) -> impl Iterator<Item = Pending<AppendError>> {
-        self.refused = None;
+        self.rejected = None;
         self.replies.clear();
         self.appended.drain(..).filter_map(|(_, ticket)| ticket)
     }

@@ -104,7 +104,7 @@ impl Stores {
             }
             // This task has no such store.
             Ok(false) => StoreReply::default(),
-            Err(reason) => StoreReply { refusal: Some(reason), ..StoreReply::default() },
+            Err(reason) => StoreReply { rejection: Some(reason), ..StoreReply::default() },
         }
     }
 }

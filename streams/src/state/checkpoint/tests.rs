@@ -192,7 +192,7 @@ fn huge_count_of_sections_is_damage_but_an_unfinished_file_is_not() {
 }
 
 #[test]
-fn tree_without_a_known_mark_is_refused() {
+fn tree_without_a_known_mark_is_rejected() {
     let tree = Arc::new(memory::MemoryTree::default());
     assert!(matches!(Checkpoint::open(tree.clone()), Err(CheckpointError::Damaged(_))));
     tree.ingest(&[(MARK, Some(&[VERSION + 1]))]).unwrap();

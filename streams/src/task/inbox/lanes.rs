@@ -268,7 +268,7 @@ impl Lanes {
     }
 
     /// Call this after an outage, before the lanes of its call are released. The node decides when to probe;
-    /// the pause only keeps a refusal without any delay from becoming a busy loop.
+    /// the pause only keeps a rejection without any delay from becoming a busy loop.
     pub(super) fn on_outage(&mut self, now: Instant) {
         self.paused_until = Some(now + DELAY_MIN);
         if self.is_overloaded(now) {

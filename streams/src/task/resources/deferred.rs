@@ -122,7 +122,7 @@ impl StreamTask {
             self.write_watermarks(true, &Progress { idle: None, ..self.progress() });
         }
         let Self { inputs, resources, .. } = self;
-        resources.is_refused = false;
+        resources.is_rejected = false;
         take_failure();
         let flushed = inputs.iter_mut().try_for_each(|input| {
             let (source, offset, timestamp) = (&input.source, input.position, resources.time.now);

@@ -20,7 +20,7 @@ use crate::task::processor::FaultCause;
 use crate::task::trace::Trace;
 
 pub(crate) mod letters;
-mod refusals;
+mod rejections;
 pub(crate) mod traced;
 
 /// The most topics that a task may write to. More would probably be a mistake in a topic's name.
@@ -70,7 +70,7 @@ struct Topic {
     /// The topology has its name, which therefore no record has chosen.
     is_fixed: bool,
     /// It cannot be created, so its records fail.
-    is_refused: bool,
+    is_rejected: bool,
     /// The slot for records without a key.
     sticky: usize,
     /// Each record goes to all partitions.
@@ -144,7 +144,7 @@ impl Outputs {
             batch_bytes_max,
             needs_keys: false,
             is_fixed: false,
-            is_refused: false,
+            is_rejected: false,
             sticky: 0,
             is_broadcast: false,
         });
@@ -187,7 +187,7 @@ impl Outputs {
     }
 
     pub(crate) fn known(&self) -> impl Iterator<Item = &TopicName> {
-        self.topics.iter().filter(|it| it.is_known && !it.is_refused).map(|topic| &topic.name)
+        self.topics.iter().filter(|it| it.is_known && !it.is_rejected).map(|topic| &topic.name)
     }
 
     /// Whether a batch of a topic has room for a record with this much content.
@@ -278,9 +278,9 @@ impl Outputs {
         record: &WireRecord<'_>,
         trace: &mut Trace,
     ) -> Result<(), FaultCause> {
-        let Topic { batch_bytes_max: most, needs_keys, is_refused, .. } = self.topics[id.0];
-        if is_refused {
-            return Err(FaultCause::TopicRefused);
+        let Topic { batch_bytes_max: most, needs_keys, is_rejected, .. } = self.topics[id.0];
+        if is_rejected {
+            return Err(FaultCause::TopicRejected);
         }
         if needs_keys && record.key.is_none() {
             return Err(FaultCause::NoKeyToCompact);

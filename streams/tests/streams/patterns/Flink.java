@@ -129,7 +129,7 @@ public class Flink {
                     pattern = pattern.within(java.time.Duration.ofMillis(within));
                 }
                 harness = NFATestHarness.forPattern(pattern).build();
-            } catch (MalformedPatternException | IllegalArgumentException refused) {
+            } catch (MalformedPatternException | IllegalArgumentException rejected) {
                 continue;
             }
             StringBuilder records = new StringBuilder();

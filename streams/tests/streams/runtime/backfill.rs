@@ -65,7 +65,7 @@ fn finish_closes_the_last_windows_and_survives_a_restart() {
     pipeline.finish(None, TIMEOUT).unwrap();
     assert_eq!(log.values("out"), ["0=2", "100=1", "200=1"]);
     pipeline.pause();
-    assert!(matches!(pipeline.finish(None, TIMEOUT), Err(FinishError::Refused(_))));
+    assert!(matches!(pipeline.finish(None, TIMEOUT), Err(FinishError::Rejected(_))));
     drop(pipeline);
     let _pipeline = start(counting(Start::Beginning), &log, &runtime);
     add(&log, &[260]);
@@ -73,7 +73,7 @@ fn finish_closes_the_last_windows_and_survives_a_restart() {
 }
 
 #[test]
-fn finish_waits_for_an_open_transaction_and_refuses_a_deleted_input() {
+fn finish_waits_for_an_open_transaction_and_rejects_a_deleted_input() {
     let (log, runtime) = (log_with(&[5]), runtime());
     let pipeline = start(counting(Start::Beginning), &log, &runtime);
     until("the first record", || {
@@ -86,7 +86,7 @@ fn finish_waits_for_an_open_transaction_and_refuses_a_deleted_input() {
     pipeline.finish(None, TIMEOUT).unwrap();
     assert_eq!(log.values("out"), ["0=2"]);
     log.delete("in");
-    assert!(matches!(pipeline.finish(None, TIMEOUT), Err(FinishError::Refused(_))));
+    assert!(matches!(pipeline.finish(None, TIMEOUT), Err(FinishError::Rejected(_))));
 }
 
 #[test]
@@ -155,11 +155,11 @@ impl SinkConnection for Table {
 }
 
 #[test]
-fn finish_waits_for_sinks_and_is_refused_by_a_stopped_one() {
-    let refusal = "a task has stopped: `vltava pipeline describe counting` says why".to_owned();
+fn finish_waits_for_sinks_and_is_rejected_by_a_stopped_one() {
+    let rejection = "a task has stopped: `vltava pipeline describe counting` says why".to_owned();
     for (error, expected, written) in [
         (SinkError::Transient("down".into()), Ok(()), 1),
-        (SinkError::Stop("no table".into()), Err(FinishError::Refused(refusal)), 0),
+        (SinkError::Stop("no table".into()), Err(FinishError::Rejected(rejection)), 0),
     ] {
         let (log, runtime) = (log_with(&[5]), runtime());
         let table = Table(Arc::new(Mutex::new((Position::at(Offset::ZERO), vec![error]))));

@@ -35,9 +35,9 @@ fn only_at_least_once_repeats_outputs_without_committed_offsets() {
 }
 
 #[test]
-fn topology_that_cannot_have_its_guarantee_is_refused() {
-    let refused = counting().at_least_once().build();
-    assert!(matches!(refused, Err(BuildError::AtLeastOnce { .. })), "{refused:?}");
+fn topology_that_cannot_have_its_guarantee_is_rejected() {
+    let rejected = counting().at_least_once().build();
+    assert!(matches!(rejected, Err(BuildError::AtLeastOnce { .. })), "{rejected:?}");
     let copy = |name: &str, topic: &str| {
         let t = Topology::new(name);
         t.stream(topic, (raw(), raw())).to("out");

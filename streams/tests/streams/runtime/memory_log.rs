@@ -1,4 +1,4 @@
-//! A log in memory behind the port. It commits at once, unless a test makes it wait, refuse or lose.
+//! A log in memory behind the port. It commits at once, unless a test makes it wait, reject or lose.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -53,7 +53,7 @@ pub(crate) struct MemoryLog {
     resets: Mutex<BTreeSet<TopicPartition>>,
     /// The next commits of offsets fail with these, last first.
     pub(crate) commit_errors: Mutex<Vec<ErrorCode>>,
-    /// Whether `create_topic` is refused.
+    /// Whether `create_topic` is rejected.
     is_closed: AtomicBool,
     /// Whether committed offsets are forgotten soon.
     is_forgetful: AtomicBool,
@@ -84,10 +84,10 @@ struct State {
     tombstones_dropped: i64,
     /// The offsets after the end that an open transaction holds back.
     withheld: i64,
-    /// Every append is refused with this.
-    refusal: Option<AppendError>,
+    /// Every append is rejected with this.
+    rejection: Option<AppendError>,
     /// The tickets of the next appends end in these, last first.
-    late_refusals: Vec<AppendError>,
+    late_rejections: Vec<AppendError>,
     /// Whether its topic was deleted.
     is_gone: bool,
     /// Whether another node leads.
@@ -110,7 +110,7 @@ struct State {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fate {
     Placed,
-    Refused,
+    Rejected,
     /// The answer says that it may be lost, and it is there.
     Doubtful,
     /// The leader is gone, and the batch with it.
@@ -125,7 +125,7 @@ impl State {
     fn fate(&mut self) -> Fate {
         let Some(faults) = &mut self.faults else { return Fate::Placed };
         match faults.random_range(0..15) {
-            0 => Fate::Refused,
+            0 => Fate::Rejected,
             1 => Fate::Doubtful,
             2 => Fate::Lost,
             _ => Fate::Placed,
@@ -398,15 +398,15 @@ impl MemoryLog {
         self.partition(topic, 0).unwrap().state.lock().batch_limit = Some(64 << 20);
     }
 
-    /// Refuses all appends to a topic's first partition, or none.
-    pub(crate) fn refuse(&self, topic: &str, error: Option<AppendError>) {
-        self.partition(topic, 0).unwrap().state.lock().refusal = error;
+    /// Rejects all appends to a topic's first partition, or none.
+    pub(crate) fn reject(&self, topic: &str, error: Option<AppendError>) {
+        self.partition(topic, 0).unwrap().state.lock().rejection = error;
     }
 
-    /// Takes the next batches for a topic's first partition and refuses them later, in this order.
-    pub(crate) fn refuse_later(&self, topic: &str, errors: &[AppendError]) {
+    /// Takes the next batches for a topic's first partition and rejects them later, in this order.
+    pub(crate) fn reject_later(&self, topic: &str, errors: &[AppendError]) {
         let errors = errors.iter().rev().cloned().collect();
-        self.partition(topic, 0).unwrap().state.lock().late_refusals = errors;
+        self.partition(topic, 0).unwrap().state.lock().late_rejections = errors;
     }
 
     /// Makes commits to a topic's first partition wait until they are released.
@@ -654,7 +654,7 @@ impl PartitionAccess for Replica {
         epoch: Option<LeaderEpoch>,
         batch: &Bytes,
     ) -> Result<Pending<AppendError>, AppendError> {
-        let (late_refusal, is_new) = {
+        let (late_rejection, is_new) = {
             let mut state = self.0.state.lock();
             if state.is_gone {
                 return Err(AppendError::Elsewhere(None));
@@ -662,17 +662,17 @@ impl PartitionAccess for Replica {
             if batch.len() > state.batch_limit.unwrap_or(BATCH_BYTES_MAX) {
                 return Err(AppendError::Invalid("MessageTooLarge".to_owned()));
             }
-            if let Some(error) = state.refusal.clone() {
+            if let Some(error) = state.rejection.clone() {
                 return Err(error);
             }
             if epoch.is_some_and(|epoch| epoch != state.epoch()) {
                 return Err(AppendError::Fenced);
             }
             let header = BatchHeader::parse(batch).unwrap();
-            match (state.late_refusals.pop(), state.fate()) {
+            match (state.late_rejections.pop(), state.fate()) {
                 (Some(error), _) => (Some(error), false),
                 (None, Fate::Placed) => (None, state.is_new(&header)?),
-                (None, Fate::Refused) => return Err(AppendError::Elsewhere(None)),
+                (None, Fate::Rejected) => return Err(AppendError::Elsewhere(None)),
                 (None, Fate::Doubtful) => {
                     (Some(AppendError::Elsewhere(None)), state.is_new(&header)?)
                 }
@@ -685,7 +685,7 @@ impl PartitionAccess for Replica {
         if is_new {
             self.0.place(batch);
         }
-        let result = late_refusal.map_or(Ok(()), Err);
+        let result = late_rejection.map_or(Ok(()), Err);
         Ok(Box::new(Commit { partition: self.0.clone(), result }))
     }
 

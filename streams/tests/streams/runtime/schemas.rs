@@ -1,4 +1,4 @@
-//! Pipelines whose registry is down, or refuses.
+//! Pipelines whose registry is down, or rejects requests.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ fn task_waits_for_the_registry_and_fails_only_what_does_not_exist() {
     let cases = [false, true].map(|is_at_least_once| {
         let log = MemoryLog::new(&[("in", 1), ("out", 1), ("errors", 1)]);
         *log.registry.lock() = Some(if is_at_least_once {
-            |_| Err(NoSchema::Refused("no permission".to_owned()))
+            |_| Err(NoSchema::Rejected("no permission".to_owned()))
         } else {
             |_| Err(NoSchema::Unavailable("no leader".to_owned()))
         });
@@ -36,7 +36,7 @@ fn task_waits_for_the_registry_and_fails_only_what_does_not_exist() {
         (log, pipeline)
     });
     for ((log, pipeline), reason) in
-        cases.iter().zip([WaitReason::Registry, WaitReason::SchemaRefused])
+        cases.iter().zip([WaitReason::Registry, WaitReason::SchemaRejected])
     {
         let waits = || pipeline.status().tasks[0].waits.as_ref().map(|wait| wait.reason);
         until("the wait", || waits() == Some(reason) && !log.values("out").is_empty());
@@ -50,9 +50,9 @@ fn task_waits_for_the_registry_and_fails_only_what_does_not_exist() {
 }
 
 #[test]
-fn refused_schema_of_an_output_ends_the_start() {
+fn rejected_schema_of_an_output_ends_the_start() {
     let (log, t) = (MemoryLog::new(&[("in", 1)]), Topology::new("t"));
-    *log.registry.lock() = Some(|_| Err(NoSchema::Refused("it is incompatible".to_owned())));
+    *log.registry.lock() = Some(|_| Err(NoSchema::Rejected("it is incompatible".to_owned())));
     t.stream("in", (raw(), utf8()))
         .to_encoded("out", (Encoding::unchanged(), Encoding::avro(r#""int""#)));
     let error = Pipeline::start(t.build().unwrap(), log, &runtime()).unwrap_err();

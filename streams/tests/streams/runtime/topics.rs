@@ -44,8 +44,8 @@ fn first_start_with_unequal_partitions_stops_the_tasks_until_they_fit() {
         stopped.as_ref().is_some_and(|it| it.contains("have 4 and 2 partitions")),
         "{stopped:?}"
     );
-    let refused = pipeline.finish(None, TIMEOUT);
-    assert!(matches!(refused, Err(FinishError::Refused(_))), "{refused:?}");
+    let rejected = pipeline.finish(None, TIMEOUT);
+    assert!(matches!(rejected, Err(FinishError::Rejected(_))), "{rejected:?}");
     for topic in [referring, "__repartition.joins.addressed.referred"] {
         assert_eq!(log.partitions(topic), 2, "{topic}");
     }

@@ -187,13 +187,13 @@ fn pause_and_end_do_not_wait_for_a_full_partition() {
     let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
     let pipeline = start(counting(0, expand), &log, &threads);
     assert_eq!(count(&log, &pipeline), "0");
-    log.refuse(SHUFFLE, Some(AppendError::Full));
+    log.reject(SHUFFLE, Some(AppendError::Full));
     log.set("in", "a", Some("100"));
     until("the step", || log.partitions("errors") > 0 && log.values("errors").len() == 1);
     pipeline.pause();
     until("the pause", || !pipeline.is_running());
     drop(pipeline);
-    log.refuse(SHUFFLE, None);
+    log.reject(SHUFFLE, None);
     assert_eq!(count(&log, &start(counting(0, expand), &log, &threads)), "99");
 }
 

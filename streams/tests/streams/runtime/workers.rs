@@ -18,7 +18,7 @@ fn numbering() -> Topology {
     t
 }
 
-/// Starts a worker that numbers the records of each key, and refuses `bad`.
+/// Starts a worker that numbers the records of each key, and rejects `bad`.
 fn start_worker(log: &MemoryLog) {
     *log.worker.lock() = Some(|request| {
         let call: Value = serde_json::from_slice(&request.body).unwrap();

@@ -42,7 +42,7 @@ def task_mute_for_a_hostile_name_names_the_wrong_field_first(node, admin):
     admin.press("Add mute")
     admin.fill("Reason", HOSTILE)
     admin.press("Preview")
-    admin.is_refused_at("Rule", "Choose a rule")
+    admin.is_rejected_at("Rule", "Choose a rule")
     admin.choose("About", "Group")
     admin.fill("Name", HOSTILE)
     admin.apply()

@@ -77,7 +77,7 @@ def task_reset_keeps_a_wrong_field_and_applies_the_previewed_offsets(node, admin
     admin.fill("Partitions", "7")
     admin.choose("Continue at", "The end")
     admin.press("Preview")
-    admin.is_refused_at("Partitions", "orders-7 does not exist")
+    admin.is_rejected_at("Partitions", "orders-7 does not exist")
     expect(admin.field("Partitions")).to_have_value("7")
     admin.fill("Partitions", "1")
     admin.check("reset-form")

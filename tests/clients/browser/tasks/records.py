@@ -119,7 +119,7 @@ def task_record_is_produced_with_a_schema_and_deleted(admin):
     admin.fill("Value", '{"id": "seven"}')
     admin.fill("Headers", "by=console")
     admin.press("Preview")
-    admin.is_refused_at("Value", "does not match the schema")
+    admin.is_rejected_at("Value", "does not match the schema")
     admin.check("produce")
     admin.fill("Value", '{"id": 7, "currency": "CZK"}')
     assert admin.apply().startswith("vltava produce ")

@@ -66,7 +66,7 @@ def task_subject_is_registered_changed_and_deleted(admin):
     admin.press("New version")
     admin.fill("Schema", order(ID, CITY))
     admin.press("Preview")
-    admin.is_refused_at("Schema", "city")
+    admin.is_rejected_at("Schema", "city")
     admin.keys("Escape")
     admin.press("Set compatibility")
     admin.choose("Level", "NONE: New versions are not checked")

@@ -78,14 +78,14 @@ impl ClassicConsumer {
     }
 
     /// Returns whether the coordinator is still the right one.
-    fn refused(&mut self, code: ErrorCode, coverage: &mut Coverage) -> bool {
+    fn rejected(&mut self, code: ErrorCode, coverage: &mut Coverage) -> bool {
         match code {
             ErrorCode::RebalanceInProgress => {
                 coverage.hit("member informed of a rebalance");
                 self.rejoin();
             }
             ErrorCode::IllegalGeneration => {
-                coverage.hit("member of an old generation refused");
+                coverage.hit("member of an old generation rejected");
                 self.rejoin();
             }
             ErrorCode::UnknownMemberId => {
@@ -197,7 +197,7 @@ impl Client for ClassicConsumer {
                     self.phase = Phase::Joined { assignments };
                 }
                 ErrorCode::MemberIdRequired => self.id = joined.member_id,
-                code => return Ok(self.refused(code, turn.coverage)),
+                code => return Ok(self.rejected(code, turn.coverage)),
             },
             (Question::Sync, GroupResponse::Sync(synced)) => {
                 turn.coverage.hit("member given its partitions");
@@ -229,7 +229,7 @@ impl Client for ClassicConsumer {
                 self.rejoin();
                 self.id = MemberId::default();
             }
-            (_, GroupResponse::Failed(code)) => return Ok(self.refused(code, turn.coverage)),
+            (_, GroupResponse::Failed(code)) => return Ok(self.rejected(code, turn.coverage)),
             (asked, response) => violated!("{asked:?} is answered by {response:?}"),
         }
         Ok(true)

@@ -107,7 +107,7 @@ impl ModernConsumer {
     }
 
     /// Returns whether the coordinator is still the right one.
-    fn refused(&mut self, code: ErrorCode, coverage: &mut Coverage) -> bool {
+    fn rejected(&mut self, code: ErrorCode, coverage: &mut Coverage) -> bool {
         match code {
             // The last two are from a group that became a classic one when this member was removed.
             ErrorCode::FencedMemberEpoch
@@ -118,7 +118,7 @@ impl ModernConsumer {
                 self.lose();
             }
             ErrorCode::StaleMemberEpoch => {
-                coverage.hit("stale epoch refused");
+                coverage.hit("stale epoch rejected");
                 self.next_heartbeat = Timestamp(0);
             }
             _ => {
@@ -218,7 +218,7 @@ impl Client for ModernConsumer {
                 GroupResponse::Rejected(Rejection { error: code, .. })
                 | GroupResponse::Failed(code),
             ) => {
-                return Ok(self.refused(code, turn.coverage));
+                return Ok(self.rejected(code, turn.coverage));
             }
             (asked, response) => violated!("{asked:?} is answered by {response:?}"),
         }

@@ -187,7 +187,7 @@ impl Worker {
                 accepted.for_each(|ack| queue.confirm((index, ack.first.0)));
                 turn.coverage.hit("records accepted");
             } else if response.has_session_ended {
-                turn.coverage.hit("late acknowledgement refused");
+                turn.coverage.hit("late acknowledgement rejected");
             }
             self.ends.extend(
                 partition.end.filter(|_| partition.wants_candidates).map(|end| (index, end.0)),

@@ -69,7 +69,7 @@ pub(super) struct Report {
     runs: u64,
     /// The failed operations, by the kind of file.
     failed: BTreeMap<&'static str, BTreeSet<&'static str>>,
-    refusals: BTreeSet<String>,
+    rejections: BTreeSet<String>,
     coverage: Coverage,
 }
 
@@ -80,7 +80,7 @@ impl Report {
         if let Some(Failed { what, path }) = interpreter.failed().first() {
             self.failed.entry(kind_of(path)).or_default().insert(what);
         }
-        self.refusals.extend(interpreter.refusals().iter().cloned());
+        self.rejections.extend(interpreter.rejections().iter().cloned());
         self.coverage.add(&interpreter.coverage());
     }
 
@@ -93,7 +93,7 @@ impl Report {
                 answers.push(format!("failed, of {kind}: {}", whats.join(", ")));
             }
             answers.extend(
-                self.refusals.iter().map(|refusal| format!("a client received: {refusal}")),
+                self.rejections.iter().map(|rejection| format!("a client received: {rejection}")),
             );
             let hit = CONSEQUENCES.iter().filter(|what| self.coverage.count(what) > 0);
             answers.extend(hit.map(|what| format!("it led to: {what}")));

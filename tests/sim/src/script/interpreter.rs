@@ -49,7 +49,7 @@ pub(super) struct Interpreter {
     /// The node with the fault.
     victim: Option<NodeId>,
     /// The errors that clients got after the fault.
-    refusals: BTreeSet<String>,
+    rejections: BTreeSet<String>,
 }
 
 impl Interpreter {
@@ -73,8 +73,8 @@ impl Interpreter {
     }
 
     /// The errors that clients got after the fault.
-    pub(super) fn refusals(&self) -> &BTreeSet<String> {
-        &self.refusals
+    pub(super) fn rejections(&self) -> &BTreeSet<String> {
+        &self.rejections
     }
 
     /// What happened in the world.
@@ -138,9 +138,9 @@ impl Interpreter {
             "produce" => {
                 let answers = produce(world, node(0)?, command)?;
                 if self.victim.is_some() {
-                    let refusals =
-                        answers.iter().filter_map(|answer| answer.strip_prefix("refused: "));
-                    self.refusals.extend(refusals.map(str::to_owned));
+                    let rejections =
+                        answers.iter().filter_map(|answer| answer.strip_prefix("rejected: "));
+                    self.rejections.extend(rejections.map(str::to_owned));
                 }
                 Ok(answers)
             }
@@ -273,7 +273,7 @@ fn produce(world: &mut World, node: NodeId, command: &Command) -> Answers {
     let mut answers = Vec::new();
     for _ in 0..command.option("batches", 1)? {
         let answer = match held(world.produce_once(node, acks, records, size))? {
-            Err(reason) => format!("refused: {reason}"),
+            Err(reason) => format!("rejected: {reason}"),
             Ok((producer, base_offset)) => {
                 if !command.has("nowait") {
                     wait(world)?;
@@ -299,14 +299,14 @@ fn read(world: &mut World, node: NodeId, command: &Command) -> Answers {
     Ok(vec![match held(world.read_from(node, from))? {
         Ok((first, next, end)) if first < next => format!("[{first},{next}) high_watermark={end}"),
         Ok((.., end)) => format!("nothing high_watermark={end}"),
-        Err(reason) => format!("refused: {reason}"),
+        Err(reason) => format!("rejected: {reason}"),
     }])
 }
 
 fn retain(world: &mut World, command: &Command) -> Answers {
     let offset = Offset(command.need("offset")?);
     if let Err(reason) = held(world.retain_from(offset))? {
-        return Ok(vec![format!("refused: {reason}")]);
+        return Ok(vec![format!("rejected: {reason}")]);
     }
     if command.has("nowait") {
         return Ok(vec!["pending".to_owned()]);

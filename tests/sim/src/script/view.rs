@@ -37,7 +37,7 @@ pub(super) fn one_node(world: &World, node: NodeId) -> String {
     if world.machines[node].broker.is_none() {
         return format!("{name}: down");
     }
-    if world.is_refused(node) {
+    if world.is_rejected(node) {
         return format!("{name}: fenced");
     }
     let Some((id, live)) = world.replica_on(node) else { return format!("{name}: no replica") };

@@ -16,7 +16,7 @@ use vltava_protocol::record::TransactionResult;
 use vltava_protocol::record::batch::{Attributes, BatchHeader};
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::compression::Codec;
-use vltava_replication::replica::{AppendInfo, AppendRefused, Conditions};
+use vltava_replication::replica::{AppendInfo, AppendRejection, Conditions};
 use vltava_storage::ids::ReplicaId;
 
 use super::history::{History, value};
@@ -90,7 +90,7 @@ impl Writing {
     pub(super) fn append(
         &mut self,
         world: &mut World,
-    ) -> Option<Result<AppendInfo, AppendRefused>> {
+    ) -> Option<Result<AppendInfo, AppendRejection>> {
         let (node, id, _) = world.leader(self.group)?;
         let conditions = Conditions {
             transaction: self.verified.take(),
@@ -280,12 +280,12 @@ impl Producer {
         }
         match writing.append(world)? {
             Ok(info) => writing.sent = Some(info),
-            Err(AppendRefused::Producer(error)) if is_fatal(&error) => {
-                coverage.hit("transactional producer refused");
+            Err(AppendRejection::Producer(error)) if is_fatal(&error) => {
+                coverage.hit("transactional producer rejected");
                 self.start_again();
             }
             // It is tried again, and verified again.
-            Err(_) => coverage.hit("transactional batch refused"),
+            Err(_) => coverage.hit("transactional batch rejected"),
         }
         None
     }

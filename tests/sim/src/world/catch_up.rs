@@ -51,7 +51,7 @@ impl World {
         let broker = self.machines[node].broker.as_mut().filter(|broker| broker.boot == boot)?;
         match broker.slots.get_mut(&id)? {
             Slot::Open(live) => Some(&mut **live),
-            Slot::Refused => None,
+            Slot::Rejected => None,
         }
     }
 }

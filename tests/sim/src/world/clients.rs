@@ -4,7 +4,7 @@ use bytes::Bytes;
 use rand::RngExt;
 use vltava_protocol::ids::{LeaderEpoch, Offset, ProducerId, Timestamp};
 use vltava_replication::replica::raft_node::{RaftNode, Role};
-use vltava_replication::replica::{AppendInfo, AppendRefused, Conditions};
+use vltava_replication::replica::{AppendInfo, AppendRejection, Conditions};
 use vltava_storage::ids::{LogIndex, ReplicaId};
 use vltava_storage::log::{Durability, ReadError};
 use vltava_storage::slice::LogSlice;
@@ -123,7 +123,7 @@ impl World {
         if id != batch.header.producer_id || !is_waiting {
             return;
         }
-        let Some(Err(AppendRefused::Producer(_))) = self.append(node, replica, batch) else {
+        let Some(Err(AppendRejection::Producer(_))) = self.append(node, replica, batch) else {
             return;
         };
         let model = &self.models[group];
@@ -161,15 +161,15 @@ impl World {
                         at += 1;
                     }
                 }
-                Some(Err(AppendRefused::Producer(error))) => {
+                Some(Err(AppendRejection::Producer(error))) => {
                     if !self.models[group].is_newest(epoch) {
                         // A deposed leader does not know the newer batches.
                         return self.producers[producer].resend_all();
                     }
-                    return self.sequence_refused(producer, &error.to_string());
+                    return self.sequence_rejected(producer, &error.to_string());
                 }
                 Some(Err(_)) => {
-                    self.coverage.hit("append refused");
+                    self.coverage.hit("append rejected");
                     return self.producers[producer].resend_all();
                 }
                 None => return,
@@ -182,21 +182,21 @@ impl World {
         node: NodeId,
         id: ReplicaId,
         outgoing: &Outgoing,
-    ) -> Option<Result<AppendInfo, AppendRefused>> {
+    ) -> Option<Result<AppendInfo, AppendRejection>> {
         let now = Timestamp((self.now / 1000) as i64);
         let sequence = outgoing.sequence;
         let before = self.live(id).map(standing);
         let result = self.drive(node, id, |replica, output| {
             replica.append(Conditions::default(), &outgoing.batch, &outgoing.header, now, output)
         });
-        let is_refused = matches!(
+        let is_rejected = matches!(
             result,
-            Some(Err(AppendRefused::Log(_)
-                | AppendRefused::FailedWrite
-                | AppendRefused::Producer(_)))
+            Some(Err(AppendRejection::Log(_)
+                | AppendRejection::FailedWrite
+                | AppendRejection::Producer(_)))
         );
-        if is_refused && self.live(id).map(standing) != before {
-            self.violate(format!("replica {id} refused a batch, and is not as it was before"));
+        if is_rejected && self.live(id).map(standing) != before {
+            self.violate(format!("replica {id} rejected a batch, and is not as it was before"));
         }
         let producer = outgoing.header.producer_id;
         self.note(|| match &result {
@@ -248,7 +248,7 @@ impl World {
         false
     }
 
-    fn sequence_refused(&mut self, producer: usize, error: &str) {
+    fn sequence_rejected(&mut self, producer: usize, error: &str) {
         let Producer { acks, group, .. } = self.producers[producer];
         if acks == Acks::All && !self.models[group].may_have_lost() {
             return self

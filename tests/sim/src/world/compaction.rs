@@ -193,7 +193,7 @@ impl World {
             self.coverage.hit("tombstones removed");
             self.note(|| format!("tombstones before {offset} of group {group} may go"));
             self.drive(node, id, |replica, output| {
-                // Refused while it is not confirmed. The next report repeats it.
+                // Rejected while it is not confirmed. The next report repeats it.
                 replica.propose_drop_tombstones(offset, output).is_ok()
             });
         }
@@ -207,7 +207,7 @@ impl World {
         let (node, id, epoch) = self.leader(group)?;
         match self.machines[node].broker.as_mut()?.slots.get_mut(&id)? {
             Slot::Open(live) => Some((epoch, live)),
-            Slot::Refused => None,
+            Slot::Rejected => None,
         }
     }
 

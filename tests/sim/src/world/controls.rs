@@ -8,7 +8,7 @@
 use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_protocol::record::batch::BatchHeader;
 use vltava_protocol::record::control::InternalBatch;
-use vltava_replication::replica::{AppendRefused, Replica};
+use vltava_replication::replica::{AppendRejection, Replica};
 use vltava_storage::disk::sim::{Fault, FaultPlan};
 use vltava_storage::ids::{LogIndex, ReplicaId};
 use vltava_storage::log::Durability;
@@ -102,10 +102,10 @@ impl World {
     }
 
     /// Whether recovery has rejected a replica on a node, or it was fenced since.
-    pub(crate) fn is_refused(&self, node: NodeId) -> bool {
+    pub(crate) fn is_rejected(&self, node: NodeId) -> bool {
         let Some(broker) = &self.machines[node].broker else { return false };
         broker.slots.values().any(|slot| match slot {
-            Slot::Refused => true,
+            Slot::Rejected => true,
             Slot::Open(live) => live.replica.fenced().is_some(),
         })
     }
@@ -135,10 +135,10 @@ impl World {
                 self.info(producer, node, id, &outgoing, info);
                 Ok((producer, info.base_offset))
             }
-            refused => {
+            rejected => {
                 self.producers[producer].waiting.clear();
-                Err(match refused {
-                    Some(Err(AppendRefused::Producer(error))) => error.to_string(),
+                Err(match rejected {
+                    Some(Err(AppendRejection::Producer(error))) => error.to_string(),
                     Some(Err(error)) => error.to_string(),
                     _ => "not serving".to_owned(),
                 })

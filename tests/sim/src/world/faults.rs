@@ -215,7 +215,7 @@ impl World {
             Slot::Open(live) => {
                 !matches!(live.replica.with_log(|log| log.note_end()), Some(Err(_)))
             }
-            Slot::Refused => true,
+            Slot::Rejected => true,
         });
         if noted.all(|is_noted| is_noted) && self.rng.random_bool(0.5) {
             self.coverage.hit("pages of a failed sync dropped");

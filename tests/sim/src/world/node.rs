@@ -218,9 +218,9 @@ impl World {
                 return self.coverage.hit("replica could not be opened yet");
             }
             Err(error) if machine.is_damaged => {
-                broker.slots.insert(id, Slot::Refused);
+                broker.slots.insert(id, Slot::Rejected);
                 self.coverage.hit("damage noticed by recovery");
-                return self.note(|| format!("replica {id} on node {node} is refused: {error}"));
+                return self.note(|| format!("replica {id} on node {node} is rejected: {error}"));
             }
             Err(error) => {
                 let what = format!("replica {id} on node {node} cannot be recovered: {error}");

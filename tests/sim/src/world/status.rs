@@ -20,7 +20,7 @@ impl World {
             };
             match broker.slots.get(id) {
                 None => text.push_str("not created"),
-                Some(Slot::Refused) => text.push_str("refused"),
+                Some(Slot::Rejected) => text.push_str("rejected"),
                 Some(Slot::Open(live)) => {
                     let replica = &live.replica;
                     let (Some(state), Some(log)) = (replica.group(), replica.log()) else {

@@ -256,7 +256,7 @@ pub(crate) fn begin_removal(world: &mut World, machine: usize) -> JoinHandle<()>
             if !topics.iter().flat_map(|it| &it.partitions).any(|it| it.replicas.contains(&node)) {
                 return match client.unregister_broker(node).await {
                     // The response to an earlier attempt was lost.
-                    Err(ClientError::Refused { code, .. })
+                    Err(ClientError::Rejected { code, .. })
                         if code == ErrorCode::BrokerIdNotRegistered.code() =>
                     {
                         Ok(())

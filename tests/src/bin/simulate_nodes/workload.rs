@@ -92,7 +92,7 @@ impl Workload {
             configs: vec![(key.to_owned(), value.to_string())],
         }];
         self.retry(async |_, client| match client.create_topics(&topics, false).await?.remove(0) {
-            Err(ClientError::Refused { code, .. })
+            Err(ClientError::Rejected { code, .. })
                 if code == ErrorCode::TopicAlreadyExists.code() =>
             {
                 Ok(())

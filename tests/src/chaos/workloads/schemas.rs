@@ -2,7 +2,7 @@
 //!
 //! One client registers schemas, and permanently deletes most of them while they have the highest id. Another
 //! one writes records with a version that it has just registered. No id is given to two schemas, no schema
-//! is lost, no valid record is refused, and no invalid one is accepted.
+//! is lost, no valid record is rejected, and no invalid one is accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -68,7 +68,7 @@ struct Ledger {
     /// The answered requests about them.
     answers: u64,
     written: Written,
-    refused: u64,
+    rejected: u64,
 }
 
 struct Schemas {
@@ -245,7 +245,7 @@ fn write(
         let invalid = &invalid[round % invalid.len()];
         match careless.send_unless(&topic.name, 0, "", Some(invalid), || false) {
             Err(error) if error.rdkafka_error_code() == Some(RDKafkaErrorCode::InvalidRecord) => {
-                ledger.lock().refused += 1;
+                ledger.lock().rejected += 1;
             }
             Err(error) if load::is_transient(&error) => {}
             result => return Err(format!("the invalid value {invalid:?} gives {result:?}").into()),
@@ -268,7 +268,7 @@ impl Workload for Schemas {
         let mut counters =
             by_partition("writes", self.topic.partitions(), &ledger.written.counts());
         counters.push(("answers".to_owned(), ledger.answers));
-        counters.push(("refusals".to_owned(), ledger.refused));
+        counters.push(("rejections".to_owned(), ledger.rejected));
         Ok(counters)
     }
 
@@ -309,10 +309,10 @@ impl Workload for Schemas {
         let registrations = self.ledger.lock().registrations();
         registrations.iter().try_for_each(|it| self.registry.verify(it))?;
         let ledger = self.ledger.lock();
-        let (ids, refused) = (registrations.len(), ledger.refused);
+        let (ids, rejected) = (registrations.len(), ledger.rejected);
         let deleted = ledger.single.iter().filter(|it| it.deleted.is_some()).count();
         let records: u64 = ledger.written.counts().values().sum();
-        Ok(format!("{ids} ids, {deleted} deleted; {records} records accepted, {refused} refused"))
+        Ok(format!("{ids} ids, {deleted} deleted; {records} records accepted, {rejected} rejected"))
     }
 }
 

@@ -38,7 +38,7 @@ pub(crate) fn fine() -> AdminResult {
 }
 
 /// An error with this message.
-pub(crate) fn refused(code: i16, text: &str) -> AdminResult {
+pub(crate) fn rejected(code: i16, text: &str) -> AdminResult {
     (code, Some(text.to_owned()))
 }
 

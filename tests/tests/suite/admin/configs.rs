@@ -4,7 +4,7 @@ use kafka_protocol::messages::IncrementalAlterConfigsRequest;
 use vltava_tests::harness::{Broker, RawClient, Shared, Suite, Tested, eventually, requests};
 
 use super::calls::{
-    self, APPEND, BROKER, DELETE, SET, SUBTRACT, TOPIC, alter, fine, key, message_of, refused,
+    self, APPEND, BROKER, DELETE, SET, SUBTRACT, TOPIC, alter, fine, key, message_of, rejected,
     replace, resource, value,
 };
 
@@ -89,7 +89,7 @@ fn invalid_topic_changes_are_rejected(broker: &Broker) -> Tested {
     ];
     for (name, operations, code, text) in cases {
         let got = alter(&mut client, TOPIC, name, &operations)?;
-        assert_eq!(got, refused(code, text), "{name} {operations:?}");
+        assert_eq!(got, rejected(code, text), "{name} {operations:?}");
     }
     for harmless in [&[("no.such", DELETE, None)][..], &[("flush.ms", DELETE, None)][..], &[][..]] {
         assert_eq!(alter(&mut client, TOPIC, &topic, harmless)?, fine(), "{harmless:?}");
@@ -180,13 +180,13 @@ fn alter_configs_replaces_all_keys(broker: &Broker) -> Tested {
         ),
         (&[("x", Some("x"))], 40, "Unknown topic config name: x"),
     ] {
-        assert_eq!(replace(&mut client, TOPIC, &topic, configs)?, refused(code, text));
+        assert_eq!(replace(&mut client, TOPIC, &topic, configs)?, rejected(code, text));
     }
     assert_eq!(value(&mut client, TOPIC, &topic, "flush.ms")?.as_deref(), Some("100000"));
     assert_eq!(replace(&mut client, TOPIC, &topic, &[])?, fine());
     await_source(&mut client, &topic, "flush.ms", 5)?;
     for (kind, text) in [(8, "Unknown resource type 8"), (0, "Unknown resource type 0")] {
-        assert_eq!(replace(&mut client, kind, "1", &[])?, refused(42, text));
+        assert_eq!(replace(&mut client, kind, "1", &[])?, rejected(42, text));
     }
     Ok(())
 }
@@ -351,14 +351,14 @@ fn invalid_broker_changes_are_rejected(broker: &Broker) -> Tested {
     ];
     for (name, operations, code, text) in cases {
         let got = alter(&mut client, BROKER, name, &operations)?;
-        assert_eq!(got, refused(code, &text), "{name} {operations:?}");
+        assert_eq!(got, rejected(code, &text), "{name} {operations:?}");
     }
     // Keys that cannot be changed can still be deleted.
     let gone = [("num.partitions", DELETE, None), ("log.retention.ms", DELETE, None)];
     assert_eq!(alter(&mut client, BROKER, &node, &gone)?, fine());
     let replaced = replace(&mut client, BROKER, &node, &[("num.partitions", Some("3"))])?;
     let read_only = "Cannot update these configs dynamically: [num.partitions]";
-    assert_eq!(replaced, refused(42, read_only));
+    assert_eq!(replaced, rejected(42, read_only));
     Ok(())
 }
 
@@ -564,12 +564,12 @@ fn description_of_a_missing_resource_is_rejected(broker: &Broker) -> Tested {
     ] {
         let result = calls::describe(&mut client, kind, name, &[])?;
         let got = (result.error_code, message_of(result.error_message.as_ref()));
-        assert_eq!(got, refused(code, &text), "{kind} {name}");
+        assert_eq!(got, rejected(code, &text), "{kind} {name}");
         assert_eq!(result.configs, []);
     }
     for (kind, text) in [(0, "Unknown resource type 0"), (3, "Unknown resource type 3")] {
         let got = alter(&mut client, kind, "1", &[("flush.ms", SET, Some("1"))])?;
-        assert_eq!(got, refused(42, text));
+        assert_eq!(got, rejected(42, text));
     }
     Ok(())
 }

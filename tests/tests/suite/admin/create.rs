@@ -6,7 +6,7 @@ use kafka_protocol::messages::{CreateTopicsResponse, DeleteTopicsRequest};
 use uuid::Uuid;
 use vltava_tests::harness::{Broker, RawClient, Shared, Suite, Tested, requests};
 
-use super::calls::{AdminResult, assigned, counts, create, fine, message_of, refused};
+use super::calls::{AdminResult, assigned, counts, create, fine, message_of, rejected};
 
 const UNKNOWN_TOPIC_OR_PARTITION: i16 = 3;
 const REQUEST_TIMED_OUT: i16 = 7;
@@ -49,7 +49,7 @@ fn check(broker: &Broker, cases: Vec<(CreatableTopic, i16, &str)>) -> Tested {
         for validate_only in [true, false] {
             let request = create(vec![topic.clone()]).with_validate_only(validate_only);
             let response = client.call(7, &request)?;
-            let expected = [(topic.name.to_string(), refused(code, text))];
+            let expected = [(topic.name.to_string(), rejected(code, text))];
             assert_eq!(verdicts(&response), expected);
             let answer = &response.topics[0];
             assert_eq!((answer.num_partitions, answer.replication_factor), (-1, -1));
@@ -302,7 +302,7 @@ fn topic_created_twice_in_a_request_is_invalid_request(broker: &Broker) -> Teste
     let mut got = verdicts(&response);
     assert_eq!(got.remove(0), (once, fine()), "those named once come first");
     got.sort();
-    let duplicate = refused(INVALID_REQUEST, "Duplicate topic name.");
+    let duplicate = rejected(INVALID_REQUEST, "Duplicate topic name.");
     let mut expected = [("a b".to_owned(), duplicate.clone()), (twice.clone(), duplicate)];
     expected.sort();
     assert_eq!(got, expected);
@@ -323,8 +323,8 @@ fn excessive_partition_count_is_policy_violation(broker: &Broker) -> Tested {
     let other = requests::unique("many");
     let topics = vec![counts(&name, 5001, 1, &[]), counts(&other, 5001, 1, &[])];
     let response = client.call(7, &create(topics))?;
-    let refusal = refused(POLICY_VIOLATION, text);
-    assert_eq!(verdicts(&response), [(name, refusal.clone()), (other, refusal)]);
+    let rejection = rejected(POLICY_VIOLATION, text);
+    assert_eq!(verdicts(&response), [(name, rejection.clone()), (other, rejection)]);
     Ok(())
 }
 
@@ -424,21 +424,21 @@ fn deletion_of_an_invalid_or_unknown_topic_is_rejected(broker: &Broker) -> Teste
         by_name(""),
     ];
     let unknown =
-        || refused(UNKNOWN_TOPIC_OR_PARTITION, "This server does not host this topic-partition.");
+        || rejected(UNKNOWN_TOPIC_OR_PARTITION, "This server does not host this topic-partition.");
     let some = |name: &str| Some(name.to_owned());
     let mut expected = vec![
-        (None, Uuid::nil(), refused(INVALID_REQUEST, "Neither topic name nor id were specified.")),
+        (None, Uuid::nil(), rejected(INVALID_REQUEST, "Neither topic name nor id were specified.")),
         (
             some("a"),
             id,
-            refused(INVALID_REQUEST, "You may not specify both topic name and topic id."),
+            rejected(INVALID_REQUEST, "You may not specify both topic name and topic id."),
         ),
         (some("nobody"), Uuid::nil(), unknown()),
-        (None, nobody, refused(UNKNOWN_TOPIC_ID, "This server does not host this topic ID.")),
+        (None, nobody, rejected(UNKNOWN_TOPIC_ID, "This server does not host this topic ID.")),
         (
             some(&topic),
             id,
-            refused(
+            rejected(
                 INVALID_REQUEST,
                 "The provided topic name maps to an ID that was already supplied.",
             ),
@@ -457,8 +457,8 @@ fn topic_deleted_twice_in_a_request_is_invalid_request(broker: &Broker) -> Teste
     let id = requests::topic_id(&mut client, &topic)?;
     let asked = [by_name(&topic), by_name(&topic), by_id(id), by_id(id), by_name(&topic)];
     let expected = [
-        (None, id, refused(INVALID_REQUEST, "Duplicate topic id.")),
-        (Some(topic.clone()), Uuid::nil(), refused(INVALID_REQUEST, "Duplicate topic name.")),
+        (None, id, rejected(INVALID_REQUEST, "Duplicate topic id.")),
+        (Some(topic.clone()), Uuid::nil(), rejected(INVALID_REQUEST, "Duplicate topic name.")),
     ];
     assert_eq!(deletions(&mut client, &asked)?, expected);
     assert_eq!(deletions(&mut client, &[by_id(id)])?, [(Some(topic), id, fine())]);

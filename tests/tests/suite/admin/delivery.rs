@@ -23,7 +23,7 @@ use crate::suite::{BINARY, vltava};
 const DEADLINE: Duration = Duration::from_mins(2);
 const NODES: [usize; 3] = [1, 2, 3];
 
-/// Records messages as `ACTION KEY`, and those that it refuses as `refused ACTION KEY`.
+/// Records messages as `ACTION KEY`, and those that it rejects as `rejected ACTION KEY`.
 struct Webhook {
     file: NamedTempFile,
     is_failing: Arc<AtomicBool>,
@@ -35,7 +35,7 @@ impl Webhook {
     fn start(is_watched: fn(&str) -> bool) -> Tested<Self> {
         let (sender, messages) = mpsc::channel();
         let is_failing = Arc::new(AtomicBool::new(false));
-        let refuses = Arc::clone(&is_failing);
+        let rejects = Arc::clone(&is_failing);
         let url = http::serve(move |(_, body)| {
             let body: Value = serde_json::from_slice(&body).ok()?;
             let (action, key) = (body["event_action"].as_str()?, body["dedup_key"].as_str()?);
@@ -43,7 +43,7 @@ impl Webhook {
                 return Some((200, String::new()));
             }
             let (status, prefix) =
-                if refuses.load(Ordering::SeqCst) { (503, "refused ") } else { (200, "") };
+                if rejects.load(Ordering::SeqCst) { (503, "rejected ") } else { (200, "") };
             sender.send(format!("{prefix}{action} {key}")).ok()?;
             Some((status, String::new()))
         })?;
@@ -146,12 +146,12 @@ pub(super) fn alert_is_repeated_until_the_webhook_accepts_it() -> Tested {
     let broker = Broker::start(webhook.configure(BrokerOptions::new(BINARY), "100"))?;
     lose_records(&broker, "mailer")?;
     for _ in 0..3 {
-        assert_eq!(webhook.receive()?, message("refused trigger", "mailer"));
+        assert_eq!(webhook.receive()?, message("rejected trigger", "mailer"));
     }
     eventually("the failure is exported", || has_metric(&broker, "vltava_webhook_failing 1"))?;
 
     webhook.is_failing.store(false, Ordering::SeqCst);
-    assert_eq!(webhook.receive_except("refused")?, message("trigger", "mailer"));
+    assert_eq!(webhook.receive_except("rejected")?, message("trigger", "mailer"));
     eventually("the failure ends", || has_metric(&broker, "vltava_webhook_failing 0"))?;
     lose_records(&broker, "marker")?;
     assert_eq!(webhook.receive()?, message("trigger", "marker"));

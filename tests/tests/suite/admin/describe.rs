@@ -331,9 +331,9 @@ fn operations_are_listed_without_an_authorizer(broker: &Broker) -> Tested {
     let asked = DescribeClusterRequest::default().with_include_cluster_authorized_operations(true);
     assert_eq!(client.call(2, &asked)?.cluster_authorized_operations, CLUSTER_OPERATIONS);
     let controllers = DescribeClusterRequest::default().with_endpoint_type(2);
-    let refused = client.call(2, &controllers)?;
+    let rejected = client.call(2, &controllers)?;
     let text = "The request was sent to an endpoint of type BROKER, but we wanted an endpoint of \
                 type CONTROLLER";
-    assert_eq!((refused.error_code, refused.error_message.as_deref()), (114, Some(text)));
+    assert_eq!((rejected.error_code, rejected.error_message.as_deref()), (114, Some(text)));
     Ok(())
 }

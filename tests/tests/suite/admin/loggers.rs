@@ -3,7 +3,7 @@
 use vltava_tests::harness::{Broker, RawClient, Shared, Suite, Tested, eventually};
 
 use super::calls::{
-    self, APPEND, DELETE, LOGGERS, SET, SUBTRACT, alter, fine, key, message_of, refused,
+    self, APPEND, DELETE, LOGGERS, SET, SUBTRACT, alter, fine, key, message_of, rejected,
 };
 
 pub(super) fn add(suite: &mut Suite, broker: &Shared<Broker>) {
@@ -66,7 +66,7 @@ fn invalid_level_changes_are_rejected(broker: &Broker) -> Tested {
         ),
     ] {
         let got = alter(&mut client, LOGGERS, &node, &[(logger, operation, value)])?;
-        assert_eq!(got, refused(code, &text));
+        assert_eq!(got, rejected(code, &text));
     }
     let set = [("root", SET, Some("INFO"))];
     for (name, text) in [
@@ -74,7 +74,7 @@ fn invalid_level_changes_are_rejected(broker: &Broker) -> Tested {
         ("x", "Node id must be an integer, but it is: x".to_owned()),
         ("", "Node id must be an integer, but it is: ".to_owned()),
     ] {
-        assert_eq!(alter(&mut client, LOGGERS, name, &set)?, refused(42, &text));
+        assert_eq!(alter(&mut client, LOGGERS, name, &set)?, rejected(42, &text));
     }
     for (name, text) in [
         ("", "Broker id must not be empty".to_owned()),
@@ -83,7 +83,7 @@ fn invalid_level_changes_are_rejected(broker: &Broker) -> Tested {
     ] {
         let result = calls::describe(&mut client, LOGGERS, name, &[])?;
         let got = (result.error_code, message_of(result.error_message.as_ref()));
-        assert_eq!(got, refused(42, &text));
+        assert_eq!(got, rejected(42, &text));
     }
     Ok(())
 }

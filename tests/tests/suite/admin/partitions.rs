@@ -6,7 +6,7 @@ use kafka_protocol::messages::{ElectLeadersRequest, ListPartitionReassignmentsRe
 use vltava_protocol::messages::extensions::RECOVERY_TAG;
 use vltava_tests::harness::{Broker, RawBatch, RawClient, Shared, Suite, Tested, now_ms, requests};
 
-use super::calls::{AdminResult, create_partitions, fine, grow, message_of, refused};
+use super::calls::{AdminResult, create_partitions, fine, grow, message_of, rejected};
 
 pub(super) fn add(suite: &mut Suite, broker: &Shared<Broker>) {
     suite.add_with(broker, invalid_partition_increase_is_rejected);
@@ -27,20 +27,21 @@ fn invalid_partition_increase_is_rejected(broker: &Broker) -> Tested {
         let text = format!(
             "The topic {topic} currently has 2 partition(s); {count} would not be an increase."
         );
-        refused(37, &text)
+        rejected(37, &text)
     };
     let count = |additional, given| {
         let text = format!(
             "Attempted to add {additional} additional partition(s), but only {given} \
              assignment(s) were specified."
         );
-        refused(39, &text)
+        rejected(39, &text)
     };
-    let too_many = || refused(44, "Excessively large number of additional partitions per request.");
+    let too_many =
+        || rejected(44, "Excessively large number of additional partitions per request.");
     let cases = [
         (grow("nobody", 3, None), (3, None)),
         (grow("a b", 3, None), (3, None)),
-        (grow(&topic, 2, None), refused(37, "Topic already has 2 partition(s).")),
+        (grow(&topic, 2, None), rejected(37, "Topic already has 2 partition(s).")),
         (grow(&topic, 1, None), fewer(1)),
         (grow(&topic, 0, None), fewer(0)),
         (grow(&topic, -1, None), fewer(-1)),
@@ -48,7 +49,7 @@ fn invalid_partition_increase_is_rejected(broker: &Broker) -> Tested {
         (grow(&topic, 4, Some(&[])), count(2, 0)),
         (
             grow(&topic, 3, Some(&[&[9]])),
-            refused(
+            rejected(
                 39,
                 "The manual partition assignment includes broker 9, but no such broker is \
                  registered.",
@@ -56,11 +57,11 @@ fn invalid_partition_increase_is_rejected(broker: &Broker) -> Tested {
         ),
         (
             grow(&topic, 3, Some(&[&[]])),
-            refused(39, "The manual partition assignment includes an empty replica list."),
+            rejected(39, "The manual partition assignment includes an empty replica list."),
         ),
         (
             grow(&topic, 3, Some(&[&[1, 1]])),
-            refused(39, "The manual partition assignment includes the broker 1 more than once."),
+            rejected(39, "The manual partition assignment includes the broker 1 more than once."),
         ),
         (grow(&topic, 100_000, None), too_many()),
         (grow(&topic, 10_003, None), too_many()),
@@ -200,16 +201,16 @@ fn invalid_recovery_calls_are_rejected(broker: &Broker) -> Tested {
 fn no_election_is_needed(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "elect", 2, &[])?;
-    let needless = || refused(84, "Leader election not needed for topic partition.");
-    let unknown = |partition| refused(3, &format!("No such partition as {topic}-{partition}"));
+    let needless = || rejected(84, "Leader election not needed for topic partition.");
+    let unknown = |partition| rejected(3, &format!("No such partition as {topic}-{partition}"));
     let expected = [
         (topic.clone(), 0, needless()),
         (topic.clone(), 1, needless()),
         (topic.clone(), 0, needless()),
         (topic.clone(), 9, unknown(9)),
         (topic.clone(), -1, unknown(-1)),
-        ("nobody".to_owned(), 0, refused(3, "No such topic as nobody")),
-        ("a b".to_owned(), 0, refused(3, "No such topic as a b")),
+        ("nobody".to_owned(), 0, rejected(3, "No such topic as nobody")),
+        ("a b".to_owned(), 0, rejected(3, "No such topic as a b")),
     ];
     let asked: [(&str, &[i32]); 3] = [(&topic, &[0, 1, 0, 9, -1]), ("nobody", &[0]), ("a b", &[0])];
     for version in 0..=2 {
@@ -230,7 +231,7 @@ fn unknown_election_type_is_invalid_request(broker: &Broker) -> Tested {
     let topic = requests::create_topic(&mut client, "elect", 1, &[])?;
     let response = client.call(2, &elect(2, Some(&[(&topic, &[0, 9])])))?;
     assert_eq!(response.error_code, 42);
-    let unknown = || refused(42, "Unknown election type 2");
+    let unknown = || rejected(42, "Unknown election type 2");
     assert_eq!(results(&response), [(topic.clone(), 0, unknown()), (topic.clone(), 9, unknown())]);
     let late = elect(0, Some(&[(&topic, &[0])])).with_timeout_ms(0);
     let response = client.call(2, &late)?;

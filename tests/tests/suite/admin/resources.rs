@@ -5,7 +5,7 @@ use kafka_protocol::messages::list_config_resources_response::ConfigResource;
 use vltava_tests::harness::{Broker, RawClient, Shared, Suite, Tested, eventually, requests};
 
 use super::calls::{
-    self, BROKER, CLIENT_METRICS, GROUP, LOGGERS, SET, TOPIC, alter, key, message_of, refused,
+    self, BROKER, CLIENT_METRICS, GROUP, LOGGERS, SET, TOPIC, alter, key, message_of, rejected,
 };
 
 pub(super) fn add(suite: &mut Suite, broker: &Shared<Broker>) {
@@ -33,7 +33,7 @@ fn unconfigured_group_has_defaults(broker: &Broker) -> Tested {
     }
     let nobody = calls::describe(&mut client, GROUP, "", &[])?;
     let got = (nobody.error_code, message_of(nobody.error_message.as_ref()));
-    assert_eq!(got, refused(42, "Group name must not be empty"));
+    assert_eq!(got, rejected(42, "Group name must not be empty"));
     Ok(())
 }
 
@@ -55,7 +55,7 @@ fn group_settings_override_defaults(broker: &Broker) -> Tested {
         ("", timeout, 42, "Default group resources are not allowed."),
     ] {
         let got = alter(&mut client, GROUP, name, &[(key, SET, Some("50000"))])?;
-        assert_eq!(got, refused(code, text));
+        assert_eq!(got, rejected(code, text));
     }
     let short = alter(&mut client, GROUP, &group, &[(timeout, SET, Some("5"))])?;
     assert_eq!(short.0, 40, "shorter than the broker allows: {short:?}");
@@ -83,12 +83,12 @@ fn client_metrics_are_configured_and_listed(broker: &Broker) -> Tested {
         ("", "interval.ms", "Subscription name can't be empty"),
     ] {
         let got = alter(&mut client, CLIENT_METRICS, resource, &[(key, SET, Some("50000"))])?;
-        assert_eq!(got, refused(42, text));
+        assert_eq!(got, rejected(42, text));
     }
     calls::unset(&mut client, CLIENT_METRICS, &name, "interval.ms")?;
     let nobody = calls::describe(&mut client, CLIENT_METRICS, "", &[])?;
     let text = "Client metrics subscription name must not be empty";
-    assert_eq!((nobody.error_code, message_of(nobody.error_message.as_ref())), refused(42, text));
+    assert_eq!((nobody.error_code, message_of(nobody.error_message.as_ref())), rejected(42, text));
     Ok(())
 }
 

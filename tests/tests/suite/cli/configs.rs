@@ -27,7 +27,7 @@ fn key(broker: &Broker, arguments: &[&str], key: &str) -> Tested<Value> {
 }
 
 /// Runs a command that must fail with one line that names the cause.
-fn refused(broker: &Broker, arguments: &[&str], cause: &str) -> Tested {
+fn rejected(broker: &Broker, arguments: &[&str], cause: &str) -> Tested {
     exits_with(1, broker, arguments, cause)
 }
 
@@ -57,10 +57,10 @@ fn topics_are_altered() -> Tested {
     eventually("what was created", || shows(2, "segment.ms", "7"))?;
     on(&broker, &alter, "")?;
     eventually("what was altered", || shows(4, "retention.ms", "60000"))?;
-    refused(&broker, &["topic", "alter", &name, "--partitions", "3"], "INVALID_PARTITIONS")?;
-    refused(&broker, &["topic", "alter", &name, "--config", "no.such=1"], "no.such")?;
-    refused(&broker, &["consume", "nobody"], "topic nobody does not exist")?;
-    refused(&broker, &["topic", "alter", "nobody", "--partitions", "3"], "nobody")
+    rejected(&broker, &["topic", "alter", &name, "--partitions", "3"], "INVALID_PARTITIONS")?;
+    rejected(&broker, &["topic", "alter", &name, "--config", "no.such=1"], "no.such")?;
+    rejected(&broker, &["consume", "nobody"], "topic nobody does not exist")?;
+    rejected(&broker, &["topic", "alter", "nobody", "--partitions", "3"], "nobody")
 }
 
 fn many_topics_are_created_at_once() -> Tested {
@@ -128,10 +128,10 @@ fn topic_configuration_is_changed_and_described() -> Tested {
     assert!(all.contains("segment.bytes") && all.contains("default"), "{all}");
     for (change, cause) in [("no.such.key=1", "no.such.key"), ("retention.ms=soon", "retention.ms")]
     {
-        refused(&broker, &["config", "alter", "topic", &name, "--set", change], cause)?;
+        rejected(&broker, &["config", "alter", "topic", &name, "--set", change], cause)?;
     }
-    refused(&broker, &["config", "describe", "topic", "nobody"], "nobody")?;
-    refused(&broker, &[&describe[..], &["--key", "no.such.key"]].concat(), "no.such.key")
+    rejected(&broker, &["config", "describe", "topic", "nobody"], "nobody")?;
+    rejected(&broker, &[&describe[..], &["--key", "no.such.key"]].concat(), "no.such.key")
 }
 
 fn broker_configuration_is_changed_and_described() -> Tested {
@@ -160,8 +160,8 @@ fn broker_configuration_is_changed_and_described() -> Tested {
     of_cluster(&["--delete", "message.max.bytes"])?;
     eventually("the default", || Ok(source()?.is_null()))?;
     let fixed = ["config", "alter", "broker", "1", "--set", "node.id=7"];
-    refused(&broker, &fixed, "node.id")?;
-    refused(&broker, &["config", "describe", "broker", "77"], "77")?;
+    rejected(&broker, &fixed, "node.id")?;
+    rejected(&broker, &["config", "describe", "broker", "77"], "77")?;
     exits_with(2, &broker, &["config", "describe", "broker", "one"], "one")?;
     exits_with(2, &broker, &["config", "describe", "cluster", "x"], "no name")
 }

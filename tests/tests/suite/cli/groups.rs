@@ -181,9 +181,9 @@ fn group_resumes_at_its_committed_offsets() -> Tested {
     assert!(offsets(&describe(&broker, &late)?).values().all(|(_, lag)| *lag == 0));
 
     let wrong = ["consume", &topic, "--group", &group, "--offset", "3"];
-    let refused = run(&[&wrong[..], &["--bootstrap", broker.bootstrap()]].concat(), "")?;
-    assert_eq!(refused.status.code(), Some(2));
-    assert_eq!(refused.stderr.lines().count(), 1, "{}", refused.stderr);
+    let rejected = run(&[&wrong[..], &["--bootstrap", broker.bootstrap()]].concat(), "")?;
+    assert_eq!(rejected.status.code(), Some(2));
+    assert_eq!(rejected.stderr.lines().count(), 1, "{}", rejected.stderr);
     Ok(())
 }
 
@@ -225,9 +225,9 @@ fn offsets_are_reset_in_every_way() -> Tested {
         (["--from-file", "/no/such/plan", "--execute", "--json"], "/no/such/plan"),
     ] {
         let command = ["group", "reset-offsets", &group, "--bootstrap", broker.bootstrap()];
-        let refused = run(&[&command[..], &arguments].concat(), "")?;
-        assert!(!refused.status.success(), "{arguments:?}");
-        assert!(refused.stderr.contains(cause), "{arguments:?}: {}", refused.stderr);
+        let rejected = run(&[&command[..], &arguments].concat(), "")?;
+        assert!(!rejected.status.success(), "{arguments:?}");
+        assert!(rejected.stderr.contains(cause), "{arguments:?}: {}", rejected.stderr);
     }
     Ok(())
 }
@@ -302,10 +302,10 @@ fn group_in_use_is_not_changed() -> Tested {
         (&["group", "delete", &group][..], "NON_EMPTY_GROUP"),
         (&of_topic, "GROUP_SUBSCRIBED_TO_TOPIC"),
     ] {
-        let refused = run(&[command, &["--bootstrap", broker.bootstrap()]].concat(), "")?;
-        assert_eq!(refused.status.code(), Some(1), "{command:?}");
-        assert_eq!(refused.stderr.lines().count(), 1, "{}", refused.stderr);
-        assert!(refused.stderr.contains(cause), "{command:?}: {}", refused.stderr);
+        let rejected = run(&[command, &["--bootstrap", broker.bootstrap()]].concat(), "")?;
+        assert_eq!(rejected.status.code(), Some(1), "{command:?}");
+        assert_eq!(rejected.stderr.lines().count(), 1, "{}", rejected.stderr);
+        assert!(rejected.stderr.contains(cause), "{command:?}: {}", rejected.stderr);
     }
     // It continues as if nothing had happened.
     produce(&broker, &topic, 5..8)?;
@@ -337,9 +337,9 @@ fn group_is_explained_by_the_protocol() -> Tested {
     let text = on(&broker, &["group", "explain", &group], "")?;
     assert!(text.contains("4 records behind") && text.contains("no members"), "{text}");
     let nowhere = ["group", "explain", &group, "--admin", "127.0.0.1:1"];
-    let refused = run(&[&nowhere[..], &["--bootstrap", broker.bootstrap()]].concat(), "")?;
-    assert_eq!(refused.status.code(), Some(1));
-    assert!(refused.stderr.contains("127.0.0.1:1"), "{}", refused.stderr);
+    let rejected = run(&[&nowhere[..], &["--bootstrap", broker.bootstrap()]].concat(), "")?;
+    assert_eq!(rejected.status.code(), Some(1));
+    assert!(rejected.stderr.contains("127.0.0.1:1"), "{}", rejected.stderr);
     Ok(())
 }
 

@@ -81,8 +81,8 @@ fn topics_and_groups_migrate_in() -> Tested {
     // A topic that was created again is another one.
     on(&source, &["topic", "delete", &topic], "")?;
     on(&source, &create, "")?;
-    let refused = run(&[&mirror[..], &["--bootstrap", target.bootstrap()]].concat(), "")?;
-    assert!(refused.stderr.contains("was deleted and created again"), "{}", refused.stderr);
+    let rejected = run(&[&mirror[..], &["--bootstrap", target.bootstrap()]].concat(), "")?;
+    assert!(rejected.stderr.contains("was deleted and created again"), "{}", rejected.stderr);
     Ok(())
 }
 
@@ -107,10 +107,10 @@ fn one_topic_that_cannot_move_stops_no_other() -> Tested {
     let mirror = ["mirror", "--from", source.bootstrap(), "--topics", "apart*", "--until-in-sync"];
     let mirror = [&mirror[..], &["--bootstrap", target.bootstrap()]].concat();
     let before = on(&target, &["topic", "describe", &foreign], "")?;
-    let refused = run(&mirror, "")?.stderr;
+    let rejected = run(&mirror, "")?.stderr;
     assert_eq!(on(&target, &["topic", "describe", &foreign], "")?, before);
     let reason = format!("{foreign} is not copied: it has records in");
-    assert!(refused.contains(&reason), "{refused}");
+    assert!(rejected.contains(&reason), "{rejected}");
     assert!(on(&target, &["topic", "describe", &early], "")?.contains("retention.ms=-1"));
     assert_eq!(read(&target, "1")?, "3\n");
 
@@ -151,9 +151,9 @@ fn topics_and_groups_migrate_out() -> Tested {
     on(&other, &["produce", &topic, "--partition", "0"], "8\n")?;
     on(&source, &mirror, "")?;
     on(&source, &["produce", &topic, "--partition", "0"], "9\n")?;
-    let refused = run(&[&mirror[..], &["--bootstrap", source.bootstrap()]].concat(), "")?;
+    let rejected = run(&[&mirror[..], &["--bootstrap", source.bootstrap()]].concat(), "")?;
     let printed = "both clusters have records of their own";
-    assert!(refused.stderr.contains(printed), "{} {}", refused.stdout, refused.stderr);
+    assert!(rejected.stderr.contains(printed), "{} {}", rejected.stdout, rejected.stderr);
     let all = [&all[..7], &["6", "--format", "%v"]].concat();
     assert_eq!(on(&other, &all, "")?, "3\n4\n5\n6\n7\n8\n");
     Ok(())
@@ -178,13 +178,13 @@ fn transaction_in_the_copy_hides_no_records() -> Tested {
             producer.abort_transaction(COMMAND_DEADLINE)?;
         }
         produce("c:3\nd:4\ne:5\n")?;
-        let refused = run(&[&mirror[..], &["--bootstrap", target.bootstrap()]].concat(), "")?;
+        let rejected = run(&[&mirror[..], &["--bootstrap", target.bootstrap()]].concat(), "")?;
         let printed = "from offset 2 on are missing";
         assert!(
-            refused.stderr.contains(printed),
+            rejected.stderr.contains(printed),
             "{policy}: {} {}",
-            refused.stdout,
-            refused.stderr
+            rejected.stdout,
+            rejected.stderr
         );
     }
     Ok(())
@@ -244,8 +244,8 @@ fn positions_migrate_out_after_the_logs_diverged() -> Tested {
     on(&other, &["produce", &topic], "switched\n")?;
     on(&source, &["produce", &topic], "late\n")?;
     commit(&source, &topic, 3)?;
-    let refused = run(&[&mirror[..], &["--bootstrap", source.bootstrap()]].concat(), "")?;
-    assert!(refused.stderr.contains("from offset 4 on are missing"), "{}", refused.stderr);
+    let rejected = run(&[&mirror[..], &["--bootstrap", source.bootstrap()]].concat(), "")?;
+    assert!(rejected.stderr.contains("from offset 4 on are missing"), "{}", rejected.stderr);
     assert_eq!(position(&other, &topic)?, Some(3));
     Ok(())
 }

@@ -70,27 +70,27 @@ fn add_serve(suite: &mut Suite) {
 }
 
 fn unknown_key_is_named() -> Tested {
-    refused(&["--set", "no.such.key=1"], "no.such.key")
+    rejected(&["--set", "no.such.key=1"], "no.such.key")
 }
 
 fn bad_value_is_named() -> Tested {
-    refused(&["--set", "num.partitions=many"], "num.partitions")
+    rejected(&["--set", "num.partitions=many"], "num.partitions")
 }
 
 fn value_out_of_range_is_named() -> Tested {
-    refused(&["--set", "message.max.bytes=-1"], "message.max.bytes")
+    rejected(&["--set", "message.max.bytes=-1"], "message.max.bytes")
 }
 
 fn setting_without_value_is_named() -> Tested {
-    refused(&["--set", "num.partitions"], "num.part")
+    rejected(&["--set", "num.partitions"], "num.part")
 }
 
 fn missing_file_is_named() -> Tested {
-    refused(&["--config", "/no/such/file"], "/no/such/file")
+    rejected(&["--config", "/no/such/file"], "/no/such/file")
 }
 
 fn bad_address_is_named() -> Tested {
-    refused(&["--listen", "nowhere"], "nowhere")
+    rejected(&["--listen", "nowhere"], "nowhere")
 }
 
 /// Runs the binary to its end.
@@ -108,8 +108,8 @@ fn without_waits(stderr: &str) -> String {
 
 /// `serve` must reject these arguments: with a nonzero exit code, one line that names the cause, no ready
 /// line, and without writing anything.
-fn refused(arguments: &[&str], cause: &str) -> Tested {
-    let scratch = paths::fresh("refused")?;
+fn rejected(arguments: &[&str], cause: &str) -> Tested {
+    let scratch = paths::fresh("rejected")?;
     let data_dir = scratch.path().join("data");
     let data = data_dir.to_str().ok_or("paths are UTF-8 here")?;
     let mut all = vec!["serve", "--data-dir", data, "--admin", "off"];
@@ -147,7 +147,7 @@ fn unknown_key_in_a_file_is_named() -> Tested {
     ] {
         let path = scratch.path().join(name);
         write(&path, text)?;
-        refused(&["--config", path.to_str().ok_or("paths are UTF-8 here")?], "no.such.key")?;
+        rejected(&["--config", path.to_str().ok_or("paths are UTF-8 here")?], "no.such.key")?;
     }
     Ok(())
 }
@@ -189,7 +189,7 @@ fn one_variable_selects_the_cluster_of_all_commands() -> Tested {
 fn port_in_use_is_named() -> Tested {
     let taken = TcpListener::bind("127.0.0.1:0")?;
     let address = taken.local_addr()?.to_string();
-    refused(&["--listen", &address], &address)
+    rejected(&["--listen", &address], &address)
 }
 
 /// Two brokers in one directory would overwrite each other's files.

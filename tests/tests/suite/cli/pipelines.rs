@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use vltava_tests::harness::{
     Broker, BrokerOptions, RawBatch, Suite, Tested, eventually, now_ms, requests,
 };
-use vltava_tests::numbers::{COUNTED, COUNTS, LATE, NUMBERS, REASON, REFUSED, SECONDS};
+use vltava_tests::numbers::{COUNTED, COUNTS, LATE, NUMBERS, REASON, REJECTED, SECONDS};
 
 use super::commands::on;
 use super::run;
@@ -87,7 +87,7 @@ fn pipelines_are_listed_described_and_paused() -> Tested {
     for (line, start) in described[3..].iter().zip(starts) {
         assert!(line.starts_with(start), "{start} is not where it should be: {described:#?}");
     }
-    assert!(described[5].contains(" 1 0 0 "), "one record is refused: {}", described[5]);
+    assert!(described[5].contains(" 1 0 0 "), "one record is rejected: {}", described[5]);
     let drawn = lines(&broker, &["explain", NUMBERS])?;
     assert!(drawn[0] == "topology numbers" && drawn[1].starts_with("stream-0 (stream numbers)"));
     let drawn = lines(&broker, &["explain", NUMBERS, "--mermaid"])?;
@@ -145,7 +145,7 @@ fn why_names_the_operator_and_only_the_own_outputs() -> Tested {
     let broker = Broker::start(BrokerOptions::new(PIPELINES_BINARY).argument("--counts"))?;
     send(&broker, "k:1 0\nk:1 0\nk:1 7\n")?;
     let rejected = format!("try_map-1 rejected it: {REASON}");
-    let letter = [format!("try_map-1 wrote to {REFUSED}"), format!("{REFUSED}/0/0 1 7")];
+    let letter = [format!("try_map-1 wrote to {REJECTED}"), format!("{REJECTED}/0/0 1 7")];
     let counted = [format!("to-4 wrote to {COUNTED}"), format!("{COUNTED}/0/0 ")];
     let stored = |node| format!("it went into the state of {node}");
     let dropped = || "seen (dedup) dropped it".to_owned();
@@ -243,8 +243,8 @@ fn reset_deletes_the_state() -> Tested {
     let after = counts()?;
     assert!(after.lines().all(|place| !before.contains(place)), "{before}{after}");
     let reset = ["pipeline", "reset", NUMBERS, "--to-earliest", "--drop-outputs"];
-    let refused = run(&[&reset[..], &bootstrap, &["--admin", broker.admin()]].concat(), "")?;
-    assert!(refused.stderr.contains("record by record"), "{}", refused.stderr);
+    let rejected = run(&[&reset[..], &bootstrap, &["--admin", broker.admin()]].concat(), "")?;
+    assert!(rejected.stderr.contains("record by record"), "{}", rejected.stderr);
     Ok(())
 }
 
@@ -258,8 +258,12 @@ fn reset_that_skips_records_keeps_their_results() -> Tested {
         let addresses = ["--bootstrap", broker.bootstrap(), "--admin", broker.admin()];
         run(&[&["pipeline", "reset", "--to-latest"], arguments, &addresses].concat(), "")
     };
-    let refused = reset(&[COUNTS, "--drop-outputs"])?;
-    assert!(!refused.status.success() && refused.stderr.contains("--force"), "{}", refused.stderr);
+    let rejected = reset(&[COUNTS, "--drop-outputs"])?;
+    assert!(
+        !rejected.status.success() && rejected.stderr.contains("--force"),
+        "{}",
+        rejected.stderr
+    );
     assert_eq!(document(&broker, &["describe", COUNTS])?["state"], "running");
     let options = ["--from-beginning", "--max", "2", "--format", "%o"];
     assert_eq!(on(&broker, &[&["consume", COUNTED][..], &options].concat(), "")?, "0\n1\n");

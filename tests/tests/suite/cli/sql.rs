@@ -294,12 +294,12 @@ fn pipeline_is_created_queried_replaced_and_dropped() -> Tested {
     // The statement before the replacement runs once, and the one after it only with it.
     let script =
         format!("SELECT 'first' AS a; {} SELECT 'last' AS a", TOTALS.replace("AS orders", "AS n"));
-    let refused = sql(&broker, &[], &script)?;
-    assert_eq!((refused.status.code(), refused.stdout.as_str()), (Some(1), "a\nfirst\n"));
+    let rejected = sql(&broker, &[], &script)?;
+    assert_eq!((rejected.status.code(), rejected.stdout.as_str()), (Some(1), "a\nfirst\n"));
     assert!(
-        refused.stderr.ends_with("vltava: not replaced: confirm it with --yes\n"),
+        rejected.stderr.ends_with("vltava: not replaced: confirm it with --yes\n"),
         "{}",
-        refused.stderr
+        rejected.stderr
     );
     let replaced = succeed(&broker, &["--yes"], &script)?;
     assert!(replaced.starts_with("a\nfirst\npipeline totals replaced\n"), "{replaced}");

@@ -65,7 +65,7 @@ impl Shop {
         Ok(())
     }
 
-    fn refuses(&self, line: &str, expected: &str) -> Tested {
+    fn rejects(&self, line: &str, expected: &str) -> Tested {
         let output = self.run(line)?;
         assert!(output.as_ref().is_err_and(|it| it.contains(expected)), "{line}: {output:?}");
         Ok(())
@@ -88,11 +88,11 @@ impl Shop {
 
 fn worker_is_created_replaced_and_deleted_under_a_pipeline() -> Tested {
     let shop = Shop::with_totals(&[5, 7])?;
-    let (busy, _refused) = http::server_with(|_| (503, "card 4111".to_owned()))?;
+    let (busy, _rejected) = http::server_with(|_| (503, "card 4111".to_owned()))?;
     let (url, _answered) = http::server_with(spent)?;
-    shop.refuses("worker describe spent", "worker spent does not exist")?;
+    shop.rejects("worker describe spent", "worker spent does not exist")?;
     shop.prints(&format!("worker create spent --url {busy}"), "worker spent created")?;
-    shop.refuses(&format!("worker create spent --url {url}"), "already exists; --replace")?;
+    shop.rejects(&format!("worker create spent --url {url}"), "already exists; --replace")?;
     shop.prints("worker describe spent", "spent is unchecked")?;
 
     Sql::at(shop.0.admin()).run(SPENT)?;
@@ -108,15 +108,15 @@ fn worker_is_created_replaced_and_deleted_under_a_pipeline() -> Tested {
         eventually(line, || Ok(shop.page("/metrics")?.body.contains(line)))?;
     }
     let reset = format!("pipeline reset shop --to-current --bootstrap {}", shop.0.bootstrap());
-    shop.refuses(&reset, "would discard 2 events")?;
+    shop.rejects(&reset, "would discard 2 events")?;
 
     shop.prints(&format!("worker create spent --url {url} --replace"), "worker spent replaced")?;
     shop.await_totals(2)?;
     shop.await_output("worker describe spent", "spent is ok")?;
     shop.prints("worker list", &url)?;
-    shop.refuses("worker delete spent", "is used by shop")?;
+    shop.rejects("worker delete spent", "is used by shop")?;
     shop.prints("worker delete spent --force", "deleted; shop will wait")?;
-    shop.refuses("worker delete spent", "worker spent does not exist")
+    shop.rejects("worker delete spent", "worker spent does not exist")
 }
 
 fn failing_event_is_shown_and_skipped() -> Tested {
@@ -133,7 +133,7 @@ fn failing_event_is_shown_and_skipped() -> Tested {
         Ok(!id.is_empty())
     })?;
     shop.prints("pipeline describe shop", "status 500: negative total")?;
-    shop.refuses("pipeline skip shop 7", "is not an event of this pipeline")?;
+    shop.rejects("pipeline skip shop 7", "is not an event of this pipeline")?;
     shop.prints(&format!("pipeline skip shop {id}"), &id)?;
     shop.await_totals(2)?;
     eventually("the event is a dead letter", || {
@@ -159,7 +159,7 @@ fn try_carries_state_checks_responses_and_writes_nothing() -> Tested {
         ("--last 1", "invalid response: items[0].state"),
         ("--keyed", "orders/0/0 has no key"),
     ] {
-        shop.refuses(&format!("{line} {options}"), expected)?;
+        shop.rejects(&format!("{line} {options}"), expected)?;
     }
     assert_eq!(topics()?, before);
     Ok(())

@@ -18,8 +18,8 @@ pub(super) fn follower_lists_offsets_and_keeps_the_last_epoch() -> Tested {
     let follower = cluster.leader(&topic, 0)? % NODES + 1;
     let mut client = RawClient::connect(cluster.node(follower).bootstrap())?;
 
-    let refused = requests::list_offsets(&mut client, 7, &topic, -1)?;
-    assert_eq!(refused.error_code, ErrorCode::NotLeaderOrFollower.code());
+    let rejected = requests::list_offsets(&mut client, 7, &topic, -1)?;
+    assert_eq!(rejected.error_code, ErrorCode::NotLeaderOrFollower.code());
     let debugging = requests::list_offsets_request(&topic, 0..1, -1).with_replica_id(BrokerId(-2));
     eventually("the end of the follower's log", || {
         Ok(client.call(7, &debugging)?.topics[0].partitions[0].offset == 3)

@@ -147,8 +147,8 @@ pub(crate) fn invalid_peer_requests_stop_no_node() -> Tested {
         for address in &addresses {
             let behind = append(0, address)?;
             let Some(end) = behind["Ok"]["Behind"]["end"].as_i64() else { continue };
-            let refused = append(end, address)?;
-            let code = refused["Err"]["code"].as_i64();
+            let rejected = append(end, address)?;
+            let code = rejected["Err"]["code"].as_i64();
             return Ok((code == Some(ErrorCode::InvalidRecord.code().into())).then_some(()));
         }
         Ok(None)
@@ -164,7 +164,7 @@ pub(crate) fn invalid_peer_requests_stop_no_node() -> Tested {
     Ok(())
 }
 
-/// Changes that can be decoded are refused: from an outsider as such, and from a member for their content.
+/// Changes that can be decoded are rejected: from an outsider as such, and from a member for their content.
 fn impossible_changes(address: &str, outsider: &Value, member: &Value) -> Tested {
     let reset = json!({ "Reset": { "__consumer_offsets": [[-1, i64::MIN]] } });
     for (api, request) in [
@@ -222,10 +222,10 @@ pub(crate) fn duplicate_node_id_is_rejected() -> Tested {
         .arg("--data-dir")
         .arg(data.path())
         .stdin(Stdio::null());
-    let refused = process::run(&mut another, b"", TIMEOUT)?;
+    let rejected = process::run(&mut another, b"", TIMEOUT)?;
     let expected =
         format!("node 2 is already running at {}: choose another id", cluster.peer_address(2));
-    assert!(!refused.status.success() && refused.stderr.contains(&expected), "{refused:?}");
+    assert!(!rejected.status.success() && rejected.stderr.contains(&expected), "{rejected:?}");
 
     // It is not accepted while the real node 2 restarts, either.
     let log = data.path().with_extension("log");

@@ -27,7 +27,7 @@ fn status(cluster: &mut Cluster) -> Tested<String> {
     Ok(process::succeed(&mut command, b"", TIMEOUT)?.stdout)
 }
 
-/// Nodes get the secret one after the other, and then refuse whoever has none. Clients notice nothing.
+/// Nodes get the secret one after the other, and then reject whoever has none. Clients notice nothing.
 pub(crate) fn tls_between_nodes_is_enabled_under_load() -> Tested {
     let scratch = paths::fresh("secret")?;
     let file = write_secret(&scratch.path().join("cluster.secret"))?;
@@ -94,13 +94,13 @@ pub(crate) fn node_without_its_directory_key_is_rejected() -> Tested {
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()?;
-    let refused = busy.cluster.await_that(|cluster| {
+    let rejected = busy.cluster.await_that(|cluster| {
         let reason = "node 3 does not have the key of its data directory";
         Ok(cluster.stderr_tails().contains(reason).then_some(()))
     });
     impostor.kill()?;
     impostor.wait()?;
-    refused?;
+    rejected?;
     busy.await_progress()?;
     busy.cluster.node(3).restart()?;
     busy.await_in_sync()?;

@@ -220,8 +220,8 @@ fn drained_node_can_be_removed() -> Tested {
     busy.cluster.node(1).kill9()?;
     cluster_command(&["remove", "1"])?;
     busy.await_progress()?;
-    let refused = busy.cluster.node(1).restart().expect_err("the others do not know it any more");
-    let reason = refused.message().unwrap_or_default();
+    let rejected = busy.cluster.node(1).restart().expect_err("the others do not know it any more");
+    let reason = rejected.message().unwrap_or_default();
     assert!(reason.contains("node 1 was removed from the cluster"), "{reason}");
     for topic in &busy.topics {
         for partition in busy.cluster.partitions(topic)? {
@@ -232,8 +232,8 @@ fn drained_node_can_be_removed() -> Tested {
     eventually("the status reports no missing replica", || {
         Ok(cluster_command(&["status"])?.stdout.contains("any single node can be stopped"))
     })?;
-    let refused = cluster_command(&["drain", "9"]).expect_err("there is no such node");
-    let reason = refused.message().unwrap_or_default();
+    let rejected = cluster_command(&["drain", "9"]).expect_err("there is no such node");
+    let reason = rejected.message().unwrap_or_default();
     assert!(reason.contains("the cluster has no node 9"), "{reason}");
     busy.finish().map(drop)
 }
@@ -319,14 +319,14 @@ fn min_insync_replicas_above_the_majority_is_enforced() -> Tested {
     cluster.await_that(is_taken)?;
     let follower = leader % NODES + 1;
     cluster.node(follower).freeze()?;
-    let refused = produce(-1, 500)?;
+    let rejected = produce(-1, 500)?;
     let known = [ErrorCode::RequestTimedOut, ErrorCode::NotEnoughReplicas].map(ErrorCode::code);
-    assert!(known.contains(&refused), "error {refused}");
+    assert!(known.contains(&rejected), "error {rejected}");
     assert_eq!(produce(1, 10_000)?, 0, "a majority is enough for one who asks for less");
     // Once the others know that it is silent, they say so at once.
-    let is_refused =
+    let is_rejected =
         |_: &Cluster| Ok((produce(-1, 500)? == ErrorCode::NotEnoughReplicas.code()).then_some(()));
-    cluster.await_that(is_refused)?;
+    cluster.await_that(is_rejected)?;
     cluster.node(follower).thaw()?;
     cluster.await_that(is_taken)
 }

@@ -35,9 +35,9 @@ pub(crate) fn check_ids_counts_a_node_that_is_down() -> Tested {
     };
     assert_eq!(check("4")?.stdout, "all node ids are below 4\n");
     cluster.node(3).kill9()?;
-    let refused = check("3")?;
-    assert_eq!(refused.status.code(), Some(1), "{refused:?}");
-    assert!(refused.stderr.contains("the cluster still has node 3."), "{refused:?}");
+    let rejected = check("3")?;
+    assert_eq!(rejected.status.code(), Some(1), "{rejected:?}");
+    assert!(rejected.stderr.contains("the cluster still has node 3."), "{rejected:?}");
     cluster.node(2).kill9()?;
     cluster.node(1).kill9()?;
     let passed = check("3")?;

@@ -78,9 +78,9 @@ pub(crate) fn cluster_without_majority_recovers_after_accepted_loss() -> Tested 
     for node in [2, 3] {
         cluster.node(node).wipe()?;
     }
-    let refused = recover(&mut cluster, 1, &["--accept-loss"]).expect_err("it needs --metadata");
-    let refused = refused.message().unwrap_or_default();
-    assert!(refused.contains("--metadata"), "{refused}");
+    let rejected = recover(&mut cluster, 1, &["--accept-loss"]).expect_err("it needs --metadata");
+    let rejected = rejected.message().unwrap_or_default();
+    assert!(rejected.contains("--metadata"), "{rejected}");
     recover_everything(&mut cluster, 1)?;
     cluster.await_that(|cluster| is_whole(cluster, &topic, NODES))?;
     // Both replicas of one of the pairs were on the lost nodes.
@@ -458,10 +458,10 @@ pub(crate) fn transaction_open_at_a_loss_is_aborted() -> Tested {
     }
     recover_everything(&mut cluster, left)?;
     send()?;
-    let refused = producer.commit_transaction(TIMEOUT);
+    let rejected = producer.commit_transaction(TIMEOUT);
     let is_abortable =
-        matches!(&refused, Err(KafkaError::Transaction(it)) if it.txn_requires_abort());
-    assert!(is_abortable, "{refused:?}");
+        matches!(&rejected, Err(KafkaError::Transaction(it)) if it.txn_requires_abort());
+    assert!(is_abortable, "{rejected:?}");
     producer.abort_transaction(TIMEOUT)?;
     producer.begin_transaction()?;
     send()?;

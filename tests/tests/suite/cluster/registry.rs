@@ -102,7 +102,7 @@ pub(super) fn schema_id_is_never_assigned_twice() -> Tested {
     for node in 1..=3 {
         let bootstrap = cluster.node(node).bootstrap().to_owned();
         eventually("the compaction", || {
-            // A node that has just started may refuse the read.
+            // A node that has just started may reject the read.
             let records =
                 load::read(&mut RawClient::connect(&bootstrap)?, TOPIC, 0).unwrap_or_default();
             let mut values = records.iter().filter_map(|(_, record)| record.value.as_ref());

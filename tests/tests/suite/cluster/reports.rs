@@ -106,8 +106,8 @@ pub(super) fn reports_name_a_cut_link_on_every_node() -> Tested {
     )?;
     assert_groups_are_listed(&mut cluster, 2)?;
     let recover = "cluster recover --accept-loss --metadata";
-    let refused = run(recover, "--bootstrap", cluster.node(2).bootstrap())?;
-    assert!(refused.stderr.contains("repair the network"), "{refused:?}");
+    let rejected = run(recover, "--bootstrap", cluster.node(2).bootstrap())?;
+    assert!(rejected.stderr.contains("repair the network"), "{rejected:?}");
     Ok(())
 }
 

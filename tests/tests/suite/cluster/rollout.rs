@@ -78,8 +78,11 @@ fn admin_port_names_the_missing_founders() -> Tested {
         let reason = "waiting for nodes that are unreachable, or have different --peers: 1";
         await_response(&admin, 503, reason)?;
         assert_eq!(request(&admin, "GET /health", &[], "")?.status, 503);
-        let refused = probe()?;
-        assert!(refused.status.code() == Some(1) && refused.stderr.contains(reason), "{refused:?}");
+        let rejected = probe()?;
+        assert!(
+            rejected.status.code() == Some(1) && rejected.stderr.contains(reason),
+            "{rejected:?}"
+        );
         let mut in_pod = vltava();
         in_pod.arg("health").env("VLTAVA_BOOTSTRAP", format!("{host}:{unused}"));
         let failed = process::run(&mut in_pod, b"", TIMEOUT)?;

@@ -73,7 +73,7 @@ fn upgrade_and_rollback_lose_nothing(old: Release, new: Release) -> Tested {
     // It has registered with the new version, and is rolled back while it is down.
     busy.cluster.node(1).kill9()?;
     let mut client = RawClient::connect(busy.cluster.node(2).bootstrap())?;
-    eventually("the others have a controller, and refuse to finalize", || {
+    eventually("the others have a controller, and reject the request to finalize", || {
         let message = finalize(&mut client, to)?.ok_or("finalized without node 1")?;
         Ok(message.contains("node 1 does not respond"))
     })?;
@@ -94,7 +94,7 @@ fn upgrade_and_rollback_lose_nothing(old: Release, new: Release) -> Tested {
         }
     }
     for node in 1..=NODES {
-        old.check_refuses(busy.cluster.node(node), &too_new(old, new))?;
+        old.check_rejects(busy.cluster.node(node), &too_new(old, new))?;
         new.restart(busy.cluster.node(node))?;
         busy.await_progress()?;
         busy.await_in_sync()?;
@@ -152,7 +152,7 @@ pub(super) fn upgrade_of_one_node_waits_for_the_operator() -> Tested {
         expect(&bootstrap, &alter(setting), "")?;
     }
     let reason = too_new(Release::Current, Release::Next);
-    Release::Current.check_refuses(&mut broker, &reason)?;
+    Release::Current.check_rejects(&mut broker, &reason)?;
     let mut repair = vltava();
     repair.args(["log", "repair", "--execute", "--data-dir"]).arg(broker.data_dir());
     let repaired = process::run(&mut repair, b"", TIMEOUT)?;
@@ -172,7 +172,7 @@ pub(super) fn upgrade_of_one_node_waits_for_the_operator() -> Tested {
         Ok(std::fs::read_to_string(&file)?.contains(r#""cluster_version":8"#))
     })?;
     std::fs::remove_file(&file)?;
-    Release::Next.check_refuses(&mut broker, "before Vltava 1.0")
+    Release::Next.check_rejects(&mut broker, "before Vltava 1.0")
 }
 
 /// Release 1.0 cannot load the records of a streams group, so none is written while a rollback is possible.
@@ -261,9 +261,9 @@ pub(super) fn replaced_statement_keeps_the_stores_of_its_dialect() -> Tested {
     Release::Current.restart(&mut broker)?;
     // Release 1.0 could read none of these after a rollback.
     let sql = Sql::at(broker.admin());
-    sql.refuse("CREATE TABLE a (x int)", "cluster version 6")?;
-    sql.refuse("CREATE PIPELINE p AS INSERT INTO b SELECT (x).* FROM a", "release 1.0")?;
-    sql.refuse("CREATE PIPELINE p AS INSERT INTO b SELECT * FROM marks", "TABLE(marks)")?;
+    sql.reject("CREATE TABLE a (x int)", "cluster version 6")?;
+    sql.reject("CREATE PIPELINE p AS INSERT INTO b SELECT (x).* FROM a", "release 1.0")?;
+    sql.reject("CREATE PIPELINE p AS INSERT INTO b SELECT * FROM marks", "TABLE(marks)")?;
     let explain = |query: &str| -> Tested<String> {
         let text = format!("EXPLAIN CREATE PIPELINE p AS INSERT INTO b {query}");
         Ok(sql.request("POST /sql", &json!({ "sql": text }).to_string())?.body)
@@ -277,7 +277,7 @@ pub(super) fn replaced_statement_keeps_the_stores_of_its_dialect() -> Tested {
         "SELECT row_number() OVER (ORDER BY x) AS place FROM a",
     ] {
         let text = format!("CREATE PIPELINE p AS INSERT INTO b {query}");
-        sql.refuse(&text, "valid after `vltava cluster finalize`")?;
+        sql.reject(&text, "valid after `vltava cluster finalize`")?;
         let plan = explain(query)?;
         assert!(plan.contains("only after `vltava cluster finalize`"), "{plan}");
     }
@@ -393,16 +393,16 @@ pub(super) fn upgrade_decides_who_may_found_and_join() -> Tested {
     let address = format!("127.0.0.1:{}", stable_port()?);
     let old =
         Release::First.options(BrokerOptions::new(BINARY)).argument("--node-id").argument("3");
-    let refused = Broker::start(old.joining(cluster.peer_address(1), &address));
-    let refused = refused.err().ok_or("an old node has joined")?;
+    let rejected = Broker::start(old.joining(cluster.peer_address(1), &address));
+    let rejected = rejected.err().ok_or("an old node has joined")?;
     let reason = "the cluster has version 7, and node 3 supports up to 5";
-    assert!(refused.message().is_some_and(|it| it.contains(reason)), "{refused:?}");
+    assert!(rejected.message().is_some_and(|it| it.contains(reason)), "{rejected:?}");
     let (joined, reason) = (cluster.join()?, too_new(Release::First, Release::Current));
-    Release::First.check_refuses(cluster.node(joined), &reason)?;
+    Release::First.check_rejects(cluster.node(joined), &reason)?;
 
     let mut new = Broker::start(BrokerOptions::new(BINARY))?;
     expect(new.bootstrap(), "cluster finalize", "has version 7, and no node")?;
-    Release::First.check_refuses(&mut new, &reason)
+    Release::First.check_rejects(&mut new, &reason)
 }
 
 pub(super) fn upgrade_is_finalized_by_kafka_features() -> Tested {

@@ -15,7 +15,7 @@ fn mutes_need_permission_to_configure_the_cluster(console: &Console) -> Tested {
     let operator = console.guest(&["alter-configs --cluster"])?;
     let change = json!({ "kind": "group", "name": group });
     for (kind, is_muted) in [("mute", true), ("unmute", false)] {
-        assert_eq!(owner.refusal(kind, &change)?.0, 403, "{kind}");
+        assert_eq!(owner.rejection(kind, &change)?.0, 403, "{kind}");
         operator.apply(kind, &change)?;
         assert_eq!(console.vltava("alert mutes --json")?.contains(&group), is_muted);
         assert!(owner.get("alerts")?["mutes"].is_null());

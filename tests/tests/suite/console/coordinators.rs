@@ -60,12 +60,12 @@ fn abort_ends_only_the_previewed_transaction(console: &Console) -> Tested {
     assert_eq!(reader.get(&format!("transactions/{id}"))?["total"], 0, "the topic is hidden");
     assert_eq!(reader.request(&format!("transactions/{twin_id}"))?.status, 404);
     let first = abort_of(&reader, &id)?;
-    assert_eq!(reader.refusal("abort-transaction", &first)?.0, 403);
+    assert_eq!(reader.rejection("abort-transaction", &first)?.0, 403);
 
     own.commit_transaction(DEADLINE)?;
     begin(&own, &topic)?;
     let writer = console.guest(&[&format!("write --transactional-id {id}")])?;
-    assert_eq!(writer.refusal("abort-transaction", &first)?.0, 409, "another one is open now");
+    assert_eq!(writer.rejection("abort-transaction", &first)?.0, 409, "another one is open now");
     writer.apply("abort-transaction", &abort_of(&writer, &id)?)?;
     console.event(&writer, "transaction.abort", &format!("transactional-id:{id}"))?;
     assert_eq!(reader.get("transactions?open=true")?["total"], 0);

@@ -92,7 +92,7 @@ fn reset_applies_its_plan_while_clients_work(console: &Console) -> Tested {
     )?;
     member.commit_consumer_state(CommitMode::Sync)?;
     assert_ne!(committed(console, &group)?, [4, 4]);
-    assert_eq!(console.admin()?.refusal("delete-group", &json!({ "group": group }))?.0, 409);
+    assert_eq!(console.admin()?.rejection("delete-group", &json!({ "group": group }))?.0, 409);
     let body = json!({ "change": change, "token": token, "name": group });
     assert_eq!(user.post("reset-offsets", &body)?.status, 200);
     assert_eq!(committed(console, &group)?, [10, 10]);
@@ -119,20 +119,20 @@ fn reset_is_rejected_if_invalid_or_outdated(console: &Console) -> Tested {
     let change = plan(&admin, &group, "to=earliest")?;
     for permission in [format!("read --group {group}"), format!("read --topic {topic}")] {
         assert_eq!(
-            console.guest(&[&permission])?.refusal("reset-offsets", &change)?.0,
+            console.guest(&[&permission])?.rejection("reset-offsets", &change)?.0,
             403,
             "{permission}"
         );
     }
     let mut forged = change.clone();
     forged["offsets"][0]["after"] = json!(11);
-    assert_eq!(admin.refusal("reset-offsets", &forged)?.0, 409, "after the end");
+    assert_eq!(admin.rejection("reset-offsets", &forged)?.0, 409, "after the end");
     let client = &mut RawClient::connect(console.broker.bootstrap())?;
     client.call(2, &requests::delete_records_request(&topic, 2))?;
-    assert_eq!(admin.refusal("reset-offsets", &change)?.0, 409, "its records are deleted");
+    assert_eq!(admin.rejection("reset-offsets", &change)?.0, 409, "its records are deleted");
     let change = plan(&admin, &group, "to=earliest")?;
     console.vltava(&format!("group reset-offsets {group} --all-topics --shift-by 1 --execute"))?;
-    assert_eq!(admin.refusal("reset-offsets", &change)?.0, 409, "another reset came first");
+    assert_eq!(admin.rejection("reset-offsets", &change)?.0, 409, "another reset came first");
     assert_eq!(committed(console, &group)?, [5, 5]);
     Ok(())
 }
@@ -154,7 +154,7 @@ fn group_is_listed_until_it_is_deleted(console: &Console) -> Tested {
     let list = user.get("groups")?;
     // The lag in a topic that the user may not describe is not part of it.
     assert_eq!((&list["total"], &list["rows"][0]["lag_records"]), (&json!(1), &Value::Null));
-    assert_eq!(user.refusal("delete-group", &json!({ "group": twin }))?.0, 403);
+    assert_eq!(user.rejection("delete-group", &json!({ "group": twin }))?.0, 403);
     assert_eq!(user.apply("delete-group", &json!({ "group": own }))?["confirm_name"], own);
     console.event(&user, "group.delete", &format!("group:{own}"))?;
     run_command(&admin.preview("delete-group", &json!({ "group": twin }))?)?;
@@ -183,11 +183,11 @@ fn queue_is_redriven_and_reset(console: &Console) -> Tested {
     let record =
         |offset| json!({ "group": name, "topic": name, "partitions": "0", "offset": offset });
     let without_topic = console.guest(&[&format!("read --group {name}")])?;
-    assert_eq!(without_topic.refusal("redrive", &record(0))?.0, 403);
+    assert_eq!(without_topic.rejection("redrive", &record(0))?.0, 403);
     user.apply("redrive", &record(0))?;
     console.event(&user, "records.redrive", &format!("group:{name}"))?;
     run_command(&user.preview("redrive", &record(1))?)?;
-    assert_eq!(user.refusal("redrive", &record(1))?.0, 409, "it is no longer set aside");
+    assert_eq!(user.rejection("redrive", &record(1))?.0, 409, "it is no longer set aside");
     assert_eq!(page()?["list"]["rows"][0]["offset"], 2);
     user.apply("redrive", &json!({ "group": name }))?;
     assert_eq!(worker.take()?.len(), 30);

@@ -1,7 +1,7 @@
 //! The pages and the changes of the console, over HTTP.
 //!
 //! The test of a change applies it, runs the command of its preview on a twin (another name, or another
-//! [`Console`]), and compares the results. It also checks the audit event, and that a guest is refused.
+//! [`Console`]), and compares the results. It also checks the audit event, and that a guest is rejected.
 
 mod alerts;
 mod charts;
@@ -154,8 +154,8 @@ impl Visitor {
         Ok(preview)
     }
 
-    /// The status with which the preview of a change is refused, and the field that it names, or `""`.
-    fn refusal(&self, kind: &str, change: &Value) -> Tested<(u16, String)> {
+    /// The status with which the preview of a change is rejected, and the field that it names, or `""`.
+    fn rejection(&self, kind: &str, change: &Value) -> Tested<(u16, String)> {
         let response = self.post(kind, &json!({ "change": change }))?;
         assert_ne!(response.status, 200, "{kind} {change}: {}", response.body);
         Ok((response.status, response.json()?["field"].as_str().unwrap_or_default().to_owned()))

@@ -48,7 +48,7 @@ fn schema_changes_equal_their_commands(console: &Console) -> Tested {
         change["subject"] = json!(twin);
         run_command(&admin.preview(kind, &change)?)?;
         change["subject"] = json!(own);
-        assert_eq!(guest.refusal(kind, &change)?.0, 403, "{change}");
+        assert_eq!(guest.rejection(kind, &change)?.0, 403, "{change}");
         let preview = admin.apply(kind, &change)?;
         assert_eq!(preview["confirm_name"].as_str(), (kind == "delete-schema").then_some(&*own));
         let found = state(&own)?;
@@ -69,7 +69,7 @@ fn any_two_versions_are_compared(console: &Console) -> Tested {
     broken["schema"] = "{".into();
     for change in [registration(&subject, &["a"]), registration(&subject, &["z"]), broken] {
         assert_eq!(
-            admin.refusal("register-schema", &change)?,
+            admin.rejection("register-schema", &change)?,
             (400, "schema".to_owned()),
             "{change}"
         );

@@ -88,7 +88,7 @@ fn user_changes_equal_their_commands(console: &Console) -> Tested {
     for text in [created.to_string(), console.broker.stderr()?, console.vltava("audit")?] {
         assert!(!text.contains(SECRET), "{text}");
     }
-    assert_eq!(admin.refusal("delete-user", &json!({ "name": "admin" }))?.0, 409, "the last");
+    assert_eq!(admin.rejection("delete-user", &json!({ "name": "admin" }))?.0, 409, "the last");
     Ok(())
 }
 
@@ -199,7 +199,7 @@ fn quota_changes_equal_their_commands(console: &Console) -> Tested {
 
     let mut client = RawClient::connect(console.broker.listener("SASL_PLAINTEXT")?)?;
     client.log_in(&guest.name, PASSWORD)?;
-    // A refused request counts, too.
+    // A rejected request counts, too.
     let records = RawBatch::of_value(&"x".repeat(3_000), now_ms()).encode();
     requests::produce(&mut client, "any", records)?;
     let page = until("the quota throttles the guest", || {
@@ -291,7 +291,7 @@ fn invalid_security_change_names_its_field(console: &Console) -> Tested {
         ("set-quota", with(&quota, "key", "connection_creation_rate"), "key"),
         ("set-quota", with(&quota, "entity", json!({})), "user"),
     ] {
-        assert_eq!(admin.refusal(kind, &change)?, (400, field.to_owned()), "{change}");
+        assert_eq!(admin.rejection(kind, &change)?, (400, field.to_owned()), "{change}");
     }
     assert_warns(&admin.preview("create-acls", &acl)?, &["There is no user `nobody`"]);
     Ok(())
@@ -382,7 +382,7 @@ fn dry_run_allows_no_change_of_users_or_acls() -> Tested {
     let change = allow(&guest.name, &["all"], "cluster", "");
     let page = guest.get("acls")?;
     assert_eq!((&page["enforcement"], &page["may_change"]), (&json!("dry-run"), &json!(false)));
-    assert_eq!(guest.refusal("create-acls", &change)?.0, 403);
+    assert_eq!(guest.rejection("create-acls", &change)?.0, 403);
     let preview = console.admin()?.preview("create-acls", &change)?;
     assert_warns(&preview, &["obtain every permission", "authorizer.dry.run"]);
     Ok(())

@@ -107,7 +107,7 @@ fn streams_group_is_shown_mirrored_reset_and_deleted() -> Tested {
     prints(&console, "group list --type streams", "shop Stable streams")?;
     prints(&console, "group describe shop", "STANDBY TASKS a ")?;
     prints(&console, "group explain shop", "STANDBY TASKS a ")?;
-    assert_eq!(admin.refusal("delete-group", &json!({ "group": "shop" }))?.0, 409);
+    assert_eq!(admin.rejection("delete-group", &json!({ "group": "shop" }))?.0, 409);
 
     console.vltava("group reset-offsets shop --topic orders:0 --to-offset 2 --execute")?;
     assert_eq!(threads[0].heartbeat(&mut client)?, ErrorCode::UnknownMemberId.code());

@@ -38,7 +38,7 @@ fn topic_changes_equal_their_commands(console: &Console) -> Tested {
     ] {
         let of = |name: &str| serde_json::from_str::<Value>(&change.to_string().replace('?', name));
         let before = state(&admin, &topic)?;
-        assert_eq!(guest.refusal(kind, &of(&topic)?)?.0, 403, "{change}");
+        assert_eq!(guest.rejection(kind, &of(&topic)?)?.0, 403, "{change}");
         admin.preview(kind, &of(&topic)?)?;
         assert_eq!(state(&admin, &topic)?, before, "a preview changes nothing: {change}");
         admin.apply(kind, &of(&topic)?)?;
@@ -69,7 +69,7 @@ fn topic_changes_name_the_wrong_field(console: &Console) -> Tested {
         ("change-setting", setting("node", "1", "num.partitions", "2"), "value"),
         ("change-setting", setting("node", "1", "no.such", "2"), "key"),
     ] {
-        assert_eq!(admin.refusal(kind, &change)?, (400, field.to_owned()), "{change}");
+        assert_eq!(admin.rejection(kind, &change)?, (400, field.to_owned()), "{change}");
     }
     Ok(())
 }

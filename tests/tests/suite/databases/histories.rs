@@ -231,7 +231,7 @@ pub(crate) fn unique_violation_becomes_a_dead_letter(case: &Case<'_>) -> Tested 
     let _pipeline = case.start(case.table());
     let (old, new) = (person("old", "a@x"), person("new", "a@x"));
     case.write(&[("2", Some(&old)), ("44", Some(&new))]);
-    eventually("the refusal", || Ok(case.dead() == [new.clone()]))?;
+    eventually("the rejection", || Ok(case.dead() == [new.clone()]))?;
     assert_eq!(case.rows(), ["2|old|a@x"], "customer 2 is as before");
     // One releases it, another one takes it, in the log's order.
     case.write(&[("9", Some(&person("old", "b@x"))), ("2", Some(&person("old", "c@x")))]);
@@ -287,7 +287,7 @@ pub(crate) fn missing_columns_are_named(case: &Case<'_>) -> Tested {
     eventually("the end of the stop", || Ok(pipeline.status().state == "running"))
 }
 
-/// A column, a value, and what is there then in MariaDB and in PostgreSQL; `None` where it is refused.
+/// A column, a value, and what is there then in MariaDB and in PostgreSQL; `None` where it is rejected.
 type Kept = (&'static str, &'static str, Option<&'static str>, Option<&'static str>);
 
 /// The same in both.
@@ -343,7 +343,7 @@ const VALUES: &[Kept] = &[
     ("level", "1", None, None),
 ];
 
-/// Whatever a database does not keep as it was is refused, and never changed.
+/// Whatever a database does not keep as it was is rejected, and never changed.
 pub(crate) fn values_are_stored_unchanged_or_rejected(case: &Case<'_>) -> Tested {
     case.prepare()?;
     let is_maria = case.server.kind == Kind::MariaDb;
@@ -386,8 +386,8 @@ pub(crate) fn values_are_stored_unchanged_or_rejected(case: &Case<'_>) -> Tested
         let found = case.run(&select);
         assert_eq!(found.first().map(String::as_str), kept(it), "{value} in {column}");
     }
-    let refused = values.iter().filter(|it| kept(it).is_none()).count();
-    assert_eq!(case.dead().len(), refused);
+    let rejected = values.iter().filter(|it| kept(it).is_none()).count();
+    assert_eq!(case.dead().len(), rejected);
     Ok(())
 }
 
@@ -445,10 +445,10 @@ pub(crate) fn tls_verifies_the_server(case: &Case<'_>) -> Tested {
     let other = Server::start(case.server.kind)?;
     let pipeline = case.start(at(&other.authority()));
     case.write(&[("1", Some(r#"{"name":"Eva","email":"e"}"#))]);
-    let refusal = || pipeline.status().tasks.iter().find_map(|task| task.error.clone());
-    eventually("a refusal", || Ok(refusal().is_some()))?;
-    let refusal = refusal().unwrap().to_lowercase();
-    assert!(refusal.contains("invalid peer certificate"), "{refusal}");
+    let rejection = || pipeline.status().tasks.iter().find_map(|task| task.error.clone());
+    eventually("a rejection", || Ok(rejection().is_some()))?;
+    let rejection = rejection().unwrap().to_lowercase();
+    assert!(rejection.contains("invalid peer certificate"), "{rejection}");
     assert_eq!(case.rows(), [] as [String; 0]);
     drop(pipeline);
     let _pipeline = case.start(at(&case.server.authority()));

@@ -16,7 +16,7 @@ use vltava_streams::{Sink, SinkConnection, SinkError, SinkSource};
 use vltava_tests::harness::broker::stable_port;
 use vltava_tests::harness::{Fixture, Need, Tested, eventually, process};
 
-/// Who runs the servers if the tests are run by root, which they refuse.
+/// Who runs the servers if the tests are run by root, which they reject.
 const NOBODY: u32 = 65_534;
 pub(crate) const PASSWORD: &str = "secret";
 

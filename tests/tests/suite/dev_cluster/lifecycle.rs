@@ -13,7 +13,7 @@ use vltava_tests::harness::{
     process, requests,
 };
 
-use super::{refusal, start};
+use super::{rejection, start};
 use crate::suite::cli::{COMMAND_DEADLINE, run};
 use crate::suite::{BINARY, vltava};
 
@@ -28,7 +28,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(serve_takes_no_faults).takes(1, 60);
 }
 
-/// Lines that a cluster with one running node refuses, each with a part of its error.
+/// Lines that a cluster with one running node rejects, each with a part of its error.
 const INVALID: &[(&str, &str)] = &[
     ("", "not a JSON object"),
     ("kill 1", "not a JSON object"),
@@ -131,13 +131,13 @@ fn invalid_lines_get_an_error_each() -> Tested {
     }
     assert!(cluster.send_line(&padded(65_536))?.is_ok());
     good_client::check(cluster.bootstrap())?;
-    for (op, refused, expected) in [
+    for (op, rejected, expected) in [
         ("pause", ["pause", "stop"], "node 1 is paused"),
         ("kill", ["kill", "resume"], "node 1 is down"),
     ] {
         cluster.send(json!({"op": op, "node": 1}))?;
-        for op in refused {
-            assert_eq!(refusal(&mut cluster, &json!({"op": op, "node": 1}))?, expected);
+        for op in rejected {
+            assert_eq!(rejection(&mut cluster, &json!({"op": op, "node": 1}))?, expected);
         }
     }
     cluster.close()
@@ -185,14 +185,14 @@ fn every_end_removes_nodes_and_directory() -> Tested {
 fn unused_fault_or_crashed_node_fails_the_end() -> Tested {
     let mut cluster = DevCluster::start(BINARY, 1)?;
     cluster.send(json!({"op": "fault", "api": "EndTxn", "do": "lose_response"}))?;
-    let error = refusal(&mut cluster, &json!({"op": "wait", "fault": 1, "timeout_ms": 10}))?;
+    let error = rejection(&mut cluster, &json!({"op": "wait", "fault": 1, "timeout_ms": 10}))?;
     assert_eq!(error, "timed out after 10 ms waiting for fault 1: it has fired 0 of 1 times");
     let node = node_pid(&cluster)?;
     signal(node, Signal::KILL)?;
     eventually("the node is down", || {
-        Ok(refusal(&mut cluster, &json!({"op": "resume", "node": 1}))? == "node 1 is down")
+        Ok(rejection(&mut cluster, &json!({"op": "resume", "node": 1}))? == "node 1 is down")
     })?;
-    let error = refusal(&mut cluster, &json!({"op": "close"}))?;
+    let error = rejection(&mut cluster, &json!({"op": "close"}))?;
     assert!(error.starts_with("fault 1 (EndTxn) never fired; node 1 has exited"), "{error}");
     assert_eq!(cluster.await_exit()?.code(), Some(1));
 
@@ -246,8 +246,8 @@ fn dev_node_rejects_the_directory_of_a_broker() -> Tested {
 /// Neither an option nor the lines of the two protocols lead to a fault. `security::start` checks the
 /// environment, and `tidy` that there is no other way in the code.
 fn serve_takes_no_faults() -> Tested {
-    let refused = process::run(vltava().args(["serve", "--control"]), b"", COMMAND_DEADLINE)?;
-    assert_eq!(refused.status.code(), Some(2));
+    let rejected = process::run(vltava().args(["serve", "--control"]), b"", COMMAND_DEADLINE)?;
+    assert_eq!(rejected.status.code(), Some(2));
 
     let scratch = paths::fresh("serve")?;
     let mut command = vltava();

@@ -36,7 +36,7 @@ fn leader() -> Value {
 }
 
 /// The error of an operation that must fail.
-fn refusal(cluster: &mut DevCluster, operation: &Value) -> Tested<String> {
+fn rejection(cluster: &mut DevCluster, operation: &Value) -> Tested<String> {
     let reply = cluster.send_line(operation.to_string().as_bytes())?;
     Ok(reply.err().ok_or_else(|| format!("{operation} has succeeded"))?)
 }

@@ -14,7 +14,9 @@ use vltava_tests::harness::{
     DevCluster, RawBatch, Suite, Tested, eventually, http, now_ms, requests, until,
 };
 
-use super::{DELIVERY_DEADLINE, TOPIC, deliver, leader, produce, producer, refusal, start, values};
+use super::{
+    DELIVERY_DEADLINE, TOPIC, deliver, leader, produce, producer, rejection, start, values,
+};
 use crate::suite::BINARY;
 
 const DAY_MS: i64 = 86_400_000;
@@ -51,7 +53,8 @@ fn killed_and_stopped_nodes_return_at_their_addresses() -> Tested {
         let log = std::fs::read_to_string(cluster.field(node, "log"))?;
         assert_eq!(log.contains("closing the logs"), is_clean, "{log}");
     }
-    let error = refusal(&mut cluster, &json!({"op": "wait", "node": leader(), "timeout_ms": 200}))?;
+    let error =
+        rejection(&mut cluster, &json!({"op": "wait", "node": leader(), "timeout_ms": 200}))?;
     assert!(
         error.starts_with("timed out after 200 ms waiting for the leader of orders-0"),
         "{error}"
@@ -143,10 +146,10 @@ fn full_disk_rejects_records_also_after_a_restart() -> Tested {
     let mut cluster = start(1)?;
     assert_eq!(produce(&mut cluster.connect(1)?, "first")?, ErrorCode::None);
     cluster.send(json!({"op": "disk", "node": 1, "state": "full"}))?;
-    assert_eq!(produce(&mut cluster.connect(1)?, "refused")?, ErrorCode::KafkaStorageError);
+    assert_eq!(produce(&mut cluster.connect(1)?, "rejected")?, ErrorCode::KafkaStorageError);
     assert_eq!(health(&cluster)?, 503);
     restart(&mut cluster, 1)?;
-    assert_eq!(produce(&mut cluster.connect(1)?, "refused")?, ErrorCode::KafkaStorageError);
+    assert_eq!(produce(&mut cluster.connect(1)?, "rejected")?, ErrorCode::KafkaStorageError);
     cluster.send(json!({"op": "disk", "node": 1, "state": "ok"}))?;
     assert_eq!(produce(&mut cluster.connect(1)?, "second")?, ErrorCode::None);
     assert_eq!(values(&cluster)?, ["first", "second"]);
@@ -168,14 +171,14 @@ fn failed_disk_moves_the_leader_and_needs_a_restart() -> Tested {
     let producer = producer(&cluster, "shop", true)?;
     deliver(&producer, "first")?;
     let failed = cluster.node_of(json!({"op": "disk", "node": leader(), "state": "failed"}))?;
-    assert_ne!(produce(&mut cluster.connect(failed)?, "refused")?, ErrorCode::None);
+    assert_ne!(produce(&mut cluster.connect(failed)?, "rejected")?, ErrorCode::None);
     assert_ne!(cluster.leader(TOPIC)?, failed);
     // The producer asks only that node for metadata.
     requests::await_elected(&mut cluster.connect(failed)?, TOPIC)?;
     deliver(&producer, "second")?;
 
     cluster.send(json!({"op": "kill", "node": failed}))?;
-    let error = refusal(&mut cluster, &json!({"op": "start", "node": failed}))?;
+    let error = rejection(&mut cluster, &json!({"op": "start", "node": failed}))?;
     assert!(error.ends_with("set its state to ok first"), "{error}");
     cluster.send(json!({"op": "disk", "node": failed, "state": "ok"}))?;
     cluster.send(json!({"op": "start", "node": failed}))?;

@@ -72,7 +72,7 @@ fn error_replaces_a_request_or_only_its_response() -> Tested {
     let mut client = cluster.connect(1)?;
     cluster.send(json!({"op": "wait", "node": {"coordinator": "audit"}}))?;
     assert_eq!(members::committed_offset(cluster.bootstrap(), "audit", TOPIC)?, -1);
-    for (after, value, committed) in [(false, "refused", -1), (true, "stored", 7)] {
+    for (after, value, committed) in [(false, "rejected", -1), (true, "stored", 7)] {
         for api in ["Produce", "OffsetCommit"] {
             let error = INJECTED.name();
             cluster.send(
@@ -153,8 +153,8 @@ fn error_reaches_the_partitions_of_a_fetch_session() -> Tested {
         cluster.send(json!({"op": "fault", "api": "Fetch", "do": "error", "error": error}))?;
     }
     assert_eq!(requests::fetch_with(&mut client, &next(1))?.error_code, INJECTED.code());
-    let refused = client.call(requests::FETCH_VERSION, &next(2))?;
-    assert_eq!(refused.error_code, ErrorCode::FetchSessionIdNotFound.code());
+    let rejected = client.call(requests::FETCH_VERSION, &next(2))?;
+    assert_eq!(rejected.error_code, ErrorCode::FetchSessionIdNotFound.code());
     assert_eq!(requests::fetch_with(&mut client, &next(2))?.high_watermark, 1);
     cluster.close()
 }

@@ -78,7 +78,7 @@ fn numbered((id, epoch): (i64, i16), sequence: i32) -> RawBatch {
 pub(super) fn repeat_last_batch(site: &Site, producer: (i64, i16)) -> Tested {
     assert_eq!(retry("a repeated batch", || append(site, "trimmed", &numbered(producer, 1)))?, 1);
     let gap = format!("error {}", ErrorCode::OutOfOrderSequenceNumber.code());
-    retry("a gap is refused", || match append(site, "trimmed", &numbered(producer, 3)) {
+    retry("a gap is rejected", || match append(site, "trimmed", &numbered(producer, 3)) {
         Err(failed) if failed.message() == Some(&gap) => Ok(()),
         other => Err(format!("{other:?}").into()),
     })?;

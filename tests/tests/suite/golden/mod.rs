@@ -228,7 +228,7 @@ fn compress(dir: &Path, clients: &Clients) -> Tested<Vec<u8>> {
     Ok(packed)
 }
 
-/// Repeats `step` until it succeeds, because nodes refuse requests while they elect leaders and load state.
+/// Repeats `step` until it succeeds, because nodes reject requests while they elect leaders and load state.
 fn retry<T>(what: &str, mut step: impl FnMut() -> Tested<T>) -> Tested<T> {
     let mut last = String::new();
     let keep =

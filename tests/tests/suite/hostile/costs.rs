@@ -182,7 +182,7 @@ fn too_large_response_closes_the_connection(broker: &Broker) -> Tested {
     client.expect_closed()?;
     if let Some((before, peak)) = before.zip(broker.take_peak_bytes()?) {
         let grown = peak.saturating_sub(before);
-        assert!(grown < 128 << 20, "the response was built before it was refused: {grown} bytes");
+        assert!(grown < 128 << 20, "the response was built before it was rejected: {grown} bytes");
     }
     let reason = "the response to DescribeConfigs would have more than 1048576 bytes";
     eventually("the reason is logged", || Ok(broker.stderr()?.contains(reason)))

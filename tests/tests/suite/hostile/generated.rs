@@ -136,7 +136,7 @@ fn examples(
     advertised: &BTreeMap<i16, (i16, i16)>,
 ) -> Tested<Vec<Example>> {
     let name = costs::create_state(admin)?;
-    // A group with members refuses these from others.
+    // A group with members rejects these from others.
     let needs_empty_group = [ApiKey::OffsetCommit, ApiKey::OffsetDelete, ApiKey::JoinGroup];
     if !needs_empty_group.iter().any(|key| *key as i16 == schema.key) {
         costs::add_member(admin, &name, STATE_BYTES_MAX / 2)?;
@@ -208,7 +208,7 @@ fn attack(broker: &Broker, example: &Example, request: &Variant) -> Tested {
         client.send_bytes(earlier)?;
         client.read_frame()?;
     }
-    // A request that is too large is refused before it is sent completely. Closing the sending side ends
+    // A request that is too large is rejected before it is sent completely. Closing the sending side ends
     // the requests that would wait for records or for other members.
     check_bounds(broker, request, || {
         let is_sent = client.send_frame(&request.bytes).and_then(|()| client.finish()).is_ok();

@@ -19,14 +19,14 @@ pub(super) fn add(suite: &mut Suite, broker: &Shared<Broker>) {
 }
 
 /// Kafka's error codes for an unreadable payload. The last is for other exceptions of a decompressor.
-const REFUSALS: [i16; 3] = [
+const REJECTIONS: [i16; 3] = [
     ErrorCode::CorruptMessage.code(),
     ErrorCode::InvalidRecord.code(),
     ErrorCode::UnknownServerError.code(),
 ];
 
 /// Sends all payloads on one connection. They must be rejected, and nothing appended.
-fn refused(broker: &Broker, payloads: &[(i16, Vec<u8>)]) -> Tested {
+fn rejected(broker: &Broker, payloads: &[(i16, Vec<u8>)]) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "lies", 1, &[])?;
     for (at, (attributes, payload)) in payloads.iter().enumerate() {
@@ -34,7 +34,7 @@ fn refused(broker: &Broker, payloads: &[(i16, Vec<u8>)]) -> Tested {
         (batch.attributes, batch.payload) = (*attributes, Some(payload.clone()));
         let answer = requests::produce(&mut client, &topic, batch.encode())?;
         let code = answer.error_code;
-        assert!(REFUSALS.contains(&code), "payload {at}: {code}");
+        assert!(REJECTIONS.contains(&code), "payload {at}: {code}");
     }
     assert_eq!(requests::list_offsets(&mut client, 7, &topic, -1)?.offset, 0);
     // The connection stays open.
@@ -71,7 +71,7 @@ fn mismatched_codecs_are_rejected(broker: &Broker) -> Tested {
             }
         }
     }
-    refused(broker, &payloads)
+    rejected(broker, &payloads)
 }
 
 /// A raw snappy block of literals in xerial's framing, modified by `spoil`.
@@ -112,7 +112,7 @@ fn false_snappy_lengths_are_rejected(broker: &Broker) -> Tested {
         snappy(&records, |_| {})[..16].to_vec(),
         snappy(&records, |_| {})[..18].to_vec(),
     ];
-    refused(broker, &lies.map(|lie| (codec::SNAPPY, lie)))
+    rejected(broker, &lies.map(|lie| (codec::SNAPPY, lie)))
 }
 
 /// An lz4 frame with one uncompressed block. `spoil` modifies its descriptor and block header.
@@ -154,7 +154,7 @@ fn false_lz4_lengths_are_rejected(broker: &Broker) -> Tested {
             frame.extend_from_slice(&[0xff; 64]);
         }),
     ];
-    refused(broker, &lies.map(|lie| (codec::LZ4, lie)))
+    rejected(broker, &lies.map(|lie| (codec::LZ4, lie)))
 }
 
 fn false_zstd_lengths_are_rejected(broker: &Broker) -> Tested {
@@ -173,7 +173,7 @@ fn false_zstd_lengths_are_rejected(broker: &Broker) -> Tested {
     long_block.truncate(at);
     let lies =
         [content(u64::MAX), content(1 << 40), content(1 << 28), content(0), window, long_block];
-    refused(broker, &lies.map(|lie| (codec::ZSTD, lie)))
+    rejected(broker, &lies.map(|lie| (codec::ZSTD, lie)))
 }
 
 fn streams_cut_short_are_rejected(broker: &Broker) -> Tested {
@@ -185,7 +185,7 @@ fn streams_cut_short_are_rejected(broker: &Broker) -> Tested {
             payloads.push((codec, stream[..length].to_vec()));
         }
     }
-    refused(broker, &payloads)
+    rejected(broker, &payloads)
 }
 
 /// A record with these varints after its attributes. Its length is correct unless `length` is given.
@@ -233,7 +233,7 @@ fn liars(broker: &Broker) -> Vec<Vec<u8>> {
 
 fn false_inner_sizes_are_rejected(broker: &Broker) -> Tested {
     let payloads: Vec<_> = liars(broker).into_iter().map(|lie| (codec::NONE, lie)).collect();
-    refused(broker, &payloads)
+    rejected(broker, &payloads)
 }
 
 fn false_inner_sizes_of_compressed_batches_are_rejected(broker: &Broker) -> Tested {
@@ -246,5 +246,5 @@ fn false_inner_sizes_of_compressed_batches_are_rejected(broker: &Broker) -> Test
             payloads.push((codec::SNAPPY, snappy(&lie, |_| {})));
         }
     }
-    refused(broker, &payloads)
+    rejected(broker, &payloads)
 }

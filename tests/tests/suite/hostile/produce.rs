@@ -52,64 +52,64 @@ pub(super) fn add(suite: &mut Suite, broker: &Shared<Broker>) {
 }
 
 fn bad_crc_is_corrupt_message(broker: &Broker) -> Tested {
-    refused(broker, 2, |batch| batch.crc = Some(1))
+    rejected(broker, 2, |batch| batch.crc = Some(1))
 }
 
 fn count_above_records_is_invalid_record(broker: &Broker) -> Tested {
-    refused(broker, 87, |batch| batch.record_count = Some(3))
+    rejected(broker, 87, |batch| batch.record_count = Some(3))
 }
 
 fn count_below_records_is_invalid_record(broker: &Broker) -> Tested {
-    refused(broker, 87, |batch| batch.record_count = Some(1))
+    rejected(broker, 87, |batch| batch.record_count = Some(1))
 }
 
 fn count_zero_is_invalid_record(broker: &Broker) -> Tested {
-    refused(broker, 87, |batch| batch.record_count = Some(0))
+    rejected(broker, 87, |batch| batch.record_count = Some(0))
 }
 
 fn count_negative_is_invalid_record(broker: &Broker) -> Tested {
-    refused(broker, 87, |batch| batch.record_count = Some(-5))
+    rejected(broker, 87, |batch| batch.record_count = Some(-5))
 }
 
 fn empty_batch_is_invalid_record(broker: &Broker) -> Tested {
-    refused(broker, 87, |batch| batch.records.clear())
+    rejected(broker, 87, |batch| batch.records.clear())
 }
 
 fn false_last_offset_delta_is_invalid_record(broker: &Broker) -> Tested {
-    refused(broker, 87, |batch| batch.last_offset_delta = Some(9))
+    rejected(broker, 87, |batch| batch.last_offset_delta = Some(9))
 }
 
 fn base_offset_not_zero_is_invalid_record(broker: &Broker) -> Tested {
-    refused(broker, 87, |batch| batch.base_offset = 5)
+    rejected(broker, 87, |batch| batch.base_offset = 5)
 }
 
 fn control_batch_is_invalid_record(broker: &Broker) -> Tested {
-    refused(broker, 87, |batch| batch.attributes = batch::CONTROL)
+    rejected(broker, 87, |batch| batch.attributes = batch::CONTROL)
 }
 
 fn missing_batch_is_invalid_record(broker: &Broker) -> Tested {
-    refused_bytes(broker, &[87], Bytes::new())
+    rejected_bytes(broker, &[87], Bytes::new())
 }
 
 fn magic_one_is_invalid_record(broker: &Broker) -> Tested {
-    refused_bytes(broker, &[87], batch::magic_one(now_ms()))
+    rejected_bytes(broker, &[87], batch::magic_one(now_ms()))
 }
 
 /// A batch of two records, modified by `spoil`, must be rejected with `code` and leave no trace.
-fn refused(broker: &Broker, code: i16, spoil: fn(&mut RawBatch)) -> Tested {
+fn rejected(broker: &Broker, code: i16, spoil: fn(&mut RawBatch)) -> Tested {
     let mut batch = RawBatch::of(2, now_ms());
     spoil(&mut batch);
-    refused_bytes(broker, &[code], batch.encode())
+    rejected_bytes(broker, &[code], batch.encode())
 }
 
 /// These bytes must be rejected with one of `codes`, and the partition must stay empty.
-fn refused_bytes(broker: &Broker, codes: &[i16], records: Bytes) -> Tested {
+fn rejected_bytes(broker: &Broker, codes: &[i16], records: Bytes) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
-    let topic = requests::create_topic(&mut client, "refused", 1, &[])?;
-    refused_by(&mut client, &topic, codes, records)
+    let topic = requests::create_topic(&mut client, "rejected", 1, &[])?;
+    rejected_by(&mut client, &topic, codes, records)
 }
 
-fn refused_by(client: &mut RawClient, topic: &str, codes: &[i16], records: Bytes) -> Tested {
+fn rejected_by(client: &mut RawClient, topic: &str, codes: &[i16], records: Bytes) -> Tested {
     let answer = requests::produce(client, topic, records)?;
     assert!(codes.contains(&answer.error_code), "{}, expected {codes:?}", answer.error_code);
     assert_eq!(answer.base_offset, -1);
@@ -121,7 +121,7 @@ fn refused_by(client: &mut RawClient, topic: &str, codes: &[i16], records: Bytes
 fn giant_count_is_invalid_record(broker: &Broker) -> Tested {
     let mut batch = RawBatch::of(1, now_ms());
     (batch.record_count, batch.last_offset_delta) = (Some(i32::MAX), Some(i32::MAX - 1));
-    refused_bytes(broker, &[87], batch.encode())
+    rejected_bytes(broker, &[87], batch.encode())
 }
 
 fn record_past_its_batch_is_rejected(broker: &Broker) -> Tested {
@@ -131,7 +131,7 @@ fn record_past_its_batch_is_rejected(broker: &Broker) -> Tested {
         batch::put_varint(&mut payload, lie);
         payload.extend_from_slice(&batch.encoded_records()[1..]);
         batch.payload = Some(payload);
-        refused_bytes(broker, &[87, 2, -1], batch.encode())?;
+        rejected_bytes(broker, &[87, 2, -1], batch.encode())?;
     }
     Ok(())
 }
@@ -141,7 +141,7 @@ fn bytes_after_the_records_are_rejected(broker: &Broker) -> Tested {
     let mut payload = batch.encoded_records();
     payload.extend_from_slice(b"more than the records");
     batch.payload = Some(payload);
-    refused_bytes(broker, &[87], batch.encode())
+    rejected_bytes(broker, &[87], batch.encode())
 }
 
 fn payload_of_another_codec_is_rejected(broker: &Broker) -> Tested {
@@ -149,7 +149,7 @@ fn payload_of_another_codec_is_rejected(broker: &Broker) -> Tested {
         let mut batch = RawBatch::of(2, now_ms());
         batch.attributes = codec;
         batch.payload = Some(b"these bytes are no compressed stream of any kind".to_vec());
-        refused_bytes(broker, &[2, 87, -1], batch.encode())?;
+        rejected_bytes(broker, &[2, 87, -1], batch.encode())?;
     }
     Ok(())
 }
@@ -158,7 +158,7 @@ fn unknown_codec_is_rejected(broker: &Broker) -> Tested {
     for codec in [5, 6, 7] {
         let mut batch = RawBatch::of(2, now_ms());
         batch.attributes = codec;
-        refused_bytes(broker, &[2, 76, 87, -1], batch.encode())?;
+        rejected_bytes(broker, &[2, 76, 87, -1], batch.encode())?;
     }
     Ok(())
 }
@@ -227,13 +227,13 @@ fn false_snappy_length_is_rejected(broker: &Broker) -> Tested {
     let mut batch = RawBatch::of(2, now_ms());
     batch.attributes = codec::SNAPPY;
     batch.payload = Some(vec![0xff, 0xff, 0xff, 0xff, 0x0f, 0, 0, 0, 0]);
-    refused_bytes(broker, &[2, 87, -1], batch.encode())
+    rejected_bytes(broker, &[2, 87, -1], batch.encode())
 }
 
 fn second_batch_is_invalid_record(broker: &Broker) -> Tested {
     let mut records = RawBatch::of(1, now_ms()).encode().to_vec();
     records.extend_from_slice(&RawBatch::of(1, now_ms()).encode());
-    refused_bytes(broker, &[87], records.into())
+    rejected_bytes(broker, &[87], records.into())
 }
 
 /// Apache Kafka never responds to this; clients can handle an error or a closed connection.
@@ -257,23 +257,23 @@ fn null_records_are_rejected(broker: &Broker) -> Tested {
 fn magic_three_is_rejected(broker: &Broker) -> Tested {
     let mut batch = RawBatch::of(1, now_ms());
     batch.magic = 3;
-    refused_bytes(broker, &[87, 2], batch.encode())
+    rejected_bytes(broker, &[87, 2], batch.encode())
 }
 
 fn half_a_batch_is_rejected(broker: &Broker) -> Tested {
     let whole = RawBatch::of(2, now_ms()).encode();
     for length in [1, 12, 17, 60, whole.len() - 1] {
-        refused_bytes(broker, &[87, 2], whole.slice(..length))?;
+        rejected_bytes(broker, &[87, 2], whole.slice(..length))?;
     }
     Ok(())
 }
 
 fn oversized_batch_is_message_too_large(broker: &Broker) -> Tested {
-    refused_bytes(broker, &[10], RawBatch::of_size(1_048_588, now_ms()).encode())?;
+    rejected_bytes(broker, &[10], RawBatch::of_size(1_048_588, now_ms()).encode())?;
     let mut client = RawClient::connect(broker.bootstrap())?;
     let configs = [("max.message.bytes", "1000")];
     let topic = requests::create_topic(&mut client, "small-messages", 1, &configs)?;
-    refused_by(&mut client, &topic, &[10], RawBatch::of_size(1_000, now_ms()).encode())?;
+    rejected_by(&mut client, &topic, &[10], RawBatch::of_size(1_000, now_ms()).encode())?;
     let exact = 1_000 - (RawBatch::of_size(500, now_ms()).encode().len() - 500);
     let fits = RawBatch::of_size(exact, now_ms()).encode();
     assert_eq!(fits.len(), 1_000);
@@ -285,7 +285,7 @@ fn batch_larger_than_a_segment_is_record_list_too_large(broker: &Broker) -> Test
     let mut client = RawClient::connect(broker.bootstrap())?;
     let configs = [("segment.bytes", "1048576"), ("max.message.bytes", "4000000")];
     let topic = requests::create_topic(&mut client, "small-segments", 1, &configs)?;
-    refused_by(&mut client, &topic, &[18], RawBatch::of_size(2_000_000, now_ms()).encode())
+    rejected_by(&mut client, &topic, &[18], RawBatch::of_size(2_000_000, now_ms()).encode())
 }
 
 fn null_key_on_compacted_is_invalid_record(broker: &Broker) -> Tested {
@@ -338,7 +338,7 @@ fn timestamp_two_hours_ahead_is_invalid_timestamp(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "ahead", 1, &[])?;
     let records = RawBatch::of(1, now_ms() + 2 * 3_600_000).encode();
-    refused_by(&mut client, &topic, &[32], records)?;
+    rejected_by(&mut client, &topic, &[32], records)?;
     let records = RawBatch::of(1, now_ms() + 1_800_000).encode();
     assert_eq!(requests::produce(&mut client, &topic, records)?.error_code, 0);
     Ok(())
@@ -365,7 +365,7 @@ fn log_append_time_of_a_client_is_not_kept(broker: &Broker) -> Tested {
     claim.attributes = batch::LOG_APPEND_TIME;
     let configs = [("message.timestamp.type", "LogAppendTime")];
     let topic = requests::create_topic(&mut client, "claims", 1, &configs)?;
-    refused_by(&mut client, &topic, &[32], claim.encode())?;
+    rejected_by(&mut client, &topic, &[32], claim.encode())?;
 
     let topic = requests::create_topic(&mut client, "claims", 1, &[])?;
     let answer = requests::produce(&mut client, &topic, claim.encode())?;

@@ -39,7 +39,7 @@ fn session(broker: &Broker, prefix: &str) -> Tested<(RawClient, String, i32)> {
     requests::produce(&mut client, &topic, RawBatch::of(2, now_ms()).encode())?;
     let response = call(&mut client, &step(0, 0, Some((&topic, 0))))?;
     assert_eq!(response.error_code, 0);
-    assert!(response.session_id > 0, "a session was refused");
+    assert!(response.session_id > 0, "a session was rejected");
     assert_eq!(response.responses[0].partitions.len(), 1, "the first response is a full one");
     Ok((client, topic, response.session_id))
 }
@@ -130,13 +130,13 @@ fn many_sessions_are_bounded(_: &Broker) -> Tested {
     let broker = Broker::start(BrokerOptions::new(BINARY))?;
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "sessions", 1, &[])?;
-    let mut refused = 0;
+    let mut rejected = 0;
     for _ in 0..1_500 {
         let response = call(&mut client, &step(0, 0, Some((&topic, 0))))?;
         assert_eq!(response.error_code, 0);
         assert_eq!(response.responses.len(), 1);
-        refused += u32::from(response.session_id == 0);
+        rejected += u32::from(response.session_id == 0);
     }
-    assert!(refused > 0, "1,500 sessions of one client and none was refused");
+    assert!(rejected > 0, "1,500 sessions of one client and none was rejected");
     Ok(())
 }

@@ -357,8 +357,8 @@ fn same_request_writes_once(broker: &Broker) -> Tested {
     let (path, key) = (format!("/topics/{topic}"), ("idempotency-key", "order-17"));
     let first = offsets(&post(broker, &path, &[JSON, key], &orders(100))?)?;
     assert_eq!(offsets(&post(broker, &path, &[JSON, key], &orders(100))?)?, first);
-    let refused = post(broker, &path, &[JSON, key], &orders(200))?;
-    assert_eq!(refused.status, 422, "{}", refused.body);
+    let rejected = post(broker, &path, &[JSON, key], &orders(200))?;
+    assert_eq!(rejected.status, 422, "{}", rejected.body);
     let other = offsets(&post(broker, &path, &[JSON, ("idempotency-key", "18")], &orders(100))?)?;
     assert_ne!(other, first);
     let written: i64 =
@@ -507,7 +507,7 @@ fn status_is_429_before_the_body_if_memory_is_full() -> Tested {
     }
     // The last data may still be in transit. The server times out if a body does not arrive.
     let headers = [JSON, ("content-length", "12000000")];
-    eventually("a new client is refused", || {
+    eventually("a new client is rejected", || {
         let mut stream = Stream::open(broker.http()?, &line, &headers)?;
         stream.writer.shutdown(std::net::Shutdown::Write)?;
         let Ok((status, headers)) = stream.head() else { return Ok(false) };

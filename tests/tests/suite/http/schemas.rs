@@ -102,8 +102,8 @@ pub(super) fn records_are_encoded_and_decoded_with_schemas() -> Tested {
         ("binary", json!({ "value_schema_id": 1, "records": [{ "value": "" }] }), 42_205),
     ] {
         let content_type = format!("application/vnd.kafka.{content_type}.v2+json");
-        let refused = post(&broker, &path, &[("content-type", &content_type)], &body)?.json()?;
-        assert_eq!(refused["error_code"], code, "{body}: {refused}");
+        let rejected = post(&broker, &path, &[("content-type", &content_type)], &body)?.json()?;
+        assert_eq!(rejected["error_code"], code, "{body}: {rejected}");
     }
 
     let proto = "syntax = \"proto3\"; message A {} message B { string s = 1; }";

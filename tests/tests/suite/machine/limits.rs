@@ -124,8 +124,8 @@ pub(crate) fn repeated_sigterm_stops_the_broker_in_order() -> Tested {
 pub(crate) fn too_low_size_limits_are_named_at_the_start() -> Tested {
     for (limit, reported) in [("-v 1000000", "`ulimit -v`"), ("-f 1000", "`ulimit -f`")] {
         let shell = format!("ulimit {limit}");
-        let refused = Broker::start(after(&shell)).err().ok_or("the broker has started")?;
-        let message = refused.message().unwrap_or_default();
+        let rejected = Broker::start(after(&shell)).err().ok_or("the broker has started")?;
+        let message = rejected.message().unwrap_or_default();
         assert!(message.contains(reported), "{message}");
     }
     Ok(())

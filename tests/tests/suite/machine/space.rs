@@ -91,7 +91,7 @@ pub(crate) fn read_only_file_system_loses_nothing() -> Tested {
         assert_eq!(produce(&mut client, &topic, 1000)?, Ok(offset));
     }
     volume.turn_read_only()?;
-    eventually("writes are refused", || Ok(produce(&mut client, &topic, 1000)?.is_err()))?;
+    eventually("writes are rejected", || Ok(produce(&mut client, &topic, 1000)?.is_err()))?;
     eventually("/health reports it", || Ok(!health(&broker)?.is_empty()))?;
     broker.kill9()?;
     volume.remount()?;

@@ -16,7 +16,7 @@ use vltava_tests::harness::tools::Tools;
 use vltava_tests::harness::{
     self, Broker, BrokerOptions, Failed, RawClient, RawRecord, Tested, process, until,
 };
-use vltava_tests::numbers::{self, NUMBERS, PARTS, Part, REASON, REFUSED};
+use vltava_tests::numbers::{self, NUMBERS, PARTS, Part, REASON, REJECTED};
 
 use crate::suite::{PIPELINES_BINARY, vltava};
 
@@ -138,7 +138,7 @@ fn show_positions(broker: &Broker, ends: &[i64]) -> Tested {
 struct Found {
     inputs: usize,
     parts: usize,
-    refused: usize,
+    rejected: usize,
 }
 
 /// Reads the input and all outputs, and compares them. `None` while outputs are missing: a task that has just
@@ -153,7 +153,7 @@ fn audit(bootstrap: &str) -> Tested<Option<Found>> {
             let made = record.value.as_deref().and_then(load::parse);
             let (producer, number) = made.ok_or("a record that nobody made")?;
             expected.extend(Part::of(producer, partition, number));
-            if numbers::is_refused(number) {
+            if numbers::is_rejected(number) {
                 letters.insert(format!("{NUMBERS}/{partition}/{offset}"), record);
             }
             inputs += 1;
@@ -164,9 +164,9 @@ fn audit(bootstrap: &str) -> Tested<Option<Found>> {
         audit_order(&mut client, topic, at, &mut found)?;
     }
     assert_eq!(found.difference(&expected).next(), None, "a part was invented");
-    let (parts, refused) = (found.len(), audit_letters(&mut client, &letters)?);
-    let is_complete = (parts, refused) == (expected.len(), letters.len());
-    Ok(is_complete.then_some(Found { inputs, parts, refused }))
+    let (parts, rejected) = (found.len(), audit_letters(&mut client, &letters)?);
+    let is_complete = (parts, rejected) == (expected.len(), letters.len());
+    Ok(is_complete.then_some(Found { inputs, parts, rejected }))
 }
 
 /// Collects the parts in a topic. Each must belong there, and the parts of each key must be in order.
@@ -198,8 +198,8 @@ fn audit_order(
 fn audit_letters(client: &mut RawClient, letters: &HashMap<String, RawRecord>) -> Tested<usize> {
     let mut found = HashSet::new();
     for partition in 0..PARTITIONS {
-        for (offset, record) in load::read(client, REFUSED, partition)? {
-            let place = format!("{REFUSED} [{partition}] {offset}");
+        for (offset, record) in load::read(client, REJECTED, partition)? {
+            let place = format!("{REJECTED} [{partition}] {offset}");
             let header = |name: &str| {
                 let header = record.headers.iter().find(|(of, _)| of == name);
                 header.and_then(|(_, value)| String::from_utf8(value.clone()?).ok())

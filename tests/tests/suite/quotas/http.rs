@@ -15,7 +15,7 @@ use crate::suite::{BINARY, vltava};
 const JSON: (&str, &str) = ("content-type", "application/json");
 const CHUNKED: (&str, &str) = ("transfer-encoding", "chunked");
 
-fn assert_refused(response: &http::Response, key: &str) -> Tested {
+fn assert_rejected(response: &http::Response, key: &str) -> Tested {
     assert!(response.status == 429 && response.body.contains(key), "{}", response.body);
     assert!(response.header("retry-after").ok_or("no Retry-After")?.parse::<u64>()? > 2);
     Ok(())
@@ -44,7 +44,7 @@ pub(super) fn user_is_throttled_on_every_port_and_named_by_doctor() -> Tested {
     let headers = [login, ("content-type", "application/vnd.kafka.json.v2+json")];
     let write = || http::request(broker.http()?, "POST /topics/orders", &headers, &body);
     assert_eq!(write()?.status, 200);
-    assert_refused(&write()?, "producer_byte_rate")?;
+    assert_rejected(&write()?, "producer_byte_rate")?;
     let records = RawBatch::of_value("{}", now_ms()).encode();
     assert_eq!(requests::produce(&mut admin, "orders", records)?.error_code, 0, "another user");
 
@@ -57,11 +57,11 @@ pub(super) fn user_is_throttled_on_every_port_and_named_by_doctor() -> Tested {
         Ok(stream)
     };
     assert_eq!(rest(read)?.status, 200);
-    assert_refused(&console(search)?, "consumer_byte_rate")?;
+    assert_rejected(&console(search)?, "consumer_byte_rate")?;
     quota(&broker, "delete --user ada consumer_byte_rate")?;
     quota(&broker, "set --user ada consumer_byte_rate=10")?;
     assert_eq!(console(search)?.status, 200);
-    assert_refused(&rest(read)?, "consumer_byte_rate")?;
+    assert_rejected(&rest(read)?, "consumer_byte_rate")?;
     let mut query = sql("SELECT count(*) FROM orders")?;
     assert_eq!(query.head()?.0, 200);
     while !query.piece()?.contains("the quota consumer_byte_rate slows this down") {}
@@ -77,7 +77,7 @@ pub(super) fn user_is_throttled_on_every_port_and_named_by_doctor() -> Tested {
     quota(&broker, "set --user ada request_percentage=0.000001")?;
     assert_eq!(rest("GET /schemas/types")?.status, 200);
     eventually("the request is charged", || Ok(rest("GET /schemas/types")?.status == 429))?;
-    assert_refused(&console(search)?, "request_percentage")?;
+    assert_rejected(&console(search)?, "request_percentage")?;
 
     let title = "Client `http` of user `ada` is throttled by `producer_byte_rate`";
     let doctor = format!("doctor --all --admin {}", broker.admin());

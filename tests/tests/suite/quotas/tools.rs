@@ -86,7 +86,7 @@ pub(super) fn kafka_configs_prints_what_it_does_with_kafka() -> Tested {
             "connection_creation_rate is too large for an INT.",
         ),
     ] {
-        tools.refuse(&format!("configs {entity} --alter --add-config {quota}"), error)?;
+        tools.reject(&format!("configs {entity} --alter --add-config {quota}"), error)?;
     }
     for (entity, quota, changed, _) in ENTITIES {
         let key = quota.split('=').next().unwrap_or_default();

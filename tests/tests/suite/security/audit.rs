@@ -155,8 +155,8 @@ fn audit_log_has_the_changes_over_http_without_secrets(broker: &Broker) -> Teste
     let created = find(&events, "pipeline.create").ok_or("a pipeline")?;
     assert_eq!(created.details["statement"], statement);
     assert_eq!(created.address, Some("127.0.0.1".parse()?));
-    let refused = events.iter().find(|it| it.action == "topic.configure").ok_or("a setting")?;
-    assert_eq!(json!(refused.details), json!({ "unknown": ["token"] }));
+    let rejected = events.iter().find(|it| it.action == "topic.configure").ok_or("a setting")?;
+    assert_eq!(json!(rejected.details), json!({ "unknown": ["token"] }));
     let all = run_as_admin(broker, "audit")?;
     assert!(
         all.contains("http://127.0.0.1:9") && !all.contains(SECRET) && !all.contains(PASSWORD),
@@ -181,7 +181,7 @@ fn audit_log_has_hidden_names_and_the_use_of_tokens(broker: &Broker) -> Tested {
         ("PAUSE PIPELINE d", "group:d"),
         ("CREATE PIPELINE own AS INSERT INTO e SELECT n FROM f", "pipeline:own"),
     ];
-    attempts.iter().try_for_each(|(statement, _)| sql.refuse(statement, "no "))?;
+    attempts.iter().try_for_each(|(statement, _)| sql.reject(statement, "no "))?;
     assert_eq!(sql.request("GET /console/api/pipelines/g", "")?.status, 404);
     let call = format!("SELECT WORKER.h(n) FROM \"{topic}\"");
     let call = json!({ "sql": call, "call_workers": true }).to_string();
@@ -207,11 +207,11 @@ fn audit_log_cannot_be_changed_by_a_super_user(broker: &Broker) -> Tested {
     assert_eq!(requests::produce(client, AUDIT_TOPIC, batch)?.error_code, invalid);
     let deleted = client.call(2, &requests::delete_records_request(AUDIT_TOPIC, -1))?;
     assert_eq!(deleted.topics[0].partitions[0].error_code, invalid);
-    let refused = ErrorCode::PolicyViolation.code();
-    assert_eq!(set_config(client, (TOPIC, AUDIT_TOPIC), "retention.ms", "1")?, refused);
-    assert_eq!(history::delete_topic(client, AUDIT_TOPIC)?, refused);
-    assert_eq!(history::add_partitions(client, AUDIT_TOPIC, 2)?, refused);
-    assert_eq!(history::create_topic(client, AUDIT_TOPIC)?, refused);
+    let rejected = ErrorCode::PolicyViolation.code();
+    assert_eq!(set_config(client, (TOPIC, AUDIT_TOPIC), "retention.ms", "1")?, rejected);
+    assert_eq!(history::delete_topic(client, AUDIT_TOPIC)?, rejected);
+    assert_eq!(history::add_partitions(client, AUDIT_TOPIC, 2)?, rejected);
+    assert_eq!(history::create_topic(client, AUDIT_TOPIC)?, rejected);
     let described = run_as(broker, &settings, "config describe topic __audit")?;
     // As settings of its own, which no default of the cluster replaces.
     for key in ["retention.ms", "retention.bytes", "cleanup.policy"] {
@@ -248,16 +248,16 @@ fn ledger_of_a_mirror_is_changed_only_with_a_permission_on_the_cluster(broker: &
     let user = new_user(broker)?;
     let (mut rules, mut client) = (Rules::of(broker, &user)?, connect_as(broker, &user)?);
     rules.allow(GROUP, ALL)?;
-    let mut refusals = || {
+    let mut rejections = || {
         let groups = [MIRRORED_ACLS, MIRRORED_QUOTAS].map(|it| GroupId(format!("{it}id/0").into()));
         let request = DeleteGroupsRequest::default().with_groups_names(groups.into());
         let (results, denied) =
             (client.call(2, &request)?.results, ErrorCode::ClusterAuthorizationFailed);
         Tested::Ok(results.iter().filter(|it| it.error_code == denied.code()).count())
     };
-    assert_eq!(refusals()?, 2);
+    assert_eq!(rejections()?, 2);
     rules.allow(CLUSTER, ALTER)?;
-    assert_eq!(refusals()?, 1);
+    assert_eq!(rejections()?, 1);
     Ok(())
 }
 

@@ -78,7 +78,7 @@ pub(super) fn names_from_certificates_equal_kafkas() -> Tested {
         for _ in 0..SUBJECTS_PER_RULES {
             let der = subject(&mut random);
             writeln!(input, "{} {}", STANDARD.encode(&der), STANDARD.encode(&text))?;
-            let subject = distinguished_name(&der).ok_or("a valid subject is refused")?;
+            let subject = distinguished_name(&der).ok_or("a valid subject is rejected")?;
             expected.push((text.clone(), rules.apply(&subject, None), subject));
         }
     }

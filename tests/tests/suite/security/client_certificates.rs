@@ -119,7 +119,7 @@ impl Site {
         ))
     }
 
-    /// A connection that has got a response; none if the broker refuses it.
+    /// A connection that has got a response; none if the broker rejects it.
     fn kafka(&self, listener: &str, client: Option<&Issued>) -> Tested<Option<Connection>> {
         let mut connection = self.connect(self.broker.listener(listener)?, client)?;
         Ok(is_served(&mut connection).then_some(connection))
@@ -136,7 +136,7 @@ impl Site {
         let mut connection = self.connect(address, client)?;
         let request = format!("GET {path} HTTP/1.0\r\n{headers}\r\n");
         let mut response = Vec::new();
-        // A refusal shows in the empty response.
+        // A rejection shows in the empty response.
         let _ = connection
             .write_all(request.as_bytes())
             .and_then(|()| connection.read_to_end(&mut response));
@@ -233,15 +233,15 @@ fn removed_ca_and_expiry_close_connections() -> Tested {
             site.authority.issue(&Profile::client("CN=brief,O=Acme")?.valid(-60, lifetime_s))?;
         match site.kafka("SSL", Some(&client))? {
             Some(connection) => break connection,
-            None => assert!(lifetime_s < 60, "a valid certificate is refused"),
+            None => assert!(lifetime_s < 60, "a valid certificate is rejected"),
         }
     };
     let partner = Authority::new("Partner")?;
     let (ada, bob) = (site.issue("ada")?, partner.issue(&Profile::client("CN=admin,O=Acme")?)?);
     site.write("clients.pem", &[site.authority.pem(), partner.pem()].concat())?;
     site.await_log("reloaded the certificates")?;
-    let mut stays = site.kafka("SSL", Some(&ada))?.ok_or("ada is refused")?;
-    let ends = site.kafka("SSL", Some(&bob))?.ok_or("the new authority is refused")?;
+    let mut stays = site.kafka("SSL", Some(&ada))?.ok_or("ada is rejected")?;
+    let ends = site.kafka("SSL", Some(&bob))?.ok_or("the new authority is rejected")?;
     let mut page = site.connect(site.broker.http()?, Some(&bob))?;
     page.write_all(b"GET /topics HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
     page.read_exact(&mut [0])?;

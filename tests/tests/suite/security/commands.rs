@@ -65,10 +65,14 @@ pub(crate) fn mirror_reports_groups_that_it_may_not_list(source: &Broker) -> Tes
             .args(options);
         process::run(&mut command, b"", DEADLINE)
     };
-    let refused = mirror(&[])?;
-    assert!(!refused.status.success() && !refused.stdout.contains("in sync"), "{}", refused.stdout);
+    let rejected = mirror(&[])?;
+    assert!(
+        !rejected.status.success() && !rejected.stdout.contains("in sync"),
+        "{}",
+        rejected.stdout
+    );
     for expected in ["cannot list all groups", "these settings are ignored: ssl.provider"] {
-        assert!(refused.stderr.contains(expected), "{}", refused.stderr);
+        assert!(rejected.stderr.contains(expected), "{}", rejected.stderr);
     }
     let without = mirror(&["--groups", ""])?;
     assert!(without.status.success(), "{}", without.stderr);
@@ -118,8 +122,8 @@ pub(crate) fn schema_commands_need_permissions_on_subjects(broker: &Broker) -> T
         "mode --set readonly".to_owned(),
         "follow".to_owned(),
     ] {
-        let refused = as_user(&format!("schema {forbidden}"))?.stderr;
-        assert!(refused.to_lowercase().contains("authoriz"), "{forbidden}: {refused}");
+        let rejected = as_user(&format!("schema {forbidden}"))?.stderr;
+        assert!(rejected.to_lowercase().contains("authoriz"), "{forbidden}: {rejected}");
     }
     Ok(())
 }
@@ -137,11 +141,11 @@ pub(crate) fn commands_manage_users_and_acls(broker: &Broker) -> Tested {
     std::fs::write(&own_settings, settings_of(broker, &user, PASSWORD)?)?;
     let own_settings = own_settings.display().to_string();
 
-    // The refusal in the log has the command that grants the permission.
+    // The rejection in the log has the command that grants the permission.
     let describe = format!("topic describe {topic}");
     assert!(!run_as(broker, &own_settings, &describe)?.status.success());
     let grant = format!("acl allow User:{user} describe --topic {topic}");
-    eventually("the refusal is logged", || {
+    eventually("the rejection is logged", || {
         Ok(broker.stderr_tail().contains(&format!("vltava {grant}")))
     })?;
     let explained = as_admin(&format!("acl explain User:{user} describe --topic {topic}"))?;

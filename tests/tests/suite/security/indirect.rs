@@ -238,9 +238,9 @@ fn denied_name_with_a_star_is_logged_without_a_wildcard_grant(broker: &Broker) -
     let user = new_user(broker)?;
     let request = DescribeGroupsRequest::default().with_groups(vec![text("b*").into()]);
     assert_eq!(connect_as(broker, &user)?.call(5, &request)?.groups[0].error_code, 30);
-    let line = until("the refusal in the log", || {
-        let is_refusal = |line: &&str| line.contains(&user) && line.contains("b*");
-        Ok(broker.stderr()?.lines().find(is_refusal).map(str::to_owned))
+    let line = until("the rejection in the log", || {
+        let is_rejection = |line: &&str| line.contains(&user) && line.contains("b*");
+        Ok(broker.stderr()?.lines().find(is_rejection).map(str::to_owned))
     })?;
     assert!(!line.contains("acl allow"), "{line}");
     Ok(())

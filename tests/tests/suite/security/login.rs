@@ -144,7 +144,7 @@ pub(crate) fn deleted_user_is_disconnected(broker: &Broker) -> Tested {
     Ok(())
 }
 
-/// A real client is refused with a wrong password, and without the permission to write.
+/// A real client is rejected with a wrong password, and without the permission to write.
 pub(crate) fn librdkafka_writes_only_after_login_and_grant(broker: &Broker) -> Tested {
     const DEADLINE: Duration = Duration::from_mins(1);
     let user = new_user(broker)?;
@@ -160,7 +160,7 @@ pub(crate) fn librdkafka_writes_only_after_login_and_grant(broker: &Broker) -> T
         Tested::Ok(config)
     };
     let guessing: BaseConsumer = config("eraser")?.create()?;
-    eventually("the wrong password is refused", || {
+    eventually("the wrong password is rejected", || {
         let error = guessing.poll(Duration::from_millis(100)).and_then(Result::err);
         Ok(error.and_then(|it| it.rdkafka_error_code()) == Some(RDKafkaErrorCode::Authentication))
     })?;

@@ -186,7 +186,7 @@ fn commands_wait_for_quotas_and_report_it() -> Tested {
         succeed("", &format!("{line} --bootstrap {}", broker.bootstrap()), input)
     };
     on("quota set --client-id vltava controller_mutation_rate=1", "")?;
-    // The first topic uses more than the quota, so the broker refuses the second one at first. The debt must
+    // The first topic uses more than the quota, so the broker rejects the second one at first. The debt must
     // outlast the creation, or the response has no throttle time.
     let created = on("topic create a b --partitions 8", "")?;
     assert!(created.stderr.contains("throttles this client"), "{}", created.stderr);

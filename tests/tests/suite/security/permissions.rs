@@ -56,7 +56,7 @@ pub(crate) const ALTER_CONFIGS: i8 = 11;
 pub(crate) const IDEMPOTENT_WRITE: i8 = 12;
 const CLUSTER_ACTION: i8 = 9;
 /// Topic, group, transactional id and cluster authorization failed.
-const REFUSALS: [i16; 4] = [29, 30, 53, 31];
+const REJECTIONS: [i16; 4] = [29, 30, 53, 31];
 /// `SaslHandshake`, `ApiVersions`, `SaslAuthenticate`, the APIs of delegation tokens, and `DescribeCluster`.
 const FOR_EVERYBODY: [i16; 8] = [17, 18, 36, 38, 39, 40, 41, 60];
 
@@ -130,8 +130,8 @@ impl<'a> Rules<'a> {
     }
 }
 
-fn is_refused(codes: &[i16]) -> bool {
-    codes.iter().any(|code| REFUSALS.contains(code))
+fn is_rejected(codes: &[i16]) -> bool {
+    codes.iter().any(|code| REJECTIONS.contains(code))
 }
 
 /// Creates a group and a transactional id with the name of a topic.
@@ -191,7 +191,7 @@ pub(crate) fn every_api_needs_its_permissions(broker: &Broker) -> Tested {
     for row in calls::ROWS {
         let mut call = |permissions: &str, expected: Option<i16>| -> Tested {
             let codes = (row.call)(&mut client, &name)?;
-            let is_right = expected.map_or(!is_refused(&codes), |code| codes.contains(&code));
+            let is_right = expected.map_or(!is_rejected(&codes), |code| codes.contains(&code));
             assert!(
                 is_right,
                 "api key {} with {permissions}: {codes:?}, not {expected:?}",
@@ -205,7 +205,7 @@ pub(crate) fn every_api_needs_its_permissions(broker: &Broker) -> Tested {
             rules.allow(*resource, *operation)?;
         }
         call("all permissions that it needs", None)?;
-        for (resource, operation, refusal) in row.needs {
+        for (resource, operation, rejection) in row.needs {
             rules.clear()?;
             row.needs.iter().try_for_each(|permission| rules.allow(permission.0, ALL))?;
             call("more permissions than it needs", None)?;
@@ -213,7 +213,7 @@ pub(crate) fn every_api_needs_its_permissions(broker: &Broker) -> Tested {
                 continue;
             }
             rules.deny(*resource, *operation)?;
-            call("one denied", Some(*refusal))?;
+            call("one denied", Some(*rejection))?;
         }
     }
     Ok(())

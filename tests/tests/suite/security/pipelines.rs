@@ -37,8 +37,8 @@ pub(super) fn user_sees_and_queries_only_own_pipelines() -> Tested {
         ("an input topic of the pipeline that you may not describe", TOPIC, NUMBERS, DESCRIBE),
         ("`read --topic numbers`", TOPIC, NUMBERS, READ),
     ] {
-        let refused = get(&store)?;
-        assert!(refused.status == 403 && refused.body.contains(missing), "{}", refused.body);
+        let rejected = get(&store)?;
+        assert!(rejected.status == 403 && rejected.body.contains(missing), "{}", rejected.body);
         rules.allow_on(resource, name, operation)?;
     }
     eventually("the record is counted", || Ok(get(&store)?.json()?["kept"][0]["value"] == 1))?;

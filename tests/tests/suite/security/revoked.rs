@@ -74,7 +74,7 @@ fn waiting_http_read_gets_nothing_after_its_permission_is_revoked(broker: &Broke
 }
 
 fn waiting_share_fetch_gets_nothing_after_its_permission_is_revoked(broker: &Broker) -> Tested {
-    for (resource, refusal) in [(TOPIC, 29), (GROUP, 30)] {
+    for (resource, rejection) in [(TOPIC, 29), (GROUP, 30)] {
         let user = new_user(broker)?;
         let admin = &mut RawClient::connect(broker.bootstrap())?;
         let name = requests::create_topic(admin, "queue", 1, &[])?;
@@ -105,7 +105,7 @@ fn waiting_share_fetch_gets_nothing_after_its_permission_is_revoked(broker: &Bro
         requests::produce(admin, &name, RawBatch::of(1, now_ms()).encode())?;
         let response = client.receive::<ShareFetchRequest>(1, waiting)?;
         let partition = response.responses.iter().flat_map(|topic| &topic.partitions).next();
-        assert_eq!(partition.map_or(response.error_code, |it| it.error_code), refusal);
+        assert_eq!(partition.map_or(response.error_code, |it| it.error_code), rejection);
         assert!(partition.is_none_or(|it| it.acquired_records.is_empty()), "{response:?}");
     }
     Ok(())

@@ -202,8 +202,8 @@ fn files_of_secure_are_checked_and_only_read() -> Tested {
     succeed(&keys, &addresses.tls, "topic list")?;
     broker.kill9()?;
     write_file(&keys.join("ca.pem"), PRIVATE, &std::fs::read(other.join("ca.pem"))?)?;
-    let refused = broker.restart().err().ok_or("it has started with a foreign certificate")?;
-    assert!(refused.message().is_some_and(|it| it.contains("is needed to issue")), "{refused:?}");
+    let rejected = broker.restart().err().ok_or("it has started with a foreign certificate")?;
+    assert!(rejected.message().is_some_and(|it| it.contains("is needed to issue")), "{rejected:?}");
 
     // A new authority.
     std::fs::remove_file(keys.join("ca.pem"))?;

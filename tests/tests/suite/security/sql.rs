@@ -53,21 +53,21 @@ fn declarations_and_samples_need_permissions(broker: &Broker) -> Tested {
     let sql = Sql::at(broker.admin()).logged_in(&user, PASSWORD);
     let create = format!("CREATE OR REPLACE TABLE \"{name}\" WITH (topic = '{topic}')");
     let remove = format!("DROP TABLE \"{name}\"");
-    sql.refuse(&create, &format!("alter-configs --topic {name}"))?;
+    sql.reject(&create, &format!("alter-configs --topic {name}"))?;
     rules.allow_on(TOPIC, &name, ALTER_CONFIGS)?;
-    sql.refuse(&create, &format!("create --topic {topic}"))?;
+    sql.reject(&create, &format!("create --topic {topic}"))?;
     rules.allow_on(TOPIC, &topic, CREATE)?;
     sql.run(&create)?;
 
     // The declaration of a hidden topic is hidden too.
-    sql.refuse(&remove, "is declared")?;
+    sql.reject(&remove, "is declared")?;
     for statement in ["DESCRIBE", "SELECT * FROM"] {
         let last = sql.send(&format!("{statement} \"{name}\""), &json!(null))?;
         assert!(last["error"].is_object() && !last.to_string().contains(&topic), "{last}");
     }
     rules.allow_on(TOPIC, &topic, DESCRIBE)?;
     for text in [&create, &remove] {
-        sql.refuse(text, &format!("alter-configs --topic {topic}"))?;
+        sql.reject(text, &format!("alter-configs --topic {topic}"))?;
     }
 
     // Only a reader learns which input has a field.
@@ -76,14 +76,14 @@ fn declarations_and_samples_need_permissions(broker: &Broker) -> Tested {
     requests::produce(admin, &other, RawBatch::of_value(r#"{"n":1}"#, now_ms()).encode())?;
     let explain = format!("EXPLAIN SELECT n FROM TABLE(\"{other}\") a, \"{name}\" b");
     rules.allow_on(TOPIC, &other, DESCRIBE)?;
-    sql.refuse(&explain, "a.n or b.n")?;
+    sql.reject(&explain, "a.n or b.n")?;
     rules.allow_on(TOPIC, &other, READ)?;
     sql.run(&explain)?;
 
     rules.allow_on(TOPIC, &topic, ALTER_CONFIGS)?;
     sql.run(&create)?;
     sql.run(&remove)?;
-    sql.refuse(&remove, "is declared")?;
+    sql.reject(&remove, "is declared")?;
 
     // A client that sets the declaration directly cannot take the name of a hidden topic either.
     let hidden = requests::create_topic(admin, "hidden", 1, &[])?;

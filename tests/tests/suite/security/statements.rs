@@ -79,7 +79,7 @@ pub(super) fn statement_runs_only_while_its_owner_has_the_permissions() -> Teste
     let as_ada = Sql::at(broker.admin()).logged_in(&ada, PASSWORD);
     let as_bob = Sql::at(broker.admin()).with_token(&issuer.token(bob));
     for (missing, resource, name, operation) in copier.permissions() {
-        as_ada.refuse(&copier.text, &missing)?;
+        as_ada.reject(&copier.text, &missing)?;
         of_ada.allow_on(resource, name, operation)?;
     }
     as_ada.run(&copier.text)?;
@@ -116,8 +116,8 @@ pub(super) fn statement_runs_only_while_its_owner_has_the_permissions() -> Teste
         of_bob.allow_on(resource, name, operation)?;
     }
     await_reason(&as_bob, "no longer exists")?;
-    as_bob.refuse(&copier.text, "delete --group copier")?;
-    as_bob.refuse("DROP PIPELINE copier", "delete --group copier")?;
+    as_bob.reject(&copier.text, "delete --group copier")?;
+    as_bob.reject("DROP PIPELINE copier", "delete --group copier")?;
     of_bob.allow_on(GROUP, "copier", DELETE)?;
     assert!(as_bob.run(&copier.text)?.contains(&format!("from User:{ada} to User:{bob}")));
     copier.write(&broker)?;
@@ -145,14 +145,14 @@ pub(super) fn statement_needs_permissions_on_its_routes_and_secrets() -> Tested 
     let router = format!(
         "CREATE PIPELINE router AS INSERT INTO routed SELECT *, 'routed.' || country AS _topic FROM \"{input}\""
     );
-    sql.refuse(&router, "routed.*")?;
+    sql.reject(&router, "routed.*")?;
     rules.allow(TOPIC, WRITE)?;
     sql.run(&router)?;
 
     let sink = format!(
         "CREATE PIPELINE sink AS INSERT INTO DATABASE crm.counts SELECT country, count(*) AS n FROM \"{input}\" GROUP BY country"
     );
-    sql.refuse(&sink, "secret:crm")?;
+    sql.reject(&sink, "secret:crm")?;
     rules.allow_on(TOPIC, "secret:crm", READ)?;
     sql.run(&sink)?;
     assert!(!sql.report("sink")?.to_string().contains("hunter2"));
@@ -183,6 +183,6 @@ pub(super) fn internal_topics_of_a_statement_count_for_its_owner() -> Tested {
     Sql::at(broker.admin()).logged_in(&user, PASSWORD).run(&format!(
         "CREATE PIPELINE counts AS INSERT INTO counts SELECT n, count(*) AS c FROM \"{input}\" GROUP BY n"
     ))?;
-    let refusal = "3 partitions, and user.max.partitions allows 2";
-    eventually(refusal, || Ok(broker.stderr()?.contains(refusal)))
+    let rejection = "3 partitions, and user.max.partitions allows 2";
+    eventually(rejection, || Ok(broker.stderr()?.contains(rejection)))
 }

@@ -60,7 +60,7 @@ fn team_stores_pipelines_and_schemas_up_to_its_limits() -> Tested {
         format!("CREATE PIPELINE {name} AS INSERT INTO shop_out SELECT n FROM shop_in")
     };
     sql.run(&create("shop_a"))?;
-    sql.refuse(&create("shop_b"), "2 SQL pipelines, and user.max.pipelines allows 1")?;
+    sql.reject(&create("shop_b"), "2 SQL pipelines, and user.max.pipelines allows 1")?;
     Sql::at(broker.admin()).run(&create("shop_b"))?;
 
     let login = basic(&user, PASSWORD);
@@ -124,8 +124,8 @@ fn pipeline_with_the_prefix_of_a_team_warns_and_stays_hidden() -> Tested {
         let query = format!("SELECT {key}, count(*) AS c FROM shop_in GROUP BY {key}");
         format!("CREATE OR REPLACE PIPELINE {name} AS INSERT INTO shop_out {query}")
     };
-    sql.refuse(&replace("shop_a", "n"), "secret:<hidden>")?;
-    sql.refuse(&replace("shop_b", "m"), "which you may not see")?;
+    sql.reject(&replace("shop_a", "n"), "secret:<hidden>")?;
+    sql.reject(&replace("shop_b", "m"), "which you may not see")?;
     let preview = sql.send(&replace("shop_b", "n"), &json!(null))?.to_string();
     assert!(preview.contains("Its owner changes from another user"), "{preview}");
     Ok(())

@@ -40,7 +40,7 @@ const RECORDS_PER_S: u32 = 1_000;
 const MEMORY_MIB: u64 = 512;
 /// How long the HTTP floods of a measurement last before others replace them.
 const FLOOD_TIME: Duration = Duration::from_secs(2);
-/// The pause of an attack after a refusal. How often a user may ask is a matter of quotas, not of limits.
+/// The pause of an attack after a rejection. How often a user may ask is a matter of quotas, not of limits.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long the short test waits until every limit is reached, and the hostile tenant for a response.
 const DEADLINE: Duration = Duration::from_mins(2);
@@ -157,7 +157,8 @@ fn new_tenant(broker: &Broker) -> Tested<Tenant> {
     Ok(Tenant { topic_id: requests::topic_id(&mut client, &topic)?, topic, user })
 }
 
-/// Runs all attacks at once: for `duration`, or until each was refused. Returns what the honest tenant wrote.
+/// Runs all attacks at once: for `duration`, or until each was rejected. Returns what the honest tenant
+/// wrote.
 fn attack(
     broker: &Broker,
     hostile: &Tenant,
@@ -169,7 +170,7 @@ fn attack(
     let over_http = HttpAttacks::new(broker, hostile, honest)?;
     let clients = ATTACKS.iter().map(|_| connect_as(broker, &hostile.user));
     let clients = clients.collect::<Tested<Vec<_>>>()?;
-    let refused: Vec<_> = (0..=ATTACKS.len()).map(|_| AtomicBool::new(false)).collect();
+    let rejected: Vec<_> = (0..=ATTACKS.len()).map(|_| AtomicBool::new(false)).collect();
     let is_over = AtomicBool::new(false);
     let (begun, has_ended) = (Instant::now(), || is_over.load(Ordering::Relaxed));
     // On a slow machine, the first attacks could take the whole measurement.
@@ -177,18 +178,18 @@ fn attack(
     thread::scope(|scope| {
         let writer = scope.spawn(|| write_steadily(broker, honest, has_ended));
         let mut threads = vec![scope.spawn(|| {
-            log_in_idly(broker, &hostile.user, &refused[ATTACKS.len()], has_ended);
+            log_in_idly(broker, &hostile.user, &rejected[ATTACKS.len()], has_ended);
             Ok(())
         })];
         for (at, (attack, mut client)) in ATTACKS.iter().zip(clients).enumerate() {
-            let refused = &refused;
+            let rejected = &rejected;
             threads.push(scope.spawn(move || {
-                eventually("the first attacks are refused", || {
-                    let mut earlier = refused[..at.min(ORDERED)].iter();
+                eventually("the first attacks are rejected", || {
+                    let mut earlier = rejected[..at.min(ORDERED)].iter();
                     let is_due = begun.elapsed() > head_start || has_ended();
                     Ok(is_due || earlier.all(|it| it.load(Ordering::Relaxed)))
                 })?;
-                repeat(attack, &mut client, hostile, &refused[at], has_ended)
+                repeat(attack, &mut client, hostile, &rejected[at], has_ended)
                     .inspect_err(|failed| println!("{} ended early: {failed:?}", attack.name))
             }));
         }
@@ -197,10 +198,10 @@ fn attack(
             if let Some(duration) = duration {
                 flood(broker, &over_http, duration)?;
             } else {
-                while !refused.iter().all(|it| it.load(Ordering::Relaxed)) {
+                while !rejected.iter().all(|it| it.load(Ordering::Relaxed)) {
                     let is_late = begun.elapsed() > DEADLINE;
                     if is_late || threads.iter().any(thread::ScopedJoinHandle::is_finished) {
-                        return Err(format!("not every attack was refused: {refused:?}").into());
+                        return Err(format!("not every attack was rejected: {rejected:?}").into());
                     }
                     log_in_as_administrator(broker)?;
                     thread::sleep(PAUSE);
@@ -276,35 +277,40 @@ fn repeat(
     attack: &Attack,
     client: &mut RawClient,
     tenant: &Tenant,
-    is_refused: &AtomicBool,
+    is_rejected: &AtomicBool,
     has_ended: impl Fn() -> bool,
 ) -> Tested {
     client.stream().set_read_timeout(Some(DEADLINE))?;
     client.stream().set_write_timeout(Some(DEADLINE))?;
-    let (mut granted, mut refusals) = (0, 0);
+    let (mut granted, mut rejections) = (0, 0);
     while !has_ended() {
-        match attack.answer(client, tenant, granted + refusals)? {
+        match attack.answer(client, tenant, granted + rejections)? {
             0 => granted += 1,
-            code if code == attack.refusal => {
-                refusals += 1;
-                is_refused.store(true, Ordering::Relaxed);
+            code if code == attack.rejection => {
+                rejections += 1;
+                is_rejected.store(true, Ordering::Relaxed);
                 thread::sleep(PAUSE * attack.pauses);
             }
             code => return Err(format!("{}: error {code}", attack.name).into()),
         }
     }
-    println!("{}: {granted} granted, {refusals} refused", attack.name);
+    println!("{}: {granted} granted, {rejections} refused", attack.name);
     Ok(())
 }
 
 /// Opens connections that log in and send nothing.
-fn log_in_idly(broker: &Broker, user: &str, is_refused: &AtomicBool, has_ended: impl Fn() -> bool) {
+fn log_in_idly(
+    broker: &Broker,
+    user: &str,
+    is_rejected: &AtomicBool,
+    has_ended: impl Fn() -> bool,
+) {
     let mut connections = Vec::new();
     while !has_ended() {
         if let Ok(connection) = connect_as(broker, user) {
             connections.push(connection);
         } else {
-            is_refused.store(true, Ordering::Relaxed);
+            is_rejected.store(true, Ordering::Relaxed);
             thread::sleep(PAUSE);
         }
     }
@@ -411,7 +417,12 @@ fn check_after_restart(broker: &Broker, tenant: &Tenant) -> Tested {
         Ok(has_ids && metrics.contains(&ratio("user.max.group.bytes")))
     })?;
     for attack in attacks.clone() {
-        assert_eq!(attack.answer(&mut client, tenant, 1 << 30)?, attack.refusal, "{}", attack.name);
+        assert_eq!(
+            attack.answer(&mut client, tenant, 1 << 30)?,
+            attack.rejection,
+            "{}",
+            attack.name
+        );
     }
     let overrides = stored.map(|key| format!("{user}:{}=100000", &key["user.max.".len()..]));
     let mut administrator = RawClient::connect(broker.bootstrap())?;

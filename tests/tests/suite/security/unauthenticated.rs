@@ -53,7 +53,7 @@ fn flood(broker: &Broker, count: usize, came: &AtomicUsize, stop: &AtomicBool) {
                 None => false,
             };
             if !is_there && !stop.load(Ordering::Relaxed) {
-                // The broker may refuse it at once.
+                // The broker may reject it at once.
                 *place = connect(broker, kind).ok();
                 came.fetch_add(1, Ordering::Relaxed);
             }

@@ -266,7 +266,7 @@ fn live_group_is_reset() -> Tested {
     assert_eq!(first.take()?, [(2, 1)]);
     assert_eq!(first.try_renew(2)?, ErrorCode::None);
     queue.run(&format!("group reset-offsets {NAME} --all-topics --shift-by -1 --execute"))?;
-    // A renewal is refused, but says that the member is still at work.
+    // A renewal is rejected, but says that the member is still at work.
     assert_eq!(first.try_renew(2)?, ErrorCode::InvalidRecordState);
     assert_eq!([first.poll()?, second.poll()?], [[], []]);
     assert_eq!(first.try_acknowledge(2, ACCEPT)?, ErrorCode::InvalidRecordState);

@@ -120,7 +120,7 @@ pub(super) fn rejected_row_stays_sealed_and_outage_is_shown() -> Tested {
     setup.await_rows("SELECT id || '|' || card FROM cards", &["2|4222".to_owned()])?;
     let mut client = requests::leader(setup.broker.bootstrap(), "cards.errors", 0)?;
     let mut batches = Vec::new();
-    eventually("the row is refused", || {
+    eventually("the row is rejected", || {
         let fetched = requests::fetch(&mut client, "cards.errors", 0)?;
         batches = batch::split(&fetched.records.unwrap_or_default())?;
         Ok(!batches.is_empty())

@@ -64,7 +64,7 @@ pub(super) fn invalid_statement_leaves_nothing() -> Tested {
         (SUMS.replace("sums", "p").replace("totals", "b"), "not marked"),
         ("DROP PIPELINE p".to_owned(), "does not exist"),
     ] {
-        sql.refuse(&statement, expected)?;
+        sql.reject(&statement, expected)?;
     }
     sql.run("DROP PIPELINE IF EXISTS p")?;
     assert_eq!(topics(broker.bootstrap())?, before);
@@ -81,7 +81,7 @@ pub(super) fn pipeline_keeps_its_declarations_and_sampled_fields() -> Tested {
     };
     let declare = "CREATE TABLE rates WITH (topic = 'pg.rates', envelope = 'debezium')";
     sql.run(declare)?;
-    sql.refuse(declare, "OR REPLACE")?;
+    sql.reject(declare, "OR REPLACE")?;
     produce("pg.rates", r#"{"id":1}"#, r#"{"op":"c","after":{"id":1,"rate":2}}"#)?;
     produce("orders", "a", r#"{"currency":1,"total":5}"#)?;
     sql.run(
@@ -92,7 +92,7 @@ pub(super) fn pipeline_keeps_its_declarations_and_sampled_fields() -> Tested {
     eventually("the rows are joined", || has(10))?;
 
     sql.run("DROP TABLE rates")?;
-    sql.refuse("SELECT * FROM rates", "no topic rates")?;
+    sql.reject("SELECT * FROM rates", "no topic rates")?;
     produce("orders", "a", r#"{"currency":1,"total":7,"rate":0}"#)?;
     broker.kill9()?;
     broker.restart()?;
@@ -104,8 +104,8 @@ pub(super) fn name_of_a_program_or_a_group_is_rejected() -> Tested {
     let broker = Broker::start(BrokerOptions::new(PIPELINES_BINARY).argument("--counts"))?;
     let sql = Sql::at(broker.admin());
     eventually("the program has started its pipeline", || Ok(!sql.report(COUNTS)?.is_null()))?;
-    sql.refuse(&copy(COUNTS, NUMBERS, "out"), COUNTS)?;
-    sql.refuse(&format!("DROP PIPELINE {COUNTS}"), "only SQL pipelines")?;
+    sql.reject(&copy(COUNTS, NUMBERS, "out"), COUNTS)?;
+    sql.reject(&format!("DROP PIPELINE {COUNTS}"), "only SQL pipelines")?;
 
     let mut command = vltava();
     command.args([
@@ -122,7 +122,7 @@ pub(super) fn name_of_a_program_or_a_group_is_rejected() -> Tested {
         b"",
         Duration::from_mins(1),
     )?;
-    sql.refuse(&copy("readers", NUMBERS, "out"), "has members or offsets")
+    sql.reject(&copy("readers", NUMBERS, "out"), "has members or offsets")
 }
 
 pub(super) fn replacement_keeps_state_and_drop_removes_it() -> Tested {
@@ -137,7 +137,7 @@ pub(super) fn replacement_keeps_state_and_drop_removes_it() -> Tested {
     let stale = sql.send(SUMS, &Value::Null)?["confirm"]["confirmed"].clone();
     assert!(sql.run(SUMS)?.contains("with all of its state"));
     assert!(sql.send(SUMS, &stale)?.get("confirm").is_some(), "the preview is out of date");
-    sql.refuse(&REBUILT.replace(" REBUILD", ""), "REBUILD")?;
+    sql.reject(&REBUILT.replace(" REBUILD", ""), "REBUILD")?;
     let rounded = sql.send(&SUMS.replace("sum(total)", "round(sum(total))"), &Value::Null)?;
     assert!(rounded.to_string().contains("keeps its old columns"), "{rounded}");
     let with_max = SUMS.replace(" FROM", ", max(total) AS most FROM");
@@ -190,7 +190,7 @@ pub(super) fn rebuild_writes_only_differences() -> Tested {
     sql.run(&copy("stream", "orders", "copies"))?;
     let again =
         "CREATE OR REPLACE PIPELINE stream REBUILD AS INSERT INTO copies SELECT * FROM orders";
-    sql.refuse(again, "the same table")
+    sql.reject(again, "the same table")
 }
 
 pub(super) fn record_whose_route_cannot_exist_fails_alone() -> Tested {

@@ -14,7 +14,7 @@ pub(super) fn files_are_limited_and_removed_also_after_a_crash() -> Tested {
     let response = requests::leader(broker.bootstrap(), "t", 0)?.call(9, &request)?;
     assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
     let query = "SELECT count(*) FROM t GROUP BY _offset HAVING max(repeat('x', 100000)) = ''";
-    Sql::at(broker.admin()).refuse(query, "need more than 1000 bytes")?;
+    Sql::at(broker.admin()).reject(query, "need more than 1000 bytes")?;
     let directory = broker.data_dir().join("query-state");
     assert_eq!(directory.read_dir()?.count(), 0);
 

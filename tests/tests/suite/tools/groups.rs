@@ -184,9 +184,9 @@ pub(crate) fn kafka_consumer_groups_describes_a_live_group(broker: &Broker) -> T
     tools.check(describe, &[OFFSETS, &at(0, first), &at(1, second)])?;
 
     let output = tools.run(&format!("{RESET_TOPIC} --to-earliest --execute"))?;
-    let refused = "Error: Assignments can only be reset if the group '{group}' is inactive, but \
+    let rejected = "Error: Assignments can only be reset if the group '{group}' is inactive, but \
                    the current state is Stable.";
-    assert!(lines(&output.out).iter().any(|line| line == refused), "{output:#?}");
+    assert!(lines(&output.out).iter().any(|line| line == rejected), "{output:#?}");
     let output = tools.run("consumer-groups --delete --group {group}")?;
     assert!(output.out.contains("GroupNotEmptyException: The group is not empty."), "{output:#?}");
     let output = tools.run("consumer-groups --delete-offsets --group {group} --topic {topic}")?;

@@ -10,19 +10,19 @@ pub(crate) fn kafka_topics_manages_topics(broker: &Broker) -> Tested {
     let create = "topics --create --topic {topic} --partitions 3 --replication-factor 1 \
                   --config retention.ms=7200000";
     tools.check(create, &["Created topic {topic}."])?;
-    tools.refuse(create, "Topic '{topic}' already exists.")?;
+    tools.reject(create, "Topic '{topic}' already exists.")?;
     tools.check(&format!("{create} --if-not-exists"), &NOTHING)?;
     check_description(&mut tools, 3)?;
     tools.check("topics --alter --topic {topic} --partitions 5", &NOTHING)?;
     check_description(&mut tools, 5)?;
-    tools.refuse("topics --alter --topic {topic} --partitions 2", "The topic {topic} currently")?;
+    tools.reject("topics --alter --topic {topic} --partitions 2", "The topic {topic} currently")?;
     tools.check("topics --describe --topic {topic} --unavailable-partitions", &NOTHING)?;
     tools.check("topics --describe --topic {topic} --under-replicated-partitions", &NOTHING)?;
     tools.check("topics --list --topic {topic}", &["{topic}"])?;
     tools.check("topics --delete --topic {topic}", &NOTHING)?;
     tools.await_lines("topics --list --topic {topic}", &NOTHING)?;
     tools
-        .refuse("topics --delete --topic {topic}", "Topic '{topic}' does not exist as expected")?;
+        .reject("topics --delete --topic {topic}", "Topic '{topic}' does not exist as expected")?;
     Ok(())
 }
 
@@ -70,7 +70,7 @@ pub(crate) fn kafka_configs_manages_topics_and_brokers(broker: &Broker) -> Teste
         assert!(all.iter().any(|line| line == expected), "no {expected}: {output:#?}");
     }
     let unknown = "InvalidConfigurationException: Unknown topic config name: no.such";
-    tools.refuse(&format!("{topic} --alter --add-config no.such=1"), unknown)?;
+    tools.reject(&format!("{topic} --alter --add-config no.such=1"), unknown)?;
 
     let brokers = "configs --entity-type brokers --entity-default";
     let completed = ["Completed updating default config for brokers in the cluster."];
@@ -81,9 +81,9 @@ pub(crate) fn kafka_configs_manages_topics_and_brokers(broker: &Broker) -> Teste
     let output = tools.run(&format!("{brokers} --describe"))?;
     assert!(lines(&output.out).iter().any(|line| line == expected), "{output:#?}");
     tools.check(&format!("{brokers} --alter --delete-config log.retention.ms"), &completed)?;
-    let refused = "Cannot update these configs dynamically: [process.roles]";
+    let rejected = "Cannot update these configs dynamically: [process.roles]";
     let one = "configs --entity-type brokers --entity-name 1";
-    tools.refuse(&format!("{one} --alter --add-config process.roles=broker"), refused)?;
+    tools.reject(&format!("{one} --alter --add-config process.roles=broker"), rejected)?;
     Ok(())
 }
 

@@ -138,8 +138,8 @@ impl Topic {
         Ok(())
     }
 
-    /// Checks that the last record is refused, with a sentence that contains `expected`.
-    fn refuses(&mut self, batch: &RawBatch, expected: &str) -> Tested {
+    /// Checks that the last record is rejected, with a sentence that contains `expected`.
+    fn rejects(&mut self, batch: &RawBatch, expected: &str) -> Tested {
         let response = self.produce(batch)?;
         let message = response.error_message.as_deref().unwrap_or_default();
         assert!(
@@ -155,7 +155,7 @@ impl Topic {
 fn records_are_checked_and_rejections_reported() -> Tested {
     let broker = Broker::start(with_registry(BrokerOptions::new(BINARY)))?;
     let mut topic = Topic::create(&broker, &[(VALUES, "true")])?;
-    topic.refuses(&batch(&framed(1, b"")), "has the schema 1, which is not registered")?;
+    topic.rejects(&batch(&framed(1, b"")), "has the schema 1, which is not registered")?;
     payloads_of_all_formats(&broker)?;
     keys_and_strategies(&broker)?;
     let id = register_avro(&broker, &topic.subject(), "")?;
@@ -167,10 +167,10 @@ fn records_are_checked_and_rejections_reported() -> Tested {
          write JSON without a schema registry?",
         topic.name
     );
-    topic.refuses(&batch(b"{}"), &sentence)?;
+    topic.rejects(&batch(b"{}"), &sentence)?;
     let metrics = http::request(broker.admin(), "GET /metrics", &[], "")?.body;
-    let refusals = format!("vltava_topic_schema_refusals_total{{topic=\"{}\"}} 2\n", topic.name);
-    assert!(metrics.contains(&refusals), "{metrics}");
+    let rejections = format!("vltava_topic_schema_refusals_total{{topic=\"{}\"}} 2\n", topic.name);
+    assert!(metrics.contains(&rejections), "{metrics}");
     findings(&broker, &sentence)
 }
 
@@ -188,9 +188,9 @@ fn payloads_of_all_formats(broker: &Broker) -> Tested {
         };
         topic.accepts(&batch(&framed(id, valid)))?;
         topic.accepts(&compressed(with_header(valid))?)?;
-        topic.refuses(&with_header(invalid), &format!("does not match its schema {guid}"))?;
+        topic.rejects(&with_header(invalid), &format!("does not match its schema {guid}"))?;
         let mismatch = format!("the value does not match its schema {id}: field ");
-        topic.refuses(&compressed(batch(&framed(id, invalid)))?, &mismatch)?;
+        topic.rejects(&compressed(batch(&framed(id, invalid)))?, &mismatch)?;
     }
     Ok(())
 }
@@ -199,7 +199,7 @@ fn keys_and_strategies(broker: &Broker) -> Tested {
     let by_record = (STRATEGY, "io.confluent.kafka.serializers.subject.RecordNameStrategy");
     let mut topic = Topic::create(broker, &[(VALUES, "true"), by_record])?;
     let id = register_avro(broker, &topic.subject(), "by record")?;
-    topic.refuses(&batch(&framed(id, b"")), "under the subject shop.Order")?;
+    topic.rejects(&batch(&framed(id, b"")), "under the subject shop.Order")?;
     register_avro(broker, "shop.Order", "by record")?;
     topic.accepts(&batch(&framed(id, b"")))?;
 
@@ -211,13 +211,13 @@ fn keys_and_strategies(broker: &Broker) -> Tested {
     let mut keyed = batch(b"any value");
     (keyed.records[0].key, keyed.records[1].key) = (None, Some(framed(id, b"")));
     let subject = format!("{}-shop.Order", topic.name);
-    topic.refuses(&keyed, &format!("the key has the schema {id}, which is not registered"))?;
+    topic.rejects(&keyed, &format!("the key has the schema {id}, which is not registered"))?;
     register_avro(broker, &subject, "by record")?;
     topic.accepts(&keyed)
 }
 
-/// `refusal` is the sentence about the client's last batch.
-fn findings(broker: &Broker, refusal: &str) -> Tested {
+/// `rejection` is the sentence about the client's last batch.
+fn findings(broker: &Broker, rejection: &str) -> Tested {
     let deleted = register_avro(broker, "gone", "deleted")?;
     for query in ["", "?permanent=true"] {
         ask(broker, &format!("DELETE /subjects/gone{query}"), &Value::Null)?;
@@ -232,7 +232,7 @@ fn findings(broker: &Broker, refusal: &str) -> Tested {
         register(broker, "times", "AVRO", &schema)?;
     }
     let mut missing = vec![
-        ("RecordsRefused", refusal.to_owned()),
+        ("RecordsRefused", rejection.to_owned()),
         ("RecordsWithoutSchema", format!("The schema `{deleted}` was deleted")),
         ("SubjectChurning", "`busy` got 10 new versions".to_owned()),
         ("SchemaMeaningChanged", "Version 2 of subject `times`".to_owned()),
@@ -254,8 +254,8 @@ fn every_write_path_is_checked_on_any_node() -> Tested {
     let mut topic = Topic::create(cluster.node(1), &[(VALUES, "full")])?;
     let mut id = 0;
     for node in 1..=3 {
-        // The next id is refused first, so that a cached refusal would show.
-        topic.refuses(&batch(&framed(id + 1, b"\x02a")), "which is not registered")?;
+        // The next id is rejected first, so that a cached rejection would show.
+        topic.rejects(&batch(&framed(id + 1, b"\x02a")), "which is not registered")?;
         id = register_avro(cluster.node(node), &topic.subject(), &node.to_string())?;
         topic.accepts(&batch(&framed(id, b"\x02a")))?;
         over_http(cluster.node(node), &topic.name)?;
@@ -277,12 +277,12 @@ fn over_http(broker: &Broker, topic: &str) -> Tested {
     Ok(())
 }
 
-/// A refused record fails its transaction, and the next one succeeds.
+/// A rejected record fails its transaction, and the next one succeeds.
 fn in_transactions(cluster: &Cluster, topic: &str, id: u32) -> Tested {
     let mut config = load::producer_config(&cluster.bootstrap());
     config.set("transactional.id", "validated").set("message.timeout.ms", "60000");
     let transact = |payload: &[u8]| -> Tested<Option<RDKafkaErrorCode>> {
-        // After a refused batch, librdkafka continues with a gap in its sequence.
+        // After a rejected batch, librdkafka continues with a gap in its sequence.
         let producer: BaseProducer = config.create()?;
         producer.init_transactions(TIMEOUT)?;
         producer.begin_transaction()?;
@@ -331,7 +331,7 @@ fn from_a_pipeline(cluster: &mut Cluster) -> Tested {
     })
 }
 
-/// While the registry has no leader, known schemas are accepted, and no other one is refused for good.
+/// While the registry has no leader, known schemas are accepted, and no other one is rejected for good.
 fn without_registry(cluster: &mut Cluster) -> Tested {
     cluster.await_in_sync("_schemas", 3)?;
     let mut request = requests::create_topic_request("alone", 1, &[(VALUES, "true")]);
@@ -356,5 +356,5 @@ fn without_registry(cluster: &mut Cluster) -> Tested {
     );
     topic.accepts(&batch(&framed(known, b"")))?;
     cluster.restart(&others)?;
-    topic.refuses(&unknown, "which is not registered")
+    topic.rejects(&unknown, "which is not registered")
 }

@@ -160,7 +160,7 @@ fn random_batches_get_the_verdict_of_a_plain_loop_whatever_is_cached() {
         };
         let cache = |key, _: &str| resolve(&schemas, &stale, key);
         let (rules, mut answers, mut rounds) = (SchemaRules { key, value }, Answers::new(), 0);
-        let refused = loop {
+        let rejected = loop {
             let check = SchemaCheck::new("t", rules, (&cache, &answers), Duration::from_hours(1));
             match pass(check, &records) {
                 Ok(()) => break Vec::new(),
@@ -177,9 +177,9 @@ fn random_batches_get_the_verdict_of_a_plain_loop_whatever_is_cached() {
             rounds += 1;
             assert!(rounds <= 2, "seed {seed}");
         };
-        assert_eq!(refused.is_empty(), records.iter().all(is_valid), "seed {seed}: {refused:?}");
-        assert!(refused.iter().all(|(at, _)| !is_valid(&records[*at as usize])), "seed {seed}");
-        accepted += usize::from(refused.is_empty());
+        assert_eq!(rejected.is_empty(), records.iter().all(is_valid), "seed {seed}: {rejected:?}");
+        assert!(rejected.iter().all(|(at, _)| !is_valid(&records[*at as usize])), "seed {seed}");
+        accepted += usize::from(rejected.is_empty());
     }
     assert!((500..1_500).contains(&accepted), "{accepted}");
 }
@@ -204,7 +204,7 @@ fn work_for_a_hostile_batch_is_bounded() {
     let slow = pass(check, &[[Data::default(), large]]);
     assert!(matches!(slow, Err(Objection::TooSlow)), "{slow:?}");
     let Err(Objection::Invalid(rejected)) = judge(&mut (1..5_000), Duration::from_hours(1)) else {
-        panic!("the batch is not refused");
+        panic!("the batch is not rejected");
     };
     assert!(rejected.message.ends_with("exceeds the limit of 1000 schemas in one batch"));
     assert_eq!(rejected.record_errors.len(), RECORD_ERRORS_MAX);

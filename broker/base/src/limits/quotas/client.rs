@@ -129,8 +129,8 @@ impl ClientQuota {
         delay
     }
 
-    /// Reports that the quota of this key has refused something, without making the client wait.
-    pub fn note_refusal(&self, key: QuotaKey) {
+    /// Reports that the quota of this key has rejected something, without making the client wait.
+    pub fn note_rejection(&self, key: QuotaKey) {
         self.note(key, &self.state().keys[key as usize], self.quotas.now());
     }
 

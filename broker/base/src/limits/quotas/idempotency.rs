@@ -13,7 +13,7 @@ const INTERVAL: Duration = Duration::from_millis(REQUEST_EXPIRATION_MS.unsigned_
 const SHAPE: Shape = Shape { initial: INTERVAL, capacity: INTERVAL, debt_max: Duration::MAX };
 
 impl ClientQuotas {
-    /// Charges batches that have an idempotency key. If the user has a debt, it reports a refusal instead,
+    /// Charges batches that have an idempotency key. If the user has a debt, it reports a rejection instead,
     /// and fails with the time until the debt is paid.
     pub fn charge_idempotency_keys(
         &self,
@@ -36,7 +36,7 @@ impl ClientQuotas {
         }
         let wanted = max + (debt.as_secs_f64() * bucket.rate()) as usize + batches;
         drop(buckets);
-        limits.refuse(Exceeded { limit, user: user.to_owned(), wanted, max, is_lowered: false });
+        limits.reject(Exceeded { limit, user: user.to_owned(), wanted, max, is_lowered: false });
         Err(debt)
     }
 }
@@ -56,7 +56,7 @@ mod tests {
         assert_eq!(charge("ada", 605), Ok(()));
         assert_eq!(charge("bob", 1), Ok(()));
         assert_eq!(charge("ada", 100), Err(Duration::from_secs(5)));
-        assert_eq!(limits.refusal_count(Limit::IdempotencyKeys), 1);
+        assert_eq!(limits.rejection_count(Limit::IdempotencyKeys), 1);
         tokio::time::advance(Duration::from_secs(5)).await;
         assert_eq!(charge("ada", 1), Ok(()), "a rejected request is not charged");
         assert_eq!(charge("ada", 1), Err(Duration::from_secs(1)));

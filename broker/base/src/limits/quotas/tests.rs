@@ -177,7 +177,7 @@ async fn processing_time_includes_blocking_work_and_its_wait_is_limited() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn connections_over_the_rate_of_an_address_wait_and_then_are_refused() {
+async fn connections_over_the_rate_of_an_address_wait_and_then_are_rejected() {
     let node = node(&[]);
     set(&node, QuotaKey::ConnectionCreationRate, &[("*", "", 2.0), ("10.0.0.2", "", 1_000.0)]);
     let admit = |address: &str| node.admit_address(address.parse().unwrap());
@@ -187,7 +187,7 @@ async fn connections_over_the_rate_of_an_address_wait_and_then_are_refused() {
     assert!((0..100).all(|_| admit("10.0.0.2") == Some(Duration::ZERO)));
     assert_eq!(admit("10.0.0.3"), Some(Duration::ZERO));
     advance(SECOND + SECOND / 2).await;
-    assert_eq!(admit("10.0.0.1"), Some(Duration::ZERO), "refused connections are not charged");
+    assert_eq!(admit("10.0.0.1"), Some(Duration::ZERO), "rejected connections are not charged");
 }
 
 #[tokio::test(start_paused = true)]

@@ -66,15 +66,15 @@ pub struct ClientProfile {
     pub writes: Vec<WrittenTopic>,
     /// The number of records that are counted in `writes`.
     records: u64,
-    pub refused: Option<RefusedRecords>,
+    pub rejected: Option<RejectedRecords>,
     /// Records of a user who may not write them. Anybody can use this id, so these are kept apart from
-    /// `refused`, which they would otherwise displace.
-    pub denied: Option<RefusedRecords>,
+    /// `rejected`, which they would otherwise displace.
+    pub denied: Option<RejectedRecords>,
 }
 
-/// Records of a client that were refused, for a reason that a retry does not change.
+/// Records of a client that were rejected, for a reason that a retry does not change.
 #[derive(Clone, Debug)]
-pub struct RefusedRecords {
+pub struct RejectedRecords {
     /// The user who sent them.
     pub user: String,
     pub topic: String,
@@ -140,12 +140,12 @@ impl ClientTraffic {
         writes.push(WrittenTopic::new(batch, now));
     }
 
-    /// Records that the client's records were refused.
-    pub fn refused(&self, mut new: RefusedRecords) {
+    /// Records that the client's records were rejected.
+    pub fn rejected(&self, mut new: RejectedRecords) {
         let mut profile = self.profile.lock();
         let is_denied = new.code == ErrorCode::TopicAuthorizationFailed;
-        let last = if is_denied { &mut profile.denied } else { &mut profile.refused };
-        let is_same = |it: &RefusedRecords| {
+        let last = if is_denied { &mut profile.denied } else { &mut profile.rejected };
+        let is_same = |it: &RejectedRecords| {
             it.user == new.user && it.topic == new.topic && it.code == new.code
         };
         new.batches += last.take().filter(is_same).map_or(0, |it| it.batches);

@@ -30,7 +30,7 @@ use crate::group::{CoordinatorShard, Effect, Group, GroupShard, Token};
 const ID_PREFIX_BYTES_MAX: usize = 255;
 
 impl GroupShard {
-    /// JoinGroup. A group that does not exist is created. The group of a pipeline refuses members, like a
+    /// JoinGroup. A group that does not exist is created. The group of a pipeline rejects members, like a
     /// group with another protocol type in Kafka.
     pub(crate) fn join(
         &mut self,
@@ -40,16 +40,16 @@ impl GroupShard {
         now: Timestamp,
         out: &mut Vec<Effect>,
     ) -> Option<GroupResponse> {
-        let refused = |code| {
-            let response = JoinResponse::refused(request.member_id.clone(), code);
+        let rejected = |code| {
+            let response = JoinResponse::rejected(request.member_id.clone(), code);
             Some(GroupResponse::Join(response))
         };
         let limits = self.config.min_session_timeout_ms..=self.config.max_session_timeout_ms;
         if !limits.contains(&request.session_timeout_ms) {
-            return refused(ErrorCode::InvalidSessionTimeout);
+            return rejected(ErrorCode::InvalidSessionTimeout);
         }
         if self.is_of_pipeline(group_id) {
-            return refused(ErrorCode::InconsistentGroupProtocol);
+            return rejected(ErrorCode::InconsistentGroupProtocol);
         }
         self.update_metadata(&request.metadata);
         let new_id = request.member_id.is_empty().then(|| self.new_member_id(request));
@@ -58,7 +58,7 @@ impl GroupShard {
             Some(Group::Classic(_)) => false,
             // Also without members: its delivery state would be lost with its kind.
             Some(Group::Modern(group)) if group.roster.kind == Kind::Share => {
-                return refused(ErrorCode::InconsistentGroupProtocol);
+                return rejected(ErrorCode::InconsistentGroupProtocol);
             }
             Some(Group::Modern(group)) if !group.roster.members().is_empty() => {
                 return self.join_modern(token, group_id, request, new_id.as_ref(), now, out);
@@ -69,7 +69,7 @@ impl GroupShard {
             }
             Some(Group::Streams(group)) => {
                 if !group.roster.members().is_empty() {
-                    return refused(ErrorCode::InconsistentGroupProtocol);
+                    return rejected(ErrorCode::InconsistentGroupProtocol);
                 }
                 tombstones = group.tombstones();
                 true
@@ -78,7 +78,7 @@ impl GroupShard {
         };
         if is_new {
             if !request.member_id.is_empty() {
-                return refused(ErrorCode::UnknownMemberId);
+                return rejected(ErrorCode::UnknownMemberId);
             }
             let group = ClassicGroup::new(group_id.clone(), now);
             self.groups.insert(group_id.clone(), Group::Classic(group));
@@ -124,24 +124,24 @@ impl ClassicGroup {
             if self.state() == State::PreparingRebalance {
                 self.maybe_complete_join(cx);
             }
-            return Some(refuse(&MemberId::default(), ErrorCode::GroupMaxSizeReached));
+            return Some(reject(&MemberId::default(), ErrorCode::GroupMaxSizeReached));
         }
         if !self.supports(&request.protocol_type, &request.protocols) {
-            return Some(refuse(member_id, ErrorCode::InconsistentGroupProtocol));
+            return Some(reject(member_id, ErrorCode::InconsistentGroupProtocol));
         }
         match new_id {
             Some(new_id) => self.join_new(token, request, new_id, cx),
             None if self.pending.contains_key(member_id) => {
                 if request.instance_id.is_some() {
                     // Static members are never asked to join again with an id.
-                    return Some(refuse(&MemberId::default(), ErrorCode::UnknownServerError));
+                    return Some(reject(&MemberId::default(), ErrorCode::UnknownServerError));
                 }
                 self.add_member(token, request, member_id.clone(), cx);
                 None
             }
             None => match self.check_member(member_id, request.instance_id.as_ref()) {
                 Ok(()) => self.rejoin(token, request, cx),
-                Err(code) => Some(refuse(member_id, code)),
+                Err(code) => Some(reject(member_id, code)),
             },
         }
     }
@@ -180,12 +180,12 @@ impl ClassicGroup {
             return None;
         }
         if self.pending.len() >= PENDING_MEMBERS_MAX {
-            return Some(refuse(&MemberId::default(), ErrorCode::GroupMaxSizeReached));
+            return Some(reject(&MemberId::default(), ErrorCode::GroupMaxSizeReached));
         }
         let deadline = cx.after(request.session_timeout_ms);
         cx.timers.set(Timer::Session(self.id.clone(), new_id.clone()), deadline);
         self.pending.insert(new_id.clone(), deadline);
-        Some(refuse(&new_id, ErrorCode::MemberIdRequired))
+        Some(reject(&new_id, ErrorCode::MemberIdRequired))
     }
 
     fn add_member(
@@ -221,7 +221,7 @@ impl ClassicGroup {
         let changed = !member.matches(&request.protocols);
         let cause = match self.state() {
             State::Empty | State::Dead => {
-                return Some(refuse(member_id, ErrorCode::UnknownMemberId));
+                return Some(reject(member_id, ErrorCode::UnknownMemberId));
             }
             State::PreparingRebalance => Cause::MetadataChanged,
             _ if changed => Cause::MetadataChanged,
@@ -301,7 +301,7 @@ impl ClassicGroup {
         let code = ErrorCode::FencedInstanceId;
         cx.timers.cancel(&Timer::Session(self.id.clone(), member_id.clone()));
         let member = self.member_mut(member_id).expect("a static member's id is a member's");
-        cx.answer_join(member, JoinResponse::refused(member_id.clone(), code));
+        cx.answer_join(member, JoinResponse::rejected(member_id.clone(), code));
         cx.answer_sync(member, GroupResponse::Failed(code));
         member.is_new = false;
         member.clone()
@@ -334,8 +334,8 @@ impl ClassicGroup {
         cx.extend_session(&group_id, member_id, member, timeout_ms);
     }
 
-    /// The record with a static member's new id was refused, so the old member is restored.
-    pub(crate) fn static_refused(
+    /// The record with a static member's new id was rejected, so the old member is restored.
+    pub(crate) fn static_rejected(
         &mut self,
         member_id: &MemberId,
         (old_id, old): (MemberId, Box<Member>),
@@ -347,7 +347,7 @@ impl ClassicGroup {
         }
         cx.timers.cancel(&Timer::Session(self.id.clone(), member_id.clone()));
         let member = self.member_mut(member_id).expect("it was just found");
-        cx.answer_join(member, JoinResponse::refused(MemberId::default(), code));
+        cx.answer_join(member, JoinResponse::rejected(MemberId::default(), code));
         self.rename(member_id, old_id.clone());
         let group_id = self.id.clone();
         self.change(&old_id, |member| {
@@ -372,11 +372,11 @@ impl ClassicGroup {
         }
     }
 
-    /// The first record of the group was refused, so the group never existed. Fails the parked JoinGroup
+    /// The first record of the group was rejected, so the group never existed. Fails the parked JoinGroup
     /// requests.
     pub(crate) fn abandon(&mut self, code: ErrorCode, cx: &mut GroupContext<'_>) {
         for (member_id, member) in self.members_mut() {
-            cx.answer_join(member, JoinResponse::refused(member_id.clone(), code));
+            cx.answer_join(member, JoinResponse::rejected(member_id.clone(), code));
         }
     }
 
@@ -519,6 +519,6 @@ impl ClassicGroup {
 }
 
 /// An error response, which repeats the member id.
-fn refuse(member_id: &MemberId, code: ErrorCode) -> JoinResponse {
-    JoinResponse::refused(member_id.clone(), code)
+fn reject(member_id: &MemberId, code: ErrorCode) -> JoinResponse {
+    JoinResponse::rejected(member_id.clone(), code)
 }

@@ -125,7 +125,7 @@ impl ClassicGroup {
         cx.timers.cancel(&Timer::Session(self.id.clone(), member_id.clone()));
         let mut member = self.remove(member_id)?;
         let code = ErrorCode::UnknownMemberId;
-        cx.answer_join(&mut member, JoinResponse::refused(MemberId::default(), code));
+        cx.answer_join(&mut member, JoinResponse::rejected(MemberId::default(), code));
         cx.answer_sync(&mut member, GroupResponse::Failed(code));
         Some(member)
     }

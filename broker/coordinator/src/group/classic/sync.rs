@@ -157,7 +157,7 @@ impl ClassicGroup {
     }
 
     /// The assignment of a generation could not be written to the log, so all members must join again.
-    pub(crate) fn assignment_refused(
+    pub(crate) fn assignment_rejected(
         &mut self,
         generation: i32,
         code: ErrorCode,
@@ -165,14 +165,14 @@ impl ClassicGroup {
     ) {
         if self.state() == State::CompletingRebalance && self.generation == generation {
             self.reset_assignments(code, cx);
-            self.prepare(Cause::AssignmentRefused(code), None, cx);
+            self.prepare(Cause::AssignmentRejected(code), None, cx);
         }
     }
 
     /// Fails all parked requests.
     pub(crate) fn interrupt(&mut self, code: ErrorCode, cx: &mut GroupContext<'_>) {
         for (member_id, member) in self.members_mut() {
-            cx.answer_join(member, JoinResponse::refused(member_id.clone(), code));
+            cx.answer_join(member, JoinResponse::rejected(member_id.clone(), code));
             cx.answer_sync(member, GroupResponse::Failed(code));
         }
     }

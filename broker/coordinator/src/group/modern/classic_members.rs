@@ -49,7 +49,7 @@ impl GroupShard {
         let code = result.err()?;
         let known_id =
             if code == ErrorCode::MemberIdRequired { member_id } else { request.member_id.clone() };
-        Some(GroupResponse::Join(JoinResponse::refused(known_id, code)))
+        Some(GroupResponse::Join(JoinResponse::rejected(known_id, code)))
     }
 
     /// LeaveGroup in a consumer group.

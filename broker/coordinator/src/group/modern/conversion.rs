@@ -34,27 +34,27 @@ impl GroupShard {
         now: Timestamp,
         out: &mut Vec<Effect>,
     ) -> Result<Vec<GroupRecord>, Rejection> {
-        let refuse = |why: &str| {
+        let reject = |why: &str| {
             let message =
                 format!("Group {group_id} is not a consumer group, and cannot become one: {why}.");
             Err(Rejection { error: ErrorCode::GroupIdNotFound, message })
         };
         let Some(Group::Classic(classic)) = self.groups.get(group_id) else {
-            return refuse("it is gone");
+            return reject("it is gone");
         };
         if !matches!(self.config.migration, Migration::Upgrade | Migration::Bidirectional) {
-            return refuse("group.consumer.migration.policy does not allow it");
+            return reject("group.consumer.migration.policy does not allow it");
         }
         if !classic.is_of_consumers() {
-            return refuse("its members are not consumers");
+            return reject("its members are not consumers");
         }
         if classic.members().len() >= self.config.consumer_max_size {
-            return refuse("it has too many members");
+            return reject("it has too many members");
         }
         let mut records = vec![GroupRecord::Group(group_id.clone(), None)];
         let Some(group) = ModernGroup::from_classic(classic, &self.metadata, &mut records, now)
         else {
-            return refuse("the subscription of a member is malformed");
+            return reject("the subscription of a member is malformed");
         };
         self.with_classic(group_id, now, out, |classic, cx| {
             classic.interrupt(ErrorCode::RebalanceInProgress, cx);

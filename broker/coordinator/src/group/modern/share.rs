@@ -151,15 +151,15 @@ impl GroupShard {
         self.store.append_in_batches(records, out);
     }
 
-    /// Undoes the changes of these records to the partitions of share groups, after the log refused them.
+    /// Undoes the changes of these records to the partitions of share groups, after the log rejected them.
     pub(crate) fn roll_back_deliveries(&mut self, keys: &[ModernKey]) {
-        let mut refused: BTreeMap<&GroupId, Vec<&ShareKey>> = BTreeMap::new();
+        let mut rejected: BTreeMap<&GroupId, Vec<&ShareKey>> = BTreeMap::new();
         for key in keys {
             if let Part::Share(share_key) = &key.part {
-                refused.entry(&key.group_id).or_default().push(share_key);
+                rejected.entry(&key.group_id).or_default().push(share_key);
             }
         }
-        for (group_id, keys) in refused {
+        for (group_id, keys) in rejected {
             if let Ok(group) = share_group(&mut self.groups, group_id) {
                 let records = share_records(&self.store, ModernKey::first_of(group_id));
                 group.share_mut().roll_back(keys.into_iter(), records);
@@ -187,7 +187,7 @@ impl ModernGroup {
     }
 
     /// Begins to load the partitions of a share group. `kept` is its state before, already rolled back. It
-    /// saves decoding all open records for each append that the log refuses.
+    /// saves decoding all open records for each append that the log rejects.
     pub(crate) fn load_deliveries(&mut self, kept: Option<Box<ShareState>>, store: &GroupStore) {
         let Some(share) = &mut self.share else { return };
         match kept {

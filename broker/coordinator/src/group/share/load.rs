@@ -1,5 +1,5 @@
 //! Builds the partitions of a group from its records: all of them after a failover, and some blocks after
-//! the log has refused an append.
+//! the log has rejected an append.
 //!
 //! A million waiting records take some tenths of a second. So they are loaded in steps, between which the
 //! coordinator serves its other groups.
@@ -36,14 +36,14 @@ impl ShareState {
         self.drop_incomplete_changes();
     }
 
-    /// Undoes the changes in the records that the log has refused. `records` are all that remain.
+    /// Undoes the changes in the records that the log has rejected. `records` are all that remain.
     pub(in crate::group) fn roll_back<'a>(
         &mut self,
-        refused: impl Iterator<Item = &'a ShareKey>,
+        rejected: impl Iterator<Item = &'a ShareKey>,
         records: impl Iterator<Item = (&'a ShareKey, &'a ShareValue)>,
     ) {
         let mut parts: BTreeMap<TopicIdPartition, BTreeSet<SharePart>> = BTreeMap::new();
-        for key in refused {
+        for key in rejected {
             parts.entry(key.partition).or_default().insert(key.part);
         }
         // `None` for a partition that was deleted, and needs all its blocks.

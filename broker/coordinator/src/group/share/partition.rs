@@ -165,18 +165,18 @@ impl SharePartition {
         }
     }
 
-    /// Drops the progress, the journal, and the blocks that may have changes which the log has refused.
+    /// Drops the progress, the journal, and the blocks that may have changes which the log has rejected.
     /// Returns those blocks. They must be [loaded](Self::load) again.
-    pub(super) fn unload(&mut self, refused: &BTreeSet<SharePart>) -> BTreeSet<i64> {
+    pub(super) fn unload(&mut self, rejected: &BTreeSet<SharePart>) -> BTreeSet<i64> {
         let unwritten = self.open.take_changes();
         let mut blocks: BTreeSet<i64> = unwritten.iter().map(|it| block_number(it.first)).collect();
         for delta in std::mem::take(&mut self.journal).deltas() {
-            if refused.contains(&SharePart::Delta(delta.number)) {
+            if rejected.contains(&SharePart::Delta(delta.number)) {
                 blocks.extend(&delta.blocks);
             }
         }
-        // These cover the refused deltas that have left the journal already.
-        blocks.extend(refused.iter().filter_map(|part| match part {
+        // These cover the rejected deltas that have left the journal already.
+        blocks.extend(rejected.iter().filter_map(|part| match part {
             SharePart::Block(number) => Some(number),
             _ => None,
         }));

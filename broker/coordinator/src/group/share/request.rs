@@ -207,7 +207,7 @@ pub enum DeliveryTime {
 pub struct ShareResponse {
     /// To be sent with the next request of the session.
     pub session_generation: u32,
-    /// Whether a lock of the session has expired. Its next request without acknowledgements is refused.
+    /// Whether a lock of the session has expired. Its next request without acknowledgements is rejected.
     pub has_session_ended: bool,
     /// How long the member may hold records.
     pub lock_ms: i32,

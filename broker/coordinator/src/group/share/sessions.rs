@@ -4,7 +4,7 @@
 //! late acknowledgement would be applied to the new delivery. So each session of a member with a node has a
 //! *generation*, which ends when one of its locks expires. An ended session acquires nothing, so its
 //! acknowledgements can still be judged: the late ones get `INVALID_RECORD_STATE`, as in Kafka. Any other
-//! request is refused. The member must then open a new session, and clients drop their pending
+//! request is rejected. The member must then open a new session, and clients drop their pending
 //! acknowledgements when they do.
 
 use vltava_protocol::ErrorCode;

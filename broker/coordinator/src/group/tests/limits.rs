@@ -1,5 +1,5 @@
-//! The limits of users. In random histories of two shards, with refused appends and failovers, the usage must
-//! equal a recount from the encoded log after every step.
+//! The limits of users. In random histories of two shards, with rejected appends and failovers, the usage
+//! must equal a recount from the encoded log after every step.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,8 +40,8 @@ struct Replica {
     /// The latest value of each key.
     log: BTreeMap<Bytes, Bytes>,
     appended: Vec<(Seq, Vec<GroupRecord>)>,
-    /// Whether the log refuses all appends.
-    refuses: bool,
+    /// Whether the log rejects all appends.
+    rejects: bool,
     now: Timestamp,
     tokens: u64,
 }
@@ -68,7 +68,7 @@ impl Replica {
             let (key, value) = (Some(&key[..]), Some(&value[..]));
             shard.replay(Replayed::Record { producer: ProducerId::NONE, key, value }).unwrap();
         }
-        let mut replica = Self { shard, log, appended: Vec::new(), refuses: false, now, tokens: 0 };
+        let mut replica = Self { shard, log, appended: Vec::new(), rejects: false, now, tokens: 0 };
         replica.act(GroupShard::on_elected);
         replica
     }
@@ -78,11 +78,11 @@ impl Replica {
         &mut self,
         act: impl FnOnce(&mut GroupShard, Timestamp, &mut Vec<Effect>),
     ) -> Option<ErrorCode> {
-        let (mut out, mut refused, mut rejection) = (Vec::new(), None, None);
+        let (mut out, mut rejected, mut rejection) = (Vec::new(), None, None);
         act(&mut self.shard, self.now, &mut out);
         for effect in out {
             match effect {
-                Effect::Append { seq, .. } if self.refuses => refused = refused.or(Some(seq)),
+                Effect::Append { seq, .. } if self.rejects => rejected = rejected.or(Some(seq)),
                 Effect::Append { seq, records } => self.appended.push((seq, records)),
                 Effect::Reply { response: GroupResponse::Rejected(it), .. } => {
                     rejection = Some(it.error);
@@ -90,21 +90,21 @@ impl Replica {
                 Effect::Reply { .. } => {}
             }
         }
-        if let Some(seq) = refused {
-            self.refuse(seq);
+        if let Some(seq) = rejected {
+            self.reject(seq);
         }
         rejection
     }
 
-    fn refuse(&mut self, seq: Seq) {
+    fn reject(&mut self, seq: Seq) {
         let mut out = Vec::new();
-        self.shard.on_refused(seq, ErrorCode::NotEnoughReplicas, self.now, &mut out);
+        self.shard.on_rejected(seq, ErrorCode::NotEnoughReplicas, self.now, &mut out);
         let next = out.into_iter().find_map(|effect| match effect {
             Effect::Append { seq, .. } => Some(seq),
             Effect::Reply { .. } => None,
         });
         if let Some(seq) = next {
-            self.refuse(seq);
+            self.reject(seq);
         }
     }
 
@@ -303,7 +303,7 @@ fn usage_equals_a_recount_in_random_histories() {
         let mut replicas = [1, 2].map(|now| Replica::new(&limits, BTreeMap::new(), Timestamp(now)));
         for step in 0..300 {
             let replica = &mut replicas[rng.random_range(0..2)];
-            replica.refuses = rng.random_range(0..15) == 0;
+            replica.rejects = rng.random_range(0..15) == 0;
             match rng.random_range(0..100) {
                 0..70 => {
                     let group = ["g", "h", "i", "j"][rng.random_range(0..4)];
@@ -333,7 +333,7 @@ fn usage_equals_a_recount_in_random_histories() {
             assert_eq!(usage.collect::<BTreeMap<_, _>>(), expected, "seed {seed}, step {step}");
         }
         for replica in &mut replicas {
-            replica.refuses = false;
+            replica.rejects = false;
             replica.commit();
             *replica = Replica::new(&limits, std::mem::take(&mut replica.log), replica.now);
             replica.ask(Sender::NODE, "", end_transaction(TransactionResult::Abort));
@@ -350,7 +350,7 @@ fn usage_equals_a_recount_in_random_histories() {
         }
         assert_eq!(limits.usage(), [], "seed {seed}");
     }
-    assert!(maxima.iter().all(|(limit, _)| limits.refusal_count(*limit) > 20));
+    assert!(maxima.iter().all(|(limit, _)| limits.rejection_count(*limit) > 20));
 }
 
 #[test]
@@ -373,7 +373,7 @@ fn user_at_its_limit_can_commit_but_not_grow_also_after_a_failover() {
 }
 
 #[test]
-fn large_member_is_refused_whoever_sends_it() {
+fn large_member_is_rejected_whoever_sends_it() {
     let limits = limits(&[(Limit::BytesOfMember, 3_000), (Limit::BytesOfGroup, 5_000)]);
     let mut replica = Replica::new(&limits, BTreeMap::new(), Timestamp(0));
     let full = Some(ErrorCode::GroupMaxSizeReached);
@@ -412,6 +412,6 @@ fn group_follows_its_topics_only_up_to_twice_the_limit() {
             let Some(Group::Modern(group)) = replica.shard.group("g") else { panic!() };
             assert_eq!(group.roster.target("m").len(), partitions, "{kind:?}");
         }
-        assert_eq!(limits.refusal_count(Limit::GroupBytes), 1);
+        assert_eq!(limits.rejection_count(Limit::GroupBytes), 1);
     }
 }

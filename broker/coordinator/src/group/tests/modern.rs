@@ -1,5 +1,5 @@
 //! Random histories of a consumer group: members with both protocols join, leave, stall and change what they
-//! read; topics are created and grow; responses are lost, appends are refused, and other nodes take over.
+//! read; topics are created and grow; responses are lost, appends are rejected, and other nodes take over.
 //!
 //! After each step, no partition is read by two members. At the end, every partition is read by exactly
 //! one, and a coordinator loaded from the log equals the one that ran.
@@ -140,14 +140,14 @@ impl History {
         let mut replies = Vec::new();
         while !out.is_empty() {
             let mut next = Vec::new();
-            let mut is_refused = false;
+            let mut is_rejected = false;
             for effect in std::mem::take(&mut out) {
                 match effect {
-                    Effect::Append { .. } if is_refused => {}
+                    Effect::Append { .. } if is_rejected => {}
                     Effect::Append { seq, .. } if !self.is_last && self.rng.random_ratio(1, 60) => {
-                        is_refused = true;
+                        is_rejected = true;
                         let code = ErrorCode::NotEnoughReplicas;
-                        self.shard.on_refused(seq, code, self.now, &mut next);
+                        self.shard.on_rejected(seq, code, self.now, &mut next);
                     }
                     Effect::Append { seq, records } => {
                         for record in &records {

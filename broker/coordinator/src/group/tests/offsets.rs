@@ -86,12 +86,12 @@ fn fetch_omits_uncommitted_offsets() {
 fn commit_is_rolled_back_if_append_fails() {
     play(
         "
-        refuse MESSAGE_TOO_LARGE =>
+        reject MESSAGE_TOO_LARGE =>
         offsets - t-0=1    => - offsets UNKNOWN_SERVER_ERROR
         list               => list
         describe           => describe GROUP_ID_NOT_FOUND Group g not found.
         offsets - t-0=1    => - offsets t-0=NONE
-        refuse NOT_LEADER_OR_FOLLOWER =>
+        reject NOT_LEADER_OR_FOLLOWER =>
         delete             => delete NOT_COORDINATOR
         fetch              => fetch t-0=1
         delete             => delete ok
@@ -101,12 +101,12 @@ fn commit_is_rolled_back_if_append_fails() {
 }
 
 #[test]
-fn response_does_not_wait_for_refused_append() {
+fn response_does_not_wait_for_rejected_append() {
     play(
         "
         hold               =>
         offsets - t-0=1    =>
-        refuse MESSAGE_TOO_LARGE =>
+        reject MESSAGE_TOO_LARGE =>
         offsets - t-0=2    => - offsets UNKNOWN_SERVER_ERROR
         fetch t-0 stable=1 =>
         commit             => - offsets t-0=NONE; fetch t-0=1

@@ -119,7 +119,7 @@ impl Queue {
             for effect in std::mem::take(&mut out) {
                 match effect {
                     Effect::Append { seq, .. } if self.appends_left == 0 => {
-                        self.shard.on_refused(
+                        self.shard.on_rejected(
                             seq,
                             ErrorCode::NotEnoughReplicas,
                             self.now,

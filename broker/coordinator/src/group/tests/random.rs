@@ -1,5 +1,5 @@
 //! Random histories, checked against a model: any requests of any members in any order, commits that arrive
-//! late and in parts, refused appends, closed connections and changes of the leader.
+//! late and in parts, rejected appends, closed connections and changes of the leader.
 //!
 //! Invariants, checked after every step. Every parked request is answered once, or canceled. Nothing is
 //! answered before it is committed. The committed state matches the log. Generations only grow, and each has
@@ -285,16 +285,16 @@ impl History {
     }
 
     fn execute(&mut self, effects: Vec<Effect>) {
-        let mut refused = false;
+        let mut rejected = false;
         for effect in effects {
             self.trace.push(format!("{effect:?}"));
             match effect {
-                Effect::Append { .. } if refused => {}
+                Effect::Append { .. } if rejected => {}
                 Effect::Append { seq, .. } if self.rng.random_range(0..40) == 0 => {
-                    refused = true;
+                    rejected = true;
                     let mut out = Vec::new();
                     let code = ErrorCode::NotEnoughReplicas;
-                    self.shard.on_refused(seq, code, self.now, &mut out);
+                    self.shard.on_rejected(seq, code, self.now, &mut out);
                     self.execute(out);
                 }
                 Effect::Append { seq, records } => {

@@ -251,7 +251,7 @@ fn group_rebalances_if_append_of_assignment_fails() {
         join a             =>
         join b             => a joined 2 range leader=a members=a,b; b joined 2 range leader=a
         sync b             =>
-        refuse MESSAGE_TOO_LARGE =>
+        reject MESSAGE_TOO_LARGE =>
         sync a give=a:1,b:2 => a sync UNKNOWN_SERVER_ERROR; b sync UNKNOWN_SERVER_ERROR
         group              => PreparingRebalance 2 a,b
         join a             =>
@@ -265,7 +265,7 @@ fn group_rebalances_if_append_of_assignment_fails() {
 fn new_group_is_rolled_back_if_append_fails() {
     play(
         "
-        refuse NOT_ENOUGH_REPLICAS =>
+        reject NOT_ENOUGH_REPLICAS =>
         join a v=3         => a join COORDINATOR_NOT_AVAILABLE
         group              => none
         +100000            =>

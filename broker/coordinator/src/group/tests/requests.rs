@@ -46,7 +46,7 @@ fn list_groups_applies_filters() {
 }
 
 #[test]
-fn followers_refuse_everything() {
+fn followers_reject_everything() {
     play(
         "
         lose               =>

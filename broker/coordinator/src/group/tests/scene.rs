@@ -33,7 +33,7 @@ pub(super) struct Scene {
     log: Vec<GroupRecord>,
     appended: Vec<(Seq, Vec<GroupRecord>)>,
     hold: bool,
-    refuse: Option<ErrorCode>,
+    reject: Option<ErrorCode>,
     ids: BTreeMap<String, MemberId>,
     names: BTreeMap<MemberId, String>,
     tokens: Vec<String>,
@@ -84,7 +84,7 @@ impl Scene {
             log: Vec::new(),
             appended: Vec::new(),
             hold: false,
-            refuse: None,
+            reject: None,
             ids: BTreeMap::new(),
             names: BTreeMap::new(),
             tokens: Vec::new(),
@@ -117,9 +117,9 @@ impl Scene {
         match verb {
             "hold" => self.hold = true,
             "commit" => return self.commit(),
-            "refuse" => {
+            "reject" => {
                 let named = |code: &&ErrorCode| Some(code.name()) == words.plain().next();
-                self.refuse = ErrorCode::ALL.iter().find(named).copied();
+                self.reject = ErrorCode::ALL.iter().find(named).copied();
             }
             "elect" => return self.elect(),
             "lose" => {
@@ -183,15 +183,15 @@ impl Scene {
             self.names.entry(id.clone()).or_insert_with(|| member.client.id.to_string());
         }
         let mut output = Vec::new();
-        let mut refused = false;
+        let mut rejected = false;
         for effect in effects {
             match effect {
-                Effect::Append { .. } if refused => {}
-                Effect::Append { seq, records } => match self.refuse.take() {
+                Effect::Append { .. } if rejected => {}
+                Effect::Append { seq, records } => match self.reject.take() {
                     Some(code) => {
-                        refused = true;
+                        rejected = true;
                         let mut out = Vec::new();
-                        self.shard.on_refused(seq, code, self.now, &mut out);
+                        self.shard.on_rejected(seq, code, self.now, &mut out);
                         output.extend(self.execute(out));
                     }
                     None => self.appended.push((seq, records)),

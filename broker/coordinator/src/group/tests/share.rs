@@ -1,5 +1,5 @@
 //! Random histories of a share group: consumers take records, accept, release and reject them, stall,
-//! disconnect, leave and return; responses are lost, appends are refused, and other nodes take over.
+//! disconnect, leave and return; responses are lost, appends are rejected, and other nodes take over.
 //!
 //! No record is worked on by two consumers, none with the same key before an earlier one is done, and in
 //! the end each was accepted or set aside.
@@ -102,14 +102,14 @@ impl History {
     fn execute(&mut self, mut out: Vec<Effect>) -> Option<GroupResponse> {
         let mut reply = None;
         while !out.is_empty() {
-            let (mut next, mut is_refused) = (Vec::new(), false);
+            let (mut next, mut is_rejected) = (Vec::new(), false);
             for effect in std::mem::take(&mut out) {
                 match effect {
-                    Effect::Append { .. } if is_refused => {}
+                    Effect::Append { .. } if is_rejected => {}
                     Effect::Append { seq, .. } if !self.is_last && self.rng.random_ratio(1, 60) => {
-                        is_refused = true;
+                        is_rejected = true;
                         let code = ErrorCode::NotEnoughReplicas;
-                        self.shard.on_refused(seq, code, self.now, &mut next);
+                        self.shard.on_rejected(seq, code, self.now, &mut next);
                     }
                     Effect::Append { seq, records } => {
                         for record in &records {

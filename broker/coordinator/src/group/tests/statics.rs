@@ -133,7 +133,7 @@ fn administrator_removes_static_member_by_instance_id() {
 fn old_member_is_restored_if_append_of_replacement_fails() {
     play_stable(
         "
-        refuse NOT_ENOUGH_REPLICAS =>
+        reject NOT_ENOUGH_REPLICAS =>
         join n static=i    => n join COORDINATOR_NOT_AVAILABLE
         group              => Stable 1 a,s
         beat s static=i    => s beat ok

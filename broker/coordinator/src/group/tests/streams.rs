@@ -145,7 +145,7 @@ impl App {
                 Effect::Append { .. } if is_rejected => {}
                 Effect::Append { seq, .. } if self.rejects_appends => {
                     is_rejected = true;
-                    self.shard.on_refused(seq, ErrorCode::NotEnoughReplicas, self.now, &mut out);
+                    self.shard.on_rejected(seq, ErrorCode::NotEnoughReplicas, self.now, &mut out);
                 }
                 Effect::Append { seq, records } => {
                     self.log.extend(records);

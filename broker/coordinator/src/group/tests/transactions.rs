@@ -178,7 +178,7 @@ fn the_later_commit_wins() {
 }
 
 #[test]
-fn offsets_after_the_end_are_refused() {
+fn offsets_after_the_end_are_rejected() {
     let mut scene = Scene::new();
     scene.end(7, 5, ABORT);
     assert_eq!(scene.add(7, 5, 50), Some(ErrorCode::CoordinatorLoadInProgress));

@@ -100,7 +100,7 @@ fn rejected_record_of_a_retired_id_is_appended_again() {
     let mut scene = Scene::in_second_epoch();
     scene.lose();
     let (seq, _) = scene.appended.remove(0);
-    scene.act(|shard, now, out| shard.on_refused(seq, ErrorCode::NotEnoughReplicas, now, out));
+    scene.act(|shard, now, out| shard.on_rejected(seq, ErrorCode::NotEnoughReplicas, now, out));
     scene.advance(RETRY_MS as i32);
     scene.fail_over();
     assert_eq!(scene.ask(init(None, 9)), is(9, 0));

@@ -37,7 +37,7 @@ pub(super) fn reply(
         context.partitions().iter().map(|fetch| fetch.key.clone()).collect();
     let answer = match context.answer(&cx.shared.fetch_sessions, cx.clock().now(), &outcomes) {
         Ok(answer) => answer,
-        Err(code) => return refuse(cx, code),
+        Err(code) => return reject(cx, code),
     };
     let mut response = FetchResponse { session_id: answer.session_id, ..FetchResponse::default() };
     let partitions = keys.into_iter().zip(reads).zip(runs).zip(targets).zip(answer.reported);
@@ -68,13 +68,13 @@ pub(super) fn reply(
 }
 
 /// An error for the whole request, without a session.
-pub(super) fn refuse(cx: &RequestContext, code: ErrorCode) -> Reply {
+pub(super) fn reject(cx: &RequestContext, code: ErrorCode) -> Reply {
     cx.count(code);
     encode(cx, &FetchResponse { error_code: code, ..FetchResponse::default() })
 }
 
 /// The same error for every partition of the request.
-pub(super) fn refuse_partitions(
+pub(super) fn reject_partitions(
     cx: &RequestContext,
     request: &FetchRequest,
     code: ErrorCode,

@@ -10,7 +10,7 @@ use vltava_protocol::messages::produce_response::{
 };
 use vltava_protocol::messages::{BrokerId, ProduceResponse, StrBytes};
 
-use super::{Entry, Refusal, TOPIC_IDS_FROM, Topics};
+use super::{Entry, ProduceRejection, TOPIC_IDS_FROM, Topics};
 use crate::connection::Reply;
 use crate::context::RequestContext;
 
@@ -28,8 +28,8 @@ pub(super) fn reply(cx: &RequestContext, topics: Topics) -> Reply {
     let responses = topics.into_iter().map(|(name, id, entries)| {
         let partitions = entries.into_iter().map(|entry| {
             let response = partition_response(&entry, version);
-            let Err(refusal) = &entry.outcome else { return response };
-            cx.count(refusal.code);
+            let Err(rejection) = &entry.outcome else { return response };
+            cx.count(rejection.code);
             match leader_of(cx, &entry) {
                 Some(hint) => point_to(response, hint, &mut endpoints),
                 None => response,
@@ -60,30 +60,36 @@ fn partition_response(entry: &Entry, version: i16) -> PartitionProduceResponse {
                 response
             }
         }
-        Err(refusal) => {
+        Err(rejection) => {
             let response = response
-                .with_error_code(refusal.code.code())
+                .with_error_code(rejection.code.code())
                 .with_base_offset(-1)
                 .with_log_append_time_ms(-1);
-            if version >= RECORD_ERRORS_FROM { explain(response, refusal) } else { response }
+            if version >= RECORD_ERRORS_FROM { explain(response, rejection) } else { response }
         }
     }
 }
 
-fn explain(response: PartitionProduceResponse, refusal: &Refusal) -> PartitionProduceResponse {
+fn explain(
+    response: PartitionProduceResponse,
+    rejection: &ProduceRejection,
+) -> PartitionProduceResponse {
     let text = |text: &Cow<'static, str>| StrBytes::from_string(text.clone().into_owned());
-    let records = refusal.record_errors.iter().map(|(index, message)| {
+    let records = rejection.record_errors.iter().map(|(index, message)| {
         BatchIndexAndErrorMessage::default()
             .with_batch_index(*index)
             .with_batch_index_error_message(message.as_ref().map(text))
     });
     response
         .with_record_errors(records.collect())
-        .with_error_message(refusal.message.as_ref().map(text))
+        .with_error_message(rejection.message.as_ref().map(text))
 }
 
 fn leader_of(cx: &RequestContext, entry: &Entry) -> Option<LeaderHint> {
-    let moved = matches!(&entry.outcome, Err(Refusal { code: ErrorCode::NotLeaderOrFollower, .. }));
+    let moved = matches!(
+        &entry.outcome,
+        Err(ProduceRejection { code: ErrorCode::NotLeaderOrFollower, .. })
+    );
     if !moved || cx.api_version < LEADER_FROM {
         return None;
     }

@@ -3,7 +3,7 @@
 //! Each one is the batch of a producer of its own, whose id is a hash of where the record was and when it
 //! was set aside. So a repeated copy is a duplicate, which the log drops. If a copy fails, the coordinator
 //! requests it again in its next response. A dead letter that the topic will never accept is written without
-//! the content of its record, so that it does not block others. A topic that refuses even that would refuse
+//! the content of its record, so that it does not block others. A topic that rejects even that would reject
 //! all of them, so they wait.
 //!
 //! Each copy needs a permit ([`vltava_access::dead_letters`]). Without one, the records wait, whereas
@@ -93,7 +93,7 @@ pub(super) fn start_copy(
     });
 }
 
-/// Whether a topic refuses a record for a reason that a retry does not change.
+/// Whether a topic rejects a record for a reason that a retry does not change.
 fn is_permanent(code: ErrorCode) -> bool {
     matches!(
         code,

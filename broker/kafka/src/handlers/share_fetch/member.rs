@@ -41,7 +41,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// the limit for peer requests.
 const CANDIDATES_MAX: usize = 20_000;
 
-/// The acknowledgements of a request, by partition, or why they are refused.
+/// The acknowledgements of a request, by partition, or why they are rejected.
 pub(in crate::handlers) type Acknowledgements =
     HashMap<TopicIdPartition, Result<Vec<Acknowledgement>, ErrorCode>>;
 

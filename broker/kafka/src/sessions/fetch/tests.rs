@@ -133,12 +133,13 @@ fn a_session_emptied_by_its_client_ends() {
 fn epochs_are_followed_exactly() {
     let sessions = FetchSessions::new(10, PARTITIONS_MAX, 1);
     let id = create(&sessions, NOW, 1);
-    let refusal = |session, ids| sessions.open(NOW, &OWNER, session, ids, vec![], &[]).unwrap_err();
-    assert_eq!(refusal((id, 2), true), ErrorCode::InvalidFetchSessionEpoch);
-    assert_eq!(refusal((id ^ 1, 1), true), ErrorCode::FetchSessionIdNotFound);
-    assert_eq!(refusal((id, 1), false), ErrorCode::FetchSessionTopicIdError);
+    let rejection =
+        |session, ids| sessions.open(NOW, &OWNER, session, ids, vec![], &[]).unwrap_err();
+    assert_eq!(rejection((id, 2), true), ErrorCode::InvalidFetchSessionEpoch);
+    assert_eq!(rejection((id ^ 1, 1), true), ErrorCode::FetchSessionIdNotFound);
+    assert_eq!(rejection((id, 1), false), ErrorCode::FetchSessionTopicIdError);
     let first = sessions.open(NOW, &OWNER, (id, 1), true, vec![], &[]).unwrap();
-    assert_eq!(refusal((id, 1), true), ErrorCode::InvalidFetchSessionEpoch);
+    assert_eq!(rejection((id, 1), true), ErrorCode::InvalidFetchSessionEpoch);
     let second = sessions.open(NOW, &OWNER, (id, 2), true, vec![], &[]).unwrap();
     assert_eq!(
         first.answer(&sessions, NOW, &[quiet(10)]).unwrap_err(),
@@ -180,8 +181,8 @@ fn stale_and_old_small_sessions_are_evicted() {
         sessions.open(later, &OWNER, (id, 1), true, vec![], &[]).unwrap();
     }
     assert!(create(&sessions, later, 3) > 0);
-    let refusal = sessions.open(later, &OWNER, (small, 2), true, vec![], &[]).unwrap_err();
-    assert_eq!(refusal, ErrorCode::FetchSessionIdNotFound);
+    let rejection = sessions.open(later, &OWNER, (small, 2), true, vec![], &[]).unwrap_err();
+    assert_eq!(rejection, ErrorCode::FetchSessionIdNotFound);
     assert_eq!(create(&sessions, later, 2), 0, "the newcomer is not old, the large one is larger");
     // Much later all are stale, so any new session is admitted.
     assert!(create(&sessions, Timestamp(later.0 + EVICTION_MS + 1), 1) > 0);
@@ -209,8 +210,8 @@ fn the_partitions_of_all_sessions_together_are_bounded() {
     assert_eq!(create(&sessions, late, most + 1), 0, "more than there is at all");
     assert_eq!(sessions.len(), 2, "nothing was taken in vain");
     // Nor may one grow: it ends, and the client begins again.
-    let refused = sessions.open(NOW, &OWNER, (first, 1), true, fetches(half..half + 1), &[]);
-    assert_eq!(refused.unwrap_err(), ErrorCode::FetchSessionIdNotFound);
+    let rejected = sessions.open(NOW, &OWNER, (first, 1), true, fetches(half..half + 1), &[]);
+    assert_eq!(rejected.unwrap_err(), ErrorCode::FetchSessionIdNotFound);
     assert_eq!(sessions.partitions(), 5);
     // Naming what it has is no growth.
     let context = sessions.open(late, &OWNER, (second, 1), true, fetches(0..5), &[]).unwrap();
@@ -229,8 +230,8 @@ fn invalid_topic_name_is_not_cached() {
     let context = sessions.open(NOW, &OWNER, (0, 0), false, vec![long.clone()], &[]).unwrap();
     assert_eq!(context.answer(&sessions, NOW, &[failed()]).unwrap().session_id, SESSION_NONE);
     let id = create(&sessions, NOW, 1);
-    let refused = sessions.open(NOW, &OWNER, (id, 1), true, vec![long], &[]);
-    assert_eq!(refused.unwrap_err(), ErrorCode::FetchSessionIdNotFound);
+    let rejected = sessions.open(NOW, &OWNER, (id, 1), true, vec![long], &[]);
+    assert_eq!(rejected.unwrap_err(), ErrorCode::FetchSessionIdNotFound);
     assert!(sessions.is_empty());
 }
 
@@ -261,6 +262,6 @@ fn full_cache_is_shared_equally_between_users() {
             asks.filter(|id| *id != SESSION_NONE).count()
         };
         assert_eq!([granted("a"), granted("b"), granted("a")], [2 * each, each, 0]);
-        assert_eq!(sessions.limits.refusal_count(Limit::FetchSessions), 60 - 3 * each as u64);
+        assert_eq!(sessions.limits.rejection_count(Limit::FetchSessions), 60 - 3 * each as u64);
     }
 }

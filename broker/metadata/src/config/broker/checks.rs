@@ -85,7 +85,7 @@ impl BrokerConfig {
         Ok(config)
     }
 
-    /// Refuses limits that let nobody connect. As dynamic settings, nobody could change them again.
+    /// Rejects limits that let nobody connect. As dynamic settings, nobody could change them again.
     pub(crate) fn check_reachable(&self) -> Result<(), ConfigError> {
         let name = if self.max_connections == 0 {
             "max.connections"

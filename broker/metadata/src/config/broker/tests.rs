@@ -64,7 +64,7 @@ fn flags_appear_under_kafka_key_names() {
 }
 
 #[test]
-fn contradictions_are_refused() {
+fn contradictions_are_rejected() {
     let error = config(&["group.min.session.timeout.ms=2000000"]).unwrap_err();
     assert!(error.contains("group.max.session.timeout.ms (1800000)"), "{error}");
     let error = config(&["node.id=3"]).unwrap_err();

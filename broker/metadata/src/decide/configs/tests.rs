@@ -138,9 +138,9 @@ fn errors_match_kafka() {
         (metrics("m"), "interval.ms", set("x"), InvalidConfig, "Not a number of type INT"),
         (metrics(""), "interval.ms", set("1000"), InvalidRequest, "can't be empty"),
     ] {
-        let refused = decide(&mut image(), target, false, &[(key, operation)]).unwrap_err();
-        assert_eq!(refused.0, code, "{key}: {}", refused.1);
-        assert!(refused.1.contains(text), "{key}: {} lacks {text}", refused.1);
+        let rejected = decide(&mut image(), target, false, &[(key, operation)]).unwrap_err();
+        assert_eq!(rejected.0, code, "{key}: {}", rejected.1);
+        assert!(rejected.1.contains(text), "{key}: {} lacks {text}", rejected.1);
     }
 }
 
@@ -156,8 +156,8 @@ fn internal_topics_require_fsync() {
     image.apply(image.applied, record).unwrap();
     let cache = [("durability", set("page-cache"))];
     assert!(decide(&mut image, topic("t"), false, &cache).is_ok());
-    let refused = decide(&mut image, topic("__consumer_offsets"), false, &cache).unwrap_err();
-    assert_eq!(refused.0, ErrorCode::InvalidConfig);
+    let rejected = decide(&mut image, topic("__consumer_offsets"), false, &cache).unwrap_err();
+    assert_eq!(rejected.0, ErrorCode::InvalidConfig);
     let synced = [("durability", set("fsync"))];
     assert!(decide(&mut image, topic("__consumer_offsets"), false, &synced).is_ok());
 }
@@ -176,8 +176,8 @@ fn unknown_broker_keys_are_stored() {
     decide(&mut image, ConfigTarget::Broker(None), false, &lag).unwrap();
     let longer = [("log.cleaner.min.compaction.lag.ms", set("6"))];
     let node = ConfigTarget::Broker(Some(NodeId(1)));
-    let refused = decide(&mut image, node, false, &longer).unwrap_err();
-    assert!(refused.1.contains("log.cleaner.min.compaction.lag.ms (6) >"), "{}", refused.1);
+    let rejected = decide(&mut image, node, false, &longer).unwrap_err();
+    assert!(rejected.1.contains("log.cleaner.min.compaction.lag.ms (6) >"), "{}", rejected.1);
 }
 
 #[test]

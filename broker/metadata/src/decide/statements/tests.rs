@@ -20,9 +20,9 @@ fn new(name: &str, reads: &[&str], writes: &str) -> NewStatement {
 }
 
 /// Applies a decision, as it arrives through the log.
-fn apply<T>(image: &mut MetadataImage, decision: Decision<T>) -> Result<T, Refusal> {
+fn apply<T>(image: &mut MetadataImage, decision: Decision<T>) -> Result<T, StatementRejection> {
     let (record, result) = decision.map_err(|error| match error {
-        ControlError::Statement(refusal) => refusal,
+        ControlError::Statement(rejection) => rejection,
         other => panic!("{other}"),
     })?;
     if let Some(record) = record {
@@ -35,12 +35,12 @@ fn apply<T>(image: &mut MetadataImage, decision: Decision<T>) -> Result<T, Refus
 fn step(
     image: &mut MetadataImage,
     decide: impl Fn(&MetadataImage) -> Decision<Fence>,
-) -> Result<Fence, Refusal> {
+) -> Result<Fence, StatementRejection> {
     let decision = decide(image);
     apply(image, decision)
 }
 
-fn create(image: &mut MetadataImage, new: &NewStatement) -> Result<Fence, Refusal> {
+fn create(image: &mut MetadataImage, new: &NewStatement) -> Result<Fence, StatementRejection> {
     step(image, |image| define(image, new))
 }
 
@@ -67,19 +67,19 @@ fn finish_drops(image: &mut MetadataImage) {
 }
 
 #[test]
-fn invalid_or_taken_name_and_internal_topic_are_refused() {
+fn invalid_or_taken_name_and_internal_topic_are_rejected() {
     let mut image = MetadataImage::default();
     create(&mut image, &new("taken", &["a"], "b")).unwrap();
     add_topic(&mut image, "__streams.rust.a");
-    let internal = |topic: &str| Refusal::Internal(topic.to_owned());
+    let internal = |topic: &str| StatementRejection::Internal(topic.to_owned());
     for (name, reads, writes, expected) in [
-        ("", "a", "c", Refusal::Name),
-        ("a.b", "a", "c", Refusal::Name),
-        (&"x".repeat(NAME_BYTES_MAX + 1), "a", "c", Refusal::Name),
-        ("taken--rebuild-1", "a", "c", Refusal::Name),
-        ("taken--rebuild", "a", "c", Refusal::Name),
-        ("taken", "a", "c", Refusal::Exists("taken".into())),
-        ("rust", "a", "c", Refusal::Leftovers("rust".into())),
+        ("", "a", "c", StatementRejection::Name),
+        ("a.b", "a", "c", StatementRejection::Name),
+        (&"x".repeat(NAME_BYTES_MAX + 1), "a", "c", StatementRejection::Name),
+        ("taken--rebuild-1", "a", "c", StatementRejection::Name),
+        ("taken--rebuild", "a", "c", StatementRejection::Name),
+        ("taken", "a", "c", StatementRejection::Exists("taken".into())),
+        ("rust", "a", "c", StatementRejection::Leftovers("rust".into())),
         ("p", "__streams.rust.a", "c", internal("__streams.rust.a")),
         ("p", "a", "__repartition.rust.x", internal("__repartition.rust.x")),
         ("p", "a", "__results.rust.x", internal("__results.rust.x")),
@@ -99,12 +99,15 @@ fn number_and_size_are_limited() {
             text: "x".repeat(bytes),
             ..new(&format!("p{at}"), &["a"], "b")
         };
-        assert_eq!(create(&mut image, &sized(0, TEXT_BYTES_MAX + 1)), Err(Refusal::Limit));
+        assert_eq!(
+            create(&mut image, &sized(0, TEXT_BYTES_MAX + 1)),
+            Err(StatementRejection::Limit)
+        );
         let first = create(&mut image, &sized(0, bytes)).unwrap();
         let statement = image.statements["p0"].clone();
         let statements = std::sync::Arc::make_mut(&mut image.statements);
         statements.extend((1..most).map(|at| (format!("p{at}"), statement.clone())));
-        assert_eq!(create(&mut image, &sized(most, 1)), Err(Refusal::Limit));
+        assert_eq!(create(&mut image, &sized(most, 1)), Err(StatementRejection::Limit));
         create(&mut image, &NewStatement { mode: Mode::Replace(first), ..sized(0, bytes) })
             .unwrap();
     }
@@ -119,18 +122,18 @@ fn declarations_count_toward_the_size() {
         statement.uses.tables.insert("a".to_owned(), "x".repeat(bytes));
         create(&mut image, &statement)
     };
-    assert_eq!(declared(0, COPIED_BYTES_MAX + 1), Err(Refusal::Limit));
+    assert_eq!(declared(0, COPIED_BYTES_MAX + 1), Err(StatementRejection::Limit));
     for at in 1..=TEXTS_BYTES_MAX / COPIED_BYTES_MAX {
         declared(at, COPIED_BYTES_MAX).unwrap();
     }
-    assert_eq!(declared(0, 1), Err(Refusal::Limit));
+    assert_eq!(declared(0, 1), Err(StatementRejection::Limit));
 }
 
 /// Compares with the transitive closure of the graph of topics.
 #[test]
-fn statement_is_refused_exactly_if_it_closes_a_cycle() {
+fn statement_is_rejected_exactly_if_it_closes_a_cycle() {
     const TOPICS: [&str; 8] = ["a0", "a1", "b0", "b1", "c0", "c1", "d0", "d1"];
-    let mut refused = 0;
+    let mut rejected = 0;
     for seed in 0..200 {
         let (mut random, mut image) = (ChaCha8Rng::seed_from_u64(seed), MetadataImage::default());
         let mut leads = [[false; 8]; 8];
@@ -151,15 +154,18 @@ fn statement_is_refused_exactly_if_it_closes_a_cycle() {
             let statement = new(&format!("p{number}"), &[TOPICS[one], TOPICS[other]], &writes);
             let created = create(&mut image, &statement);
             if (0..8).any(|topic| with[topic][topic]) {
-                assert!(matches!(created, Err(Refusal::Cycle(_))), "seed {seed}: {created:?}");
-                refused += 1;
+                assert!(
+                    matches!(created, Err(StatementRejection::Cycle(_))),
+                    "seed {seed}: {created:?}"
+                );
+                rejected += 1;
             } else {
                 created.unwrap();
                 leads = with;
             }
         }
     }
-    assert!((200..1800).contains(&refused), "{refused}");
+    assert!((200..1800).contains(&rejected), "{rejected}");
 }
 
 #[test]
@@ -168,7 +174,7 @@ fn replacement_needs_the_newest_revision_and_may_reverse_the_direction() {
     let first = create(&mut image, &new("p", &["a"], "b")).unwrap();
     let reversed = NewStatement { mode: Mode::Replace(first), ..new("p", &["b"], "a") };
     create(&mut image, &reversed).unwrap();
-    assert_eq!(create(&mut image, &reversed), Err(Refusal::Changed("p".into())));
+    assert_eq!(create(&mut image, &reversed), Err(StatementRejection::Changed("p".into())));
 }
 
 #[test]
@@ -188,7 +194,10 @@ fn drop_deletes_state_and_pause_but_no_output() {
 
     let dropping = step(&mut image, |image| begin_drop(image, "p")).unwrap();
     assert_eq!(step(&mut image, |image| begin_drop(image, "p")), Ok(dropping.clone()));
-    assert_eq!(create(&mut image, &new("p", &["a"], "b")), Err(Refusal::Dropping("p".into())));
+    assert_eq!(
+        create(&mut image, &new("p", &["a"], "b")),
+        Err(StatementRejection::Dropping("p".into()))
+    );
     finish_drops(&mut image);
     assert_eq!(topics(&image), kept);
     assert!(image.paused_pipelines().is_empty());
@@ -205,7 +214,7 @@ fn rebuilding() -> (MetadataImage, Fence) {
     let rebuild = create(&mut image, &wanted).unwrap();
     assert_eq!(
         create(&mut image, &wanted),
-        Err(Refusal::Rebuilding("p".into(), rebuild.name.clone()))
+        Err(StatementRejection::Rebuilding("p".into(), rebuild.name.clone()))
     );
     add_topic(&mut image, "__streams.p.a");
     add_topic(&mut image, &format!("__streams.{}.b", rebuild.name));
@@ -217,7 +226,7 @@ fn switch_hands_over_the_state_of_the_rebuild() {
     let (mut image, rebuild) = rebuilding();
     let switching = step(&mut image, |image| begin_switch(image, &rebuild)).unwrap();
     let cancel = step(&mut image, |image| begin_drop(image, &rebuild.name));
-    assert_eq!(cancel, Err(Refusal::Switching("p".into())));
+    assert_eq!(cancel, Err(StatementRejection::Switching("p".into())));
     for decision in delete_state(&image, &switching) {
         apply(&mut image, decision).unwrap();
     }
@@ -256,7 +265,7 @@ fn table_with_another_writer_is_not_rebuilt() {
     let old = create(&mut image, &new("p", &["a"], "table")).unwrap();
     create(&mut image, &new("q", &["a"], "ta*")).unwrap();
     let wanted = NewStatement { mode: Mode::Rebuild(old), ..new("p", &["a"], "table") };
-    assert_eq!(create(&mut image, &wanted), Err(Refusal::SharedTable("table".into())));
+    assert_eq!(create(&mut image, &wanted), Err(StatementRejection::SharedTable("table".into())));
 }
 
 #[test]

@@ -157,7 +157,7 @@ fn denying_one_topic_keeps_the_any_topic_permission() {
 }
 
 #[test]
-fn rules_that_never_match_are_refused() {
+fn rules_that_never_match_are_rejected() {
     let good = rule(Permission::Allow, "User:q", Operation::Read, "a");
     assert_eq!(good.clone().checked().as_ref(), Ok(&good));
     let mapped = AclBinding { host: "::ffff:127.0.0.1".into(), ..good.clone() };

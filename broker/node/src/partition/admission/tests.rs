@@ -89,8 +89,8 @@ fn small_batch_that_inflates_a_lot_is_not_validated_inline() {
     let small = zeros(Codec::Zstd, 1000);
     assert!(matches!(checked_inline(&small, NOW, &rules(None), None), Some(Ok(_))));
     let tight = ValidationRules { inflated_bytes_max: 500, ..rules(None) };
-    let refused = checked_inline(&small, NOW, &tight, None);
-    assert!(matches!(refused, Some(Err(Rejected { code: ErrorCode::MessageTooLarge, .. }))));
+    let rejected = checked_inline(&small, NOW, &tight, None);
+    assert!(matches!(rejected, Some(Err(Rejected { code: ErrorCode::MessageTooLarge, .. }))));
     let cut = small.slice(..small.len() - 1);
     assert!(matches!(checked_inline(&cut, NOW, &rules(None), None), Some(Err(_))));
 }

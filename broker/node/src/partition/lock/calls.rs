@@ -96,7 +96,7 @@ impl Partition {
             self.read_cold(std::mem::take(&mut output.reads));
         }
         if output.has_failed_transfer {
-            // The follower may have refused damaged records.
+            // The follower may have rejected damaged records.
             self.verdict();
         }
         for (sender, answer) in output.answers.drain(..) {

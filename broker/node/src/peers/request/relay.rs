@@ -13,7 +13,7 @@ use vltava_metadata::security::Caller;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::NodeId;
 
-use super::{Call, Destination, Encoded, PeerError, PeerRefusal, PeerRequest, decode};
+use super::{Call, Destination, Encoded, PeerError, PeerRejection, PeerRequest, decode};
 use crate::peers::Peers;
 use crate::peers::hello::Purpose;
 
@@ -73,7 +73,7 @@ impl Peers {
     /// Sends a query for another node. The caller has checked that it may be relayed.
     ///
     /// Errors: `BROKER_NOT_AVAILABLE` if this node does not reach the receiver either.
-    pub async fn relay(&self, by: Caller, relay: Relay) -> Result<Box<RawValue>, PeerRefusal> {
+    pub async fn relay(&self, by: Caller, relay: Relay) -> Result<Box<RawValue>, PeerRejection> {
         let Relay { to, api, timeout_ms, request } = relay;
         if !self.is_alive(to) {
             return Err(ErrorCode::BrokerNotAvailable.into());
@@ -81,7 +81,7 @@ impl Peers {
         let timeout = Duration::from_millis(timeout_ms.into());
         let request = Encoded { api, purpose: Purpose::Reads, timeout, call: Call { by, request } };
         self.send_request(Destination::Node(to), request).await.map_err(|error| match error {
-            PeerError::Refused(refusal) => refusal,
+            PeerError::Rejected(rejection) => rejection,
             PeerError::Unanswered(_) => ErrorCode::BrokerNotAvailable.into(),
         })
     }

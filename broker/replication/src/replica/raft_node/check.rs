@@ -4,7 +4,7 @@
 use vltava_protocol::record::batch::BatchHeader;
 use vltava_storage::ids::LogIndex;
 
-use super::{MessageRefused, RaftNode, Role};
+use super::{MessageRejection, RaftNode, Role};
 use crate::replica::log_store::term_of;
 use crate::replica::message::{Payload, PeerBody, PeerMessage};
 
@@ -15,7 +15,7 @@ pub(in crate::replica) const TERMS_AHEAD_MAX: u64 = 1_000_000;
 
 impl RaftNode {
     /// Checks that a leader's entries agree with what is committed here. They differ only after a loss.
-    pub(super) fn check_agreement(&self, message: &PeerMessage) -> Result<(), MessageRefused> {
+    pub(super) fn check_agreement(&self, message: &PeerMessage) -> Result<(), MessageRejection> {
         let PeerBody::Append { prev_index, prev_term, entries, .. } = &message.body else {
             return Ok(());
         };
@@ -27,18 +27,18 @@ impl RaftNode {
         let named = std::iter::once((*prev_index, *prev_term)).chain(named);
         for (index, term) in named.take_while(|(index, _)| *index <= committed) {
             if self.log().epoch_at(index).is_some_and(|known| term_of(known) != term) {
-                return Err(MessageRefused::Diverged { from: message.from, index });
+                return Err(MessageRejection::Diverged { from: message.from, index });
             }
         }
         Ok(())
     }
 
-    pub(super) fn check(&self, message: &PeerMessage) -> Result<(), MessageRefused> {
+    pub(super) fn check(&self, message: &PeerMessage) -> Result<(), MessageRejection> {
         let &PeerMessage { from, to, term, ref body } = message;
         if to != self.id || from == self.id || from.0 == 0 {
-            return Err(MessageRefused::Misaddressed { from, to, replica: self.id });
+            return Err(MessageRejection::Misaddressed { from, to, replica: self.id });
         }
-        let impossible = |what| Err(MessageRefused::Impossible { from, what });
+        let impossible = |what| Err(MessageRejection::Impossible { from, what });
         if term == 0 || term > i32::MAX as u64 {
             return impossible("term out of range");
         }

@@ -1,4 +1,4 @@
-//! What all changes of a group share: the group, the partitions that a form names, and the refusals.
+//! What all changes of a group share: the group, the partitions that a form names, and the rejections.
 
 use vltava_access::group_changes::GroupChange;
 use vltava_client::group::protocol::Partitions;

@@ -129,10 +129,10 @@ impl Change for ProduceRecord {
             }
             Err(error) => {
                 // Only an error of the request itself proves that nothing was written.
-                let is_refused = error.status.is_client_error();
-                let outcome = if is_refused { Outcome::Failed } else { Outcome::Unknown };
+                let is_rejected = error.status.is_client_error();
+                let outcome = if is_rejected { Outcome::Failed } else { Outcome::Unknown };
                 change.finish_as(outcome, Some(&error.code.to_string()));
-                Err(refusal("value", &error))
+                Err(rejection("value", &error))
             }
         }
     }
@@ -153,7 +153,7 @@ impl ProduceRecord {
         }
         self.check_fields(&topic, &config)?;
         let headers = self.headers()?;
-        let writer = cx.writer.admit(cx.access()).await.map_err(|it| refusal("value", &it))?;
+        let writer = cx.writer.admit(cx.access()).await.map_err(|it| rejection("value", &it))?;
         if self.value.is_some() && writer.is_sealed(&self.topic) {
             let error = "The values of this topic are encrypted. Write them through the HTTP API.";
             return Err(ApiError::field("value", error));
@@ -256,7 +256,7 @@ impl ProduceRecord {
                 (Some(reason), _) => {
                     ApiError::field(side.name(), format!("It does not match the schema: {reason}."))
                 }
-                (None, field) => refusal(field.unwrap_or(side.name()), &error),
+                (None, field) => rejection(field.unwrap_or(side.name()), &error),
             }
         })
     }
@@ -301,7 +301,7 @@ fn describe((bytes, version): &Encoded) -> String {
 }
 
 /// An error of the HTTP API. One that the user can fix belongs to `field`.
-fn refusal(field: &str, error: &RestError) -> ApiError {
+fn rejection(field: &str, error: &RestError) -> ApiError {
     let message = text::sentence(&error.message);
     if error.status.is_client_error() && error.status != StatusCode::TOO_MANY_REQUESTS {
         ApiError::field(field, message)

@@ -162,11 +162,11 @@ impl CreateAcls {
             operation: *operation,
             permission: self.permission,
         };
-        self.operations.iter().map(|it| rule(it).checked().map_err(|it| refusal(&it))).collect()
+        self.operations.iter().map(|it| rule(it).checked().map_err(|it| rejection(&it))).collect()
     }
 }
 
-/// Refuses a name with which a rule would not match what its author sees.
+/// Rejects a name with which a rule would not match what its author sees.
 fn check_text(field: &str, text: &str) -> Result<(), ApiError> {
     let error = if text.is_empty() {
         "Enter a name, or `*` for all.".to_owned()
@@ -180,7 +180,7 @@ fn check_text(field: &str, text: &str) -> Result<(), ApiError> {
     Err(ApiError::field(field, error))
 }
 
-fn refusal(error: &AclError) -> ApiError {
+fn rejection(error: &AclError) -> ApiError {
     let field = match error {
         AclError::Principal(_) => "principal",
         AclError::Host(_) => "host",
@@ -287,7 +287,7 @@ impl Change for DeleteAcl {
     }
 }
 
-/// Like Kafka's API, refuses changes without an authorizer.
+/// Like Kafka's API, rejects changes without an authorizer.
 fn image_to_change(access: &Access) -> Result<Arc<MetadataImage>, ApiError> {
     if !access.has_authorizer() {
         let error = "This node has no authorizer: set `authorizer.class.name` first.";

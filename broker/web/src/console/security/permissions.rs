@@ -21,14 +21,14 @@ const QUOTAS_HIDDEN: &str = "To see quotas, you need permission to describe the 
 pub(super) enum Enforcement {
     /// It has no authorizer.
     Off,
-    /// It only logs what they would refuse.
+    /// It only logs what they would reject.
     DryRun,
     On,
 }
 
 impl Enforcement {
     pub(super) fn of(access: &Access) -> Self {
-        match (access.has_authorizer(), access.refuses()) {
+        match (access.has_authorizer(), access.rejects()) {
             (false, _) => Self::Off,
             (true, false) => Self::DryRun,
             (true, true) => Self::On,
@@ -41,7 +41,7 @@ pub(super) fn strict_policy(access: &Access) -> Policy {
     Policy { is_dry_run: false, ..Policy::of(access.config()) }
 }
 
-/// Whether to offer changes to users and ACLs. A refusal is neither logged nor audited.
+/// Whether to offer changes to users and ACLs. A rejection is neither logged nor audited.
 pub(super) fn may_change_security(cx: &RequestContext) -> bool {
     let (access, policy) = (cx.access(), strict_policy(cx.access()));
     let metadata = Metadata::new(access.login_metadata(), access.caller(), &policy);

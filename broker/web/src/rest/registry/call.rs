@@ -220,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bodies_of_all_clients_are_accepted_and_invalid_ones_refused() {
+    fn bodies_of_all_clients_are_accepted_and_invalid_ones_rejected() {
         let plain = NewSchema::from(Definition::new(SchemaType::Avro, "x"));
         for body in [
             r#"{"schema":"x"}"#,

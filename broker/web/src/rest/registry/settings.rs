@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn configuration_keeps_known_fields_and_refuses_invalid_ones() {
+    fn configuration_keeps_known_fields_and_rejects_invalid_ones() {
         let body = json!({ "compatibility": "full", "normalize": true, "alias": "a", "other": 1 });
         let (config, unset) = parse_config(&body).unwrap();
         assert!(unset.is_empty());

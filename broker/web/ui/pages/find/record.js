@@ -82,9 +82,9 @@ function content({ record, pipelines, dead_letters: deadLetters, readers }) {
 /** The record at `where`, a `position`. */
 export async function recordPanel(where) {
   const [, topic, partition, offset] = where.match(/^(.*)\/(\d+)\/(\d+)$/) ?? [];
-  const refusal = (error) =>
+  const rejection = (error) =>
     error.isFromBroker && !error.needsLogin ? notice("warning", prose(error.message)) : Promise.reject(error);
-  const shown = await api("record", { topic, partition, offset }).then(content, refusal);
+  const shown = await api("record", { topic, partition, offset }).then(content, rejection);
   const close = h(
     "a",
     { id: "back", class: "quiet", href: withQuery({ see: null }), "aria-label": "Close" },

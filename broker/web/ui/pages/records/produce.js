@@ -39,14 +39,14 @@ const build = (topic) => ({ key, partition, value, tombstone, headers, encoding,
 });
 
 /** Afterwards, the newest records are shown. */
-export const produceButton = (topic, { partition_count: partitions, write_refusal: refusal }, isFollowing) =>
+export const produceButton = (topic, { partition_count: partitions, write_refusal: rejection }, isFollowing) =>
   changeButton({
     label: "Produce record",
     icon: "plus",
     change: "produce-record",
     fields: fields(topic, partitions),
     build: build(topic),
-    disabled: refusal,
+    disabled: rejection,
     apply: "Produce",
     success: "The record is written.",
     done: () => isFollowing || setQuery(NO_PLACE),

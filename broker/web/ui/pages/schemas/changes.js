@@ -12,7 +12,7 @@ export const LEVELS = {
   FULL_TRANSITIVE: "A new version and all earlier ones read each other's records",
   NONE: "New versions are not checked",
 };
-const refusal = (isAllowed, what) => !isAllowed && `You are not authorized to ${what}.`;
+const rejection = (isAllowed, what) => !isAllowed && `You are not authorized to ${what}.`;
 
 /** Registers the first version of a subject, or one that starts as a copy of the version `base`. */
 export function registerButton(isAllowed, base) {
@@ -23,7 +23,7 @@ export function registerButton(isAllowed, base) {
     label: base ? "New version" : "Register schema",
     icon: "plus",
     primary: true,
-    disabled: refusal(isAllowed, "register schemas here"),
+    disabled: rejection(isAllowed, "register schemas here"),
     change: "register-schema",
     fields: [
       !base && { name: "subject", label: "Subject", required: true, placeholder: "orders-value", help },
@@ -48,7 +48,7 @@ export function levelButton(isAllowed, subject, level) {
   if (subject) options.push(["", "Inherit the default"]);
   return changeButton({
     label: subject ? "Set compatibility" : "Set default compatibility",
-    disabled: refusal(isAllowed, "change this level"),
+    disabled: rejection(isAllowed, "change this level"),
     change: "set-compatibility",
     fields: [{ name: "level", label: "Level", type: "select", options, value: level }],
     build: (values) => ({ subject, level: values.level || null }),
@@ -62,7 +62,7 @@ export const deleteButton = (isAllowed, subject, version) =>
     title: version && `Delete version ${version}`,
     danger: true,
     small: !!version,
-    disabled: refusal(isAllowed, "delete from this subject"),
+    disabled: rejection(isAllowed, "delete from this subject"),
     change: "delete-schema",
     build: () => ({ subject, version }),
     apply: "Delete",

@@ -85,7 +85,7 @@ impl<'a> Comparison<'a> {
             remedy: "keep the wider type",
         };
         if reader.part == Part::Typed(Types::INTEGER) && writer.part != reader.part {
-            self.refuse(note);
+            self.reject(note);
         } else if let (Part::Untyped(_), Part::Typed(types)) = (writer.part, reader.part)
             && writer.node.possible.without(types) != Types::NONE
         {
@@ -107,7 +107,7 @@ impl<'a> Comparison<'a> {
         if let Some(lost) = lost {
             self.budget.spend(lost.text().len() / 16)?;
             let lost = canonical::text(lost);
-            self.refuse(Note {
+            self.reject(Note {
                 kind: if keyword == "enum" { "ENUM_ARRAY_NARROWED" } else { "ENUM_ARRAY_CHANGED" },
                 at: (reader, &[keyword]),
                 sentence: format_args!("the writer allows {lost:.100}, and the reader does not"),
@@ -129,7 +129,7 @@ impl<'a> Comparison<'a> {
         {
             Grade::Compatible => {}
             Grade::Doubtful => self.warn(Note { kind: "UNCHECKED_NOT", ..note }),
-            Grade::Incompatible => self.refuse(note),
+            Grade::Incompatible => self.reject(note),
         }
         Ok(())
     }
@@ -201,7 +201,7 @@ impl<'a> Comparison<'a> {
             ),
             Some(false) => return,
         };
-        self.refuse(Note {
+        self.reject(Note {
             kind,
             at: (reader, &[keyword]),
             sentence: format_args!("{sentence}"),
@@ -223,7 +223,7 @@ impl<'a> Comparison<'a> {
             (_, Content::Closed) => (removed, "forbids"),
             (Content::Open, Content::Partial(_)) => (narrowed, "constrains"),
         };
-        self.refuse(Note {
+        self.reject(Note {
             kind,
             at: (reader, &[keyword]),
             sentence: format_args!("the reader {verb} undeclared content that the writer allows"),
@@ -269,13 +269,13 @@ impl<'a> Comparison<'a> {
             };
             match (item(writer, ours), item(reader, theirs)) {
                 (Content::Partial(old), Content::Partial(new)) => self.include(old, new)?,
-                (Content::Open, Content::Partial(new)) if new.part != Part::Any => self.refuse(Note {
+                (Content::Open, Content::Partial(new)) if new.part != Part::Any => self.reject(Note {
                     kind: "ITEM_ADDED_TO_OPEN_CONTENT_MODEL",
                     at: (new, &[]),
                     sentence: format_args!("only the reader declares item {position}, and the writer's open array may have any value there"),
                     remedy: "close the array in all versions, or set the compatibility level to NONE",
                 }),
-                (Content::Partial(old), Content::Closed) if old.part != Part::Never => self.refuse(Note {
+                (Content::Partial(old), Content::Closed) if old.part != Part::Never => self.reject(Note {
                     kind: "ITEM_REMOVED_FROM_CLOSED_CONTENT_MODEL",
                     at: (old, &[]),
                     sentence: format_args!("the writer has item {position}, and the reader's closed array does not"),
@@ -361,7 +361,7 @@ impl<'a> Comparison<'a> {
     ) -> Compared {
         match self.content(name, reader, theirs)? {
             Content::Partial(new) => self.include(old, new)?,
-            Content::Closed if old.part != Part::Never => self.refuse(Note {
+            Content::Closed if old.part != Part::Never => self.reject(Note {
                 kind: "PROPERTY_REMOVED_FROM_CLOSED_CONTENT_MODEL",
                 at: (reader, &["properties", name]),
                 sentence: format_args!(
@@ -383,7 +383,7 @@ impl<'a> Comparison<'a> {
     ) -> Compared {
         match self.content(name, writer, ours)? {
             Content::Partial(old) => self.include(old, new)?,
-            Content::Open if new.part != Part::Any => self.refuse(Note {
+            Content::Open if new.part != Part::Any => self.reject(Note {
                 kind: "PROPERTY_ADDED_TO_OPEN_CONTENT_MODEL",
                 at: (reader, &["properties", name]),
                 sentence: format_args!("only the reader declares \"{name:.100}\", and the writer's open object may have any value there"),
@@ -422,7 +422,7 @@ impl<'a> Comparison<'a> {
                     None => "make it optional, unless all consumers fill in a default",
                 },
             };
-            if kind.is_some() { self.refuse(note) } else { self.warn(note) }
+            if kind.is_some() { self.reject(note) } else { self.warn(note) }
         }
         Ok(())
     }
@@ -438,7 +438,7 @@ impl<'a> Comparison<'a> {
             if let Some(new) =
                 names.iter().find(|it| old.is_none_or(|old| old.binary_search(it).is_err()))
             {
-                self.refuse(Note {
+                self.reject(Note {
                     kind: if old.is_some() {
                         "DEPENDENCY_ARRAY_EXTENDED"
                     } else {
@@ -456,7 +456,7 @@ impl<'a> Comparison<'a> {
             self.spend_on(name)?;
             match find(&ours.dependent_schemas, name) {
                 Some(old) => self.include(writer.child(*old), reader.child(*new))?,
-                None => self.refuse(Note {
+                None => self.reject(Note {
                     kind: "DEPENDENCY_SCHEMA_ADDED",
                     at: (reader, &[]),
                     sentence: format_args!(

@@ -1,6 +1,6 @@
 //! Differences that Confluent's rules ignore, although the reader may reject a document because of them.
 //!
-//! These are warnings: a refusal would stop producers whose schemas that registry accepts.
+//! These are warnings: a rejection would stop producers whose schemas that registry accepts.
 
 use std::collections::HashSet;
 

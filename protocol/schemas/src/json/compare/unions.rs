@@ -52,7 +52,7 @@ impl<'a> Comparison<'a> {
         };
         let sentence =
             format_args!("{sentence}: the writer has {writer}, and the reader has {reader}");
-        self.refuse(Note { kind, at: (reader, &[]), sentence, remedy });
+        self.reject(Note { kind, at: (reader, &[]), sentence, remedy });
         Ok(true)
     }
 
@@ -92,7 +92,7 @@ impl<'a> Comparison<'a> {
         } else if writer.combinator().and(reader.combinator()).is_none() {
             return Ok(false);
         } else if let Some(ours) = single.first().map(|it| writers[*it]) {
-            self.refuse(Note {
+            self.reject(Note {
                 kind: "COMBINED_TYPE_SUBSCHEMAS_CHANGED",
                 at: (reader, &[]),
                 sentence: format_args!(

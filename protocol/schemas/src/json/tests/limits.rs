@@ -80,7 +80,7 @@ fn large_unions_are_compared_unless_all_their_branches_differ() {
 }
 
 #[test]
-fn schema_that_would_take_too_much_memory_is_refused() {
+fn schema_that_would_take_too_much_memory_is_rejected() {
     let properties = format!("{{'pattern':'{}'}}", r"\\p{Zs}".repeat(2000));
     let ids = format!(
         "{{'$id':'urn:/{}/','allOf':[{}{{}}]}}",

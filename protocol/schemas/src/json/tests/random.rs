@@ -191,13 +191,13 @@ fn compatible_reader_without_warnings_accepts_each_document_of_the_writer() {
             }
             let reader = compile(&changed, draft);
             let report = reader.can_read(&writer).unwrap();
-            let refused = documents.iter().find(|it| reader.check(it.as_bytes()).is_err());
+            let rejected = documents.iter().find(|it| reader.check(it.as_bytes()).is_err());
             if report == CompatibilityReport::default() {
-                assert_eq!(refused, None, "{draft}\n{original}\n{changed}");
+                assert_eq!(rejected, None, "{draft}\n{original}\n{changed}");
                 counts[0] += 1;
             } else {
                 counts[if report.is_compatible() { 1 } else { 2 }] +=
-                    usize::from(refused.is_some());
+                    usize::from(rejected.is_some());
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Each keyword with a value that it accepts, and one that it refuses.
+//! Each keyword with a value that it accepts, and one that it rejects.
 
 use super::{check, json, schema};
 
@@ -48,7 +48,7 @@ const CASES: &[[&str; 4]] = &[
 ];
 
 #[test]
-fn invalid_value_is_refused_with_its_field_and_rule() {
+fn invalid_value_is_rejected_with_its_field_and_rule() {
     for [text, valid, invalid, sentence] in CASES {
         let schema = schema(text);
         assert_eq!(check(&schema, valid), "", "{text}");

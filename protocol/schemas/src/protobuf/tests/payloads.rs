@@ -60,7 +60,7 @@ fn other_spellings_encode_the_same_value() {
 }
 
 #[test]
-fn json_that_would_lose_something_is_refused() {
+fn json_that_would_lose_something_is_rejected() {
     let schema = everything();
     for (json, expected) in [
         (r#"{"txet":""}"#, "field txet: is not a field of M; did you mean \"text\"?"),

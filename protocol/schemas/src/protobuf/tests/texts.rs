@@ -224,7 +224,7 @@ fn file_with_only_a_public_import_stands_for_it() {
 }
 
 #[test]
-fn deep_or_expanding_text_is_refused() {
+fn deep_or_expanding_text_is_rejected() {
     let nested = |levels| "message M {".repeat(levels) + &"}".repeat(levels);
     let deepest = schema(&nested(64));
     assert_eq!(schema(&deepest.serialized().unwrap()).normalized(), deepest.text());

@@ -168,7 +168,7 @@ fn to_char<'a, 'f>(
         write_number(number, args, &mut out)?;
         return out.finish().map(Value::Text);
     }
-    let time = value.to_time().ok_or_else(|| Time.refuse(value, "the value"))?;
+    let time = value.to_time().ok_or_else(|| Time.reject(value, "the value"))?;
     let civil = Civil::of(time.micros().unwrap_or(0));
     for piece in pieces {
         match piece {

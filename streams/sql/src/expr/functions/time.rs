@@ -205,7 +205,7 @@ fn extract(args: Args<'_, '_>) -> Result<Decimal, Failure> {
     let extracted = match (value.to_time(), value) {
         (Some(time), _) => of_time(part, time),
         (None, Value::Interval(interval)) => of_interval(part, interval),
-        (None, _) => return Err(Time.refuse(value, "the value")),
+        (None, _) => return Err(Time.reject(value, "the value")),
     };
     extracted.ok_or_else(|| Failure::new(format_args!("{} has no such part", value.described())))
 }

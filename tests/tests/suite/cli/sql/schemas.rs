@@ -11,7 +11,7 @@ const ORDER: &str = r#"{"type":"record","name":"Order","fields":[{"name":"countr
 
 pub(super) fn pipeline_reads_and_defines_schemas() -> Tested {
     let broker = &Broker::start(BrokerOptions::new(BINARY))?;
-    let refused = |text: &str, expected: &str| -> Tested {
+    let rejected = |text: &str, expected: &str| -> Tested {
         let output = sql(broker, &["--yes"], text)?;
         assert!(!output.status.success() && output.stderr.contains(expected), "{}", output.stderr);
         Ok(())
@@ -23,7 +23,7 @@ pub(super) fn pipeline_reads_and_defines_schemas() -> Tested {
     produce(broker, "orders", "\0\0\0\0\x63\n")?;
     on(broker, &["schema", "register", "orders-value", "-", "--type", "avro"], ORDER)?;
     produce(broker, "orders", r#"{"country":"CZ","total":10.25}"#)?;
-    refused("SELECT totl FROM orders", "write total")?;
+    rejected("SELECT totl FROM orders", "write total")?;
     assert!(succeed(broker, &[], "DESCRIBE orders")?.contains("decimal(9, 2)"));
 
     let create = |sum: &str| {
@@ -35,7 +35,7 @@ pub(super) fn pipeline_reads_and_defines_schemas() -> Tested {
     succeed(broker, &[], &create("sum(total)"))?;
     has("SELECT total FROM TABLE(sums)", "10.25")?;
     has(r#"SELECT _headers['vltava.reason'] AS why FROM "sums.errors""#, "names the schema 99")?;
-    refused(&create("sum(total) > 0"), "cannot register the schema of the result")?;
+    rejected(&create("sum(total) > 0"), "cannot register the schema of the result")?;
 
     // The pipeline reads a version that is newer than itself.
     let newer = ORDER.replace("[{", r#"[{"name":"note","type":"string","default":""},{"#);

@@ -29,16 +29,16 @@ pub(super) fn query_calls_workers_only_if_asked_and_never_pushes() -> Tested {
         assert!(output.status.success(), "{}", output.stderr);
         Ok(())
     };
-    let refuses = |arguments: &[&str], text: &str, expected: &str| -> Tested {
+    let rejects = |arguments: &[&str], text: &str, expected: &str| -> Tested {
         let output = sql(&broker, arguments, text)?;
         assert!(!output.status.success() && output.stderr.contains(expected), "{}", output.stderr);
         Ok(())
     };
-    refuses(&["--call-workers"], QUERY, "worker twice does not exist")?;
+    rejects(&["--call-workers"], QUERY, "worker twice does not exist")?;
     create("twice", &twice)?;
     create("crm", &crm)?;
-    refuses(&[], QUERY, "this would call the worker twice")?;
-    refuses(&["try"], PUSH, "this would call the worker twice")?;
+    rejects(&[], QUERY, "this would call the worker twice")?;
+    rejects(&["try"], PUSH, "this would call the worker twice")?;
     assert!(succeed(&broker, &[], &format!("EXPLAIN {PUSH}"))?.contains("calls the worker twice"));
     assert!(calls.try_recv().is_err());
 
@@ -48,7 +48,7 @@ pub(super) fn query_calls_workers_only_if_asked_and_never_pushes() -> Tested {
     assert!(tried.contains(r#""twice":4}"#), "{tried}");
     assert!(pushes.try_recv().is_err());
     // That worker answers with an empty body.
-    refuses(
+    rejects(
         &["--call-workers"],
         &QUERY.replace("twice", "crm"),
         "the worker crm: invalid response",
@@ -56,7 +56,7 @@ pub(super) fn query_calls_workers_only_if_asked_and_never_pushes() -> Tested {
 
     let created = succeed(&broker, &[], &PUSH.replace("crm", "later"))?;
     assert!(created.contains("Its records will wait: worker later does not exist."), "{created}");
-    refuses(&["--yes"], PUSH, "rows that wait for a worker would go elsewhere")?;
+    rejects(&["--yes"], PUSH, "rows that wait for a worker would go elsewhere")?;
     succeed(
         &broker,
         &[],

@@ -100,13 +100,13 @@ pub(super) fn invalid_record_is_rejected_at_its_field(console: &Console) -> Test
         (json!({ "key": "k", "value": order, "subject": "none" }), "subject"),
     ] {
         let change = with_topic(&topic, change);
-        assert_eq!(admin.refusal(KIND, &change)?, (400, field.to_owned()), "{change}");
+        assert_eq!(admin.rejection(KIND, &change)?, (400, field.to_owned()), "{change}");
     }
     let tombstone = json!({ "topic": topic, "key": "k", "tombstone": true });
     assert_eq!(admin.preview(KIND, &tombstone)?["confirm_name"], topic);
     let reader = console.guest(&[&format!("read --topic {topic}")])?;
-    assert_eq!(reader.refusal(KIND, &tombstone)?.0, 403);
-    assert_eq!(admin.refusal(KIND, &with_topic("_schemas", tombstone))?.0, 403);
+    assert_eq!(reader.rejection(KIND, &tombstone)?.0, 403);
+    assert_eq!(admin.rejection(KIND, &with_topic("_schemas", tombstone))?.0, 403);
 
     // A version that is registered after the preview would change the record.
     let change = json!({ "topic": topic, "key": "k", "value": order });
@@ -127,7 +127,8 @@ pub(super) fn sealed_topic_gets_no_plain_record() -> Tested {
             .argument(&format!("--http-keys={}", keys.path().display()))
     })?;
     console.vltava("topic create cards")?;
-    let refusal = console.admin()?.refusal(KIND, &json!({ "topic": "cards", "value": "4111" }))?;
-    assert_eq!(refusal, (400, "value".to_owned()));
+    let rejection =
+        console.admin()?.rejection(KIND, &json!({ "topic": "cards", "value": "4111" }))?;
+    assert_eq!(rejection, (400, "value".to_owned()));
     Ok(())
 }

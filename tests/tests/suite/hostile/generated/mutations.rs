@@ -7,7 +7,7 @@ use vltava_tests::harness;
 
 use super::schema::{Field, Length};
 
-/// Enough repetitions to make a response large, but not so large that it is refused.
+/// Enough repetitions to make a response large, but not so large that it is rejected.
 pub(super) const FEW: usize = 200;
 /// The most topics, resources or partitions that some APIs accept in a request.
 const MANY: usize = 10_000;

@@ -229,7 +229,7 @@ fn describe_groups(client: &mut RawClient, name: &str) -> Tested<Vec<i16>> {
     Ok(response.groups.iter().map(|group| group.error_code).collect())
 }
 
-/// A group that one may not see is left out, which counts as its refusal here.
+/// A group that one may not see is left out, which counts as its rejection here.
 fn list_groups(client: &mut RawClient, name: &str) -> Tested<Vec<i16>> {
     let response = client.call(4, &ListGroupsRequest::default())?;
     let is_listed = response.groups.iter().any(|group| *group.group_id.0 == *name);

@@ -93,7 +93,7 @@ pub(super) fn describe(client: &mut RawClient, name: &str) -> Tested<Vec<i16>> {
     Ok(response.transaction_states.iter().map(|state| state.error_code).collect())
 }
 
-/// An id that one may not see is left out, which counts as its refusal here.
+/// An id that one may not see is left out, which counts as its rejection here.
 pub(super) fn list(client: &mut RawClient, name: &str) -> Tested<Vec<i16>> {
     let response = client.call(0, &ListTransactionsRequest::default())?;
     let mut states = response.transaction_states.iter();

@@ -42,29 +42,29 @@ type Send = fn(&mut RawClient, &Tenant, usize) -> Tested<i16>;
 pub(super) struct Attack {
     pub(super) name: &'static str,
     send: Send,
-    pub(super) refusal: i16,
-    /// The limit that refuses it, if it is a setting.
+    pub(super) rejection: i16,
+    /// The limit that rejects it, if it is a setting.
     pub(super) setting: Option<&'static str>,
     /// Whether another tenant must still be granted one such request.
     pub(super) is_ordinary: bool,
-    /// How many pauses follow a refusal.
+    /// How many pauses follow a rejection.
     pub(super) pauses: u32,
 }
 
 impl Attack {
     /// Ordinary requests, but too many of them.
-    const fn many(name: &'static str, refusal: i16, setting: &'static str, send: Send) -> Self {
-        Self { name, send, refusal, setting: Some(setting), is_ordinary: true, pauses: 1 }
+    const fn many(name: &'static str, rejection: i16, setting: &'static str, send: Send) -> Self {
+        Self { name, send, rejection, setting: Some(setting), is_ordinary: true, pauses: 1 }
     }
 
     /// Requests of which a single one is too large.
     const fn large(
         name: &'static str,
-        refusal: i16,
+        rejection: i16,
         setting: Option<&'static str>,
         send: Send,
     ) -> Self {
-        Self { name, send, refusal, setting, is_ordinary: false, pauses: 5 }
+        Self { name, send, rejection, setting, is_ordinary: false, pauses: 5 }
     }
 
     /// The error code of a request, once its coordinator is ready.
@@ -80,8 +80,8 @@ impl Attack {
     }
 }
 
-/// How many attacks start only when those before them were refused. They need share sessions and members, for
-/// which the later ones would leave no room.
+/// How many attacks start only when those before them were rejected. They need share sessions and members,
+/// for which the later ones would leave no room.
 pub(super) const ORDERED: usize = 2;
 
 pub(super) const ATTACKS: &[Attack] = &[

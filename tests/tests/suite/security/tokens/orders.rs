@@ -20,7 +20,7 @@ enum Step {
     OtherHandshake,
     Token(&'static str),
     ExpiredToken,
-    /// The client's reply to the refusal of a token.
+    /// The client's reply to the rejection of a token.
     Acknowledge,
     Metadata,
 }
@@ -41,7 +41,7 @@ enum State {
     New,
     /// With the user of the session that is being renewed.
     Agreed(Option<&'static str>),
-    Refused,
+    Rejected,
     Done(&'static str),
     Closed,
 }
@@ -74,8 +74,8 @@ impl State {
             (Self::Agreed(before), Step::Token(user)) if before.is_none_or(|it| it == user) => {
                 (Code(0), Self::Done(user))
             }
-            (Self::Agreed(_), Step::ExpiredToken) => (Answer::Challenge, Self::Refused),
-            (Self::Agreed(_) | Self::Refused, _) => (Code(58), Self::Closed),
+            (Self::Agreed(_), Step::ExpiredToken) => (Answer::Challenge, Self::Rejected),
+            (Self::Agreed(_) | Self::Rejected, _) => (Code(58), Self::Closed),
         }
     }
 }

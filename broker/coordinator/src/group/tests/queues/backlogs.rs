@@ -127,7 +127,7 @@ fn limit_stops_only_the_partitions_with_many_waiting_records() {
 }
 
 #[test]
-fn failover_or_refusal_between_the_batches_of_a_request_loses_no_record() {
+fn failover_or_rejection_between_the_batches_of_a_request_loses_no_record() {
     for is_failover in [true, false] {
         let mut queue = Queue::new(ordered());
         queue.append_waiting(LARGE, Some(1), TOMORROW);

@@ -1,4 +1,4 @@
-//! The log describes the state in memory, wherever it ends and whatever it refuses.
+//! The log describes the state in memory, wherever it ends and whatever it rejects.
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -39,7 +39,7 @@ fn part_of(record: &GroupRecord) -> Option<(SharePart, bool)> {
 }
 
 impl Queue {
-    /// Makes one change at random. Its append may be refused.
+    /// Makes one change at random. Its append may be rejected.
     fn change_at_random(&mut self, rng: &mut ChaCha8Rng) {
         let member = MEMBERS[rng.random_range(0..MEMBERS.len())];
         let change = match rng.random_range(0..50) {
@@ -79,8 +79,8 @@ impl Queue {
 }
 
 #[test]
-fn refusal_changes_nothing_and_failover_after_any_record_loses_nothing() {
-    let (mut blocks, mut refusals) = (0, 0);
+fn rejection_changes_nothing_and_failover_after_any_record_loses_nothing() {
+    let (mut blocks, mut rejections) = (0, 0);
     for seed in 0..2 {
         let (mut queue, mut rng) = (Queue::new(ordered()), ChaCha8Rng::seed_from_u64(seed));
         for step in 0..100 {
@@ -89,13 +89,13 @@ fn refusal_changes_nothing_and_failover_after_any_record_loses_nothing() {
             }
             queue.log = vec![queue.shard.iter_committed().collect()];
             let before = state_of(&queue.shard);
-            let is_refused = rng.random_ratio(1, 8);
-            queue.appends_left = if is_refused { 0 } else { usize::MAX };
+            let is_rejected = rng.random_ratio(1, 8);
+            queue.appends_left = if is_rejected { 0 } else { usize::MAX };
             queue.change_at_random(&mut rng);
             queue.appends_left = usize::MAX;
             let after = state_of(&queue.shard);
-            assert!(!is_refused || before == after, "seed {seed}, step {step}");
-            refusals += usize::from(is_refused);
+            assert!(!is_rejected || before == after, "seed {seed}, step {step}");
+            rejections += usize::from(is_rejected);
 
             // Only the blocks and tombstones follow the last of these.
             let mut written = queue.log.split_off(1).concat();
@@ -116,11 +116,11 @@ fn refusal_changes_nothing_and_failover_after_any_record_loses_nothing() {
             }
         }
     }
-    assert!(blocks > 20 && refusals > 10, "{blocks} blocks, {refusals} refusals");
+    assert!(blocks > 20 && rejections > 10, "{blocks} blocks, {rejections} rejections");
 }
 
 #[test]
-fn deletion_leaves_no_record_of_the_partition_unless_it_is_refused() {
+fn deletion_leaves_no_record_of_the_partition_unless_it_is_rejected() {
     let (mut queue, mut rng) = (Queue::new(ordered()), ChaCha8Rng::seed_from_u64(0));
     (0..40).for_each(|step| queue.poll_at_random(MEMBERS[step % 2], &mut rng));
     for member in MEMBERS {

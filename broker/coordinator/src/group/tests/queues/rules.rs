@@ -209,7 +209,7 @@ fn last_attempt_comes_after_older_records_and_before_new_ones() {
 }
 
 #[test]
-fn late_acknowledgement_is_refused_for_its_partition_before_the_session_ends() {
+fn late_acknowledgement_is_rejected_for_its_partition_before_the_session_ends() {
     let mut queue = Queue::new(ShareSettings::default());
     queue.append(2, None, Now);
     assert_eq!(queue.fetch("a", 1), [0]);
@@ -220,8 +220,8 @@ fn late_acknowledgement_is_refused_for_its_partition_before_the_session_ends() {
     let ended = queue.generations["a"];
     assert!(!queue.acknowledge("a", &[0], Accept));
     assert!(queue.acknowledge("a", &[1], Accept), "its lock has not expired");
-    let refused = queue.send("a", 1, PartitionRequest::default());
-    assert_eq!(refused, Err(ErrorCode::ShareSessionNotFound));
+    let rejected = queue.send("a", 1, PartitionRequest::default());
+    assert_eq!(rejected, Err(ErrorCode::ShareSessionNotFound));
 
     assert_eq!(queue.fetch("a", 1), [0]);
     queue.generations.insert("a".to_owned(), ended);

@@ -373,13 +373,13 @@ fn new_partitions_and_recreated_topic_are_placed_with_the_group() {
 fn manual_assignment_of_a_new_partition_must_agree_with_the_group() {
     let mut scene = chain(1);
     scene.grow("b", 2, Some(vec![ids(&[1, 2, 3])])).unwrap();
-    let refused = Err(ErrorCode::InvalidReplicaAssignment);
-    assert_eq!(scene.grow("a", 2, Some(vec![ids(&[1, 2, 4])])), refused);
+    let rejected = Err(ErrorCode::InvalidReplicaAssignment);
+    assert_eq!(scene.grow("a", 2, Some(vec![ids(&[1, 2, 4])])), rejected);
     assert_eq!(scene.grow("a", 2, Some(vec![ids(&[3, 2, 1])])), Ok(()));
 }
 
 #[test]
-fn cycles_and_missing_topics_are_refused() {
+fn cycles_and_missing_topics_are_rejected() {
     let mut scene = chain(1);
     scene.create("x", 1, 1);
     for pairs in [

@@ -1,5 +1,5 @@
-//! What a task knows about the records that its output topics would refuse. Such a record fails before it is
-//! in a batch, because a refused batch stops the task.
+//! What a task knows about the records that its output topics would reject. Such a record fails before it is
+//! in a batch, because a rejected batch stops the task.
 
 use vltava_protocol::ids::TopicName;
 
@@ -11,23 +11,23 @@ impl Resources {
     pub(crate) fn describe(&mut self, name: &TopicName, found: Topic) -> bool {
         let Ok(id) = self.outputs.topic(name.as_str()) else { return true };
         let topic = &mut self.outputs.topics[id.0];
-        (topic.needs_keys, topic.is_refused) = (found.is_compacted, false);
+        (topic.needs_keys, topic.is_rejected) = (found.is_compacted, false);
         self.set_topic(name, found.partitions, found.batch_bytes_max)
     }
 
     /// Fails the records for a topic that cannot be created, if records have chosen its name. Returns whether
     /// they have. Then a new task must process the inputs of those that waited for the topic.
-    pub(crate) fn refuse(&mut self, name: &TopicName) -> bool {
+    pub(crate) fn reject(&mut self, name: &TopicName) -> bool {
         let Ok(id) = self.outputs.topic(name.as_str()) else { return false };
         let topic = &mut self.outputs.topics[id.0];
         if !topic.is_fixed {
-            topic.is_refused = true;
+            topic.is_rejected = true;
             self.set_topic(name, 1, usize::MAX);
         }
-        self.outputs.topics[id.0].is_refused
+        self.outputs.topics[id.0].is_rejected
     }
 
-    pub(crate) fn refused(&self) -> impl Iterator<Item = &TopicName> {
-        self.outputs.topics.iter().filter(|topic| topic.is_refused).map(|topic| &topic.name)
+    pub(crate) fn rejected(&self) -> impl Iterator<Item = &TopicName> {
+        self.outputs.topics.iter().filter(|topic| topic.is_rejected).map(|topic| &topic.name)
     }
 }

@@ -1,4 +1,4 @@
-//! Rollback when the log refuses an append: the state is as if the request had never been made.
+//! Rollback when the log rejects an append: the state is as if the request had never been made.
 
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::Timestamp;
@@ -12,8 +12,8 @@ use super::timers::Timer;
 use super::{Effect, Group, GroupShard};
 
 impl GroupShard {
-    /// Answers a request whose append was refused, and rolls back its effect on the group.
-    pub(crate) fn refused(
+    /// Answers a request whose append was rejected, and rolls back its effect on the group.
+    pub(crate) fn rejected(
         &mut self,
         after: AfterCommit,
         code: ErrorCode,
@@ -34,13 +34,13 @@ impl GroupShard {
             AfterCommit::Assigned { group_id, generation, .. } => {
                 let code = response_error(code);
                 self.with_classic(&group_id, now, out, |group, cx| {
-                    group.assignment_refused(generation, code, cx);
+                    group.assignment_rejected(generation, code, cx);
                 });
             }
             AfterCommit::StaticReplaced { group_id, member_id, old, .. } => {
                 let code = response_error(code);
                 self.with_classic(&group_id, now, out, |group, cx| {
-                    group.static_refused(&member_id, old, code, cx);
+                    group.static_rejected(&member_id, old, code, cx);
                 });
             }
         }

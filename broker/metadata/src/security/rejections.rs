@@ -1,6 +1,6 @@
-//! Limits how often refused requests are logged. A client without the necessary permission tries again and
+//! Limits how often rejected requests are logged. A client without the necessary permission tries again and
 //! again, but causes only one log line per minute. Each user has a limit of its own, so that one cannot hide
-//! the refusals of others.
+//! the rejections of others.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -16,15 +16,15 @@ const NAME_BYTES_MAX: usize = 255;
 
 /// Limits the log lines about denied requests to one per minute for each distinct denial.
 #[derive(Debug, Default)]
-pub struct Refusals(Mutex<Counts>);
+pub struct Rejections(Mutex<Counts>);
 
-/// What to log about a refusal.
+/// What to log about a rejection.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Report {
     Nothing,
-    /// The refusal, and how often it happened since its last line.
-    Refusal(String, u64),
-    /// That the user's other refusals are not logged in this minute.
+    /// The rejection, and how often it happened since its last line.
+    Rejection(String, u64),
+    /// That the user's other rejections are not logged in this minute.
     LimitReached,
 }
 
@@ -43,12 +43,12 @@ struct UserCounts {
     is_over_limit: bool,
 }
 
-impl Refusals {
+impl Rejections {
     pub const fn new() -> Self {
         Self(Mutex::new(Counts { began: None, now: BTreeMap::new(), before: BTreeMap::new() }))
     }
 
-    /// Counts a refusal of a user. `describe` is not called once the user is over the limit.
+    /// Counts a rejection of a user. `describe` is not called once the user is over the limit.
     pub fn count(&self, user: &str, now: Instant, describe: impl FnOnce() -> String) -> Report {
         let counts = &mut *self.0.lock();
         if counts.began.is_none_or(|began| now.duration_since(began) >= WINDOW) {
@@ -70,11 +70,11 @@ impl Refusals {
         }
         let before = counts.before.get_mut(user).and_then(|own| own.repeats.remove(&what));
         own.repeats.insert(what.clone(), 0);
-        Report::Refusal(what, 1 + before.unwrap_or(0))
+        Report::Rejection(what, 1 + before.unwrap_or(0))
     }
 }
 
-/// The name of a resource, shortened for a line about a refusal.
+/// The name of a resource, shortened for a line about a rejection.
 pub fn shortened(name: &str) -> Cow<'_, str> {
     if name.len() <= NAME_BYTES_MAX {
         return name.into();
@@ -87,10 +87,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn same_refusal_is_logged_once_a_minute() {
-        let (refusals, start) = (Refusals::new(), Instant::now());
-        let times = |what: &str, now| match refusals.count("bob", now, || what.to_owned()) {
-            Report::Refusal(_, times) => times,
+    fn same_rejection_is_logged_once_a_minute() {
+        let (rejections, start) = (Rejections::new(), Instant::now());
+        let times = |what: &str, now| match rejections.count("bob", now, || what.to_owned()) {
+            Report::Rejection(_, times) => times,
             _ => 0,
         };
         assert_eq!(["a", "a", "b", "a"].map(|what| times(what, start)), [1, 0, 1, 0]);
@@ -99,16 +99,16 @@ mod tests {
 
     #[test]
     fn user_over_the_limit_does_not_hide_others() {
-        let (refusals, now) = (Refusals::new(), Instant::now());
+        let (rejections, now) = (Rejections::new(), Instant::now());
         for at in 0..LINES_MAX {
             assert_eq!(
-                refusals.count("eve", now, || at.to_string()),
-                Report::Refusal(at.to_string(), 1)
+                rejections.count("eve", now, || at.to_string()),
+                Report::Rejection(at.to_string(), 1)
             );
         }
-        assert_eq!(refusals.count("eve", now, || "more".into()), Report::LimitReached);
-        assert_eq!(refusals.count("eve", now, || unreachable!()), Report::Nothing);
-        assert_eq!(refusals.count("bob", now, || "0".into()), Report::Refusal("0".into(), 1));
+        assert_eq!(rejections.count("eve", now, || "more".into()), Report::LimitReached);
+        assert_eq!(rejections.count("eve", now, || unreachable!()), Report::Nothing);
+        assert_eq!(rejections.count("bob", now, || "0".into()), Report::Rejection("0".into(), 1));
     }
 
     #[test]

@@ -6,13 +6,13 @@ use vltava_findings::text::plural;
 use vltava_metadata::image::SCHEMAS_TOPIC;
 use vltava_protocol::ids::{Offset, PartitionIndex};
 
-/// When a refused topic is checked again, unless one of the two topics changes before.
+/// When a rejected topic is checked again, unless one of the two topics changes before.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(20);
 /// The same if that may read all its records.
 const RECOMPARE_INTERVAL: Duration = Duration::from_mins(10);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Refusal {
+pub(super) enum CopyRejection {
     /// The topic in the target has records, and is not known to be a copy.
     Foreign,
     /// It is a copy of a topic with another id.
@@ -33,8 +33,8 @@ pub(super) enum Refusal {
     Tombstones(PartitionIndex),
 }
 
-impl Refusal {
-    /// Whether the records before the refusal are a copy, so that positions of groups in them are valid.
+impl CopyRejection {
+    /// Whether the records before the rejection are a copy, so that positions of groups in them are valid.
     pub(super) fn keeps_positions(&self) -> bool {
         matches!(self, Self::Partitions { .. } | Self::Diverged(..) | Self::Tombstones(_))
     }
