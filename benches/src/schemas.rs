@@ -129,8 +129,8 @@ fn register(broker: &Broker, topic: &str, format: SchemaType) -> Result<u32, Ben
     let http = broker.http()?;
     let request = ureq::post(format!("http://{http}/subjects/{topic}-value/versions"));
     let response = request.send_json(json!({ "schemaType": format, "schema": text(format) }));
-    let answer = response.and_then(|mut it| it.body_mut().read_json::<Value>());
-    let id = answer.map_err(foreign("registering a schema"))?["id"].as_u64();
+    let registered = response.and_then(|mut it| it.body_mut().read_json::<Value>());
+    let id = registered.map_err(foreign("registering a schema"))?["id"].as_u64();
     id.and_then(|id| id.try_into().ok()).ok_or(BenchError::Malformed("a registration"))
 }
 

@@ -320,9 +320,9 @@ async fn query_pipeline(
 ) -> Result<Option<Box<RawValue>>, PeerRejection> {
     let Some(pipeline) = cx.node()?.pipelines.get(&request.pipeline) else { return Ok(None) };
     // This waits for the task.
-    let answer = tasks::spawn_blocking(move || pipeline.answer(request.query.get()));
-    let answer = answer.await.ok().flatten();
-    Ok(answer.map(|answer| RawValue::from_string(answer).expect("a response is JSON")))
+    let response = tasks::spawn_blocking(move || pipeline.answer(request.query.get()));
+    let response = response.await.ok().flatten();
+    Ok(response.map(|response| RawValue::from_string(response).expect("a response is JSON")))
 }
 
 /// Receives from a follower's node how far its replicas have compacted their logs.

@@ -588,8 +588,8 @@ impl RunningNode {
         lost_metadata(&self.node, || self.node.controller.image().controllers.members.len()).await
     }
 
-    /// Stops the node in order: rejects new requests, answers the pending ones, closes the logs, and marks
-    /// the directory as clean.
+    /// Stops the node in order: rejects new requests, responds to the pending ones, closes the logs, and
+    /// marks the directory as clean.
     pub async fn shutdown(self) {
         self.shutdown_within(Duration::from_millis(DRAIN_MS_MAX)).await;
     }

@@ -241,11 +241,11 @@ async fn stopped_pipeline_can_be_resumed_without_a_restart() {
     until(&pipeline, "the bad record and the one behind it", is_stopped_at_record).await;
 
     let resume = async || -> PipelineStatus {
-        let answer =
+        let response =
             http::post(&admin, "/pipelines/picky/resume", TIMEOUT, &ClientSecurity::default())
                 .await
                 .unwrap();
-        serde_json::from_slice(&answer.body).unwrap()
+        serde_json::from_slice(&response.body).unwrap()
     };
     let again = resume().await;
     assert_eq!(again.state, "stopped", "{again:?}");
@@ -277,20 +277,20 @@ async fn operators_see_and_pause_pipelines() {
     let pipeline = run(shouting(), &broker).unwrap();
     receive(&mut client, 1).await;
 
-    let status = async |answer: HttpResponse| -> PipelineStatus {
-        assert_eq!(answer.status, 200);
-        serde_json::from_slice(&answer.body).unwrap()
+    let status = async |response: HttpResponse| -> PipelineStatus {
+        assert_eq!(response.status, 200);
+        serde_json::from_slice(&response.body).unwrap()
     };
-    let answer =
+    let response =
         http::post(&admin, "/pipelines/shouting/pause", TIMEOUT, &ClientSecurity::default())
             .await
             .unwrap();
-    assert_eq!(status(answer).await.state, "paused");
+    assert_eq!(status(response).await.state, "paused");
     send(&broker, &mut client, &["b"], Codec::None).await;
-    let answer = http::get(&admin, "/pipelines/shouting", TIMEOUT, &ClientSecurity::default())
+    let response = http::get(&admin, "/pipelines/shouting", TIMEOUT, &ClientSecurity::default())
         .await
         .unwrap();
-    assert_eq!(status(answer).await.tasks[0].lag, 1);
+    assert_eq!(status(response).await.tasks[0].lag, 1);
     let metrics = http::get(&admin, "/metrics", TIMEOUT, &ClientSecurity::default()).await.unwrap();
     let metrics = String::from_utf8(metrics.body).unwrap();
     for line in [
@@ -299,15 +299,15 @@ async fn operators_see_and_pause_pipelines() {
     ] {
         assert!(metrics.contains(line), "{line} in {metrics}");
     }
-    let answer =
+    let response =
         http::post(&admin, "/pipelines/shouting/resume", TIMEOUT, &ClientSecurity::default())
             .await
             .unwrap();
-    assert_eq!(status(answer).await.state, "running");
+    assert_eq!(status(response).await.state, "running");
     assert_eq!(receive(&mut client, 2).await, ["A", "B"]);
-    let answer =
+    let response =
         http::get(&admin, "/pipelines/none", TIMEOUT, &ClientSecurity::default()).await.unwrap();
-    assert_eq!(answer.status, 404);
+    assert_eq!(response.status, 404);
     end(pipeline);
 }
 
@@ -352,8 +352,9 @@ async fn offsets_that_were_set_before_a_start_are_never_ignored() {
     assert_eq!(pipeline.status().state, "stopped");
     for change in ["pause", "reset", "resume"] {
         let path = format!("/pipelines/numbering/{change}");
-        let answer = http::post(&admin, &path, TIMEOUT, &ClientSecurity::default()).await.unwrap();
-        assert_eq!(answer.status, 200, "{change}");
+        let response =
+            http::post(&admin, &path, TIMEOUT, &ClientSecurity::default()).await.unwrap();
+        assert_eq!(response.status, 200, "{change}");
     }
     assert_eq!(receive(&mut client, 1).await, ["a1"]);
     end(pipeline);

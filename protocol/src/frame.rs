@@ -136,7 +136,7 @@ pub struct RequestHead {
 }
 
 /// Why a request header cannot be read. Kafka then closes the connection without a response, except for
-/// an unsupported version of `ApiVersions`: it answers with error 35 in a body of version 0, so that the
+/// an unsupported version of `ApiVersions`: it responds with error 35 in a body of version 0, so that the
 /// client can retry with an older version (KIP-35).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HeadError {

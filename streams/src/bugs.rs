@@ -121,10 +121,10 @@ pub(crate) enum Bug {
     /// An event is sent to its worker before its entry is committed. This and the following ones are found by
     /// the simulator's `workers`.
     UncommittedEventSent,
-    /// The next call of a key is made when the answer to the last one is applied, not when it is committed.
+    /// The next call of a key is made when the response to the last one is applied, not when it is committed.
     NextCallBeforeCommit,
     /// A task keeps its calls when it loses its leadership.
-    LateAnswerApplied,
+    LateResponseApplied,
     /// A timer that has fired is sent although an earlier event has cancelled it since.
     CancelledTimerSent,
     /// A task's watermark passes the events in its inboxes.

@@ -21,9 +21,9 @@ use crate::format::json::Json;
 use crate::format::{Format, Malformed, int32, int64, utf8};
 use crate::log_access::calls::CallRequest;
 
-mod answer;
+mod response;
 
-pub use answer::{EventResult, InvalidAnswer, ItemAnswer, Output, Update, read_answer};
+pub use response::{EventResult, InvalidAnswer, ItemAnswer, Output, Update, read_answer};
 
 /// The most events in a call.
 pub const CALL_EVENTS_MAX: usize = 500;

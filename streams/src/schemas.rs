@@ -90,7 +90,7 @@ impl Schemas {
     /// Adds the schema that a key or value of `topic` names, for a reader outside of a task.
     pub fn add(&mut self, encoded: &Encoded<'_>, topic: &str, registered: Registered) {
         self.wanted = Some(Lookup::of(encoded, topic));
-        self.answer(Ok(registered));
+        self.on_response(Ok(registered));
     }
 
     fn find(&self, encoded: &Encoded<'_>, topic: &str) -> Option<&Known> {
@@ -119,8 +119,8 @@ impl Schemas {
         self.wanted = None;
     }
 
-    /// Ends the wait with the answer of the registry. After an error, the record fails.
-    pub(crate) fn answer(&mut self, found: Result<Registered, NoSchema>) {
+    /// Ends the wait with the response of the registry. After an error, the record fails.
+    pub(crate) fn on_response(&mut self, found: Result<Registered, NoSchema>) {
         let Some(lookup) = self.wanted.take() else { return };
         if self.known.values().map(BTreeMap::len).sum::<usize>() + self.missing.len() >= KNOWN_MAX {
             self.known.clear();
@@ -176,7 +176,7 @@ impl Schemas {
         of_topic.insert((lookup.side, lookup.key), known);
     }
 
-    /// Whether the registry has answered for a record of this batch. If not, the task waits from now on.
+    /// Whether the registry has responded for a record of this batch. If not, the task waits from now on.
     fn require(&mut self, encoded: &Encoded<'_>, source: &TopicPartition, batch: Offset) -> bool {
         if self.find(encoded, source.topic.as_str()).is_some() {
             return true;
@@ -224,7 +224,7 @@ mod tests {
             schemas.unpin();
             schemas.wanted =
                 Some(Lookup { key: SchemaKey::Id(id), side: Side::Value, topic: "t".to_owned() });
-            schemas.answer(Ok(Registered { id, schema: Arc::clone(&schema) }));
+            schemas.on_response(Ok(Registered { id, schema: Arc::clone(&schema) }));
             schema
         });
         drop((dropped, unused));

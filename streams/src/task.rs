@@ -36,7 +36,6 @@ use crate::task::resources::failures::{Failures, take_failure};
 use crate::task::resources::outputs::traced::NextId;
 use crate::task::time::{InputTime, TaskTime};
 
-mod answers;
 mod batches;
 pub(crate) mod chain;
 pub(crate) mod clocks;
@@ -50,6 +49,7 @@ pub(crate) mod outcome;
 pub(crate) mod placement;
 pub(crate) mod processor;
 pub(crate) mod resources;
+mod responses;
 pub(crate) mod time;
 mod trace;
 pub(crate) mod work;
@@ -520,7 +520,7 @@ impl StreamTask {
         self.resources.time.limit()
     }
 
-    /// All timers before this time have run, and workers have answered the events that they have made.
+    /// All timers before this time have run, and workers have responded to the events that they have made.
     pub(crate) fn fired_before(&self) -> Timestamp {
         let now = self.resources.time.now;
         let passed = Timestamp(self.resources.hold().unwrap_or(now).min(now).0.saturating_add(1));

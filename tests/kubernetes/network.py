@@ -100,10 +100,10 @@ class Network:
             server.bind((MACHINE, 53))
             while True:
                 query, client = server.recvfrom(512)
-                server.sendto(answer(query, self.published), client)
+                server.sendto(response_to(query, self.published), client)
 
 
-def answer(query, names):
+def response_to(query, names):
     """The response to a query with one question (RFC 1035)."""
     labels, at = [], 12
     while length := query[at]:

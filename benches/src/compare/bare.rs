@@ -1,7 +1,7 @@
 //! A baseline loop: what this machine itself needs for the bytes that a broker receives and sends.
 //!
 //! ```text
-//! read ──whole frame──> Service::answer ──prepared response, correlation id patched──> writev
+//! read ──whole frame──> Service::respond ──prepared response, correlation id patched──> writev
 //! ```
 //!
 //! It has one thread, non-blocking sockets and one `poll` for all of them. The only code of ours in it is the
@@ -25,7 +25,7 @@ use crate::error::{BenchError, io_error};
 
 mod services;
 
-pub(crate) use services::{Answer, Echo, Sink, SyncedEcho};
+pub(crate) use services::{Echo, Response, Sink, SyncedEcho};
 
 /// The timeout for a client that does nothing.
 const TIMEOUT: Timespec = Timespec { tv_sec: 60, tv_nsec: 0 };
@@ -36,7 +36,7 @@ const FRAME_BYTES_MAX: usize = 2 << 20;
 pub(crate) trait Service: Send {
     /// Responds to request number `turn` of a connection, counted from 0. `frame` is complete and includes
     /// its length.
-    fn answer(&mut self, turn: usize, frame: &[u8]) -> Result<Answer, BenchError>;
+    fn respond(&mut self, turn: usize, frame: &[u8]) -> Result<Response, BenchError>;
 }
 
 /// Connects `client` to `service` through this many connections. The client must open all of them at once and
@@ -104,7 +104,7 @@ struct Connection {
     incoming: Vec<u8>,
     /// The number of bytes of `incoming` that have arrived.
     filled: usize,
-    outgoing: Option<Answer>,
+    outgoing: Option<Response>,
     /// The number of bytes of `outgoing` that are sent.
     sent: usize,
 }
@@ -141,7 +141,7 @@ impl Connection {
             };
             self.filled += got;
             if let Some(end) = self.frame_end()?.filter(|end| *end <= self.filled) {
-                self.outgoing = Some(service.answer(self.turn, &self.incoming[..end])?);
+                self.outgoing = Some(service.respond(self.turn, &self.incoming[..end])?);
                 self.turn += 1;
                 self.incoming.copy_within(end..self.filled, 0);
                 self.filled -= end;
@@ -157,8 +157,8 @@ impl Connection {
 
     /// Sends as much of the response as the socket takes. Returns whether all of it is sent.
     fn send(&mut self) -> Result<bool, BenchError> {
-        while let Some(answer) = &self.outgoing {
-            let mut parts = answer.parts().map(IoSlice::new);
+        while let Some(response) = &self.outgoing {
+            let mut parts = response.parts().map(IoSlice::new);
             let mut rest = &mut parts[..];
             IoSlice::advance_slices(&mut rest, self.sent);
             match rustix::io::writev(&self.socket, rest) {
@@ -171,7 +171,7 @@ impl Connection {
                 }
                 Err(error) => return Err(io_error("cannot send")(error.into())),
             }
-            if self.sent == answer.bytes() {
+            if self.sent == response.bytes() {
                 self.outgoing = None;
                 self.sent = 0;
             }

@@ -139,10 +139,10 @@ impl Reader {
     /// Processes a response and calls `each` with each new batch.
     pub(crate) fn take(
         &mut self,
-        answer: Bytes,
+        frame: Bytes,
         mut each: impl FnMut(&BatchHeader, &Bytes),
     ) -> Result<(), BenchError> {
-        let response: FetchResponse = decode(answer, self.correlation_id, FETCH_VERSION, "Fetch")?;
+        let response: FetchResponse = decode(frame, self.correlation_id, FETCH_VERSION, "Fetch")?;
         check("Fetch", Some(response.error_code))?;
         for data in response.responses.into_iter().flat_map(|topic| topic.partitions) {
             check("Fetch", Some(data.error_code))?;
@@ -254,16 +254,16 @@ fn read_until(
     let mut received = Instant::now();
     while reader.next.iter().zip(ends).any(|(next, end)| next < end) {
         wires[0].send(&reader.request())?;
-        let answer = loop {
+        let frame = loop {
             wait(wires, TIMEOUT)?;
             if received.elapsed() > TIMEOUT {
                 return Err(BenchError::TooLong("a fetch"));
             }
-            if let Some(answer) = wires[0].next()? {
-                break answer;
+            if let Some(frame) = wires[0].next()? {
+                break frame;
             }
         };
-        reader.take(answer, |header, batch| {
+        reader.take(frame, |header, batch| {
             records_of(header, batch).for_each(&mut each);
             received = Instant::now();
         })?;
@@ -292,9 +292,9 @@ fn read(
     while reading > 0 && quiet_since.elapsed() < TIMEOUT {
         wait(&mut wires, TIMEOUT)?;
         for (reader, wire) in readers.iter_mut().zip(&mut wires) {
-            let Some(answer) = wire.next()? else { continue };
+            let Some(frame) = wire.next()? else { continue };
             let before = reader.contents().records;
-            reader.take(answer, &mut each)?;
+            reader.take(frame, &mut each)?;
             if reader.contents().records > before {
                 quiet_since = Instant::now();
             }

@@ -46,12 +46,12 @@ impl Pump<'_> {
         }
         let mut in_flight: Vec<VecDeque<i32>> = vec![VecDeque::new(); self.connections];
         let mut contents = Contents::default();
-        let (mut sent, mut answered) = (0, 0);
-        while answered < self.requests {
+        let (mut sent, mut received) = (0, 0);
+        while received < self.requests {
             for (at, (wire, in_flight)) in wires.iter_mut().zip(&mut in_flight).enumerate() {
-                while let Some(answer) = wire.next()? {
-                    acknowledged(answer, in_flight.pop_front())?;
-                    answered += 1;
+                while let Some(encoded) = wire.next()? {
+                    acknowledged(encoded, in_flight.pop_front())?;
+                    received += 1;
                 }
                 while in_flight.len() < self.window && sent < self.requests {
                     let (frame, batch) = &frames[(at + sent / self.connections) % frames.len()];
@@ -65,7 +65,7 @@ impl Pump<'_> {
                 }
                 wire.flush()?;
             }
-            if answered < self.requests && !wait(&mut wires, TIMEOUT)? {
+            if received < self.requests && !wait(&mut wires, TIMEOUT)? {
                 return Err(BenchError::TooLong("a Produce"));
             }
         }
@@ -86,9 +86,9 @@ impl Pump<'_> {
 }
 
 /// Checks one response.
-pub(crate) fn acknowledged(answer: Bytes, correlation_id: Option<i32>) -> Result<(), BenchError> {
+pub(crate) fn acknowledged(frame: Bytes, correlation_id: Option<i32>) -> Result<(), BenchError> {
     let correlation_id = correlation_id.ok_or(BenchError::Malformed("Produce"))?;
-    let response: ProduceResponse = decode(answer, correlation_id, PRODUCE_VERSION, "Produce")?;
+    let response: ProduceResponse = decode(frame, correlation_id, PRODUCE_VERSION, "Produce")?;
     let partition = response.responses.first().and_then(|topic| topic.partition_responses.first());
     check("Produce", partition.map(|partition| partition.error_code))
 }

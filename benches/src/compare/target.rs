@@ -15,7 +15,7 @@ use crate::error::{BenchError, foreign, io_error};
 use crate::vltava::{embedded, scratch, serving, stop};
 
 /// The timeout for one of our brokers to start or stop a pipeline.
-const ANSWER_WITHIN: Duration = Duration::from_mins(1);
+const RESPONSE_WITHIN: Duration = Duration::from_mins(1);
 
 /// The kind of broker or pipeline under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, clap::ValueEnum)]
@@ -173,8 +173,8 @@ impl Target {
     }
 
     /// Sends a line to a broker that runs pipelines, and waits for its reply.
-    pub(crate) fn ask(&self, line: &str, answer: &str) -> Result<(), BenchError> {
-        let asked = self.process().ask(line, answer, ANSWER_WITHIN);
+    pub(crate) fn ask(&self, line: &str, response: &str) -> Result<(), BenchError> {
+        let asked = self.process().ask(line, response, RESPONSE_WITHIN);
         asked.map_err(|failed| foreign(self.kind.name())(BenchError::from(failed)))
     }
 

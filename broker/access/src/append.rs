@@ -118,7 +118,7 @@ impl Topic<'_> {
             Location::At(leader) => leader,
             Location::Nowhere => return Err(ErrorCode::NotLeaderOrFollower.into()),
         };
-        let answer = peers.append_alone(leader, (topic.id, index), transaction, batch.clone());
+        let response = peers.append_alone(leader, (topic.id, index), transaction, batch.clone());
         let failure = async {
             sleep_until(deadline.min(Instant::now() + RESPONSE_TIME_MIN)).await;
             let is_gone = || router.leader(topic.id, index) != Some(leader);
@@ -127,7 +127,7 @@ impl Topic<'_> {
             if is_gone { ErrorCode::NotLeaderOrFollower } else { ErrorCode::RequestTimedOut }
         };
         tokio::select! {
-            answer = answer => match answer {
+            response = response => match response {
                 Ok(result) => result.map_err(of_the_wire),
                 Err(_) => Err(NotCommitted::unknown(ErrorCode::NotLeaderOrFollower)),
             },

@@ -75,7 +75,7 @@ pub fn lags(
     if elsewhere.is_empty() || host::is_simulated() {
         return lags;
     }
-    let answers = node.peers.runtime().block_on(async {
+    let responses = node.peers.runtime().block_on(async {
         let mut asked = JoinSet::new();
         for (leader, places) in elsewhere {
             for places in places.chunks(POSITIONS_MAX) {
@@ -87,9 +87,9 @@ pub fn lags(
         }
         asked.join_all().await
     });
-    for (places, answer) in answers {
-        // Other pages show which nodes do not answer.
-        for (at, lag) in places.into_iter().zip(answer.into_iter().flatten()) {
+    for (places, response) in responses {
+        // Other pages show which nodes do not respond.
+        for (at, lag) in places.into_iter().zip(response.into_iter().flatten()) {
             lags[at] = lag.or(lags[at]);
         }
     }

@@ -310,7 +310,7 @@ impl Server {
         self.addr
     }
 
-    /// Stops accepting connections and reading requests. Requests in progress are answered, if they
+    /// Stops accepting connections and reading requests. Requests in progress get a response, if they
     /// complete within `grace`. Returns when all connections are closed.
     pub async fn shutdown_within(self, grace: Duration) {
         let _ = self.end.send(Some(grace));

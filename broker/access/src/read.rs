@@ -191,7 +191,7 @@ impl Topic<'_> {
     }
 
     /// Reads from the replica on this node. Returns `None` if there is none, or if only the leader can
-    /// answer.
+    /// respond.
     pub async fn read_here(
         &self,
         index: PartitionIndex,

@@ -1,6 +1,6 @@
 //! Runs the schema registry on the one partition of `_schemas`.
 //!
-//! Every replica replays what is committed into its *copy*. The leader answers from its copy, and writes one
+//! Every replica replays what is committed into its *copy*. The leader responds from its copy, and writes one
 //! decision at a time:
 //!
 //! ```text
@@ -142,7 +142,7 @@ impl RegistryRuntime {
             Err(Failure::Rejected(error)) => Err(error),
             Err(not_done) => return Err(not_done),
         };
-        // Callers reject records for such an answer, so it must not come from a deposed leader.
+        // Callers reject records for such a response, so it must not come from a deposed leader.
         if request.is_denied_by(result.as_ref()) {
             leader.confirm().await?;
         }
@@ -156,7 +156,7 @@ impl RegistryRuntime {
     ) -> Result<Option<Response>, RegistryError> {
         let (empty, follows) = (Registry::default(), self.live_config.get().follows_registry());
         match request {
-            RegistryRequest::Query(query) => empty.answer(query).map(Some),
+            RegistryRequest::Query(query) => empty.respond(query).map(Some),
             RegistryRequest::Change(_) if follows => Err(following()),
             RegistryRequest::Change(change) => {
                 let Decision { records, response } = empty.decide(change)?;
@@ -195,7 +195,7 @@ impl RegistryRuntime {
     }
 
     fn query(&self, query: &Query) -> Result<Response, RegistryError> {
-        let mut response = self.copy.read(|it, _| it.answer(query))?;
+        let mut response = self.copy.read(|it, _| it.respond(query))?;
         // A node of release 1.0 would take soft deleted referrers for live ones.
         if let (Query::ReferencedBy { .. }, Response::Listed(referrers)) = (query, &mut response)
             && !self.has_version_6()

@@ -14,8 +14,8 @@ use super::schemas::{
 /// permission is checked.
 const TREE_BYTES_MAX: usize = 16 << 20;
 
-/// A request. Its answer is a `Result<T, RegistryError>`. Unless a variant names `T`, that is what the method
-/// of [`Schemas`] with its name returns.
+/// A request. Its response is a `Result<T, RegistryError>`. Unless a variant names `T`, that is what the
+/// method of [`Schemas`] with its name returns.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Call {
     Subjects {
@@ -96,9 +96,9 @@ pub struct Complete {
     pub imports: Vec<(String, String)>,
 }
 
-/// Executes a [`Call`] with the permissions of `registry`. Both the call and the answer are JSON. Fails if
+/// Executes a [`Call`] with the permissions of `registry`. Both the call and the response are JSON. Fails if
 /// `call` is malformed.
-pub async fn answer(registry: &Schemas, call: &[u8]) -> Result<Vec<u8>, serde_json::Error> {
+pub async fn respond(registry: &Schemas, call: &[u8]) -> Result<Vec<u8>, serde_json::Error> {
     use serde_json::to_vec;
 
     if tree_bytes(call) > TREE_BYTES_MAX {

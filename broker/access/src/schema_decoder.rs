@@ -59,7 +59,7 @@ impl Decoder {
         is_missing.then(|| (encoded.key(), encoded.subject(&self.topic)))
     }
 
-    /// Notes the answer of the registry.
+    /// Notes the response of the registry.
     pub fn insert(&mut self, key: SchemaKey, fetched: Result<Fetched, RegistryError>) {
         if self.schemas.len() >= SCHEMAS_MAX {
             self.forget();
@@ -68,7 +68,7 @@ impl Decoder {
         self.schemas.insert(key, fetched);
     }
 
-    /// Forgets all answers: a schema may have been registered since.
+    /// Forgets all responses: a schema may have been registered since.
     pub fn forget(&mut self) {
         self.schemas.clear();
         self.failures = 0;

@@ -77,7 +77,7 @@ impl Schemas {
         self.access.node.metadata.image().topic(SCHEMAS_TOPIC).is_some()
     }
 
-    /// Like [`resolve`](Self::resolve), if this node has the answer ready. It does not wait, but
+    /// Like [`resolve`](Self::resolve), if this node has the response ready. It does not wait, but
     /// takes a lock: call it once per batch and id.
     pub fn cached(&self, key: SchemaKey, subject: &str) -> Option<Arc<Resolved>> {
         let (resolved, is_fresh) = self.access.node.registry.cache.get(key, subject)?;
@@ -85,7 +85,7 @@ impl Schemas {
     }
 
     /// The parsed schema of a record. `subject` selects the context, and may be empty. `IdNotFound` is the
-    /// answer of the leader; without one, the error is `Unavailable`. A schema that the caller may not
+    /// response of the leader; without one, the error is `Unavailable`. A schema that the caller may not
     /// read is `Forbidden`, so that no pipeline takes it for a missing one.
     pub async fn resolve(&self, key: SchemaKey, subject: &str) -> Result<Arc<Resolved>> {
         match self.cached(key, subject) {
@@ -106,7 +106,7 @@ impl Schemas {
     }
 
     /// Like [`resolve`](Self::resolve), but asks the leader before it returns a schema that is not
-    /// [in](Resolved::version_in) `subject`. So both answers of `version_in` can be relied on.
+    /// [in](Resolved::version_in) `subject`. So both results of `version_in` can be relied on.
     pub async fn resolve_in(&self, key: SchemaKey, subject: &str) -> Result<Arc<Resolved>> {
         match self.cached(key, subject).filter(|it| it.version_in(subject).is_some()) {
             Some(resolved) => Ok(resolved),
@@ -292,19 +292,19 @@ impl Schemas {
         self.access.node.registry.copy.status(self.access.clock().now()).filter(|_| may)
     }
 
-    /// Renews the cached answers that are in use, so that no record waits for that. Never returns.
+    /// Renews the cached responses that are in use, so that no record waits for that. Never returns.
     pub(crate) async fn renew_cache(&self, watchdog: &Watchdog) {
         loop {
             for (key, subject) in self.access.node.registry.cache.take_due().await {
                 let _pass = watchdog.pass();
-                // An answer that cannot be renewed expires, and its next user gets the error.
+                // A response that cannot be renewed expires, and its next user gets the error.
                 let _ = self.refresh(key, &subject, false).await;
             }
         }
     }
 
-    /// Asks for a schema, and caches the answer. With `is_in_subject`, an answer that lacks the subject must
-    /// come from the leader.
+    /// Asks for a schema, and caches the response. With `is_in_subject`, a response that lacks the subject
+    /// must come from the leader.
     async fn refresh(
         &self,
         key: SchemaKey,

@@ -58,7 +58,7 @@ impl Group<'_> {
     pub async fn share_here(&self, request: ShareRequest) -> Result<ShareResponse, ErrorCode> {
         let request = GroupRequest::Share(Box::new((request, self.share_settings())));
         match self.submit(request)?.wait().await? {
-            GroupResponse::Share(answer) => Ok(answer),
+            GroupResponse::Share(response) => Ok(response),
             GroupResponse::Failed(code) => Err(code),
             _ => Err(ErrorCode::UnknownServerError),
         }

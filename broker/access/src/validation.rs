@@ -4,7 +4,7 @@
 //! ```text
 //! pass over the records ──all schemas are cached──> accepted, or rejected with INVALID_RECORD
 //!   ▲         │ some are not
-//!   └─────────┴─> ask the registry's leader ──no answer──> deferred: the writer retries
+//!   └─────────┴─> ask the registry's leader ──no response──> deferred: the writer retries
 //! ```
 //!
 //! **Invariant:** a record is rejected for its schema's id only if the registry's leader has said so after
@@ -34,7 +34,7 @@ use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicId, TopicName};
 use vltava_protocol::record::BatchHeader;
 use vltava_protocol::record::validate::{Rejected, Validated, Visitor};
 
-use self::check::{Answers, Objection, Question, SchemaCheck};
+use self::check::{Objection, Question, Responses, SchemaCheck};
 use super::Access;
 use super::schemas::{RegistryError, Schemas};
 use crate::Node;
@@ -50,7 +50,7 @@ const LOOKUP_MAX: Duration = Duration::from_secs(3);
 /// How long the payloads of one batch may be decoded. The work for each is bounded, but a compressed batch
 /// can hold millions.
 const DECODING_MAX: Duration = Duration::from_secs(10);
-/// How long the answers for a pipeline's batch wait for its next attempt.
+/// How long the responses for a pipeline's batch wait for its next attempt.
 const PARKED_MAX: Duration = Duration::from_secs(10);
 /// The most topics whose deferred batches are reported, and for how long after the last one, in milliseconds.
 const DEFERRALS_MAX: usize = 20;
@@ -59,8 +59,8 @@ const DEFERRAL_MS: i64 = 15_000;
 /// The state of validation on one node.
 #[derive(Debug, Default)]
 pub struct Validator {
-    /// The answers for batches of pipelines, which cannot wait for them; `None` while they are requested.
-    parked: Mutex<HashMap<BatchName, (Instant, Option<Answers>)>>,
+    /// The responses for batches of pipelines, which cannot wait for them; `None` while they are requested.
+    parked: Mutex<HashMap<BatchName, (Instant, Option<Responses>)>>,
     deferrals: Mutex<Vec<Deferral>>,
 }
 
@@ -100,7 +100,7 @@ impl Validator {
 
 impl Access {
     /// Validates a batch for a partition that has admitted its writer. Waits for the schema registry at most
-    /// until `deadline`; without its answer, the error is `NOT_ENOUGH_REPLICAS`.
+    /// until `deadline`; without its response, the error is `NOT_ENOUGH_REPLICAS`.
     pub fn validate(
         &self,
         partition: &Partition,
@@ -123,10 +123,10 @@ pub(super) async fn validate(
     now: Timestamp,
     deadline: Instant,
 ) -> Result<Validated, Rejected> {
-    let mut answers = Answers::default();
-    // Each round adds an answer, and a batch has a limited number of questions.
+    let mut responses = Responses::default();
+    // Each round adds a response, and a batch has a limited number of questions.
     loop {
-        let pass = Pass { node, topic: &partition.tp().topic, admission, answers: &answers };
+        let pass = Pass { node, topic: &partition.tp().topic, admission, responses: &responses };
         let outcome = match pass.run(|visitor| admission.validate_inline(records, now, visitor)) {
             Some(outcome) => outcome,
             None => Box::pin(pass.run_on_pool(caller.principal.name(), records, now)).await,
@@ -134,7 +134,7 @@ pub(super) async fn validate(
         match conclude(node, partition, outcome) {
             Ok(result) => return result,
             Err(questions) => {
-                let asked = Box::pin(ask(node, questions, &mut answers, deadline)).await;
+                let asked = Box::pin(ask(node, questions, &mut responses, deadline)).await;
                 asked.map_err(|reason| defer(node, partition, reason))?;
             }
         }
@@ -142,7 +142,7 @@ pub(super) async fn validate(
 }
 
 /// Validates the batch of a pipeline on this thread. If the registry must be asked, that happens in the
-/// background, and the error is [`DEFERRED`] until the same batch finds its answers.
+/// background, and the error is [`DEFERRED`] until the same batch finds its responses.
 pub fn validate_without_waiting(
     node: &Arc<Node>,
     partition: &Partition,
@@ -156,15 +156,15 @@ pub fn validate_without_waiting(
     let pending = || Rejected::new(DEFERRED, "the schemas are being requested");
     let checksum = BatchHeader::parse(batch).map_or(0, |header| header.crc);
     let name = (partition.topic_id(), partition.tp().partition, checksum);
-    let mut answers = {
+    let mut responses = {
         let mut parked = node.validator.parked.lock();
-        parked.retain(|_, (since, answers)| answers.is_none() || since.elapsed() < PARKED_MAX);
-        if parked.get(&name).is_some_and(|(_, answers)| answers.is_none()) {
+        parked.retain(|_, (since, responses)| responses.is_none() || since.elapsed() < PARKED_MAX);
+        if parked.get(&name).is_some_and(|(_, responses)| responses.is_none()) {
             return Err(pending());
         }
-        parked.remove(&name).and_then(|(_, answers)| answers).unwrap_or_default()
+        parked.remove(&name).and_then(|(_, responses)| responses).unwrap_or_default()
     };
-    let pass = Pass { node, topic: &partition.tp().topic, admission, answers: &answers };
+    let pass = Pass { node, topic: &partition.tp().topic, admission, responses: &responses };
     let questions = match conclude(node, partition, pass.run_here(batch, now)) {
         Ok(result) => return result,
         Err(questions) => questions,
@@ -172,12 +172,12 @@ pub fn validate_without_waiting(
     node.validator.parked.lock().insert(name, (Instant::now(), None));
     let shared = Arc::clone(node);
     tasks::spawn_on(node.peers.runtime(), async move {
-        let asked = ask(&shared, questions, &mut answers, Instant::now() + PARKED_MAX).await;
+        let asked = ask(&shared, questions, &mut responses, Instant::now() + PARKED_MAX).await;
         if let (Err(reason), Some(partition)) = (asked, shared.partitions.get_by_id(name.0, name.1))
         {
             defer(&shared, &partition, reason);
         }
-        shared.validator.parked.lock().insert(name, (Instant::now(), Some(answers)));
+        shared.validator.parked.lock().insert(name, (Instant::now(), Some(responses)));
     });
     Err(pending())
 }
@@ -195,7 +195,7 @@ struct Pass<'a> {
     node: &'a Arc<Node>,
     topic: &'a TopicName,
     admission: &'a Admission,
-    answers: &'a Answers,
+    responses: &'a Responses,
 }
 
 /// The result under the rules of the log, unless the schemas stand against a batch that these accept.
@@ -213,7 +213,7 @@ impl Pass<'_> {
         }
         let registry = registry(self.node);
         let cache = |key, subject: &str| registry.cached(key, subject);
-        let mut check = SchemaCheck::new(self.topic, rules, (&cache, self.answers), DECODING_MAX);
+        let mut check = SchemaCheck::new(self.topic, rules, (&cache, self.responses), DECODING_MAX);
         Some(match validate(Some(&mut |record| check.visit(record)))? {
             Ok(batch) => check.finish().map(|()| Ok(batch)),
             Err(rejected) => Ok(Err(rejected)),
@@ -250,12 +250,12 @@ impl Pass<'_> {
     ) -> Outcome {
         let permit = self.node.resources.cpu.permit(user).await;
         let (node, topic, admission) = (Arc::clone(self.node), self.topic.clone(), *self.admission);
-        let (records, answers) = (records.clone(), self.answers.clone());
+        let (records, responses) = (records.clone(), self.responses.clone());
         let outcome = tasks::spawn_blocking(move || {
             // The work holds the permit, not its caller: the work continues if the caller is dropped.
             let _held = (memory, permit);
             let pass =
-                Pass { node: &node, topic: &topic, admission: &admission, answers: &answers };
+                Pass { node: &node, topic: &topic, admission: &admission, responses: &responses };
             pass.run_here(&records, now)
         });
         outcome.await.unwrap_or_else(|error| {
@@ -265,7 +265,7 @@ impl Pass<'_> {
     }
 }
 
-/// Counts the outcome of a pass. Returns the result, or what the registry must answer first.
+/// Counts the outcome of a pass. Returns the result, or what the registry must be asked first.
 fn conclude(
     node: &Node,
     partition: &Partition,
@@ -281,7 +281,7 @@ fn conclude(
             let reason = format!("decoding a batch takes more than {seconds} s: send smaller ones");
             Ok(Err(defer(node, partition, reason)))
         }
-        Objection::Unanswered(questions) => Err(questions),
+        Objection::Unresolved(questions) => Err(questions),
     })
 }
 
@@ -291,11 +291,11 @@ fn defer(node: &Node, partition: &Partition, reason: String) -> Rejected {
     Rejected::new(DEFERRED, reason)
 }
 
-/// Asks the registry, until an answer makes the batch invalid: a batch of invented ids costs one request.
+/// Asks the registry, until a response makes the batch invalid: a batch of invented ids costs one request.
 async fn ask(
     node: &Arc<Node>,
     questions: Vec<Question>,
-    answers: &mut Answers,
+    responses: &mut Responses,
     deadline: Instant,
 ) -> Result<(), String> {
     let registry = registry(node);
@@ -310,7 +310,7 @@ async fn ask(
         let unavailable = |cause: &str| {
             format!("cannot check the schema {key}, because the schema registry {cause}")
         };
-        let answer = match timeout_at(deadline.min(Instant::now() + LOOKUP_MAX), lookup).await {
+        let response = match timeout_at(deadline.min(Instant::now() + LOOKUP_MAX), lookup).await {
             Ok(Ok(resolved)) => Some(resolved).filter(|it| question.is_satisfied_by(it)),
             Ok(Err(RegistryError::Unavailable(cause))) => {
                 return Err(unavailable(&format!("is not available: {cause}")));
@@ -318,8 +318,8 @@ async fn ask(
             Ok(Err(_)) => None,
             Err(_) => return Err(unavailable("has not responded in time")),
         };
-        let is_invalid = answer.is_none();
-        answers.insert(question, answer);
+        let is_invalid = response.is_none();
+        responses.insert(question, response);
         if is_invalid {
             break;
         }

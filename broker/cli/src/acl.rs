@@ -305,7 +305,7 @@ async fn explain(args: RuleArgs) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// The super users of the broker that answers, and whether it allows what has no rule.
+/// The super users of the broker that responds, and whether it allows what has no rule.
 async fn settings(client: &mut Client) -> Result<(Vec<String>, bool), ClientError> {
     let cluster = client.cluster(Some(&[]), false).await?;
     let Some(node) = cluster.nodes.first() else { return Ok((Vec::new(), false)) };

@@ -54,8 +54,8 @@ pub async fn run(args: DoctorArgs) -> Result<(), CommandError> {
 }
 
 pub(crate) async fn fetch_overview(admin: &str, all: bool) -> Result<Overview, CommandError> {
-    let answer = get(admin, &format!("/console/api/overview?all={all}"), TIMEOUT).await?;
-    read(admin, &answer)
+    let response = get(admin, &format!("/console/api/overview?all={all}"), TIMEOUT).await?;
+    read(admin, &response)
 }
 
 fn print(overview: &Overview, lists_all: bool) -> Result<(), CommandError> {

@@ -120,8 +120,8 @@ pub async fn run(args: FindArgs) -> Result<(), CommandError> {
     let mut seen = std::collections::HashSet::new();
     loop {
         let path = format!("/console/api/search?{query}{to}&limit={}", args.limit);
-        let answer = get(&args.admin, &path, TIMEOUT).await?;
-        let found = read::<Found>(&args.admin, &answer)?;
+        let response = get(&args.admin, &path, TIMEOUT).await?;
+        let found = read::<Found>(&args.admin, &response)?;
         searched += found.scanned_records;
         lacks_schemas |= found.lacks_schemas;
         has_damage |= found.has_damage;

@@ -190,11 +190,11 @@ pub async fn run(command: PipelineCommand) -> Result<(), CommandError> {
                 () => "text",
             };
             let path = format!("/pipelines/{}/explain?as={form}", percent_encoded(&pipeline.name));
-            let answer = get(&pipeline.list.admin, &path, TIMEOUT).await?;
-            if answer.status != 200 {
-                return Err(error_of(&pipeline.list.admin, &answer));
+            let response = get(&pipeline.list.admin, &path, TIMEOUT).await?;
+            if response.status != 200 {
+                return Err(error_of(&pipeline.list.admin, &response));
             }
-            output::lines(String::from_utf8_lossy(&answer.body).trim_end())
+            output::lines(String::from_utf8_lossy(&response.body).trim_end())
         }
         PipelineCommand::Pause(args) => control(&args, "pause").await,
         PipelineCommand::Resume(args) => control(&args, "resume").await,
@@ -213,8 +213,8 @@ pub async fn run(command: PipelineCommand) -> Result<(), CommandError> {
         PipelineCommand::Skip(args) => inboxes::skip(args).await,
         PipelineCommand::Why(args) => why::run(args).await,
         PipelineCommand::Query(args) => {
-            let answer = get(&args.admin, &args.path(), TIMEOUT).await?;
-            output::json(&read::<serde_json::Value>(&args.admin, &answer)?)
+            let response = get(&args.admin, &args.path(), TIMEOUT).await?;
+            output::json(&read::<serde_json::Value>(&args.admin, &response)?)
         }
     }
 }
@@ -236,8 +236,8 @@ pub(crate) fn warn_of_unanswered(nodes: &[i32]) {
 }
 
 async fn list(args: &ListArgs) -> Result<(), CommandError> {
-    let answer = get(&args.admin, "/pipelines", TIMEOUT).await?;
-    let list: PipelineList = read(&args.admin, &answer)?;
+    let response = get(&args.admin, "/pipelines", TIMEOUT).await?;
+    let list: PipelineList = read(&args.admin, &response)?;
     if args.json {
         return output::json(&list);
     }

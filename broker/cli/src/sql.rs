@@ -6,7 +6,7 @@ use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use vltava_sql::answer::{ROWS_MAX, Request};
+use vltava_sql::response::{ROWS_MAX, Request};
 
 use self::printer::Printer;
 use self::response::Ending;

@@ -188,10 +188,10 @@ async fn delete(args: DeleteArgs) -> Result<(), CommandError> {
         }
         let request = AlterUserScramCredentialsRequest::default().with_deletions(deletions);
         let response = client.ask(Versions::of(0, 0), |_| request).await?;
-        let answer = response.results.first();
-        let rejected = answer.map_or(Ok(()), |answer| {
+        let result = response.results.first();
+        let rejected = result.map_or(Ok(()), |result| {
             let what = || format!("user {name}");
-            ClientError::check(what, answer.error_code, answer.error_message.as_ref())
+            ClientError::check(what, result.error_code, result.error_message.as_ref())
         });
         results.push(rejected.map(|()| name));
     }

@@ -184,9 +184,9 @@ impl Client {
             .with_timeout_ms(self.timeout_ms())
             .with_validate_only(validate_only);
         let response = self.ask(Versions::of(4, 7), |_| request).await?;
-        let answer = |topic: &NewTopic| {
+        let result_of = |topic: &NewTopic| {
             let what = || format!("topic {}", topic.name);
-            let found = response.topics.iter().find(|answer| *answer.name.0 == *topic.name);
+            let found = response.topics.iter().find(|entry| *entry.name.0 == *topic.name);
             let found = found.ok_or_else(|| self.silence(&what()))?;
             ClientError::check(what, found.error_code, found.error_message.as_ref())?;
             Ok(CreatedTopic {
@@ -195,7 +195,7 @@ impl Client {
                 replication_factor: found.replication_factor,
             })
         };
-        Ok(topics.iter().map(answer).collect())
+        Ok(topics.iter().map(result_of).collect())
     }
 
     /// Deletes topics with all their records.
@@ -218,16 +218,16 @@ impl Client {
             .with_topic_names(names.iter().map(|name| text(name).into()).collect())
             .with_timeout_ms(self.timeout_ms());
         let response = self.ask(Versions::of(1, 5), |_| request).await?;
-        let answer = |name: &String| {
+        let result_of = |name: &String| {
             let what = || format!("topic {name}");
-            let is_its = |answer: &&DeletableTopicResult| {
-                answer.name.as_ref().is_some_and(|answered| *answered.0 == **name)
+            let is_its = |entry: &&DeletableTopicResult| {
+                entry.name.as_ref().is_some_and(|it| *it.0 == **name)
             };
             let found = response.responses.iter().find(is_its);
             let found = found.ok_or_else(|| self.silence(&what()))?;
             ClientError::check(what, found.error_code, found.error_message.as_ref())
         };
-        Ok(names.iter().map(answer).collect())
+        Ok(names.iter().map(result_of).collect())
     }
 
     /// Deletes the records of each partition that are before an offset.
@@ -252,9 +252,9 @@ impl Client {
                     .with_timeout_ms(timeout_ms)
             };
             let response = self.ask_node(leader, Versions::of(1, 2), build).await?;
-            for answer in response.topics.iter().flat_map(|topic| &topic.partitions) {
-                let what = || format!("records of {}-{}", topic.name, answer.partition_index);
-                ClientError::check(what, answer.error_code, None)?;
+            for entry in response.topics.iter().flat_map(|topic| &topic.partitions) {
+                let what = || format!("records of {}-{}", topic.name, entry.partition_index);
+                ClientError::check(what, entry.error_code, None)?;
             }
         }
         Ok(())
@@ -279,8 +279,8 @@ impl Client {
         let mut rounds = Rounds::of(&[()]);
         while rounds.next(self.timeout()).await.is_some() {
             let response = self.ask(Versions::of(0, 3), |_| request.clone()).await?;
-            let answer = response.results.first().ok_or_else(|| self.silence(&what()))?;
-            let result = ClientError::check(what, answer.error_code, answer.error_message.as_ref());
+            let entry = response.results.first().ok_or_else(|| self.silence(&what()))?;
+            let result = ClientError::check(what, entry.error_code, entry.error_message.as_ref());
             rounds.record(Ok(vec![result]))?;
         }
         rounds.into_results().into_iter().collect()
@@ -305,17 +305,17 @@ impl Client {
                 .with_include_documentation(version >= 3)
         };
         let response = self.ask_about(resources, Versions::of(1, 4), build).await?;
-        let answer = |resource: &Resource| {
+        let result_of = |resource: &Resource| {
             let what = || format!("configuration of {resource}");
-            let is_its = |answer: &&DescribeConfigsResult| {
-                answer.resource_type == resource.kind() && *answer.resource_name == *resource.name()
+            let is_its = |entry: &&DescribeConfigsResult| {
+                entry.resource_type == resource.kind() && *entry.resource_name == *resource.name()
             };
             let found = response.results.iter().find(is_its);
             let found = found.ok_or_else(|| self.silence(&what()))?;
             ClientError::check(what, found.error_code, found.error_message.as_ref())?;
             Ok(config_entries(found))
         };
-        Ok(resources.iter().map(answer).collect())
+        Ok(resources.iter().map(result_of).collect())
     }
 
     /// Changes the configuration of a resource, or only checks whether it could be.
@@ -335,8 +335,8 @@ impl Client {
         let resources = std::slice::from_ref(resource);
         let response = self.ask_about(resources, Versions::of(0, 1), |_| request).await?;
         let what = || format!("configuration of {resource}");
-        let answer = response.responses.first().ok_or_else(|| self.silence(&what()))?;
-        ClientError::check(what, answer.error_code, answer.error_message.as_ref())
+        let entry = response.responses.first().ok_or_else(|| self.silence(&what()))?;
+        ClientError::check(what, entry.error_code, entry.error_message.as_ref())
     }
 
     /// Sends a request about resources. The configuration of a broker must be requested

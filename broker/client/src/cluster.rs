@@ -112,7 +112,7 @@ impl Client {
         Ok(operations & DESCRIBE != 0)
     }
 
-    /// Sends a call to the cluster's schema registry, and returns its answer. Both are JSON. With other
+    /// Sends a call to the cluster's schema registry, and returns its response. Both are JSON. With other
     /// brokers than Vltava, the error is `Unsupported`.
     pub async fn call_registry(&mut self, call: Bytes) -> Result<Bytes, ClientError> {
         let request =

@@ -99,7 +99,7 @@ impl Connection {
         let mut response = connection.call(Versions::of(3, 3), limit, request).await;
         let is_silent = matches!(response, Err(ClientError::Timeout { .. }));
         if !is_silent && !matches!(&response, Ok(response) if response.error_code == 0) {
-            // Older brokers answer in version 0 that they do not know version 3.
+            // Older brokers respond in version 0 that they do not know version 3.
             response = connection.call(Versions::of(0, 0), limit, request).await;
         }
         let versions = response?.api_keys;

@@ -1,7 +1,7 @@
 //! Finds out which nodes reach each other.
 //!
 //! A broker describes the cluster as it sees it, so a cut link looks like a failed node from both ends. Only
-//! the answers of all nodes together show the difference.
+//! the responses of all nodes together show the difference.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,9 +13,9 @@ use vltava_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse}
 use super::connection::{Connection, Versions};
 use super::{Client, ClientError, ClusterNode};
 
-/// How long a node may take to answer, and the same for one that the first broker does not reach.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
-const UNREACHABLE_ANSWER_MAX: Duration = Duration::from_secs(2);
+/// How long a node may take to respond, and the same for one that the first broker does not reach.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+const UNREACHABLE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const DESCRIBE_CLUSTER: Versions = Versions::of(0, 2);
 
 /// The nodes of a cluster, and which of them each one does not reach.
@@ -26,22 +26,22 @@ pub struct Connectivity {
     pub nodes: Vec<ClusterNode>,
     /// The nodes that the client's first broker does not reach.
     pub unreachable: BTreeSet<NodeId>,
-    /// The same for each node that was asked, and has answered.
-    pub answers: BTreeMap<NodeId, BTreeSet<NodeId>>,
+    /// The same for each node that was asked, and has responded.
+    pub responses: BTreeMap<NodeId, BTreeSet<NodeId>>,
 }
 
 impl Connectivity {
-    /// Whether a node has answered, or any other one reaches it.
+    /// Whether a node has responded, or any other one reaches it.
     pub fn is_up(&self, node: NodeId) -> bool {
-        let mut views = self.answers.values().chain([&self.unreachable]);
+        let mut views = self.responses.values().chain([&self.unreachable]);
         self.nodes.iter().any(|it| it.id == node)
-            && (self.answers.contains_key(&node) || views.any(|it| !it.contains(&node)))
+            && (self.responses.contains_key(&node) || views.any(|it| !it.contains(&node)))
     }
 
-    /// The pairs of nodes that have both answered, but do not reach each other. The lower id comes first.
+    /// The pairs of nodes that have both responded, but do not reach each other. The lower id comes first.
     pub fn cut_links(&self) -> BTreeSet<(NodeId, NodeId)> {
-        let pairs = self.answers.iter().flat_map(|(node, unreachable)| {
-            let others = unreachable.iter().filter(|other| self.answers.contains_key(other));
+        let pairs = self.responses.iter().flat_map(|(node, unreachable)| {
+            let others = unreachable.iter().filter(|other| self.responses.contains_key(other));
             others.map(move |other| (*node.min(other), *node.max(other)))
         });
         pairs.collect()
@@ -70,11 +70,11 @@ impl Client {
             cluster_id,
             nodes: nodes.collect(),
             unreachable,
-            answers: BTreeMap::new(),
+            responses: BTreeMap::new(),
         })
     }
 
-    /// Asks the nodes for which `is_asked` holds, concurrently, and adds their answers. If one of them
+    /// Asks the nodes for which `is_asked` holds, concurrently, and adds their responses. If one of them
     /// reaches more nodes than the first broker, it takes that broker's place, and its id is returned.
     pub async fn ask_other_nodes(
         &mut self,
@@ -86,7 +86,8 @@ impl Client {
             connectivity.nodes.iter().filter(|it| is_asked(it.id))
         {
             let is_unreachable = connectivity.unreachable.contains(id);
-            let limit = if is_unreachable { UNREACHABLE_ANSWER_MAX } else { ANSWER_MAX };
+            let limit =
+                if is_unreachable { UNREACHABLE_RESPONSE_TIMEOUT } else { RESPONSE_TIMEOUT };
             let (node, limit) = (*id, limit.min(self.timeout));
             let (address, security) = (format!("{host}:{port}"), self.security.clone());
             self.learn_address(node, (host.clone(), *port));
@@ -96,10 +97,10 @@ impl Client {
                 (response.error_code == 0).then_some((node, address, connection, response))
             });
         }
-        let mut answers: Vec<_> = asking.join_all().await.into_iter().flatten().collect();
-        answers.sort_unstable_by_key(|(node, ..)| *node);
+        let mut responses: Vec<_> = asking.join_all().await.into_iter().flatten().collect();
+        responses.sort_unstable_by_key(|(node, ..)| *node);
         let mut best = None;
-        for (node, address, connection, response) in answers {
+        for (node, address, connection, response) in responses {
             // Another cluster may have the address of a node that is down.
             if *response.cluster_id != *connectivity.cluster_id {
                 continue;
@@ -109,7 +110,7 @@ impl Client {
                 connectivity.unreachable.clone_from(&unreachable);
                 (self.first, self.bootstrap, best) = (connection, address, Some(node));
             }
-            connectivity.answers.insert(node, unreachable);
+            connectivity.responses.insert(node, unreachable);
         }
         best
     }

@@ -161,9 +161,9 @@ impl Client {
             let response = self.ask_node(leader, LIST_OFFSETS, |_| offsets_request(topics)).await?;
             for topic in &response.topics {
                 let known = ends.entry(topic.name.to_string()).or_default();
-                let answers = topic.partitions.iter().filter(|answer| answer.error_code == 0);
+                let entries = topic.partitions.iter().filter(|entry| entry.error_code == 0);
                 known.extend(
-                    answers.map(|it| (PartitionIndex(it.partition_index), Offset(it.offset))),
+                    entries.map(|it| (PartitionIndex(it.partition_index), Offset(it.offset))),
                 );
             }
         }
@@ -182,11 +182,11 @@ impl Client {
             let versions =
                 if timestamp == EARLIEST_LOCAL { Versions::of(8, 8) } else { LIST_OFFSETS };
             let response = self.ask_node(leader, versions, |_| offsets_request(asked)).await?;
-            for answer in response.topics.iter().flat_map(|topic| &topic.partitions) {
-                let partition = PartitionIndex(answer.partition_index);
+            for entry in response.topics.iter().flat_map(|topic| &topic.partitions) {
+                let partition = PartitionIndex(entry.partition_index);
                 let what = || format!("offsets of {}-{partition}", topic.name);
-                ClientError::check(what, answer.error_code, None)?;
-                offsets.insert(partition, Offset(answer.offset));
+                ClientError::check(what, entry.error_code, None)?;
+                offsets.insert(partition, Offset(entry.offset));
             }
         }
         Ok(offsets)
@@ -216,11 +216,11 @@ impl Client {
                 Err(ClientError::Unsupported { .. }) => continue,
                 response => response?,
             };
-            for answer in response.topics.iter().flat_map(|topic| &topic.partitions) {
-                let what = || format!("leader epochs of {}-{}", topic.name, answer.partition);
-                ClientError::check(what, answer.error_code, None)?;
-                if answer.end_offset >= 0 {
-                    ends.insert(PartitionIndex(answer.partition), Offset(answer.end_offset));
+            for entry in response.topics.iter().flat_map(|topic| &topic.partitions) {
+                let what = || format!("leader epochs of {}-{}", topic.name, entry.partition);
+                ClientError::check(what, entry.error_code, None)?;
+                if entry.end_offset >= 0 {
+                    ends.insert(PartitionIndex(entry.partition), Offset(entry.end_offset));
                 }
             }
         }
@@ -312,17 +312,17 @@ impl Client {
             let response = self.fetch_within_quota(leader, request).await?;
             let what = || format!("fetch from {}", topic.name);
             ClientError::check(what, response.error_code, None)?;
-            for answer in response.responses.iter().flat_map(|topic| &topic.partitions) {
-                let partition = PartitionIndex(answer.partition_index);
+            for entry in response.responses.iter().flat_map(|topic| &topic.partitions) {
+                let partition = PartitionIndex(entry.partition_index);
                 let position = positions.get(&partition).copied().unwrap_or(Offset::ZERO);
                 fetched.push(FetchedBatches {
                     partition,
-                    error: answer.error_code,
-                    batches: batches_in(answer, position)
+                    error: entry.error_code,
+                    batches: batches_in(entry, position)
                         .map_err(|error| unreadable(&topic.name, partition, &error))?,
-                    aborted: aborted_in(answer),
-                    end: Offset(answer.high_watermark),
-                    stable: Offset(answer.last_stable_offset),
+                    aborted: aborted_in(entry),
+                    end: Offset(entry.high_watermark),
+                    stable: Offset(entry.last_stable_offset),
                 });
             }
         }
@@ -346,11 +346,11 @@ impl Client {
         let response = self.fetch_within_quota(leader, request).await?;
         ClientError::check(|| format!("fetch from {}", topic.name), response.error_code, None)?;
         let (mut position, mut records) = (offset, Vec::new());
-        let mut answers = response.responses.iter().flat_map(|topic| &topic.partitions);
-        if let Some(answer) = answers.next()
-            && let Some(bytes) = &answer.records
+        let mut entries = response.responses.iter().flat_map(|topic| &topic.partitions);
+        if let Some(entry) = entries.next()
+            && let Some(bytes) = &entry.records
         {
-            let aborted = aborted_in(answer);
+            let aborted = aborted_in(entry);
             match read(partition, bytes, aborted, &mut position, &mut records) {
                 Ok(()) | Err(ReadError::OldFormat { .. }) => {}
                 Err(error) => return Err(unreadable(&topic.name, partition, &error)),
@@ -368,7 +368,7 @@ impl Client {
     ) -> Result<<FetchRequest as Request>::Response, ClientError> {
         loop {
             let response = self.ask_node(leader, FETCH, |_| request.clone()).await?;
-            let answers = || response.responses.iter().flat_map(|topic| &topic.partitions);
+            let entries = || response.responses.iter().flat_map(|topic| &topic.partitions);
             let is_empty = |it: &PartitionData| {
                 it.error_code == 0 && it.records.as_deref().unwrap_or(&[]).is_empty()
             };
@@ -380,8 +380,8 @@ impl Client {
                 })
             };
             let is_withheld = response.throttle_time_ms > 0
-                && answers().all(is_empty)
-                && (answers().next().is_none() || answers().any(has_more));
+                && entries().all(is_empty)
+                && (entries().next().is_none() || entries().any(has_more));
             if !is_withheld || response.error_code != 0 {
                 return Ok(response);
             }
@@ -405,9 +405,9 @@ impl Client {
         let build = |_| fetch_request(&topic.name, wanted, wait, FETCH_BYTES_MAX);
         let response = self.ask_node(leader, FETCH, build).await?;
         ClientError::check(|| format!("fetch from {}", topic.name), response.error_code, None)?;
-        for answer in response.responses.iter().flat_map(|topic| &topic.partitions) {
-            let partition = PartitionIndex(answer.partition_index);
-            let code = ErrorCode::from_code(answer.error_code);
+        for entry in response.responses.iter().flat_map(|topic| &topic.partitions) {
+            let partition = PartitionIndex(entry.partition_index);
+            let code = ErrorCode::from_code(entry.error_code);
             if matches!(code, Some(ErrorCode::NotLeaderOrFollower | ErrorCode::LeaderNotAvailable))
             {
                 consumed.moved = true;
@@ -418,28 +418,28 @@ impl Client {
                 continue;
             }
             let what = || format!("fetch from {}-{partition}", topic.name);
-            ClientError::check(what, answer.error_code, None)?;
-            let undecided = answer.last_stable_offset..answer.high_watermark;
+            ClientError::check(what, entry.error_code, None)?;
+            let undecided = entry.last_stable_offset..entry.high_watermark;
             if positions.get(&partition).is_some_and(|position| undecided.contains(&position.0)) {
                 consumed.blocked.push(partition);
             }
             let Some(position) = positions.get_mut(&partition) else { continue };
             let failed = |error: ReadError| unreadable(&topic.name, partition, &error);
-            let batches = batches_in(answer, *position).map_err(failed)?;
-            read(partition, &batches, aborted_in(answer), position, &mut consumed.records)
+            let batches = batches_in(entry, *position).map_err(failed)?;
+            read(partition, &batches, aborted_in(entry), position, &mut consumed.records)
                 .map_err(failed)?;
         }
         Ok(())
     }
 }
 
-fn batches_in(answer: &PartitionData, position: Offset) -> Result<Bytes, ReadError> {
-    let batches = answer.records.clone().unwrap_or_default();
-    plausible(&batches, position, Offset(answer.high_watermark))
+fn batches_in(entry: &PartitionData, position: Offset) -> Result<Bytes, ReadError> {
+    let batches = entry.records.clone().unwrap_or_default();
+    plausible(&batches, position, Offset(entry.high_watermark))
 }
 
-fn aborted_in(answer: &PartitionData) -> Aborted {
-    let aborted = answer.aborted_transactions.iter().flatten();
+fn aborted_in(entry: &PartitionData) -> Aborted {
+    let aborted = entry.aborted_transactions.iter().flatten();
     aborted.map(|it| (it.producer_id.into(), Offset(it.first_offset))).collect()
 }
 

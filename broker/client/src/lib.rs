@@ -242,7 +242,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to the first of the comma-separated `HOST:PORT`s that answers.
+    /// Connects to the first of the comma-separated `HOST:PORT`s that responds.
     pub async fn connect(bootstrap: &str, timeout: Duration) -> Result<Self, ClientError> {
         Self::connect_with(bootstrap, timeout, ClientSecurity::default()).await
     }
@@ -272,7 +272,7 @@ impl Client {
         Err(last)
     }
 
-    /// The address that answered.
+    /// The address that responded.
     pub fn bootstrap(&self) -> &str {
         &self.bootstrap
     }
@@ -282,7 +282,7 @@ impl Client {
         self.timeout
     }
 
-    /// Sends a request to the broker that answered first. `build` receives the version. If the last request
+    /// Sends a request to the broker that responded first. `build` receives the version. If the last request
     /// to that broker has failed, another known one replaces it, because it may never return.
     pub async fn ask<R: Request + 'static>(
         &mut self,
@@ -323,7 +323,7 @@ impl Client {
         Connection::open(&format!("{host}:{port}"), self.timeout, &self.security).await
     }
 
-    /// Replaces the broker that answered first with the next known one that answers, except for the one at
+    /// Replaces the broker that responded first with the next known one that responds, except for the one at
     /// the address `failed`. Keeps it if there is none.
     async fn use_next_broker(&mut self, failed: Option<&str>) {
         let mut addresses: Vec<String> =

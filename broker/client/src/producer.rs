@@ -356,12 +356,12 @@ fn base_offset(
     topic: &str,
     partition: PartitionIndex,
 ) -> Result<Offset, ClientError> {
-    let mut answers = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+    let mut entries = response.responses.iter().flat_map(|topic| &topic.partition_responses);
     let omitted = || ClientError::Missing("the response omits a batch".to_owned());
-    let answer = answers.find(|answer| answer.index == partition.0).ok_or_else(omitted)?;
+    let entry = entries.find(|entry| entry.index == partition.0).ok_or_else(omitted)?;
     let what = || format!("{topic}-{partition}");
-    ClientError::check(what, answer.error_code, answer.error_message.as_ref())?;
-    Ok(Offset(answer.base_offset))
+    ClientError::check(what, entry.error_code, entry.error_message.as_ref())?;
+    Ok(Offset(entry.base_offset))
 }
 
 /// Whether a broker rejected a batch, without appending it, because it is not the leader.

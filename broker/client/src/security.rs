@@ -200,18 +200,18 @@ impl<'a> ScramClient<'a> {
         format!("n,,{}", self.first_bare).into_bytes()
     }
 
-    /// Returns the last message, and the signature with which the server must answer it. Returns `None`
+    /// Returns the last message, and the signature with which the server must respond to it. Returns `None`
     /// if the server's message is invalid.
-    pub(super) fn last(&self, answer: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
-        let answer = std::str::from_utf8(answer).ok()?;
-        let field = |name: &str| answer.split(',').find_map(|field| field.strip_prefix(name));
+    pub(super) fn last(&self, challenge: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+        let challenge = std::str::from_utf8(challenge).ok()?;
+        let field = |name: &str| challenge.split(',').find_map(|field| field.strip_prefix(name));
         let nonce = field("r=").filter(|nonce| nonce.starts_with(&self.nonce))?;
         let salt = STANDARD.decode(field("s=")?).ok()?;
         let iterations = field("i=")?.parse().ok().filter(|it| ITERATIONS.contains(it))?;
         let Self { mechanism, login, first_bare, .. } = self;
         let salted = mechanism.salted_password(&login.password, &salt, iterations);
         let without_proof = format!("c=biws,r={nonce}");
-        let signed = format!("{first_bare},{answer},{without_proof}");
+        let signed = format!("{first_bare},{challenge},{without_proof}");
         let client_key = mechanism.client_key(&salted);
         let signature = mechanism.sign(&mechanism.hash(&client_key), signed.as_bytes());
         let proof = STANDARD.encode(xor(&client_key, &signature));

@@ -9,7 +9,7 @@ use tokio_rustls::TlsStream;
 
 use crate::net::TcpStream;
 
-/// The first bytes with which a TLS port answers a client that does not use TLS.
+/// The first bytes with which a TLS port responds to a client that does not use TLS.
 pub const TLS_ALERT: [u8; 2] = [0x15, 3];
 
 #[derive(Debug)]

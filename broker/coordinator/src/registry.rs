@@ -1,7 +1,7 @@
 //! The schema registry: the state that the records of `_schemas` add up to, and the decisions that change it.
 //!
 //! ```text
-//! committed records ──apply──▶ Registry ──▶ answer(Query)
+//! committed records ──apply──▶ Registry ──▶ respond(Query)
 //!                                  ├──────▶ decide(Change) ─────────────────────────────▶ Decision
 //!                                  └──────▶ basis ──▶ prepare (slow, no lock) ──▶ register ──▶ Decision
 //! ```

@@ -51,7 +51,7 @@ pub enum Effect<R, A, W = Infallible> {
     },
     /// Respond to a request. Everything that the response depends on is committed.
     Reply {
-        /// The request to answer.
+        /// The request to respond to.
         token: Token,
         response: A,
     },
@@ -88,7 +88,7 @@ pub trait CoordinatorShard: Send + 'static {
     /// This node leads the partition, and everything committed was replayed.
     fn on_elected(&mut self, now: Timestamp, out: &mut Vec<EffectOf<Self>>);
 
-    /// The leadership is lost. The shard drops its uncommitted changes and answers every parked request.
+    /// The leadership is lost. The shard drops its uncommitted changes and responds to every parked request.
     fn on_lost(&mut self, out: &mut Vec<EffectOf<Self>>);
 
     /// Handles a request. The reply may come at once or later.

@@ -206,7 +206,8 @@ impl TransactionShard {
                 self.awaiting.push_back((self.last, AfterCommit::Reply(token, response)));
                 if is_complete {
                     self.connections.remove(&id);
-                    // The next transaction is decided on what is appended now, and answered after it.
+                    // The next transaction is decided on what is appended now, and gets its response after
+                    // it.
                     for (token, request, user) in self.waiting.remove(&id).unwrap_or_default() {
                         self.decide(user.as_deref(), token, id.clone(), request, now, out);
                     }

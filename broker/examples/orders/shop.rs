@@ -78,9 +78,9 @@ impl Sender {
         loop {
             let request = self.agent.post(&address).header("Idempotency-Key", &key);
             let said = match request.send_json(body) {
-                Ok(mut answer) => {
-                    let text = answer.body_mut().read_to_string()?;
-                    let is_taken = answer.status().is_success() && !text.contains("\"error\":\"");
+                Ok(mut response) => {
+                    let text = response.body_mut().read_to_string()?;
+                    let is_taken = response.status().is_success() && !text.contains("\"error\":\"");
                     if is_taken {
                         return Ok(());
                     }

@@ -30,9 +30,9 @@ class Spent {
             var items = new JSONArray();
             var call = new JSONObject(new JSONTokener(exchange.getRequestBody()));
             call.getJSONArray("items").forEach(item -> items.put(handle((JSONObject) item)));
-            var answer = new JSONObject().put("items", items).toString().getBytes(StandardCharsets.UTF_8);
-            exchange.sendResponseHeaders(200, answer.length);
-            exchange.getResponseBody().write(answer);
+            var response = new JSONObject().put("items", items).toString().getBytes(StandardCharsets.UTF_8);
+            exchange.sendResponseHeaders(200, response.length);
+            exchange.getResponseBody().write(response);
             exchange.close();
         });
         server.start();

@@ -16,10 +16,10 @@ def handle(item):
 class Worker(BaseHTTPRequestHandler):
     def do_POST(self):
         call = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        answer = json.dumps({"items": [handle(item) for item in call["items"]]})
+        response = json.dumps({"items": [handle(item) for item in call["items"]]})
         self.send_response(200)
         self.end_headers()
-        self.wfile.write(answer.encode())
+        self.wfile.write(response.encode())
 
 if __name__ == "__main__":
     ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1]) if sys.argv[1:] else 8000), Worker).serve_forever()

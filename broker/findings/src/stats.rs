@@ -463,7 +463,7 @@ pub enum WaitKind {
     Partition,
     /// A transaction must end.
     Transaction,
-    /// A worker must answer. The wait has its name instead of a topic.
+    /// A worker must respond. The wait has its name instead of a topic.
     Worker,
     /// State is being restored, which only takes time.
     Restore,

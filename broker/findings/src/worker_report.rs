@@ -19,13 +19,13 @@ pub struct WorkerReport {
     /// The most open calls of one node.
     pub concurrency: u16,
     pub timeout_ms: u32,
-    /// The calls of all nodes that have answered.
+    /// The calls of all nodes that have responded.
     pub calls: WorkerCalls,
     /// Those of each node, by id.
     pub nodes: Vec<NodeCalls>,
     /// The pipelines that name it, as far as the caller may see them.
     pub pipelines: Vec<WorkerUse>,
-    /// The ids of the nodes that did not answer.
+    /// The ids of the nodes that did not respond.
     pub unanswered: Vec<i32>,
 }
 
@@ -48,7 +48,7 @@ pub struct WorkerUse {
 }
 
 impl WorkerReport {
-    /// The reports on these workers, from the statistics of the nodes that have answered.
+    /// The reports on these workers, from the statistics of the nodes that have responded.
     pub fn of_all(
         workers: &mut dyn Iterator<Item = (&String, &Worker)>,
         nodes: &[NodeStats],

@@ -10,9 +10,9 @@ use crate::stats::{NodeStats, rounded};
 #[serde(default)]
 pub struct WorkerCalls {
     pub name: String,
-    /// Calls with a valid answer.
+    /// Calls with a valid response.
     pub successes: u64,
-    /// Calls that have failed, possibly because of their events. An invalid answer is one.
+    /// Calls that have failed, possibly because of their events. An invalid response is one.
     pub failures: u64,
     /// Calls that have found the worker unavailable.
     pub unavailable: u64,
@@ -51,7 +51,7 @@ pub struct PipelineWorker {
     pub events: u64,
     /// The age of the oldest event in an inbox.
     pub oldest_ms: i64,
-    /// Some task reads nothing until the worker has answered.
+    /// Some task reads nothing until the worker has responded.
     pub is_full: bool,
     /// The longest time for which the oldest event of a task has had no result; 0 unless that is long.
     pub stalled_ms: i64,

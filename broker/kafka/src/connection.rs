@@ -9,8 +9,8 @@
 //!   the log, a Fetch once its session is open. The rest of these requests (waiting for the quorum, long
 //!   polling) overlaps with later ones, as does that of OffsetCommit, JoinGroup and SyncGroup. Every other
 //!   request starts when all earlier ones are complete.
-//! * Responses are sent in request order. Only the head of `waiting` is polled: later requests could not be
-//!   answered earlier, and make progress without being polled.
+//! * Responses are sent in request order. Only the head of `waiting` is polled: later requests could not get
+//!   their responses earlier, and make progress without being polled.
 //! * Memory is bounded. Frames stay in the buffer until their requests may start, so the connection stops
 //!   reading from a client that does not read its responses. Large frames use memory that all connections
 //!   share ([`vltava_base::limits::request_memory`]).
@@ -21,7 +21,7 @@
 //! * A request must arrive completely within a time limit after its first byte, or the connection closes.
 //!   The limit does not apply while the connection is not reading. A large request must arrive faster while
 //!   others wait for memory.
-//! * A request that panics or cannot be answered closes only this connection, after the earlier responses.
+//! * A request that panics or cannot get a response closes only this connection, after the earlier responses.
 //! * A started request is polled until its order is fixed, and an exclusive one until it completes, even if
 //!   the client disconnects. It is only interrupted if the process ends, a shutdown times out, or the
 //!   client's login is revoked.
@@ -71,7 +71,7 @@ pub const PIPELINE_MAX: usize = 64;
 const SLICE: Duration = Duration::from_micros(500);
 /// The maximum number of slices in one `writev`. Linux allows far more (`IOV_MAX`), but that gains nothing.
 const WRITE_SLICES_MAX: usize = 64;
-/// How long a connection may take to answer the started requests at shutdown.
+/// How long a connection may take to respond to the started requests at shutdown.
 pub const DRAIN_MS_MAX: u64 = 5_000;
 /// The number of waiting requests that are not part of the backlog. An idempotent producer sends no more.
 const UNCOUNTED_REQUESTS: usize = 5;
@@ -84,7 +84,7 @@ const UNREAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// A boxed future of a connection's task.
 pub type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Answers the requests of a connection.
+/// Responds to the requests of a connection.
 pub trait Service: Send + 'static {
     /// Starts the request in `frame` (header and body, without the length). Returns `None` if the request
     /// must wait until all earlier ones are complete; the connection then tries again. If `idle` is set,
@@ -117,7 +117,7 @@ pub trait Service: Send + 'static {
     }
 
     /// Called when the client has closed its side and will send nothing more. Requests that wait for other
-    /// clients may be abandoned, but those that are almost complete are still answered.
+    /// clients may be abandoned, but those that are almost complete still get a response.
     fn client_ended(&mut self) {}
 }
 
@@ -234,9 +234,9 @@ pub struct Connection<S, V> {
     arrived: Instant,
     /// Whether more requests may start. Not after one that closes the connection, nor during a shutdown.
     accepting: bool,
-    /// Set when no further requests are answered. The result of the current one is then dropped.
+    /// Set when no further requests get a response. The result of the current one is then dropped.
     abandoned: bool,
-    /// Set when nothing more is read: how the connection ends once all started requests are answered.
+    /// Set when nothing more is read: how the connection ends once all started requests have a response.
     ending: Option<Ended>,
     timers: Timers,
     shutdown: Boxed<()>,
@@ -293,7 +293,7 @@ where
         if !matches!(ended, Ended::Shutdown) {
             return ended;
         }
-        // Start no more requests, and answer those in progress within the time limit.
+        // Start no more requests, and respond to those in progress within the time limit.
         self.accepting = false;
         self.ending = Some(Ended::Shutdown);
         let drained = poll_fn(|cx| self.poll_serve(cx));
@@ -504,7 +504,7 @@ where
             || self.outgoing.bytes + self.waiting_bytes >= OUTGOING_BYTES_MAX
     }
 
-    /// Queues a started request until it is its turn to be answered.
+    /// Queues a started request until it is its turn to get a response.
     fn wait(&mut self, waiting: Waiting) {
         self.waiting_bytes += waiting.bytes();
         self.waiting.push_back(waiting);
@@ -544,7 +544,7 @@ where
                 self.abandon(Ended::Closed(cause));
             }
             Reply::Close(cause) => {
-                // Later requests are not answered. Earlier responses are already queued.
+                // Later requests get no response. Earlier responses are already queued.
                 self.abandon(Ended::Closed(cause));
             }
         }
@@ -556,7 +556,7 @@ where
         self.wait(Waiting::Ready(Reply::Close(cause)));
     }
 
-    /// Ends the connection without answering any further request. The current request continues until its
+    /// Ends the connection without responding to any further request. The current request continues until its
     /// order is fixed, so a disconnect never interrupts a handler halfway through a change.
     fn abandon(&mut self, ended: Ended) {
         self.accepting = false;

@@ -17,7 +17,7 @@ use vltava_base::resources::{FixedPool, Pool};
 use vltava_base::telemetry::metrics::ApiMetrics;
 use vltava_base::telemetry::metrics::clients::ClientTraffic;
 #[cfg(feature = "otlp")]
-use vltava_base::telemetry::otlp::{AnsweredRequest, Otlp, TraceParent};
+use vltava_base::telemetry::otlp::{CompletedRequest, Otlp, TraceParent};
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::limits::UserLimits;
 use vltava_node::controller::producer_ids::ProducerIds;
@@ -140,31 +140,31 @@ impl Shared {
 }
 
 /// The result of a handler.
-pub trait Answer {
+pub trait IntoReply {
     fn into_reply(self, cx: &RequestContext) -> Reply;
 }
 
-impl<R: Encodable + HeaderVersion> Answer for R {
+impl<R: Encodable + HeaderVersion> IntoReply for R {
     fn into_reply(self, cx: &RequestContext) -> Reply {
         cx.reply(&self)
     }
 }
 
-impl Answer for Reply {
+impl IntoReply for Reply {
     fn into_reply(self, _: &RequestContext) -> Reply {
         self
     }
 }
 
-/// The result of a handler that may close the connection instead. Coherence does not allow [`Answer`] for
+/// The result of a handler that may close the connection instead. Coherence does not allow [`IntoReply`] for
 /// `Result`.
-pub trait FallibleAnswer {
+pub trait FallibleIntoReply {
     fn into_reply(self, cx: &RequestContext) -> Reply;
 }
 
-impl<A: Answer> FallibleAnswer for Result<A, CloseCause> {
+impl<A: IntoReply> FallibleIntoReply for Result<A, CloseCause> {
     fn into_reply(self, cx: &RequestContext) -> Reply {
-        self.map_or_else(Reply::Close, |answer| answer.into_reply(cx))
+        self.map_or_else(Reply::Close, |response| response.into_reply(cx))
     }
 }
 
@@ -317,7 +317,7 @@ impl RequestContext {
 
     /// Returns the reply for a response that is already encoded. The caller must have limited its size.
     pub fn reply_encoded(&self, frame: Result<ResponseFrame<Part>, EncodeError>) -> Reply {
-        self.note_answer();
+        self.note_response();
         match frame {
             Ok(frame) => {
                 let frame = self.throttle.finish(self.api, self.api_version, frame);
@@ -336,16 +336,16 @@ impl RequestContext {
 
     /// Returns the reply for a request that wants no response.
     pub fn silence(&self) -> Reply {
-        self.note_answer();
+        self.note_response();
         // The client cannot be told, but it has to wait all the same.
         self.throttle.time_ms();
         Reply::Silent
     }
 
-    fn note_answer(&self) {
-        self.api_metrics().answered(self.begun.elapsed());
+    fn note_response(&self) {
+        self.api_metrics().on_response(self.begun.elapsed());
         #[cfg(feature = "otlp")]
-        self.shared.otlp.answered(&AnsweredRequest {
+        self.shared.otlp.on_response(&CompletedRequest {
             api: self.api,
             client_id: self.client_id.as_deref().unwrap_or_default(),
             address: self.peer.ip(),

@@ -17,7 +17,7 @@ use vltava_protocol::messages::{RequestBody, StrBytes, decode_request};
 use self::delegation_tokens::{create_token, describe_tokens, expire_token, renew_token};
 use self::limits::{ListsPartitions, check_partitions};
 use crate::connection::{Boxed, CloseCause, Reply, Stage};
-use crate::context::{Answer, FallibleAnswer, RequestContext};
+use crate::context::{FallibleIntoReply, IntoReply, RequestContext};
 
 mod acls;
 pub mod add_offsets_to_txn;

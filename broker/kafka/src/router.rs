@@ -330,8 +330,8 @@ impl Router {
     }
 }
 
-/// Like Kafka, closes the connection on an unknown API or version, without a response. Only `ApiVersions` is
-/// answered, so that the client can try an older version (KIP-35).
+/// Like Kafka, closes the connection on an unknown API or version, without a response. Only `ApiVersions`
+/// gets one, so that the client can try an older version (KIP-35).
 fn reject(error: &HeadError) -> Reply {
     match *error {
         HeadError::UnsupportedVersion { api_key, correlation_id, .. }

@@ -195,7 +195,7 @@ mod tests {
                         response.throttle_time_ms = ms;
                         encode_response(7, api.key, version, &response).unwrap()
                     };
-                    for frame in [encode(0), encode(0).answering(7)] {
+                    for frame in [encode(0), encode(0).with_correlation_id(7)] {
                         let frame = frame.throttled(api.key, version, 0x0102_0304);
                         let expected = encode(0x0102_0304).parts().concat();
                         assert_eq!(frame.parts().concat(), expected, "{:?} {version}", api.key);

@@ -1,7 +1,7 @@
 //! The controller's decisions: functions from an image and a request to records and a result.
 //!
 //! Pure: without clock, log or random source, except for what is passed in. The controller appends the
-//! records and answers once they are committed. The rules are those of Kafka's `ReplicationControlManager`
+//! records and responds once they are committed. The rules are those of Kafka's `ReplicationControlManager`
 //! and `ControllerApis`.
 
 use std::collections::BTreeMap;

@@ -35,7 +35,7 @@ pub struct Worker {
     pub users: BTreeSet<String>,
     /// The most calls that one node has open.
     pub concurrency: u16,
-    /// How long a call may take, from its first byte to the last one of the answer.
+    /// How long a call may take, from its first byte to the last one of the response.
     pub timeout_ms: u32,
 }
 

@@ -98,7 +98,7 @@ pub struct SearchResult {
     pub ended: Ended,
     /// Partitions that were not searched, because they have no leader that responds.
     pub leaderless: u64,
-    /// Whether records were searched only as bytes, because the registry did not answer.
+    /// Whether records were searched only as bytes, because the registry did not respond.
     pub lacks_schemas: bool,
     /// Whether records were not searched, because they are damaged or cannot be read.
     pub has_damage: bool,

@@ -97,10 +97,10 @@ impl ClusterQuery for RecordQuery {
         let deadline = Instant::now() + WORK_MAX;
         let outcome = |(name, processed): (String, Offset)| {
             let ask = || collector.why(&name, &source, InputRecord::At(self.offset));
-            let answer = (Instant::now() < deadline).then(ask).flatten();
-            // A sink, or a task that does not answer.
+            let response = (Instant::now() < deadline).then(ask).flatten();
+            // A sink, or a task that does not respond.
             let otherwise = if processed > offset { Outcome::Unknown } else { Outcome::NotRead };
-            (name, answer.unwrap_or(otherwise))
+            (name, response.unwrap_or(otherwise))
         };
         let may_read = collector
             .access()
@@ -146,7 +146,7 @@ pub async fn trace(collector: &Collector, query: RecordQuery) -> Result<RecordTr
     };
     let reading: Vec<_> = stats.iter().filter(is_reader).copied().collect();
     let mut outcomes: Vec<_> = parts.iter().flat_map(|part| part.pipelines.clone()).collect();
-    // The node with the task may not have answered.
+    // The node with the task may not have responded.
     outcomes.extend(reading.iter().map(|it| (it.name.clone(), Outcome::Unknown)));
     // While leadership moves, two nodes may report the same pipeline.
     outcomes.sort_unstable_by_key(|(name, outcome)| {

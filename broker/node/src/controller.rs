@@ -6,7 +6,7 @@
 //! Every node decides on its own changes. If another node leads group 0, that one appends the records, unless
 //! others came first: then this node applies those and decides again.
 //!
-//! **Invariant:** a request is answered only after its records are committed and applied to the local
+//! **Invariant:** a request gets its response only after its records are committed and applied to the local
 //! partitions.
 //!
 //! A change that was appended takes effect even if its caller is gone.
@@ -464,7 +464,7 @@ impl Controller {
             PeerError::Rejected(rejection) => {
                 ControlError::Request(format!("node {leader}: {rejection}"))
             }
-            PeerError::Unanswered(_) => ControlError::Log(ErrorCode::NotController),
+            PeerError::NoResponse(_) => ControlError::Log(ErrorCode::NotController),
         })
     }
 
@@ -534,8 +534,8 @@ impl Controller {
 }
 
 /// The results without the records, for a request that only validates.
-fn answers_only<T>(decisions: Vec<Decision<T>>) -> Vec<Result<T, ControlError>> {
-    decisions.into_iter().map(|decision| decision.map(|(_, answer)| answer)).collect()
+fn results_only<T>(decisions: Vec<Decision<T>>) -> Vec<Result<T, ControlError>> {
+    decisions.into_iter().map(|decision| decision.map(|(_, result)| result)).collect()
 }
 
 /// The results for the items of a request, without those of the decisions that prepare them.

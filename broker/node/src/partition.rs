@@ -23,7 +23,7 @@ use vltava_replication::in_sync::{InSync, PATIENCE_TICKS, RaftProgress};
 use vltava_replication::replica::compaction::CompactedReplicas;
 use vltava_replication::replica::message::PeerMessage;
 use vltava_replication::replica::raft_node::{MessageRejection, Role};
-use vltava_replication::replica::{Answer, AppendInfo, Replica};
+use vltava_replication::replica::{AppendInfo, AppendOutcome, Replica};
 use vltava_storage::ids::{LogIndex, ReplicaId};
 use vltava_storage::log::{Durability, PartitionLog};
 use vltava_storage::producers::ProducerState;
@@ -64,7 +64,7 @@ use self::lock::ReplicaLock;
 pub(crate) use self::peers::election_ticks;
 
 /// The waiter for a commit.
-pub type Sender = oneshot::Sender<Answer>;
+pub type Sender = oneshot::Sender<AppendOutcome>;
 
 /// The names of a partition and of its local replica.
 #[derive(Clone, Debug)]
@@ -500,7 +500,7 @@ impl Partition {
         closed.is_some() || self.config().durability == Durability::Fsync
     }
 
-    /// Takes the replica of a deleted partition out of service, and answers all waiters.
+    /// Takes the replica of a deleted partition out of service, and resolves all waiters.
     pub fn retire(&self) {
         self.is_retired.store(true, Ordering::Relaxed);
         self.drive(Replica::retire);

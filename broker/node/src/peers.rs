@@ -306,7 +306,7 @@ impl Peers {
         self.tls.as_ref()?.known_keys.check(node)
     }
 
-    /// Checks the identity of the node that has answered.
+    /// Checks the identity of the node that has responded.
     fn check(&self, found: &NodeIdentity, expected: Expected) -> io::Result<()> {
         let node = found.node;
         if matches!(expected, Expected::Node(expected) if expected != found.node_id()) {
@@ -406,7 +406,7 @@ impl Peers {
 
     /// Handles the result of a handshake. If this node runs on an older copy of its data, it closes all its
     /// links, because nodes that do not know this might trust it.
-    fn on_answer(&self, node: NodeId, rejection: Option<&HandshakeRejection>) {
+    fn on_response(&self, node: NodeId, rejection: Option<&HandshakeRejection>) {
         if rejection.is_some_and(|rejection| rejection.is_old_copy) {
             let mut nodes = self.nodes.write();
             if !self.is_old_copy.send_replace(true) {
@@ -446,7 +446,7 @@ impl Peers {
             match self.ask(node, &heartbeat).await {
                 Ok(HeartbeatResponse::OldCopy) => {
                     let reason = "an older copy of the node's data".to_owned();
-                    self.on_answer(node, Some(&HandshakeRejection::of_old_copy(reason)));
+                    self.on_response(node, Some(&HandshakeRejection::of_old_copy(reason)));
                 }
                 Ok(HeartbeatResponse::Replaced) => return true,
                 _ => {}

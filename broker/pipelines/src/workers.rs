@@ -3,7 +3,7 @@
 //! ```text
 //! task ──> gate ──> guard ──> secrets ──> client ──> memory ──> task
 //!          turns,   URL and   signature,  connec-    for large
-//!          outage   address   token       tions      answers
+//!          outage   address   token       tions      responses
 //! ```
 //!
 //! **Invariants:** a node connects only to an address that it has just checked, and follows no redirect and
@@ -36,7 +36,7 @@ use vltava_streams::log_access::Ticket;
 use vltava_streams::log_access::calls::{CallError, CallRequest, CallTicket};
 
 use self::caller::{Caller, Turn};
-use self::client::{Answer, Client, Error};
+use self::client::{CallResponse, Client, Error};
 use self::guard::Guard;
 use self::secrets::SecretFile;
 pub use self::stats::{Problem, WorkerStats};
@@ -158,10 +158,10 @@ impl Workers {
         request: &mut dyn FnMut() -> Option<CallRequest>,
     ) -> Option<CallTicket> {
         let (turn, request) = (self.enter(name, waker)?, request()?);
-        let (sender, answer) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         let call = async move { drop(sender.send(turn.call(request).await)) };
         Some(Box::new(Call {
-            answer,
+            response,
             held: None,
             _task: Task::new(tasks::spawn_on(&self.runtime, call)),
         }))
@@ -209,9 +209,9 @@ impl Workers {
             .map_or_else(|| Some(format!("worker {name} does not exist")), |it| it.outage())
     }
 
-    pub fn count_invalid_answer(&self, name: &str) {
+    pub fn count_invalid_response(&self, name: &str) {
         if let Some(caller) = self.get(name) {
-            caller.count_invalid_answer();
+            caller.count_invalid_response();
         }
     }
 }
@@ -239,7 +239,7 @@ impl DirectWorker {
         Ok(Self(Client::new(url, timeout, tls, SecretFile::at(secret_file), clock)))
     }
 
-    /// Returns the body of an answer with a status of 2xx. Dropping the future cancels the call.
+    /// Returns the body of a response with a status of 2xx. Dropping the future cancels the call.
     pub async fn call(&self, request: CallRequest) -> Result<Bytes, CallError> {
         Ok(self.0.call(&request).await?.body)
     }
@@ -253,24 +253,26 @@ impl fmt::Debug for DirectWorker {
 
 /// A call of a pipeline.
 struct Call {
-    answer: oneshot::Receiver<Result<Answer, Error>>,
-    /// The answer counts until the task has applied it, and drops this.
+    response: oneshot::Receiver<Result<CallResponse, Error>>,
+    /// The response counts until the task has applied it, and drops this.
     held: Option<Reservation>,
     _task: Task,
 }
 
 impl Ticket<Result<Bytes, CallError>> for Call {
     fn poll(&mut self, waker: &Waker) -> Poll<Result<Bytes, CallError>> {
-        Pin::new(&mut self.answer).poll(&mut Context::from_waker(waker)).map(|ended| match ended {
-            Ok(Ok(Answer { body, held })) => {
-                self.held = held;
-                Ok(body)
-            }
-            // Alerts show why a pipeline waits, and must not quote records.
-            Ok(Err(Error { is_outage: true, reason, .. })) => Err(CallError::Outage(reason)),
-            Ok(Err(failure)) => Err(failure.into()),
-            Err(_) => Err(CallError::Outage("the node is shutting down".to_owned())),
-        })
+        Pin::new(&mut self.response).poll(&mut Context::from_waker(waker)).map(
+            |ended| match ended {
+                Ok(Ok(CallResponse { body, held })) => {
+                    self.held = held;
+                    Ok(body)
+                }
+                // Alerts show why a pipeline waits, and must not quote records.
+                Ok(Err(Error { is_outage: true, reason, .. })) => Err(CallError::Outage(reason)),
+                Ok(Err(failure)) => Err(failure.into()),
+                Err(_) => Err(CallError::Outage("the node is shutting down".to_owned())),
+            },
+        )
     }
 }
 

@@ -9,8 +9,8 @@ use vltava_access::Access;
 use vltava_base::limits::quotas::ClientQuota;
 use vltava_base::resources::Reservation;
 use vltava_base::tasks::{WorkTime, spawn, spawn_blocking};
-use vltava_sql::answer::Line;
 use vltava_sql::ast::Statement;
+use vltava_sql::response::Line;
 use vltava_sql::{Argument, ColumnType, Span, SqlError, SqlState};
 
 use super::capacity::{Activity, Capacity};

@@ -18,7 +18,7 @@ use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicId};
 use vltava_protocol::record::batch::{BatchHeader, split_batches};
 use vltava_protocol::record::plain::lost_offsets;
-use vltava_sql::answer::Line;
+use vltava_sql::response::Line;
 
 use super::session::{Session, Stop};
 

@@ -20,7 +20,7 @@ mod writes;
 use tokio::sync::{mpsc, watch};
 use vltava_access::Access;
 use vltava_monitor::collect::Collector;
-use vltava_sql::answer::{Line, Request};
+use vltava_sql::response::{Line, Request};
 #[doc(hidden)]
 pub use vltava_streams::weighted::planted;
 

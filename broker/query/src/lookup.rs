@@ -12,7 +12,7 @@ use vltava_metadata::image::TopicImage;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{TopicName, TopicPartition};
 use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Record};
-use vltava_sql::answer::{Line, Summary};
+use vltava_sql::response::{Line, Summary};
 use vltava_sql::run::{Lookup, Row, Run, RunError};
 use vltava_sql::{Argument, Input, LookupKeys, Plan, Span, SqlError, SqlState};
 use vltava_streams::log_access::schemas::SchemaRequest;

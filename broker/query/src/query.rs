@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde_json::value::RawValue;
 use vltava_findings::text::plural;
 use vltava_protocol::ids::Offset;
-use vltava_sql::answer::{Line, Summary};
+use vltava_sql::response::{Line, Summary};
 use vltava_sql::run::{Answer, Limits, Mode, Rejected, Row, Run, RunError, Step};
 use vltava_sql::{Plan, Span, SqlError, SqlState};
 
@@ -170,10 +170,10 @@ impl Query {
     /// Makes the call that the run waits for, if there is one. If it fails, so does the query.
     fn call_worker(&mut self, session: &mut Session) -> Result<(), Stop> {
         let Some((worker, request)) = self.run.take_call() else { return Ok(()) };
-        let answer = session.wait(session.access().call_worker(&worker, request))?;
+        let response = session.wait(session.access().call_worker(&worker, request))?;
         let body =
-            answer.map_err(|error| RunError::Worker { worker, reason: error.to_string() })?;
-        Ok(session.work(|| self.run.answer(&body))??)
+            response.map_err(|error| RunError::Worker { worker, reason: error.to_string() })?;
+        Ok(session.work(|| self.run.on_response(&body))??)
     }
 
     fn read(&mut self, session: &mut Session, source: usize, partition: i32) -> Result<(), Stop> {

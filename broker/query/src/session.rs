@@ -21,7 +21,7 @@ use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::acl::{ResourceType, command};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_schemas::wire::SchemaKey;
-use vltava_sql::answer::Line;
+use vltava_sql::response::Line;
 use vltava_sql::run::RunError;
 use vltava_sql::{Span, SqlError, SqlState};
 use vltava_statements::SqlAccess;

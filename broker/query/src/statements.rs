@@ -12,8 +12,8 @@ use vltava_access::visible::is_protected;
 use vltava_findings::text::{self, plural};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_protocol::ids::Offset;
-use vltava_sql::answer::{Confirmation, Line, ROWS_DEFAULT, ROWS_MAX, Request, Summary};
 use vltava_sql::ast::{self, CreatePipeline, CreateTable, Name, Statement, TableName};
+use vltava_sql::response::{Confirmation, Line, ROWS_DEFAULT, ROWS_MAX, Request, Summary};
 use vltava_sql::run::{Describer, FieldCheck, Mode, Row, Sampler};
 use vltava_sql::{
     Catalog, DIALECT, Declaration, FIRST_DIALECT, Input, Plan, Span, SqlError, SqlState,
@@ -424,7 +424,7 @@ impl<'a> Runner<'a> {
         self.send_rows(rows.collect(), Summary::default())
     }
 
-    /// The pipelines that the caller may describe. Warns of nodes that do not answer.
+    /// The pipelines that the caller may describe. Warns of nodes that do not respond.
     fn reports(&mut self, name: Option<String>) -> Result<Vec<PipelineReport>, Stop> {
         let (reports, unanswered) = self.session.reports(name)?;
         for node in unanswered {

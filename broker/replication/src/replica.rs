@@ -77,7 +77,7 @@ pub mod unclean_recovery;
 mod unpersisted;
 pub mod vote_suspension;
 
-pub use output::{Answer, Output, TailLoss};
+pub use output::{AppendOutcome, Output, TailLoss};
 pub use propose::{AppendInfo, AppendRejection, Conditions};
 pub use transactions::TransactionEnd;
 
@@ -244,7 +244,7 @@ impl<W> Replica<W> {
         self.abandon_snapshot();
         self.state = state;
         self.unpersisted.clear();
-        self.answer(output);
+        self.resolve_waiters(output);
     }
 
     /// Advances time by one tick. `is_away` returns whether the node of a replica is unreachable.
@@ -284,7 +284,7 @@ impl<W> Replica<W> {
         if !keeps_quiescence || self.away.contains(&from) {
             self.wake();
         }
-        output.answers_empty_append =
+        output.responds_to_empty_append =
             matches!(&message.body, PeerBody::Append { entries, .. } if entries.is_empty());
         let mut result = Ok(());
         self.guarded(output, |replica, output| result = replica.dispatch(message, output));
@@ -370,7 +370,7 @@ impl<W> Replica<W> {
             let describe = || format!("panic in the group: {}", panic_text(&*panic));
             self.fence(damage.unwrap_or_else(describe), output);
         }
-        self.answer(output);
+        self.resolve_waiters(output);
     }
 
     fn run(&mut self, output: &mut Output<W>) {
@@ -555,8 +555,8 @@ impl<W> Replica<W> {
         }
     }
 
-    /// Answers the waiters whose outcome is known, or will never be known here.
-    fn answer(&mut self, output: &mut Output<W>) {
+    /// Resolves the waiters whose outcome is known, or will never be known here.
+    fn resolve_waiters(&mut self, output: &mut Output<W>) {
         if self.pending.is_empty() {
             return;
         }
@@ -570,12 +570,13 @@ impl<W> Replica<W> {
             let is_of = |index, epoch| {
                 log.epoch_at(index).map_or_else(|| is_deleted(index), |found| found == epoch)
             };
-            output.answers.extend(self.pending.committed(log.committed(), replicated, is_of));
+            output.outcomes.extend(self.pending.committed(log.committed(), replicated, is_of));
         }
         if self.role() != Role::Leader && !planted(Bug::WaiterForgotten) {
             let is_offline = self.fenced().is_some();
-            let answer = if is_offline { Answer::Offline } else { Answer::LeaderChanged };
-            output.answers.extend(self.pending.take_all().map(|waiter| (waiter, answer)));
+            let outcome =
+                if is_offline { AppendOutcome::Offline } else { AppendOutcome::LeaderChanged };
+            output.outcomes.extend(self.pending.take_all().map(|waiter| (waiter, outcome)));
         }
     }
 

@@ -368,9 +368,9 @@ impl State {
                 if first.is_token {
                     return Err(LoginError::DelegationToken);
                 }
-                let (answer, exchange, user) = scram_challenge(first, mechanism, image);
+                let (challenge, exchange, user) = scram_challenge(first, mechanism, image);
                 let state = Self::Scram { exchange: Box::new(exchange), user, is_raw };
-                Ok((state, Step::Challenge(answer.into_bytes())))
+                Ok((state, Step::Challenge(challenge.into_bytes())))
             }
             Self::Scram { exchange, user, is_raw } => {
                 let (name, proof) = exchange.finish(message)?;
@@ -394,7 +394,7 @@ pub fn scram_challenge(
 ) -> (String, ScramExchange, Option<Arc<User>>) {
     let (credential, user) = credential_of(image, mechanism, &first.user);
     let (challenge, exchange) =
-        first.answer(mechanism, credential, user.is_some(), &random_nonce());
+        first.respond(mechanism, credential, user.is_some(), &random_nonce());
     (challenge, exchange, user)
 }
 
@@ -537,21 +537,24 @@ mod tests {
 
     #[test]
     fn unknown_user_gets_a_normal_challenge() {
-        let answer = |name: &str, mechanism: &str| {
+        let challenge_for = |name: &str, mechanism: &str| {
             let login = agreed(mechanism);
             let first = format!("n,,n={name},r=x");
-            let Ok(Step::Challenge(answer)) = login.take(first.as_bytes(), &image()) else {
+            let Ok(Step::Challenge(challenge)) = login.take(first.as_bytes(), &image()) else {
                 panic!()
             };
-            let answer = String::from_utf8(answer).unwrap();
-            answer.split_once(',').unwrap().1.to_owned()
+            let challenge = String::from_utf8(challenge).unwrap();
+            challenge.split_once(',').unwrap().1.to_owned()
         };
-        assert_eq!(answer("ada", "SCRAM-SHA-256"), "s=c2FsdA==,i=4096");
-        let unknown = answer("bob", "SCRAM-SHA-256");
+        assert_eq!(challenge_for("ada", "SCRAM-SHA-256"), "s=c2FsdA==,i=4096");
+        let unknown = challenge_for("bob", "SCRAM-SHA-256");
         assert!(unknown.ends_with("==,i=4096") && unknown.len() == 17, "{unknown}");
-        assert_eq!(unknown, answer("bob", "SCRAM-SHA-256"), "the same each time");
-        assert_ne!(unknown, answer("eve", "SCRAM-SHA-256"));
-        assert!(answer("ada", "SCRAM-SHA-512").ends_with(",i=8192"), "she has no such credential");
+        assert_eq!(unknown, challenge_for("bob", "SCRAM-SHA-256"), "the same each time");
+        assert_ne!(unknown, challenge_for("eve", "SCRAM-SHA-256"));
+        assert!(
+            challenge_for("ada", "SCRAM-SHA-512").ends_with(",i=8192"),
+            "she has no such credential"
+        );
     }
 
     #[test]

@@ -230,8 +230,8 @@ async fn retry_is_deduplicated_after_the_clock_jumps_forward() {
             .with_timeout_ms(30_000)
             .with_topic_data(vec![topic.with_partition_data(vec![data])]);
         let response = client.ask(Versions::of(3, 12), |_| request).await.unwrap();
-        let answer = &response.responses[0].partition_responses[0];
-        assert_eq!((answer.error_code, answer.base_offset), (0, 1));
+        let partition = &response.responses[0].partition_responses[0];
+        assert_eq!((partition.error_code, partition.base_offset), (0, 1));
         let node = broker.node();
         node.clock.jump(DAYS_MS);
         node.partitions.expire_producers(node.clock.steady(), &std::collections::HashSet::new());

@@ -58,7 +58,7 @@ enum Step {
     Begin(Cluster),
     /// Ask this node for admission to its cluster.
     Join(NodeId),
-    /// Wait for these nodes, which have not answered or have other `--peers`.
+    /// Wait for these nodes, which have not responded or have other `--peers`.
     Wait(Vec<NodeId>),
     /// Wait, because the nodes belong to several clusters: an address is outdated.
     Ambiguous,
@@ -254,7 +254,7 @@ fn own(node: &NodeState, address: &str) -> MetadataReplica {
     }
 }
 
-/// Decides on the next step, based on the answers of the other nodes.
+/// Decides on the next step, based on the responses of the other nodes.
 fn next_step(
     node: &NodeState,
     peers: &BTreeMap<NodeId, String>,
@@ -362,7 +362,7 @@ async fn join(
                     let is_taken = rejection.code() == ErrorCode::DuplicateBrokerRegistration;
                     (rejection.reason, is_taken)
                 }
-                Err(PeerError::Unanswered(error)) => (error.to_string(), false),
+                Err(PeerError::NoResponse(error)) => (error.to_string(), false),
             };
             if failure != *last_failure {
                 tracing::warn!(member, failure, "cannot join the cluster yet");

@@ -453,7 +453,7 @@ impl SqlAccess<'_> {
         let invalid =
             |message, help| Err(StatementError::Invalid(SqlError::new(name.span, message, help)));
         for &other in image.brokers.keys().filter(|other| node.peers.is_alive(**other)) {
-            // Of a node that does not answer, the changelogs or the offsets show it.
+            // Of a node that does not respond, the changelogs or the offsets show it.
             if ask(node, other, StatementRequest::HasPipeline(text.clone())).await == Ok(true) {
                 let message =
                     format!("the program of node {other} has a pipeline with the name {text}");

@@ -120,7 +120,7 @@ async fn run(runner: &mut Runner, events: &mut UnboundedReceiver<Event>, watchdo
     drop(tasks::spawn_blocking(move || drop(slots)));
 }
 
-/// From now on, a statement reads nothing more once the change that removes its permission is answered.
+/// From now on, a statement reads nothing more after the response to the change that removes its permission.
 fn stop_without_permission(node: &Arc<Node>) {
     let weak = Arc::downgrade(node);
     node.metadata.subscribe(move |before, image| {

@@ -99,7 +99,7 @@ impl NodeLogs {
     }
 
     /// Runs `work` on the node's runtime.
-    fn spawn<T, F>(&self, work: impl FnOnce(Arc<Node>) -> F) -> Answer<T>
+    fn spawn<T, F>(&self, work: impl FnOnce(Arc<Node>) -> F) -> Response<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, ErrorCode>> + Send + 'static,
@@ -111,7 +111,7 @@ impl NodeLogs {
     }
 }
 
-type Answer<T> = Box<dyn Ticket<Result<T, ErrorCode>>>;
+type Response<T> = Box<dyn Ticket<Result<T, ErrorCode>>>;
 
 /// The result of a task on the node's runtime.
 struct Task<T>(JoinHandle<Result<T, ErrorCode>>);
@@ -151,7 +151,7 @@ impl LogAccess for NodeLogs {
         Some(Topic { id, partitions, batch_bytes_max, is_compacted: config.cleanup_policy.compact })
     }
 
-    fn catch_up(&self) -> Answer<()> {
+    fn catch_up(&self) -> Response<()> {
         self.spawn(|node| async move {
             node.controller.newest_image().await.map(drop).map_err(|error| error.code())
         })
@@ -169,7 +169,7 @@ impl LogAccess for NodeLogs {
         name: &TopicName,
         partitions: Option<i32>,
         follows: Option<&TopicName>,
-    ) -> Answer<()> {
+    ) -> Response<()> {
         if let Some(statement) = self.statement.clone() {
             return self.spawn(|node| statement.create_topic(node, name.clone(), partitions));
         }
@@ -191,7 +191,7 @@ impl LogAccess for NodeLogs {
         name: &TopicName,
         partitions: i32,
         follows: &TopicName,
-    ) -> Answer<()> {
+    ) -> Response<()> {
         let (topic, follows) = (new_topic(name, partitions, &CHANGELOG_CONFIG), follows.clone());
         let statement = self.statement.clone();
         self.spawn(move |node| async move {
@@ -228,7 +228,7 @@ impl LogAccess for NodeLogs {
         })
     }
 
-    fn delete_topics(&self, names: &[TopicName]) -> Answer<()> {
+    fn delete_topics(&self, names: &[TopicName]) -> Response<()> {
         let topics = names.iter().map(|name| TopicRef::Name(name.to_string())).collect();
         self.spawn(|node| async move {
             let deleted = access(node).delete_topics(topics).await;
@@ -271,7 +271,7 @@ impl LogAccess for NodeLogs {
         self.spawn(|node| offsets::committed(node, application, partitions, true))
     }
 
-    fn find_offset(&self, tp: &TopicPartition, time: Option<Timestamp>) -> Answer<Offset> {
+    fn find_offset(&self, tp: &TopicPartition, time: Option<Timestamp>) -> Response<Offset> {
         let tp = tp.clone();
         self.spawn(move |node| async move {
             let access = access(node);
@@ -283,13 +283,17 @@ impl LogAccess for NodeLogs {
         })
     }
 
-    fn commit(&self, application: &str, positions: &[(TopicIdPartition, Position)]) -> Answer<()> {
+    fn commit(
+        &self,
+        application: &str,
+        positions: &[(TopicIdPartition, Position)],
+    ) -> Response<()> {
         let (application, positions) = (application.to_owned(), positions.to_vec());
         let fence = self.statement.as_ref().map(|statement| statement.fence.clone());
         self.spawn(|node| offsets::commit(node, application, positions, fence))
     }
 
-    fn ask(&self, application: &str, log: &TopicPartition, question: &str) -> Answer<String> {
+    fn ask(&self, application: &str, log: &TopicPartition, question: &str) -> Response<String> {
         let (application, question) = (application.to_owned(), question.to_owned());
         let log = log.clone();
         self.spawn(|node| queries::ask(node, application, log, question))
@@ -361,7 +365,7 @@ impl LogAccess for NodeLogs {
 
     fn on_invalid_answer(&self, worker: &str, _: &str) {
         if let Some(node) = self.node.upgrade() {
-            node.workers.count_invalid_answer(worker);
+            node.workers.count_invalid_response(worker);
         }
     }
 

@@ -41,7 +41,7 @@ fn api_versions_lists_what_is_served() {
 }
 
 #[test]
-fn an_unknown_version_of_api_versions_is_answered_in_version_0() {
+fn an_unknown_version_of_api_versions_gets_a_response_in_version_0() {
     let node = TestNode::start();
     let mut client = node.connect();
     // Key 18, version 99, correlation id 7: the rest must not be parsed.

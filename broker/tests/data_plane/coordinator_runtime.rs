@@ -80,7 +80,7 @@ impl Toys {
 
     async fn ask(&self, key: &'static str, ask: Ask) -> Result<Option<String>, ErrorCode> {
         match self.context(key).await.submit(ask)? {
-            Response::Ready(answer) => answer,
+            Response::Ready(response) => response,
             Response::Deferred(deferred) => deferred.await?,
         }
     }

@@ -105,7 +105,7 @@ fn offsets_outside_the_log_are_errors_and_its_end_is_not() {
         assert_eq!(partitions(&response)[0].error_code, code, "{offset}");
     }
     for (topic, partition) in [("t", 1), ("t", -1), ("absent", 0)] {
-        // An error answers at once.
+        // An error gets a response at once.
         let request = request(&[(topic, partition, 0)]).with_max_wait_ms(60_000);
         let response = fetch(&mut client, 11, &request);
         assert_eq!(partitions(&response)[0].error_code, 3);
@@ -202,9 +202,9 @@ fn slow_client_receives_large_runs_intact() {
     client.send_bytes(&frames).unwrap();
     for id in 0..10 {
         let response = client.receive::<FetchRequest>(12, id).unwrap();
-        let answered = partitions(&response);
-        assert_eq!(answered.len(), parts.len());
-        for (partition, (topic, _, from)) in answered.into_iter().zip(parts) {
+        let received = partitions(&response);
+        assert_eq!(received.len(), parts.len());
+        for (partition, (topic, _, from)) in received.into_iter().zip(parts) {
             let records = partition.records.clone().unwrap();
             let batches: Vec<_> = split_batches(&records).map(Result::unwrap).collect();
             let offsets: Vec<_> = batches.iter().map(|(header, _)| header.base_offset.0).collect();
@@ -256,7 +256,7 @@ fn waiting_fetch_returns_at_its_timeout() {
 }
 
 #[test]
-fn produce_and_fetch_overlap_and_answer_in_order() {
+fn produce_and_fetch_overlap_and_respond_in_order() {
     let node = TestNode::start();
     node.create("t", 1, &[]);
     let mut client = node.connect();
@@ -317,13 +317,13 @@ fn session_reports_only_changes() {
 }
 
 #[test]
-fn pipelined_fetches_of_a_session_are_answered_one_after_another() {
+fn pipelined_fetches_of_a_session_get_responses_one_after_another() {
     let node = TestNode::start();
     node.create("t", 1, &[]);
     let (mut client, mut producer) = (node.connect(), node.connect());
     let full = request(&[("t", 0, 0)]).with_session_epoch(0);
     let id = fetch(&mut client, 12, &full).session_id;
-    // The first waits for a record; the others are sent without waiting for its answer.
+    // The first waits for a record; the others are sent without waiting for its response.
     let next = |epoch| {
         let changes: &[_] = if epoch == 1 { &[] } else { &[("t", 0, 1)] };
         request(changes).with_session_id(id).with_session_epoch(epoch)

@@ -396,7 +396,7 @@ fn a_parked_join_waits_for_others_and_ends_with_its_connection() {
     let joined = b.receive::<JoinGroupRequest>(5, sent).unwrap();
     assert_eq!((joined.error_code, joined.generation_id), (0, 2));
 
-    // A parked one is answered when the broker stops.
+    // A parked one gets its response when the broker stops.
     let sent = b.send(3, &sync("g", &second, 2)).unwrap();
     while parked() == 0 {
         thread::yield_now();
@@ -410,7 +410,7 @@ fn a_parked_join_waits_for_others_and_ends_with_its_connection() {
 }
 
 #[test]
-fn pipelined_commits_are_answered_in_order_and_the_last_one_counts() {
+fn pipelined_commits_get_responses_in_order_and_the_last_one_counts() {
     let node = TestNode::start();
     node.create("t", 1, &[]);
     let mut client = node.connect();

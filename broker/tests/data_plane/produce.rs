@@ -36,7 +36,7 @@ pub(crate) fn append(client: &mut RawClient, topic: &str, records: Bytes) -> i64
 }
 
 #[test]
-fn every_version_appends_and_answers() {
+fn every_version_appends_and_responds() {
     let node = TestNode::start();
     let id = node.create("t", 1, &[]);
     let mut client = node.connect();
@@ -74,7 +74,7 @@ fn pipelined_batches_get_dense_offsets_in_order() {
 }
 
 #[test]
-fn without_acknowledgment_there_is_no_answer_and_an_error_closes() {
+fn without_acknowledgment_there_is_no_response_and_an_error_closes() {
     let node = TestNode::start();
     node.create("t", 1, &[]);
     let mut client = node.connect();

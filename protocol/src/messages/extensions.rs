@@ -11,7 +11,7 @@ pub const REDRIVE_TAG: i32 = 10_001;
 /// In a partition of the response to DescribeShareGroupOffsets version 0: the lag that version 1 has.
 pub const LAG_TAG: i32 = 10_002;
 
-/// In DescribeCluster: a call to the schema registry, and in the response its answer. Both are JSON.
+/// In DescribeCluster: a call to the schema registry, and in the response its result. Both are JSON.
 pub const REGISTRY_TAG: i32 = 10_002;
 
 /// In the response to `DescribeQuorum`: the ids of the secrets and CAs of each node, as JSON.

@@ -1,7 +1,7 @@
 //! Limits the number of values in a request while it is decoded.
 //!
 //! The size of a request does not bound its cost: an empty name takes one byte on the wire, but hundreds once
-//! it is decoded and answered.
+//! it is decoded and gets its response.
 
 use std::ops::Range;
 

@@ -161,7 +161,7 @@ impl ResponseFrame {
 
     /// Returns the same response with another correlation id.
     #[must_use]
-    pub fn answering(&self, correlation_id: i32) -> Self {
+    pub fn with_correlation_id(&self, correlation_id: i32) -> Self {
         const HEAD_BYTES: usize = FRAME_LENGTH_BYTES + size_of::<i32>();
         let (first, rest) = self.parts.split_first().expect("a frame has its length");
         let mut head = BytesMut::with_capacity(HEAD_BYTES);
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn the_answer_to_api_versions_has_the_oldest_header() {
+    fn the_response_to_api_versions_has_the_oldest_header() {
         let response = ApiVersionsResponse::default().with_error_code(35);
         let frame = encode_response(7, ApiKey::ApiVersions, 0, &response).unwrap();
         assert_eq!(frame.parts(), [&[0, 0, 0, 10, 0, 0, 0, 7, 0, 35, 0, 0, 0, 0][..]]);

@@ -4,7 +4,7 @@
 //! exactly the number of records is meant (KIP-1206), and whether it only renews locks (KIP-1222). A response
 //! to `ShareAcknowledge` also says how long records stay locked.
 //!
-//! Version 1 of `DescribeShareGroupOffsets` answers with the lag of each partition (KIP-1226).
+//! Version 1 of `DescribeShareGroupOffsets` responds with the lag of each partition (KIP-1226).
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::buf::ByteBuf;

@@ -39,7 +39,7 @@ pub const STOP_REASON: &str = "the process has crashed or was killed twice while
     it; nothing was rejected, and `vltava pipeline resume` tries again";
 /// The number of crashes after which a record fails.
 const CRASHES_MAX: u32 = 2;
-/// What is noted for timers and answers of workers until a crash: below all offsets, and above all hashes.
+/// What is noted for timers and responses of workers until a crash: below all offsets, and above all hashes.
 const ANY_EVENT: (i64, i64) = (-2, -1);
 /// The time that one note should cover: long enough to make its cost negligible, and short enough to process
 /// its records one by one after a crash.

@@ -15,7 +15,7 @@ use crate::table::{Column, InvalidAddress, Mapping, Row, Table, TypeNames, to_ru
 use crate::tls::Authorities;
 use crate::value::{Kind, key_in};
 
-/// How long the server may take for an answer. Statements wait for locks for five seconds.
+/// How long the server may take to respond. Statements wait for locks for five seconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECT_WAIT: Duration = Duration::from_secs(5);
 /// A statement takes at most this many rows, a power of two, and this many values.

@@ -114,7 +114,7 @@ struct Server {
     runtime: Runtime,
 }
 
-/// Why there is no answer.
+/// Why there is no response.
 enum Failure {
     Server(Error),
     Timeout,
@@ -131,15 +131,15 @@ impl Server {
         Ok(Self { client: client.map_err(error)?, runtime })
     }
 
-    /// Waits for an answer.
-    fn wait<T>(&self, answer: impl Future<Output = Result<T, Error>>) -> Result<T, Failure> {
-        self.runtime.block_on(within(answer))
+    /// Waits for a response.
+    fn wait<T>(&self, response: impl Future<Output = Result<T, Error>>) -> Result<T, Failure> {
+        self.runtime.block_on(within(response))
     }
 }
 
-async fn within<T>(answer: impl Future<Output = Result<T, Error>>) -> Result<T, Failure> {
-    let answer = timeout(RESPONSE_TIMEOUT, answer).await;
-    answer.map_err(|_| Failure::Timeout)?.map_err(Failure::Server)
+async fn within<T>(response: impl Future<Output = Result<T, Error>>) -> Result<T, Failure> {
+    let response = timeout(RESPONSE_TIMEOUT, response).await;
+    response.map_err(|_| Failure::Timeout)?.map_err(Failure::Server)
 }
 
 async fn open<T>(config: &Config, tls: T) -> Result<Client, Failure>

@@ -53,7 +53,7 @@ pub struct Plan {
     /// A subject, and the schema that the statement defines for it. Such a plan can only be tried: register
     /// the schema, and bind the statement again as a [stored](Catalog::is_stored) one.
     pub new_schema: Option<(String, Arc<Schema>)>,
-    /// The workers whose answers it needs, each once. For a push, see [`Writes::worker`].
+    /// The workers whose responses it needs, each once. For a push, see [`Writes::worker`].
     pub calls: Vec<Name>,
     /// Its stores, and its repartition topics.
     pub stores: Vec<StoreShape>,

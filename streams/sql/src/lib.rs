@@ -32,7 +32,6 @@
 
 #![warn(missing_docs)]
 
-pub mod answer;
 pub mod ast;
 mod catalog;
 mod cell;
@@ -45,6 +44,7 @@ mod expr;
 mod lower;
 mod pg_catalog;
 mod plan;
+pub mod response;
 mod rules;
 pub mod run;
 mod syntax;

@@ -294,7 +294,7 @@ impl Run {
         self.check_memory()
     }
 
-    /// Takes the answer of the registry. After an error, the record fails with it.
+    /// Takes the response of the registry. After an error, the record fails with it.
     pub fn provide_schema(&mut self, key: SchemaKey, found: &Result<Registered, NoSchema>) {
         if let Some(stepper) = &mut self.stepper {
             stepper.provide_schema(key, found);
@@ -414,7 +414,7 @@ impl Run {
     }
 
     fn work(&mut self) -> Result<(), RunError> {
-        self.calls.check_answered()?;
+        self.calls.check_no_open_call()?;
         let Self { stepper: Some(stepper), results, join_keys, newest, .. } = self else {
             return Ok(());
         };

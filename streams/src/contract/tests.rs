@@ -1,4 +1,4 @@
-//! Tests of calls and answers.
+//! Tests of calls and responses.
 
 use bytes::Bytes;
 use vltava_protocol::record::record::Header;
@@ -14,8 +14,8 @@ fn event(value: &[u8]) -> CallEvent<'_> {
     CallEvent { id: "e", time, value: Some(value), headers, is_timer: false }
 }
 
-fn read(answer: &str, counts: &[usize]) -> Result<Vec<ItemAnswer>, InvalidAnswer> {
-    read_answer(&Bytes::from(answer.to_owned()), counts, JSON, true)
+fn read(response: &str, counts: &[usize]) -> Result<Vec<ItemAnswer>, InvalidAnswer> {
+    read_answer(&Bytes::from(response.to_owned()), counts, JSON, true)
 }
 
 #[test]
@@ -68,15 +68,15 @@ fn each_encoding_reads_what_it_writes() {
         let mut written = Vec::new();
         encoding.write(Some(bytes), &mut written);
         assert_eq!((encoding.check(Some(bytes)), &written[..]), (Ok(()), text.as_bytes()));
-        let answer = format!(r#"{{"items":[{{"results":[[{{"value": {text} }}]]}}]}}"#);
-        let items = read_answer(&answer.into(), &[1], (encoding, encoding), false).unwrap();
+        let response = format!(r#"{{"items":[{{"results":[[{{"value": {text} }}]]}}]}}"#);
+        let items = read_answer(&response.into(), &[1], (encoding, encoding), false).unwrap();
         assert_eq!(items[0].results[0].as_ref().unwrap()[0].value.as_deref(), Some(bytes));
     }
 }
 
 #[test]
-fn answer_distinguishes_absent_from_null() {
-    let answer = r#"{"more":1,"items":[
+fn response_distinguishes_absent_from_null() {
+    let response = r#"{"more":1,"items":[
         {"state":{"n":1.0},"wake_at":5,"results":[null,{"error":"no\nway"}]},
         {"state":null,"results":[[
             {"value":null,"key":null,"headers":{"a":"b","c":null,"d":{"base64":"/w=="}}},
@@ -95,16 +95,16 @@ fn answer_distinguishes_absent_from_null() {
         },
         ItemAnswer { state: Update::Delete, wake_at: Update::Keep, results: vec![Ok(outputs)] },
     ];
-    assert_eq!(read(answer, &[2, 1]).unwrap(), expected);
+    assert_eq!(read(response, &[2, 1]).unwrap(), expected);
 }
 
 #[test]
-fn invalid_answer_is_quoted_with_its_place() {
+fn invalid_response_is_quoted_with_its_place() {
     let item = |item: &str| format!(r#"{{"items":[{item}]}}"#);
     let large = format!(r#"{{"results":[[]],"state":"{}"}}"#, "x".repeat(STATE_BYTES_MAX));
     let many = format!(r#"{{"results":[[{}1]]}}"#, r#"{"value":0},"#.repeat(ANSWER_OUTPUTS_MAX));
     let deep = "[".repeat(100_000);
-    for (answer, expected) in [
+    for (response, expected) in [
         (String::new(), "the body is not JSON (EOF"),
         ("<html>\x1b".to_owned(), "line 1 column 1): `<html> `"),
         (item(&deep), "the body is not JSON"),
@@ -120,7 +120,7 @@ fn invalid_answer_is_quoted_with_its_place() {
         (item(&large), "items[0].state exceeds 1048576 bytes"),
         (item(&many), "items[0].results[0][100000] exceeds the 100000 outputs"),
     ] {
-        let error = read(&answer, &[1]).unwrap_err().to_string();
+        let error = read(&response, &[1]).unwrap_err().to_string();
         assert!(error.contains(expected) && error.len() < 300, "{error}");
     }
     let stateful = item(r#"{"state":1,"results":[[]]}"#).into();

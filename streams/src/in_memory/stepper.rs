@@ -33,7 +33,7 @@ pub struct Stepper {
     finishing: Vec<(TopicName, Timestamp)>,
     /// The call that waits for its response, and the one that is being applied.
     open: Option<OpenCall>,
-    answered: Option<OpenCall>,
+    completed: Option<OpenCall>,
     /// See [`Self::end_input`].
     has_input_ended: bool,
 }
@@ -72,7 +72,7 @@ impl Stepper {
             runner,
             finishing: Vec::new(),
             open: None,
-            answered: None,
+            completed: None,
             has_input_ended: false,
         })
     }
@@ -170,14 +170,14 @@ impl Stepper {
 
     /// Replaces all tasks with new ones that take over their state, as when a node fails.
     pub fn fail_over(&mut self) {
-        (self.open, self.answered) = (None, None);
+        (self.open, self.completed) = (None, None);
         self.runner.fail_over();
     }
 
-    /// The next call, with the name of its worker. `None` if no event waits, or the last call is not
-    /// [answered](Self::answer) and applied yet.
+    /// The next call, with the name of its worker. `None` if no event waits, or the [response](Self::answer)
+    /// to the last call is not applied yet.
     pub fn next_call(&mut self) -> Option<(String, CallRequest)> {
-        if self.open.is_some() || self.answered.is_some() {
+        if self.open.is_some() || self.completed.is_some() {
             return None;
         }
         for (key, task) in &mut self.runner.tasks {
@@ -190,7 +190,7 @@ impl Stepper {
                 continue;
             };
             let worker = inboxes.all[call.inbox].step.worker.clone();
-            let place = if request.is_some() { &mut self.open } else { &mut self.answered };
+            let place = if request.is_some() { &mut self.open } else { &mut self.completed };
             *place = Some((key.clone(), call));
             return request.map(|request| (worker, request));
         }
@@ -202,12 +202,12 @@ impl Stepper {
     pub fn answer(&mut self, body: &Bytes) -> Result<(), InvalidAnswer> {
         let Some((key, mut call)) = self.open.take() else { return Ok(()) };
         let Some(task) = self.runner.tasks.get_mut(&key) else { return Ok(()) };
-        let answered = task.inboxes_mut().0.on_answer(&mut call, body);
-        match answered {
-            Ok(()) => self.answered = Some((key, call)),
+        let completed = task.inboxes_mut().0.on_response(&mut call, body);
+        match completed {
+            Ok(()) => self.completed = Some((key, call)),
             Err(_) => task.inboxes_mut().0.put_back(call),
         }
-        answered
+        completed
     }
 
     /// The schema that a record names, and for which its task waits until [`Self::provide_schema`].
@@ -230,7 +230,7 @@ impl Stepper {
         for task in self.runner.tasks.values_mut() {
             let schemas = &mut task.resources_mut().schemas;
             if schemas.wanted().is_some_and(|(wanted, _)| *wanted == lookup) {
-                schemas.answer(found.clone());
+                schemas.on_response(found.clone());
             }
         }
     }
@@ -239,7 +239,7 @@ impl Stepper {
     /// whether the program reads that itself. Returns whether there may be more to do, which includes
     /// [calls](Self::next_call).
     pub fn step(&mut self, written: &mut dyn FnMut(&str, bool, OwnedRecord)) -> Result<bool, Stop> {
-        self.answered.take_if(|(key, call)| {
+        self.completed.take_if(|(key, call)| {
             self.runner.tasks.get_mut(key).is_none_or(|task| task.apply(call))
         });
         let mut has_more = self.runner.turn(&mut |_| false) != TurnEnd::Idle;

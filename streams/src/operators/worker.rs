@@ -1,4 +1,4 @@
-//! Calls a worker: an HTTP handler in any language. See [`crate::contract`] for what it gets and answers, and
+//! Calls a worker: an HTTP handler in any language. See [`crate::contract`] for what it gets and returns, and
 //! `task/inbox.rs` for how its results count once.
 
 use vltava_protocol::ids::Timestamp;
@@ -12,7 +12,7 @@ use crate::record::{RawRecord, Record};
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
 use crate::task::inbox::event::{ASKED, KeyValue, TIMER, UNSENT};
-use crate::task::inbox::{ANSWER, Usage, WorkerStep};
+use crate::task::inbox::{RESPONSE, Usage, WorkerStep};
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
 use crate::task::resources::Resources;
 use crate::task::resources::outputs::RECORD_BYTES_MAX;
@@ -212,7 +212,7 @@ fn emit_outputs(
                 emitter.set_header(name, value.as_deref());
             }
         }
-        // The size of the answer does not bound this: each output may have a copy of the event's key.
+        // The size of the response does not bound this: each output may have a copy of the event's key.
         if emitter.added_bytes() > RECORD_BYTES_MAX {
             return Err(FaultCause::TooMuch);
         }
@@ -304,7 +304,7 @@ where
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
-        if timer.of(cx.task.inboxes.all[self.inbox].queue) != Some(ANSWER) {
+        if timer.of(cx.task.inboxes.all[self.inbox].queue) != Some(RESPONSE) {
             return Ok(add_timer(self.inbox, timer, cx));
         }
         let (origin, outputs) = (cx.origin, std::mem::take(&mut cx.task.inboxes.outputs));

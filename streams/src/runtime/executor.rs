@@ -78,7 +78,7 @@ pub(crate) struct TaskExecutor {
     watched: u64,
     /// The leader epoch in which this node leads the source and runs the task.
     leader_epoch: Option<LeaderEpoch>,
-    /// The request for the committed offset, while the group's coordinator has not answered.
+    /// The request for the committed offset, while the group's coordinator has not responded.
     asked: Option<Committed>,
     /// The task has a changelog now.
     is_replaced: bool,

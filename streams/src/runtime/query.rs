@@ -293,16 +293,16 @@ impl StoreReader<'_> {
         }
         let request = StoreRequest::Rows(rows.clone());
         let mut nothing = Answered { kept: Vec::new(), positions: Vec::new(), is_cut: false };
-        let (mut tried, mut is_answered) = (BTreeSet::new(), true);
+        let (mut tried, mut have_all_responded) = (BTreeSet::new(), true);
         for partition in likely.into_iter().filter(|partition| tried.insert(*partition)) {
             let tp = TopicPartition::new(self.source.clone(), partition);
             match self.pipeline.ask_anywhere(&tp, &request).map(|reply| self.read(reply, rows)) {
                 Ok(found) if found.is_cut || !found.kept.is_empty() => return Ok(found),
                 Ok(found) => nothing.positions.extend(found.positions),
-                Err(_) => is_answered = false,
+                Err(_) => have_all_responded = false,
             }
         }
-        is_answered.then_some(nothing).ok_or(QueryError::Unanswered)
+        have_all_responded.then_some(nothing).ok_or(QueryError::Unanswered)
     }
 
     fn read(&self, mut reply: StoreReply, range: &RowRange) -> Answered {

@@ -52,7 +52,7 @@ impl SchemaFetcher {
         self.ticket = None;
         match result {
             Ok(_) | Err(NoSchema::Missing) => {
-                task.resources_mut().schemas.answer(result);
+                task.resources_mut().schemas.on_response(result);
                 *self = Self::default();
                 true
             }

@@ -36,9 +36,9 @@ pub(crate) struct Shared {
     tasks: RwLock<Vec<Arc<TaskStatus>>>,
     pub(crate) sinks: SinkTasks,
     pub(crate) cpu: CpuShare,
-    /// The calls that the worker of each node has answered within the contract. They show that it works for
-    /// this step's events, which the calls of another step would not.
-    pub(crate) answered_calls: Vec<AtomicU64>,
+    /// The calls that the worker of each node has responded to within the contract. They show that it works
+    /// for this step's events, which the calls of another step would not.
+    pub(crate) successful_calls: Vec<AtomicU64>,
     pub(crate) state: Mutex<State>,
     stopped: Condvar,
     pub(crate) wakers: Mutex<Vec<Waker>>,
@@ -104,7 +104,7 @@ impl Shared {
         };
         Self {
             cpu: CpuShare::new(program.limits.cpu_share),
-            answered_calls: program.nodes().iter().map(|_| AtomicU64::new(0)).collect(),
+            successful_calls: program.nodes().iter().map(|_| AtomicU64::new(0)).collect(),
             program,
             access,
             running: AtomicUsize::new(0),

@@ -126,7 +126,7 @@ pub(crate) struct StoreReply {
     /// A [`StoreRequest::Finish`] is complete and its outputs are committed, or a sink has written enough.
     #[serde(default)]
     pub(crate) is_finished: bool,
-    /// The answer to [`StoreRequest::Why`].
+    /// The response to [`StoreRequest::Why`].
     pub(crate) outcome: Option<Outcome>,
 }
 

@@ -106,7 +106,7 @@ impl DecodedParts {
         self.value && may_name(record.value) || self.key && may_name(record.key)
     }
 
-    /// Whether the registry has answered for the schemas of a record in the batch with this first offset. If
+    /// Whether the registry has responded for the schemas of a record in the batch with this first offset. If
     /// not, the task [waits](Schemas::wanted).
     pub(crate) fn are_ready(
         self,

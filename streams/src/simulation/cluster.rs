@@ -21,7 +21,7 @@ use super::changes::Changes;
 use super::checker::Checker;
 use super::quotas::{self, Quotas};
 use super::reads::Read;
-use super::replica::{Answer, Partition, Run};
+use super::replica::{Partition, Response, Run};
 use super::service::Service;
 use crate::log_access::calls::{CallRequest, CallTicket};
 use crate::log_access::capacity::TaskCapacity;
@@ -57,7 +57,7 @@ pub(super) struct State {
     /// Frames whose sender has timed out, but which still arrive.
     pub(super) late: VecDeque<Frame>,
     /// Appends whose responses are in transit.
-    asked: Vec<(usize, usize, Answer)>,
+    asked: Vec<(usize, usize, Response)>,
     pub(super) reads: Vec<Read>,
     /// Replicas were added or removed, and the pipelines do not know it yet.
     pub(super) is_reassigned: bool,
@@ -92,7 +92,7 @@ pub(super) struct Frame {
     partition: usize,
     run: Run,
     batch: Bytes,
-    answer: Answer,
+    response: Response,
 }
 
 impl Cluster {
@@ -160,35 +160,35 @@ impl State {
         at: usize,
         epoch: Option<LeaderEpoch>,
         batch: &Bytes,
-        answer: &Answer,
+        response: &Response,
     ) -> Result<(), AppendError> {
         if self.nodes[node].full > self.now {
             return Err(AppendError::Full);
         }
-        self.partitions[at].replicas[node].append(epoch, batch, answer)?;
+        self.partitions[at].replicas[node].append(epoch, batch, response)?;
         self.partitions[at].commit_if_alone(node);
         Ok(())
     }
 
     /// Appends a client's batch on the leader, if there is one.
-    pub(super) fn produce(&mut self, tp: &TopicPartition, batch: &Bytes) -> Option<Answer> {
+    pub(super) fn produce(&mut self, tp: &TopicPartition, batch: &Bytes) -> Option<Response> {
         let at = self.partition_of(tp)?;
         let leader = self.partitions[at].leader().filter(|leader| self.works(*leader))?;
-        let answer = Answer::default();
-        self.append(leader, at, None, batch, &answer).ok()?;
-        Some(answer)
+        let response = Response::default();
+        self.append(leader, at, None, batch, &response).ok()?;
+        Some(response)
     }
 
     /// Handles a frame that has arrived.
     pub(super) fn receive(&mut self, frame: &Frame) {
-        let Frame { to, partition, run, batch, answer } = frame;
+        let Frame { to, partition, run, batch, response } = frame;
         let result = if run.is_ended.load(Ordering::Relaxed) {
             Err(AppendError::Elsewhere(None))
         } else {
-            self.append(*to, *partition, None, batch, answer)
+            self.append(*to, *partition, None, batch, response)
         };
         if let Err(error) = result {
-            answer.give(Err(error));
+            response.give(Err(error));
         }
     }
 
@@ -197,12 +197,12 @@ impl State {
     pub(super) fn disconnect(&mut self, from: usize, to: usize, arriving: usize) {
         let frames = self.frames.remove(&(from, to)).unwrap_or_default();
         self.late.extend(frames.into_iter().take(arriving));
-        for (one, other, answer) in &self.asked {
+        for (one, other, response) in &self.asked {
             if (*one, *other) == (from, to) {
-                answer.report(Err(AppendError::Elsewhere(None)));
+                response.report(Err(AppendError::Elsewhere(None)));
             }
         }
-        self.asked.retain(|(_, _, answer)| !answer.is_given());
+        self.asked.retain(|(_, _, response)| !response.is_given());
     }
 
     /// Ends the process on a node.
@@ -468,20 +468,20 @@ impl PartitionAccess for Handle {
             self.way.get_or_init(|| way);
         }
         let Some(Some((to, run))) = self.way.get().filter(|_| epoch.is_none()) else {
-            let answer = Answer::default();
-            state.append(self.node, self.at, epoch, batch, &answer)?;
-            return Ok(Box::new(answer));
+            let response = Response::default();
+            state.append(self.node, self.at, epoch, batch, &response)?;
+            return Ok(Box::new(response));
         };
-        let answer = Answer::in_run(run);
+        let response = Response::in_run(run);
         if run.is_broken.load(Ordering::Relaxed) {
-            answer.report(Err(AppendError::Elsewhere(None)));
-            return Ok(Box::new(answer));
+            response.report(Err(AppendError::Elsewhere(None)));
+            return Ok(Box::new(response));
         }
         let (batch, run) = (batch.clone(), run.clone());
-        let frame = Frame { to: *to, partition: self.at, run, batch, answer: answer.clone() };
+        let frame = Frame { to: *to, partition: self.at, run, batch, response: response.clone() };
         state.frames.entry((self.node, *to)).or_default().push_back(frame);
-        state.asked.push((self.node, *to, answer.clone()));
-        Ok(Box::new(answer))
+        state.asked.push((self.node, *to, response.clone()));
+        Ok(Box::new(response))
     }
 
     fn delete_records(&self, before: Offset) {

@@ -25,7 +25,7 @@ const KNOWN_BATCHES: usize = 5;
 
 /// The result of an append. It is reported once.
 #[derive(Clone, Default)]
-pub(super) struct Answer(Arc<Mutex<Reported>>, Option<Run>);
+pub(super) struct Response(Arc<Mutex<Reported>>, Option<Run>);
 
 /// The reported result, and the waker of the sender.
 type Reported = (Option<Result<(), AppendError>>, Option<Waker>);
@@ -39,7 +39,7 @@ pub(super) struct Run {
     pub(super) is_ended: Arc<AtomicBool>,
 }
 
-impl Answer {
+impl Response {
     pub(super) fn in_run(run: &Run) -> Self {
         Self(Arc::default(), Some(run.clone()))
     }
@@ -73,7 +73,7 @@ impl Answer {
     }
 }
 
-impl Ticket<Result<(), AppendError>> for Answer {
+impl Ticket<Result<(), AppendError>> for Response {
     fn poll(&mut self, waker: &Waker) -> Poll<Result<(), AppendError>> {
         let (known, waiting) = &mut *self.0.lock();
         *waiting = Some(waker.clone());
@@ -111,7 +111,7 @@ pub(super) struct Replica {
     /// On the leader: how many entries match on each replica, and when it last heard from each.
     matched: Vec<usize>,
     pub(super) heard: Vec<u64>,
-    waiting: Vec<(usize, Answer)>,
+    waiting: Vec<(usize, Response)>,
     watches: Vec<Weak<Waker>>,
 }
 
@@ -188,8 +188,8 @@ impl Replica {
     fn become_follower(&mut self, epoch: i32, leader: Option<usize>) {
         let is_new = (self.epoch, self.leader) != (epoch, leader) || self.is_leader;
         (self.epoch, self.leader, self.is_leader) = (epoch, leader, false);
-        for (_, answer) in self.waiting.drain(..) {
-            answer.give(Err(AppendError::Elsewhere(None)));
+        for (_, response) in self.waiting.drain(..) {
+            response.give(Err(AppendError::Elsewhere(None)));
         }
         if is_new {
             self.wake();
@@ -201,9 +201,9 @@ impl Replica {
             return;
         }
         self.committed = entries;
-        self.waiting.retain(|(end, answer)| {
+        self.waiting.retain(|(end, response)| {
             if *end <= entries {
-                answer.give(Ok(()));
+                response.give(Ok(()));
             }
             *end > entries
         });
@@ -252,7 +252,7 @@ impl Replica {
         &mut self,
         epoch: Option<LeaderEpoch>,
         batch: &Bytes,
-        answer: &Answer,
+        response: &Response,
     ) -> Result<(), AppendError> {
         if epoch.is_some_and(|epoch| epoch.0 != self.epoch) {
             return Err(AppendError::Fenced);
@@ -272,9 +272,9 @@ impl Replica {
             self.log.len()
         };
         if end <= self.committed {
-            answer.give(Ok(()));
+            response.give(Ok(()));
         } else {
-            self.waiting.push((end, answer.clone()));
+            self.waiting.push((end, response.clone()));
         }
         Ok(())
     }
@@ -541,7 +541,7 @@ impl Partition {
         from: usize,
         to: usize,
         most: usize,
-        is_answered: bool,
+        gets_response: bool,
         now: u64,
     ) {
         let Some([leader, follower]) = self.replicas.get_disjoint_mut([from, to]).ok() else {
@@ -576,7 +576,7 @@ impl Partition {
         if follower.committed == leader.committed && leader.is_confirmed() {
             follower.current = now;
         }
-        if is_answered {
+        if gets_response {
             leader.matched[to] = has;
             leader.heard[to] = now;
             self.count(from);

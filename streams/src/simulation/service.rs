@@ -1,7 +1,7 @@
 //! The simulated workers, and each node's calls to them.
 //!
 //! `count` is keyed. It draws random numbers, so no call can be repeated with the same result. `log` gets
-//! pushes. Both answer late or never, are down, or fail everything; and `count` dies of some records, or
+//! pushes. Both respond late or never, are down, or fail everything; and `count` dies of some records, or
 //! responds with status 502 to each call that has one of some others.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +25,7 @@ const PROBE_MS: u64 = 200;
 /// How long after a key's last record its timer fires.
 const WAKE_MS: i64 = 700;
 
-type Answer = Result<Bytes, CallError>;
+type Response = Result<Bytes, CallError>;
 
 /// The workers, what they have seen, and the calls in progress.
 pub(super) struct Service {
@@ -36,7 +36,7 @@ pub(super) struct Service {
     pub(super) broken: u64,
     /// Until this time, `count` responds with status 502 to calls that have a [jam](is_jam).
     pub(super) jammed: u64,
-    /// They answer late or never.
+    /// They respond late or never.
     pub(super) is_slow: bool,
     /// By node and worker.
     callers: BTreeMap<(usize, String), Caller>,
@@ -52,21 +52,21 @@ pub(super) struct Service {
 
 #[derive(Default)]
 struct Caller {
-    /// Each with the time at which it is answered.
-    open: Vec<(u64, Answer, Slot)>,
+    /// Each with the time at which it gets its response.
+    open: Vec<(u64, Response, Slot)>,
     next_probe: u64,
     is_in_outage: bool,
     waiting: Vec<Waker>,
 }
 
 #[derive(Clone, Default)]
-struct Slot(Arc<Mutex<(Option<Answer>, Option<Waker>)>>);
+struct Slot(Arc<Mutex<(Option<Response>, Option<Waker>)>>);
 
-impl Ticket<Answer> for Slot {
-    fn poll(&mut self, waker: &Waker) -> Poll<Answer> {
-        let (answer, known) = &mut *self.0.lock();
+impl Ticket<Response> for Slot {
+    fn poll(&mut self, waker: &Waker) -> Poll<Response> {
+        let (response, known) = &mut *self.0.lock();
         *known = Some(waker.clone());
-        answer.take().map_or(Poll::Pending, Poll::Ready)
+        response.take().map_or(Poll::Pending, Poll::Ready)
     }
 }
 
@@ -80,7 +80,7 @@ pub(super) fn is_poison(value: &str) -> bool {
     number_of(value) % 150 == 40
 }
 
-/// Whether `count` answers this record with an error.
+/// Whether `count` responds to this record with an error.
 pub(super) fn is_rejected(value: &str) -> bool {
     number_of(value) % 50 == 7
 }
@@ -132,7 +132,7 @@ impl Service {
         let is_declined = request.is_repeated && !caller.is_in_outage;
         self.calls += 1;
         let failure = |text: &str| Err(CallError::Failure(text.to_owned()));
-        let mut answer = match () {
+        let mut response = match () {
             () if now < self.down => Err(CallError::Outage("connection refused".to_owned())),
             () if now < self.broken && worker != "log" && self.random.random() => {
                 Ok("<html>".into())
@@ -149,29 +149,29 @@ impl Service {
             }
             () => self.count(&request).map_or(failure("connection reset"), Ok),
         };
-        let is_outage = matches!(answer, Err(CallError::Outage(_)));
+        let is_outage = matches!(response, Err(CallError::Outage(_)));
         let mut delay = self.random.random_range(0..20);
         if self.is_slow && self.random.random_ratio(1, 10) {
             delay = self.random.random_range(0..2000);
         } else if self.is_slow && self.random.random_ratio(1, 100) {
-            (delay, answer) = (TIMEOUT_MS, failure("timeout"));
+            (delay, response) = (TIMEOUT_MS, failure("timeout"));
         }
         let (slot, caller) = (Slot::default(), self.callers.get_mut(&(node, worker.to_owned()))?);
         caller.is_in_outage = is_outage;
         if is_outage {
             caller.next_probe = now + PROBE_MS;
         }
-        caller.open.push((now + delay, answer, slot.clone()));
+        caller.open.push((now + delay, response, slot.clone()));
         Some(Box::new(slot))
     }
 
-    /// Delivers the answers that are due, and wakes those that wait for a free call.
-    pub(super) fn answer(&mut self, now: u64) {
+    /// Delivers the responses that are due, and wakes those that wait for a free call.
+    pub(super) fn respond(&mut self, now: u64) {
         for Caller { open, next_probe, waiting, .. } in self.callers.values_mut() {
             open.retain(|(_, _, slot)| Arc::strong_count(&slot.0) > 1);
-            for (_, answer, slot) in open.extract_if(.., |(due, _, _)| *due <= now) {
+            for (_, response, slot) in open.extract_if(.., |(due, _, _)| *due <= now) {
                 let (place, waker) = &mut *slot.0.lock();
-                *place = Some(answer);
+                *place = Some(response);
                 waker.take().into_iter().for_each(Waker::wake);
             }
             if open.len() < CONCURRENCY && now >= *next_probe {
@@ -202,9 +202,9 @@ impl Service {
         if keys.len() < items.len() {
             self.fail(format!("a key is in a call twice: {call}"));
         }
-        let answers: Vec<_> = items.iter().map(|item| self.count_item(item)).collect();
-        let answers = answers.into_iter().collect::<Option<Vec<_>>>()?;
-        Some(json!({ "items": answers }).to_string().into())
+        let responses: Vec<_> = items.iter().map(|item| self.count_item(item)).collect();
+        let responses = responses.into_iter().collect::<Option<Vec<_>>>()?;
+        Some(json!({ "items": responses }).to_string().into())
     }
 
     /// Each output is `number draw before after wake_at`: the event's value, the random numbers of the states

@@ -9,7 +9,7 @@ use super::cluster::{IN_TOUCH_MS, State};
 impl State {
     /// Delivers some messages between the nodes.
     pub(super) fn exchange(&mut self) {
-        self.service.answer(self.now);
+        self.service.respond(self.now);
         for at in 0..self.partitions.len() {
             if self.random.random_ratio(3, 4) {
                 self.replicate(at);
@@ -103,8 +103,8 @@ impl State {
                     && self.random.random_ratio(2, 3)
                 {
                     let most = [1, 3, 1000][self.random.random_range(0..3)];
-                    let is_answered = self.random.random_ratio(9, 10);
-                    self.partitions[at].copy(from, to, most, is_answered, now);
+                    let gets_response = self.random.random_ratio(9, 10);
+                    self.partitions[at].copy(from, to, most, gets_response, now);
                 }
             }
             let leader = &self.partitions[at].replicas[from];

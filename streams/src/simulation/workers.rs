@@ -224,7 +224,7 @@ fn planted_bugs_of_workers_are_caught() {
     for bug in [
         Bug::UncommittedEventSent,
         Bug::NextCallBeforeCommit,
-        Bug::LateAnswerApplied,
+        Bug::LateResponseApplied,
         Bug::CancelledTimerSent,
         Bug::WatermarkPassesInbox,
         Bug::InboxUnbounded,

@@ -34,7 +34,7 @@ use lanes::Lanes;
 /// The start of the keys of the rows with the times of timers.
 const WAKE_TIMES: &[u8] = b"w";
 /// The payload of the timer through which an operator gets the outputs of an event. It is never stored.
-pub(crate) const ANSWER: &[u8] = b"a";
+pub(crate) const RESPONSE: &[u8] = b"a";
 
 /// The size at which an inbox is full.
 #[derive(Clone, Copy, Debug)]
@@ -100,8 +100,8 @@ pub(crate) struct Inboxes {
 struct Uncommitted {
     /// New events, with their lanes and sequences.
     added: Vec<(usize, Key, u64)>,
-    /// Lanes whose answer is in the entry.
-    answered: Vec<(usize, Key)>,
+    /// Lanes whose response is in the entry.
+    completed: Vec<(usize, Key)>,
 }
 
 /// The events of one step.
@@ -200,7 +200,7 @@ impl Inboxes {
         }
         if planted(Bug::UncommittedEventSent) {
             let added = std::mem::take(&mut self.unwritten.added);
-            self.commit(Uncommitted { added, answered: Vec::new() });
+            self.commit(Uncommitted { added, completed: Vec::new() });
         }
     }
 
@@ -243,8 +243,8 @@ impl Inboxes {
         self.commit(entry);
     }
 
-    fn commit(&mut self, Uncommitted { added, answered }: Uncommitted) {
-        for (at, key) in answered {
+    fn commit(&mut self, Uncommitted { added, completed }: Uncommitted) {
+        for (at, key) in completed {
             self.all[at].lanes.release(key);
         }
         for (at, key, sequence) in added {

@@ -153,7 +153,7 @@ impl Resources {
         self.outputs.bytes + self.deferred.bytes + row_bytes
     }
 
-    /// Whether the next record must wait until the batches are returned, or until a worker answers.
+    /// Whether the next record must wait until the batches are returned, or until a worker responds.
     #[inline]
     pub(crate) fn is_full(&self, bytes_max: usize) -> bool {
         self.is_step_full(bytes_max) || self.inboxes.is_full

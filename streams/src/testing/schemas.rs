@@ -96,7 +96,7 @@ impl TestDriver {
             if let Some(key) = task.resources().schemas.wanted().map(|(lookup, _)| lookup.key) {
                 task.resources_mut()
                     .schemas
-                    .answer(self.registry.named(key).ok_or(NoSchema::Missing));
+                    .on_response(self.registry.named(key).ok_or(NoSchema::Missing));
             }
         }
     }

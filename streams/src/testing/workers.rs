@@ -68,8 +68,8 @@ impl Workers {
             let Some(handle) = self.0.get_mut(&inboxes.all[at].step.worker) else { continue };
             let Some((mut call, request)) = inboxes.next_call(at, rows) else { continue };
             let result = request.map_or(Ok(()), |request| {
-                let answered = inboxes.on_answer(&mut call, &handle(request)?);
-                answered.map_err(|invalid| CallError::Failure(invalid.to_string()))
+                let completed = inboxes.on_response(&mut call, &handle(request)?);
+                completed.map_err(|invalid| CallError::Failure(invalid.to_string()))
             });
             match result {
                 Ok(()) => apply(task, call),
@@ -92,7 +92,7 @@ impl Workers {
     }
 }
 
-/// Applies an answered call. Items for which the task has no room are sent again.
+/// Applies a completed call. Items for which the task has no room are sent again.
 fn apply(task: &mut StreamTask, mut call: Call) {
     task.apply(&mut call);
     task.inboxes_mut().0.put_back(call);

@@ -14,7 +14,7 @@ use vltava_streams::{
 
 use crate::ms;
 
-/// The answer of a function to an item.
+/// The response of a function to an item.
 pub(crate) fn each(item: &Value, result: impl FnMut(&Value) -> Value) -> Value {
     json!({ "results": item["events"].as_array().unwrap().iter().map(result).collect::<Vec<_>>() })
 }

@@ -13,7 +13,7 @@
 //
 // exchange says "ok NAME" for every run that held. member says what it owns and reads, a line each
 // (see member.go), until its standard input ends. describe and delete say "ok" for every
-// administrative call whose answer was right. A check that fails ends the program with status 1.
+// administrative call whose response was right. A check that fails ends the program with status 1.
 package main
 
 import (

@@ -73,7 +73,7 @@ func checkTimes(run string, p int, offsetAt func(timestamp int64) int64) {
 	require(past == -1, "%s [%d]: offset %d past the end", run, p, past)
 }
 
-// await asks until what was asked for is there: a broker may answer a change before it shows.
+// await asks until what was asked for is there: a broker may respond to a change before it shows.
 func await(what string, reached func() bool) {
 	for end := time.Now().Add(deadline); !reached(); time.Sleep(20 * time.Millisecond) {
 		require(time.Now().Before(end), "%s: not within %v", what, deadline)

@@ -85,10 +85,10 @@ async function produce(kafka, topic, compression, acks, idempotent) {
         headers: { number: [String(i), 'again'] },
       });
     }
-    const answers = await producer.send({ topic, acks, compression, messages });
-    for (const answer of acks === 0 ? [] : answers) {
-      const first = Math.ceil((start - answer.partition) / PARTITIONS);
-      assert.strictEqual(answer.baseOffset, String(first), JSON.stringify(answer));
+    const responses = await producer.send({ topic, acks, compression, messages });
+    for (const response of acks === 0 ? [] : responses) {
+      const first = Math.ceil((start - response.partition) / PARTITIONS);
+      assert.strictEqual(response.baseOffset, String(first), JSON.stringify(response));
     }
   }
   await producer.disconnect();
@@ -183,7 +183,7 @@ async function playMember(bootstrap, groupId, topic, strategy, versions) {
   await consumer.disconnect();
 }
 
-/** Reads retention.ms until it is as expected: a broker may answer a change before it shows. */
+/** Reads retention.ms until it is as expected: a broker may respond to a change before it shows. */
 async function awaitRetention(admin, topic, expected) {
   const end = Date.now() + 30_000;
   for (;;) {

@@ -159,15 +159,15 @@ async def run_member(bootstrap, group, topic, strategy, versions):
 
 
 async def await_retention(admin, topic, expected):
-    """Reads retention.ms until it is as expected: a broker may answer a change before it shows."""
+    """Reads retention.ms until it is as expected: a broker may respond to a change before it shows."""
     asked = ConfigResource(ConfigResourceType.TOPIC, topic, {"retention.ms": None})
 
     async def read():
         while True:
-            (answer,) = await admin.describe_configs([asked])
+            (response,) = await admin.describe_configs([asked])
             # Error code, message, type and name come before the entries.
-            ((error, _, _, _, ((_, value, *_),)),) = answer.resources
-            assert error == 0, answer
+            ((error, _, _, _, ((_, value, *_),)),) = response.resources
+            assert error == 0, response
             if value == expected:
                 return
             await asyncio.sleep(0.02)
@@ -182,16 +182,16 @@ async def run_describe(bootstrap, group, topic):
     assert (group, "consumer") in listed, listed
     print("ok list groups")
 
-    (answer,) = await admin.describe_consumer_groups([group])
-    (described,) = answer.groups
+    (response,) = await admin.describe_consumer_groups([group])
+    (described,) = response.groups
     assert described[:4] == (0, group, "Stable", "consumer"), described
     assert len(described[5]) == 2, described
     print("ok describe group")
 
     consumer = AIOKafkaConsumer(bootstrap_servers=bootstrap, **login.PYTHON, group_id=None)
     await consumer.start()
-    (answer,) = await admin.describe_topics([topic])
-    partitions = [TopicPartition(topic, index) for index in range(len(answer["partitions"]))]
+    (response,) = await admin.describe_topics([topic])
+    partitions = [TopicPartition(topic, index) for index in range(len(response["partitions"]))]
     ends = await consumer.end_offsets(partitions)
     await consumer.stop()
     committed = await admin.list_consumer_group_offsets(group)
@@ -202,8 +202,8 @@ async def run_describe(bootstrap, group, topic):
     for changes, then in (({"retention.ms": "7200000"}, "7200000"), ({}, "604800000")):
         # This library knows the older call only, which replaces the whole configuration.
         change = ConfigResource(ConfigResourceType.TOPIC, topic, changes)
-        (answer,) = await admin.alter_configs([change])
-        assert answer.resources[0][0] == 0, answer
+        (response,) = await admin.alter_configs([change])
+        assert response.resources[0][0] == 0, response
         await await_retention(admin, topic, then)
     print("ok configs")
     await admin.close()
@@ -212,8 +212,8 @@ async def run_describe(bootstrap, group, topic):
 async def run_delete(bootstrap, _, topic):
     admin = AIOKafkaAdminClient(bootstrap_servers=bootstrap, **login.PYTHON)
     await admin.start()
-    answer = await admin.delete_topics([topic])
-    assert list(answer.topic_error_codes) == [(topic, 0)], answer
+    response = await admin.delete_topics([topic])
+    assert list(response.topic_error_codes) == [(topic, 0)], response
     assert topic not in await admin.list_topics()
     print("ok delete topic")
     await admin.close()

@@ -61,7 +61,7 @@ def check_time_lookup(what, partition, offset_at):
 
 
 def await_equal(what, read, expected):
-    """Reads until it is as expected: a broker may answer a change before it shows."""
+    """Reads until it is as expected: a broker may respond to a change before it shows."""
     deadline = time.time() + 30
     while (got := read()) != expected:
         assert time.time() < deadline, f"{what} is {got}, not {expected}"

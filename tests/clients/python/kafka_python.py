@@ -154,8 +154,8 @@ def run_member(bootstrap, group, topic, strategy, versions):
 
 def retention(admin, topic):
     asked = ConfigResource(ConfigResourceType.TOPIC, topic, {"retention.ms": None})
-    answer = admin.describe_configs([asked], config_filter="all")
-    entry = answer["topic"][topic]["retention.ms"]
+    response = admin.describe_configs([asked], config_filter="all")
+    entry = response["topic"][topic]["retention.ms"]
     return entry["value"], entry["config_source"]
 
 

@@ -78,7 +78,7 @@ pub enum AllowedLoss {
 
 /// What a confirmed leader reported about its log.
 #[derive(Clone, Copy, Debug)]
-struct Answer {
+struct Response {
     high_watermark: Offset,
     log_start: Offset,
 }
@@ -89,7 +89,7 @@ pub struct Model {
     /// Starts at index 2.
     entries: Vec<Entry>,
     leaders: BTreeMap<i32, Office>,
-    answers: BTreeMap<i32, Answer>,
+    responses: BTreeMap<i32, Response>,
     acked: BTreeMap<Offset, Acked>,
     /// The next sequence of each producer in each of its epochs.
     sequences: BTreeMap<(ProducerId, ProducerEpoch), i32>,
@@ -310,7 +310,7 @@ impl Model {
     pub fn saved(&self) -> Self {
         Self {
             leaders: BTreeMap::new(),
-            answers: BTreeMap::new(),
+            responses: BTreeMap::new(),
             lost: BTreeMap::new(),
             ..self.clone()
         }
@@ -348,7 +348,7 @@ impl Model {
             violated!("the batch at {offset} was acknowledged as synced, and is lost");
         }
         self.acked_lost += acked.len() as u64;
-        self.answers.clear();
+        self.responses.clear();
         // Which producers the log still knows is then not defined.
         self.sequences.clear();
         self.log_start = Offset::ZERO;
@@ -427,17 +427,17 @@ impl Model {
     }
 
     /// Checks the high watermark and the log start that the leader of `epoch` reports.
-    pub fn on_answer(
+    pub fn on_response(
         &mut self,
         epoch: LeaderEpoch,
         high_watermark: Offset,
         log_start: Offset,
     ) -> Result<(), Violation> {
-        for (known_epoch, known) in self.answers.range(..=epoch.0) {
+        for (known_epoch, known) in self.responses.range(..=epoch.0) {
             if high_watermark < known.high_watermark {
                 violated!(
-                    "the leader of epoch {epoch} answers with high watermark {high_watermark}, that \
-                     of epoch {known_epoch} had answered with {}",
+                    "the leader of epoch {epoch} responds with high watermark {high_watermark}, that \
+                     of epoch {known_epoch} had responded with {}",
                     known.high_watermark
                 );
             }
@@ -452,7 +452,7 @@ impl Model {
         if high_watermark > self.end_offset() {
             violated!("high watermark {high_watermark} lies past what is committed");
         }
-        self.answers.insert(epoch.0, Answer { high_watermark, log_start });
+        self.responses.insert(epoch.0, Response { high_watermark, log_start });
         Ok(())
     }
 

@@ -186,7 +186,7 @@ impl<S: CoordinatorShard> Coordinators<S> {
         self.all.keys().copied().collect()
     }
 
-    /// Those that answer requests.
+    /// Those that respond to requests.
     pub(crate) fn leading(&self) -> Vec<ReplicaId> {
         let leading = self.all.iter().filter(|(_, it)| it.state.epoch().is_some());
         leading.map(|(id, _)| *id).collect()

@@ -259,12 +259,12 @@ impl Groups {
 
     fn deliver(&mut self, sent: Sent<GroupShard>) -> Result<(), Violation> {
         for (token, response) in sent.replies {
-            self.answer(token, response, sent.epoch)?;
+            self.respond(token, response, sent.epoch)?;
         }
         Ok(())
     }
 
-    fn answer(
+    fn respond(
         &mut self,
         token: Token,
         response: GroupResponse,
@@ -322,7 +322,7 @@ impl Groups {
         }
         if !leading.contains(&coordinator) {
             let rejected = GroupResponse::Failed(ErrorCode::NotCoordinator);
-            return self.answer(token, rejected, None);
+            return self.respond(token, rejected, None);
         }
         let request = (group.into(), request);
         let sent = self.coordinators.ask(coordinator, token, request, &mut self.world)?;

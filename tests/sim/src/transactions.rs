@@ -257,12 +257,12 @@ impl Transactions {
             self.markers.add(id, epoch, work);
         }
         for (token, response) in sent.replies {
-            self.answer(token, response)?;
+            self.respond(token, response)?;
         }
         Ok(())
     }
 
-    fn answer(&mut self, token: Token, response: TransactionResponse) -> Result<(), Violation> {
+    fn respond(&mut self, token: Token, response: TransactionResponse) -> Result<(), Violation> {
         if let TransactionResponse::Producer(identity) = &response
             && self.restored_ids.contains(&identity.id)
         {
@@ -305,7 +305,7 @@ impl Transactions {
         self.producers[producer].wait(token, now);
         self.waiting.insert(token, producer);
         let Some(id) = coordinator else {
-            return self.answer(token, TransactionResponse::Failed(ErrorCode::NotCoordinator));
+            return self.respond(token, TransactionResponse::Failed(ErrorCode::NotCoordinator));
         };
         // A partition's leader does not use the response to a verification that it has abandoned.
         let may_be_late = !matches!(request, TransactionRequest::Verify { .. });

@@ -19,7 +19,7 @@ use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_replication::codec::{EpochFilter, PeerFrame, decode, encode_contiguous};
 use vltava_replication::replica::compaction::CompactedReplicas;
 use vltava_replication::replica::message::{PeerBody, PeerMessage};
-use vltava_replication::replica::{Answer, Output, Replica};
+use vltava_replication::replica::{AppendOutcome, Output, Replica};
 use vltava_storage::compaction::Compaction;
 use vltava_storage::disk::sim::{Failed, SimDisk};
 use vltava_storage::flusher::Flusher;
@@ -429,8 +429,8 @@ impl World {
                 if has_lost { AllowedLoss::Records } else { self.allowed_loss(group) };
             self.check(|world| world.models[group].on_loss_announced(loss.end_index, allowed_loss));
         }
-        for ((token, durability), answer) in output.answers {
-            if answer != Answer::Committed {
+        for ((token, durability), outcome) in output.outcomes {
+            if outcome != AppendOutcome::Committed {
                 // A script decides what is sent.
                 if !self.is_scripted {
                     self.producers[token.producer].resend_all();

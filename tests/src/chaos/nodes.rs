@@ -16,7 +16,7 @@ use crate::harness::{
     requests, streams_group,
 };
 
-/// Long enough for the watchdog to ask `vltava doctor`, and for its answer.
+/// Long enough for the watchdog to ask `vltava doctor`, and for its response.
 const OUTAGE: Duration = watchdog::STALL.saturating_add(Duration::from_secs(15));
 
 /// The partitions that get a backlog.

@@ -108,18 +108,18 @@ impl Stream {
     /// The whole response.
     pub fn response(mut self) -> Tested<Response> {
         let (status, headers) = self.head()?;
-        let mut answer = Response { status, headers, body: String::new() };
-        if answer.header("transfer-encoding") == Some("chunked") {
+        let mut response = Response { status, headers, body: String::new() };
+        if response.header("transfer-encoding") == Some("chunked") {
             loop {
                 let piece = self.piece()?;
                 if piece.is_empty() {
-                    return Ok(answer);
+                    return Ok(response);
                 }
-                answer.body += &piece;
+                response.body += &piece;
             }
         }
-        self.reader.read_to_string(&mut answer.body)?;
-        Ok(answer)
+        self.reader.read_to_string(&mut response.body)?;
+        Ok(response)
     }
 
     fn line(&mut self) -> Tested<String> {
@@ -137,27 +137,27 @@ pub fn server() -> Tested<(String, Receiver<Message>)> {
     server_with(|_| (200, String::new()))
 }
 
-/// The same with the status and the body that `answer` gives for the body of a request.
-pub fn server_with(answer: fn(&[u8]) -> (u16, String)) -> Tested<(String, Receiver<Message>)> {
+/// The same with the status and the body that `respond` gives for the body of a request.
+pub fn server_with(respond: fn(&[u8]) -> (u16, String)) -> Tested<(String, Receiver<Message>)> {
     let (sender, receiver) = mpsc::channel();
     let url = serve(move |message| {
-        let answer = answer(&message.1);
-        sender.send(message).ok().map(|()| answer)
+        let response = respond(&message.1);
+        sender.send(message).ok().map(|()| response)
     })?;
     Ok((url, receiver))
 }
 
-/// Starts a server that handles one request at a time, and returns its URL. `answer` returns the status and
+/// Starts a server that handles one request at a time, and returns its URL. `respond` returns the status and
 /// the body, or `None` to end the server.
 pub fn serve(
-    mut answer: impl FnMut(Message) -> Option<(u16, String)> + Send + 'static,
+    mut respond: impl FnMut(Message) -> Option<(u16, String)> + Send + 'static,
 ) -> Tested<String> {
-    serve_with_headers(move |message, _| answer(message))
+    serve_with_headers(move |message, _| respond(message))
 }
 
-/// Like [`serve`], and `answer` also gets the lines of the headers.
+/// Like [`serve`], and `respond` also gets the lines of the headers.
 pub fn serve_with_headers(
-    mut answer: impl FnMut(Message, &str) -> Option<(u16, String)> + Send + 'static,
+    mut respond: impl FnMut(Message, &str) -> Option<(u16, String)> + Send + 'static,
 ) -> Tested<String> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let url = format!("http://{}", listener.local_addr()?);
@@ -165,7 +165,7 @@ pub fn serve_with_headers(
         for mut socket in listener.incoming().flatten() {
             // A client may be killed at any time.
             let Ok((message, headers)) = receive(&socket) else { continue };
-            let Some((status, body)) = answer(message, &headers) else { return };
+            let Some((status, body)) = respond(message, &headers) else { return };
             let head = format!("HTTP/1.1 {status} Status\r\ncontent-length: {}", body.len());
             let _ =
                 socket.write_all(format!("{head}\r\nconnection: close\r\n\r\n{body}").as_bytes());

@@ -435,9 +435,9 @@ fn batches_near(
     const BATCHES: usize = 60;
     let mut request = requests::fetch_request(topic, (offset - BEFORE).max(0));
     request.topics[0].partitions[0].partition = partition;
-    let answer = requests::fetch_with(client, &request)?;
+    let response = requests::fetch_with(client, &request)?;
     let mut lines = Vec::new();
-    for batch in batch::split(&answer.records.unwrap_or_default())?.iter().take(BATCHES) {
+    for batch in batch::split(&response.records.unwrap_or_default())?.iter().take(BATCHES) {
         let made = batch.records()?.into_iter().map(|record| {
             let made = parse(&record.value.unwrap_or_default());
             made.map_or("?".to_owned(), |(producer, number)| format!("{producer}:{number}"))
@@ -490,13 +490,13 @@ fn read_to_end(
     loop {
         let mut request = requests::fetch_request(topic, next);
         request.topics[0].partitions[0].partition = partition;
-        let answer = requests::fetch_with(client, &request)?;
-        if answer.error_code == NOT_LEADER_OR_FOLLOWER {
+        let result = requests::fetch_with(client, &request)?;
+        if result.error_code == NOT_LEADER_OR_FOLLOWER {
             return Ok(false);
         }
-        let batches = batch::split(&answer.records.unwrap_or_default())?;
-        let is_early = answer.error_code == 0 && batches.is_empty() && next < answer.high_watermark;
-        if (is_early || answer.error_code == KAFKA_STORAGE_ERROR)
+        let batches = batch::split(&result.records.unwrap_or_default())?;
+        let is_early = result.error_code == 0 && batches.is_empty() && next < result.high_watermark;
+        if (is_early || result.error_code == KAFKA_STORAGE_ERROR)
             && read_at.elapsed() < DOWNLOAD_DEADLINE
         {
             let partitions = partition..partition + 1;
@@ -513,8 +513,8 @@ fn read_to_end(
             }
         }
         read_at = Instant::now();
-        if answer.error_code != 0 {
-            let code = answer.error_code;
+        if result.error_code != 0 {
+            let code = result.error_code;
             return Err(Failed::from(format!("{topic} [{partition}] {next}: error {code}")));
         }
         for batch in &batches {
@@ -529,8 +529,8 @@ fn read_to_end(
             next = batch.end_offset();
         }
         if batches.is_empty() {
-            let gap = next != answer.high_watermark;
-            let end = answer.high_watermark;
+            let gap = next != result.high_watermark;
+            let end = result.high_watermark;
             return if gap {
                 Err(Failed::from(format!("{topic} [{partition}]: ends at {next}, not {end}")))
             } else {

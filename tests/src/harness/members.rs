@@ -275,7 +275,8 @@ fn work(
     Ok(())
 }
 
-/// Commits, and records the commit if it was acknowledged. A rejected or unanswered commit promises nothing.
+/// Commits, and records the commit if it was acknowledged. A commit that is rejected or gets no response
+/// promises nothing.
 fn commit(
     consumer: &BaseConsumer<Quiet>,
     topics: &[String],
@@ -328,22 +329,22 @@ fn fetch(
     let request = OffsetFetchRequest::default().with_groups(vec![asked]);
     let end = Instant::now() + SESSION_TIMEOUT;
     loop {
-        let answer = requests::coordinator(bootstrap, group)
+        let result = requests::coordinator(bootstrap, group)
             .and_then(|mut client| client.call(9, &request))
             .and_then(|response| Ok(response.groups.into_iter().next().ok_or("no group")?));
-        let answer = match answer {
-            Ok(answer) => answer,
+        let result = match result {
+            Ok(result) => result,
             Err(failed) if Instant::now() >= end => return Err(failed),
             Err(_) => {
                 std::thread::sleep(Duration::from_millis(20));
                 continue;
             }
         };
-        match answer.error_code {
+        match result.error_code {
             0 => {
                 let mut found = BTreeMap::new();
-                for (topic, answer) in answer.topics.iter().enumerate() {
-                    for partition in &answer.partitions {
+                for (topic, result) in result.topics.iter().enumerate() {
+                    for partition in &result.partitions {
                         let place = (topic, partition.partition_index);
                         found.insert(place, partition.committed_offset);
                     }

@@ -38,7 +38,7 @@ pub struct Tools {
     java: Java,
     process: Child,
     requests: ChildStdin,
-    answers: Receiver<Tested<(i32, String, String)>>,
+    responses: Receiver<Tested<(i32, String, String)>>,
     bootstrap: String,
     /// The value of `{topic}`.
     pub topic: String,
@@ -58,20 +58,20 @@ impl Tools {
         let mut process = command.spawn()?;
         let requests = process.stdin.take().ok_or("standard input is piped")?;
         let mut stdout = process.stdout.take().ok_or("standard output is piped")?;
-        let (sender, answers) = sync_channel(1);
+        let (sender, responses) = sync_channel(1);
         // Ends when the standard output of the Java virtual machine is closed.
         std::thread::spawn(move || {
             loop {
-                let answer = read_answer(&mut stdout);
-                let last = answer.is_err();
-                if sender.send(answer).is_err() || last {
+                let response = read_response(&mut stdout);
+                let last = response.is_err();
+                if sender.send(response).is_err() || last {
                     return;
                 }
             }
         });
         let topic = requests::unique(name);
         let (bootstrap, group) = (broker.bootstrap().to_owned(), format!("group-of-{topic}"));
-        Ok(Tools { java, process, requests, answers, bootstrap, topic, group, scratch })
+        Ok(Tools { java, process, requests, responses, bootstrap, topic, group, scratch })
     }
 
     /// Connects to another listener from now on.
@@ -87,12 +87,12 @@ impl Tools {
     /// Like [`Tools::run`], with standard input.
     pub fn run_with(&mut self, command: &str, input: &str) -> Tested<ToolOutput> {
         self.start(command, input)?;
-        let answer = self.answers.recv_timeout(TOOL_DEADLINE);
-        let answer = answer.unwrap_or_else(|late| Err(Failed::from(late.to_string())));
-        let (code, out, err) = answer.map_err(|failed| {
+        let response = self.responses.recv_timeout(TOOL_DEADLINE);
+        let response = response.unwrap_or_else(|late| Err(Failed::from(late.to_string())));
+        let (code, out, err) = response.map_err(|failed| {
             let stderr = std::fs::read_to_string(self.scratch.path().join("stderr"));
             let (message, stderr) = (failed.message().unwrap_or("?"), stderr.unwrap_or_default());
-            Failed::from(format!("no answer from {command}: {message}\n{stderr}"))
+            Failed::from(format!("no response from {command}: {message}\n{stderr}"))
         })?;
         Ok(ToolOutput {
             code,
@@ -254,20 +254,20 @@ fn tool(name: &str) -> Tested<(&'static str, Server)> {
 }
 
 /// Reads the exit code, standard output and standard error of one tool.
-fn read_answer(answers: &mut impl Read) -> Tested<(i32, String, String)> {
-    let code = read_number(answers)?;
-    let out = read_text(answers)?;
-    Ok((code, out, read_text(answers)?))
+fn read_response(responses: &mut impl Read) -> Tested<(i32, String, String)> {
+    let code = read_number(responses)?;
+    let out = read_text(responses)?;
+    Ok((code, out, read_text(responses)?))
 }
 
-fn read_number(answers: &mut impl Read) -> Tested<i32> {
+fn read_number(responses: &mut impl Read) -> Tested<i32> {
     let mut bytes = [0; 4];
-    answers.read_exact(&mut bytes)?;
+    responses.read_exact(&mut bytes)?;
     Ok(i32::from_be_bytes(bytes))
 }
 
-fn read_text(answers: &mut impl Read) -> Tested<String> {
-    let mut bytes = vec![0; usize::try_from(read_number(answers)?)?];
-    answers.read_exact(&mut bytes)?;
+fn read_text(responses: &mut impl Read) -> Tested<String> {
+    let mut bytes = vec![0; usize::try_from(read_number(responses)?)?];
+    responses.read_exact(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }

@@ -27,7 +27,7 @@ use crate::compare::contents::FETCH_VERSION;
 use crate::error::{BenchError, foreign, io_error};
 
 /// The bytes of batches in one response: the default that a consumer requests of a partition.
-const ANSWER_BYTES_MAX: u64 = 1 << 20;
+const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 /// The parts of a response: its head, a run of batches, and the fields after them.
 const RESPONSE_PARTS: usize = 3;
 /// The frame length and correlation id at the start of every response.
@@ -43,13 +43,13 @@ const FILE: &str = "batches";
 
 /// A prepared response, except for the correlation id.
 #[derive(Clone, Debug)]
-pub(crate) struct Answer {
+pub(crate) struct Response {
     start: [u8; START_BYTES],
     /// The parts after `start`. The last may be empty.
     rest: [Bytes; RESPONSE_PARTS],
 }
 
-impl Answer {
+impl Response {
     fn new(frame: &ResponseFrame) -> Self {
         let parts = frame.parts();
         assert!(parts.len() <= RESPONSE_PARTS, "one partition has one run");
@@ -62,10 +62,10 @@ impl Answer {
 
     /// The same response, with the correlation id of this request.
     fn to(&self, frame: &[u8]) -> Result<Self, BenchError> {
-        let mut answer = self.clone();
+        let mut response = self.clone();
         let id = frame.get(REQUEST_ID).ok_or(BenchError::Malformed("a bare loop"))?;
-        answer.start[RESPONSE_ID].copy_from_slice(id);
-        Ok(answer)
+        response.start[RESPONSE_ID].copy_from_slice(id);
+        Ok(response)
     }
 
     /// The parts in the order in which they are written.
@@ -83,7 +83,7 @@ impl Answer {
 /// Acknowledges Produce requests and does nothing else.
 #[derive(Debug)]
 pub(crate) struct Echo {
-    answer: Answer,
+    response: Response,
 }
 
 impl Echo {
@@ -95,13 +95,13 @@ impl Echo {
             .with_partition_responses(vec![partition]);
         let response = ProduceResponse::default().with_responses(vec![topic]);
         let frame = encode_response(0, ApiKey::Produce, PRODUCE_VERSION, &response);
-        Ok(Self { answer: Answer::new(&frame.map_err(foreign("encoding"))?) })
+        Ok(Self { response: Response::new(&frame.map_err(foreign("encoding"))?) })
     }
 }
 
 impl Service for Echo {
-    fn answer(&mut self, _turn: usize, frame: &[u8]) -> Result<Answer, BenchError> {
-        self.answer.to(frame)
+    fn respond(&mut self, _turn: usize, frame: &[u8]) -> Result<Response, BenchError> {
+        self.response.to(frame)
     }
 }
 
@@ -122,11 +122,11 @@ impl SyncedEcho {
 }
 
 impl Service for SyncedEcho {
-    fn answer(&mut self, turn: usize, frame: &[u8]) -> Result<Answer, BenchError> {
+    fn respond(&mut self, turn: usize, frame: &[u8]) -> Result<Response, BenchError> {
         let failed = || io_error("cannot write and sync");
         self.file.write_all(frame).map_err(failed())?;
         self.file.as_file().sync_data().map_err(failed())?;
-        self.echo.answer(turn, frame)
+        self.echo.respond(turn, frame)
     }
 }
 
@@ -163,16 +163,16 @@ impl Sink {
         let end = self.ends.last().copied().unwrap_or(0);
         let map = || MappedDisk::open(self.dir.path())?.open(Path::new(FILE), end)?.slice(0..end);
         let batches = map().map_err(io_error("cannot map the file of a bare loop"))?;
-        let answer = |run: Range<u64>| {
+        let response_of = |run: Range<u64>| {
             fetched(topic, self.next_offset, batches.slice(run.start as usize..run.end as usize))
         };
-        let answers = runs(&self.ends, ANSWER_BYTES_MAX).into_iter().map(answer);
-        Ok(Source { answers: answers.collect::<Result<_, _>>()?, _dir: self.dir })
+        let responses = runs(&self.ends, RESPONSE_BYTES_MAX).into_iter().map(response_of);
+        Ok(Source { responses: responses.collect::<Result<_, _>>()?, _dir: self.dir })
     }
 }
 
 impl Service for Sink {
-    fn answer(&mut self, _turn: usize, frame: &[u8]) -> Result<Answer, BenchError> {
+    fn respond(&mut self, _turn: usize, frame: &[u8]) -> Result<Response, BenchError> {
         let is_whole = frame.len() == self.batch.end + PRODUCE_TAIL_BYTES;
         let batch = frame.get(self.batch.clone()).filter(|_| is_whole);
         let batch = batch.ok_or(BenchError::Malformed("a bare loop"))?;
@@ -187,22 +187,22 @@ impl Service for Sink {
         }
         self.next_offset += i64::from(header.last_offset_delta) + 1;
         self.ends.push(position + written as u64);
-        self.echo.answer.to(frame)
+        self.echo.response.to(frame)
     }
 }
 
 /// Responds to the requests of each connection with one run of batches after the other.
 #[derive(Debug)]
 pub(crate) struct Source {
-    answers: Vec<Answer>,
+    responses: Vec<Response>,
     /// The directory of the mapped file.
     _dir: TempDir,
 }
 
 impl Service for Source {
-    fn answer(&mut self, turn: usize, frame: &[u8]) -> Result<Answer, BenchError> {
-        let answer = self.answers.get(turn).ok_or(BenchError::Malformed("a bare loop"))?;
-        answer.to(frame)
+    fn respond(&mut self, turn: usize, frame: &[u8]) -> Result<Response, BenchError> {
+        let response = self.responses.get(turn).ok_or(BenchError::Malformed("a bare loop"))?;
+        response.to(frame)
     }
 }
 
@@ -229,7 +229,7 @@ fn runs(ends: &[u64], bytes_max: u64) -> Vec<Range<u64>> {
 }
 
 /// The response to a Fetch of the first partition of `topic`.
-fn fetched(topic: &str, end_offset: i64, run: Bytes) -> Result<Answer, BenchError> {
+fn fetched(topic: &str, end_offset: i64, run: Bytes) -> Result<Response, BenchError> {
     let partition = FetchPartitionResponse {
         high_watermark: Offset(end_offset),
         last_stable_offset: Offset(end_offset),
@@ -244,7 +244,7 @@ fn fetched(topic: &str, end_offset: i64, run: Bytes) -> Result<Answer, BenchErro
     };
     let response = FetchResponse { topics: vec![topic], ..FetchResponse::default() };
     let frame = response.encode(0, FETCH_VERSION).map_err(foreign("encoding"))?;
-    Ok(Answer::new(&frame))
+    Ok(Response::new(&frame))
 }
 
 #[cfg(test)]
@@ -278,15 +278,15 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_carries_the_correlation_id_of_its_request() {
+    fn a_response_carries_the_correlation_id_of_its_request() {
         let batch = fixtures::batch(1 << 10, Codec::None);
         let frame = fixtures::produce_frame("topic", &batch.bytes, 0x0a0b_0c0d);
-        let answer = Echo::new("topic").unwrap().answer(0, &frame).unwrap();
-        let bytes = answer.parts().concat();
-        assert_eq!(bytes.len(), answer.bytes());
+        let response = Echo::new("topic").unwrap().respond(0, &frame).unwrap();
+        let bytes = response.parts().concat();
+        assert_eq!(bytes.len(), response.bytes());
         assert_eq!(bytes[..4], (bytes.len() as i32 - 4).to_be_bytes());
         assert_eq!(bytes[RESPONSE_ID], [0x0a, 0x0b, 0x0c, 0x0d]);
-        assert!(Echo::new("topic").unwrap().answer(0, &frame[..11]).is_err());
+        assert!(Echo::new("topic").unwrap().respond(0, &frame[..11]).is_err());
     }
 
     #[test]

@@ -308,8 +308,8 @@ pub(super) fn produce(
         wait(wires, pause)?;
         let now = start.elapsed();
         for (wire, in_flight) in wires.iter_mut().zip(&mut in_flight) {
-            while let Some(answer) = wire.next()? {
-                let response: ProduceResponse = decode(answer, 0, PRODUCE_VERSION, "Produce")?;
+            while let Some(encoded) = wire.next()? {
+                let response: ProduceResponse = decode(encoded, 0, PRODUCE_VERSION, "Produce")?;
                 let partitions = response.responses.iter().flat_map(|it| &it.partition_responses);
                 check("Produce", partitions.map(|it| it.error_code).max_by_key(|it| *it != 0))?;
                 let was_due = in_flight.pop_front().ok_or(BenchError::Malformed("Produce"))?;

@@ -87,7 +87,7 @@ fn read(
         let offsets = std::iter::once((0, records as i64));
         let request = fetch_frame(topic, offsets, bytes_max, 0);
         socket.write_all(&request).map_err(io_error("cannot send"))?;
-        let length = drop_answer(&mut socket).map_err(io_error("cannot receive"))?;
+        let length = drop_response(&mut socket).map_err(io_error("cannot receive"))?;
         // The data around the batches is shorter than one batch.
         records += (length / batch.bytes.len()) as u64 * batch.records;
     }
@@ -95,7 +95,7 @@ fn read(
 }
 
 /// Receives a response and discards its content inside the kernel. Returns its length.
-fn drop_answer(socket: &mut TcpStream) -> std::io::Result<usize> {
+fn drop_response(socket: &mut TcpStream) -> std::io::Result<usize> {
     let mut length = [0; 4];
     socket.read_exact(&mut length)?;
     let length = u32::from_be_bytes(length) as usize;

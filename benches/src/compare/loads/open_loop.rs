@@ -317,7 +317,7 @@ struct Generator {
     /// What must be received, and what was received.
     expected: Contents,
     received: Contents,
-    unanswered: u32,
+    outstanding: u32,
     latencies: Latencies,
 }
 
@@ -347,7 +347,7 @@ impl Generator {
             value: vec![b'v'; load.record_bytes],
             expected: Contents::default(),
             received: Contents::default(),
-            unanswered: requests,
+            outstanding: requests,
             latencies: Latencies { load, acknowledged, received, stolen_share: 0.0 },
         })
     }
@@ -361,7 +361,7 @@ impl Generator {
         let (start, stolen) = (Instant::now(), stolen_time());
         let end = self.load.due(self.requests) + TIMEOUT;
         let mut sent = 0;
-        while self.unanswered > 0 || is_consumed && self.received.records < records {
+        while self.outstanding > 0 || is_consumed && self.received.records < records {
             let now = start.elapsed();
             while sent < self.requests && self.load.due(sent) <= now {
                 self.send(sent)?;
@@ -369,7 +369,7 @@ impl Generator {
             }
             let next = if sent < self.requests { self.load.due(sent) } else { end };
             wait(&mut self.wires, next.saturating_sub(start.elapsed()))?;
-            self.take_answers(start)?;
+            self.take_responses(start)?;
             if start.elapsed() > end {
                 return Err(BenchError::TooLong("a record at a fixed rate"));
             }
@@ -409,22 +409,22 @@ impl Generator {
         self.wires[at].send(&frame)
     }
 
-    fn take_answers(&mut self, start: Instant) -> Result<(), BenchError> {
+    fn take_responses(&mut self, start: Instant) -> Result<(), BenchError> {
         let Latencies { acknowledged: acknowledged_at, received: received_at, .. } =
             &mut self.latencies;
         for (wire, in_flight) in self.wires.iter_mut().zip(&mut self.in_flight) {
-            while let Some(answer) = wire.next()? {
+            while let Some(response) = wire.next()? {
                 let request = in_flight.pop_front().ok_or(BenchError::Malformed("Produce"))?;
-                acknowledged(answer, Some(request as i32))?;
+                acknowledged(response, Some(request as i32))?;
                 acknowledged_at[request as usize] = Some(start.elapsed());
-                self.unanswered -= 1;
+                self.outstanding -= 1;
             }
         }
         let Some(reader) = &mut self.reader else { return Ok(()) };
-        while let Some(answer) = self.wires[PRODUCERS].next()? {
+        while let Some(response) = self.wires[PRODUCERS].next()? {
             let now = start.elapsed();
             let received = &mut self.received;
-            reader.take(answer, |header, batch| {
+            reader.take(response, |header, batch| {
                 for record in records_of(header, batch) {
                     let key = record.key.unwrap_or_default();
                     received.add_record(key, record.value.unwrap_or_default());

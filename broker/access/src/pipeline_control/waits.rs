@@ -82,7 +82,7 @@ pub(super) async fn wait_for_resume(
     Ok(())
 }
 
-/// The state of a pipeline on each other node; `None` if the node is down or does not answer.
+/// The state of a pipeline on each other node; `None` if the node is down or does not respond.
 pub(super) async fn describe_elsewhere(
     node: &Node,
     name: &str,

@@ -1,4 +1,4 @@
-//! The parsed schemas of this node, and the answers for the ids in records.
+//! The parsed schemas of this node, and the registry's responses for the ids in records.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use vltava_coordinator::registry::{Listed, RegistryError, SchemaKey, Source, Sto
 use vltava_schemas::Schema;
 use vltava_schemas::wire::Guid;
 
-/// A schema never changes, but it can be deleted. So an answer that is used at the first age is renewed in
+/// A schema never changes, but it can be deleted. So a response that is used at the first age is renewed in
 /// the background, and from the second age on it is only used if the registry is not available.
 const RENEW_AFTER: Duration = Duration::from_secs(2);
 const STALE_AFTER: Duration = Duration::from_secs(10);
@@ -45,16 +45,16 @@ pub(crate) struct Cache {
     map_bytes_max: usize,
     parsed: RwLock<Bounded<Guid, (Source, Arc<Schema>)>>,
     /// By the subject that has selected the context.
-    resolved: RwLock<Bounded<String, Answers>>,
-    /// The answers to renew. Each is here at most once.
+    resolved: RwLock<Bounded<String, CachedResponses>>,
+    /// The responses to renew. Each is here at most once.
     due: Mutex<Vec<(SchemaKey, String)>>,
     has_due: Notify,
 }
 
-type Answers = HashMap<SchemaKey, Answer>;
+type CachedResponses = HashMap<SchemaKey, CachedResponse>;
 
 #[derive(Debug)]
-struct Answer {
+struct CachedResponse {
     resolved: Arc<Resolved>,
     since: Instant,
     is_due: AtomicBool,
@@ -108,48 +108,49 @@ impl Cache {
         Ok(schema)
     }
 
-    /// The last answer, and whether it is fresh.
+    /// The last response, and whether it is fresh.
     pub(crate) fn get(&self, key: SchemaKey, subject: &str) -> Option<(Arc<Resolved>, bool)> {
         let resolved = self.resolved.read();
-        let answer = resolved.map.get(subject)?.get(&key)?;
-        let age = answer.since.elapsed();
-        if (RENEW_AFTER..STALE_AFTER).contains(&age) && !answer.is_due.swap(true, Ordering::Relaxed)
+        let response = resolved.map.get(subject)?.get(&key)?;
+        let age = response.since.elapsed();
+        if (RENEW_AFTER..STALE_AFTER).contains(&age)
+            && !response.is_due.swap(true, Ordering::Relaxed)
         {
             self.due.lock().push((key, subject.to_owned()));
             self.has_due.notify_one();
         }
-        Some((answer.resolved.clone(), age < STALE_AFTER))
+        Some((response.resolved.clone(), age < STALE_AFTER))
     }
 
-    /// Waits for answers to renew.
+    /// Waits for responses to renew.
     pub(crate) async fn take_due(&self) -> Vec<(SchemaKey, String)> {
         self.has_due.notified().await;
         std::mem::take(&mut self.due.lock())
     }
 
-    /// Replaces an answer, or with `None` removes it.
-    pub(crate) fn set(&self, key: SchemaKey, subject: &str, answer: Option<Arc<Resolved>>) {
+    /// Replaces a response, or with `None` removes it.
+    pub(crate) fn set(&self, key: SchemaKey, subject: &str, response: Option<Arc<Resolved>>) {
         let size = |it: &Resolved| it.bytes + subject.len() + ENTRY_BYTES * it.stored.usages.len();
         let mut resolved = self.resolved.write();
-        if let Some(answers) = resolved.map.get_mut(subject)
-            && let Some(old) = answers.remove(&key)
+        if let Some(responses) = resolved.map.get_mut(subject)
+            && let Some(old) = responses.remove(&key)
         {
-            if answers.is_empty() {
+            if responses.is_empty() {
                 resolved.map.remove(subject);
             }
             resolved.bytes -= size(&old.resolved);
         }
-        if let Some(answer) = answer {
-            let answers = resolved
-                .reserve(size(&answer), self.map_bytes_max)
+        if let Some(response) = response {
+            let responses = resolved
+                .reserve(size(&response), self.map_bytes_max)
                 .entry(subject.to_owned())
                 .or_default();
             let (since, is_due) = (Instant::now(), AtomicBool::new(false));
-            answers.insert(key, Answer { resolved: answer, since, is_due });
+            responses.insert(key, CachedResponse { resolved: response, since, is_due });
         }
     }
 
-    /// Forgets the answers, after a deletion through this node.
+    /// Forgets the responses, after a deletion through this node.
     pub(crate) fn clear(&self) {
         *self.resolved.write() = Bounded::default();
     }

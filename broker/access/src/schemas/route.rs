@@ -1,7 +1,7 @@
 //! Takes a request to the leader of `_schemas`, and waits for one during an election.
 //!
-//! Without a leader, this node's copy answers queries: at once for what never changes, otherwise after the
-//! wait. Only a leader says that something does not exist.
+//! Without a leader, this node's copy responds to queries: at once for what never changes, otherwise after
+//! the wait. Only a leader says that something does not exist.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -26,7 +26,7 @@ impl Schemas {
         self.send_within(LEADER_WAIT, false, request)
     }
 
-    /// With `is_in_subject`, the copy does not answer that a schema is in other subjects only.
+    /// With `is_in_subject`, the copy does not report that a schema is in other subjects only.
     ///
     /// Returns a boxed future, because an `async fn` would be compiled into every crate that awaits it.
     pub(super) fn send_within(
@@ -113,7 +113,7 @@ impl Schemas {
         let copy = &self.access.node.registry.copy;
         copy.catch_up(&copy.partition()?).await.ok()?;
         // A replica that is being filled has no state yet, which is not the same as an empty one.
-        let response = copy.read(|it, applied| it.answer(query).ok().filter(|_| applied.0 > 0));
+        let response = copy.read(|it, applied| it.respond(query).ok().filter(|_| applied.0 > 0));
         response.filter(|it| !(is_in_subject && request.is_denied_by(Ok(it))))
     }
 }

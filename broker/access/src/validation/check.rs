@@ -1,5 +1,5 @@
 //! Checks the keys and values of one batch against their schemas. It never waits: what the node's cache does
-//! not confirm becomes a [`Question`], and the caller repeats the pass with the [`Answers`].
+//! not confirm becomes a [`Question`], and the caller repeats the pass with the [`Responses`].
 //!
 //! Each schema is looked up once per batch. After that, a record with the same prefix as the one before it
 //! costs one comparison, unless its payload is decoded.
@@ -43,8 +43,8 @@ impl Question {
     }
 }
 
-/// What the registry has answered since the batch arrived: the schema, or `None` for no.
-pub(super) type Answers = BTreeMap<Question, Option<Arc<Resolved>>>;
+/// The registry's responses since the batch arrived: the schema, or `None` for no.
+pub(super) type Responses = BTreeMap<Question, Option<Arc<Resolved>>>;
 
 /// The schemas that this node knows, by key and subject.
 type Cache<'a> = &'a dyn Fn(SchemaKey, &str) -> Option<Arc<Resolved>>;
@@ -53,8 +53,8 @@ type Cache<'a> = &'a dyn Fn(SchemaKey, &str) -> Option<Arc<Resolved>>;
 #[derive(Debug)]
 pub(super) enum Objection {
     Invalid(Rejected),
-    /// No record is known to be invalid, but these must be answered. Never empty.
-    Unanswered(Vec<Question>),
+    /// No record is known to be invalid, but these need a response. Never empty.
+    Unresolved(Vec<Question>),
     /// The time for decoding is over.
     TooSlow,
 }
@@ -73,8 +73,8 @@ pub(super) struct SchemaCheck<'a> {
 struct Lookups<'a> {
     topic: &'a str,
     cache: Cache<'a>,
-    answers: &'a Answers,
-    unanswered: Vec<Question>,
+    responses: &'a Responses,
+    unresolved: Vec<Question>,
 }
 
 /// The keys or the values of the batch.
@@ -94,7 +94,7 @@ type CheckResult = Result<Arc<Resolved>, Fault>;
 
 #[derive(Clone, Debug)]
 enum Fault {
-    Unanswered,
+    Unresolved,
     /// Continues a sentence that begins with "the key" or "the value".
     Invalid(String),
 }
@@ -103,11 +103,11 @@ impl<'a> SchemaCheck<'a> {
     pub(super) fn new(
         topic: &'a str,
         rules: SchemaRules,
-        (cache, answers): (Cache<'a>, &'a Answers),
+        (cache, responses): (Cache<'a>, &'a Responses),
         decoding_max: Duration,
     ) -> Self {
         Self {
-            lookups: Lookups { topic, cache, answers, unanswered: Vec::new() },
+            lookups: Lookups { topic, cache, responses, unresolved: Vec::new() },
             key: Part::new(Side::Key, rules.key),
             value: Part::new(Side::Value, rules.value),
             errors: Vec::new(),
@@ -156,10 +156,10 @@ impl<'a> SchemaCheck<'a> {
             Err(Objection::Invalid(Rejected { code, message, record_errors: self.errors }))
         } else if self.is_too_slow {
             Err(Objection::TooSlow)
-        } else if self.lookups.unanswered.is_empty() {
+        } else if self.lookups.unresolved.is_empty() {
             Ok(())
         } else {
-            Err(Objection::Unanswered(self.lookups.unanswered))
+            Err(Objection::Unresolved(self.lookups.unresolved))
         }
     }
 }
@@ -226,8 +226,8 @@ impl Part {
 impl Lookups<'_> {
     fn find(&mut self, question: Question) -> CheckResult {
         let Question { key, subject } = &question;
-        if let Some(answer) = self.answers.get(&question) {
-            return answer.clone().ok_or_else(|| {
+        if let Some(response) = self.responses.get(&question) {
+            return response.clone().ok_or_else(|| {
                 let place = subject.as_ref().map(|it| format!(" under the subject {it}"));
                 let place = place.unwrap_or_default();
                 Fault::Invalid(format!("has the schema {key}, which is not registered{place}"))
@@ -235,8 +235,8 @@ impl Lookups<'_> {
         }
         let cached = (self.cache)(*key, subject.as_deref().unwrap_or_default());
         cached.filter(|it| question.is_satisfied_by(it)).ok_or_else(|| {
-            self.unanswered.push(question);
-            Fault::Unanswered
+            self.unresolved.push(question);
+            Fault::Unresolved
         })
     }
 }

@@ -161,7 +161,7 @@ pub struct ApiMetrics {
 
 impl ApiMetrics {
     /// Counts a request and the time from its frame to its response.
-    pub fn answered(&self, took: Duration) {
+    pub fn on_response(&self, took: Duration) {
         self.requests.fetch_add(1, Ordering::Relaxed);
         self.latency.observe(took);
     }
@@ -434,7 +434,7 @@ mod tests {
     #[test]
     fn metrics_page_shows_the_counts() {
         let metrics = Metrics::new(|key| (key == 1).then_some("Fetch"));
-        metrics.api(1).answered(Duration::from_micros(100));
+        metrics.api(1).on_response(Duration::from_micros(100));
         metrics.api(1).error(ErrorCode::OffsetOutOfRange);
         metrics.api(1).error(ErrorCode::None);
         metrics.flush.duration.observe(Duration::from_millis(3));

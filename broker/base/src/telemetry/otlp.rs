@@ -72,7 +72,7 @@ struct Spans {
 
 /// A request, and how long it took.
 #[derive(Clone, Copy, Debug)]
-pub struct AnsweredRequest<'a> {
+pub struct CompletedRequest<'a> {
     pub api: ApiKey,
     pub client_id: &'a str,
     pub address: IpAddr,
@@ -139,10 +139,10 @@ impl Otlp {
         Some(TraceParent { trace_id, span_id, topic: tp.topic.to_string() })
     }
 
-    /// Notes a request that is answered now.
-    pub fn answered(&self, request: &AnsweredRequest<'_>) {
+    /// Notes a request that gets its response now.
+    pub fn on_response(&self, request: &CompletedRequest<'_>) {
         let Some(spans) = &self.0 else { return };
-        let AnsweredRequest { api, client_id, address, took, parent } = *request;
+        let CompletedRequest { api, client_id, address, took, parent } = *request;
         if parent.is_none() && !spans.requests.takes(SPANS_MAX, spans.clock.steady()) {
             return;
         }

@@ -1,7 +1,7 @@
 //! `vltava cluster check-ids`: the check before a deployment that numbers its nodes from 0 is scaled down.
 //!
-//! It passes if no node answers, or it would also block the change that repairs a cluster. A node that
-//! rejects the login, or has a certificate that is not trusted, has answered.
+//! It passes if no node responds, or it would also block the change that repairs a cluster. A node that
+//! rejects the login, or has a certificate that is not trusted, has responded.
 
 use std::io::ErrorKind;
 
@@ -26,7 +26,7 @@ pub(super) async fn run(args: &CheckIdsArgs) -> Result<(), CommandError> {
         let client = ClientArgs { bootstrap: address.to_owned(), ..args.client.clone() };
         match node_ids(&client).await {
             Ok(ids) => return check(ids, args.below),
-            Err(error) if is_unanswered(&error) => output::warn(&error.to_string()),
+            Err(error) if is_without_response(&error) => output::warn(&error.to_string()),
             Err(error) => return Err(error.into()),
         }
     }
@@ -39,7 +39,7 @@ async fn node_ids(args: &ClientArgs) -> Result<Vec<i32>, ClientError> {
     Ok(nodes.iter().map(|node| node.id.0).collect())
 }
 
-fn is_unanswered(error: &ClientError) -> bool {
+fn is_without_response(error: &ClientError) -> bool {
     match error {
         // TLS reports its errors as invalid data.
         ClientError::Connect { error, .. } | ClientError::Broken { error, .. } => {

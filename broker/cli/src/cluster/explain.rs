@@ -54,7 +54,7 @@ async fn progress(
 ) -> Vec<MoveProgress> {
     let mut sizes = HashMap::new();
     for node in moves.iter().flat_map(|it| &it.nodes) {
-        if !sizes.contains_key(node) && connectivity.answers.contains_key(node) {
+        if !sizes.contains_key(node) && connectivity.responses.contains_key(node) {
             // A node that does not respond shows no progress.
             sizes.insert(*node, client.replica_sizes(*node).await.unwrap_or_default());
         }

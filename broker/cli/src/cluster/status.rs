@@ -1,4 +1,4 @@
-//! `vltava cluster status`: the state of the cluster, from the answers of all nodes. So it is the same
+//! `vltava cluster status`: the state of the cluster, from the responses of all nodes. So it is the same
 //! whichever node the command connects to.
 //!
 //! Its problems are the findings that `vltava doctor` shows. Only outages and changes in progress are
@@ -152,10 +152,10 @@ impl Status {
         view.nodes =
             connectivity.nodes.iter().filter(|it| connectivity.is_up(it.id)).cloned().collect();
         let mut is_full = BTreeMap::new();
-        for node in connectivity.answers.keys() {
+        for node in connectivity.responses.keys() {
             is_full.extend(client.is_full(*node).await.ok().map(|it| (*node, it)));
         }
-        let others: Vec<_> = connectivity.answers.keys().copied().collect();
+        let others: Vec<_> = connectivity.responses.keys().copied().collect();
         let verdict = verdict(client, &others).await;
         Ok(Self { connectivity, view, quorum, moves, is_full, verdict })
     }
@@ -292,7 +292,7 @@ impl Status {
                  between them."
             ));
         }
-        for node in up.iter().filter(|node| !self.connectivity.answers.contains_key(node)) {
+        for node in up.iter().filter(|node| !self.connectivity.responses.contains_key(node)) {
             findings.push(format!(
                 "Node {node} does not respond to this client, so its links were not checked."
             ));
@@ -363,14 +363,17 @@ mod tests {
         ids.iter().copied().map(NodeId).collect()
     }
 
-    /// The status of three nodes with one partition, from the nodes that each answering one does not reach.
-    fn status(answers: &[(i32, &[i32])], leader: Option<i32>, isr: &[i32]) -> Status {
+    /// The status of three nodes with one partition, from the nodes that each responding one does not reach.
+    fn status(responses: &[(i32, &[i32])], leader: Option<i32>, isr: &[i32]) -> Status {
         let node = |id| ClusterNode { id: NodeId(id), host: String::new(), port: 0, rack: None };
         let connectivity = Connectivity {
             cluster_id: String::new(),
             nodes: [1, 2, 3].map(node).into(),
-            unreachable: ids(answers[0].1),
-            answers: answers.iter().map(|(node, others)| (NodeId(*node), ids(others))).collect(),
+            unreachable: ids(responses[0].1),
+            responses: responses
+                .iter()
+                .map(|(node, others)| (NodeId(*node), ids(others)))
+                .collect(),
         };
         let partitions = vec![ClusterPartition {
             index: PartitionIndex(0),

@@ -71,7 +71,7 @@ pub(super) async fn offsets(args: DeleteOffsetsArgs) -> Result<(), CommandError>
         Err(ClientError::Missing(_)) => false,
         described => described?.kind == SHARE,
     };
-    let answers = if !is_share_group {
+    let responses = if !is_share_group {
         client.delete_offsets(group, &partitions).await.map_err(with_advice)?
     } else if args.scopes.iter().all(|scope| scope.partitions.is_none()) {
         client.delete_share_offsets(group, &partitions).await.map_err(with_advice)?
@@ -86,7 +86,7 @@ pub(super) async fn offsets(args: DeleteOffsetsArgs) -> Result<(), CommandError>
             Err(ClientError::Rejected { what, code, message: None })
         }
     };
-    let (deleted, failed) = split_results(answers.into_iter().map(result));
+    let (deleted, failed) = split_results(responses.into_iter().map(result));
     if args.client.json {
         let deleted = deleted.iter().map(|(topic, partition)| DeletedOffsetJson {
             group,

@@ -26,12 +26,12 @@ pub(super) async fn finish(FinishArgs { pipeline, until }: FinishArgs) -> Result
     let NameArgs { name, list } = pipeline;
     let query = until.map(|until| format!("?until={}", until.0)).unwrap_or_default();
     let path = format!("/pipelines/{}/finish{query}", percent_encoded(&name));
-    let mut answer = post(&list.admin, &path, CHANGE_TIMEOUT).await?;
-    if answer.status == ACCEPTED {
+    let mut response = post(&list.admin, &path, CHANGE_TIMEOUT).await?;
+    if response.status == ACCEPTED {
         output::warn(&format!(
             "{name} has not finished yet, still waiting: `vltava pipeline describe` shows its progress"
         ));
-        let status = serde_json::from_slice::<PipelineStatus>(&answer.body).unwrap_or_default();
+        let status = serde_json::from_slice::<PipelineStatus>(&response.body).unwrap_or_default();
         if status.nodes.iter().any(|node| node.kind() == Some(OperatorKind::CallKeyed)) {
             output::warn(
                 "each timer that is due needs a call to its worker, so this does not end while a worker \
@@ -39,10 +39,10 @@ pub(super) async fn finish(FinishArgs { pipeline, until }: FinishArgs) -> Result
             );
         }
     }
-    while answer.status == ACCEPTED {
-        answer = post(&list.admin, &path, CHANGE_TIMEOUT).await?;
+    while response.status == ACCEPTED {
+        response = post(&list.admin, &path, CHANGE_TIMEOUT).await?;
     }
-    let status: PipelineStatus = read(&list.admin, &answer)?;
+    let status: PipelineStatus = read(&list.admin, &response)?;
     if list.json {
         return output::json(&status);
     }

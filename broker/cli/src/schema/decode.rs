@@ -33,7 +33,7 @@ impl RecordDecoder {
     }
 
     /// Replaces the key or the value with its JSON, and returns its schema, if it has one. Fails if the
-    /// registry does not answer.
+    /// registry does not respond.
     pub(crate) async fn decode(
         &mut self,
         client: &mut Client,

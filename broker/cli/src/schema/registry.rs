@@ -26,9 +26,9 @@ pub(crate) async fn call<T: DeserializeOwned>(
     let mut wait = Wait::begin();
     loop {
         let error: CommandError = match client.call_registry(request.clone()).await {
-            Ok(answer) => match serde_json::from_slice::<Result<T, RegistryError>>(&answer) {
+            Ok(response) => match serde_json::from_slice::<Result<T, RegistryError>>(&response) {
                 Ok(Err(error)) if error.is_retriable() => error.into(),
-                Ok(answer) => return Ok(answer?),
+                Ok(response) => return Ok(response?),
                 Err(error) => return Err(malformed(client, &error).into()),
             },
             Err(error) if error.is_transient() => error.into(),

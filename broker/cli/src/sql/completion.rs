@@ -9,7 +9,7 @@ use rustyline::validate::Validator;
 use rustyline::{Context, Helper};
 use tokio::runtime::Handle;
 use vltava_metadata::shell::is_hidden;
-use vltava_sql::answer::{Line, ROWS_MAX, Request};
+use vltava_sql::response::{Line, ROWS_MAX, Request};
 use vltava_sql::{KEYWORDS, functions};
 
 use super::response;
@@ -35,7 +35,7 @@ pub(super) struct Names {
 }
 
 impl Names {
-    /// Fails if the broker does not answer.
+    /// Fails if the broker does not respond.
     pub(super) async fn connect(admin: &str) -> Result<Self, CommandError> {
         column(admin, "SHOW TOPICS", "topic").await?;
         Ok(Self {

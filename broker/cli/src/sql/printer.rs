@@ -3,7 +3,7 @@
 use serde_json::json;
 use vltava_findings::text::{self, count, plural, printable};
 use vltava_sql::SqlError;
-use vltava_sql::answer::{Line, Summary};
+use vltava_sql::response::{Line, Summary};
 use vltava_sql::run::{Field, Rejected};
 
 use super::rows::{Expected, Fields};

@@ -39,7 +39,7 @@ pub(super) struct Prompt {
 }
 
 impl Prompt {
-    /// Fails if the broker does not answer.
+    /// Fails if the broker does not respond.
     pub(super) async fn open(admin: &str, history: Option<PathBuf>) -> Result<Self, CommandError> {
         let names = Names::connect(admin).await?;
         let config = Config::builder().completion_type(CompletionType::List);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use vltava_client::waiting::Wait;
 use vltava_sql::SqlError;
-use vltava_sql::answer::{Confirmation, Line, Request};
+use vltava_sql::response::{Confirmation, Line, Request};
 
 use crate::CommandError;
 use crate::admin::post_streaming;

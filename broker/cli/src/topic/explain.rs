@@ -34,10 +34,10 @@ struct Explanation {
 
 pub(super) async fn run(args: ExplainArgs) -> Result<(), CommandError> {
     let path = format!("/console/api/topics/{}", percent_encoded(&args.name));
-    let answer = get(&args.admin, &path, TIMEOUT).await?;
+    let response = get(&args.admin, &path, TIMEOUT).await?;
     if args.json {
-        return output::json(&read::<Value>(&args.admin, &answer)?);
+        return output::json(&read::<Value>(&args.admin, &response)?);
     }
-    let Explanation { mirror, cleanup } = read(&args.admin, &answer)?;
+    let Explanation { mirror, cleanup } = read(&args.admin, &response)?;
     [mirror, cleanup].iter().flatten().flatten().try_for_each(|sentence| output::line(sentence))
 }

@@ -100,7 +100,7 @@ struct KeyState {
     wake_at: Option<Timestamp>,
 }
 
-/// A call whose answer is not applied yet.
+/// A call whose response is not applied yet.
 struct Call {
     request: CallRequest,
     /// The key of each item, and the number of its events.
@@ -108,7 +108,7 @@ struct Call {
     counts: Vec<usize>,
 }
 
-/// Makes the calls from the records, and applies their answers.
+/// Makes the calls from the records, and applies their responses.
 struct Trial {
     is_keyed: bool,
     is_push: bool,
@@ -156,18 +156,18 @@ pub(super) async fn run(args: TryArgs) -> Result<(), CommandError> {
             print('>', &request.body)?;
         }
         let begun = Instant::now();
-        let answer = worker.call(request.clone()).await;
-        let answer =
-            answer.map_err(|error| CommandError::Failed(format!("{}: {error}", args.url)))?;
+        let response = worker.call(request.clone()).await;
+        let response =
+            response.map_err(|error| CommandError::Failed(format!("{}: {error}", args.url)))?;
         (calls, slowest) = (calls + 1, slowest.max(begun.elapsed()));
         if args.client.json {
             output::json_line(
-                &json!({ "call": Data::of(&request.body), "answer": Data::of(&answer) }),
+                &json!({ "call": Data::of(&request.body), "answer": Data::of(&response) }),
             )?;
         } else {
-            print('<', &answer)?;
+            print('<', &response)?;
         }
-        trial.apply(call, &answer).map_err(CommandError::failed)?;
+        trial.apply(call, &response).map_err(CommandError::failed)?;
     }
     if args.client.json {
         return Ok(());
@@ -291,11 +291,11 @@ impl Trial {
         due.into_iter().rev().for_each(|timer| self.events.push_front(timer));
     }
 
-    fn apply(&mut self, call: Call, answer: &Bytes) -> Result<(), InvalidAnswer> {
+    fn apply(&mut self, call: Call, response: &Bytes) -> Result<(), InvalidAnswer> {
         if self.is_push {
             return Ok(());
         }
-        let items = read_answer(answer, &call.counts, self.output_formats, self.is_keyed)?;
+        let items = read_answer(response, &call.counts, self.output_formats, self.is_keyed)?;
         for (key, item) in call.keys.into_iter().zip(items) {
             self.outputs += item.results.iter().flatten().map(Vec::len).sum::<usize>();
             self.failed += item.results.iter().filter(|result| result.is_err()).count() as u64;
@@ -362,7 +362,7 @@ mod tests {
         let mut seen = Vec::new();
         while let Some(call) = trial.next_call() {
             let body: Value = serde_json::from_slice(&call.request.body).unwrap();
-            let answer = |item: &Value| {
+            let response_to = |item: &Value| {
                 let events = item["events"].as_array().unwrap();
                 let time = |it: &Value| {
                     format!(" {}{}", it["time"], if it["timer"] == true { "!" } else { "" })
@@ -375,7 +375,7 @@ mod tests {
                     "results": vec![json!([]); events.len()],
                 })
             };
-            let items: Vec<_> = body["items"].as_array().unwrap().iter().map(answer).collect();
+            let items: Vec<_> = body["items"].as_array().unwrap().iter().map(response_to).collect();
             trial.apply(call, &json!({ "items": items }).to_string().into()).unwrap();
         }
         seen

@@ -98,15 +98,15 @@ impl Connection {
             return Ok(self.authenticate(&what, message, limit).await?.session_lifetime_ms);
         };
         let (scram, address) = (ScramClient::new(mechanism, login), self.address.clone());
-        let answer = self.authenticate(&what, scram.first(), limit).await?;
-        let Some((last, expected)) = scram.last(&answer.auth_bytes) else {
+        let response = self.authenticate(&what, scram.first(), limit).await?;
+        let Some((last, expected)) = scram.last(&response.auth_bytes) else {
             return Err(ClientError::Untrusted { address });
         };
-        let answer = self.authenticate(&what, last, limit).await?;
-        if !ScramClient::is_proven(&answer.auth_bytes, &expected) {
+        let response = self.authenticate(&what, last, limit).await?;
+        if !ScramClient::is_proven(&response.auth_bytes, &expected) {
             return Err(ClientError::Untrusted { address });
         }
-        Ok(answer.session_lifetime_ms)
+        Ok(response.session_lifetime_ms)
     }
 
     /// Returns the lifetime of the session in milliseconds.
@@ -118,13 +118,13 @@ impl Connection {
     ) -> Result<i64, ClientError> {
         let what = "login with a token";
         self.agree_on(OAUTHBEARER, limit).await?;
-        let answer = self.authenticate(what, login.message(token), limit).await?;
-        if answer.auth_bytes.is_empty() {
-            return Ok(answer.session_lifetime_ms);
+        let response = self.authenticate(what, login.message(token), limit).await?;
+        if response.auth_bytes.is_empty() {
+            return Ok(response.session_lifetime_ms);
         }
         login.rejected();
-        // The answer is an error, which the client must acknowledge (RFC 7628, 3.2.3). The response to that
-        // only repeats it.
+        // The server's message is an error, which the client must acknowledge (RFC 7628, 3.2.3). The response
+        // to that only repeats it.
         self.authenticate(what, vec![1], limit).await.ok();
         let reason = format!("{} has rejected it; the broker's log has the reason", self.address);
         let code = ErrorCode::SaslAuthenticationFailed.code();
@@ -146,8 +146,12 @@ impl Connection {
         limit: Duration,
     ) -> Result<SaslAuthenticateResponse, ClientError> {
         let request = |_| SaslAuthenticateRequest::default().with_auth_bytes(message.into());
-        let answer = self.exchange(Versions::of(0, 2), limit, request).await?;
-        ClientError::check(|| what.to_owned(), answer.error_code, answer.error_message.as_ref())?;
-        Ok(answer)
+        let response = self.exchange(Versions::of(0, 2), limit, request).await?;
+        ClientError::check(
+            || what.to_owned(),
+            response.error_code,
+            response.error_message.as_ref(),
+        )?;
+        Ok(response)
     }
 }

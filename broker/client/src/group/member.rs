@@ -7,7 +7,7 @@
 //! ```
 //!
 //! This is the eager protocol: a member revokes all its partitions before it rejoins. It has its own
-//! connection to the coordinator, because a `JoinGroup` is answered only when all members have joined,
+//! connection to the coordinator, because a `JoinGroup` gets its response only when all members have joined,
 //! and blocks later requests on the same connection until then.
 //!
 //! Nothing runs in the background: the caller must call [`Member::heartbeat`] often enough. If it hangs
@@ -344,12 +344,12 @@ impl Member {
             );
         }
         let connection = self.connection.as_mut().expect("it was just opened");
-        let answer = connection.call(versions, limit, build).await;
-        if answer.is_err() {
+        let response = connection.call(versions, limit, build).await;
+        if response.is_err() {
             // The next call looks up the coordinator again.
             self.connection = None;
         }
-        answer
+        response
     }
 }
 

@@ -64,15 +64,15 @@ impl Client {
         ClientError::check(what, fetch_code(&response), None)?;
         // Up to version 7 the response is for a single group, later ones have a list.
         let single = response.topics.iter().flat_map(|topic| {
-            topic.partitions.iter().map(|answer| {
-                let noted = (answer.committed_leader_epoch, answer.metadata.clone());
-                (topic.name.to_string(), answer.partition_index, answer.committed_offset, noted)
+            topic.partitions.iter().map(|entry| {
+                let noted = (entry.committed_leader_epoch, entry.metadata.clone());
+                (topic.name.to_string(), entry.partition_index, entry.committed_offset, noted)
             })
         });
         let several = response.groups.iter().flat_map(|group| &group.topics).flat_map(|topic| {
-            topic.partitions.iter().map(|answer| {
-                let noted = (answer.committed_leader_epoch, answer.metadata.clone());
-                (topic.name.to_string(), answer.partition_index, answer.committed_offset, noted)
+            topic.partitions.iter().map(|entry| {
+                let noted = (entry.committed_leader_epoch, entry.metadata.clone());
+                (topic.name.to_string(), entry.partition_index, entry.committed_offset, noted)
             })
         });
         let mut committed = BTreeMap::new();
@@ -166,13 +166,13 @@ impl Client {
             })
             .await?;
         ClientError::check(|| format!("group {group}"), response.error_code, None)?;
-        let answers = response.topics.iter().flat_map(|topic| {
-            topic.partitions.iter().map(|answer| {
-                let partition = PartitionIndex(answer.partition_index);
-                (topic.name.to_string(), partition, answer.error_code)
+        let entries = response.topics.iter().flat_map(|topic| {
+            topic.partitions.iter().map(|entry| {
+                let partition = PartitionIndex(entry.partition_index);
+                (topic.name.to_string(), partition, entry.error_code)
             })
         });
-        Ok(answers.collect())
+        Ok(entries.collect())
     }
 }
 
@@ -208,8 +208,8 @@ fn fetch_code(response: &OffsetFetchResponse) -> i16 {
     let codes = [response.error_code]
         .into_iter()
         .chain(response.groups.iter().map(|group| group.error_code))
-        .chain(single.map(|answer| answer.error_code))
-        .chain(several.flat_map(|topic| &topic.partitions).map(|answer| answer.error_code));
+        .chain(single.map(|entry| entry.error_code))
+        .chain(several.flat_map(|topic| &topic.partitions).map(|entry| entry.error_code));
     codes.into_iter().find(|&code| code != 0).unwrap_or(0)
 }
 
@@ -258,9 +258,9 @@ pub(super) fn rejections(
     response: &OffsetCommitResponse,
 ) -> impl Iterator<Item = (String, PartitionIndex, i16)> {
     response.topics.iter().flat_map(|topic| {
-        let rejected = topic.partitions.iter().filter(|answer| answer.error_code != 0);
-        rejected.map(|answer| {
-            (topic.name.to_string(), PartitionIndex(answer.partition_index), answer.error_code)
+        let rejected = topic.partitions.iter().filter(|entry| entry.error_code != 0);
+        rejected.map(|entry| {
+            (topic.name.to_string(), PartitionIndex(entry.partition_index), entry.error_code)
         })
     })
 }

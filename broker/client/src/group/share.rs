@@ -165,12 +165,12 @@ impl Client {
         let response = self
             .change_share_group(group, &request, |it| (it.error_code, it.error_message.as_ref()))
             .await?;
-        let answers = response.responses.iter().flat_map(|answer| {
-            let name = answer.topic_name.to_string();
+        let entries = response.responses.iter().flat_map(|entry| {
+            let name = entry.topic_name.to_string();
             let partitions = topics.get(&name).into_iter().flatten();
-            partitions.map(move |index| (name.clone(), *index, answer.error_code))
+            partitions.map(move |index| (name.clone(), *index, entry.error_code))
         });
-        Ok(answers.collect())
+        Ok(entries.collect())
     }
 
     async fn alter_share_offsets(

@@ -55,7 +55,7 @@ impl GroupContext<'_> {
         }
     }
 
-    /// Parks a member's JoinGroup. One that is already parked is answered, as it would otherwise hang
+    /// Parks a member's JoinGroup. One that is already parked gets a response, as it would otherwise hang
     /// forever.
     pub(crate) fn park_join(
         &mut self,
@@ -64,7 +64,7 @@ impl GroupContext<'_> {
         member: &mut Member,
         token: Token,
     ) {
-        self.answer_join(
+        self.respond_to_join(
             member,
             JoinResponse::rejected(member_id.clone(), ErrorCode::RebalanceInProgress),
         );
@@ -80,20 +80,20 @@ impl GroupContext<'_> {
         member: &mut Member,
         token: Token,
     ) {
-        self.answer_sync(member, GroupResponse::Failed(ErrorCode::RebalanceInProgress));
+        self.respond_to_sync(member, GroupResponse::Failed(ErrorCode::RebalanceInProgress));
         self.store.park(token, ParkedRequest::Sync(group_id.clone(), member_id.clone()));
         member.sync = Some(Waiting { token: Some(token) });
     }
 
-    /// Answers a member's parked JoinGroup, if any.
-    pub(crate) fn answer_join(&mut self, member: &mut Member, response: JoinResponse) {
+    /// Responds to a member's parked JoinGroup, if any.
+    pub(crate) fn respond_to_join(&mut self, member: &mut Member, response: JoinResponse) {
         if let Some(Waiting { token: Some(token) }) = member.join.take() {
             self.store.reply(token, GroupResponse::Join(response), self.out);
         }
     }
 
-    /// Answers a member's parked SyncGroup, if any.
-    pub(crate) fn answer_sync(&mut self, member: &mut Member, response: GroupResponse) {
+    /// Responds to a member's parked SyncGroup, if any.
+    pub(crate) fn respond_to_sync(&mut self, member: &mut Member, response: GroupResponse) {
         if let Some(Waiting { token: Some(token) }) = member.sync.take() {
             self.store.reply(token, response, self.out);
         }

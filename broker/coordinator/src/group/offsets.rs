@@ -227,7 +227,7 @@ impl GroupShard {
         }
         let mut keys = Vec::new();
         let mut results = Vec::with_capacity(topics.len());
-        // A request may name a topic any number of times, and each answer depends on all members.
+        // A request may name a topic any number of times, and each result depends on all members.
         let mut is_read = BTreeMap::new();
         for topic in topics {
             let code = if *is_read.entry(&topic.name).or_insert_with(|| group.reads(&topic.name)) {

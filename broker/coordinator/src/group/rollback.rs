@@ -12,7 +12,7 @@ use super::timers::Timer;
 use super::{Effect, Group, GroupShard};
 
 impl GroupShard {
-    /// Answers a request whose append was rejected, and rolls back its effect on the group.
+    /// Responds to a request whose append was rejected, and rolls back its effect on the group.
     pub(crate) fn rejected(
         &mut self,
         after: AfterCommit,
@@ -93,8 +93,8 @@ impl GroupShard {
 }
 
 /// Maps a Produce error to the error of a group request
-/// (`GroupMetadataManager.appendGroupMetadataErrorToResponseError`). Kafka 4.3 answers a commit that is too
-/// large for a batch in the same way.
+/// (`GroupMetadataManager.appendGroupMetadataErrorToResponseError`). Kafka 4.3 responds to a commit that is
+/// too large for a batch in the same way.
 fn response_error(code: ErrorCode) -> ErrorCode {
     match code {
         ErrorCode::UnknownTopicOrPartition

@@ -1,7 +1,7 @@
 //! The records of a shard, and the requests that wait for their commit.
 //!
-//! Invariants: a parked token is answered exactly once, or canceled. Actions that wait for appends are in the
-//! order of the appends.
+//! Invariants: a parked token gets exactly one response, or is canceled. Actions that wait for appends are in
+//! the order of the appends.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -303,7 +303,7 @@ impl GroupStore {
         assert!(earlier.is_none(), "a token names one request");
     }
 
-    /// Answers a parked request, unless it was canceled.
+    /// Responds to a parked request, unless it was canceled.
     pub(crate) fn reply(&mut self, token: Token, response: GroupResponse, out: &mut Vec<Effect>) {
         if self.parked.remove(&token).is_some() {
             out.push(Effect::Reply { token, response });

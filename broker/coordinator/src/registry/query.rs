@@ -112,7 +112,7 @@ struct Collected<'a> {
 }
 
 impl Registry {
-    pub fn answer(&self, query: &Query) -> Result<Response, RegistryError> {
+    pub fn respond(&self, query: &Query) -> Result<Response, RegistryError> {
         Ok(match query {
             Query::Find { key, subject } => Response::Found(self.find(*key, subject)?),
             Query::Imports { subject, references } => {

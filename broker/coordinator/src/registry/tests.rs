@@ -114,7 +114,7 @@ impl Scene {
     /// The subject in which an id is found.
     fn find(&self, id: u32, subject: &str) -> Option<String> {
         let query = Query::Find { key: SchemaKey::Id(id), subject: subject.to_owned() };
-        let Ok(Response::Found(stored)) = self.registry.answer(&query) else { return None };
+        let Ok(Response::Found(stored)) = self.registry.respond(&query) else { return None };
         Some(stored.version.subject)
     }
 
@@ -122,7 +122,7 @@ impl Scene {
     fn all(&self) -> Vec<(String, i32, u32, bool)> {
         let query =
             Query::List { prefix: ":*:".into(), deleted: Deleted::Include, is_latest_only: false };
-        let Ok(Response::Listed(listed)) = self.registry.answer(&query) else { panic!("no list") };
+        let Ok(Response::Listed(listed)) = self.registry.respond(&query) else { panic!("no list") };
         listed.into_iter().map(|it| (it.subject, it.version, it.id, it.is_deleted)).collect()
     }
 }
@@ -345,7 +345,7 @@ fn read_only_mode_finds_schemas_and_rejects_changes() {
 fn unsetting_a_level_keeps_the_other_settings() {
     let (mut scene, scope) = (Scene::default(), || Some("a".to_owned()));
     let own = |scene: &Scene| {
-        scene.registry.answer(&Query::Config { scope: scope(), is_inherited: false })
+        scene.registry.respond(&Query::Config { scope: scope(), is_inherited: false })
     };
     scene.set_level(Some("a"), Level::None);
     scene.change(&Change::UnsetLevel(scope())).unwrap();

@@ -14,7 +14,7 @@ use crate::timeline_map::Seq;
 /// A request to the toy.
 #[derive(Clone, Debug)]
 pub enum Ask {
-    /// Sets a key. Answered with the value once it is committed.
+    /// Sets a key. The response has the value once it is committed.
     Put(&'static str, String),
     /// Sets a key to two values in turn, with one append each.
     PutTwice(&'static str, [String; 2]),

@@ -63,7 +63,7 @@ fn response_is_sent_when_its_append_is_committed() {
 }
 
 #[test]
-fn a_rejected_append_is_answered_at_once() {
+fn a_rejected_append_gets_a_response_at_once() {
     let mut log = ListLog::default();
     let mut state = leading(&mut log);
     put(&mut state, 1, "a", &mut log);
@@ -110,7 +110,8 @@ fn deposed_leader_keeps_only_committed_state() {
     state.on_committed(NOW, &mut log, &mut Vec::new());
     let mut replies = Vec::new();
     state.on_lost(&mut replies);
-    let lost: Vec<_> = replies.iter().map(|(token, answer)| (token.0, answer.clone())).collect();
+    let lost: Vec<_> =
+        replies.iter().map(|(token, response)| (token.0, response.clone())).collect();
     let elsewhere = Err(ErrorCode::NotCoordinator);
     assert_eq!(lost, [(2, elsewhere.clone()), (3, elsewhere)]);
     assert_eq!((state.epoch(), state.applied()), (None, Offset(1)));

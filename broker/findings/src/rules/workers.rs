@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn outage_names_the_worker_and_its_last_answer() {
+    fn outage_names_the_worker_and_its_last_response() {
         let outage = Some("status 503".to_owned());
         let backlog = PipelineWorker { outage, stalled_ms: 20_000, ..backlog() };
         let Finding { title, cause, steps, .. } = found(PipelineState::Waiting, &backlog).remove(0);

@@ -14,7 +14,7 @@ use super::{Boxed, Reply};
 /// it, up to the Fetch limits.
 pub const OUTGOING_BYTES_MAX: usize = 4 << 20;
 
-/// A started request that waits for its turn to be answered.
+/// A started request that waits for its turn to get a response.
 pub(super) enum Waiting {
     /// The request is complete.
     Ready(Reply),

@@ -14,7 +14,7 @@ use vltava_protocol::messages::{ApiKey, FetchResponse, HeartbeatResponse, encode
 
 use super::*;
 
-/// A service whose requests are one letter and a number, answered by a Heartbeat response with the
+/// A service whose requests are one letter and a number, and get a Heartbeat response with the
 /// number as correlation id:
 /// `n` at once · `p` ordered at once, the rest when released · `o` fixes its order when released,
 /// then done · `x` exclusive, done when released · `s` silent · `c` close · `!` panic at once ·
@@ -24,7 +24,7 @@ struct Script {
     begun: Arc<Mutex<Vec<u8>>>,
     gates: Arc<Mutex<std::collections::HashMap<u8, oneshot::Receiver<()>>>>,
     changed: Arc<Notify>,
-    answered: Arc<AtomicUsize>,
+    responded: Arc<AtomicUsize>,
     muted_until: Arc<Mutex<Option<Instant>>>,
     backlog: Option<Arc<Backlog>>,
 }
@@ -92,14 +92,14 @@ impl Service for Script {
         self.begun.lock().push(id);
         self.changed.notify_one();
         let gate = self.gates.lock().remove(&id);
-        let answered = Arc::clone(&self.answered);
+        let responded = Arc::clone(&self.responded);
         let opened = async move {
             if let Some(gate) = gate {
                 gate.await.unwrap();
             }
         };
         let done = move |bytes| {
-            answered.fetch_add(1, Ordering::Relaxed);
+            responded.fetch_add(1, Ordering::Relaxed);
             reply(id, bytes)
         };
         Some(match kind {
@@ -200,7 +200,7 @@ impl Fixture {
 }
 
 #[tokio::test]
-async fn requests_of_one_read_are_answered_in_order() {
+async fn requests_of_one_read_get_responses_in_order() {
     let mut fixture = fixture(1 << 16);
     fixture.send(&[(b'n', 1), (b'n', 2), (b's', 3), (b'x', 4), (b'n', 5)]).await;
     fixture.receive_all(&[1, 2, 4, 5]).await;
@@ -218,7 +218,7 @@ async fn frames_may_come_a_byte_at_a_time() {
 }
 
 #[tokio::test]
-async fn an_ordered_request_lets_the_next_begin_and_answers_first() {
+async fn an_ordered_request_lets_the_next_begin_and_responds_first() {
     let mut fixture = fixture(1 << 16);
     let (first, second) = (fixture.script.gate(1), fixture.script.gate(2));
     fixture.send(&[(b'p', 1), (b'p', 2), (b'n', 3)]).await;
@@ -276,7 +276,7 @@ async fn a_client_that_does_not_read_is_not_read_either() {
     let sending = tokio::spawn(async move { writer.write_all(&bytes).await });
     let begun: Vec<u8> = (0..most as u8 - 1).collect();
     fixture.script.begun(&begun).await;
-    assert!(fixture.script.answered.load(Ordering::Relaxed) < most);
+    assert!(fixture.script.responded.load(Ordering::Relaxed) < most);
     // Once the client reads, all responses arrive in order.
     for id in 0..20_u8 {
         let length = reader.read_i32().await.unwrap();
@@ -329,7 +329,7 @@ async fn running_request_completes_after_client_disconnects() {
     gate.send(()).unwrap();
     let ended = server.await.unwrap();
     assert!(matches!(ended, Ended::Failed(_)), "{ended:?}");
-    assert_eq!(script.answered.load(Ordering::Relaxed), 2);
+    assert_eq!(script.responded.load(Ordering::Relaxed), 2);
 }
 
 #[tokio::test]
@@ -359,7 +359,7 @@ async fn what_arrived_before_the_end_of_the_stream_is_served() {
 }
 
 #[tokio::test]
-async fn shutdown_answers_what_has_begun_and_nothing_more() {
+async fn shutdown_responds_to_what_has_begun_and_nothing_more() {
     let mut fixture = fixture(1 << 16);
     let gate = fixture.script.gate(1);
     fixture.send(&[(b'p', 1), (b'x', 2)]).await;
@@ -382,10 +382,10 @@ async fn idle_timeout_spares_connection_with_pending_request() {
     tokio::time::sleep(Duration::from_mins(1)).await;
     gate.send(()).unwrap();
     assert_eq!(fixture.receive().await, 1);
-    let answered = Instant::now();
-    assert!(answered - began >= Duration::from_mins(1));
+    let responded = Instant::now();
+    assert!(responded - began >= Duration::from_mins(1));
     assert!(matches!(fixture.ended().await, Ended::Idle));
-    assert!(Instant::now() - answered >= Duration::from_secs(10));
+    assert!(Instant::now() - responded >= Duration::from_secs(10));
 }
 
 #[tokio::test(start_paused = true)]

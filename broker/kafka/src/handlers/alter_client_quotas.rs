@@ -28,8 +28,8 @@ pub async fn handle(
     let entries =
         request.entries.iter().zip(results.unwrap_or_else(stopped)).map(|(entry, result)| {
             let entity = entry.entity.iter().map(|part| {
-                let answer = EntityData::default().with_entity_type(part.entity_type.clone());
-                answer.with_entity_name(part.entity_name.clone())
+                let response = EntityData::default().with_entity_type(part.entity_type.clone());
+                response.with_entity_name(part.entity_name.clone())
             });
             let error = result.err();
             let code = error.as_ref().map_or(ErrorCode::None, ControlError::code);

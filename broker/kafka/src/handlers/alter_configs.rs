@@ -4,7 +4,7 @@
 //! It works for topics, brokers, groups and client metrics subscriptions. Loggers can only be changed by
 //! `IncrementalAlterConfigs`. The checks are in [`super::config_changes`].
 //!
-//! Unlike in Kafka 4.3, which never answers a request that names a resource twice, the result is
+//! Unlike in Kafka 4.3, which never responds to a request that names a resource twice, the result is
 //! `INVALID_REQUEST`, as for `IncrementalAlterConfigs`.
 
 use vltava_metadata::decide::configs::ConfigOperation;
@@ -22,15 +22,15 @@ pub const API: Api = Api::new(ApiKey::AlterConfigs, 0..=2);
 pub async fn handle(cx: &RequestContext, request: AlterConfigsRequest) -> AlterConfigsResponse {
     let asked = request.resources.iter().map(|resource| requested_change(cx, resource)).collect();
     let outcomes = execute(cx, asked, request.validate_only).await;
-    let answer = |(resource, outcome): (&AlterConfigsResource, Outcome)| {
+    let response_to = |(resource, outcome): (&AlterConfigsResource, Outcome)| {
         AlterConfigsResourceResponse::default()
             .with_resource_type(resource.resource_type)
             .with_resource_name(resource.resource_name.clone())
             .with_error_code(outcome.error_code)
             .with_error_message(outcome.error_message)
     };
-    let answers = request.resources.iter().zip(outcomes).map(answer).collect();
-    AlterConfigsResponse::default().with_responses(answers)
+    let responses = request.resources.iter().zip(outcomes).map(response_to).collect();
+    AlterConfigsResponse::default().with_responses(responses)
 }
 
 fn requested_change(cx: &RequestContext, resource: &AlterConfigsResource) -> RequestedChange {

@@ -53,7 +53,7 @@ pub async fn handle(
     let mut results =
         moving.unwrap_or_else(|| vec![Err(ControlError::TimedOut); count]).into_iter();
     let mut rejected = rejected.into_iter();
-    let mut answer = |partition: &ReassignablePartition| {
+    let mut response_to = |partition: &ReassignablePartition| {
         let (code, text) = if rejected.next().unwrap_or_default() {
             let text = "The replication factor is changed and the request does not allow it.";
             (ErrorCode::InvalidReplicationFactor, Some(text.to_owned()))
@@ -72,7 +72,7 @@ pub async fn handle(
     let topics = request.topics.iter().map(|topic| {
         ReassignableTopicResponse::default()
             .with_name(topic.name.clone())
-            .with_partitions(topic.partitions.iter().map(&mut answer).collect())
+            .with_partitions(topic.partitions.iter().map(&mut response_to).collect())
     });
     AlterPartitionReassignmentsResponse::default()
         .with_responses(topics.collect())

@@ -40,16 +40,16 @@ pub async fn handle(
     let change = cx.access.clone().create_partitions(topics, request.validate_only);
     let late = || vec![Err(ControlError::TimedOut); request.topics.len()];
     let results = mutations.settle(within(request.timeout_ms, change).await.unwrap_or_else(late));
-    let mut answers = Vec::with_capacity(results.len());
+    let mut responses = Vec::with_capacity(results.len());
     let mut others = Vec::with_capacity(results.len());
     let mut seen = HashSet::new();
     for (topic, result) in request.topics.iter().zip(results) {
         if !seen.insert(&topic.name) {
             continue;
         }
-        let answer = CreatePartitionsTopicResult::default().with_name(topic.name.clone());
+        let response = CreatePartitionsTopicResult::default().with_name(topic.name.clone());
         match result {
-            Ok(()) => others.push(answer.with_error_message(None)),
+            Ok(()) => others.push(response.with_error_message(None)),
             Err(error) => {
                 cx.count(error.code());
                 // Kafka returns no message for an unknown topic.
@@ -57,16 +57,17 @@ pub async fn handle(
                     ControlError::UnknownName(_) => None,
                     other => message(other),
                 };
-                let answer = answer.with_error_code(error.code().code()).with_error_message(text);
+                let response =
+                    response.with_error_code(error.code().code()).with_error_message(text);
                 match error {
-                    ControlError::Duplicate(_) => answers.push(answer),
-                    _ => others.push(answer),
+                    ControlError::Duplicate(_) => responses.push(response),
+                    _ => others.push(response),
                 }
             }
         }
     }
-    answers.append(&mut others);
-    CreatePartitionsResponse::default().with_results(answers)
+    responses.append(&mut others);
+    CreatePartitionsResponse::default().with_results(responses)
 }
 
 /// Converts a topic of the request for the controller. Everything is copied out of the frame.

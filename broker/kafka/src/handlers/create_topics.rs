@@ -52,7 +52,7 @@ pub async fn handle(
         let image = metadata.image(Operation::DescribeConfigs, topic)?;
         Ok(image.layers(cx.node_id(), &cx.config().settings))
     };
-    let mut answers = Vec::with_capacity(results.len());
+    let mut responses = Vec::with_capacity(results.len());
     let mut behind = Vec::new();
     let (mut budget, mut seen) = (cx.response_budget(), HashSet::new());
     for (topic, result) in request.topics.iter().zip(results) {
@@ -63,13 +63,13 @@ pub async fn handle(
         if !seen.insert(&topic.name) {
             continue;
         }
-        let answer = CreatableTopicResult::default().with_name(topic.name.clone());
-        let answer =
-            budget.take(answer_topic(answer, result, layers(&topic.name), cx.api_version))?;
-        if is_behind { behind.push(answer) } else { answers.push(answer) }
+        let response = CreatableTopicResult::default().with_name(topic.name.clone());
+        let response =
+            budget.take(topic_response(response, result, layers(&topic.name), cx.api_version))?;
+        if is_behind { behind.push(response) } else { responses.push(response) }
     }
-    answers.append(&mut behind);
-    Ok(CreateTopicsResponse::default().with_topics(answers))
+    responses.append(&mut behind);
+    Ok(CreateTopicsResponse::default().with_topics(responses))
 }
 
 /// How many partitions a topic would add to the cluster.
@@ -102,29 +102,31 @@ fn new_topic(topic: &CreatableTopic) -> NewTopic {
     }
 }
 
-fn answer_topic(
-    answer: CreatableTopicResult,
+fn topic_response(
+    response: CreatableTopicResult,
     result: Result<CreatedTopic, ControlError>,
     layers: Result<Layers<'_>, ErrorCode>,
     version: i16,
 ) -> CreatableTopicResult {
-    let answer = answer.with_error_message(None);
+    let response = response.with_error_message(None);
     let created = match result {
         Ok(created) => created,
         Err(error) => {
-            return answer.with_error_code(error.code().code()).with_error_message(message(&error));
+            return response
+                .with_error_code(error.code().code())
+                .with_error_message(message(&error));
         }
     };
     if version < 5 {
-        return answer;
+        return response;
     }
-    let answer = answer
+    let response = response
         .with_topic_id(created.id.0)
         .with_num_partitions(created.partitions)
         .with_replication_factor(created.replication_factor);
     let layers = match layers {
         Ok(layers) => layers,
-        Err(code) => return answer.with_configs(None).with_topic_config_error_code(code.code()),
+        Err(code) => return response.with_configs(None).with_topic_config_error_code(code.code()),
     };
     let configs = topic_entries(&created.config, &layers).map(|entry| {
         CreatableTopicConfigs::default()
@@ -134,7 +136,7 @@ fn answer_topic(
             .with_config_source(entry.source.code())
             .with_is_sensitive(false)
     });
-    answer.with_configs(Some(configs.collect()))
+    response.with_configs(Some(configs.collect()))
 }
 
 #[cfg(test)]
@@ -162,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn every_version_can_be_answered() {
+    fn response_encodes_in_every_version() {
         let settings = Settings::default();
         let layers = || Ok(Layers::of_start(&settings));
         let created = CreatedTopic {
@@ -173,17 +175,17 @@ mod tests {
         };
         for version in 2..=7 {
             let fresh = CreatableTopicResult::default;
-            let answer = answer_topic(fresh(), Ok(created.clone()), layers(), version);
-            let configs = answer.configs.clone().unwrap_or_default();
+            let result = topic_response(fresh(), Ok(created.clone()), layers(), version);
+            let configs = result.configs.clone().unwrap_or_default();
             let retention = configs.iter().find(|config| &*config.name == "retention.ms");
             assert_eq!(retention.is_some(), version >= 5);
             if let Some(retention) = retention {
                 assert_eq!((retention.value.as_deref(), retention.config_source), (Some("5"), 1));
             }
             let rejected =
-                answer_topic(fresh(), Err(ControlError::Exists("t".into())), layers(), version);
+                topic_response(fresh(), Err(ControlError::Exists("t".into())), layers(), version);
             assert_eq!(rejected.error_code, 36);
-            let response = CreateTopicsResponse::default().with_topics(vec![answer, rejected]);
+            let response = CreateTopicsResponse::default().with_topics(vec![result, rejected]);
             encode_response(1, ApiKey::CreateTopics, version, &response).unwrap();
         }
     }

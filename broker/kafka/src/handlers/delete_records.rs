@@ -63,13 +63,13 @@ pub async fn handle(cx: &RequestContext, request: DeleteRecordsRequest) -> Delet
             Ok(deletion) => deletion.finish(deadline).await,
             Err(code) => Err(code),
         };
-        let answer = answer(cx, partition, result);
+        let response = partition_response(cx, partition, result);
         match topics.last_mut() {
-            Some(last) if last.name == *topic => last.partitions.push(answer),
+            Some(last) if last.name == *topic => last.partitions.push(response),
             _ => topics.push(
                 DeleteRecordsTopicResult::default()
                     .with_name(topic.clone())
-                    .with_partitions(vec![answer]),
+                    .with_partitions(vec![response]),
             ),
         }
     }
@@ -143,7 +143,7 @@ fn append(
     Ok((partition, start, ack))
 }
 
-fn answer(
+fn partition_response(
     cx: &RequestContext,
     partition: PartitionIndex,
     result: Result<Offset, ErrorCode>,

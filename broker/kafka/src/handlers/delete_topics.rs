@@ -38,10 +38,10 @@ pub async fn handle(cx: &RequestContext, request: DeleteTopicsRequest) -> Delete
     let late = || vec![Err(ControlError::TimedOut); count];
     let results = within(request.timeout_ms, deletion).await.unwrap_or_else(late);
     let mut results = mutations.settle(results).into_iter();
-    let mut answers: Vec<DeletableTopicResult> = Vec::with_capacity(asked.len());
+    let mut responses: Vec<DeletableTopicResult> = Vec::with_capacity(asked.len());
     let mut seen = HashSet::new();
     for topic in asked {
-        let answer = match topic {
+        let response = match topic {
             Ok(topic) => {
                 let result = results.next().expect("a result for each topic");
                 // The result for the topic's name covers its id as well.
@@ -50,41 +50,45 @@ pub async fn handle(cx: &RequestContext, request: DeleteTopicsRequest) -> Delete
                 if is_reported || !seen.insert(topic.clone()) {
                     continue;
                 }
-                answer(&topic, result.map(|(name, id)| (name.to_string(), id)), cx.api_version)
+                topic_response(
+                    &topic,
+                    result.map(|(name, id)| (name.to_string(), id)),
+                    cx.api_version,
+                )
             }
             Err(rejected) => rejected,
         };
-        if let Some(code) = ErrorCode::from_code(answer.error_code) {
+        if let Some(code) = ErrorCode::from_code(response.error_code) {
             cx.count(code);
         }
-        answers.push(answer);
+        responses.push(response);
     }
-    DeleteTopicsResponse::default().with_responses(answers)
+    DeleteTopicsResponse::default().with_responses(responses)
 }
 
 /// The topics of a request. An error for a topic without name and id, or with both.
 fn asked(request: &DeleteTopicsRequest) -> Vec<Result<TopicRef, DeletableTopicResult>> {
-    let reject = |answer: DeletableTopicResult, message| {
-        Err(answer
+    let reject = |response: DeletableTopicResult, message| {
+        Err(response
             .with_error_code(ErrorCode::InvalidRequest.code())
             .with_error_message(Some(StrBytes::from_static_str(message))))
     };
     let names = request.topic_names.iter().map(|name| Ok(TopicRef::Name(name.to_string())));
     let topics = request.topics.iter().map(|topic| {
-        let answer = DeletableTopicResult::default()
+        let response = DeletableTopicResult::default()
             .with_name(topic.name.clone())
             .with_topic_id(topic.topic_id);
         match (&topic.name, TopicId(topic.topic_id)) {
             (Some(name), TopicId::ZERO) => Ok(TopicRef::Name(name.to_string())),
-            (None, TopicId::ZERO) => reject(answer, "Neither topic name nor id were specified."),
+            (None, TopicId::ZERO) => reject(response, "Neither topic name nor id were specified."),
             (None, id) => Ok(TopicRef::Id(id)),
-            (Some(_), _) => reject(answer, "You may not specify both topic name and topic id."),
+            (Some(_), _) => reject(response, "You may not specify both topic name and topic id."),
         }
     });
     names.chain(topics).collect()
 }
 
-fn answer(
+fn topic_response(
     topic: &TopicRef,
     result: Result<(String, TopicId), ControlError>,
     version: i16,
@@ -100,16 +104,16 @@ fn answer(
                 ErrorCode::TopicDeletionDisabled if version < 3 => ErrorCode::InvalidRequest,
                 code => code,
             };
-            let answer = DeletableTopicResult::default()
+            let response = DeletableTopicResult::default()
                 .with_error_code(code.code())
                 .with_error_message(message(&error));
             match topic {
                 TopicRef::Name(name) => {
                     let id =
                         if let ControlError::NameAndId(id) = error { id } else { TopicId::ZERO };
-                    answer.with_name(named(name.clone())).with_topic_id(id.0)
+                    response.with_name(named(name.clone())).with_topic_id(id.0)
                 }
-                TopicRef::Id(id) => answer.with_name(None).with_topic_id(id.0),
+                TopicRef::Id(id) => response.with_name(None).with_topic_id(id.0),
             }
         }
     }
@@ -145,18 +149,19 @@ mod tests {
     }
 
     #[test]
-    fn every_version_can_be_answered() {
+    fn response_encodes_in_every_version() {
         let by_name = TopicRef::Name("t".into());
         let id = TopicId(uuid::Uuid::from_u128(7));
         for version in 1..=6 {
-            let disabled = answer(&by_name, Err(ControlError::DeletionDisabled), version);
+            let disabled = topic_response(&by_name, Err(ControlError::DeletionDisabled), version);
             assert_eq!(disabled.error_code, if version < 3 { 42 } else { 73 });
-            let mut answers = vec![disabled, answer(&by_name, Ok(("t".into(), id)), version)];
+            let mut results =
+                vec![disabled, topic_response(&by_name, Ok(("t".into(), id)), version)];
             if version >= 6 {
                 let unknown = Err(ControlError::UnknownId(id));
-                answers.push(answer(&TopicRef::Id(id), unknown, version));
+                results.push(topic_response(&TopicRef::Id(id), unknown, version));
             }
-            let response = DeleteTopicsResponse::default().with_responses(answers);
+            let response = DeleteTopicsResponse::default().with_responses(results);
             encode_response(1, ApiKey::DeleteTopics, version, &response).unwrap();
         }
     }

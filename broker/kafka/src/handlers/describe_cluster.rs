@@ -44,11 +44,11 @@ pub async fn handle(
         return reject(code, message);
     }
     if let Some(call) = request.unknown_tagged_fields.get(&REGISTRY_TAG) {
-        let Ok(answer) = schema_calls::answer(&cx.schemas(), call).await else {
+        let Ok(json) = schema_calls::respond(&cx.schemas(), call).await else {
             return reject(ErrorCode::InvalidRequest, "this broker does not know the call");
         };
         return DescribeClusterResponse::default()
-            .with_unknown_tagged_field(REGISTRY_TAG, answer.into());
+            .with_unknown_tagged_field(REGISTRY_TAG, json.into());
     }
     if request.unknown_tagged_fields.contains_key(&VERDICT_TAG) {
         return match cx.verdict().await {

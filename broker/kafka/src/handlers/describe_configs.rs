@@ -59,8 +59,8 @@ pub async fn handle(
         }
         on_the_wire(described, &request)
     };
-    let answer = |resource: &DescribeConfigsResource| {
-        let answer = DescribeConfigsResult::default()
+    let response_to = |resource: &DescribeConfigsResource| {
+        let response = DescribeConfigsResult::default()
             .with_resource_type(resource.resource_type)
             .with_resource_name(resource.resource_name.clone());
         let name = &*resource.resource_name;
@@ -72,19 +72,19 @@ pub async fn handle(
         let image = metadata.image(Operation::DescribeConfigs, target);
         let image = image.map_err(|code| (code, String::new()));
         match image.and_then(|image| entries(image, cx.config(), resource)) {
-            Ok(entries) => answer
+            Ok(entries) => response
                 .with_error_message(Some(StrBytes::default()))
                 .with_configs(entries.into_iter().map(encode).collect()),
             Err((code, message)) => {
                 cx.count(code);
-                answer
+                response
                     .with_error_code(code.code())
                     .with_error_message(Some(StrBytes::from_string(message)))
             }
         }
     };
     let mut budget = cx.response_budget();
-    let results = once_each(&request.resources).map(|resource| budget.take(answer(resource)));
+    let results = once_each(&request.resources).map(|resource| budget.take(response_to(resource)));
     Ok(DescribeConfigsResponse::default().with_results(results.collect::<Result<_, _>>()?))
 }
 

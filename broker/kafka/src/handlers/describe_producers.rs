@@ -43,13 +43,13 @@ pub async fn handle(
     let topics = request.topics.iter().map(|topic| {
         let fresh = |index: &&i32| seen.insert((&*topic.name, **index));
         let partitions = topic.partition_indexes.iter().filter(fresh).copied().collect();
-        answer_topic(cx, topic, partitions, &mut budget)
+        topic_response(cx, topic, partitions, &mut budget)
     });
     let topics = topics.collect::<Result<_, _>>()?;
     Ok(DescribeProducersResponse::default().with_topics(topics))
 }
 
-fn answer_topic(
+fn topic_response(
     cx: &RequestContext,
     asked: &TopicRequest,
     partitions: Vec<i32>,
@@ -66,26 +66,26 @@ fn answer_topic(
         }
         (Err(code), _) => Some(ControlError::Denied(code)),
     };
-    let answer = |index: i32| {
-        let answer =
+    let response_to = |index: i32| {
+        let response =
             PartitionResponse::default().with_partition_index(index).with_error_message(None);
         if let Some(rejection) = &rejection {
             cx.count(rejection.code());
-            return answer
+            return response
                 .with_error_code(rejection.code().code())
                 .with_error_message(Some(StrBytes::from_string(rejection.to_string())));
         }
         match producers(cx, name, PartitionIndex(index)) {
             Ok(producers) => {
-                answer.with_active_producers(producers.iter().map(on_the_wire).collect())
+                response.with_active_producers(producers.iter().map(on_the_wire).collect())
             }
             Err(code) => {
                 cx.count(code);
-                answer.with_error_code(code.code())
+                response.with_error_code(code.code())
             }
         }
     };
-    let partitions = partitions.into_iter().map(|index| budget.take(answer(index)));
+    let partitions = partitions.into_iter().map(|index| budget.take(response_to(index)));
     let partitions = partitions.collect::<Result<_, _>>()?;
     Ok(TopicResponse::default().with_name(asked.name.clone()).with_partitions(partitions))
 }

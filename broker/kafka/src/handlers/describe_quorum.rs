@@ -151,13 +151,13 @@ fn nodes(cx: &RequestContext, partition: &PartitionData) -> Vec<Node> {
 fn elsewhere(cx: &RequestContext, request: &DescribeQuorumRequest) -> DescribeQuorumResponse {
     let partition = |asked: &describe_quorum_request::PartitionData| {
         cx.count(ErrorCode::UnknownTopicOrPartition);
-        let answer = PartitionData::default()
+        let result = PartitionData::default()
             .with_partition_index(asked.partition_index)
             .with_error_code(ErrorCode::UnknownTopicOrPartition.code());
         if cx.api_version >= 2 {
-            answer.with_error_message(Some(StrBytes::from_static_str(NOT_HERE)))
+            result.with_error_message(Some(StrBytes::from_static_str(NOT_HERE)))
         } else {
-            answer
+            result
         }
     };
     let topic = |asked: &describe_quorum_request::TopicData| {

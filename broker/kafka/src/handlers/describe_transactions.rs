@@ -1,7 +1,7 @@
 //! `DescribeTransactions` (key 65), version 0: the state of transactional ids (KIP-664).
 //!
-//! Only the coordinator of an id answers. Partitions of topics that the client may not describe are left out.
-//! Unlike in Kafka 4.3, an id that is requested twice is returned once.
+//! Only the coordinator of an id responds. Partitions of topics that the client may not describe are left
+//! out. Unlike in Kafka 4.3, an id that is requested twice is returned once.
 
 use std::collections::BTreeMap;
 

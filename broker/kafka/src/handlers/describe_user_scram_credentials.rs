@@ -42,7 +42,7 @@ pub async fn handle(
             for user in &asked {
                 *times.entry(&user.name).or_default() += 1;
             }
-            let answer = |(name, times): (&str, usize)| match image.users.get(name) {
+            let response_to = |(name, times): (&str, usize)| match image.users.get(name) {
                 _ if times > 1 => reject(
                     name,
                     ErrorCode::DuplicateResource,
@@ -55,7 +55,7 @@ pub async fn handle(
                     "Attempt to describe a user credential that does not exist",
                 ),
             };
-            times.into_iter().map(answer).collect()
+            times.into_iter().map(response_to).collect()
         }
     };
     DescribeUserScramCredentialsResponse::default().with_error_message(None).with_results(results)

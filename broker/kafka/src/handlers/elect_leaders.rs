@@ -100,7 +100,7 @@ pub async fn handle(cx: &RequestContext, request: ElectLeadersRequest) -> ElectL
     match &request.topic_partitions {
         Some(topics) => {
             for topic in topics {
-                results.push(answer_topic(cx, topic, &election).await);
+                results.push(topic_response(cx, topic, &election).await);
             }
         }
         None if !is_valid => {}
@@ -251,7 +251,7 @@ async fn await_leaders(cx: &RequestContext, partitions: &[Partition]) {
 }
 
 /// The results for the requested partitions of a topic.
-async fn answer_topic(
+async fn topic_response(
     cx: &RequestContext,
     asked: &TopicPartitions,
     election: &Election,

@@ -2,14 +2,14 @@
 //!
 //! ```text
 //! session → read every partition, in order, within the budget
-//!         → enough, an error, or no wait wanted?  answer
+//!         → enough, an error, or no wait wanted?  respond
 //!         → else wait until any of them advances, up to max_wait_ms; read again; …
 //! ```
 //!
 //! **Order.** The place of a request is fixed when its session is opened, so the next request may start while
 //! this one waits. The exception is another request of a session on the same connection: it starts once this
-//! one is answered, as all requests do in Kafka. Otherwise, its epoch would be ahead of the one that this
-//! response belongs to.
+//! one has its response, as all requests do in Kafka. Otherwise, its epoch would be ahead of the one that
+//! this response belongs to.
 //!
 //! **Reads.** Consumers read up to the high watermark or the last stable offset. Records are not parsed.
 //! Slices that are neither recent nor in the page cache are loaded on the blocking pool before they are
@@ -95,12 +95,12 @@ pub async fn start(cx: RequestContext, body: Bytes) -> Stage {
             };
             let reads = warmed(&fetch.targets, reads).await;
             drop(charged);
-            fetch.answer(reads)
+            fetch.respond(reads)
         })),
     }
 }
 
-/// Answers with an error, and reads nothing. Unless the error is about the session, it is that of every
+/// Responds with an error, and reads nothing. Unless the error is about the session, it is that of every
 /// partition, including those that only the session names.
 pub(super) async fn fail(cx: RequestContext, request: FetchRequest, code: ErrorCode) -> Reply {
     if matches!(
@@ -115,13 +115,13 @@ pub(super) async fn fail(cx: RequestContext, request: FetchRequest, code: ErrorC
     match Fetch::open(cx, &request, turn) {
         Ok(fetch) => {
             let reads = fetch.targets.iter().map(|_| PartitionRead::failed(code)).collect();
-            fetch.answer(reads)
+            fetch.respond(reads)
         }
         Err(reply) => reply,
     }
 }
 
-/// A request that could not be answered at once.
+/// A request that could not get its response at once.
 struct Begun {
     fetch: Fetch,
     reads: Vec<PartitionRead>,
@@ -129,8 +129,8 @@ struct Begun {
     charged: Option<Charged>,
 }
 
-/// Decodes the request and reads its partitions. Returns the reply as `Err` if the request can be answered at
-/// once.
+/// Decodes the request and reads its partitions. Returns the reply as `Err` if the request can get its
+/// response at once.
 async fn begin(cx: RequestContext, body: Bytes) -> Result<Begun, Reply> {
     if body.len() <= INLINE_BYTES_MAX {
         let request = decode_partitions(&cx, body)?;
@@ -144,8 +144,8 @@ async fn begin(cx: RequestContext, body: Bytes) -> Result<Begun, Reply> {
     access.compute(move || read_once(cx, &request, turn)).await
 }
 
-/// Waits until earlier session requests of the connection are answered. `None` for a request without a
-/// session.
+/// Waits until earlier session requests of the connection have their responses. `None` for a request without
+/// a session.
 async fn turn_of(cx: &RequestContext, request: &FetchRequest) -> Option<OwnedSemaphorePermit> {
     let has_session = cx.api_version >= SESSIONS_FROM
         && request.session_id != SESSION_NONE
@@ -166,7 +166,7 @@ fn read_once(
     let reads = fetch.read();
     let is_enough = fetch.is_enough(&reads);
     if is_enough && reads.iter().all(PartitionRead::is_in_memory) {
-        return Err(fetch.answer(reads));
+        return Err(fetch.respond(reads));
     }
     let charged = fetch.cx.charge_entries(reads.len() + request.rack_id.len() / ENTRY_BYTES);
     Ok(Begun { fetch, reads, is_enough, charged })
@@ -185,7 +185,7 @@ struct Fetch {
     min_bytes: usize,
     deadline: Option<Instant>,
     downloads: Downloads,
-    /// Held by a session request until it is answered.
+    /// Held by a session request until it has its response.
     _turn: Option<OwnedSemaphorePermit>,
 }
 
@@ -265,7 +265,7 @@ impl Fetch {
             .collect()
     }
 
-    /// Whether to answer now (`ReplicaManager.fetchMessages`).
+    /// Whether to respond now (`ReplicaManager.fetchMessages`).
     fn is_enough(&self, reads: &[PartitionRead]) -> bool {
         if reads.is_empty() || reads.iter().any(PartitionRead::is_urgent) {
             return true;
@@ -348,7 +348,7 @@ impl Fetch {
         reads
     }
 
-    fn answer(self, mut reads: Vec<PartitionRead>) -> Reply {
+    fn respond(self, mut reads: Vec<PartitionRead>) -> Reply {
         for read in reads.iter_mut().filter(|read| read.is_behind) {
             // The consumer then asks the leader. `OFFSET_OUT_OF_RANGE` would make some consumers reset their
             // offset.

@@ -29,15 +29,15 @@ pub async fn handle(
 ) -> IncrementalAlterConfigsResponse {
     let asked = request.resources.iter().map(|resource| requested_change(cx, resource)).collect();
     let outcomes = execute(cx, asked, request.validate_only).await;
-    let answer = |(resource, outcome): (&AlterConfigsResource, Outcome)| {
+    let response_to = |(resource, outcome): (&AlterConfigsResource, Outcome)| {
         AlterConfigsResourceResponse::default()
             .with_resource_type(resource.resource_type)
             .with_resource_name(resource.resource_name.clone())
             .with_error_code(outcome.error_code)
             .with_error_message(outcome.error_message)
     };
-    let answers = request.resources.iter().zip(outcomes).map(answer).collect();
-    IncrementalAlterConfigsResponse::default().with_responses(answers)
+    let responses = request.resources.iter().zip(outcomes).map(response_to).collect();
+    IncrementalAlterConfigsResponse::default().with_responses(responses)
 }
 
 fn requested_change(cx: &RequestContext, resource: &AlterConfigsResource) -> RequestedChange {

@@ -145,10 +145,10 @@ mod tests {
         };
         let rejected = JoinResponse::rejected("m".into(), ErrorCode::MemberIdRequired);
         for version in API.min..=API.max {
-            for answer in [&joined, &rejected] {
-                let response = encode(answer.clone(), version);
+            for result in [&joined, &rejected] {
+                let response = encode(result.clone(), version);
                 encode_response(1, ApiKey::JoinGroup, version, &response).unwrap();
-                assert_eq!(response.skip_assignment, version >= 9 && answer.error.is_none());
+                assert_eq!(response.skip_assignment, version >= 9 && result.error.is_none());
             }
             let name = encode(rejected.clone(), version).protocol_name;
             assert_eq!(name.is_none(), version >= 7, "{version}");

@@ -105,7 +105,8 @@ impl ListsPartitions for AnyOffsetFetch {
     }
 }
 
-/// Removes repeated names. A name takes a few bytes in a request, but its answer may take megabytes.
+/// Removes repeated names. A name takes a few bytes in a request, but its part of the response may take
+/// megabytes.
 pub(super) fn once_each<T: Hash + Eq + Clone>(mut names: Vec<T>) -> Vec<T> {
     let mut seen = HashSet::new();
     names.retain(|name| seen.insert(name.clone()));

@@ -101,7 +101,7 @@ struct Question {
     believed: LeaderEpoch,
 }
 
-/// A lookup that this leader may answer, with the view of the log to search.
+/// A lookup that this leader may respond to, with the view of the log to search.
 struct Search {
     partition: Arc<Partition>,
     view: ReadView,
@@ -138,12 +138,12 @@ pub async fn handle(cx: &RequestContext, request: ListOffsetsRequest) -> ListOff
     }
     wait_for_confirmation(&questions).await;
     let deadline = cx.begun + download_wait(cx, request.timeout_ms);
-    let answers = search_all(cx, &questions, scope, deadline).await;
-    let mut answers = answers.into_iter();
+    let results = search_all(cx, &questions, scope, deadline).await;
+    let mut results = results.into_iter();
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|asked| {
-            let answer = answers.next().expect("a result for each partition");
-            respond(cx, asked, answer)
+            let result = results.next().expect("a result for each partition");
+            respond(cx, asked, result)
         });
         ListOffsetsTopicResponse::default()
             .with_partitions(partitions.collect())
@@ -155,15 +155,15 @@ pub async fn handle(cx: &RequestContext, request: ListOffsetsRequest) -> ListOff
 fn respond(
     cx: &RequestContext,
     asked: &ListOffsetsPartition,
-    answer: Result<ListedOffset, ErrorCode>,
+    result: Result<ListedOffset, ErrorCode>,
 ) -> ListOffsetsPartitionResponse {
-    let code = match answer {
+    let code = match result {
         Err(ErrorCode::OffsetNotAvailable) if cx.api_version < 5 => ErrorCode::LeaderNotAvailable,
         Err(code) => code,
         Ok(_) => ErrorCode::None,
     };
     cx.count(code);
-    let (offset, timestamp, epoch) = answer.unwrap_or(NO_OFFSET);
+    let (offset, timestamp, epoch) = result.unwrap_or(NO_OFFSET);
     let response = ListOffsetsPartitionResponse::default()
         .with_partition_index(asked.partition_index)
         .with_error_code(code.code())
@@ -313,17 +313,17 @@ async fn run(
 ) -> Vec<Result<ListedOffset, SearchError>> {
     let needs_disk = searches.iter().flatten().any(Search::needs_disk);
     let inflates = searches.iter().flatten().any(Search::inflates);
-    let answer_all = move || {
-        let answer =
-            |search: Result<Search, ErrorCode>| search.map_err(SearchError::Failed)?.answer();
-        searches.into_iter().map(answer).collect()
+    let run_all = move || {
+        let execute =
+            |search: Result<Search, ErrorCode>| search.map_err(SearchError::Failed)?.execute();
+        searches.into_iter().map(execute).collect()
     };
     if inflates {
-        cx.compute(answer_all).await
+        cx.compute(run_all).await
     } else if needs_disk {
-        blocking(answer_all).await
+        blocking(run_all).await
     } else {
-        answer_all()
+        run_all()
     }
 }
 
@@ -337,7 +337,7 @@ impl Search {
         matches!(self.wanted, Wanted::MaxTimestamp | Wanted::At(_))
     }
 
-    fn answer(&self) -> Result<ListedOffset, SearchError> {
+    fn execute(&self) -> Result<ListedOffset, SearchError> {
         let view = &self.view;
         let offset = match self.wanted {
             Wanted::Latest if !self.is_limit_known => {

@@ -6,7 +6,7 @@
 //! version 12. Versions 10 and 11 have the field, but requests that use it are rejected, as in Kafka. A topic
 //! that is requested twice is returned once. A partition without a known leader gets `LEADER_NOT_AVAILABLE`.
 //!
-//! Clients that ask for all topics at the same time share one answer.
+//! Clients that ask for all topics at the same time share one response.
 //!
 //! Authorized operations are given when asked for (KIP-430): without an authorizer, all of them.
 
@@ -38,7 +38,7 @@ use crate::context::RequestContext;
 /// Key and versions.
 pub const API: Api = Api::new(ApiKey::Metadata, 0..=13);
 
-/// How long clients wait for the brokers of a cluster that is starting. Kafka's brokers answer no request
+/// How long clients wait for the brokers of a cluster that is starting. Kafka's brokers respond to no request
 /// until they have the cluster's metadata.
 const BEGINNING_MAX: Duration = Duration::from_secs(10);
 
@@ -68,7 +68,7 @@ pub async fn handle(cx: &RequestContext, request: MetadataRequest) -> Reply {
         {
             return Reply::Close(cause);
         }
-        let own = shared.map(|frame| frame.answering(cx.correlation_id).into_frame_of());
+        let own = shared.map(|frame| frame.with_correlation_id(cx.correlation_id).into_frame_of());
         return cx.reply_encoded(own);
     }
     let mut missing = missing_topics(&cx.metadata(), &request, cx.api_version);

@@ -91,7 +91,7 @@ pub async fn start(cx: RequestContext, request: AnyOffsetCommit) -> Stage {
     park(cx, response, timeout, move |cx, response| {
         drop(charged);
         let codes = match response {
-            GroupResponse::OffsetCommit(answered) => outcomes.merge(answered),
+            GroupResponse::OffsetCommit(results) => outcomes.merge(results),
             other => outcomes.fail(failure(&other)),
         };
         finish(change, &codes);

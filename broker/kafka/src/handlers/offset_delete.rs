@@ -31,8 +31,8 @@ pub async fn handle(cx: &RequestContext, request: OffsetDeleteRequest) -> Offset
     let group = change.group(Operation::Delete, &request.group_id);
     let response = group.and_then(|group| group.submit(GroupRequest::OffsetDelete(topics)));
     match await_response(response).await {
-        GroupResponse::OffsetDelete(answered) => {
-            let codes = outcomes.merge(answered);
+        GroupResponse::OffsetDelete(results) => {
+            let codes = outcomes.merge(results);
             change.finish(any_succeeded(codes.iter().flatten().copied()));
             encode(cx, &request, codes)
         }

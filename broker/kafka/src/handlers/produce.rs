@@ -11,9 +11,9 @@
 //! against the schema registry if the topic asks for it: see [`vltava_access::validation`].
 //!
 //! **Acks.** With acks 0 there is no response, so an error can only be reported by closing the connection.
-//! The commits are awaited nevertheless, and later requests of the connection are answered after them. With
-//! acks 1, the batch must be on the leader's disk, as far as the topic's durability requires; for a single
-//! replica, that is the commit.
+//! The commits are awaited nevertheless, and later requests of the connection get their responses after them.
+//! With acks 1, the batch must be on the leader's disk, as far as the topic's durability requires; for a
+//! single replica, that is the commit.
 //!
 //! **Versions.** `NOT_LEADER_OR_FOLLOWER` includes the current leader from version 10 (KIP-951). Topic ids
 //! replace names from version 13.
@@ -163,7 +163,7 @@ async fn append_all(cx: RequestContext, request: ProduceRequest) -> Stage {
     }
 }
 
-/// Answers with an error for every partition, and appends nothing.
+/// Responds with an error for every partition, and appends nothing.
 pub(super) fn fail(cx: &RequestContext, request: ProduceRequest, code: ErrorCode) -> Reply {
     let rejected = |data: &PartitionProduceData| Entry {
         index: data.index,

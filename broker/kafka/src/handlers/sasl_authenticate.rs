@@ -40,10 +40,10 @@ pub async fn handle(
 ) -> Result<SaslAuthenticateResponse, CloseCause> {
     let failed = ErrorCode::SaslAuthenticationFailed;
     let (code, text) = match authenticate(cx, &request.auth_bytes).await {
-        Ok((answer, lifetime)) => {
+        Ok((response, lifetime)) => {
             let lifetime = lifetime.filter(|_| cx.api_version >= LIFETIME_FROM);
             return Ok(SaslAuthenticateResponse::default()
-                .with_auth_bytes(answer.into())
+                .with_auth_bytes(response.into())
                 .with_session_lifetime_ms(lifetime.map_or(0, |it| it.as_millis() as i64)));
         }
         Err(error @ LoginError::Token(TokenError::Unavailable)) => {
@@ -76,7 +76,7 @@ pub async fn handle(
 /// response.
 pub async fn raw(cx: RequestContext, token: Bytes) -> Stage {
     Stage::Done(match authenticate(&cx, &token).await {
-        Ok((answer, _)) => Reply::Frame(ResponseFrame::of_token(&answer).into_frame_of()),
+        Ok((response, _)) => Reply::Frame(ResponseFrame::of_token(&response).into_frame_of()),
         Err(error) => Reply::Close(CloseCause::Login(error.to_string())),
     })
 }
@@ -98,7 +98,7 @@ async fn authenticate(cx: &RequestContext, message: &[u8]) -> Result<Accepted, L
     let step = login.take(message, &cx.login_metadata());
     let proved = match step {
         Ok(Step::Challenge(challenge)) => return Ok((challenge, None)),
-        Ok(Step::Proved(user, answer)) => Ok((user, answer)),
+        Ok(Step::Proved(user, response)) => Ok((user, response)),
         Ok(Step::Check(check)) => {
             let permit = cx.shared.password_checks.acquire(1).await;
             let checked = run_holding(permit, move || check.run()).await;
@@ -109,12 +109,13 @@ async fn authenticate(cx: &RequestContext, message: &[u8]) -> Result<Accepted, L
         Err(error @ (LoginError::State | LoginError::Rejected)) => return Err(error),
         Err(error) => Err(error),
     };
-    let proved = proved.and_then(|(user, answer)| login.check_user(&user).map(|()| (user, answer)));
+    let proved =
+        proved.and_then(|(user, response)| login.check_user(&user).map(|()| (user, response)));
     report(cx, login, turn, proved.as_ref().map(|(user, _)| &*user.name));
     match proved {
-        Ok((user, answer)) => {
+        Ok((user, response)) => {
             cx.client.count_for(cx, &user.name).await;
-            Ok((answer, start_session(cx, login, user)))
+            Ok((response, start_session(cx, login, user)))
         }
         Err(error) => {
             cx.delay_failed_login().await;

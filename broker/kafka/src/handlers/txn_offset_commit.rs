@@ -47,7 +47,7 @@ pub async fn handle(
         outcomes.merge(Vec::new())
     } else {
         match commit(cx, &request, topics).await {
-            Ok(answered) => outcomes.merge(answered),
+            Ok(results) => outcomes.merge(results),
             Err(code) => outcomes.fail(code),
         }
     };
@@ -92,7 +92,7 @@ async fn commit(
     let commit = TransactionalCommit { producer, started, commit };
     let response = group.submit_in(Some(epoch), GroupRequest::CommitInTransaction(commit));
     match await_response(response).await {
-        GroupResponse::OffsetCommit(answered) => Ok(answered),
+        GroupResponse::OffsetCommit(results) => Ok(results),
         other => Err(failure(&other)),
     }
 }

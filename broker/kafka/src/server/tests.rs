@@ -12,7 +12,7 @@ use crate::connection::{Boxed, Reply, Stage};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Answers every request with a Heartbeat response.
+/// Responds to every request with a Heartbeat response.
 struct Echo;
 
 impl Service for Echo {

@@ -176,7 +176,7 @@ enum Kind {
 
 /// The session id of a response, and the partitions that it includes.
 #[derive(Debug, PartialEq, Eq)]
-pub struct FetchAnswer {
+pub struct SessionResponse {
     /// The session id of the response, or [`SESSION_NONE`].
     pub session_id: i32,
     /// For each partition of the context, in order: whether the response includes it.
@@ -492,19 +492,21 @@ impl FetchContext {
     /// Completes the request. `outcomes` are those of [`Self::partitions`], in order. Creates the session
     /// that a full request has asked for. Fails if a newer request of the same session has arrived in the
     /// meantime (`updateAndGenerateResponseData`).
-    pub fn answer(
+    pub fn respond(
         self,
         sessions: &FetchSessions,
         now: Timestamp,
         outcomes: &[Outcome],
-    ) -> Result<FetchAnswer, ErrorCode> {
+    ) -> Result<SessionResponse, ErrorCode> {
         assert_eq!(self.partitions.len(), outcomes.len(), "every partition has its outcome");
         let everything = vec![true; outcomes.len()];
         match self.kind {
-            Kind::Sessionless => Ok(FetchAnswer { session_id: SESSION_NONE, reported: everything }),
+            Kind::Sessionless => {
+                Ok(SessionResponse { session_id: SESSION_NONE, reported: everything })
+            }
             Kind::Full { uses_topic_ids, owner } => {
                 if !self.partitions.iter().all(is_keepable) {
-                    return Ok(FetchAnswer { session_id: SESSION_NONE, reported: everything });
+                    return Ok(SessionResponse { session_id: SESSION_NONE, reported: everything });
                 }
                 let mut session = Session::new(uses_topic_ids);
                 for (fetch, outcome) in self.partitions.into_iter().zip(outcomes) {
@@ -519,7 +521,7 @@ impl FetchContext {
                 }
                 let is_kept = !session.order.is_empty();
                 let id = is_kept.then(|| sessions.create(now, session, owner)).flatten();
-                Ok(FetchAnswer { session_id: id.unwrap_or(SESSION_NONE), reported: everything })
+                Ok(SessionResponse { session_id: id.unwrap_or(SESSION_NONE), reported: everything })
             }
             Kind::Incremental { id, epoch, session } => {
                 let mut session = session.lock();
@@ -532,7 +534,7 @@ impl FetchContext {
                     .zip(outcomes)
                     .map(|(fetch, outcome)| session.note(&fetch.key, outcome))
                     .collect();
-                Ok(FetchAnswer { session_id: id, reported })
+                Ok(SessionResponse { session_id: id, reported })
             }
         }
     }

@@ -25,7 +25,7 @@ pub enum VersionRejection {
     Feature(String),
     #[error("cannot lower the cluster version from {current} to {wanted}")]
     Lower { current: ClusterVersion, wanted: ClusterVersion },
-    /// Some members did not answer, or do not support the version. Contains the reason of each.
+    /// Some members did not respond, or do not support the version. Contains the reason of each.
     #[error(
         "cannot finalize cluster version {0}: {1}. All nodes must be running a release that supports \
          it. Nothing was changed"

@@ -90,7 +90,7 @@ impl ClientFirst {
 
     /// Returns the response, and the exchange that expects the client's last message. For an unknown user,
     /// `credential` is made up.
-    pub fn answer(
+    pub fn respond(
         self,
         mechanism: ScramMechanism,
         credential: ScramCredential,
@@ -99,16 +99,16 @@ impl ClientFirst {
     ) -> (String, ScramExchange) {
         let salt = STANDARD.encode(&credential.salt.0);
         let (nonce, iterations) = (&self.nonce, credential.iterations);
-        let answer = format!("r={nonce}{server_nonce},s={salt},i={iterations}");
+        let challenge = format!("r={nonce}{server_nonce},s={salt},i={iterations}");
         let exchange = ScramExchange {
             first: self,
             mechanism,
             credential,
             is_known,
             server_nonce: server_nonce.to_owned(),
-            answer: answer.clone(),
+            challenge: challenge.clone(),
         };
-        (answer, exchange)
+        (challenge, exchange)
     }
 }
 
@@ -120,7 +120,7 @@ pub struct ScramExchange {
     credential: ScramCredential,
     is_known: bool,
     server_nonce: String,
-    answer: String,
+    challenge: String,
 }
 
 impl ScramExchange {
@@ -149,7 +149,7 @@ impl ScramExchange {
             return Err(ScramError::Nonce);
         }
         let proof = STANDARD.decode(proof).map_err(|_| ScramError::Malformed)?;
-        let signed = format!("{},{},{without_proof}", self.first.bare, self.answer);
+        let signed = format!("{},{},{without_proof}", self.first.bare, self.challenge);
         let Self { mechanism, credential, .. } = &self;
         let signature = mechanism.sign(&credential.stored_key.0, signed.as_bytes());
         if proof.len() != signature.len() {
@@ -200,9 +200,9 @@ mod tests {
         let salted = mechanism.salted_password("pencil", &salt, 4096);
         let credential = ScramCredential::new(mechanism, &salted, salt, 4096);
         let nonce = "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
-        let (answer, exchange) = first.answer(mechanism, credential, true, nonce);
+        let (challenge, exchange) = first.respond(mechanism, credential, true, nonce);
         assert_eq!(
-            answer,
+            challenge,
             "r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096"
         );
         let last = "c=biws,r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,\
@@ -239,10 +239,10 @@ mod tests {
         let mechanism = ScramMechanism::Sha512;
         let salted = mechanism.salted_password("p", b"s", 4096);
         let credential = ScramCredential::new(mechanism, &salted, b"s".to_vec(), 4096);
-        let (answer, exchange) = first().answer(mechanism, credential, true, "yours");
+        let (challenge, exchange) = first().respond(mechanism, credential, true, "yours");
         let try_nonce = |nonce: &str| {
             let without_proof = format!("c=biws,r={nonce}");
-            let signed = format!("n=a,r=mine,{answer},{without_proof}");
+            let signed = format!("n=a,r=mine,{challenge},{without_proof}");
             let key = mechanism.client_key(&salted);
             let signature = mechanism.sign(&mechanism.hash(&key), signed.as_bytes());
             let proof = STANDARD.encode(xor(&key, &signature));

@@ -17,7 +17,7 @@ use super::world::Side::{Source, Target};
 use super::world::{Side, World};
 use super::{Mirror, Pause, original, pause, seeds, simulate, wait};
 
-type Answer<T> = Result<T, ClientError>;
+type ClientResult<T> = Result<T, ClientError>;
 type QuotaKey = (Entity, String);
 
 const BOTH: [&str; 2] = ["--acls", "--quotas"];
@@ -104,7 +104,7 @@ fn change_acls(world: &mut World, change: impl FnOnce(&mut Permissions)) {
 }
 
 impl Client {
-    async fn read<T>(&self, read: impl FnOnce(&mut Permissions) -> T) -> Answer<T> {
+    async fn read<T>(&self, read: impl FnOnce(&mut Permissions) -> T) -> ClientResult<T> {
         self.request(|world, side| match &mut world.cluster(side).permissions {
             permissions if permissions.is_hidden => {
                 Err(rejected(ErrorCode::ClusterAuthorizationFailed))
@@ -117,8 +117,8 @@ impl Client {
     async fn change<I: std::fmt::Debug, T>(
         &self,
         items: &[I],
-        change: impl Fn(&mut World, &I) -> Answer<T>,
-    ) -> Answer<Vec<Answer<T>>> {
+        change: impl Fn(&mut World, &I) -> ClientResult<T>,
+    ) -> ClientResult<Vec<ClientResult<T>>> {
         self.request(|world, side| {
             assert_eq!(side, Target);
             let each = |item| {
@@ -133,7 +133,7 @@ impl Client {
         .await
     }
 
-    pub(crate) async fn acls(&mut self) -> Answer<Vec<Acl>> {
+    pub(crate) async fn acls(&mut self) -> ClientResult<Vec<Acl>> {
         self.read(|permissions| {
             permissions.seen.clone_from(&permissions.acls);
             permissions.acls.iter().cloned().collect()
@@ -141,11 +141,14 @@ impl Client {
         .await
     }
 
-    pub(crate) async fn knows_address_ranges(&mut self) -> Answer<bool> {
+    pub(crate) async fn knows_address_ranges(&mut self) -> ClientResult<bool> {
         self.read(|permissions| !permissions.ignores_ranges).await
     }
 
-    pub(crate) async fn create_acls(&mut self, rules: &[Acl]) -> Answer<Vec<Answer<()>>> {
+    pub(crate) async fn create_acls(
+        &mut self,
+        rules: &[Acl],
+    ) -> ClientResult<Vec<ClientResult<()>>> {
         self.change(rules, |world, rule| {
             if rule.principal.ends_with(INVALID) {
                 return Err(rejected(ErrorCode::InvalidRequest));
@@ -160,7 +163,10 @@ impl Client {
         .await
     }
 
-    pub(crate) async fn delete_acls(&mut self, rules: &[Acl]) -> Answer<Vec<Answer<Vec<Acl>>>> {
+    pub(crate) async fn delete_acls(
+        &mut self,
+        rules: &[Acl],
+    ) -> ClientResult<Vec<ClientResult<Vec<Acl>>>> {
         self.change(rules, |world, rule| {
             let Permissions { acls, own_acls, .. } = &world.target.permissions;
             let is_foreign = acls.contains(rule) && !own_acls.contains(rule);
@@ -174,7 +180,7 @@ impl Client {
         .await
     }
 
-    pub(crate) async fn quotas(&mut self) -> Answer<BTreeMap<Entity, BTreeMap<String, f64>>> {
+    pub(crate) async fn quotas(&mut self) -> ClientResult<BTreeMap<Entity, BTreeMap<String, f64>>> {
         // The model has one key.
         let quota = |((entity, key), value): (&QuotaKey, &f64)| {
             (entity.clone(), [(key.clone(), *value)].into())
@@ -187,7 +193,7 @@ impl Client {
         entity: &Entity,
         values: &[(String, Option<f64>)],
         _: bool,
-    ) -> Answer<()> {
+    ) -> ClientResult<()> {
         let results = self.change(values, |world, (key, value)| {
             if *entity == quota(INVALID).0 {
                 return Err(rejected(ErrorCode::InvalidRequest));
@@ -202,7 +208,7 @@ impl Client {
         results.await?.into_iter().collect()
     }
 
-    pub(crate) async fn user_names(&mut self) -> Answer<Vec<String>> {
+    pub(crate) async fn user_names(&mut self) -> ClientResult<Vec<String>> {
         self.read(|permissions| permissions.users.clone()).await
     }
 }

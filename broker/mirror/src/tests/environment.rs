@@ -24,7 +24,7 @@ use super::world::{Position, Side, Topic, World};
 use crate::MirrorError;
 
 type Offsets = BTreeMap<PartitionIndex, Offset>;
-type Answer<T> = Result<T, ClientError>;
+type ClientResult<T> = Result<T, ClientError>;
 
 thread_local! {
     pub(super) static WORLD: RefCell<Option<World>> = const { RefCell::new(None) };
@@ -34,7 +34,7 @@ pub(super) fn world<T>(act: impl FnOnce(&mut World) -> T) -> T {
     WORLD.with_borrow_mut(|world| act(world.as_mut().unwrap()))
 }
 
-pub(super) async fn connect(side: Side) -> Answer<Client> {
+pub(super) async fn connect(side: Side) -> ClientResult<Client> {
     let client = Client { side, node_failures: world(|world| world.cluster(side).node_failures) };
     client.request(|_, _| Ok(())).await?;
     Ok(client)
@@ -75,8 +75,8 @@ pub struct Client {
 impl Client {
     pub(super) async fn request<T>(
         &self,
-        execute: impl FnOnce(&mut World, Side) -> Answer<T>,
-    ) -> Answer<T> {
+        execute: impl FnOnce(&mut World, Side) -> ClientResult<T>,
+    ) -> ClientResult<T> {
         let transfer = || async {
             let (ms, fails) = world(|world| {
                 let ms = world.rng.random_range(1..=world.latency_ms_max);
@@ -87,11 +87,15 @@ impl Client {
             if fails { Err(timed_out()) } else { Ok(()) }
         };
         transfer().await?;
-        let answer = world(|world| execute(world, self.side));
-        transfer().await.and(answer)
+        let response = world(|world| execute(world, self.side));
+        transfer().await.and(response)
     }
 
-    pub(crate) async fn cluster(&mut self, names: Option<&[&str]>, _: bool) -> Answer<ClusterView> {
+    pub(crate) async fn cluster(
+        &mut self,
+        names: Option<&[&str]>,
+        _: bool,
+    ) -> ClientResult<ClusterView> {
         self.request(|world, side| {
             let cluster = world.cluster(side);
             let topics = cluster.topics.iter().filter(|(name, _)| {
@@ -104,14 +108,14 @@ impl Client {
         .await
     }
 
-    pub(crate) async fn topic(&mut self, name: &str, _: bool) -> Answer<ClusterTopic> {
+    pub(crate) async fn topic(&mut self, name: &str, _: bool) -> ClientResult<ClusterTopic> {
         self.request(|world, side| Ok(describe(name, find(world, side, name)?))).await
     }
 
     pub(crate) async fn describe_configs(
         &mut self,
         resources: &[Resource],
-    ) -> Answer<Vec<Answer<Vec<ConfigEntry>>>> {
+    ) -> ClientResult<Vec<ClientResult<Vec<ConfigEntry>>>> {
         let [Resource::Topic(name)] = resources else { panic!("{resources:?}") };
         let entry = |(name, value): (&String, &String)| ConfigEntry {
             name: name.clone(),
@@ -134,7 +138,7 @@ impl Client {
         &mut self,
         topics: &[NewTopic],
         validate_only: bool,
-    ) -> Answer<Vec<Answer<CreatedTopic>>> {
+    ) -> ClientResult<Vec<ClientResult<CreatedTopic>>> {
         let [NewTopic { name, partitions: Some(count), configs, .. }] = topics else { panic!() };
         self.request(|world, side| {
             assert_eq!(side, Side::Target);
@@ -160,7 +164,7 @@ impl Client {
         name: &str,
         count: i32,
         _: bool,
-    ) -> Answer<()> {
+    ) -> ClientResult<()> {
         self.request(|world, side| {
             if find(world, side, name)?.logs.len() >= count as usize {
                 return Err(rejected(ErrorCode::InvalidPartitions));
@@ -176,7 +180,7 @@ impl Client {
         &mut self,
         topic: &ClusterTopic,
         before: &Offsets,
-    ) -> Answer<()> {
+    ) -> ClientResult<()> {
         self.request(|world, side| {
             for (partition, offset) in before {
                 log(world, side, &topic.name, *partition)?;
@@ -193,7 +197,7 @@ impl Client {
         topic: &ClusterTopic,
         partitions: &[PartitionIndex],
         timestamp: i64,
-    ) -> Answer<Offsets> {
+    ) -> ClientResult<Offsets> {
         self.request(|world, side| {
             let offset = |partition: &PartitionIndex| {
                 let log = log(world, side, &topic.name, *partition)?;
@@ -207,7 +211,7 @@ impl Client {
     pub(crate) async fn ends(
         &mut self,
         topics: &[ClusterTopic],
-    ) -> Answer<BTreeMap<String, Offsets>> {
+    ) -> ClientResult<BTreeMap<String, Offsets>> {
         self.request(|world, side| {
             let ends = |topic: &ClusterTopic| {
                 let end = |it: &ClusterPartition| {
@@ -224,7 +228,7 @@ impl Client {
         &mut self,
         topic: &ClusterTopic,
         epochs: &BTreeMap<PartitionIndex, LeaderEpoch>,
-    ) -> Answer<Offsets> {
+    ) -> ClientResult<Offsets> {
         self.request(|world, side| {
             let end = |(partition, epoch): (&PartitionIndex, &LeaderEpoch)| {
                 Ok((
@@ -242,7 +246,7 @@ impl Client {
         topic: &ClusterTopic,
         positions: &Offsets,
         wait: Duration,
-    ) -> Answer<Vec<FetchedBatches>> {
+    ) -> ClientResult<Vec<FetchedBatches>> {
         let (is_idle, appended) = world(|world| {
             let is_idle = positions.iter().all(|(partition, at)| {
                 log(world, self.side, &topic.name, *partition).is_ok_and(|log| {
@@ -269,7 +273,7 @@ impl Client {
         .await
     }
 
-    pub(crate) async fn init_producer(&mut self) -> Answer<(ProducerId, ProducerEpoch)> {
+    pub(crate) async fn init_producer(&mut self) -> ClientResult<(ProducerId, ProducerEpoch)> {
         self.request(|world, _| Ok((ProducerId(world.next_id()), ProducerEpoch(0)))).await
     }
 
@@ -279,7 +283,7 @@ impl Client {
         partition: PartitionIndex,
         batches: Bytes,
         transactional_id: Option<&str>,
-    ) -> Answer<Offset> {
+    ) -> ClientResult<Offset> {
         assert_eq!(self.side, Side::Target);
         let (name, id, keeps_offsets) = (topic.name.clone(), topic.id, transactional_id.is_some());
         if world(|world| world.rng.random_bool(world.failure_rate)) {
@@ -298,7 +302,7 @@ impl Client {
         self.request(|world, _| append(world, &name, partition, &batches, keeps_offsets)).await
     }
 
-    pub(crate) async fn may_describe_cluster(&mut self) -> Answer<bool> {
+    pub(crate) async fn may_describe_cluster(&mut self) -> ClientResult<bool> {
         self.request(|world, side| Ok(!world.cluster(side).hides_groups)).await
     }
 
@@ -306,7 +310,7 @@ impl Client {
         &mut self,
         _: &[String],
         _: &[String],
-    ) -> Answer<Vec<GroupListing>> {
+    ) -> ClientResult<Vec<GroupListing>> {
         let listing = |group: &String| GroupListing {
             group: group.clone(),
             protocol_type: String::new(),
@@ -325,7 +329,7 @@ impl Client {
         &mut self,
         group: &str,
         asked: Option<&BTreeMap<String, Vec<PartitionIndex>>>,
-    ) -> Answer<BTreeMap<(String, PartitionIndex), Committed>> {
+    ) -> ClientResult<BTreeMap<(String, PartitionIndex), Committed>> {
         self.request(|world, side| {
             if world.cluster(side).hides_groups {
                 return Err(rejected(ErrorCode::GroupAuthorizationFailed));
@@ -346,7 +350,7 @@ impl Client {
         &mut self,
         group: &str,
         offsets: &BTreeMap<(String, PartitionIndex), (Offset, String)>,
-    ) -> Answer<()> {
+    ) -> ClientResult<()> {
         self.request(|world, side| {
             assert_eq!(side, Side::Target);
             let mut result = Ok(());
@@ -379,7 +383,7 @@ fn append(
     partition: PartitionIndex,
     batches: &Bytes,
     keeps_offsets: bool,
-) -> Answer<Offset> {
+) -> ClientResult<Offset> {
     let mut first = None;
     for (header, bytes) in split_batches(batches).map(Result::unwrap) {
         let log = log(world, Side::Target, name, partition)?;
@@ -415,7 +419,7 @@ fn append(
     Ok(first.unwrap())
 }
 
-fn find<'a>(world: &'a mut World, side: Side, name: &str) -> Answer<&'a mut Topic> {
+fn find<'a>(world: &'a mut World, side: Side, name: &str) -> ClientResult<&'a mut Topic> {
     if world.cluster(side).hidden_topics.contains(name) {
         return Err(rejected(ErrorCode::TopicAuthorizationFailed));
     }
@@ -431,7 +435,7 @@ fn log<'a>(
     side: Side,
     name: &str,
     partition: PartitionIndex,
-) -> Answer<&'a mut Log> {
+) -> ClientResult<&'a mut Log> {
     let log = find(world, side, name)?.logs.get_mut(partition.0 as usize);
     log.ok_or_else(|| rejected(ErrorCode::UnknownTopicOrPartition))
 }

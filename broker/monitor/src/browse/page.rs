@@ -34,7 +34,7 @@ pub struct Page {
     scanned_records: u64,
     /// Whether the page is not full because the time was over. The next one continues the search.
     is_out_of_time: bool,
-    /// Whether records were only matched and shown as bytes, because the registry did not answer.
+    /// Whether records were only matched and shown as bytes, because the registry did not respond.
     lacks_schemas: bool,
     unanswered: Vec<i32>,
 }

@@ -175,7 +175,7 @@ impl Collector {
         responses
     }
 
-    /// The reports on one pipeline or on all, from all nodes, and the nodes that did not answer.
+    /// The reports on one pipeline or on all, from all nodes, and the nodes that did not respond.
     pub async fn pipeline_reports(&self, name: Option<String>) -> (Vec<PipelineReport>, Vec<i32>) {
         let responses = self.query_all(Pipelines { name }).await;
         let mut unanswered = responses.missing();

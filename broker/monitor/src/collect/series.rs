@@ -81,7 +81,7 @@ impl ClusterQuery for Series {
 
 impl Collector {
     /// One sample for each point of the span, from the node that knows most about it, and the nodes that
-    /// did not answer. Does not check permissions.
+    /// did not respond. Does not check permissions.
     pub async fn series(&self, key: Key, span: Span) -> (Vec<Sample>, Vec<i32>) {
         let responses = self.query_all(Series { key, span }).await;
         let best = |at: usize| {

@@ -10,7 +10,7 @@ use super::samples::Window;
 
 /// This node's calls to each worker, by name.
 pub(super) fn calls(window: &Window) -> Vec<WorkerCalls> {
-    let errors = |stats: &WorkerStats| stats.failures + stats.invalid_answers + stats.unavailable;
+    let errors = |stats: &WorkerStats| stats.failures + stats.invalid_responses + stats.unavailable;
     let of_one = |now: &WorkerStats| {
         let before = window.before.workers.iter().find(|it| it.name == now.name);
         let per_s = |of: &dyn Fn(&WorkerStats) -> u64| {
@@ -20,8 +20,8 @@ pub(super) fn calls(window: &Window) -> Vec<WorkerCalls> {
             |it: &Problem| WorkerProblem { ms: signed(it.duration_ms), reason: it.reason.clone() };
         WorkerCalls {
             name: now.name.clone(),
-            successes: now.successes.saturating_sub(now.invalid_answers),
-            failures: now.failures + now.invalid_answers,
+            successes: now.successes.saturating_sub(now.invalid_responses),
+            failures: now.failures + now.invalid_responses,
             unavailable: now.unavailable,
             calls_per_s: per_s(&|it| it.successes + it.failures + it.unavailable),
             errors_per_s: per_s(&errors),

@@ -47,7 +47,7 @@ pub(super) fn write(node: &Node, page: &mut Page<'_>) -> fmt::Result {
     });
     let help = "Calls to a worker, by result: success, failure or unavailable";
     page.counters("worker_calls", help, calls)?;
-    let invalid = workers.iter().map(|it| ([("worker", it.name.as_str())], it.invalid_answers));
+    let invalid = workers.iter().map(|it| ([("worker", it.name.as_str())], it.invalid_responses));
     let help = "Successful calls whose responses break the contract";
     page.counters("worker_invalid_answers", help, invalid)?;
     for (name, help, value) in WORKER_METRICS {

@@ -72,7 +72,7 @@ pub(crate) struct Decoding {
     registry: Option<Schemas>,
     decoders: HashMap<TopicName, Decoder>,
     pub(crate) memory: BatchMemory,
-    /// Whether the registry has not answered.
+    /// Whether the registry has not responded.
     pub(crate) is_unavailable: bool,
 }
 

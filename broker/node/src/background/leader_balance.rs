@@ -53,7 +53,7 @@ impl Elsewhere {
         if !self.states.contains_key(&key) && !self.unresponsive.contains(&other) {
             let request = DescribePipeline { pipeline: pipeline.to_owned() };
             let response = kernel.peers.ask(other, &request).await;
-            if matches!(response, Err(PeerError::Unanswered(_))) {
+            if matches!(response, Err(PeerError::NoResponse(_))) {
                 self.unresponsive.insert(other);
             }
             self.states.insert(key.clone(), response.ok());
@@ -199,7 +199,7 @@ async fn claim(kernel: &Kernel, pipelines: &Sources, elsewhere: &mut Elsewhere) 
             let request = TransferLeadership { partition: (topic, index), to: own };
             if let Err(error) = kernel.peers.ask(leader.node, &request).await {
                 tracing::debug!(%error, "the leader declined to transfer leadership");
-                if matches!(error, PeerError::Unanswered(_)) {
+                if matches!(error, PeerError::NoResponse(_)) {
                     elsewhere.unresponsive.insert(leader.node);
                 }
             }

@@ -197,7 +197,7 @@ struct Round {
 }
 
 impl Round {
-    /// A node that lives but does not answer counts as serving, without any replica.
+    /// A node that lives but does not respond counts as serving, without any replica.
     async fn ask(kernel: &Arc<Kernel>) -> Self {
         let (peers, image) = (&kernel.peers, kernel.metadata.image());
         let mut round = Self::default();

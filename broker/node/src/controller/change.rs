@@ -176,10 +176,10 @@ fn of_peer(error: &PeerError, has_records: bool) -> FailedAttempt<ControlError> 
         }
         // Any other error does not say whether the leader has failed before or after its append.
         PeerError::Rejected(rejection) => (rejection.code(), true),
-        PeerError::Unanswered(cause) if cause.kind() == ErrorKind::TimedOut => {
+        PeerError::NoResponse(cause) if cause.kind() == ErrorKind::TimedOut => {
             (ErrorCode::RequestTimedOut, true)
         }
-        PeerError::Unanswered(_) => (ErrorCode::NotController, error.is_response_lost()),
+        PeerError::NoResponse(_) => (ErrorCode::NotController, error.is_response_lost()),
     };
     let failed = if may_be_appended && has_records { unknown } else { rejected };
     failed(ControlError::Log(code))
@@ -211,14 +211,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn rejection_is_reported_only_if_no_earlier_attempt_may_be_in_the_log() {
-        let unanswered = |kind: ErrorKind| PeerError::Unanswered(kind.into());
+        let no_response = |kind: ErrorKind| PeerError::NoResponse(kind.into());
         let deposed = || PeerError::Rejected(ErrorCode::NotController.into());
         let exists = || ControlError::Exists("orders".into());
         for (first, has_records, expected) in [
-            (unanswered(ErrorKind::ConnectionRefused), true, exists()),
-            (unanswered(ErrorKind::UnexpectedEof), true, NO_LEADER),
-            (unanswered(ErrorKind::UnexpectedEof), false, exists()),
-            (unanswered(ErrorKind::TimedOut), true, ControlError::Log(ErrorCode::RequestTimedOut)),
+            (no_response(ErrorKind::ConnectionRefused), true, exists()),
+            (no_response(ErrorKind::UnexpectedEof), true, NO_LEADER),
+            (no_response(ErrorKind::UnexpectedEof), false, exists()),
+            (no_response(ErrorKind::TimedOut), true, ControlError::Log(ErrorCode::RequestTimedOut)),
             (deposed(), true, NO_LEADER),
             (deposed(), false, exists()),
         ] {

@@ -4,7 +4,7 @@ use vltava_metadata::MetadataImage;
 use vltava_metadata::decide::limits::{self, Limited};
 use vltava_metadata::decide::{ControlError, Decision};
 
-use super::{Controller, answers_only};
+use super::{Controller, results_only};
 
 impl Controller {
     /// Makes a change, without the items that would exceed a limit.
@@ -24,7 +24,7 @@ impl Controller {
         decide: impl Fn(&MetadataImage) -> Vec<Decision<T>>,
     ) -> Vec<Result<T, ControlError>> {
         let image = self.image();
-        let results = answers_only(limits::apply(&image, by, decide(&image)));
+        let results = results_only(limits::apply(&image, by, decide(&image)));
         results.into_iter().filter_map(Result::transpose).collect()
     }
 }

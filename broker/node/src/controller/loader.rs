@@ -154,8 +154,8 @@ impl MetadataLoader {
     }
 
     /// Calls `react` with the previous and the new image at each change: after earlier subscribers, and
-    /// before the change is answered. It is also called right away, with an empty previous image, so that
-    /// nothing is missed.
+    /// before the response to the change is sent. It is also called right away, with an empty previous image,
+    /// so that nothing is missed.
     pub fn subscribe(
         &self,
         react: impl Fn(&MetadataImage, &MetadataImage) + Send + Sync + 'static,

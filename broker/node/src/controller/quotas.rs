@@ -3,7 +3,7 @@
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::decide::quotas::{self, QuotaChange};
 
-use super::{Controller, answers_only};
+use super::{Controller, results_only};
 
 impl Controller {
     /// Changes the quotas of entities, each on its own.
@@ -13,7 +13,7 @@ impl Controller {
         validate_only: bool,
     ) -> Vec<Result<(), ControlError>> {
         if validate_only || changes.is_empty() {
-            return answers_only(quotas::alter(&self.image(), &changes));
+            return results_only(quotas::alter(&self.image(), &changes));
         }
         let results = self.change(|image| quotas::alter(image, &changes)).await;
         results.unwrap_or_else(|error| vec![Err(error); changes.len()])

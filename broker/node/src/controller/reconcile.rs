@@ -258,8 +258,8 @@ mod tests {
         let (_never, waits) = oneshot::channel::<()>();
         let (done, is_done) = oneshot::channel();
         done.send(()).unwrap();
-        let waiting = [(1, waits), (2, is_done)].into_iter().map(|(one, answer)| {
-            (one, async { answer.await.map_err(|_| ErrorCode::NotLeaderOrFollower) })
+        let waiting = [(1, waits), (2, is_done)].into_iter().map(|(one, response)| {
+            (one, async { response.await.map_err(|_| ErrorCode::NotLeaderOrFollower) })
         });
         assert_eq!(done_in_time(waiting.collect()).await, [2]);
     }

@@ -8,7 +8,7 @@
 //! **Invariant:** the files of a replica are deleted only after the replica that will refill it has verified
 //! all its records. Being in sync proves nothing: it may be damaged in another place.
 //!
-//! Each pass decides again from the answers of the other nodes. Nothing is stored.
+//! Each pass decides again from the responses of the other nodes. Nothing is stored.
 
 use std::time::Duration;
 

@@ -74,17 +74,17 @@ impl Controller {
             let (peers, file) = (self.peers.clone(), self.partitions.log_dir().version.clone());
             asking.spawn(async move {
                 let rejected = |reason: String| format!("node {node}: {reason}");
-                let answer = if node == peers.own_id() {
+                let response = if node == peers.own_id() {
                     request.execute(file).await.map_err(rejected)
                 } else {
                     peers.ask(node, &request).await.map_err(|error| match error {
                         PeerError::Rejected(rejection) => rejected(rejection.reason),
-                        PeerError::Unanswered(error) => {
+                        PeerError::NoResponse(error) => {
                             format!("node {node} does not respond ({error})")
                         }
                     })
                 };
-                answer.err()
+                response.err()
             });
         }
         let mut reasons: Vec<_> = asking.join_all().await.into_iter().flatten().collect();

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! submit ───────▶ ┌── lock ───────────────────────────┐
-//!                 │ state decides, appends, in order   │ ──▶ answered at once, or parked
+//!                 │ state decides, appends, in order   │ ──▶ a response at once, or parked
 //! task ───────▶ └───────────────────────────────────┘
 //!   woken by the partition (commit, leadership), by the shard's next deadline
 //!   a follower replays what is committed, in pieces, on the blocking pool
@@ -615,7 +615,7 @@ impl<S: CoordinatorShard> Inner<S> {
         self.acks.clear();
         self.state.on_lost(&mut self.replies);
         self.deliver(None);
-        // Dropping the sender fails the requests that the shard did not answer.
+        // Dropping the sender fails the requests that the shard did not respond to.
         self.parked.clear();
     }
 }

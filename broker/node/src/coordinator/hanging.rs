@@ -155,7 +155,7 @@ impl HangingTransactions {
         open
     }
 
-    /// Asks all coordinators whether they know these transactions. `None` if one of them does not answer.
+    /// Asks all coordinators whether they know these transactions. `None` if one of them does not respond.
     async fn ask_coordinators(&self, transactions: &[OpenTransaction]) -> Option<Vec<bool>> {
         // This node may not have applied the creation of the coordinators' topic yet.
         let image = self.markers.controller.newest_image().await.ok()?;

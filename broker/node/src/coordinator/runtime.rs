@@ -7,8 +7,8 @@
 //! ```
 //!
 //! Keys are partitioned by Kafka's hash, so that external tools find the records. A context opens and closes
-//! with the topic's replica on this node, and answers requests only while this node leads the partition. All
-//! state is in the partition; a context is a cache of it.
+//! with the topic's replica on this node, and responds to requests only while this node leads the partition.
+//! All state is in the partition; a context is a cache of it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -183,7 +183,7 @@ impl<S: CoordinatorShard> CoordinatorRuntime<S> {
         self.contexts().iter().filter(|context| !context.housekeep()).count()
     }
 
-    /// Stops all tasks. Parked requests are answered, new ones are rejected.
+    /// Stops all tasks. Parked requests get a response, and new ones are rejected.
     pub async fn shutdown(&self) {
         {
             let mut contexts = self.contexts.write();

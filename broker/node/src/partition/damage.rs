@@ -37,7 +37,7 @@ pub enum Verification {
     Intact,
     /// It is in service with damaged records.
     Damaged,
-    /// It is being verified or filled, is out of service, or does not answer.
+    /// It is being verified or filled, is out of service, or does not respond.
     Unknown,
 }
 

@@ -305,7 +305,7 @@ impl Partition {
                 }
                 PeerBody::Append { .. } if output.sends_read => Urgency::Reserved,
                 PeerBody::AppendResponse { reject: false, .. }
-                    if output.answers_empty_append && !self.is_internal() =>
+                    if output.responds_to_empty_append && !self.is_internal() =>
                 {
                     Urgency::Deferrable
                 }

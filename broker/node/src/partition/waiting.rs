@@ -9,11 +9,11 @@ use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{Notify, oneshot};
 use vltava_protocol::error_code::ErrorCode;
 
-use vltava_replication::replica::Answer;
+use vltava_replication::replica::AppendOutcome;
 
 /// Resolves when a batch is committed, or when its outcome can no longer be determined here.
 #[derive(Debug)]
-pub struct AckFuture(pub(super) Option<oneshot::Receiver<Answer>>);
+pub struct AckFuture(pub(super) Option<oneshot::Receiver<AppendOutcome>>);
 
 impl AckFuture {
     /// The result, if it is already known. Do not call this again after it has returned one. Waiters that
@@ -21,7 +21,7 @@ impl AckFuture {
     pub fn outcome(&mut self) -> Option<Result<(), ErrorCode>> {
         let Some(receiver) = &mut self.0 else { return Some(Ok(())) };
         match receiver.try_recv() {
-            Ok(answer) => Some(result_of(answer)),
+            Ok(outcome) => Some(result_of(outcome)),
             Err(TryRecvError::Empty) => None,
             Err(TryRecvError::Closed) => Some(Err(ErrorCode::NotLeaderOrFollower)),
         }
@@ -34,16 +34,16 @@ impl Future for AckFuture {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let Some(receiver) = &mut self.0 else { return Poll::Ready(Ok(())) };
         // The sender is dropped together with the partition.
-        let answer = Pin::new(receiver).poll(cx);
-        answer.map(|answer| result_of(answer.unwrap_or(Answer::LeaderChanged)))
+        let outcome = Pin::new(receiver).poll(cx);
+        outcome.map(|outcome| result_of(outcome.unwrap_or(AppendOutcome::LeaderChanged)))
     }
 }
 
-fn result_of(answer: Answer) -> Result<(), ErrorCode> {
-    match answer {
-        Answer::Committed => Ok(()),
-        Answer::LeaderChanged => Err(ErrorCode::NotLeaderOrFollower),
-        Answer::Offline => Err(ErrorCode::KafkaStorageError),
+fn result_of(outcome: AppendOutcome) -> Result<(), ErrorCode> {
+    match outcome {
+        AppendOutcome::Committed => Ok(()),
+        AppendOutcome::LeaderChanged => Err(ErrorCode::NotLeaderOrFollower),
+        AppendOutcome::Offline => Err(ErrorCode::KafkaStorageError),
     }
 }
 

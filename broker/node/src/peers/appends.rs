@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! append   length u32 | id u64 | session u64 | topic u128 | partition i32 | epoch i32, -1 for any | batch
-//! answer   id u64 | code u8, 0 if it is committed | value i64, the offset of its first record then
+//! response id u64 | code u8, 0 if it is committed | value i64, the offset of its first record then
 //!          | length u16 | reason, in UTF-8
 //! ```
 //!
@@ -11,7 +11,7 @@
 //! session, with the highest bit set.
 //!
 //! There is one connection to each node, opened on demand. All integers are big-endian. While
-//! appends are pending, the leader's node also sends an answer with a reserved id every second, to
+//! appends are pending, the leader's node also sends a response with a reserved id every second, to
 //! show that it is alive.
 //!
 //! **No append waits for a node that is silent, or that is no longer the leader.** Its
@@ -48,15 +48,15 @@ use super::{Expected, Peers};
 
 /// The size of an append's header, without the length.
 const HEAD_BYTES: usize = 8 + 8 + 16 + 4 + 4;
-/// The size of an answer without its reason.
-const ANSWER_BYTES: usize = 8 + 1 + 8 + 2;
+/// The size of a response without its reason.
+const RESPONSE_BYTES: usize = 8 + 1 + 8 + 2;
 /// The code of a committed append. All others are defined by the callers.
 const COMMITTED: u8 = 0;
 /// Takes the place of a session id for batches whose order does not matter.
 const ALONE: u64 = 0;
 /// Marks the start of a transaction in the place of a session id.
 const IN_TRANSACTION: u64 = 1 << 63;
-/// The id of an answer that only shows that the node is alive.
+/// The id of a response that only shows that the node is alive.
 const PING: u64 = u64::MAX;
 /// Each append takes at least this much of the memory, which also bounds their number.
 const APPEND_BYTES_MIN: usize = 4 << 10;
@@ -70,7 +70,7 @@ const ENDED_MAX: usize = 1 << 16;
 /// How often to check whether the node is still alive, and still the leader.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const PING_EVERY: Duration = Duration::from_secs(1);
-/// After this much silence while appends are pending, a node is not expected to answer any more.
+/// After this much silence while appends are pending, a node is not expected to respond any more.
 const SILENT_MAX: Duration = Duration::from_secs(10);
 // A few lost pings do not end a connection.
 const _: () = assert!(3 * PING_EVERY.as_millis() < SILENT_MAX.as_millis());
@@ -121,13 +121,13 @@ pub struct AppendSession {
     is_ended: Arc<AtomicBool>,
 }
 
-type Answer = oneshot::Sender<Result<Offset, BatchRejection>>;
+type Responder = oneshot::Sender<Result<Offset, BatchRejection>>;
 
 struct Outgoing {
     session: AppendSession,
     append: Append,
-    answer: Answer,
-    /// Reserves capacity for its bytes until it is answered.
+    responder: Responder,
+    /// Reserves capacity for its bytes until it has its response.
     capacity: Reservation,
 }
 
@@ -212,7 +212,7 @@ impl Peers {
         session: &AppendSession,
         append: Append,
     ) -> oneshot::Receiver<Result<Offset, BatchRejection>> {
-        let (answer, answered) = oneshot::channel();
+        let (responder, response) = oneshot::channel();
         let mut to = self.appends.to.lock();
         let sender = to.entry(session.node).or_insert_with(|| {
             let capacity =
@@ -224,17 +224,17 @@ impl Peers {
         let bytes = (HEAD_BYTES + append.batch.len()).max(APPEND_BYTES_MIN);
         let Some(capacity) = sender.capacity.try_reserve(bytes) else {
             session.end();
-            let _ = answer.send(Err(BEHIND));
-            return answered;
+            let _ = responder.send(Err(BEHIND));
+            return response;
         };
         // The task that receives it lives as long as this node.
         let _ = sender.appends.try_send(Outgoing {
             session: session.clone(),
             append,
-            answer,
+            responder,
             capacity,
         });
-        answered
+        response
     }
 }
 
@@ -252,9 +252,9 @@ async fn send(peers: Weak<Peers>, node: NodeId, mut appends: mpsc::Receiver<Outg
         };
         let failure = failure.unwrap_or_else(|| io::ErrorKind::ConnectionAborted.into());
         tracing::debug!(%node, %failure, "the append connection closed");
-        // End the sessions before their answers are dropped, so that no caller continues
+        // End the sessions before their responders are dropped, so that no caller continues
         // with an ended session.
-        for (session, ..) in waiting.lock().answers.values() {
+        for (session, ..) in waiting.lock().responders.values() {
             session.end();
         }
     }
@@ -262,49 +262,49 @@ async fn send(peers: Weak<Peers>, node: NodeId, mut appends: mpsc::Receiver<Outg
 
 /// The pending appends of one connection.
 struct Waiting {
-    answers: HashMap<u64, (AppendSession, Answer, Reservation)>,
+    responders: HashMap<u64, (AppendSession, Responder, Reservation)>,
     next_id: u64,
-    /// When the last answer arrived, or the first append began to wait.
+    /// When the last response arrived, or the first append began to wait.
     heard: Instant,
 }
 
 impl Waiting {
     fn new() -> Self {
-        Self { answers: HashMap::new(), next_id: 0, heard: Instant::now() }
+        Self { responders: HashMap::new(), next_id: 0, heard: Instant::now() }
     }
 
     /// Registers an append and encodes it. Returns `None` if its session has ended.
     fn add(&mut self, outgoing: Outgoing) -> Option<[Bytes; 2]> {
-        let Outgoing { session, append, answer, capacity } = outgoing;
+        let Outgoing { session, append, responder, capacity } = outgoing;
         if session.is_ended.load(Ordering::Acquire) {
             return None;
         }
-        if self.answers.is_empty() {
+        if self.responders.is_empty() {
             self.heard = Instant::now();
         }
         let mut head = BytesMut::with_capacity(size_of::<u32>() + HEAD_BYTES);
         put_append(&mut head, self.next_id, session.id, &append);
-        self.answers.insert(self.next_id, (session, answer, capacity));
+        self.responders.insert(self.next_id, (session, responder, capacity));
         self.next_id += 1;
         Some([head.freeze(), append.batch])
     }
 
-    /// Passes answers that have arrived on to the callers.
-    fn hear(&mut self, answers: &mut BytesMut) {
+    /// Passes responses that have arrived on to the callers.
+    fn hear(&mut self, responses: &mut BytesMut) {
         self.heard = Instant::now();
-        while let Some((id, result)) = take_answer(answers) {
-            let Some((session, answer, _)) = self.answers.remove(&id) else { continue };
+        while let Some((id, result)) = take_response(responses) {
+            let Some((session, responder, _)) = self.responders.remove(&id) else { continue };
             if result.is_err() {
                 session.end();
             }
             // The caller may have been dropped.
-            let _ = answer.send(result);
+            let _ = responder.send(result);
         }
     }
 
     /// Drops appends to partitions that another node leads by now.
     fn fail_pending(&mut self, leaders: &LeaderTable) {
-        self.answers.retain(|_, (session, ..)| {
+        self.responders.retain(|_, (session, ..)| {
             let leader = leaders.get(session.topic, session.partition).map(|leader| leader.node);
             let is_led_there = leader.is_none_or(|it| it == session.node || it == NOBODY);
             if !is_led_there {
@@ -315,7 +315,7 @@ impl Waiting {
     }
 }
 
-/// Returns once the node does not answer any more.
+/// Returns once the node does not respond any more.
 async fn watch(peers: &Weak<Peers>, node: NodeId, waiting: &Mutex<Waiting>) -> io::Error {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
@@ -323,7 +323,7 @@ async fn watch(peers: &Weak<Peers>, node: NodeId, waiting: &Mutex<Waiting>) -> i
         let mut waiting = waiting.lock();
         waiting.fail_pending(&peers.leaders);
         let is_silent = !peers.is_alive(node) || waiting.heard.elapsed() > SILENT_MAX;
-        if is_silent && !waiting.answers.is_empty() {
+        if is_silent && !waiting.responders.is_empty() {
             return io::ErrorKind::TimedOut.into();
         }
     }
@@ -356,9 +356,9 @@ async fn carry(
         }
     };
     let hearing = async {
-        let mut answers = BytesMut::new();
-        while reader.read_buf(&mut answers).await? > 0 {
-            waiting.lock().hear(&mut answers);
+        let mut responses = BytesMut::new();
+        while reader.read_buf(&mut responses).await? > 0 {
+            waiting.lock().hear(&mut responses);
         }
         Err(io::ErrorKind::UnexpectedEof.into())
     };
@@ -396,7 +396,7 @@ pub(super) async fn receive(
     let mut ended = HashSet::new();
     // Aborted when the connection ends.
     let mut commits: JoinSet<(u64, u64, Result<Offset, BatchRejection>)> = JoinSet::new();
-    let mut answers = BytesMut::new();
+    let mut responses = BytesMut::new();
     let mut ping = tokio::time::interval(PING_EVERY);
     ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -411,10 +411,10 @@ pub(super) async fn receive(
                 if result.is_err() && session != ALONE {
                     ended.insert(session);
                 }
-                put_answer(&mut answers, id, result);
+                put_response(&mut responses, id, result);
             }
             _ = ping.tick(), if !commits.is_empty() || !intake.buffer.is_empty() => {
-                put_answer(&mut answers, PING, Ok(Offset::ZERO));
+                put_response(&mut responses, PING, Ok(Offset::ZERO));
             }
         }
         while commits.len() < COMMITS_MAX
@@ -429,11 +429,11 @@ pub(super) async fn receive(
                     if session != ALONE {
                         ended.insert(session);
                     }
-                    put_answer(&mut answers, id, Err(rejected));
+                    put_response(&mut responses, id, Err(rejected));
                 }
             }
         }
-        writer.write_all_buf(&mut answers).await?;
+        writer.write_all_buf(&mut responses).await?;
         writer.flush().await?;
         if ended.len() >= ENDED_MAX {
             return Err(io::Error::other("too many sessions have ended on this connection"));
@@ -441,23 +441,23 @@ pub(super) async fn receive(
     }
 }
 
-fn put_answer(answers: &mut BytesMut, id: u64, result: Result<Offset, BatchRejection>) {
+fn put_response(responses: &mut BytesMut, id: u64, result: Result<Offset, BatchRejection>) {
     let committed = |offset: Offset| BatchRejection::new(COMMITTED, offset.0);
     let BatchRejection { code, value, reason } = result.map_or_else(|rejected| rejected, committed);
-    answers.put_u64(id);
-    answers.put_u8(code);
-    answers.put_i64(value);
+    responses.put_u64(id);
+    responses.put_u8(code);
+    responses.put_i64(value);
     let reason = &reason[..reason.floor_char_boundary(u16::MAX.into())];
-    answers.put_u16(reason.len() as u16);
-    answers.put_slice(reason.as_bytes());
+    responses.put_u16(reason.len() as u16);
+    responses.put_slice(reason.as_bytes());
 }
 
-/// Takes the next complete answer from `answers`. Returns the id of its append, and the result.
-fn take_answer(answers: &mut BytesMut) -> Option<(u64, Result<Offset, BatchRejection>)> {
-    let length = usize::from(u16::from_be_bytes(*answers.get(..ANSWER_BYTES)?.last_chunk()?));
-    let reason = String::from_utf8_lossy(answers[ANSWER_BYTES..].get(..length)?).into_owned();
-    let (id, code, value) = (answers.get_u64(), answers.get_u8(), answers.get_i64());
-    answers.advance(size_of::<u16>() + length);
+/// Takes the next complete response from `responses`. Returns the id of its append, and the result.
+fn take_response(responses: &mut BytesMut) -> Option<(u64, Result<Offset, BatchRejection>)> {
+    let length = usize::from(u16::from_be_bytes(*responses.get(..RESPONSE_BYTES)?.last_chunk()?));
+    let reason = String::from_utf8_lossy(responses[RESPONSE_BYTES..].get(..length)?).into_owned();
+    let (id, code, value) = (responses.get_u64(), responses.get_u8(), responses.get_i64());
+    responses.advance(size_of::<u16>() + length);
     let rejected = BatchRejection { code, value, reason };
     Some((id, if code == COMMITTED { Ok(Offset(value)) } else { Err(rejected) }))
 }
@@ -532,17 +532,17 @@ mod tests {
     }
 
     #[test]
-    fn answers_arrive_as_they_were_sent() {
+    fn responses_arrive_as_they_were_sent() {
         let rejected =
             BatchRejection { reason: "no schéma".to_owned(), ..BatchRejection::new(5, 87) };
         let mut buffer = BytesMut::new();
-        put_answer(&mut buffer, 1, Ok(Offset(7)));
-        put_answer(&mut buffer, 2, Err(rejected.clone()));
+        put_response(&mut buffer, 1, Ok(Offset(7)));
+        put_response(&mut buffer, 2, Err(rejected.clone()));
         let mut part = buffer.split_to(buffer.len() - 1);
-        assert_eq!(take_answer(&mut part), Some((1, Ok(Offset(7)))));
-        assert_eq!(take_answer(&mut part), None, "the last byte is missing");
+        assert_eq!(take_response(&mut part), Some((1, Ok(Offset(7)))));
+        assert_eq!(take_response(&mut part), None, "the last byte is missing");
         part.unsplit(buffer);
-        assert_eq!(take_answer(&mut part), Some((2, Err(rejected))));
+        assert_eq!(take_response(&mut part), Some((2, Err(rejected))));
         assert!(part.is_empty());
     }
 
@@ -569,7 +569,7 @@ mod tests {
                 let mut intake = Intake::new(RequestMemory::new(None));
                 hello::receive_hello(&mut stream, &mut intake).await.unwrap();
                 let welcome =
-                    hello::Answer::Welcome { node: silent.clone(), version: 1, proof: None };
+                    hello::HelloResponse::Welcome { node: silent.clone(), version: 1, proof: None };
                 hello::write(&mut stream, &welcome).await.unwrap();
                 connections.push(stream);
             }
@@ -605,14 +605,15 @@ mod tests {
             sent.put_slice(&one.batch);
         }
         client.write_all(&sent).await.unwrap();
-        let mut answers = HashMap::new();
+        let mut responses = HashMap::new();
         for _ in 0..5 {
             let id = client.read_u64().await.unwrap();
-            answers.insert(id, (client.read_u8().await.unwrap(), client.read_i64().await.unwrap()));
+            responses
+                .insert(id, (client.read_u8().await.unwrap(), client.read_i64().await.unwrap()));
             assert_eq!(client.read_u16().await.unwrap(), 0);
         }
         assert_eq!(
-            answers,
+            responses,
             [(1, (0, 5)), (2, (4, 2)), (3, (u8::MAX, 0)), (4, (4, 2)), (5, (0, 5))].into()
         );
         drop(client);
@@ -633,7 +634,7 @@ mod tests {
     }
 
     #[test]
-    fn appends_and_answers_match_their_samples() {
+    fn appends_and_responses_match_their_samples() {
         let mut samples = vltava_samples::Samples::new("peer-appends");
         for one in [append(None, b"a"), append(Some(5), b"a")] {
             let mut bytes = BytesMut::new();
@@ -646,7 +647,7 @@ mod tests {
             [(1, Ok(Offset(7))), (2, Err(rejected)), (3, Err(BEHIND)), (PING, Ok(Offset(0)))]
         {
             let mut bytes = BytesMut::new();
-            put_answer(&mut bytes, id, result);
+            put_response(&mut bytes, id, result);
             samples.bytes("answer", &bytes);
         }
         samples.check();

@@ -34,7 +34,7 @@ pub(super) enum Side {
     Listener,
 }
 
-/// What a node adds to its hello, or to its answer.
+/// What a node adds to its hello, or to its response.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Proof {
     /// The public key, in base64url.

@@ -17,7 +17,7 @@ use vltava_base::limits::request_memory::RequestMemory;
 use vltava_client::net::TcpStream;
 use vltava_protocol::ids::NodeId;
 
-use super::hello::{self, Answer, HELLO_MAX, HandshakeRejection, Purpose};
+use super::hello::{self, HELLO_MAX, HandshakeRejection, HelloResponse, Purpose};
 use super::intake::Intake;
 use super::outbox::Lane;
 use super::{Peers, tls};
@@ -78,13 +78,13 @@ impl Peers {
         let hello = hello::receive_hello(&mut stream, &mut intake).await?;
         let is_own_link = hello.purpose == Purpose::Frames(Lane::Control)
             && hello.to == Some(self.own_id)
-            && matches!(hello.validate(&self.own()), Answer::Welcome { .. });
+            && matches!(hello.validate(&self.own()), HelloResponse::Welcome { .. });
         if !is_own_link {
             return Ok(());
         }
         let reason = "its disk has stalled".to_owned();
         let rejection =
             HandshakeRejection { disk_stall: Some(stall), ..HandshakeRejection::new(reason) };
-        hello::write(&mut stream, &Answer::Rejected(rejection)).await
+        hello::write(&mut stream, &HelloResponse::Rejected(rejection)).await
     }
 }

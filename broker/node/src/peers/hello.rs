@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! dialer      "VLTV" | length u32 | Hello as JSON
-//! listener    length u32 | Answer as JSON
+//! listener    length u32 | HelloResponse as JSON
 //! ```
 //!
 //! Only here are unknown fields ignored, because a dialer may not know the cluster's version yet. So a later
@@ -35,7 +35,7 @@ const HELLO_BYTES_MAX: usize = 128 << 10;
 pub(super) const NO_CLUSTER_YET: &str = "one of the two nodes has not joined a cluster yet";
 /// How long the other side may take to accept a TCP connection.
 pub(super) const CONNECT_MAX: Duration = Duration::from_secs(1);
-/// How long a node may take to answer a hello.
+/// How long a node may take to respond to a hello.
 pub const HELLO_MAX: Duration = Duration::from_secs(3);
 
 /// What a connection is for.
@@ -72,7 +72,7 @@ pub struct Hello {
 
 /// The listener's reply.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Answer {
+pub enum HelloResponse {
     Welcome {
         node: NodeIdentity,
         version: u8,
@@ -111,7 +111,7 @@ impl Hello {
     }
 
     /// Checks a hello on the node `own`. The cluster's members are checked elsewhere.
-    pub fn validate(&self, own: &NodeIdentity) -> Answer {
+    pub fn validate(&self, own: &NodeIdentity) -> HelloResponse {
         let NodeIdentity { cluster_id, node, directory_id, .. } = &self.from;
         let is_frames = matches!(self.purpose, Purpose::Frames(_));
         let lacks_cluster_id = cluster_id.is_empty() || own.cluster_id.is_empty();
@@ -132,8 +132,10 @@ impl Hello {
             None
         };
         match rejected {
-            Some(reason) => Answer::Rejected(HandshakeRejection::new(reason)),
-            None => Answer::Welcome { node: own.clone(), version: FRAME_VERSION, proof: None },
+            Some(reason) => HelloResponse::Rejected(HandshakeRejection::new(reason)),
+            None => {
+                HelloResponse::Welcome { node: own.clone(), version: FRAME_VERSION, proof: None }
+            }
         }
     }
 }
@@ -151,11 +153,11 @@ pub async fn dial(
         let proof = tls.and_then(|tls| tls.prove(&stream, Side::Dialer));
         write(&mut stream, &Hello { proof, ..hello.clone() }).await?;
         match read(&mut stream).await? {
-            Answer::Welcome { mut node, proof, .. } => {
+            HelloResponse::Welcome { mut node, proof, .. } => {
                 node.key = proven_key(&stream, Side::Listener, proof);
                 Ok((stream, node))
             }
-            Answer::Rejected(rejection) => Err(io::Error::other(rejection)),
+            HelloResponse::Rejected(rejection) => Err(io::Error::other(rejection)),
         }
     };
     let begun = tokio::time::timeout(HELLO_MAX, begun).await;
@@ -270,11 +272,11 @@ mod tests {
         ] {
             let hello = Hello::new(from, purpose);
             match (hello.validate(&own), expected) {
-                (Answer::Welcome { node, .. }, None) => assert_eq!(node, own),
-                (Answer::Rejected(HandshakeRejection { reason, .. }), Some(expected)) => {
+                (HelloResponse::Welcome { node, .. }, None) => assert_eq!(node, own),
+                (HelloResponse::Rejected(HandshakeRejection { reason, .. }), Some(expected)) => {
                     assert!(reason.contains(expected), "{reason}");
                 }
-                (answer, _) => panic!("{hello:?}: {answer:?}"),
+                (response, _) => panic!("{hello:?}: {response:?}"),
             }
         }
     }

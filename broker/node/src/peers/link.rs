@@ -149,7 +149,7 @@ impl Link {
             }
         }
         if is_control {
-            peers.on_answer(self.node, None);
+            peers.on_response(self.node, None);
             self.outbox.announce(peers.leaders.announced_by(peers.own_id()));
         }
         peers.on_link_opened();
@@ -170,7 +170,7 @@ impl Link {
             is_control
         };
         if should_record {
-            peers.on_answer(self.node, rejection);
+            peers.on_response(self.node, rejection);
         }
         // This also applies after a rejection: the address may now belong to a node of another cluster.
         // Only the expected node reports a stall.

@@ -23,7 +23,7 @@ use vltava_replication::replica::message::PeerMessage;
 
 use super::appends::{self, Append, Appending, BatchRejection};
 use super::directory_key::{Side, proven_key};
-use super::hello::{Answer, HELLO_MAX, HandshakeRejection, Hello, NO_CLUSTER_YET, Purpose};
+use super::hello::{HELLO_MAX, HandshakeRejection, Hello, HelloResponse, NO_CLUSTER_YET, Purpose};
 use super::identity::NodeIdentity;
 use super::intake::{Intake, READ_BYTES};
 use super::outbox::Lane;
@@ -245,15 +245,16 @@ async fn serve(
     // The dialer has an outdated address. This connection must not replace its link to this node.
     if hello.to.is_some_and(|to| to != shared.peers.own_id()) {
         let node = shared.peers.own();
-        let answer = Answer::Welcome { node, version: FRAME_VERSION, proof: None };
-        return hello::write(&mut stream, &answer).await;
+        let response = HelloResponse::Welcome { node, version: FRAME_VERSION, proof: None };
+        return hello::write(&mut stream, &response).await;
     }
-    let mut answer = hello.validate(&shared.peers.own());
-    if let Answer::Welcome { proof, .. } = &mut answer {
+    let mut response = hello.validate(&shared.peers.own());
+    if let HelloResponse::Welcome { proof, .. } = &mut response {
         *proof = shared.peers.tls.as_ref().and_then(|tls| tls.prove(&stream, Side::Listener));
-        answer = shared.reject(&hello).await.map_or(answer, Answer::Rejected);
+        response = shared.reject(&hello).await.map_or(response, HelloResponse::Rejected);
     }
-    let (node, is_welcome) = (hello.from.node_id(), matches!(answer, Answer::Welcome { .. }));
+    let (node, is_welcome) =
+        (hello.from.node_id(), matches!(response, HelloResponse::Welcome { .. }));
     // Everything except requests requires a member.
     let is_member = hello.purpose != Purpose::Requests || shared.peers.is_member(&hello.from);
     let guard = if is_welcome && is_member {
@@ -264,7 +265,7 @@ async fn serve(
     };
     let slot = guard.slot();
     let served = tokio::select! {
-        served = serve_connection(shared, stream, intake, &hello, answer, slot) => served,
+        served = serve_connection(shared, stream, intake, &hello, response, slot) => served,
         () = slot.evicted() => Err(io::ErrorKind::ResourceBusy.into()),
         () = shared.peers.revoked(&hello.from, presented) => {
             Err(io::ErrorKind::PermissionDenied.into())
@@ -283,11 +284,11 @@ async fn serve_connection(
     mut stream: Stream,
     mut intake: Intake,
     hello: &Hello,
-    answer: Answer,
+    response: HelloResponse,
     slot: &Arc<Slot<Caller>>,
 ) -> io::Result<()> {
-    hello::write(&mut stream, &answer).await?;
-    if let Answer::Rejected(HandshakeRejection { reason, .. }) = answer {
+    hello::write(&mut stream, &response).await?;
+    if let HelloResponse::Rejected(HandshakeRejection { reason, .. }) = response {
         if reason == NO_CLUSTER_YET {
             shared.peers.on_cluster_seen();
         } else {
@@ -313,7 +314,7 @@ async fn serve_connection(
     }
 }
 
-/// Reads and answers one request.
+/// Reads one request and responds to it.
 async fn respond(
     shared: &Shared<impl PeerService>,
     stream: &mut Stream,

@@ -1,5 +1,5 @@
 //! Checks which nodes belong to the cluster, from this node's directory and from the
-//! answers of other nodes.
+//! responses of other nodes.
 
 use std::sync::Arc;
 
@@ -12,8 +12,8 @@ use super::identity::NodeIdentity;
 use super::messages::DescribeNode;
 use super::{Expected, Peers};
 
-/// The replicas of the metadata, as known to the node `other`. `None` if it answers at none of its addresses,
-/// or belongs to another cluster.
+/// The replicas of the metadata, as known to the node `other`. `None` if it responds at none of its
+/// addresses, or belongs to another cluster.
 pub async fn members_known_to(
     peers: &Peers,
     node: &NodeState,
@@ -59,8 +59,8 @@ pub async fn is_member(peers: &Arc<Peers>, node: NodeState, asked: &NodeIdentity
         let (peers, node, other) = (peers.clone(), node.clone(), other.clone());
         asking.spawn(async move { members_known_to(&peers, &node, &other).await });
     }
-    while let Some(answered) = asking.join_next().await {
-        if answered.ok().flatten().is_some_and(|members| members.iter().any(is_it)) {
+    while let Some(response) = asking.join_next().await {
+        if response.ok().flatten().is_some_and(|members| members.iter().any(is_it)) {
             return true;
         }
     }

@@ -94,23 +94,23 @@ pub enum PeerError {
     Rejected(#[from] PeerRejection),
     /// The node could not be reached, or it is unknown whether it has executed the request.
     #[error(transparent)]
-    Unanswered(#[from] io::Error),
+    NoResponse(#[from] io::Error),
 }
 
 impl PeerError {
     /// Whether the request may have reached the node, which has not responded.
     pub fn is_response_lost(&self) -> bool {
-        matches!(self, Self::Unanswered(error) if error.kind() != io::ErrorKind::ConnectionRefused)
+        matches!(self, Self::NoResponse(error) if error.kind() != io::ErrorKind::ConnectionRefused)
     }
 
     /// The code with which the node has rejected the request. Without a response, this logs the cause, and
-    /// returns `unanswered`.
-    pub(crate) fn code_or(&self, unanswered: ErrorCode, api: u8, node: NodeId) -> ErrorCode {
+    /// returns `no_response`.
+    pub(crate) fn code_or(&self, no_response: ErrorCode, api: u8, node: NodeId) -> ErrorCode {
         match self {
             Self::Rejected(rejection) => rejection.code(),
-            Self::Unanswered(error) => {
+            Self::NoResponse(error) => {
                 tracing::debug!(api, %node, %error, "cannot forward request");
-                unanswered
+                no_response
             }
         }
     }
@@ -385,7 +385,7 @@ mod tests {
         }
         samples.json::<Reply>("reply");
         samples.json::<hello::Hello>("hello");
-        samples.json::<hello::Answer>("answer");
+        samples.json::<hello::HelloResponse>("answer");
         samples.check();
     }
 

@@ -11,7 +11,7 @@ use vltava_port::log_access::remote::ReadError;
 use vltava_replication::codec::FRAME_VERSION;
 
 use super::appends::{Append, Appending, BatchRejection};
-use super::hello::{Answer, receive_hello};
+use super::hello::{HelloResponse, receive_hello};
 use super::intake::Intake;
 use super::listener::{PeerListener, PeerService};
 use super::messages::{DiscardMetadata, NodeDescription};
@@ -45,8 +45,9 @@ async fn accept_hello(listener: &TcpListener) -> (TcpStream, Hello) {
 
 async fn welcome(listener: &TcpListener) -> (TcpStream, Purpose) {
     let (mut stream, hello) = accept_hello(listener).await;
-    let answer = Answer::Welcome { node: identity(2), version: FRAME_VERSION, proof: None };
-    hello::write(&mut stream, &answer).await.unwrap();
+    let response =
+        HelloResponse::Welcome { node: identity(2), version: FRAME_VERSION, proof: None };
+    hello::write(&mut stream, &response).await.unwrap();
     (stream, hello.purpose)
 }
 
@@ -109,7 +110,7 @@ async fn all_addresses_of_a_node_are_tried_in_turn_also_after_rejections() {
             loop {
                 let (mut stream, hello) = accept_hello(&listener).await;
                 let rejection = HandshakeRejection::new("another cluster".to_owned());
-                hello::write(&mut stream, &Answer::Rejected(rejection)).await.unwrap();
+                hello::write(&mut stream, &HelloResponse::Rejected(rejection)).await.unwrap();
                 if hello.purpose == Purpose::Frames(Lane::Control) {
                     sender.send(index).unwrap();
                 }
@@ -177,7 +178,7 @@ async fn delayed_hello_is_not_mistaken_for_an_outdated_copy() {
         assert_eq!(hello.from.directory_epoch, epoch);
         peers.send_heartbeats(2, ReplicaId(1), KeyIds::default(), ClusterVersion::FIRST).await;
         let rejection = HandshakeRejection::of_old_copy(String::new());
-        hello::write(&mut stream, &Answer::Rejected(rejection)).await.unwrap();
+        hello::write(&mut stream, &HelloResponse::Rejected(rejection)).await.unwrap();
     }
     assert!(tokio::time::timeout(TIMEOUT, peers.is_old_copy()).await.unwrap());
 }
@@ -403,7 +404,7 @@ async fn members_do_not_use_unauthenticated_slots() {
 
 /// The metadata of this node is older than the other one's membership.
 #[tokio::test]
-async fn unknown_member_is_answered_while_connected() {
+async fn unknown_member_gets_responses_while_connected() {
     let (_listener, peers, address) = listen(&Arc::default()).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let other = NodeIdentity { address: listener.local_addr().unwrap().to_string(), ..identity(2) };
@@ -439,8 +440,8 @@ async fn closing_an_older_connection_keeps_the_node_alive() {
     assert_eq!(service.gone.load(Ordering::Relaxed), 0);
 }
 
-/// Answers one request on a connection, and returns the connection.
-async fn answer(mut stream: TcpStream) -> TcpStream {
+/// Responds to one request on a connection, and returns the connection.
+async fn respond_once(mut stream: TcpStream) -> TcpStream {
     let mut intake = Intake::new(RequestMemory::new(None));
     intake.frame(&mut stream, |_| usize::MAX).await.unwrap();
     hello::write(&mut stream, &Ok::<_, PeerRejection>(NodeDescription::default())).await.unwrap();
@@ -458,9 +459,9 @@ async fn requests_reuse_a_connection_until_it_closes_or_one_of_its_ends_changes(
         lanes.push(welcome(&listener).await);
     }
     let ask = || async { peers.ask(NodeId(2), &messages::DescribeNode).await.unwrap() };
-    let accept = || async { answer(welcome(&listener).await.0).await };
+    let accept = || async { respond_once(welcome(&listener).await.0).await };
     let (_, first) = tokio::join!(ask(), accept());
-    let (_, mut first) = tokio::join!(ask(), answer(first));
+    let (_, mut first) = tokio::join!(ask(), respond_once(first));
 
     peers.listens_at("elsewhere:1");
     let (_, mut second) = tokio::join!(ask(), accept());
@@ -482,7 +483,7 @@ async fn node_with_an_empty_directory_is_waiting_and_rejects_nobody() {
     let peers = Peers::new(identity(1), Arc::default(), Arc::default(), None);
     peers.set_addresses(&[(NodeId(2), "127.0.0.1:1".to_owned())].into());
     for (reason, expected) in [(NO_CLUSTER_YET, (1, 0)), ("another cluster", (0, 1))] {
-        peers.on_answer(NodeId(2), Some(&HandshakeRejection::new(reason.to_owned())));
+        peers.on_response(NodeId(2), Some(&HandshakeRejection::new(reason.to_owned())));
         assert_eq!((peers.waiting_nodes().len(), peers.rejections().len()), expected, "{reason}");
     }
 }

@@ -11,7 +11,7 @@ use vltava_base::telemetry::metrics::Histogram;
 use vltava_metadata::workers::Worker;
 use vltava_streams::log_access::calls::CallRequest;
 
-use super::client::{Answer, Client, Error};
+use super::client::{CallResponse, Client, Error};
 use super::gate::{Gate, Outcome, Pass};
 use super::stats::{Problem, RecentLatencies, WorkerStats};
 
@@ -115,8 +115,8 @@ impl Caller {
         Some(self.state.lock().gate.outage(Instant::now())?.reason)
     }
 
-    pub(super) fn count_invalid_answer(&self) {
-        self.state.lock().stats.invalid_answers += 1;
+    pub(super) fn count_invalid_response(&self) {
+        self.state.lock().stats.invalid_responses += 1;
     }
 
     pub(super) fn stats(&self) -> WorkerStats {
@@ -173,7 +173,7 @@ impl Caller {
 
 impl Turn {
     /// Dropping the future cancels the call.
-    pub(super) async fn call(mut self, request: CallRequest) -> Result<Answer, Error> {
+    pub(super) async fn call(mut self, request: CallRequest) -> Result<CallResponse, Error> {
         let started = Instant::now();
         let mut result = match &self.caller.client {
             Ok(client) => client.call(&request).await,

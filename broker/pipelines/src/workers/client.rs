@@ -1,4 +1,4 @@
-//! One call: the request with its signature, and the answer within its limits.
+//! One call: the request with its signature, and the response within its limits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use super::guard::Guard;
 use super::secrets::{SecretFile, Secrets};
 
 /// The largest response.
-pub(super) const ANSWER_BYTES_MAX: usize = 16 << 20;
+pub(super) const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// A response of up to this size never waits for memory. A larger one reserves all that it may still need in
 /// one step, so that no two responses each hold a part and wait for more.
 const UNCOUNTED_BYTES: usize = 64 << 10;
@@ -42,8 +42,8 @@ pub(super) struct Client {
     memory: Pool,
 }
 
-/// The body of an answer with a status of 2xx, and its memory.
-pub(super) struct Answer {
+/// The body of a response with a status of 2xx, and its memory.
+pub(super) struct CallResponse {
     pub(super) body: Bytes,
     pub(super) held: Option<Reservation>,
 }
@@ -78,7 +78,7 @@ impl Client {
     }
 
     /// Dropping the future closes its connection.
-    pub(super) async fn call(&self, call: &CallRequest) -> Result<Answer, Error> {
+    pub(super) async fn call(&self, call: &CallRequest) -> Result<CallResponse, Error> {
         // Also before a connection is reused: a single node may have become a cluster.
         let guard = self.guard.as_deref();
         let permit = guard.map(|guard| guard.permit(&self.pool.url)).transpose();
@@ -99,13 +99,13 @@ impl Client {
         self.exchange(connection, call, &secrets).await?
     }
 
-    /// The outer error says that the connection has ended before any answer.
+    /// The outer error says that the connection has ended before any response.
     async fn exchange(
         &self,
         mut connection: Connection,
         call: &CallRequest,
         secrets: &Secrets,
-    ) -> Result<Result<Answer, Error>, Error> {
+    ) -> Result<Result<CallResponse, Error>, Error> {
         let request = match self.request(call, secrets) {
             Ok(request) => request,
             Err(error) => return Ok(Err(Error::failure(&format!("invalid request: {error}")))),
@@ -122,8 +122,8 @@ impl Client {
         if !response.status().is_success() {
             return Ok(Err(rejection(response, secrets).await));
         }
-        let answer = self.read(response.into_body(), deadline).await;
-        Ok(answer.inspect(|_| self.pool.keep(connection)))
+        let result = self.read(response.into_body(), deadline).await;
+        Ok(result.inspect(|_| self.pool.keep(connection)))
     }
 
     fn request(
@@ -153,13 +153,13 @@ impl Client {
         request.header("content-length", call.body.len()).body(Full::new(call.body.clone()))
     }
 
-    async fn read(&self, mut body: Incoming, mut deadline: Instant) -> Result<Answer, Error> {
+    async fn read(&self, mut body: Incoming, mut deadline: Instant) -> Result<CallResponse, Error> {
         let too_large = || Error::failure("the response is larger than 16 MiB");
         let announced = body.size_hint().exact();
-        if announced.is_some_and(|bytes| bytes > ANSWER_BYTES_MAX as u64) {
+        if announced.is_some_and(|bytes| bytes > RESPONSE_BYTES_MAX as u64) {
             return Err(too_large());
         }
-        let bytes_max = announced.map_or(ANSWER_BYTES_MAX, |bytes| bytes as usize);
+        let bytes_max = announced.map_or(RESPONSE_BYTES_MAX, |bytes| bytes as usize);
         let (mut bytes, mut held) = (Vec::new(), None);
         while let Some(frame) =
             timeout_at(deadline, body.frame()).await.map_err(|_| self.timed_out())?
@@ -188,7 +188,7 @@ impl Client {
         if let Some(held) = &mut held {
             held.shrink_to(bytes.capacity());
         }
-        Ok(Answer { body: bytes.into(), held })
+        Ok(CallResponse { body: bytes.into(), held })
     }
 
     fn timed_out(&self) -> Error {

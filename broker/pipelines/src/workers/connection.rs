@@ -62,7 +62,7 @@ impl ConnectionPool {
         }
     }
 
-    /// Keeps a connection whose answer was read to its end.
+    /// Keeps a connection whose response was read to its end.
     pub(super) fn keep(&self, connection: Connection) {
         self.idle.lock().push(connection);
     }

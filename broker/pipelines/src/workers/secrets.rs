@@ -110,7 +110,7 @@ impl Secrets {
         self.keys.iter().map(sign).reduce(|first, second| format!("{first} {second}"))
     }
 
-    /// Removes the token from the text of an answer. Servers quote the tokens that they reject.
+    /// Removes the token from the text of a response. Servers quote the tokens that they reject.
     pub(super) fn redact(&self, text: &str) -> String {
         let header = self.authorization.as_ref().and_then(|value| value.to_str().ok());
         match header.and_then(|header| header.strip_prefix("Bearer ")) {

@@ -10,10 +10,10 @@ const RECENT_CALLS: usize = 256;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct WorkerStats {
     pub name: String,
-    /// Calls that were answered with a status of 2xx.
+    /// Calls whose responses had a status of 2xx.
     pub successes: u64,
-    /// Those among them whose answers a pipeline has found to break the contract.
-    pub invalid_answers: u64,
+    /// Those among them whose responses a pipeline has found to break the contract.
+    pub invalid_responses: u64,
     /// Calls that have failed, possibly because of their events.
     pub failures: u64,
     /// Calls and probes that have found the worker unavailable.
@@ -37,7 +37,7 @@ pub struct WorkerStats {
 pub struct Problem {
     /// How long it has lasted.
     pub duration_ms: u64,
-    /// That of the last call, in printable ASCII. Without the answer's body, which may quote records.
+    /// That of the last call, in printable ASCII. Without the response's body, which may quote records.
     pub reason: String,
 }
 

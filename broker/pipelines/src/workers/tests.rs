@@ -1,4 +1,4 @@
-//! Calls to real sockets on loopback, whose answers are scripts of bytes.
+//! Calls to real sockets on loopback, whose responses are scripts of bytes.
 
 use std::net::IpAddr;
 use std::time::Instant;
@@ -15,7 +15,7 @@ use vltava_metadata::records::MetadataRecord;
 use vltava_protocol::ids::NodeId;
 use vltava_security::tls::{ListenerTls, TlsFiles};
 
-use super::client::ANSWER_BYTES_MAX;
+use super::client::RESPONSE_BYTES_MAX;
 use super::*;
 
 const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
@@ -223,7 +223,7 @@ async fn resolve(client: &Client, addresses: &[&str]) {
 }
 
 async fn call(client: &Client) -> String {
-    shown(client.call(&request()).await.map(|answer| answer.body).map_err(Into::into))
+    shown(client.call(&request()).await.map(|response| response.body).map_err(Into::into))
 }
 
 fn request() -> CallRequest {
@@ -252,7 +252,7 @@ fn write(path: &Path, text: &str) {
 }
 
 #[tokio::test]
-async fn answers_are_successes_outages_or_failures() {
+async fn responses_are_successes_outages_or_failures() {
     let with = |status: u16, body: &str| {
         send(&format!("HTTP/1.1 {status} X\r\ncontent-length: {}\r\n\r\n{body}", body.len()))
     };
@@ -261,7 +261,7 @@ async fn answers_are_successes_outages_or_failures() {
     for (step, expected) in [
         (send(OK), "ok"),
         (Step::Close("HTTP/1.0 202 Accepted\r\n\r\nold"), "old"),
-        (with(200, &"x".repeat(ANSWER_BYTES_MAX)), "16777216 bytes"),
+        (with(200, &"x".repeat(RESPONSE_BYTES_MAX)), "16777216 bytes"),
         (with(401, "who?"), "outage: status 401"),
         (with(429, ""), "outage: status 429"),
         (Step::Flood("HTTP/1.1 500 X\r\n\r\n"), "failure: status 500"),
@@ -281,7 +281,7 @@ async fn answers_are_successes_outages_or_failures() {
 }
 
 #[tokio::test]
-async fn answer_that_stalls_times_out() {
+async fn response_that_stalls_times_out() {
     for part in ["", "HTTP/1.1 100 Continue\r\n\r\n", "HTTP/1.1 200 OK\r\n\r\npart"] {
         let server = Server::start(vec![send(part)]).await;
         let node = TestNode::with(Worker { timeout_ms: 100, ..Worker::at(server.url()) });
@@ -451,13 +451,13 @@ async fn repeated_call_begins_no_outage_once_another_call_has_succeeded() {
 }
 
 #[tokio::test]
-async fn large_answer_waits_for_memory_and_a_small_one_does_not() {
+async fn large_response_waits_for_memory_and_a_small_one_does_not() {
     let large = format!("HTTP/1.1 200 OK\r\ncontent-length: 100000\r\n\r\n{}", "x".repeat(100_000));
     let server = Server::start(vec![send(OK), send(&large)]).await;
     let node = TestNode::with(Worker::at(server.url()));
     let mut held = Vec::new();
     for _ in 0..16 {
-        held.push(node.workers.memory.acquire(ANSWER_BYTES_MAX).await);
+        held.push(node.workers.memory.acquire(RESPONSE_BYTES_MAX).await);
     }
     assert_eq!(node.call().await, "ok");
     let (mut ticket, wait) = (node.start().await, Duration::from_millis(100));
@@ -465,9 +465,9 @@ async fn large_answer_waits_for_memory_and_a_small_one_does_not() {
     held.pop();
     assert_eq!(shown(poll_fn(|cx| ticket.poll(cx.waker())).await), "100000 bytes");
     let other = node.workers.memory.clone();
-    assert!(timeout(wait, other.acquire(ANSWER_BYTES_MAX)).await.is_err(), "the ticket holds it");
+    assert!(timeout(wait, other.acquire(RESPONSE_BYTES_MAX)).await.is_err(), "the ticket holds it");
     drop(ticket);
-    other.acquire(ANSWER_BYTES_MAX).await;
+    other.acquire(RESPONSE_BYTES_MAX).await;
 }
 
 #[tokio::test]

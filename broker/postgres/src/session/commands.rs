@@ -5,8 +5,8 @@ use std::sync::Arc;
 use pgwire::messages::response::TransactionStatus;
 use vltava_query::Prepared;
 use vltava_sql::SqlState;
-use vltava_sql::answer::Line;
 use vltava_sql::ast::{SessionStatement, Statement};
+use vltava_sql::response::Line;
 
 use super::portal::{self, Outcome, Portal};
 use super::statement::Command;

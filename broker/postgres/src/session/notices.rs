@@ -1,7 +1,7 @@
 //! Errors and notices, and the lines of a response that become them.
 
 use pgwire::messages::response::{ErrorResponse, NoticeResponse};
-use vltava_sql::answer::Line;
+use vltava_sql::response::Line;
 use vltava_sql::{Span, SqlError, SqlState};
 
 use super::{Session, error};

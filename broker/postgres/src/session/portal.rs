@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use vltava_base::resources::Reservation;
 use vltava_query::{Prepared, Response};
-use vltava_sql::answer::Line;
 use vltava_sql::ast::Statement;
+use vltava_sql::response::Line;
 use vltava_sql::{Argument, Span, SqlError, SqlState};
 
 use super::statement::{Command, Parsed};

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use serde_json::json;
 use vltava_query::Options;
-use vltava_sql::answer::Confirmation;
 use vltava_sql::ast::Assignment;
+use vltava_sql::response::Confirmation;
 use vltava_sql::{Column, ColumnType, SqlError, SqlState};
 
 use super::error;

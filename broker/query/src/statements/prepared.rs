@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use vltava_sql::answer::{Confirmation, Line, Request, Summary};
 use vltava_sql::ast::{self, Name, Statement};
+use vltava_sql::response::{Confirmation, Line, Request, Summary};
 use vltava_sql::{Argument, Catalog, Column, ColumnType, Plan, Shape, Signature, Span};
 
 use super::{Runner, row};

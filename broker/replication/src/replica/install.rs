@@ -87,8 +87,8 @@ impl<W> Replica<W> {
         let group = self.active();
         let (committed, applied) = (group.log().committed(), group.log().state().vote.commit);
         if index <= committed && term == group.term() {
-            // Without an answer, the leader would offer this snapshot forever.
-            let answer = PeerBody::AppendResponse {
+            // Without a response, the leader would offer this snapshot forever.
+            let response = PeerBody::AppendResponse {
                 index: committed,
                 reject: false,
                 hint_index: LogIndex(0),
@@ -96,9 +96,9 @@ impl<W> Replica<W> {
                 commit: applied,
             };
             if planted(Bug::StaleTailBelieved) {
-                self.send(from, answer, output);
+                self.send(from, response, output);
             } else {
-                self.promise(from, answer, output);
+                self.promise(from, response, output);
             }
             return;
         }

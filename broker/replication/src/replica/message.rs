@@ -38,9 +38,9 @@ pub enum PeerBody {
         /// The term of that entry.
         commit_term: u64,
     },
-    /// The answer to a [`PeerBody::RequestVote`].
+    /// The response to a [`PeerBody::RequestVote`].
     VoteResponse {
-        /// It answers a pre-vote.
+        /// It responds to a pre-vote.
         pre: bool,
         /// The request for a vote was rejected.
         reject: bool,
@@ -62,7 +62,7 @@ pub enum PeerBody {
         /// The entries, consecutive from `prev_index + 1`.
         entries: Vec<PeerEntry>,
     },
-    /// The answer to an [`PeerBody::Append`] or an installed snapshot.
+    /// The response to an [`PeerBody::Append`] or an installed snapshot.
     AppendResponse {
         /// The last index that is persisted, or the rejected index.
         index: LogIndex,
@@ -83,7 +83,7 @@ pub enum PeerBody {
         /// The group is idle: there will be no heartbeats for a while.
         is_quiescent: bool,
     },
-    /// The answer to a [`PeerBody::Heartbeat`].
+    /// The response to a [`PeerBody::Heartbeat`].
     HeartbeatResponse {
         /// The last index that the follower knows to be committed.
         commit: LogIndex,
@@ -117,7 +117,7 @@ pub enum PeerBody {
         /// Bytes from the start of the segment's batches.
         position: u64,
     },
-    /// The answer to a [`PeerBody::ChunkRequest`]. Without data, the snapshot no longer exists.
+    /// The response to a [`PeerBody::ChunkRequest`]. Without data, the snapshot no longer exists.
     Chunk {
         /// Which snapshot.
         index: LogIndex,
@@ -129,7 +129,7 @@ pub enum PeerBody {
     },
 
     /// The sender may have lost entries that it had acknowledged. It neither votes nor acknowledges until
-    /// a leader answers with [`PeerBody::TailRefill`].
+    /// a leader responds with [`PeerBody::TailRefill`].
     TailLost {
         /// Identifies the refill. One that was requested before a restart is worthless.
         nonce: u64,
@@ -140,14 +140,14 @@ pub enum PeerBody {
     },
     /// A voter that abstains asks the others for the ends of their logs, because there is no leader.
     LogEndRequest {
-        /// Identifies the request: an answer to an earlier one may be out of date.
+        /// Identifies the request: a response to an earlier one may be out of date.
         nonce: u64,
         /// What the sender knows to be committed.
         known: Known,
     },
-    /// The answer to a [`PeerBody::LogEndRequest`].
+    /// The response to a [`PeerBody::LogEndRequest`].
     LogEndReport {
-        /// Which request it answers.
+        /// Which request it responds to.
         nonce: u64,
         /// Whether the sender abstains, too.
         abstains: bool,
@@ -162,7 +162,7 @@ pub enum PeerBody {
     },
     /// The leader has forgotten the acknowledgements of a follower that sent [`PeerBody::TailLost`].
     TailRefill {
-        /// Which request it answers.
+        /// Which request it responds to.
         nonce: u64,
         /// The index up to which the follower must be refilled before it votes again.
         until: LogIndex,

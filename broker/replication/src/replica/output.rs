@@ -13,8 +13,8 @@ use super::raft_node::ColdRead;
 pub struct Output<W> {
     /// Messages to peers, in order per peer. They may be lost.
     pub messages: Messages,
-    /// The answers for waiters that need not [wait](super::Replica::wait) any longer.
-    pub answers: SmallVec<[(W, Answer); 2]>,
+    /// The outcomes for waiters that need not [wait](super::Replica::wait) any longer.
+    pub outcomes: SmallVec<[(W, AppendOutcome); 2]>,
     /// Reads for followers, to pass to [`Replica::start_read`](super::Replica::start_read).
     pub reads: Vec<ColdRead>,
     /// Losses that this replica has accepted, because too few voters of a page-cache topic kept their log.
@@ -22,7 +22,7 @@ pub struct Output<W> {
     /// Items were added to the [flush queue](super::Replica::flush_queue), and the flusher must be woken.
     pub needs_flush: bool,
     /// The call handled an `Append` without entries, so its response acknowledges no new ones.
-    pub answers_empty_append: bool,
+    pub responds_to_empty_append: bool,
     /// The entries in `messages` are the batches that were passed to `on_read`.
     pub sends_read: bool,
     /// A follower has fetched a snapshot, or a part of it, and has not installed it.
@@ -33,11 +33,11 @@ impl<W> Default for Output<W> {
     fn default() -> Self {
         Self {
             messages: Messages::new(),
-            answers: SmallVec::new(),
+            outcomes: SmallVec::new(),
             reads: Vec::new(),
             losses: Vec::new(),
             needs_flush: false,
-            answers_empty_append: false,
+            responds_to_empty_append: false,
             sends_read: false,
             has_failed_transfer: false,
         }
@@ -46,7 +46,7 @@ impl<W> Default for Output<W> {
 
 /// The outcome of an append.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Answer {
+pub enum AppendOutcome {
     /// The append is committed.
     Committed,
     /// This replica no longer leads, and may never learn whether the append will be committed.

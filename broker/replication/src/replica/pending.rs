@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use vltava_protocol::ids::LeaderEpoch;
 use vltava_storage::ids::LogIndex;
 
-use super::Answer;
+use super::AppendOutcome;
 
 /// The waiters, by the index of their entry, oldest first.
 pub(super) struct Pending<W> {
@@ -61,13 +61,16 @@ impl<W> Pending<W> {
         committed: LogIndex,
         replicated: LogIndex,
         is_of: impl Fn(LogIndex, LeaderEpoch) -> bool,
-    ) -> impl Iterator<Item = (W, Answer)> {
+    ) -> impl Iterator<Item = (W, AppendOutcome)> {
         let count = self.entries.partition_point(|entry| entry.index <= committed);
         let in_sync = self.for_min_insync.partition_point(|entry| entry.index <= replicated);
         let done = self.entries.drain(..count).chain(self.for_min_insync.drain(..in_sync));
         done.map(move |entry| {
             let is_theirs = is_of(entry.index, entry.epoch);
-            (entry.waiter, if is_theirs { Answer::Committed } else { Answer::LeaderChanged })
+            (
+                entry.waiter,
+                if is_theirs { AppendOutcome::Committed } else { AppendOutcome::LeaderChanged },
+            )
         })
     }
 
@@ -100,7 +103,7 @@ mod tests {
         pending.push(LogIndex(7), LeaderEpoch(2), "c");
         let is_of = |index, epoch| epoch == LeaderEpoch(if index >= LogIndex(6) { 3 } else { 2 });
         let done: Vec<_> = pending.committed(LogIndex(6), LogIndex(0), is_of).collect();
-        let (ours, theirs) = (Answer::Committed, Answer::LeaderChanged);
+        let (ours, theirs) = (AppendOutcome::Committed, AppendOutcome::LeaderChanged);
         assert_eq!(done, [("a", ours), ("retry of a", ours), ("b", theirs)]);
         assert_eq!(pending.take_all().collect::<Vec<_>>(), ["c"]);
         assert!(pending.is_empty());

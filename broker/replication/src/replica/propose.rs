@@ -179,7 +179,7 @@ impl<W> Replica<W> {
         Ok(info)
     }
 
-    /// Registers a waiter for an append. It gets an answer when the append is committed and
+    /// Registers a waiter for an append. It is resolved when the append is committed and
     /// `min_insync_replicas` voters have it, or when this replica may never learn the outcome. Does not
     /// call `waiter` if the append is already complete. To be called right after the append.
     pub fn wait(

@@ -106,7 +106,7 @@ impl<W> Replica<W> {
             let applied = log.state().vote.commit;
             log.set_membership(applied, alone);
         });
-        self.answer(output);
+        self.resolve_waiters(output);
     }
 
     /// Becomes the only voter although other voters may have had more entries. An operator has given them
@@ -148,7 +148,7 @@ impl<W> Replica<W> {
         } else {
             self.suspension = None;
         }
-        self.answer(output);
+        self.resolve_waiters(output);
         skipped.is_ok()
     }
 }

@@ -30,7 +30,7 @@
 //!    acknowledgements after `i`, including its own (`RaftNode::forget_acks_after`). The leader that
 //!    proposed `c` cannot commit such an entry under `C` either (`RaftNode::count_ignorance`), unless it
 //!    is the only voter. Otherwise the entry could be on replicas that are not asked under `D`.
-//! 4. *All voters are asked.* Suppose that all voters of `C` have answered and none of them has named a
+//! 4. *All voters are asked.* Suppose that all voters of `C` have responded and none of them has named a
 //!    newer membership. If anything had been committed under `D`, a quorum of `D` would remember `D` (3).
 //!    Some of these replicas would be voters of `C` (2) and would have named it. By induction, the newest
 //!    membership that was named is the last one under which anything was committed. What was committed
@@ -87,7 +87,7 @@ pub enum SuspensionAction {
     AskLeader,
     /// Ask all other voters for the ends of their logs, after [`VoteSuspension::begin_asking`].
     LogEndRequest,
-    /// Campaign: all voters have answered, too few are intact, and this one has the greatest log.
+    /// Campaign: all voters have responded, too few are intact, and this one has the greatest log.
     Campaign,
 }
 
@@ -173,14 +173,14 @@ impl VoteSuspension {
         self.reports.clear();
     }
 
-    /// Handles another voter's answer to the request `nonce`.
+    /// Handles another voter's response to the request `nonce`.
     pub fn on_log_end_report(&mut self, nonce: u64, from: ReplicaId, report: LogEndReport) {
         if nonce == self.request {
             self.reports.insert(from, report);
         }
     }
 
-    /// Whether this replica may vote for `candidate` although it abstains: all voters have answered, too
+    /// Whether this replica may vote for `candidate` although it abstains: all voters have responded, too
     /// few are intact, and the candidate has the greatest log.
     pub fn may_vote_for(
         &self,
@@ -246,7 +246,7 @@ impl VoteSuspension {
         }
     }
 
-    /// Returns the voter with the greatest log, if all voters have answered and fewer
+    /// Returns the voter with the greatest log, if all voters have responded and fewer
     /// than a quorum are intact.
     fn greatest(&self, own: ReplicaId, own_end: LogEnd, voter_set: &VoterSet) -> Option<ReplicaId> {
         let VoterSet { voters, outgoing, .. } = self.newest(voter_set);

@@ -259,7 +259,7 @@ struct There(oneshot::Receiver<Result<Offset, BatchRejection>>);
 impl Ticket<Result<(), AppendError>> for There {
     fn poll(&mut self, waker: &Waker) -> Poll<Result<(), AppendError>> {
         let polled = Pin::new(&mut self.0).poll(&mut Context::from_waker(waker));
-        polled.map(|answer| match answer {
+        polled.map(|response| match response {
             Ok(result) => result.map(drop).map_err(of_the_wire),
             Err(_) => Err(AppendError::Elsewhere(None)),
         })

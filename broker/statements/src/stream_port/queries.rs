@@ -25,7 +25,7 @@ pub(super) async fn ask(
     };
     let query = RawValue::from_string(query).map_err(|_| ErrorCode::InvalidRequest)?;
     match node.peers.ask_as(PIPELINES, leader, &QueryPipeline { pipeline, query }).await {
-        Ok(answer) => Ok(answer.ok_or(ErrorCode::NotLeaderOrFollower)?.get().to_owned()),
+        Ok(response) => Ok(response.ok_or(ErrorCode::NotLeaderOrFollower)?.get().to_owned()),
         Err(error) => {
             tracing::debug!(%leader, %error, "cannot query the pipeline on another node");
             Err(ErrorCode::BrokerNotAvailable)

@@ -64,7 +64,7 @@ struct DeleteQuery {
     force: bool,
 }
 
-/// The reports on one worker or on all that the caller may see, and the nodes that did not answer.
+/// The reports on one worker or on all that the caller may see, and the nodes that did not respond.
 async fn reports(
     collector: &Collector,
     access: &Access,

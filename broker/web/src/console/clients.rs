@@ -77,7 +77,7 @@ async fn clients(cx: RequestContext, Query(params): Query<ListParams>) -> Json<C
 }
 
 impl ClientRow {
-    /// `is_complete` if all nodes that are up have answered.
+    /// `is_complete` if all nodes that are up have responded.
     fn new(client: ClientStats, nodes: &[NodeStats], is_complete: bool) -> Self {
         let has_rates = is_complete && nodes.iter().all(|node| node.measured_ms > 0);
         let is_connected =

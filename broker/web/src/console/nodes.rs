@@ -46,7 +46,7 @@ struct NodeRow {
     is_drained: bool,
     /// Its replicas that are out of sync.
     behind: Option<u64>,
-    /// These two are missing if it has not answered.
+    /// These two are missing if it has not responded.
     process: Option<Process>,
     load: Option<Load>,
     /// Drains it or ends that, if the visitor may.

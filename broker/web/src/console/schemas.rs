@@ -98,7 +98,7 @@ async fn subjects(
     }))
 }
 
-/// The schemas of a topic that the caller may read; `None` if the registry does not answer.
+/// The schemas of a topic that the caller may read; `None` if the registry does not respond.
 pub(super) async fn of_topic(access: &Access, topic: &str) -> Option<Vec<TopicSchema>> {
     let (registry, mut schemas) = (access.schemas(), Vec::new());
     for side in [Side::Value, Side::Key].into_iter().filter(|_| registry.exists()) {

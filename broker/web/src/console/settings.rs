@@ -74,8 +74,8 @@ async fn fetch(query: &SettingsQuery, cx: &RequestContext) -> Result<Vec<Setting
     } else {
         cx.collector.query_node(node, query).await
     };
-    let unanswered = || ApiError::Unavailable(format!("Node {node} did not respond."));
-    response.ok_or_else(unanswered)?.ok_or_else(|| ApiError::missing("topic", &query.name))
+    let no_response = || ApiError::Unavailable(format!("Node {node} did not respond."));
+    response.ok_or_else(no_response)?.ok_or_else(|| ApiError::missing("topic", &query.name))
 }
 
 impl ChangeSetting {

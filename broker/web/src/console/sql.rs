@@ -1,4 +1,4 @@
-//! `POST /sql`: runs statements with the permissions of the caller. [`vltava_sql::answer`] has the format.
+//! `POST /sql`: runs statements with the permissions of the caller. [`vltava_sql::response`] has the format.
 //!
 //! The status is 200 once the request is understood. The last line says whether its statements have run.
 
@@ -20,7 +20,7 @@ use vltava_base::limits::quotas::HTTP_CLIENT_ID;
 use vltava_base::tasks::WorkTime;
 use vltava_findings::text;
 use vltava_query::{Capacity, FrontEnd};
-use vltava_sql::answer::{Line, Request};
+use vltava_sql::response::{Line, Request};
 
 use super::assets::add_security_headers;
 use super::context::{ConsoleState, RequestContext};

@@ -35,8 +35,8 @@ const TYPES: [&str; 3] = [
 ];
 
 /// The body of a response; empty for 204.
-type Answer = Result<Vec<u8>, RestError>;
-type Handler = for<'a> fn(&'a Call) -> Pin<Box<dyn Future<Output = Answer> + Send + 'a>>;
+type RestResult = Result<Vec<u8>, RestError>;
+type Handler = for<'a> fn(&'a Call) -> Pin<Box<dyn Future<Output = RestResult> + Send + 'a>>;
 
 macro_rules! routes {
     ($($route:literal => $handler:path,)*) => { &[$(($route, |call| Box::pin($handler(call))),)*] };
@@ -125,9 +125,9 @@ async fn respond(api: &Api, request: Request, is_accepted: bool) -> Result<Respo
     let body = if has_body { incoming.whole().await? } else { Bytes::new() };
     api.usage.keep_turn(&api.access, Turn::Page).await?;
     let call = Call::new(api, &parts, context.as_deref(), segments, body)?;
-    let answer = handler(&call).await?;
-    let status = if answer.is_empty() { StatusCode::NO_CONTENT } else { StatusCode::OK };
-    Ok((status, call.api.reserve(answer.len()).await?.body(answer)).into_response())
+    let json = handler(&call).await?;
+    let status = if json.is_empty() { StatusCode::NO_CONTENT } else { StatusCode::OK };
+    Ok((status, call.api.reserve(json.len()).await?.body(json)).into_response())
 }
 
 fn route(method: &Method, path: &str) -> Result<Routed, RestError> {

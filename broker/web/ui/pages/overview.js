@@ -29,7 +29,7 @@ const omittedGroups = ({ groups_omitted: omitted }) =>
   omitted > 0 &&
   notice("info", `Not checked or counted: ${plural(omitted, "group")}. Each node checks those with the greatest lag.`);
 
-/** Whether no node has reported a group, while some did not answer. */
+/** Whether no node has reported a group, while some did not respond. */
 const lacksGroups = (overview) => overview.groups_total === 0 && overview.unanswered.length > 0;
 
 function restorePoint({ backup, findings: found }) {

@@ -104,7 +104,7 @@ fn a_crash_at_a_timer_is_forgotten_when_another_node_has_run_it() {
 }
 
 #[test]
-fn answer_that_crashes_fails_although_the_offsets_have_passed_it() {
+fn response_that_crashes_fails_although_the_offsets_have_passed_it() {
     let mut file = File::default();
     for may_run in [true, true, true, false] {
         let mut task = notes(&file.process(), 0);

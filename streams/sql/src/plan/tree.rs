@@ -77,7 +77,7 @@ pub(crate) struct Uses {
     pub(crate) database: Option<(Arc<dyn Sink>, String)>,
     /// The further topics that it writes.
     pub(crate) topics: Vec<String>,
-    /// The workers whose answers it needs, each once.
+    /// The workers whose responses it needs, each once.
     pub(crate) calls: Vec<Name>,
     /// The worker that gets the results, and their inbox.
     pub(crate) push: Option<(String, Store)>,

@@ -1,6 +1,6 @@
 //! Workers: as a function in an expression, as an operator with state in `FROM`, and as the target.
 //!
-//! A call cannot be a step of an expression, because its answer comes later. It becomes a node before the
+//! A call cannot be a step of an expression, because its response comes later. It becomes a node before the
 //! clause that has it, and the expression reads its result from a slot.
 //!
 //! A store can follow a worker only after a repartition, so the rows of these nodes are never placed.

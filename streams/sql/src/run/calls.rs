@@ -11,7 +11,7 @@ const CLOSING_CALLS_MAX: usize = 1000;
 
 #[derive(Debug, Default)]
 pub(super) struct Calls {
-    /// The worker whose answer is missing.
+    /// The worker whose response is missing.
     waits_for: Option<String>,
     /// The request, until the caller takes it.
     request: Option<CallRequest>,
@@ -19,7 +19,7 @@ pub(super) struct Calls {
 }
 
 impl Calls {
-    pub(super) fn check_answered(&self) -> Result<(), RunError> {
+    pub(super) fn check_no_open_call(&self) -> Result<(), RunError> {
         let Some(worker) = self.waits_for.clone() else { return Ok(()) };
         Err(RunError::Worker { worker, reason: "it was not called".to_owned() })
     }
@@ -27,13 +27,13 @@ impl Calls {
 
 impl Run {
     /// A call, with the name of its worker. If the plan has [calls](crate::Plan::calls), ask for one after
-    /// each `step`, `advance` and `close`, and [answer](Self::answer) it before the next.
+    /// each `step`, `advance` and `close`, and [respond](Self::on_response) to it before the next.
     pub fn take_call(&mut self) -> Option<(String, CallRequest)> {
         self.calls.waits_for.clone().zip(self.calls.request.take())
     }
 
-    /// Takes the body of the answer to that call. Fails if it breaks the contract.
-    pub fn answer(&mut self, body: &Bytes) -> Result<(), RunError> {
+    /// Takes the body of the response to that call. Fails if it breaks the contract.
+    pub fn on_response(&mut self, body: &Bytes) -> Result<(), RunError> {
         let (Some(worker), Some(stepper)) = (self.calls.waits_for.take(), &mut self.stepper) else {
             return Ok(());
         };

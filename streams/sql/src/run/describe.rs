@@ -191,7 +191,7 @@ impl Describer {
         Ok(wanted)
     }
 
-    /// Takes the answer of the registry. `None` says that the schema does not exist.
+    /// Takes the response of the registry. `None` says that the schema does not exist.
     pub fn provide_schema(&mut self, key: SchemaKey, schema: Option<Arc<Schema>>) {
         self.schemas.insert(key, schema);
     }

@@ -30,7 +30,7 @@ pub enum RunError {
     /// A batch of the log is corrupt.
     #[error("cannot read a batch of the log: {0}")]
     Batch(String),
-    /// A call has failed, or its answer breaks the contract.
+    /// A call has failed, or its response breaks the contract.
     #[error("cannot get results from the worker {worker}: {reason}")]
     Worker {
         /// Its name.

@@ -13,7 +13,7 @@ use vltava_streams::weighted::plant;
 
 use crate::lost::{fields, result};
 use crate::support::{Cluster, LIMITS, START, batch, values};
-use crate::workers::answer;
+use crate::workers::respond;
 
 fn plan(options: &str, select: &str) -> Plan {
     let mut cluster = Cluster::default();
@@ -69,7 +69,7 @@ impl Pipeline {
         };
         while self.stepper.step(&mut written).unwrap() {
             if let Some((worker, call)) = self.stepper.next_call() {
-                self.stepper.answer(&answer(&worker, &call.body)).unwrap();
+                self.stepper.answer(&respond(&worker, &call.body)).unwrap();
             }
         }
         self.stepper.fail_over();

@@ -9,7 +9,7 @@ use vltava_streams::testing::{Stepper, TestRecord};
 
 use crate::copies::with_field;
 use crate::support::{Cluster, batch};
-use crate::workers::answer;
+use crate::workers::respond;
 
 const INT: &str = r#""int""#;
 const LONG: &str = r#""long""#;
@@ -139,7 +139,7 @@ pub(crate) fn result_with(
             if let Some(key) = stepper.wanted_schema() {
                 stepper.provide_schema(key, &cluster.named(key));
             } else if let Some((worker, call)) = stepper.next_call() {
-                stepper.answer(&answer(&worker, &call.body)).unwrap();
+                stepper.answer(&respond(&worker, &call.body)).unwrap();
             } else if !has_more {
                 break;
             }

@@ -207,7 +207,7 @@ impl Cluster {
             *end += 1;
         }
         loop {
-            answer_call(&mut run)?;
+            respond_to_call(&mut run)?;
             let wanted = match run.step()? {
                 Step::Busy => continue,
                 Step::Schema(key) => {
@@ -229,15 +229,15 @@ impl Cluster {
             }
         }
         while run.close()? {
-            answer_call(&mut run)?;
+            respond_to_call(&mut run)?;
         }
         run.finish()
     }
 }
 
-fn answer_call(run: &mut Run) -> Result<(), RunError> {
+fn respond_to_call(run: &mut Run) -> Result<(), RunError> {
     let Some((worker, call)) = run.take_call() else { return Ok(()) };
-    run.answer(&crate::workers::answer(&worker, &call.body))
+    run.on_response(&crate::workers::respond(&worker, &call.body))
 }
 
 /// A batch of records that starts at an offset.

@@ -14,8 +14,8 @@ use vltava_streams::testing::{TestDriver, TestRecord};
 
 use crate::support::{Cluster, LIMITS, batch};
 
-/// The answer to a call.
-pub(crate) fn answer(worker: &str, call: &[u8]) -> Bytes {
+/// The response to a call.
+pub(crate) fn respond(worker: &str, call: &[u8]) -> Bytes {
     // A mutated record can have more levels or larger numbers than `serde_json` takes.
     let Ok(call) = serde_json::from_slice::<Value>(call) else { return Bytes::new() };
     let items: Vec<_> =
@@ -50,14 +50,14 @@ fn handle(worker: &str, item: &Value) -> Value {
         // An output a minute after the last record of a key; for `pulse`, every minute.
         "reminder" | "pulse" => {
             let last = events.last().unwrap();
-            let mut answer = each(&|event| match event["timer"].as_bool() {
+            let mut response = each(&|event| match event["timer"].as_bool() {
                 Some(true) => json!([{ "value": { "reminded": item["key"] } }]),
                 _ => json!([]),
             });
             if last["timer"] != true || worker == "pulse" {
-                answer["wake_at"] = last["time"].as_i64().unwrap().saturating_add(60_000).into();
+                response["wake_at"] = last["time"].as_i64().unwrap().saturating_add(60_000).into();
             }
-            answer
+            response
         }
         _ => each(&|event| json!([{ "value": event["value"] }])),
     }
@@ -261,7 +261,7 @@ fn timers_without_end_give_a_warning() {
 }
 
 #[test]
-fn missing_or_invalid_answer_ends_a_run() {
+fn missing_or_invalid_response_ends_a_run() {
     let mut cluster = Cluster::default();
     let plan = plan(&mut cluster, "SELECT WORKER.f(a) FROM t");
     let calling = || {
@@ -274,6 +274,6 @@ fn missing_or_invalid_answer_ends_a_run() {
         run
     };
     assert!(matches!(calling().finish(), Err(RunError::Worker { .. })));
-    let error = calling().answer(&Bytes::from(r#"{"items":[]}"#)).unwrap_err().to_string();
+    let error = calling().on_response(&Bytes::from(r#"{"items":[]}"#)).unwrap_err().to_string();
     assert!(error.contains("the worker f: invalid response: items"), "{error}");
 }

@@ -1,7 +1,7 @@
-//! Sends the committed events of a task to their workers, and applies the answers. No thread waits for one.
+//! Sends the committed events of a task to their workers, and applies the responses. No thread waits for one.
 //!
 //! **Invariant:** a call does not outlive the leadership in which it was made. The next leader sends what the
-//! inboxes still have, so an answer that arrived later would be applied twice.
+//! inboxes still have, so a response that arrived later would be applied twice.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
@@ -30,8 +30,8 @@ const ALSO_FAILING_MAX: usize = 20;
 pub(super) struct Calls {
     sent: Vec<(Call, CallTicket)>,
     /// Calls that wait to be applied. No others are made meanwhile, which bounds their memory.
-    answered: VecDeque<Call>,
-    /// Their tickets. The node counts the memory of an answer until its ticket is dropped.
+    completed: VecDeque<Call>,
+    /// Their tickets. The node counts the memory of a response until its ticket is dropped.
     unapplied: Vec<CallTicket>,
     /// The last error by inbox, until a call succeeds.
     errors: BTreeMap<usize, CallError>,
@@ -65,13 +65,13 @@ impl Calls {
 
     /// Cancels all calls, because the task's state is dropped.
     pub(super) fn cancel(&mut self) {
-        if !planted(Bug::LateAnswerApplied) {
+        if !planted(Bug::LateResponseApplied) {
             *self = Self::default();
         }
     }
 
-    /// Collects answers. Unless the task `is_held`, applies them and makes new calls. Returns whether it has
-    /// applied any.
+    /// Collects responses. Unless the task `is_held`, applies them and makes new calls. Returns whether it
+    /// has applied any.
     pub(super) fn advance(&mut self, cx: &mut Execution, is_held: bool, waker: &Waker) -> bool {
         if cx.task.inboxes().all.is_empty() {
             return false;
@@ -81,7 +81,7 @@ impl Calls {
             // A halted task emits nothing more, so its calls would only keep others from being made.
             let sent = self.sent.drain(..).map(|(call, _)| call);
             let inboxes = cx.task.inboxes_mut().0;
-            sent.chain(self.answered.drain(..)).for_each(|call| inboxes.put_back(call));
+            sent.chain(self.completed.drain(..)).for_each(|call| inboxes.put_back(call));
             self.unapplied.clear();
             return false;
         }
@@ -94,8 +94,8 @@ impl Calls {
                 Poll::Pending => self.sent.push((call, ticket)),
             }
         }
-        let has_applied = !is_held && self.apply_answers(cx);
-        if !self.answered.is_empty() {
+        let has_applied = !is_held && self.apply_responses(cx);
+        if !self.completed.is_empty() {
             return has_applied;
         }
         self.unapplied.clear();
@@ -109,26 +109,26 @@ impl Calls {
         let (inboxes, at) = (cx.task.inboxes_mut().0, call.inbox);
         let step = inboxes.all[at].step.clone();
         let result = result.and_then(|body| {
-            inboxes.on_answer(&mut call, &body).map_err(|invalid| {
+            inboxes.on_response(&mut call, &body).map_err(|invalid| {
                 let reason = invalid.to_string();
                 cx.pipeline.access().on_invalid_answer(&step.worker, &reason);
                 CallError::Failure(reason)
             })
         });
-        let successes = &cx.pipeline.answered_calls[step.node];
+        let successes = &cx.pipeline.successful_calls[step.node];
         let Err(error) = result else {
             successes.fetch_add(1, Ordering::Relaxed);
             self.errors.remove(&at);
-            return self.answered.push_back(call);
+            return self.completed.push_back(call);
         };
         match &error {
             CallError::Outage(reason) if planted(Bug::OutageFailsEvents) => {
-                self.answered.extend(inboxes.isolate(call).map(|it| it.failed(reason.clone())));
+                self.completed.extend(inboxes.isolate(call).map(|it| it.failed(reason.clone())));
             }
             CallError::Outage(_) => inboxes.on_outage(call, cx.now),
             CallError::Declined(_) | CallError::Failure(_) => {
                 let successes = successes.load(Ordering::Relaxed);
-                self.answered.extend(inboxes.on_failure(call, &error, successes, cx.now));
+                self.completed.extend(inboxes.on_failure(call, &error, successes, cx.now));
             }
         }
         // The text may quote a record.
@@ -141,17 +141,17 @@ impl Calls {
     }
 
     /// Returns whether there were any.
-    fn apply_answers(&mut self, cx: &mut Execution) -> bool {
-        if self.answered.is_empty() {
+    fn apply_responses(&mut self, cx: &mut Execution) -> bool {
+        if self.completed.is_empty() {
             return false;
         }
         let begun = Instant::now();
         if !cx.pipeline.begin_work(cx.inputs.first(), begun) {
             return true;
         }
-        let answered = &mut self.answered;
+        let completed = &mut self.completed;
         cx.task.noted(&mut cx.notes, |task| {
-            while answered.pop_front_if(|call| task.apply(call)).is_some() {}
+            while completed.pop_front_if(|call| task.apply(call)).is_some() {}
         });
         cx.inputs.first().set_works_since(None);
         cx.pipeline.collect(&mut cx.task, begun.elapsed());
@@ -176,7 +176,7 @@ impl Calls {
             });
             match (made, ticket) {
                 (Some(call), Some(ticket)) => self.sent.push((call, ticket)),
-                (Some(call), None) if call.is_local() => self.answered.push_back(call),
+                (Some(call), None) if call.is_local() => self.completed.push_back(call),
                 (Some(call), None) => return inboxes.on_outage(call, cx.now),
                 (None, _) => return,
             }

@@ -61,10 +61,10 @@ impl StatefulExecutor {
         let rejection = self.cx.pipeline.why_unfinished(self.cx.is_stopped());
         // A record that waits for a worker or for a page is not done.
         let has_reached = |position_of: fn(&TaskStatus) -> Offset,
-                           unanswered: &[Option<Offset>]| {
+                           unfinished: &[Option<Offset>]| {
             self.cx.inputs.statuses().enumerate().all(|(at, status)| {
                 let end = ends.iter().find(|(topic, _)| topic == status.tp.topic.as_str());
-                let waiting = unanswered.get(at).copied().flatten().unwrap_or(Offset(i64::MAX));
+                let waiting = unfinished.get(at).copied().flatten().unwrap_or(Offset(i64::MAX));
                 end.is_some_and(|(_, end)| position_of(status).min(waiting) >= *end)
             })
         };
@@ -76,7 +76,7 @@ impl StatefulExecutor {
         // Later steps do not count: under sustained input, there is always one in progress.
         let has_passed = |fired_before: Timestamp| until.is_none_or(|until| fired_before > until);
         let is_finished = self.outbox.delivered().is_some_and(|step| {
-            has_reached(TaskStatus::committable_offset, &step.unanswered)
+            has_reached(TaskStatus::committable_offset, &step.unfinished)
                 && has_passed(step.fired_before)
         });
         if let Some(until) = until {

@@ -34,10 +34,10 @@ use crate::topology::timing;
 pub(super) struct Start {
     /// An operator may have set offsets that are not applied yet.
     may_be_reset: bool,
-    /// It has asked the coordinator, and has no answer yet.
+    /// It has asked the coordinator, and has no response yet.
     pub(super) needs_coordinator: bool,
     asked: Option<Committed>,
-    /// The operator's offsets by input, from the coordinator's answer until the start ends.
+    /// The operator's offsets by input, from the coordinator's response until the start ends.
     reset: Option<Vec<Option<Position>>>,
     /// The operator's offsets are not applied, because the pipeline would count records twice.
     is_reset_ignored: bool,
@@ -55,7 +55,7 @@ pub(super) struct StartPosition {
 }
 
 impl Start {
-    /// Drops the answers from an earlier leadership: another leader may have applied them since.
+    /// Drops the responses from an earlier leadership: another leader may have applied them since.
     pub(super) fn begin(&mut self) {
         *self = Self { may_be_reset: self.may_be_reset, ..Self::default() };
     }

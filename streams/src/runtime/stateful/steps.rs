@@ -94,7 +94,7 @@ pub(super) struct Reached {
     pub(super) fired_before: Timestamp,
     /// The number of events that wait for workers or pages, and by input the first offset with one.
     pub(super) events: usize,
-    pub(super) unanswered: Vec<Option<Offset>>,
+    pub(super) unfinished: Vec<Option<Offset>>,
 }
 
 /// The steps of a task whose changelog entries are not committed yet.

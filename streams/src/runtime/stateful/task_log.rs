@@ -141,8 +141,8 @@ impl TaskLog {
         assert!(base_offset + i64::from(records) == end.offset, "an entry has another length");
         assert!(cx.task.known().changed_bytes() == 0, "a change is missing from its entry");
         cx.task.resources_mut().usage.written_bytes += entry.len() + output_bytes;
-        let (unanswered, events) = (cx.task.first_unfinished(), cx.task.unfinished_count());
-        let reached = Reached { positions, fired_before, events, unanswered };
+        let (unfinished, events) = (cx.task.first_unfinished(), cx.task.unfinished_count());
+        let reached = Reached { positions, fired_before, events, unfinished };
         let output_memory = cx.task.permits.keep(output_bytes);
         let outputs = if output_memory.is_some() { outputs } else { Vec::new() };
         let entry_bytes = entry.len();

@@ -73,7 +73,7 @@ impl Timekeeper {
         let (partitions, progress) = (cx.task.repartitions(), cx.task.progress());
         let time = cx.task.fired_before();
         if cx.task.resources().hold().is_some() {
-            // It is not idle while a worker has yet to answer, or pages are left.
+            // It is not idle while a worker has yet to respond, or pages are left.
             self.watermarks.on_read();
         }
         let (to_all, progress) = self.watermarks.on_write(partitions, time, progress, cx.now);
@@ -141,7 +141,7 @@ impl Timekeeper {
             let is_unsure = is_silent != Some(true) || is_unsure_of_writers(cx);
             return (false, is_unsure.then(|| now + TICK));
         }
-        // The entry with the next answer has a watermark.
+        // The entry with the next response has a watermark.
         let readers = if cx.task.resources().hold().is_some() { 0 } else { cx.task.repartitions() };
         let next_watermark = self.watermarks.on_silence(readers, &cx.task.progress(), now);
         if next_watermark.is_some_and(|next| next <= now) {

@@ -1,7 +1,7 @@
 //! Finds out whether tasks with state by key had read a record when their topics got more partitions. If none
 //! had, the changelog can grow too.
 //!
-//! Committed offsets lag behind, so each task is asked, on whichever node it runs. The answers stay true,
+//! Committed offsets lag behind, so each task is asked, on whichever node it runs. The responses stay true,
 //! because the tasks read nothing until the changelog has as many partitions as their topics.
 
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
@@ -27,7 +27,7 @@ pub(super) struct Growth {
     noticed: Instant,
     is_overdue: bool,
     has_read: bool,
-    /// The tasks that have not answered yet.
+    /// The tasks that have not responded yet.
     open: Vec<(PartitionIndex, Option<Question>)>,
 }
 

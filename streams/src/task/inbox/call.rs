@@ -1,4 +1,4 @@
-//! One call to a worker: which events it has, and what becomes of them if it is answered or fails.
+//! One call to a worker: which events it has, and what becomes of them if it gets a response or fails.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -36,7 +36,7 @@ pub(crate) struct Item {
     /// Their sequences, and whether the worker gets them.
     pub(crate) events: SmallVec<[(u64, bool); 2]>,
     /// It has a result for each event that the worker gets.
-    pub(crate) answer: ItemAnswer,
+    pub(crate) response: ItemAnswer,
 }
 
 impl Call {
@@ -47,7 +47,7 @@ impl Call {
 
     /// A call with a single event, as if the worker had failed that.
     pub(crate) fn failed(mut self, reason: String) -> Self {
-        self.items[0].answer.results = vec![Err(reason)];
+        self.items[0].response.results = vec![Err(reason)];
         self
     }
 
@@ -156,7 +156,7 @@ impl Inboxes {
             taken += events.len();
             is_repeated |= self.all[at].lanes.is_suspected(lane);
             let lane = self.all[at].lanes.take_first()?;
-            items.push_back(Item { lane, events, answer: ItemAnswer::default() });
+            items.push_back(Item { lane, events, response: ItemAnswer::default() });
         }
         let (request, counts) = match body {
             Body::Items(writer) => writer.finish().unzip(),
@@ -168,13 +168,17 @@ impl Inboxes {
     }
 
     /// Checks the body of a successful call, and adds the results to it.
-    pub(crate) fn on_answer(&mut self, call: &mut Call, body: &Bytes) -> Result<(), InvalidAnswer> {
+    pub(crate) fn on_response(
+        &mut self,
+        call: &mut Call,
+        body: &Bytes,
+    ) -> Result<(), InvalidAnswer> {
         let Inbox { step, lanes, .. } = &mut self.all[call.inbox];
-        let answers = match step.usage {
+        let responses = match step.usage {
             Usage::Push => vec![ItemAnswer { results: vec![Ok(Vec::new())], ..Default::default() }],
             usage => read_answer(body, &call.counts, step.returned, usage == Usage::Keyed)?,
         };
-        call.sent_items().zip(answers).for_each(|(item, answer)| item.answer = answer);
+        call.sent_items().zip(responses).for_each(|(item, response)| item.response = response);
         lanes.on_success(call.events());
         Ok(())
     }
@@ -202,8 +206,8 @@ impl Inboxes {
         }
     }
 
-    /// Handles any other failure. `successes` counts the answered calls of the step on this node. Returns the
-    /// call if its only event now fails for good: then it must be applied.
+    /// Handles any other failure. `successes` counts the successful calls of the step on this node. Returns
+    /// the call if its only event now fails for good: then it must be applied.
     pub(crate) fn on_failure(
         &mut self,
         call: Call,
@@ -255,7 +259,7 @@ impl Inboxes {
     pub(crate) fn count_repeat(&mut self, at: usize, rows: &StateStore, item: &Item) -> bool {
         let inbox = &mut self.all[at];
         let before = inbox.repeats.remove(&item.lane).unwrap_or(0);
-        let ([(sequence, _)], Update::Set(wake_at)) = (&item.events[..], &item.answer.wake_at)
+        let ([(sequence, _)], Update::Set(wake_at)) = (&item.events[..], &item.response.wake_at)
         else {
             return false;
         };
@@ -271,7 +275,7 @@ impl Inboxes {
     /// Whether the state of an item would grow, and the task's state would then exceed `limit`. The inboxes
     /// do not count, so that a backlog does not make its own events fail.
     pub(crate) fn exceeds(&self, at: usize, rows: &StateStore, item: &Item, limit: usize) -> bool {
-        let Update::Set(state) = &item.answer.state else { return false };
+        let Update::Set(state) = &item.response.state else { return false };
         let before = rows.get(self.all[at].states, &item.lane[1..]).map_or(0, <[u8]>::len);
         let waiting: usize = self.all.iter().map(|inbox| inbox.size().1).sum();
         state.len() > before && rows.bytes().saturating_sub(waiting + before) + state.len() > limit
@@ -295,20 +299,20 @@ impl Inboxes {
 
     /// Sets the state and the timer of an item whose events are applied. Its lane waits for the next entry.
     pub(crate) fn end_item(&mut self, at: usize, rows: &mut StateStore, item: Item) {
-        let (inbox, Item { lane, events, answer }) = (&mut self.all[at], item);
+        let (inbox, Item { lane, events, response }) = (&mut self.all[at], item);
         let (key, is_keyed) = (&lane[1..], inbox.step.usage == Usage::Keyed);
-        if is_keyed && answer.state != Update::Keep {
-            rows.put(inbox.states, key, answer.state.apply(None).as_deref());
+        if is_keyed && response.state != Update::Keep {
+            rows.put(inbox.states, key, response.state.apply(None).as_deref());
         }
-        if is_keyed && answer.wake_at != Update::Keep {
-            inbox.set_wake_at(rows, key, answer.wake_at.apply(None));
+        if is_keyed && response.wake_at != Update::Keep {
+            inbox.set_wake_at(rows, key, response.wake_at.apply(None));
         }
         events.iter().for_each(|(sequence, _)| inbox.forget(*sequence));
         inbox.lanes.on_applied(&lane, events.len());
         if planted(Bug::NextCallBeforeCommit) {
             inbox.lanes.release(lane);
         } else {
-            self.unwritten.answered.push((at, lane));
+            self.unwritten.completed.push((at, lane));
         }
         self.update_fullness();
     }

@@ -5,7 +5,7 @@
 //! ```text
 //!              ┌───────────── outage, or a failure with others ──────────────┐
 //!              v                                                             │
-//! committed ─> ready ─> in a call ─> answered ─> the answer is committed ─> ready, or gone
+//! committed ─> ready ─> in a call ─> completed ─> the response is committed ─> ready, or gone
 //!              ^            └─> failed alone ─> delayed ─┐
 //!              └─────────────────────────────────────────┘
 //! ```
@@ -260,7 +260,7 @@ impl Lanes {
         self.fresh.extend(place.and_then(|at| self.retries.remove(at)));
     }
 
-    /// Call this when a call with so many events has been answered.
+    /// Call this when a call with so many events has its response.
     pub(super) fn on_success(&mut self, events: usize) {
         self.events_max = self.events_max.max(events + events / 8 + 1).min(CALL_EVENTS_MAX);
         self.paused_until = None;
@@ -315,7 +315,7 @@ impl Lanes {
         }
     }
 
-    /// Call this after any other failure. `successes` counts the answered calls of the step on this node.
+    /// Call this after any other failure. `successes` counts the successful calls of the step on this node.
     pub(super) fn on_failure(&mut self, successes: u64, now: Instant) {
         self.is_probing = false;
         let before = if self.streak.1 == successes { self.streak.0 } else { 0 };

@@ -1,4 +1,4 @@
-//! Appends are rejected, lost, or there although the answer says that they may not be; leaders change; the
+//! Appends are rejected, lost, or there although the response says that they may not be; leaders change; the
 //! process ends at any time. And one operator never does the same twice. Yet each record is processed once.
 
 use std::collections::{BTreeMap, BTreeSet};

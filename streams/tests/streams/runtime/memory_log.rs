@@ -63,7 +63,7 @@ pub(crate) struct MemoryLog {
     moved: Mutex<BTreeSet<TopicId>>,
     /// That of the faults, if there are any.
     seed: Mutex<Option<u64>>,
-    /// Answers the calls to all workers. Without it, they are down.
+    /// Responds to the calls to all workers. Without it, they are down.
     pub(crate) worker: Mutex<Option<Worker>>,
     pub(crate) registry: Mutex<Option<Registry>>,
     /// Runs during the next call that creates or grows a changelog.
@@ -111,7 +111,7 @@ struct State {
 enum Fate {
     Placed,
     Rejected,
-    /// The answer says that it may be lost, and it is there.
+    /// The response says that it may be lost, and it is there.
     Doubtful,
     /// The leader is gone, and the batch with it.
     Lost,

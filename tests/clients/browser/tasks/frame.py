@@ -53,7 +53,7 @@ def task_refresh_keeps_the_focus_and_the_filter(admin):
     expect(admin.main.get_by_role("searchbox")).to_have_value("pay")
 
 
-def task_page_names_the_nodes_that_did_not_answer(node, admin):
+def task_page_names_the_nodes_that_did_not_respond(node, admin):
     def without_nodes(route):
         route.fulfill(json={**node.api("overview"), "unanswered": [2, 3]})
 

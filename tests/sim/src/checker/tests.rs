@@ -77,17 +77,17 @@ fn an_epoch_has_one_leader() {
 }
 
 #[test]
-fn answers_never_go_back() {
+fn responses_never_go_back() {
     let mut model = model();
-    model.on_answer(LeaderEpoch(2), Offset(6), Offset(0)).unwrap();
+    model.on_response(LeaderEpoch(2), Offset(6), Offset(0)).unwrap();
     // A deposed leader may be behind: its clients have already seen the newer epoch.
-    model.on_answer(LeaderEpoch(4), Offset(6), Offset(3)).unwrap();
-    model.on_answer(LeaderEpoch(3), Offset(6), Offset(0)).unwrap();
-    let back = model.on_answer(LeaderEpoch(5), Offset(3), Offset(3));
+    model.on_response(LeaderEpoch(4), Offset(6), Offset(3)).unwrap();
+    model.on_response(LeaderEpoch(3), Offset(6), Offset(0)).unwrap();
+    let back = model.on_response(LeaderEpoch(5), Offset(3), Offset(3));
     assert!(error(back).contains("high watermark 3"));
-    let deleted = model.on_answer(LeaderEpoch(5), Offset(6), Offset(0));
+    let deleted = model.on_response(LeaderEpoch(5), Offset(6), Offset(0));
     assert!(error(deleted).contains("deleted data came back"));
-    let past = model.on_answer(LeaderEpoch(5), Offset(7), Offset(3));
+    let past = model.on_response(LeaderEpoch(5), Offset(7), Offset(3));
     assert!(error(past).contains("past what is committed"));
 }
 

@@ -230,7 +230,7 @@ impl Client for ClassicConsumer {
                 self.id = MemberId::default();
             }
             (_, GroupResponse::Failed(code)) => return Ok(self.rejected(code, turn.coverage)),
-            (asked, response) => violated!("{asked:?} is answered by {response:?}"),
+            (asked, response) => violated!("{asked:?} gets the response {response:?}"),
         }
         Ok(true)
     }

@@ -53,7 +53,7 @@ pub(super) struct Turn<'a> {
     pub(super) now: Timestamp,
     /// There are no more faults, and members neither leave nor fall silent.
     pub(super) is_steady: bool,
-    /// No newer coordinator has replaced the one that answers. The data of a deposed one may be old, as in
+    /// No newer coordinator has replaced the one that responds. The data of a deposed one may be old, as in
     /// Kafka.
     pub(super) is_newest: bool,
     pub(super) rng: &'a mut ChaCha8Rng,

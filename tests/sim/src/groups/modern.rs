@@ -220,7 +220,7 @@ impl Client for ModernConsumer {
             ) => {
                 return Ok(self.rejected(code, turn.coverage));
             }
-            (asked, response) => violated!("{asked:?} is answered by {response:?}"),
+            (asked, response) => violated!("{asked:?} gets the response {response:?}"),
         }
         Ok(true)
     }

@@ -55,7 +55,7 @@ pub(super) struct Worker {
     /// The number of its last request.
     requests: u32,
     /// A request without a response.
-    unanswered: Option<MemberRequest>,
+    outstanding: Option<MemberRequest>,
 }
 
 impl Worker {
@@ -73,7 +73,7 @@ impl Worker {
             busy_until: Timestamp(0),
             asked: Question::Heartbeat,
             requests: 0,
-            unanswered: None,
+            outstanding: None,
         }
     }
 
@@ -216,7 +216,7 @@ impl Worker {
 
     /// Its next request begins a new session. It stops working on what it has.
     fn end_session(&mut self, queue: &mut Queue) {
-        (self.generation, self.unanswered) = (None, None);
+        (self.generation, self.outstanding) = (None, None);
         self.missing.clear();
         self.received.clear();
         queue.stop_work(|worker, _| worker == self.number);
@@ -255,14 +255,14 @@ impl Client for Worker {
         if now < self.busy_until {
             return None;
         }
-        let request = self.unanswered.take().unwrap_or_else(|| self.share(turn));
+        let request = self.outstanding.take().unwrap_or_else(|| self.share(turn));
         self.asked = Question::Share { request: request.clone(), sent: now };
         Some(GroupRequest::Share(Box::new((ShareRequest::Member(request), self.settings.clone()))))
     }
 
     fn miss(&mut self) {
         if let Question::Share { request, .. } = &self.asked {
-            self.unanswered = Some(MemberRequest { is_retry: true, ..request.clone() });
+            self.outstanding = Some(MemberRequest { is_retry: true, ..request.clone() });
         }
     }
 
@@ -294,12 +294,12 @@ impl Client for Worker {
                 code => {
                     if let Question::Share { mut request, .. } = asked {
                         request.is_retry |= code == ErrorCode::CoordinatorNotAvailable;
-                        self.unanswered = Some(request);
+                        self.outstanding = Some(request);
                     }
                     return Ok(false);
                 }
             },
-            (asked, response) => violated!("{asked:?} is answered by {response:?}"),
+            (asked, response) => violated!("{asked:?} gets the response {response:?}"),
         }
         Ok(true)
     }

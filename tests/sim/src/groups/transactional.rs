@@ -136,7 +136,7 @@ impl Client for TransactionalProducer {
                 (self.transaction, self.phase) = (self.transaction + 1, Phase::Commit);
             }
             (_, GroupResponse::Failed(_)) => return Ok(false),
-            (phase, response) => violated!("{phase:?} is answered by {response:?}"),
+            (phase, response) => violated!("{phase:?} gets the response {response:?}"),
         }
         // The marker comes from the transaction's coordinator, which may take another node for the leader.
         Ok(!matches!(self.phase, Phase::End(_)))

@@ -278,7 +278,7 @@ fn produce(world: &mut World, node: NodeId, command: &Command) -> Answers {
                 if !command.has("nowait") {
                     wait(world)?;
                 }
-                if world.was_answered(producer) {
+                if world.has_response(producer) {
                     format!(
                         "base_offset={base_offset} high_watermark={}",
                         view::high_watermark(world, node)

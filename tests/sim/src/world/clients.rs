@@ -409,7 +409,7 @@ mod tests {
     /// would repeat the batch after five later ones were acknowledged, too late for any broker to recognize
     /// it.
     #[test]
-    fn an_answer_is_lost_only_with_the_node_that_gives_it() {
+    fn a_response_is_lost_only_with_the_node_that_gives_it() {
         for is_leaders in [false, true] {
             let mut world = World::new(Setup {
                 nodes: 3,

@@ -149,7 +149,7 @@ impl World {
     }
 
     /// Whether a client of [`World::produce_once`] has got its response.
-    pub(crate) fn was_answered(&self, producer: usize) -> bool {
+    pub(crate) fn has_response(&self, producer: usize) -> bool {
         self.producers[producer].waiting.is_empty()
     }
 

@@ -107,7 +107,7 @@ impl Live {
             .group()
             .is_some_and(vltava_replication::replica::raft_node::RaftNode::is_confirmed)
         {
-            model.on_answer(epoch, log.high_watermark(), log.state().log_start.offset)?;
+            model.on_response(epoch, log.high_watermark(), log.state().log_start.offset)?;
         }
         Ok(())
     }

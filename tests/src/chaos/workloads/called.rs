@@ -37,7 +37,8 @@ struct Called {
 /// What the workers have seen.
 #[derive(Default)]
 struct Seen {
-    /// The events that the first one has answered, including repeated ones. This is also the newest token.
+    /// The events that the first one has responded to, including repeated ones. This is also the newest
+    /// token.
     events: u64,
     pushed: Counts,
     /// The times of all requests.
@@ -72,21 +73,21 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
     Ok(Box::new(Called { topic, written, writer, links, seen }))
 }
 
-/// Starts a worker that loses some of its answers, and returns its URL. It ends with the workload.
+/// Starts a worker that loses some of its responses, and returns its URL. It ends with the workload.
 fn serve(seen: Weak<Mutex<Seen>>, handler: Handler) -> Tested<String> {
     let mut random = ChaCha8Rng::seed_from_u64(0);
     http::serve(move |(_, body)| {
         let seen = seen.upgrade()?;
         let (mut seen, request) = (seen.lock(), serde_json::from_slice(&body).unwrap_or_default());
         seen.calls_ms.push(now_ms());
-        let answer = handler(&mut seen, &request).unwrap_or_else(|failed| {
+        let response = handler(&mut seen, &request).unwrap_or_else(|failed| {
             seen.violation.get_or_insert(format!("{}: {request}", crate::chaos::message(&failed)));
             Value::Null
         });
         Some(match random.random_range(0..40) {
             0 => (500, String::new()),
             1 => (503, String::new()),
-            _ => (200, answer.to_string()),
+            _ => (200, response.to_string()),
         })
     })
 }

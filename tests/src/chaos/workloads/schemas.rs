@@ -65,8 +65,8 @@ struct Ledger {
     single: Vec<Registration>,
     /// The versions of the topic's subject.
     versions: Vec<Registration>,
-    /// The answered requests about them.
-    answers: u64,
+    /// The responses to requests about them.
+    responses: u64,
     written: Written,
     rejected: u64,
 }
@@ -105,7 +105,7 @@ struct Registry {
 }
 
 impl Registry {
-    /// Repeats a request until a node answers it. Returns the body, or `None` for 404.
+    /// Repeats a request until a node responds to it. Returns the body, or `None` for 404.
     fn request(&self, line: &str, body: &str) -> Tested<Option<Value>> {
         let (first, mut attempts) = (self.next.fetch_add(1, Ordering::Relaxed), 0);
         let response = until(line, || {
@@ -143,8 +143,8 @@ impl Registry {
         let schema = json!({ "type": "record", "name": "Number", "doc": name, "fields": fields });
         let body = json!({ "schema": schema.to_string() }).to_string();
         let span = Span::begin();
-        let answer = self.request(&format!("POST /subjects/{subject}/versions"), &body)?;
-        let id = answer.and_then(|it| it["id"].as_u64()).ok_or("a registration has no id")?;
+        let response = self.request(&format!("POST /subjects/{subject}/versions"), &body)?;
+        let id = response.and_then(|it| it["id"].as_u64()).ok_or("a registration has no id")?;
         Ok(Registration { id: id.try_into()?, name, registered: span.end(), deleted: None })
     }
 
@@ -182,14 +182,14 @@ fn register_and_delete(
         // A subject for each, so that a request that is executed late cannot affect a later schema.
         let subject = format!("{prefix}-{number}");
         let mut registration = registry.register(&subject, subject.clone())?;
-        ledger.lock().answers += 1;
+        ledger.lock().responses += 1;
         registry.verify(&registration)?;
-        ledger.lock().answers += 1;
+        ledger.lock().responses += 1;
         if !number.is_multiple_of(4) {
             let span = Span::begin();
             for query in ["", "?permanent=true"] {
                 registry.request(&format!("DELETE /subjects/{subject}{query}"), "")?;
-                ledger.lock().answers += 1;
+                ledger.lock().responses += 1;
             }
             registration.deleted = Some(span.end());
         }
@@ -267,7 +267,7 @@ impl Workload for Schemas {
         let ledger = self.ledger.lock();
         let mut counters =
             by_partition("writes", self.topic.partitions(), &ledger.written.counts());
-        counters.push(("answers".to_owned(), ledger.answers));
+        counters.push(("answers".to_owned(), ledger.responses));
         counters.push(("rejections".to_owned(), ledger.rejected));
         Ok(counters)
     }

@@ -97,8 +97,8 @@ fn exhaust_quotas(site: &Site, sql: &Sql) -> Tested {
 /// The first node that knows the user. Others may not have joined yet, or were removed.
 pub(super) fn any_node(site: &Site, user: &str) -> Tested<Sql> {
     let mut nodes = site.addresses.iter().map(|it| Sql::at(&it.admin).logged_in(user, PASSWORD));
-    let answers = |sql: &Sql| sql.request("GET /pipelines", "").is_ok_and(|it| it.status == 200);
-    nodes.find(answers).ok_or_else(|| "no node answers".into())
+    let responds = |sql: &Sql| sql.request("GET /pipelines", "").is_ok_and(|it| it.status == 200);
+    nodes.find(responds).ok_or_else(|| "no node responds".into())
 }
 
 /// Writes ascending numbers to each partition, and counts them.

@@ -129,9 +129,9 @@ pub(crate) fn alter(
     let request = IncrementalAlterConfigsRequest::default()
         .with_resources(vec![resource(kind, name, operations)]);
     let response = client.call(1, &request)?;
-    let answer = response.responses.first().ok_or("no resource in the response")?;
-    assert_eq!((answer.resource_type, &*answer.resource_name), (kind, name));
-    Ok((answer.error_code, message_of(answer.error_message.as_ref())))
+    let result = response.responses.first().ok_or("no resource in the response")?;
+    assert_eq!((result.resource_type, &*result.resource_name), (kind, name));
+    Ok((result.error_code, message_of(result.error_message.as_ref())))
 }
 
 /// Sets a key, which must succeed.
@@ -162,8 +162,8 @@ pub(crate) fn replace(
         .with_configs(configs.iter().map(config).collect());
     let request = AlterConfigsRequest::default().with_resources(vec![resource]);
     let response = client.call(2, &request)?;
-    let answer = response.responses.first().ok_or("no resource in the response")?;
-    Ok((answer.error_code, message_of(answer.error_message.as_ref())))
+    let result = response.responses.first().ok_or("no resource in the response")?;
+    Ok((result.error_code, message_of(result.error_message.as_ref())))
 }
 
 /// Describes a resource, all keys or some, with synonyms and documentation.

@@ -205,7 +205,7 @@ fn repeated_resource_is_invalid_request(broker: &Broker) -> Tested {
     let verdicts: Vec<_> = response
         .responses
         .iter()
-        .map(|answer| (&*answer.resource_name, answer.error_code))
+        .map(|result| (&*result.resource_name, result.error_code))
         .collect();
     assert_eq!(verdicts, [(&*twice, 42), (&*once, 0), (&*twice, 42)]);
     let text = message_of(response.responses[0].error_message.as_ref());
@@ -225,11 +225,11 @@ fn excessive_resource_count_is_policy_violation(broker: &Broker) -> Tested {
         IncrementalAlterConfigsRequest::default().with_resources((0..10_001).map(of).collect());
     let response = client.call(1, &request)?;
     assert_eq!(response.responses.len(), 10_001);
-    assert!(response.responses.iter().all(|answer| answer.error_code == 44));
+    assert!(response.responses.iter().all(|result| result.error_code == 44));
     let request =
         IncrementalAlterConfigsRequest::default().with_resources((0..10_000).map(of).collect());
     let response = client.call(1, &request)?;
-    assert!(response.responses.iter().all(|answer| answer.error_code == 3));
+    assert!(response.responses.iter().all(|result| result.error_code == 3));
     Ok(())
 }
 
@@ -245,7 +245,7 @@ fn validate_only_changes_nothing(broker: &Broker) -> Tested {
         ])
         .with_validate_only(true);
     let response = client.call(1, &request)?;
-    let codes: Vec<i16> = response.responses.iter().map(|answer| answer.error_code).collect();
+    let codes: Vec<i16> = response.responses.iter().map(|result| result.error_code).collect();
     assert_eq!(codes, [0, 0, 3]);
     assert_eq!(key(&mut client, TOPIC, &topic, "retention.ms")?.config_source, 5);
     let segment = value(&mut client, BROKER, &node, "log.segment.bytes")?;

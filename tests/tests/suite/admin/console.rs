@@ -66,10 +66,10 @@ pub(crate) fn request(
     let mut socket = TcpStream::connect(broker.admin())?;
     let request = format!("{method} {path} HTTP/1.0\r\n{headers}\r\n");
     socket.write_all(request.as_bytes())?;
-    let mut answer = Vec::new();
-    socket.read_to_end(&mut answer)?;
-    let answer = String::from_utf8_lossy(&answer).into_owned();
-    let (head, body) = answer.split_once("\r\n\r\n").ok_or("no head")?;
+    let mut response = Vec::new();
+    socket.read_to_end(&mut response)?;
+    let response = String::from_utf8_lossy(&response).into_owned();
+    let (head, body) = response.split_once("\r\n\r\n").ok_or("no head")?;
     Ok((head.to_owned(), body.to_owned()))
 }
 
@@ -290,9 +290,9 @@ fn action_is_previewed_before_it_runs(broker: &Broker) -> Tested {
     let act = |action: Value, token: Value| -> Tested<(u16, Value)> {
         let body = json!({ "change": action, "token": token }).to_string();
         let headers = [("content-type", "application/json")];
-        let answer =
+        let response =
             http::request(broker.admin(), "POST /console/api/changes/action", &headers, &body)?;
-        Ok((answer.status, answer.json()?))
+        Ok((response.status, response.json()?))
     };
     let keep = |topic: &str, retention_ms: i64| json!({ "do": "extend-retention", "topic": topic, "retention_ms": retention_ms });
     let retention = || -> Tested<Value> {
@@ -301,12 +301,12 @@ fn action_is_previewed_before_it_runs(broker: &Broker) -> Tested {
     assert_eq!(act(keep(&topic, 2 * WEEK_MS), json!("another preview"))?.0, 409);
     let mut token = Value::Null;
     for after in [WEEK_MS, 2 * WEEK_MS] {
-        let (status, answer) = act(keep(&topic, 2 * WEEK_MS), token)?;
-        let effect = &answer["effects"][0];
-        assert_eq!(status, 200, "{answer}");
+        let (status, response) = act(keep(&topic, 2 * WEEK_MS), token)?;
+        let effect = &response["effects"][0];
+        assert_eq!(status, 200, "{response}");
         assert_eq!((&effect["before"], &effect["after"]), (&json!("7 days"), &json!("14 days")));
         assert_eq!(retention()?, after);
-        token = answer["token"].clone();
+        token = response["token"].clone();
     }
     for shorter in [WEEK_MS, 0, i64::MIN] {
         assert_eq!(
@@ -393,8 +393,8 @@ pub(super) fn each_node_responds_for_all() -> Tested {
     for (partition, mut leader) in (0..).zip(leaders) {
         let records = RawBatch::of(10, now_ms()).encode();
         let request = requests::produce_request(&topic, partition, -1, records);
-        let answer = leader.call(9, &request)?;
-        assert_eq!(answer.responses[0].partition_responses[0].error_code, 0);
+        let response = leader.call(9, &request)?;
+        assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
     }
     for node in 1..=NODES {
         let broker = cluster.node(node);

@@ -51,9 +51,9 @@ fn check(broker: &Broker, cases: Vec<(CreatableTopic, i16, &str)>) -> Tested {
             let response = client.call(7, &request)?;
             let expected = [(topic.name.to_string(), rejected(code, text))];
             assert_eq!(verdicts(&response), expected);
-            let answer = &response.topics[0];
-            assert_eq!((answer.num_partitions, answer.replication_factor), (-1, -1));
-            assert_eq!((answer.topic_id, answer.configs.as_deref()), (Uuid::nil(), Some(&[][..])));
+            let result = &response.topics[0];
+            assert_eq!((result.num_partitions, result.replication_factor), (-1, -1));
+            assert_eq!((result.topic_id, result.configs.as_deref()), (Uuid::nil(), Some(&[][..])));
         }
     }
     Ok(())
@@ -335,11 +335,11 @@ fn validate_only_returns_the_would_be_topic(broker: &Broker) -> Tested {
     let request = create(vec![topic.clone()]).with_validate_only(true);
     for version in 2..=7 {
         let response = client.call(version, &request)?;
-        let answer = &response.topics[0];
-        assert_eq!(answer.error_code, 0, "version {version}");
+        let result = &response.topics[0];
+        assert_eq!(result.error_code, 0, "version {version}");
         if version >= 5 {
-            assert_eq!((answer.num_partitions, answer.replication_factor), (3, 1));
-            let configs = answer.configs.as_ref().ok_or("no configs")?;
+            assert_eq!((result.num_partitions, result.replication_factor), (3, 1));
+            let configs = result.configs.as_ref().ok_or("no configs")?;
             assert!(configs.is_sorted_by(|a, b| a.name < b.name));
             let find = |name: &str| configs.iter().find(|config| &*config.name == name);
             let retention = find("retention.ms").ok_or("no retention.ms")?;
@@ -348,7 +348,7 @@ fn validate_only_returns_the_would_be_topic(broker: &Broker) -> Tested {
             assert_eq!((segment.value.as_deref(), segment.config_source), (Some("1073741824"), 5));
         }
         if version >= 7 {
-            assert!(!answer.topic_id.is_nil());
+            assert!(!result.topic_id.is_nil());
         }
     }
     assert_missing(&mut client, &name)
@@ -395,17 +395,17 @@ fn deletions(
     topics: &[DeleteTopicState],
 ) -> Tested<Vec<(Option<String>, Uuid, AdminResult)>> {
     let response = client.call(6, &delete(topics, requests::TIMEOUT_MS))?;
-    let mut answers: Vec<_> = response
+    let mut results: Vec<_> = response
         .responses
         .iter()
-        .map(|answer| {
-            let name = answer.name.as_ref().map(|name| name.to_string());
-            let verdict = (answer.error_code, message_of(answer.error_message.as_ref()));
-            (name, answer.topic_id, verdict)
+        .map(|result| {
+            let name = result.name.as_ref().map(|name| name.to_string());
+            let verdict = (result.error_code, message_of(result.error_message.as_ref()));
+            (name, result.topic_id, verdict)
         })
         .collect();
-    answers.sort();
-    Ok(answers)
+    results.sort();
+    Ok(results)
 }
 
 fn deletion_of_an_invalid_or_unknown_topic_is_rejected(broker: &Broker) -> Tested {

@@ -66,13 +66,13 @@ fn compression_type_takes_effect(broker: &Broker) -> Tested {
         calls::set(&mut client, TOPIC, &topic, "compression.type", name)?;
         eventually(name, || {
             let batch = RawBatch::of(100, now_ms()).encode();
-            let answer = requests::produce(&mut client, &topic, batch)?;
-            assert_eq!(answer.error_code, 0);
-            let fetched = requests::fetch(&mut client, &topic, answer.base_offset)?;
+            let response = requests::produce(&mut client, &topic, batch)?;
+            assert_eq!(response.error_code, 0);
+            let fetched = requests::fetch(&mut client, &topic, response.base_offset)?;
             let records = fetched.records.ok_or("records are fetched")?;
             let batches = split(&records)?;
             let is_it = |batch: &&vltava_tests::harness::batch::FetchedBatch| {
-                batch.base_offset == answer.base_offset
+                batch.base_offset == response.base_offset
             };
             let batch = batches.iter().find(is_it).ok_or("the batch is fetched")?;
             assert_eq!(batch.record_count, 100);

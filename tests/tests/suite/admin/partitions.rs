@@ -71,9 +71,9 @@ fn invalid_partition_increase_is_rejected(broker: &Broker) -> Tested {
             let request = create_partitions(vec![asked.clone()]).with_validate_only(validate_only);
             let response = client.call(3, &request)?;
             assert_eq!(response.results.len(), 1);
-            let answer = &response.results[0];
-            let verdict = (answer.error_code, message_of(answer.error_message.as_ref()));
-            assert_eq!((&answer.name, verdict), (&asked.name, expected.clone()), "{asked:?}");
+            let result = &response.results[0];
+            let verdict = (result.error_code, message_of(result.error_message.as_ref()));
+            assert_eq!((&result.name, verdict), (&asked.name, expected.clone()), "{asked:?}");
         }
     }
     let twice = vec![grow(&topic, 3, None), grow("nobody", 3, None), grow(&topic, 4, None)];
@@ -81,7 +81,7 @@ fn invalid_partition_increase_is_rejected(broker: &Broker) -> Tested {
     let verdicts: Vec<_> = response
         .results
         .iter()
-        .map(|answer| (answer.name.to_string(), answer.error_code))
+        .map(|result| (result.name.to_string(), result.error_code))
         .collect();
     assert_eq!(verdicts, [(topic, 42), ("nobody".to_owned(), 3)]);
     Ok(())
@@ -112,8 +112,8 @@ fn grown_topic_keeps_its_records(broker: &Broker) -> Tested {
     let batch = RawBatch::of(2, now_ms()).encode();
     let produced =
         client.call(requests::PRODUCE_VERSION, &requests::produce_request(&topic, 4, -1, batch))?;
-    let answer = &produced.responses[0].partition_responses[0];
-    assert_eq!((answer.error_code, answer.base_offset), (0, 0));
+    let result = &produced.responses[0].partition_responses[0];
+    assert_eq!((result.error_code, result.base_offset), (0, 0));
     Ok(())
 }
 
@@ -143,8 +143,8 @@ fn zero_timeout_adds_no_partitions(broker: &Broker) -> Tested {
     for timeout_ms in [0, -1] {
         let request = create_partitions(vec![grow(&topic, 2, None)]).with_timeout_ms(timeout_ms);
         let response = client.call(3, &request)?;
-        let answer = &response.results[0];
-        assert_eq!((answer.error_code, answer.error_message.as_ref()), (7, None));
+        let result = &response.results[0];
+        assert_eq!((result.error_code, result.error_message.as_ref()), (7, None));
         assert_eq!(partitions(&mut client, &topic)?, 1);
     }
     Ok(())

@@ -46,9 +46,9 @@ fn delete(
     let response = client.call(version, request)?;
     let mut all = Vec::new();
     for topic in &response.topics {
-        for answer in &topic.partitions {
-            let place = (topic.name.to_string(), answer.partition_index);
-            all.push((place.0, place.1, answer.low_watermark, answer.error_code));
+        for partition in &topic.partitions {
+            let place = (topic.name.to_string(), partition.partition_index);
+            all.push((place.0, place.1, partition.low_watermark, partition.error_code));
         }
     }
     all.sort();
@@ -70,8 +70,8 @@ fn deletion_moves_the_log_start(broker: &Broker) -> Tested {
         assert_eq!(requests::list_offsets(&mut client, 7, &topic, -2)?.offset, start);
         let below = requests::fetch(&mut client, &topic, start - 1)?;
         assert_eq!((below.error_code, below.log_start_offset), (1, -1));
-        let answer = requests::fetch(&mut client, &topic, start)?;
-        assert_eq!((answer.error_code, answer.log_start_offset), (0, start));
+        let response = requests::fetch(&mut client, &topic, start)?;
+        assert_eq!((response.error_code, response.log_start_offset), (0, start));
     }
     // In an empty partition, the start is equal to the end.
     let empty = delete(&mut client, 2, &request(&[(&topic, &[(1, -1)])]))?;
@@ -183,22 +183,23 @@ fn compacted_topic_requires_keys(broker: &Broker) -> Tested {
         record.key = Some(b"k".to_vec());
     }
     batch.records[1].key = None;
-    let answer = requests::produce(&mut client, &topic, batch.encode())?;
-    assert_eq!(answer.error_code, 0, "only compaction needs keys");
+    let response = requests::produce(&mut client, &topic, batch.encode())?;
+    assert_eq!(response.error_code, 0, "only compaction needs keys");
     calls::set(&mut client, TOPIC, &topic, "cleanup.policy", "compact")?;
     eventually("the policy", || {
-        let answer = requests::produce(&mut client, &topic, batch.encode())?;
-        if answer.error_code == 0 {
+        let response = requests::produce(&mut client, &topic, batch.encode())?;
+        if response.error_code == 0 {
             return Ok(false);
         }
-        assert_eq!(answer.error_code, 87);
-        let places: Vec<i32> = answer.record_errors.iter().map(|error| error.batch_index).collect();
+        assert_eq!(response.error_code, 87);
+        let places: Vec<i32> =
+            response.record_errors.iter().map(|error| error.batch_index).collect();
         assert_eq!(places, [1]);
         Ok(true)
     })?;
     let end = requests::list_offsets(&mut client, 7, &topic, -1)?.offset;
     batch.records[1].key = Some(b"k".to_vec());
-    let answer = requests::produce(&mut client, &topic, batch.encode())?;
-    assert_eq!((answer.error_code, answer.base_offset), (0, end), "nothing was appended");
+    let response = requests::produce(&mut client, &topic, batch.encode())?;
+    assert_eq!((response.error_code, response.base_offset), (0, end), "nothing was appended");
     Ok(())
 }

@@ -228,8 +228,8 @@ fn data_survives_a_restart() -> Tested {
     let batch = |sequence| RawBatch::of(2, now_ms()).producer(producer, epoch, sequence).encode();
     let first = batch(0);
     for expected in [0, 0] {
-        let answer = requests::produce(&mut client, &topic, first.clone())?;
-        assert_eq!((answer.error_code, answer.base_offset), (0, expected));
+        let response = requests::produce(&mut client, &topic, first.clone())?;
+        assert_eq!((response.error_code, response.base_offset), (0, expected));
     }
     for clean in [true, false] {
         if clean {
@@ -248,8 +248,8 @@ fn data_survives_a_restart() -> Tested {
         let again = requests::produce(&mut client, &topic, first.clone())?;
         assert_eq!((again.error_code, again.base_offset), (0, 0));
         let next = batch(i32::try_from(end)?);
-        let answer = requests::produce(&mut client, &topic, next)?;
-        assert_eq!((answer.error_code, answer.base_offset), (0, end));
+        let response = requests::produce(&mut client, &topic, next)?;
+        assert_eq!((response.error_code, response.base_offset), (0, end));
         let (fresh, _) = requests::init_producer(&mut client)?;
         assert!(fresh > producer, "a producer id was given twice");
     }

@@ -199,10 +199,10 @@ fn state_stores_are_printed() -> Tested {
     // The windows are still open, and the records may be in two of them.
     eventually("three records are in windows", || {
         let reported = lines(&broker, &["query", SECONDS, "a-second", "5"])?.join("");
-        let answer: Value = serde_json::from_str(&reported)?;
-        let windows = answer["kept"].as_array().ok_or("no rows")?;
+        let response: Value = serde_json::from_str(&reported)?;
+        let windows = response["kept"].as_array().ok_or("no rows")?;
         assert!(windows.iter().all(|window| window["start"].is_i64()), "{reported}");
-        assert!(answer["positions"][0]["offset"].is_i64(), "{reported}");
+        assert!(response["positions"][0]["offset"].is_i64(), "{reported}");
         Ok(windows.iter().filter_map(|window| window["value"].as_i64()).sum::<i64>() == 3)
     })?;
     fails(&["query", SECONDS, "a-second"], broker.admin(), "ask for a single key")?;
@@ -217,8 +217,8 @@ fn reset_deletes_the_state() -> Tested {
     let counted = |count: i64| {
         eventually(&format!("{count} records are counted"), || {
             let reported = lines(&broker, &["query", SECONDS, "a-second", "5"])?.join("");
-            let answer: Value = serde_json::from_str(&reported)?;
-            let windows = answer["kept"].as_array().ok_or("no rows")?.iter();
+            let response: Value = serde_json::from_str(&reported)?;
+            let windows = response["kept"].as_array().ok_or("no rows")?.iter();
             Ok(windows.filter_map(|window| window["value"].as_i64()).sum::<i64>() == count)
         })
     };

@@ -89,7 +89,7 @@ impl Shop {
 fn worker_is_created_replaced_and_deleted_under_a_pipeline() -> Tested {
     let shop = Shop::with_totals(&[5, 7])?;
     let (busy, _rejected) = http::server_with(|_| (503, "card 4111".to_owned()))?;
-    let (url, _answered) = http::server_with(spent)?;
+    let (url, _calls) = http::server_with(spent)?;
     shop.rejects("worker describe spent", "worker spent does not exist")?;
     shop.prints(&format!("worker create spent --url {busy}"), "worker spent created")?;
     shop.rejects(&format!("worker create spent --url {url}"), "already exists; --replace")?;
@@ -120,7 +120,7 @@ fn worker_is_created_replaced_and_deleted_under_a_pipeline() -> Tested {
 }
 
 fn failing_event_is_shown_and_skipped() -> Tested {
-    let (shop, (url, _answered)) = (Shop::with_totals(&[5, -1, 7])?, http::server_with(spent)?);
+    let (shop, (url, _calls)) = (Shop::with_totals(&[5, -1, 7])?, http::server_with(spent)?);
     shop.prints(&format!("worker create spent --url {url}"), "created")?;
     let sql = Sql::at(shop.0.admin());
     sql.run(SPENT)?;
@@ -142,7 +142,7 @@ fn failing_event_is_shown_and_skipped() -> Tested {
 }
 
 fn try_carries_state_checks_responses_and_writes_nothing() -> Tested {
-    let (shop, (url, _answered)) = (Shop::with_totals(&[-1, 5, 7])?, http::server_with(spent)?);
+    let (shop, (url, _calls)) = (Shop::with_totals(&[-1, 5, 7])?, http::server_with(spent)?);
     let topics = || -> Tested<String> {
         Ok(run(&["topic", "list", "--bootstrap", shop.0.bootstrap()], "")?.stdout)
     };

@@ -145,8 +145,8 @@ impl<'a> GroupTest<'a> {
             let records = batch.encode();
             let request = requests::produce_request(&self.topic, partition, -1, records);
             let response = self.client.call(PRODUCE_VERSION, &request)?;
-            let answer = &response.responses[0].partition_responses[0];
-            assert_eq!((answer.error_code, answer.base_offset), (0, self.written));
+            let result = &response.responses[0].partition_responses[0];
+            assert_eq!((result.error_code, result.base_offset), (0, self.written));
         }
         self.written += i64::from(count);
         Ok(())

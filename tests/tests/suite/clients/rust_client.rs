@@ -315,7 +315,7 @@ fn describe(bootstrap: &str, group: &str, topic: &str) -> Tested {
     let read = || -> Tested<Option<String>> {
         let resource = ResourceSpecifier::Topic(topic);
         let described = block_on(admin.describe_configs([&resource], &options))??;
-        let resource = described.into_iter().next().ok_or("no resource in the answer")?;
+        let resource = described.into_iter().next().ok_or("no resource in the response")?;
         let resource = resource.map_err(|code| format!("describing {topic}: {code}"))?;
         Ok(resource.get("retention.ms").and_then(|entry| entry.value.clone()))
     };

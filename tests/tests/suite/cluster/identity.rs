@@ -61,7 +61,7 @@ fn connect(
     let version = vltava_replication::codec::FRAME_VERSION;
     let hello = json!({ "from": from, "purpose": purpose, "versions": [version, version] });
     stream.write_all(b"VLTV")?;
-    let mut answer = Value::Null;
+    let mut response = Value::Null;
     let request = request.map(|(api, request)| {
         let by = json!({ "principal": "System:node", "host": "127.0.0.1" });
         let call = json!({ "by": by, "request": request });
@@ -73,9 +73,9 @@ fn connect(
         stream.read_exact(&mut length)?;
         let mut bytes = vec![0; u32::from_be_bytes(length) as usize];
         stream.read_exact(&mut bytes)?;
-        answer = serde_json::from_slice(&bytes)?;
+        response = serde_json::from_slice(&bytes)?;
     }
-    Ok(answer)
+    Ok(response)
 }
 
 fn ask(address: &str, from: &Value, api: PeerApi, request: &Value) -> Tested<Value> {
@@ -112,8 +112,8 @@ pub(crate) fn invalid_peer_requests_stop_no_node() -> Tested {
             [(PeerApi::Heartbeat, heartbeat(0, &absurd)), (PeerApi::DiscardMetadata, Value::Null)]
         {
             for address in [&addresses[0], &addresses[2]] {
-                let answer = ask(address, from, api, &request)?;
-                assert!(answer.get("Err").is_some(), "{api:?}: {answer}");
+                let response = ask(address, from, api, &request)?;
+                assert!(response.get("Err").is_some(), "{api:?}: {response}");
             }
         }
     }
@@ -122,20 +122,20 @@ pub(crate) fn invalid_peer_requests_stop_no_node() -> Tested {
         for (from, request, key) in
             [(&outsider, &request, "Err"), (&second, &invalid, "Err"), (&second, &request, "Ok")]
         {
-            let answer = ask(&addresses[0], from, api, request)?;
-            assert!(answer.get(key).is_some(), "{api:?}: {answer}");
+            let response = ask(&addresses[0], from, api, request)?;
+            assert!(response.get(key).is_some(), "{api:?}: {response}");
         }
     }
     impossible_changes(&addresses[0], &outsider, &second)?;
     // A node may report this epoch for itself, but it is ignored: the node's real epoch is still accepted
     // later.
     let ok = json!({ "Ok": "Ok" });
-    let answer = ask(&addresses[2], &second, PeerApi::Heartbeat, &heartbeat(1, &absurd))?;
-    assert_eq!(answer, ok);
+    let response = ask(&addresses[2], &second, PeerApi::Heartbeat, &heartbeat(1, &absurd))?;
+    assert_eq!(response, ok);
     let welcome = connect(&addresses[1], &unknown, &json!("Requests"), None)?;
     let epoch = &welcome["Welcome"]["node"]["directory_epoch"];
-    let answer = ask(&addresses[2], &second, PeerApi::Heartbeat, &heartbeat(1, epoch))?;
-    assert_eq!(answer, ok, "{welcome}");
+    let response = ask(&addresses[2], &second, PeerApi::Heartbeat, &heartbeat(1, epoch))?;
+    assert_eq!(response, ok, "{welcome}");
 
     // The metadata leader rejects a record that would stop all nodes.
     let record = json!({ "TopicDeleted": { "id": "AAAAAAAAAAAAAAAAAAAAAQ" } });
@@ -299,8 +299,8 @@ pub(crate) fn wrong_clock_deletes_nothing() -> Tested {
         {
             let records = RawBatch::of(1, now_ms()).encode();
             let request = requests::produce_request(topic, index, -1, records);
-            let answer = leader.call(requests::PRODUCE_VERSION, &request)?;
-            assert_eq!(answer.responses[0].partition_responses[0].error_code, 0);
+            let response = leader.call(requests::PRODUCE_VERSION, &request)?;
+            assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
         }
         cluster.await_in_sync(topic, NODES)?;
     }

@@ -57,12 +57,12 @@ pub(crate) fn tls_between_nodes_is_enabled_under_load() -> Tested {
         let mut plaintext = TcpStream::connect(busy.cluster.peer_address(node))?;
         plaintext
             .write_all(b"VLTV without a certificate, and long enough for any hello ........")?;
-        let mut answer = Vec::new();
-        // The rest of the message may be answered with a reset.
-        let _ = plaintext.read_to_end(&mut answer);
+        let mut response = Vec::new();
+        // The rest of the message may cause a reset.
+        let _ = plaintext.read_to_end(&mut response);
         assert!(
-            !answer.starts_with(b"V"),
-            "node {node} answers a peer without a certificate: {answer:?}"
+            !response.starts_with(b"V"),
+            "node {node} responds to a peer without a certificate: {response:?}"
         );
     }
     busy.cluster.node(1).kill9()?;

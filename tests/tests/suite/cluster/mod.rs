@@ -256,8 +256,8 @@ fn isolated_leader_acknowledges_nothing() -> Tested {
     batch.records[0].value = Some(b"99 0 -".to_vec());
     let mut request = requests::produce_request(topic, 0, -1, batch.encode());
     request.timeout_ms = 3_000;
-    let answer = client.call(requests::PRODUCE_VERSION, &request)?;
-    let code = answer.responses[0].partition_responses[0].error_code;
+    let response = client.call(requests::PRODUCE_VERSION, &request)?;
+    let code = response.responses[0].partition_responses[0].error_code;
     assert_ne!(code, 0, "a leader without a majority has acknowledged");
     busy.await_progress()?;
     for other in &others {
@@ -312,8 +312,8 @@ fn min_insync_replicas_above_the_majority_is_enforced() -> Tested {
         let records = RawBatch::of(1, now_ms()).encode();
         let mut request = requests::produce_request(&topic, 0, acks, records);
         request.timeout_ms = timeout_ms;
-        let answer = leader.call(requests::PRODUCE_VERSION, &request)?;
-        Tested::Ok(answer.responses[0].partition_responses[0].error_code)
+        let response = leader.call(requests::PRODUCE_VERSION, &request)?;
+        Tested::Ok(response.responses[0].partition_responses[0].error_code)
     };
     let is_taken = |_: &Cluster| Ok((produce(-1, 10_000)? == 0).then_some(()));
     cluster.await_that(is_taken)?;
@@ -517,8 +517,8 @@ fn one_of_two_replicas_refills_the_other() -> Tested {
     let produce = |cluster: &Cluster| {
         let mut leader = requests::leaders(&cluster.bootstrap(), &topic, 1)?.remove(0);
         let batch = RawBatch::of_size(10, now_ms()).encode();
-        let answer = requests::produce(&mut leader, &topic, batch)?;
-        Ok((answer.error_code == 0).then_some(answer.base_offset))
+        let response = requests::produce(&mut leader, &topic, batch)?;
+        Ok((response.error_code == 0).then_some(response.base_offset))
     };
     assert_eq!(cluster.await_that(produce)?, 0);
     let leader = cluster.leader(&topic, 0)?;

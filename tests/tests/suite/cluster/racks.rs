@@ -32,9 +32,9 @@ pub(super) fn consumers_read_from_their_own_rack() -> Tested {
     let near = cluster.leader(&topic, 0)? % NODES + 1;
     let mut request = requests::fetch_request(&topic, 0);
     request.rack_id = StrBytes::from_string(format!("rack-{near}"));
-    let answer = requests::fetch_with(&mut leader, &request)?;
-    assert_eq!((answer.error_code, answer.preferred_read_replica.0 as usize), (0, near));
-    assert!(answer.records.unwrap_or_default().is_empty());
+    let response = requests::fetch_with(&mut leader, &request)?;
+    assert_eq!((response.error_code, response.preferred_read_replica.0 as usize), (0, near));
+    assert!(response.records.unwrap_or_default().is_empty());
     ahead_of_a_follower(&mut cluster, near, &topic, &mut leader)?;
 
     let consumer: BaseConsumer = ClientConfig::new()
@@ -90,8 +90,8 @@ fn ahead_of_a_follower(
         let batch = RawBatch::of_size(10_000, now_ms()).encode();
         assert_eq!(requests::produce(leader, topic, batch)?.error_code, 0);
     }
-    let answer = near.receive::<FetchRequest>(12, asked)?;
-    let partition = &answer.responses[0].partitions[0];
+    let response = near.receive::<FetchRequest>(12, asked)?;
+    let partition = &response.responses[0].partitions[0];
     assert_eq!(partition.error_code, 0);
     assert!(partition.records.as_ref().is_some_and(|records| !records.is_empty()));
     Ok(())
@@ -109,8 +109,8 @@ pub(super) fn members_get_the_partitions_of_their_own_rack() -> Tested {
             .with_broker_ids(vec![node_of(partition).into()])
     };
     request.topics[0].assignments = (0..9).map(assignment).collect();
-    let answer = RawClient::connect(&cluster.bootstrap())?.call(7, &request)?;
-    assert_eq!(answer.topics[0].error_code, 0, "{answer:?}");
+    let response = RawClient::connect(&cluster.bootstrap())?.call(7, &request)?;
+    assert_eq!(response.topics[0].error_code, 0, "{response:?}");
     let mut members = Vec::new();
     for node in (1..).take(NODES) {
         let consumer: BaseConsumer = ClientConfig::new()

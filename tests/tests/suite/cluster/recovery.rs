@@ -490,12 +490,12 @@ fn write(bootstrap: &str, topic: &str, index: i32) -> Tested<i64> {
     let mut leader = requests::leaders(bootstrap, topic, index + 1)?.remove(index as usize);
     let records = RawBatch::of(1, now_ms()).encode();
     let request = requests::produce_request(topic, index, -1, records);
-    let answer = leader.call(requests::PRODUCE_VERSION, &request)?;
-    let answer = &answer.responses[0].partition_responses[0];
-    if answer.error_code != 0 {
-        return Err(format!("error {}", answer.error_code).into());
+    let response = leader.call(requests::PRODUCE_VERSION, &request)?;
+    let response = &response.responses[0].partition_responses[0];
+    if response.error_code != 0 {
+        return Err(format!("error {}", response.error_code).into());
     }
-    Ok(answer.base_offset)
+    Ok(response.base_offset)
 }
 
 /// Restarts nodes that were declared lost: they stop when they learn about it, and join after another start.
@@ -517,8 +517,8 @@ pub(super) fn filled_topic(cluster: &Cluster, partitions: usize) -> Tested<Strin
         for _ in 0..SOME {
             let records = RawBatch::of(1, now_ms()).encode();
             let request = requests::produce_request(&topic, index, -1, records);
-            let answer = leader.call(requests::PRODUCE_VERSION, &request)?;
-            assert_eq!(answer.responses[0].partition_responses[0].error_code, 0);
+            let response = leader.call(requests::PRODUCE_VERSION, &request)?;
+            assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
         }
     }
     cluster.await_in_sync(&topic, NODES)?;

@@ -20,7 +20,7 @@ const COMPACTS_SOON: [(&str, &str); 2] =
 /// Sends a request as serializers do: again after a status from 500 on.
 fn call(address: &str, line: &str, body: &Value) -> Tested<(u16, Value)> {
     let body = if body.is_null() { String::new() } else { body.to_string() };
-    until(&format!("an answer to {line}"), || {
+    until(&format!("a response to {line}"), || {
         let response =
             http::request(address, line, &[("content-type", "application/json")], &body)?;
         Ok(if response.status < 500 { Some((response.status, response.json()?)) } else { None })
@@ -32,9 +32,9 @@ fn schema(number: usize) -> Value {
 }
 
 fn register(address: &str, number: usize) -> Tested<u64> {
-    let (_, answer) =
+    let (_, response) =
         call(address, &format!("POST /subjects/s{number}/versions"), &schema(number))?;
-    Ok(answer["id"].as_u64().ok_or_else(|| format!("no id in {answer}"))?)
+    Ok(response["id"].as_u64().ok_or_else(|| format!("no id in {response}"))?)
 }
 
 /// Registers all schemas at the other nodes, and kills the leader meanwhile. Returns the schema of each id.
@@ -94,9 +94,9 @@ pub(super) fn schema_id_is_never_assigned_twice() -> Tested {
     let (address, newest) = (cluster.node(1).http()?.to_owned(), REGISTRATIONS + 1);
     let deleted_id = register(&address, newest)?;
     for (query, repeated) in [("", 40404), ("?permanent=true", 40401)] {
-        let (_, answer) =
+        let (_, response) =
             call(&address, &format!("DELETE /subjects/s{newest}{query}"), &Value::Null)?;
-        assert!(answer == json!([1]) || answer["error_code"] == repeated, "{answer}");
+        assert!(response == json!([1]) || response["error_code"] == repeated, "{response}");
     }
     let name = format!("S{newest}");
     for node in 1..=3 {

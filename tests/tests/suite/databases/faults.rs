@@ -67,7 +67,7 @@ impl SinkConnection for Connection {
             0 => failed("lost before the commit"),
             1 => {
                 inner.commit(changes, next)?;
-                failed("the answer to the commit is lost")
+                failed("the response to the commit is lost")
             }
             2 => {
                 let mut hanging = self.faults.hanging.lock();

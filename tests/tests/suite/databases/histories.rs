@@ -82,10 +82,10 @@ impl<'a> Case<'a> {
 
     /// The rows, as `id|name|email`.
     fn rows(&self) -> Vec<String> {
-        self.rows_if_it_answers().unwrap()
+        self.rows_if_it_responds().unwrap()
     }
 
-    fn rows_if_it_answers(&self) -> Result<Vec<String>, String> {
+    fn rows_if_it_responds(&self) -> Result<Vec<String>, String> {
         let select = "SELECT CONCAT_WS('|', id, name, email) FROM people";
         let mut rows = self.server.try_run(&self.database, select)?;
         rows.sort();
@@ -492,7 +492,7 @@ pub(crate) fn table_catches_up_after_sigkill_and_restore(kind: Kind) -> Tested {
     server.copy("backup", "data");
     server.restart()?;
     // Nothing new comes, and the table catches up all the same.
-    eventually("the same once more", || Ok(case.rows_if_it_answers() == Ok(model.rows())))?;
+    eventually("the same once more", || Ok(case.rows_if_it_responds() == Ok(model.rows())))?;
     assert_eq!(case.dead(), [""; 0]);
     Ok(())
 }

@@ -81,7 +81,7 @@ fn paused_node_responds_only_after_resume() -> Tested {
     cluster.send(json!({"op": "wait"}))?;
     assert_ne!(produce_at_leader(&mut cluster, "first")?, paused);
     waiting.stream().set_nonblocking(true)?;
-    assert!(waiting.stream().peek(&mut [0]).is_err(), "the paused node has answered");
+    assert!(waiting.stream().peek(&mut [0]).is_err(), "the paused node has responded");
     waiting.stream().set_nonblocking(false)?;
 
     cluster

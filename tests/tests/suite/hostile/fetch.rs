@@ -36,8 +36,8 @@ fn filled(broker: &Broker, prefix: &str, batches: i32) -> Tested<(RawClient, Str
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, prefix, 2, &[])?;
     for _ in 0..batches {
-        let answer = requests::produce(&mut client, &topic, RawBatch::of(2, now_ms()).encode())?;
-        assert_eq!(answer.error_code, 0);
+        let response = requests::produce(&mut client, &topic, RawBatch::of(2, now_ms()).encode())?;
+        assert_eq!(response.error_code, 0);
     }
     Ok((client, topic))
 }
@@ -45,25 +45,25 @@ fn filled(broker: &Broker, prefix: &str, batches: i32) -> Tested<(RawClient, Str
 fn offset_outside_the_log_is_offset_out_of_range(broker: &Broker) -> Tested {
     let (mut client, topic) = filled(broker, "range", 1)?;
     for offset in [-1, -2, 3, i64::MAX, i64::MIN] {
-        let answer = requests::fetch(&mut client, &topic, offset)?;
-        assert_eq!(answer.error_code, 1, "offset {offset}");
-        assert!(answer.records.unwrap_or_default().is_empty());
+        let response = requests::fetch(&mut client, &topic, offset)?;
+        assert_eq!(response.error_code, 1, "offset {offset}");
+        assert!(response.records.unwrap_or_default().is_empty());
     }
     Ok(())
 }
 
 fn end_of_log_is_empty(broker: &Broker) -> Tested {
     let (mut client, topic) = filled(broker, "end", 1)?;
-    let answer = requests::fetch(&mut client, &topic, 2)?;
-    assert_eq!((answer.error_code, answer.high_watermark), (0, 2));
-    assert!(answer.records.unwrap_or_default().is_empty());
+    let response = requests::fetch(&mut client, &topic, 2)?;
+    assert_eq!((response.error_code, response.high_watermark), (0, 2));
+    assert!(response.records.unwrap_or_default().is_empty());
     Ok(())
 }
 
 fn offset_inside_a_batch_gives_it_whole(broker: &Broker) -> Tested {
     let (mut client, topic) = filled(broker, "inside", 3)?;
-    let answer = requests::fetch(&mut client, &topic, 3)?;
-    let batches = batch::split(&answer.records.ok_or("no records")?)?;
+    let response = requests::fetch(&mut client, &topic, 3)?;
+    let batches = batch::split(&response.records.ok_or("no records")?)?;
     let ranges: Vec<_> = batches.iter().map(|b| (b.base_offset, b.end_offset())).collect();
     assert_eq!(ranges, [(2, 4), (4, 6)]);
     Ok(())
@@ -78,8 +78,8 @@ fn first_batch_is_whole_whatever_the_limits(broker: &Broker) -> Tested {
     for (partition_max, max) in [(1, 1), (0, 1 << 20), (1 << 20, 0), (1, 1 << 20), (1 << 20, 1)] {
         let mut request = requests::fetch_request(&topic, 0).with_max_bytes(max);
         request.topics[0].partitions[0].partition_max_bytes = partition_max;
-        let answer = requests::fetch_with(&mut client, &request)?;
-        let batches = batch::split(&answer.records.ok_or("no records")?)?;
+        let response = requests::fetch_with(&mut client, &request)?;
+        let batches = batch::split(&response.records.ok_or("no records")?)?;
         assert_eq!(batches.len(), 1, "limits {partition_max} and {max}");
         assert_eq!(batches[0].base_offset, 0);
     }
@@ -111,8 +111,8 @@ fn partition_limit_stops_between_batches(broker: &Broker) -> Tested {
     let size = i32::try_from(RawBatch::of(2, now_ms()).encode().len())?;
     let mut request = requests::fetch_request(&topic, 0);
     request.topics[0].partitions[0].partition_max_bytes = 3 * size;
-    let answer = requests::fetch_with(&mut client, &request)?;
-    assert_eq!(batch::split(&answer.records.ok_or("no records")?)?.len(), 3);
+    let response = requests::fetch_with(&mut client, &request)?;
+    assert_eq!(batch::split(&response.records.ok_or("no records")?)?.len(), 3);
     Ok(())
 }
 
@@ -136,9 +136,9 @@ fn fetch_waits_for_min_bytes(broker: &Broker) -> Tested {
     let (mut client, topic) = filled(broker, "wait", 1)?;
     let request = requests::fetch_request(&topic, 2).with_min_bytes(1).with_max_wait_ms(300);
     let start = Instant::now();
-    let answer = requests::fetch_with(&mut client, &request)?;
-    assert_eq!(answer.error_code, 0);
-    assert!(start.elapsed() >= Duration::from_millis(250), "answered after {:?}", start.elapsed());
+    let response = requests::fetch_with(&mut client, &request)?;
+    assert_eq!(response.error_code, 0);
+    assert!(start.elapsed() >= Duration::from_millis(250), "responded after {:?}", start.elapsed());
     // There is enough data already, so the broker must not wait.
     let request = requests::fetch_request(&topic, 0).with_min_bytes(1).with_max_wait_ms(i32::MAX);
     requests::fetch_with(&mut client, &request)?;
@@ -151,8 +151,8 @@ fn append_ends_the_wait(broker: &Broker) -> Tested {
     let correlation_id = waiting.send(requests::FETCH_VERSION, &request)?;
     let mut producer = RawClient::connect(broker.bootstrap())?;
     requests::produce(&mut producer, &topic, RawBatch::of(2, now_ms()).encode())?;
-    let answer = waiting.receive::<FetchRequest>(requests::FETCH_VERSION, correlation_id)?;
-    let records = answer.responses[0].partitions[0].records.clone().ok_or("no records")?;
+    let response = waiting.receive::<FetchRequest>(requests::FETCH_VERSION, correlation_id)?;
+    let records = response.responses[0].partitions[0].records.clone().ok_or("no records")?;
     assert_eq!(batch::split(&records)?[0].base_offset, 2);
     Ok(())
 }
@@ -170,8 +170,8 @@ fn pipelined_request_waits_its_turn(broker: &Broker) -> Tested {
 
 fn missing_topic_is_unknown_topic_or_partition(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
-    let answer = requests::fetch(&mut client, &requests::unique("nobody"), 0)?;
-    assert_eq!(answer.error_code, 3);
+    let response = requests::fetch(&mut client, &requests::unique("nobody"), 0)?;
+    assert_eq!(response.error_code, 3);
     Ok(())
 }
 
@@ -213,8 +213,8 @@ fn leader_epoch_is_checked(broker: &Broker) -> Tested {
     for (asked, code) in cases {
         let mut request = requests::fetch_request(&topic, 0);
         request.topics[0].partitions[0].current_leader_epoch = asked;
-        let answer = requests::fetch_with(&mut client, &request)?;
-        assert_eq!(answer.error_code, code, "epoch {asked} where {epoch} leads");
+        let response = requests::fetch_with(&mut client, &request)?;
+        assert_eq!(response.error_code, code, "epoch {asked} where {epoch} leads");
     }
     let fetched = requests::fetch(&mut client, &topic, 0)?;
     for batch in batch::split(&fetched.records.ok_or("no records")?)? {
@@ -243,8 +243,8 @@ fn offset_for_leader_epoch_checks_both_epochs(broker: &Broker) -> Tested {
             .with_replica_id((-1).into())
             .with_topics(vec![topic]);
         let response = client.call(4, &request)?;
-        let answer = &response.topics[0].partitions[0];
-        let got = (answer.error_code, answer.leader_epoch, answer.end_offset);
+        let result = &response.topics[0].partitions[0];
+        let got = (result.error_code, result.leader_epoch, result.end_offset);
         assert_eq!(got, expected, "current {current}, asked {asked}");
     }
     Ok(())
@@ -264,9 +264,9 @@ fn every_version_reads(broker: &Broker) -> Tested {
         }
         let response = client.call(version, &request)?;
         assert_eq!(response.error_code, 0, "version {version}");
-        let answer = &response.responses[0].partitions[0];
-        assert_eq!((answer.error_code, answer.high_watermark), (0, 2), "version {version}");
-        let batches = batch::split(&answer.records.clone().ok_or("no records")?)?;
+        let partition = &response.responses[0].partitions[0];
+        assert_eq!((partition.error_code, partition.high_watermark), (0, 2), "version {version}");
+        let batches = batch::split(&partition.records.clone().ok_or("no records")?)?;
         assert_eq!(batches.len(), 1, "version {version}");
     }
     Ok(())
@@ -275,9 +275,9 @@ fn every_version_reads(broker: &Broker) -> Tested {
 fn read_committed_fetch_returns_the_records(broker: &Broker) -> Tested {
     let (mut client, topic) = filled(broker, "committed", 1)?;
     let request = requests::fetch_request(&topic, 0).with_isolation_level(1);
-    let answer = requests::fetch_with(&mut client, &request)?;
-    assert_eq!((answer.error_code, answer.last_stable_offset), (0, 2));
-    assert_eq!(answer.aborted_transactions.unwrap_or_default().len(), 0);
-    assert_eq!(batch::split(&answer.records.ok_or("no records")?)?.len(), 1);
+    let response = requests::fetch_with(&mut client, &request)?;
+    assert_eq!((response.error_code, response.last_stable_offset), (0, 2));
+    assert_eq!(response.aborted_transactions.unwrap_or_default().len(), 0);
+    assert_eq!(batch::split(&response.records.ok_or("no records")?)?.len(), 1);
     Ok(())
 }

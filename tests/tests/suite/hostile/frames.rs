@@ -335,7 +335,7 @@ fn null_client_id_is_served(broker: &Broker) -> Tested {
     Ok(())
 }
 
-/// 5,000 requests without waiting for a response: all are answered, in order.
+/// 5,000 requests without waiting for a response: all get one, in order.
 fn flood_gets_its_responses_in_order(broker: &Broker) -> Tested {
     const FLOOD: i32 = 5_000;
     let mut client = RawClient::connect(broker.bootstrap())?;
@@ -376,7 +376,7 @@ fn client_that_never_reads_uses_bounded_memory(broker: &Broker) -> Tested {
     }
     good_client::check(broker.bootstrap())?;
     if let Some(resident) = broker.resident_bytes()? {
-        assert!(resident <= super::RESIDENT_BYTES_MAX, "unread answers cost {resident} bytes");
+        assert!(resident <= super::RESIDENT_BYTES_MAX, "unread responses cost {resident} bytes");
     }
     Ok(())
 }

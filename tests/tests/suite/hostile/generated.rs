@@ -201,7 +201,7 @@ fn requests_of(schema: &Schema, example: &Example) -> Vec<Variant> {
     all
 }
 
-/// Sends one request. The broker may answer it or close the connection. Errors: a bound is exceeded.
+/// Sends one request. The broker may respond to it or close the connection. Errors: a bound is exceeded.
 fn attack(broker: &Broker, example: &Example, request: &Variant) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     for earlier in &example.before {
@@ -225,15 +225,15 @@ fn check_bounds(
 ) -> Tested {
     broker.take_peak_bytes()?;
     let (resident, time) = (broker.resident_bytes()?, broker.cpu_time()?);
-    let (asked, answered) = (request.bytes.len(), send()?);
+    let (asked, received) = (request.bytes.len(), send()?);
     let time = broker.cpu_time()?.saturating_sub(time);
     let memory = broker.take_peak_bytes()?.unwrap_or(0).saturating_sub(resident.unwrap_or(0));
     let is_amplified =
-        request.repeats == FEW && answered > STATE_BYTES_MAX + AMPLIFICATION_MAX * asked;
+        request.repeats == FEW && received > STATE_BYTES_MAX + AMPLIFICATION_MAX * asked;
     let time_max = CPU_TIME_MAX + CPU_TIME_PER_ENTRY_MAX * request.repeats as u32;
     if time > time_max || memory > MEMORY_BYTES_MAX || is_amplified {
         return Err(format!(
-            "{asked} bytes cost {time:?}, {memory} of memory, {answered} of response"
+            "{asked} bytes cost {time:?}, {memory} of memory, {received} of response"
         )
         .into());
     }

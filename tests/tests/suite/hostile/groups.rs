@@ -38,13 +38,13 @@ fn text(text: &str) -> StrBytes {
 /// Repeats a request until its group's coordinator is available.
 fn coordinated<T>(mut ask: impl FnMut() -> Tested<T>, code: impl Fn(&T) -> i16) -> Tested<T> {
     until("the group has a coordinator", || {
-        Ok(Some(ask()?).filter(|answer| !NOT_YET.contains(&code(answer))))
+        Ok(Some(ask()?).filter(|response| !NOT_YET.contains(&code(response))))
     })
 }
 
 fn find_coordinator(client: &mut RawClient, group: &str) -> Tested {
     let request = FindCoordinatorRequest::default().with_key(text(group));
-    let found = coordinated(|| client.call(3, &request), |answer| answer.error_code)?;
+    let found = coordinated(|| client.call(3, &request), |response| response.error_code)?;
     assert_eq!(found.error_code, 0);
     Ok(())
 }
@@ -66,9 +66,10 @@ fn join_request(group: &str, member: &StrBytes, metadata: Bytes) -> JoinGroupReq
 fn join(client: &mut RawClient, group: &str, metadata: &Bytes) -> Tested<JoinGroupResponse> {
     find_coordinator(client, group)?;
     let first = join_request(group, &StrBytes::default(), metadata.clone());
-    let answer = coordinated(|| client.call(JOIN_VERSION, &first), |answer| answer.error_code)?;
-    assert_eq!(answer.error_code, ErrorCode::MemberIdRequired.code());
-    client.call(JOIN_VERSION, &join_request(group, &answer.member_id, metadata.clone()))
+    let response =
+        coordinated(|| client.call(JOIN_VERSION, &first), |response| response.error_code)?;
+    assert_eq!(response.error_code, ErrorCode::MemberIdRequired.code());
+    client.call(JOIN_VERSION, &join_request(group, &response.member_id, metadata.clone()))
 }
 
 fn leave(client: &mut RawClient, group: &str, member: &StrBytes) -> Tested {

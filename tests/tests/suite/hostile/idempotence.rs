@@ -49,8 +49,8 @@ impl Producer {
     /// Sends `count` records, starting at `sequence`. Returns the error code and the base offset.
     fn send(&mut self, sequence: i32, count: i32) -> Tested<(i16, i64)> {
         let batch = RawBatch::of(count, now_ms()).producer(self.id, self.epoch, sequence);
-        let answer = requests::produce(&mut self.client, &self.topic, batch.encode())?;
-        Ok((answer.error_code, answer.base_offset))
+        let response = requests::produce(&mut self.client, &self.topic, batch.encode())?;
+        Ok((response.error_code, response.base_offset))
     }
 
     fn end_offset(&mut self) -> Tested<i64> {

@@ -120,7 +120,7 @@ fn stalled_large_requests_block_no_client() -> Tested {
     Ok(())
 }
 
-/// Several requests of 20 MiB at once, with memory for one: all are answered.
+/// Several requests of 20 MiB at once, with memory for one: all get a response.
 fn large_requests_are_served_in_turn() -> Tested {
     let broker = &start(&[("queued.max.request.bytes", "10000000")])?;
     let bootstrap = broker.bootstrap();
@@ -128,8 +128,8 @@ fn large_requests_are_served_in_turn() -> Tested {
         let mut client = RawClient::connect(bootstrap)?;
         // No topic accepts the batch, but the request is read completely.
         let records = Bytes::from(vec![0; 20 << 20]);
-        let answer = requests::produce(&mut client, "nobody", records)?;
-        assert_eq!(answer.error_code, 3);
+        let response = requests::produce(&mut client, "nobody", records)?;
+        assert_eq!(response.error_code, 3);
         Ok(())
     };
     std::thread::scope(|scope| {
@@ -287,9 +287,9 @@ pub(super) fn fetch_of_100_000_partitions_uses_bounded_memory(broker: &Broker) -
     let request = fetch_of(&topic, 0..PARTITIONS).with_session_epoch(0);
     for _ in 0..10 {
         let response = client.call(requests::FETCH_VERSION, &request)?;
-        let answers = &response.responses[0].partitions;
-        assert_eq!((response.error_code, answers.len()), (0, PARTITIONS as usize));
-        assert_eq!(answers.iter().filter(|answer| answer.error_code == 3).count(), 99_999);
+        let partitions = &response.responses[0].partitions;
+        assert_eq!((response.error_code, partitions.len()), (0, PARTITIONS as usize));
+        assert_eq!(partitions.iter().filter(|partition| partition.error_code == 3).count(), 99_999);
     }
     if let Some(resident) = broker.resident_bytes()? {
         assert!(resident <= super::RESIDENT_BYTES_MAX, "they cost {resident} bytes");
@@ -322,8 +322,9 @@ fn partition_twice_in_one_produce_gets_correct_offsets(broker: &Broker) -> Teste
     let again = request.topic_data[0].partition_data[0].clone();
     request.topic_data[0].partition_data.push(again);
     let response = client.call(requests::PRODUCE_VERSION, &request)?;
-    let answers: Vec<_> = response.responses.iter().flat_map(|t| &t.partition_responses).collect();
-    let offsets: Vec<_> = answers.iter().map(|a| (a.error_code, a.base_offset)).collect();
+    let responses: Vec<_> =
+        response.responses.iter().flat_map(|t| &t.partition_responses).collect();
+    let offsets: Vec<_> = responses.iter().map(|a| (a.error_code, a.base_offset)).collect();
     let end = requests::list_offsets(&mut client, 7, &topic, -1)?.offset;
     let expected: Vec<(i16, i64)> = (0..end / 2).map(|at| (0, 2 * at)).collect();
     assert_eq!(offsets, expected, "the log ends at {end}");

@@ -30,8 +30,8 @@ fn stamped(broker: &Broker, prefix: &str, timestamps: &[i64]) -> Tested<(RawClie
     for &timestamp in timestamps {
         let mut batch = RawBatch::of(2, timestamp);
         batch.records[1].timestamp_delta = 10;
-        let answer = requests::produce(&mut client, &topic, batch.encode())?;
-        assert_eq!(answer.error_code, 0);
+        let response = requests::produce(&mut client, &topic, batch.encode())?;
+        assert_eq!(response.error_code, 0);
     }
     Ok((client, topic))
 }
@@ -48,8 +48,8 @@ fn list_offsets_resolves_special_timestamps(broker: &Broker) -> Tested {
         (8, -4, 0, -1),
         (9, -5, -1, -1),
     ] {
-        let answer = requests::list_offsets(&mut client, version, &topic, special)?;
-        let got = (answer.error_code, answer.offset, answer.timestamp);
+        let response = requests::list_offsets(&mut client, version, &topic, special)?;
+        let got = (response.error_code, response.offset, response.timestamp);
         assert_eq!(got, (0, offset, timestamp), "special {special} in version {version}");
     }
     Ok(())
@@ -58,8 +58,8 @@ fn list_offsets_resolves_special_timestamps(broker: &Broker) -> Tested {
 fn list_offsets_resolves_special_timestamps_in_an_empty_partition(broker: &Broker) -> Tested {
     let (mut client, topic) = stamped(broker, "empty", &[])?;
     for (special, offset) in [(-1, 0), (-2, 0), (-3, -1), (-4, 0), (-5, -1), (1_000, -1)] {
-        let answer = requests::list_offsets(&mut client, 10, &topic, special)?;
-        assert_eq!((answer.error_code, answer.offset), (0, offset), "timestamp {special}");
+        let response = requests::list_offsets(&mut client, 10, &topic, special)?;
+        assert_eq!((response.error_code, response.offset), (0, offset), "timestamp {special}");
     }
     Ok(())
 }
@@ -77,8 +77,8 @@ fn list_offsets_finds_offsets_by_timestamp(broker: &Broker) -> Tested {
         (start + 1_011, -1, -1),
         (i64::MAX, -1, -1),
     ] {
-        let answer = requests::list_offsets(&mut client, 7, &topic, asked)?;
-        let got = (answer.error_code, answer.offset, answer.timestamp);
+        let response = requests::list_offsets(&mut client, 7, &topic, asked)?;
+        let got = (response.error_code, response.offset, response.timestamp);
         assert_eq!(got, (0, offset, timestamp), "start + {}", asked - start);
     }
     Ok(())
@@ -87,9 +87,9 @@ fn list_offsets_finds_offsets_by_timestamp(broker: &Broker) -> Tested {
 fn list_offsets_with_a_newer_special_timestamp_is_unsupported_version(broker: &Broker) -> Tested {
     let (mut client, topic) = stamped(broker, "too-new", &[now_ms()])?;
     for (version, special) in [(6, -3), (7, -4), (8, -5), (10, -7), (10, i64::MIN)] {
-        let answer = requests::list_offsets(&mut client, version, &topic, special)?;
-        assert_eq!(answer.error_code, 35, "special {special} in version {version}");
-        assert_eq!(answer.offset, -1);
+        let response = requests::list_offsets(&mut client, version, &topic, special)?;
+        assert_eq!(response.error_code, 35, "special {special} in version {version}");
+        assert_eq!(response.offset, -1);
     }
     Ok(())
 }
@@ -101,8 +101,8 @@ fn list_offsets_with_a_repeated_partition_is_invalid_request(broker: &Broker) ->
     request.topics[0].partitions.push(again);
     let response = client.call(7, &request)?;
     assert!(!response.topics[0].partitions.is_empty());
-    for answer in &response.topics[0].partitions {
-        assert_eq!((answer.partition_index, answer.error_code), (0, 42));
+    for partition in &response.topics[0].partitions {
+        assert_eq!((partition.partition_index, partition.error_code), (0, 42));
     }
     Ok(())
 }
@@ -111,8 +111,8 @@ fn list_offsets_of_a_missing_partition_is_unknown_topic_or_partition(broker: &Br
     let mut client = RawClient::connect(broker.bootstrap())?;
     for version in [1, 5, 10] {
         let topic = requests::unique("nobody");
-        let answer = requests::list_offsets(&mut client, version, &topic, -1)?;
-        assert_eq!((answer.error_code, answer.offset), (3, -1));
+        let response = requests::list_offsets(&mut client, version, &topic, -1)?;
+        assert_eq!((response.error_code, response.offset), (3, -1));
     }
     Ok(())
 }

@@ -32,8 +32,8 @@ fn rejected(broker: &Broker, payloads: &[(i16, Vec<u8>)]) -> Tested {
     for (at, (attributes, payload)) in payloads.iter().enumerate() {
         let mut batch = RawBatch::of(1, now_ms());
         (batch.attributes, batch.payload) = (*attributes, Some(payload.clone()));
-        let answer = requests::produce(&mut client, &topic, batch.encode())?;
-        let code = answer.error_code;
+        let response = requests::produce(&mut client, &topic, batch.encode())?;
+        let code = response.error_code;
         assert!(REJECTIONS.contains(&code), "payload {at}: {code}");
     }
     assert_eq!(requests::list_offsets(&mut client, 7, &topic, -1)?.offset, 0);

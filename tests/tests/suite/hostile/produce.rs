@@ -110,9 +110,9 @@ fn rejected_bytes(broker: &Broker, codes: &[i16], records: Bytes) -> Tested {
 }
 
 fn rejected_by(client: &mut RawClient, topic: &str, codes: &[i16], records: Bytes) -> Tested {
-    let answer = requests::produce(client, topic, records)?;
-    assert!(codes.contains(&answer.error_code), "{}, expected {codes:?}", answer.error_code);
-    assert_eq!(answer.base_offset, -1);
+    let response = requests::produce(client, topic, records)?;
+    assert!(codes.contains(&response.error_code), "{}, expected {codes:?}", response.error_code);
+    assert_eq!(response.base_offset, -1);
     assert_eq!(requests::list_offsets(client, 7, topic, -1)?.offset, 0, "something was appended");
     Ok(())
 }
@@ -201,8 +201,8 @@ fn bomb_is_bounded(broker: &Broker, attributes: i16, payload: Vec<u8>) -> Tested
     let topic = requests::create_topic(&mut client, "bomb", 1, &[])?;
     broker.take_peak_bytes()?;
     let before = broker.resident_bytes()?;
-    let answer = requests::produce(&mut client, &topic, batch.encode())?;
-    assert!([0, 2, 10, 87, -1].contains(&answer.error_code), "{}", answer.error_code);
+    let response = requests::produce(&mut client, &topic, batch.encode())?;
+    assert!([0, 2, 10, 87, -1].contains(&response.error_code), "{}", response.error_code);
     if let Some((before, peak)) = before.zip(broker.take_peak_bytes()?) {
         let cost = peak.saturating_sub(before);
         assert!(cost <= BOMB_COST_MAX, "the bomb cost {cost} bytes");
@@ -294,9 +294,9 @@ fn null_key_on_compacted_is_invalid_record(broker: &Broker) -> Tested {
     let topic = requests::create_topic(&mut client, "compacted", 1, &configs)?;
     let mut batch = RawBatch::of(3, now_ms());
     batch.records[1].key = None;
-    let answer = requests::produce(&mut client, &topic, batch.encode())?;
-    assert_eq!((answer.error_code, answer.base_offset), (87, -1));
-    let named: Vec<i32> = answer.record_errors.iter().map(|error| error.batch_index).collect();
+    let response = requests::produce(&mut client, &topic, batch.encode())?;
+    assert_eq!((response.error_code, response.base_offset), (87, -1));
+    let named: Vec<i32> = response.record_errors.iter().map(|error| error.batch_index).collect();
     assert_eq!(named, [1]);
     assert_eq!(requests::list_offsets(&mut client, 7, &topic, -1)?.offset, 0);
     let keyed = RawBatch::of(3, now_ms()).encode();
@@ -310,8 +310,8 @@ fn bad_acks_is_invalid_required_acks(broker: &Broker) -> Tested {
     for acks in [2, -2, i16::MAX, i16::MIN] {
         let records = RawBatch::of(1, now_ms()).encode();
         let version = requests::PRODUCE_VERSION;
-        let answer = requests::produce_at(&mut client, version, &topic, acks, records)?;
-        assert_eq!(answer.error_code, 21, "acks={acks}");
+        let response = requests::produce_at(&mut client, version, &topic, acks, records)?;
+        assert_eq!(response.error_code, 21, "acks={acks}");
     }
     assert_eq!(requests::list_offsets(&mut client, 7, &topic, -1)?.offset, 0);
     Ok(())
@@ -328,8 +328,8 @@ fn zstd_below_version_7_is_unsupported_compression_type(broker: &Broker) -> Test
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "old-zstd", 1, &[])?;
     for (version, code) in [(3, 76), (6, 76), (7, 0), (9, 0)] {
-        let answer = requests::produce_at(&mut client, version, &topic, -1, zstd_batch()?)?;
-        assert_eq!(answer.error_code, code, "version {version}");
+        let response = requests::produce_at(&mut client, version, &topic, -1, zstd_batch()?)?;
+        assert_eq!(response.error_code, code, "version {version}");
     }
     Ok(())
 }
@@ -350,9 +350,9 @@ fn timestamp_before_the_window_is_invalid_timestamp(broker: &Broker) -> Tested {
     let topic = requests::create_topic(&mut client, "behind", 1, &configs)?;
     let mut batch = RawBatch::of(2, now_ms());
     batch.records[1].timestamp_delta = -120_000;
-    let answer = requests::produce(&mut client, &topic, batch.encode())?;
-    assert_eq!(answer.error_code, 32);
-    let named: Vec<i32> = answer.record_errors.iter().map(|error| error.batch_index).collect();
+    let response = requests::produce(&mut client, &topic, batch.encode())?;
+    assert_eq!(response.error_code, 32);
+    let named: Vec<i32> = response.record_errors.iter().map(|error| error.batch_index).collect();
     assert_eq!(named, [1]);
     Ok(())
 }
@@ -368,9 +368,9 @@ fn log_append_time_of_a_client_is_not_kept(broker: &Broker) -> Tested {
     rejected_by(&mut client, &topic, &[32], claim.encode())?;
 
     let topic = requests::create_topic(&mut client, "claims", 1, &[])?;
-    let answer = requests::produce(&mut client, &topic, claim.encode())?;
-    assert!([0, 32].contains(&answer.error_code), "{}", answer.error_code);
-    if answer.error_code == 0 {
+    let response = requests::produce(&mut client, &topic, claim.encode())?;
+    assert!([0, 32].contains(&response.error_code), "{}", response.error_code);
+    if response.error_code == 0 {
         let fetched = requests::fetch(&mut client, &topic, 0)?;
         let batches = batch::split(&fetched.records.ok_or("no records")?)?;
         assert_eq!(batches[0].attributes & batch::LOG_APPEND_TIME, 0);
@@ -381,8 +381,8 @@ fn log_append_time_of_a_client_is_not_kept(broker: &Broker) -> Tested {
 fn no_timestamp_is_accepted(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "no-timestamp", 1, &[])?;
-    let answer = requests::produce(&mut client, &topic, RawBatch::of(1, -1).encode())?;
-    assert_eq!((answer.error_code, answer.log_append_time_ms), (0, -1));
+    let response = requests::produce(&mut client, &topic, RawBatch::of(1, -1).encode())?;
+    assert_eq!((response.error_code, response.log_append_time_ms), (0, -1));
     Ok(())
 }
 
@@ -391,12 +391,12 @@ fn log_append_time_is_stamped(broker: &Broker) -> Tested {
     let configs = [("message.timestamp.type", "LogAppendTime")];
     let topic = requests::create_topic(&mut client, "append-time", 1, &configs)?;
     let before = now_ms();
-    let answer = requests::produce(&mut client, &topic, RawBatch::of(2, 1_000).encode())?;
-    assert_eq!(answer.error_code, 0);
-    assert!((before..=now_ms()).contains(&answer.log_append_time_ms));
+    let response = requests::produce(&mut client, &topic, RawBatch::of(2, 1_000).encode())?;
+    assert_eq!(response.error_code, 0);
+    assert!((before..=now_ms()).contains(&response.log_append_time_ms));
     let fetched = requests::fetch(&mut client, &topic, 0)?;
     let batches = batch::split(&fetched.records.ok_or("no records")?)?;
-    assert_eq!(batches[0].max_timestamp, answer.log_append_time_ms);
+    assert_eq!(batches[0].max_timestamp, response.log_append_time_ms);
     assert_eq!(batches[0].attributes, batch::LOG_APPEND_TIME);
     Ok(())
 }
@@ -404,8 +404,8 @@ fn log_append_time_is_stamped(broker: &Broker) -> Tested {
 fn missing_topic_is_unknown_topic_or_partition(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let records = RawBatch::of(1, now_ms()).encode();
-    let answer = requests::produce(&mut client, &requests::unique("nobody"), records.clone())?;
-    assert_eq!(answer.error_code, 3);
+    let result = requests::produce(&mut client, &requests::unique("nobody"), records.clone())?;
+    assert_eq!(result.error_code, 3);
     // Version 13 identifies topics only by id.
     let data = PartitionProduceData::default().with_index(0).with_records(Some(records));
     let topic = TopicProduceData::default()
@@ -424,8 +424,8 @@ fn missing_partition_is_unknown_topic_or_partition(broker: &Broker) -> Tested {
         let records = RawBatch::of(1, now_ms()).encode();
         let request = requests::produce_request(&topic, partition, -1, records);
         let response = client.call(requests::PRODUCE_VERSION, &request)?;
-        let answer = &response.responses[0].partition_responses[0];
-        assert_eq!((answer.index, answer.error_code), (partition, 3));
+        let result = &response.responses[0].partition_responses[0];
+        assert_eq!((result.index, result.error_code), (partition, 3));
     }
     Ok(())
 }
@@ -444,13 +444,13 @@ fn one_bad_partition_fails_alone(broker: &Broker) -> Tested {
         })
         .collect();
     let response = client.call(requests::PRODUCE_VERSION, &request)?;
-    let mut answers: Vec<_> = response.responses[0]
+    let mut results: Vec<_> = response.responses[0]
         .partition_responses
         .iter()
-        .map(|answer| (answer.index, answer.error_code, answer.base_offset))
+        .map(|result| (result.index, result.error_code, result.base_offset))
         .collect();
-    answers.sort_unstable();
-    assert_eq!(answers, [(0, 0, 0), (1, 2, -1), (2, 0, 0)]);
+    results.sort_unstable();
+    assert_eq!(results, [(0, 0, 0), (1, 2, -1), (2, 0, 0)]);
     Ok(())
 }
 
@@ -490,8 +490,8 @@ fn every_version_appends(broker: &Broker) -> Tested {
             request.topic_data[0].topic_id = id;
         }
         let response = client.call(version, &request)?;
-        let answer = &response.responses[0].partition_responses[0];
-        assert_eq!((answer.error_code, answer.base_offset), (0, offset), "version {version}");
+        let result = &response.responses[0].partition_responses[0];
+        assert_eq!((result.error_code, result.base_offset), (0, offset), "version {version}");
     }
     Ok(())
 }

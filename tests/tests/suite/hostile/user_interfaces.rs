@@ -132,12 +132,12 @@ fn ask_groups(ui: &mut Interface) -> Tested {
     };
     // A broker creates the topic for committed offsets at the first request for a coordinator, and responds
     // that there is none yet. These programs retry, which is not tested here.
-    let answered = |response: &kafka_protocol::messages::FindCoordinatorResponse| {
+    let code_of = |response: &kafka_protocol::messages::FindCoordinatorResponse| {
         let several = response.coordinators.iter().map(|coordinator| coordinator.error_code);
         let codes = several.chain([response.error_code]);
         codes.filter(|code| ![0, 15, 16].contains(code)).sum()
     };
-    ui.ask(coordinator, answered, 0)?;
+    ui.ask(coordinator, code_of, 0)?;
     let described = |_| DescribeGroupsRequest::default().with_groups(vec![GroupId(group.clone())]);
     let group_count = |response: &kafka_protocol::messages::DescribeGroupsResponse| {
         i16::try_from(response.groups.len()).unwrap_or(-1)

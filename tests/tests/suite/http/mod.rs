@@ -66,12 +66,12 @@ fn get(broker: &Broker, path: &str) -> Tested<Response> {
 }
 
 /// The offsets in a response without errors.
-fn offsets(answer: &Response) -> Tested<Vec<(i64, i64)>> {
-    let answer = answer.json()?;
-    let rows = answer["offsets"].as_array().ok_or_else(|| format!("no offsets: {answer}"))?;
+fn offsets(response: &Response) -> Tested<Vec<(i64, i64)>> {
+    let response = response.json()?;
+    let rows = response["offsets"].as_array().ok_or_else(|| format!("no offsets: {response}"))?;
     let row = |row: &Value| Some((row["partition"].as_i64()?, row["offset"].as_i64()?));
     let rows: Option<Vec<_>> = rows.iter().map(row).collect();
-    Ok(rows.ok_or_else(|| format!("not all are written: {answer}"))?)
+    Ok(rows.ok_or_else(|| format!("not all are written: {response}"))?)
 }
 
 fn end_offset(broker: &Broker, topic: &str, partition: i32) -> Tested<i64> {
@@ -88,10 +88,11 @@ fn kafka_clients_see_the_same_records(broker: &Broker) -> Tested {
     let base64 = |text: &str| STANDARD.encode(text);
     let records: Vec<_> =
         keys.iter().map(|key| json!({ "key": base64(key), "value": base64("by HTTP") })).collect();
-    let answer =
+    let response =
         post(broker, &format!("/topics/{topic}"), &[BINARY_V2], &json!({ "records": records }))?;
-    assert_eq!(answer.header("content-type"), Some("application/vnd.kafka.v2+json"));
-    let by_http: Vec<i64> = offsets(&answer)?.into_iter().map(|(partition, _)| partition).collect();
+    assert_eq!(response.header("content-type"), Some("application/vnd.kafka.v2+json"));
+    let by_http: Vec<i64> =
+        offsets(&response)?.into_iter().map(|(partition, _)| partition).collect();
 
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", broker.bootstrap()).set("partitioner", "murmur2_random");
@@ -128,12 +129,12 @@ fn kafka_clients_see_the_same_records(broker: &Broker) -> Tested {
         "headers": [{ "name": "trace", "value": base64("7f") }, { "name": "none" }],
         "key": { "type": "STRING", "data": "k" }, "value": { "type": "JSON", "data": [1, 2.50] },
     });
-    let answer = request(broker.http()?, &line, &[JSON], record.to_string())?.json()?;
-    assert_eq!(answer["error_code"], 200, "{answer}");
+    let response = request(broker.http()?, &line, &[JSON], record.to_string())?.json()?;
+    assert_eq!(response["error_code"], 200, "{response}");
     let consumer: BaseConsumer =
         config.set("group.id", &topic).set("enable.auto.commit", "false").create()?;
     let mut from = rdkafka::TopicPartitionList::new();
-    let offset = rdkafka::Offset::Offset(answer["offset"].as_i64().ok_or("no offset")?);
+    let offset = rdkafka::Offset::Offset(response["offset"].as_i64().ok_or("no offset")?);
     from.add_partition_offset(&topic, 3, offset)?;
     consumer.assign(&from)?;
     let record = consumer.poll(DEADLINE).ok_or("no record")??;
@@ -208,11 +209,11 @@ fn each_record_gets_a_result(broker: &Broker) -> Tested {
         { "value": too_long, "partition": 0 },
         { "value": 3, "partition": 0 },
     ] });
-    let answer = post(broker, &format!("/topics/{topic}"), &[JSON], &records)?.json()?;
+    let response = post(broker, &format!("/topics/{topic}"), &[JSON], &records)?.json()?;
     let codes: Vec<_> =
-        (0..4).map(|place| answer["offsets"][place]["error_code"].clone()).collect();
-    assert_eq!(codes, [json!(null), json!(40_402), json!(50_002), json!(null)], "{answer}");
-    assert_eq!(answer["offsets"][3]["offset"], 1, "{answer}");
+        (0..4).map(|place| response["offsets"][place]["error_code"].clone()).collect();
+    assert_eq!(codes, [json!(null), json!(40_402), json!(50_002), json!(null)], "{response}");
+    assert_eq!(response["offsets"][3]["offset"], 1, "{response}");
     Ok(())
 }
 
@@ -231,10 +232,10 @@ fn status_is_422_if_nothing_was_written(broker: &Broker) -> Tested {
         (&v3, &[JSON], "{}{}"),
         (&v3, &[JSON, key], "{}"),
     ] {
-        let answer = request(broker.http()?, &format!("POST {path}"), headers, body)?;
-        assert_eq!(answer.status, 422, "{path} {headers:?}: {}", answer.body);
-        assert_eq!(answer.header("retry-after"), None, "{path} {headers:?}");
-        assert!(answer.body.contains(r#""error_code":5000"#), "{}", answer.body);
+        let response = request(broker.http()?, &format!("POST {path}"), headers, body)?;
+        assert_eq!(response.status, 422, "{path} {headers:?}: {}", response.body);
+        assert_eq!(response.header("retry-after"), None, "{path} {headers:?}");
+        assert!(response.body.contains(r#""error_code":5000"#), "{}", response.body);
     }
     Ok(())
 }
@@ -254,8 +255,8 @@ fn stream_gets_responses_while_it_is_sent(broker: &Broker) -> Tested {
             stream.send(first)?;
         }
         stream.send(second)?;
-        let answer: Value = serde_json::from_str(&stream.piece()?)?;
-        assert_eq!((&answer["error_code"], &answer["offset"]), (&json!(200), &json!(number)));
+        let response: Value = serde_json::from_str(&stream.piece()?)?;
+        assert_eq!((&response["error_code"], &response["offset"]), (&json!(200), &json!(number)));
     }
     // Several objects at once, one of them invalid: none of the later ones is lost.
     stream.send(r#"{"value":{"type":"JSON","data":5}}{"valeu":1}{"partition_id":9} {}"#)?;
@@ -434,9 +435,9 @@ fn foreign_hosts_and_origins_are_rejected(broker: &Broker) -> Tested {
         (&[JSON, ("origin", &own)], 200),
         (&[("content-type", "application/json; charset=utf-8")], 200),
     ] {
-        let answer = request(broker.http()?, &line, headers, &body)?;
-        assert_eq!(answer.status, status, "{headers:?}: {}", answer.body);
-        assert_eq!(answer.header("access-control-allow-origin"), None);
+        let response = request(broker.http()?, &line, headers, &body)?;
+        assert_eq!(response.status, status, "{headers:?}: {}", response.body);
+        assert_eq!(response.header("access-control-allow-origin"), None);
     }
     let headers = [("origin", "http://evil.example"), ("access-control-request-method", "POST")];
     let preflight = request(broker.http()?, &format!("OPTIONS /topics/{topic}"), &headers, "")?;
@@ -467,10 +468,10 @@ fn malformed_requests_are_rejected(broker: &Broker) -> Tested {
         ("/v3/clusters/another/topics/x/records", "{}", 404, 404),
         ("/nowhere", "{}", 404, 404),
     ] {
-        let answer = request(http, &format!("POST {path}"), &[JSON], body)?;
+        let response = request(http, &format!("POST {path}"), &[JSON], body)?;
         let shown = body.chars().take(50).collect::<String>();
-        assert_eq!(answer.status, status, "{path} {shown}: {}", answer.body);
-        assert_eq!(answer.json()?["error_code"], code, "{path} {shown}: {}", answer.body);
+        assert_eq!(response.status, status, "{path} {shown}: {}", response.body);
+        assert_eq!(response.json()?["error_code"], code, "{path} {shown}: {}", response.body);
     }
     let announced = [JSON, ("content-length", "99999999999")];
     assert_eq!(Stream::open(http, &format!("POST {path}"), &announced)?.response()?.status, 413);
@@ -480,10 +481,10 @@ fn malformed_requests_are_rejected(broker: &Broker) -> Tested {
         let mut socket = std::net::TcpStream::connect(http)?;
         socket.write_all(bytes)?;
         socket.shutdown(std::net::Shutdown::Write)?;
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         // It is rejected, or the connection is closed.
-        let _ = std::io::Read::read_to_end(&mut socket, &mut answer);
-        assert!(!answer.starts_with(b"HTTP/1.1 2"), "{}", String::from_utf8_lossy(&answer));
+        let _ = std::io::Read::read_to_end(&mut socket, &mut response);
+        assert!(!response.starts_with(b"HTTP/1.1 2"), "{}", String::from_utf8_lossy(&response));
     }
     assert_eq!(end_offset(broker, &topic, 0)?, 0);
     Ok(())

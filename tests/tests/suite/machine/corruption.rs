@@ -229,11 +229,11 @@ fn large_segments(broker: &Broker) -> Tested<Vec<PathBuf>> {
 fn read_to_error(client: &mut RawClient, topic: &str) -> Tested<(i64, i16)> {
     let mut next = 0;
     loop {
-        let answer = requests::fetch(client, topic, next)?;
-        if answer.error_code != 0 {
-            return Ok((next, answer.error_code));
+        let response = requests::fetch(client, topic, next)?;
+        if response.error_code != 0 {
+            return Ok((next, response.error_code));
         }
-        let batches = batch::split(&answer.records.unwrap_or_default())?;
+        let batches = batch::split(&response.records.unwrap_or_default())?;
         next = batches.last().ok_or(format!("nothing at {next}, and no error"))?.end_offset();
     }
 }

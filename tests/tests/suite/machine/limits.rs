@@ -27,9 +27,9 @@ pub(crate) fn more_partitions_than_descriptors_work() -> Tested {
         for partition in 0..PARTITIONS {
             let batch = RawBatch::of(1, now_ms()).encode();
             let request = requests::produce_request(&topic, partition, -1, batch);
-            let answer = client.call(requests::PRODUCE_VERSION, &request)?;
-            let answer = &answer.responses[0].partition_responses[0];
-            assert_eq!((answer.error_code, answer.base_offset), (0, round), "{partition}");
+            let response = client.call(requests::PRODUCE_VERSION, &request)?;
+            let response = &response.responses[0].partition_responses[0];
+            assert_eq!((response.error_code, response.base_offset), (0, round), "{partition}");
         }
         assert_eq!(health(&broker)?, "");
         let reported = super::get_admin(&broker, "/health")?;

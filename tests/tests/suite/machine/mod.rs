@@ -57,9 +57,9 @@ pub(super) fn add(suite: &mut Suite) {
 
 /// The problems in the `/health` response; empty if there are none.
 fn health(broker: &Broker) -> Tested<String> {
-    let answer = get_admin(broker, "/health")?;
-    let body = answer.split_once("\r\n\r\n").ok_or("no body")?.1.trim().to_owned();
-    Ok(if answer.starts_with("HTTP/1.1 200") { String::new() } else { body })
+    let response = get_admin(broker, "/health")?;
+    let body = response.split_once("\r\n\r\n").ok_or("no body")?.1.trim().to_owned();
+    Ok(if response.starts_with("HTTP/1.1 200") { String::new() } else { body })
 }
 
 fn get_admin(broker: &Broker, path: &str) -> Tested<String> {
@@ -67,13 +67,13 @@ fn get_admin(broker: &Broker, path: &str) -> Tested<String> {
     let mut socket = std::net::TcpStream::connect(broker.admin())?;
     socket.set_read_timeout(Some(TIMEOUT))?;
     write!(socket, "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")?;
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer)?;
-    Ok(answer)
+    let mut response = String::new();
+    socket.read_to_string(&mut response)?;
+    Ok(response)
 }
 
 /// Appends a record of `bytes` bytes to partition 0. Returns its offset or the error code.
 fn produce(client: &mut RawClient, topic: &str, bytes: usize) -> Tested<Result<i64, i16>> {
-    let answer = requests::produce(client, topic, RawBatch::of_size(bytes, now_ms()).encode())?;
-    Ok(if answer.error_code == 0 { Ok(answer.base_offset) } else { Err(answer.error_code) })
+    let response = requests::produce(client, topic, RawBatch::of_size(bytes, now_ms()).encode())?;
+    Ok(if response.error_code == 0 { Ok(response.base_offset) } else { Err(response.error_code) })
 }

@@ -44,9 +44,9 @@ pub(crate) fn acknowledged_records_survive_write_errors() -> Tested {
     };
     let (mut acknowledged, mut is_full) = (0, false);
     for number in 0..90 {
-        let answer = requests::produce(&mut client, &topic, batch(number));
-        match answer {
-            Ok(answer) if answer.error_code == 0 => acknowledged += 1,
+        let response = requests::produce(&mut client, &topic, batch(number));
+        match response {
+            Ok(response) if response.error_code == 0 => acknowledged += 1,
             _ => break,
         }
         if number == 30 {

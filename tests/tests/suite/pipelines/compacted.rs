@@ -71,15 +71,15 @@ fn send(client: &mut RawClient, topic: &str, key: &str, value: Option<&str>) -> 
 fn has_key(client: &mut RawClient, topic: &str, key: &[u8]) -> Tested<bool> {
     let mut next = 0;
     loop {
-        let answer = requests::fetch_with(client, &requests::fetch_request(topic, next))?;
-        assert_eq!(answer.error_code, 0);
-        for batch in batch::split(&answer.records.unwrap_or_default())? {
+        let response = requests::fetch_with(client, &requests::fetch_request(topic, next))?;
+        assert_eq!(response.error_code, 0);
+        for batch in batch::split(&response.records.unwrap_or_default())? {
             if batch.records()?.iter().any(|record| record.key.as_deref() == Some(key)) {
                 return Ok(true);
             }
             next = batch.end_offset();
         }
-        if next >= answer.high_watermark {
+        if next >= response.high_watermark {
             return Ok(false);
         }
     }

@@ -22,8 +22,8 @@ fn send(client: &mut RawClient, topic: &str) -> Tested {
     }
     batch.records[BEFORE as usize].value = Some(FATAL.into());
     // The process may end before it responds.
-    if let Ok(answer) = requests::produce(client, topic, batch.encode()) {
-        assert_eq!(answer.error_code, 0);
+    if let Ok(response) = requests::produce(client, topic, batch.encode()) {
+        assert_eq!(response.error_code, 0);
     }
     Ok(())
 }

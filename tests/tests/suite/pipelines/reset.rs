@@ -81,8 +81,8 @@ fn send(client: &mut RawClient, topic: &str, count: i32, value: &'static str) ->
     let mut batch = RawBatch::of(count, now_ms());
     let last = batch.records.last_mut().ok_or("a batch has records")?;
     last.value = Some(value.into());
-    let answer = requests::produce(client, topic, batch.encode())?;
-    assert_eq!(answer.error_code, 0);
+    let response = requests::produce(client, topic, batch.encode())?;
+    assert_eq!(response.error_code, 0);
     Ok(())
 }
 

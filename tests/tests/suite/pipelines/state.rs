@@ -100,13 +100,13 @@ pub(crate) fn five_nodes_count_with_three_replicas() -> Tested {
 
 /// The counts on all nodes, as reported by one of them.
 fn kept_as_of(admin: &str) -> Tested<Counts> {
-    let answer = request(admin, "GET", &format!("{COUNTS}/stores/counts"))?;
-    let answer: serde_json::Value = serde_json::from_str(&answer)?;
-    let kept = answer["kept"].as_array().ok_or("no rows")?.iter();
+    let response = request(admin, "GET", &format!("{COUNTS}/stores/counts"))?;
+    let response: serde_json::Value = serde_json::from_str(&response)?;
+    let kept = response["kept"].as_array().ok_or("no rows")?.iter();
     let count =
         |row: &serde_json::Value| Some((row["key"].as_str()?.to_owned(), row["value"].as_i64()?));
-    if answer["positions"].as_array().map(Vec::len) != Some(PARTITIONS as usize) {
-        return Err(Failed::from(format!("{admin} has not asked all tasks: {answer}")));
+    if response["positions"].as_array().map(Vec::len) != Some(PARTITIONS as usize) {
+        return Err(Failed::from(format!("{admin} has not asked all tasks: {response}")));
     }
     Ok(kept.filter_map(count).collect())
 }
@@ -131,11 +131,11 @@ pub(super) fn request(admin: &str, method: &str, path: &str) -> Tested<String> {
          content-length: 0\r\nconnection: close\r\n\r\n"
     );
     socket.write_all(request.as_bytes())?;
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer)?;
-    let (head, body) = answer.split_once("\r\n\r\n").ok_or("no whole answer")?;
+    let mut response = String::new();
+    socket.read_to_string(&mut response)?;
+    let (head, body) = response.split_once("\r\n\r\n").ok_or("no whole response")?;
     if !head.starts_with("HTTP/1.1 200") {
-        return Err(Failed::from(format!("{path} at {admin}: {answer}")));
+        return Err(Failed::from(format!("{path} at {admin}: {response}")));
     }
     Ok(body.to_owned())
 }

@@ -1,4 +1,4 @@
-//! Nodes with different programs: each node answers for the pipelines of all.
+//! Nodes with different programs: each node responds for the pipelines of all.
 
 use std::time::Duration;
 

@@ -99,14 +99,14 @@ fn run_sequence(address: &str, user: &str, steps: &[Step]) -> Tested {
     let mut state = State::New { versions: 0 };
     for step in steps {
         let (expected, next) = state.expected(*step);
-        let answer = send(&mut client, user, *step);
+        let response = send(&mut client, user, *step);
         let is_right = match expected {
-            Some(code) => matches!(answer, Ok(answer) if answer == code),
-            None => answer.is_err(),
+            Some(code) => matches!(response, Ok(response) if response == code),
+            None => response.is_err(),
         };
         if !is_right {
-            let answer = answer.map_err(|failed| failed.message().map(str::to_owned));
-            let text = format!("{steps:?}: {step:?} gets {answer:?}, not {expected:?}");
+            let response = response.map_err(|failed| failed.message().map(str::to_owned));
+            let text = format!("{steps:?}: {step:?} gets {response:?}, not {expected:?}");
             return Err(Failed::from(text));
         }
         state = next;

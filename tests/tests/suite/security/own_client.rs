@@ -169,7 +169,7 @@ fn own_client_outlives_its_sessions_and_tokens() -> Tested {
         ask(&mut with_password)?;
         match ask(&mut with_token) {
             Err(ClientError::Token { is_transient: true, .. }) => Ok(true),
-            answer => Ok(answer.map(|_| false)?),
+            response => Ok(response.map(|_| false)?),
         }
     })?;
     issuer.set_health(Health::Up);

@@ -219,8 +219,8 @@ pub(crate) fn token_replaces_the_password(broker: &Broker) -> Tested {
         request(broker.admin(), "POST /console/api/login", &headers, body)
     };
     assert_eq!(log_in("eraser")?.status, 401);
-    let answer = log_in(PASSWORD)?.json()?;
-    let token = answer["token"].as_str().ok_or("no token")?;
+    let response = log_in(PASSWORD)?.json()?;
+    let token = response["token"].as_str().ok_or("no token")?;
     let status = |token: &str| -> Tested<u16> {
         Ok(request_as(broker, Listener::Admin, "GET /metrics", &format!("Bearer {token}"))?.status)
     };

@@ -86,7 +86,7 @@ pub(super) fn statement_runs_only_while_its_owner_has_the_permissions() -> Teste
     copier.write(&broker)?;
     eventually("the record is copied", || Ok(copies(&broker)? == 1))?;
 
-    // Its tasks stop before the change is answered, so this record stays where it is.
+    // Its tasks stop before the response to the change is sent, so this record stays where it is.
     of_ada.deny(TOPIC, READ)?;
     copier.write(&broker)?;
     await_reason(

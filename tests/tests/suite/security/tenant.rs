@@ -211,7 +211,7 @@ fn attack(
             log_in_as_administrator(broker)?;
             let mut client = connect_as(broker, &honest.user)?;
             for attack in ATTACKS.iter().filter(|attack| attack.is_ordinary) {
-                assert_eq!(attack.answer(&mut client, honest, 0)?, 0, "{}", attack.name);
+                assert_eq!(attack.error_code(&mut client, honest, 0)?, 0, "{}", attack.name);
             }
             on_postgres_port
         };
@@ -284,7 +284,7 @@ fn repeat(
     client.stream().set_write_timeout(Some(DEADLINE))?;
     let (mut granted, mut rejections) = (0, 0);
     while !has_ended() {
-        match attack.answer(client, tenant, granted + rejections)? {
+        match attack.error_code(client, tenant, granted + rejections)? {
             0 => granted += 1,
             code if code == attack.rejection => {
                 rejections += 1;
@@ -326,7 +326,7 @@ fn log_in_as_administrator(broker: &Broker) -> Tested<Duration> {
     client.log_in("admin", password.ok_or("no password in the settings")?)?;
     client.call(12, &requests::metadata_request(&[]))?;
     let health = http::request(broker.admin(), "GET /health", &[], "")?;
-    // While new partitions have no leader yet, the answer is 503.
+    // While new partitions have no leader yet, the response is 503.
     assert!([200, 503].contains(&health.status), "{health:?}");
     Ok(begun.elapsed())
 }
@@ -418,7 +418,7 @@ fn check_after_restart(broker: &Broker, tenant: &Tenant) -> Tested {
     })?;
     for attack in attacks.clone() {
         assert_eq!(
-            attack.answer(&mut client, tenant, 1 << 30)?,
+            attack.error_code(&mut client, tenant, 1 << 30)?,
             attack.rejection,
             "{}",
             attack.name
@@ -431,7 +431,7 @@ fn check_after_restart(broker: &Broker, tenant: &Tenant) -> Tested {
     assert_ne!(set("nonsense")?, 0);
     assert_eq!(set(&overrides.join(";"))?, 0);
     for attack in attacks {
-        assert_eq!(attack.answer(&mut client, tenant, 1 << 30)?, 0, "{}", attack.name);
+        assert_eq!(attack.error_code(&mut client, tenant, 1 << 30)?, 0, "{}", attack.name);
     }
     Ok(())
 }

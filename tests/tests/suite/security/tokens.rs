@@ -130,7 +130,7 @@ fn token_has_the_permissions_of_its_user_and_bad_ones_get_one_response() -> Test
     let (head, _) = token.rsplit_once('.').ok_or("no signature")?;
     let other = issuer.token("eve");
     let forged = format!("{head}.{}", other.rsplit_once('.').ok_or("no signature")?.1);
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for (token, reason) in [
         (forged, "signature is invalid"),
         (foreign.token("ada"), "is not sasl.oauthbearer.expected.issuer"),
@@ -145,10 +145,10 @@ fn token_has_the_permissions_of_its_user_and_bad_ones_get_one_response() -> Test
         client.expect_closed()?;
         await_log(&broker, reason)?;
         let response = get(broker.admin(), "/metrics", &token)?;
-        answers.push((response.status, response.body));
+        responses.push((response.status, response.body));
     }
-    answers.dedup();
-    assert!(matches!(answers[..], [(401, _)]), "{answers:?}");
+    responses.dedup();
+    assert!(matches!(responses[..], [(401, _)]), "{responses:?}");
     for mechanism in ["PLAIN", "GSSAPI"] {
         let client = &mut RawClient::connect(broker.listener("SASL_PLAINTEXT")?)?;
         assert_eq!(handshake(client, mechanism)?, 33);

@@ -61,7 +61,7 @@ fn flood(broker: &Broker, count: usize, came: &AtomicUsize, stop: &AtomicBool) {
     }
 }
 
-/// A client that has logged in continues, new ones get in, and the admin port answers.
+/// A client that has logged in continues, new ones get in, and the admin port responds.
 pub(crate) fn unauthenticated_flood_blocks_no_client() -> Tested {
     // Otherwise the flood would wait for its wrong passwords.
     let options = BrokerOptions::new(BINARY).set("connection.failed.authentication.window.ms", "0");
@@ -85,9 +85,9 @@ pub(crate) fn unauthenticated_flood_blocks_no_client() -> Tested {
             };
             for record in 0..RECORDS {
                 let begun = Instant::now();
-                let answer =
+                let response =
                     requests::produce(&mut producer, &topic, RawBatch::of(1, now_ms()).encode());
-                assert_eq!(answer?.error_code, 0);
+                assert_eq!(response?.error_code, 0);
                 time(0, begun);
                 if record % 100 == 0 {
                     let begun = Instant::now();

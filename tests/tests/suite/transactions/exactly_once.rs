@@ -279,7 +279,7 @@ impl Scenario {
     }
 }
 
-/// The offsets were committed with the results, so the first stable answer must be the right one.
+/// The offsets were committed with the results, so the first stable response must be the right one.
 fn audit_offsets(cluster: &Cluster, group: &str, source: &str) -> Tested {
     let topic = OffsetFetchRequestTopic::default()
         .with_name(requests::topic_name(source))

@@ -70,9 +70,9 @@ fn ask(broker: &Broker, line: &str, body: &Value) -> Tested<Value> {
 
 fn register(broker: &Broker, subject: &str, format: &str, schema: &str) -> Tested<(u32, Guid)> {
     let body = json!({ "schemaType": format, "schema": schema });
-    let answer = ask(broker, &format!("POST /subjects/{subject}/versions"), &body)?;
-    let id = answer["id"].as_u64().ok_or("no id")?;
-    Ok((id.try_into()?, answer["guid"].as_str().ok_or("no GUID")?.parse()?))
+    let response = ask(broker, &format!("POST /subjects/{subject}/versions"), &body)?;
+    let id = response["id"].as_u64().ok_or("no id")?;
+    Ok((id.try_into()?, response["guid"].as_str().ok_or("no GUID")?.parse()?))
 }
 
 /// Registers the Avro schema of an order with this `doc`, and returns its id.
@@ -120,7 +120,7 @@ impl Topic {
         format!("{}-value", self.name)
     }
 
-    /// Retries as a producer does: on a slow machine, the registry may answer late, or a leader change.
+    /// Retries as a producer does: on a slow machine, the registry may respond late, or a leader change.
     fn produce(&mut self, batch: &RawBatch) -> Tested<PartitionProduceResponse> {
         until("a final response", || {
             let response = requests::produce(&mut self.leader, &self.name, batch.encode())?;

@@ -81,7 +81,7 @@ pub(super) fn examples_count_each_order_once_through_sigkill() -> Tested {
     await_results(&bootstrap, &input, &outputs)?;
 
     for are_workers_killed in [false, true] {
-        // A suspended worker accepts calls, and answers them late or never.
+        // A suspended worker accepts calls, and responds to them late or never.
         examples.iter().try_for_each(|example| example.signal(Signal::STOP))?;
         order(&bootstrap, &input)?;
         let node = await_open_calls(&mut cluster)?;

@@ -17,7 +17,7 @@ use crate::suite::BINARY;
 
 const DEADLINE: Duration = Duration::from_mins(1);
 
-/// Answers for an item with one event, and whether they are valid.
+/// Responses for an item with one event, and whether they are valid.
 const ITEMS: [(&str, bool); 20] = [
     (r#"{"results":[[]]}"#, true),
     (r#"{"results":[null],"state":null,"wake_at":null,"unknown":1}"#, true),
@@ -42,18 +42,18 @@ const ITEMS: [(&str, bool); 20] = [
 ];
 
 pub(super) fn schema_and_runtime_accept_the_same_responses() -> Tested {
-    let answers = ITEMS.map(|(item, _)| format!(r#"{{"items":[{item}]}}"#));
-    let verdicts = validate("answer", &answers)?;
-    for ((answer, (_, is_valid)), verdict) in answers.into_iter().zip(ITEMS).zip(verdicts) {
-        assert_eq!(verdict == "valid", is_valid, "{answer}: {verdict}");
+    let responses = ITEMS.map(|(item, _)| format!(r#"{{"items":[{item}]}}"#));
+    let verdicts = validate("answer", &responses)?;
+    for ((response, (_, is_valid)), verdict) in responses.into_iter().zip(ITEMS).zip(verdicts) {
+        assert_eq!(verdict == "valid", is_valid, "{response}: {verdict}");
         let read =
-            read_answer(&answer.clone().into(), &[1], (Encoding::Json, Encoding::Json), true);
-        assert_eq!(read.is_ok(), is_valid, "{answer}: {read:?}");
+            read_answer(&response.clone().into(), &[1], (Encoding::Json, Encoding::Json), true);
+        assert_eq!(read.is_ok(), is_valid, "{response}: {read:?}");
     }
     Ok(())
 }
 
-/// Records a call with headers, and one with a state and a timer. The examples answer the first.
+/// Records a call with headers, and one with a state and a timer. The examples respond to the first.
 pub(super) fn schema_accepts_real_calls_and_responses() -> Tested {
     let (sender, calls) = mpsc::channel();
     let url = http::serve(move |(_, body)| {
@@ -89,12 +89,12 @@ pub(super) fn schema_accepts_real_calls_and_responses() -> Tested {
     assert_eq!(validate("call", &seen)?, vec!["valid"; seen.len()], "{seen:?}");
     assert_ne!(validate("call", &[seen[0].replace("\"id\"", "\"name\"")])?, ["valid"]);
 
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for example in Example::start_all(None)? {
-        answers
+        responses
             .push(http::request(&example.address(), "POST /", &[], &seen[0])?.json()?.to_string());
     }
-    assert_eq!(validate("answer", &answers)?, ["valid"; 4], "{answers:?}");
+    assert_eq!(validate("answer", &responses)?, ["valid"; 4], "{responses:?}");
     Ok(())
 }
 

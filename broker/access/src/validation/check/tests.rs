@@ -159,18 +159,18 @@ fn random_batches_get_the_verdict_of_a_plain_loop_whatever_is_cached() {
             is_valid(k, Side::Key, key, &registry) && is_valid(v, Side::Value, value, &registry)
         };
         let cache = |key, _: &str| resolve(&schemas, &stale, key);
-        let (rules, mut answers, mut rounds) = (SchemaRules { key, value }, Answers::new(), 0);
+        let (rules, mut responses, mut rounds) = (SchemaRules { key, value }, Responses::new(), 0);
         let rejected = loop {
-            let check = SchemaCheck::new("t", rules, (&cache, &answers), Duration::from_hours(1));
+            let check = SchemaCheck::new("t", rules, (&cache, &responses), Duration::from_hours(1));
             match pass(check, &records) {
                 Ok(()) => break Vec::new(),
                 Err(Objection::Invalid(rejected)) => break rejected.record_errors,
                 Err(Objection::TooSlow) => panic!("seed {seed}"),
-                Err(Objection::Unanswered(questions)) => {
-                    answers.extend(questions.into_iter().map(|it| {
-                        let answer = resolve(&schemas, &registry, it.key)
+                Err(Objection::Unresolved(questions)) => {
+                    responses.extend(questions.into_iter().map(|it| {
+                        let response = resolve(&schemas, &registry, it.key)
                             .filter(|found| it.is_satisfied_by(found));
-                        (it, answer)
+                        (it, response)
                     }));
                 }
             }
@@ -189,18 +189,18 @@ fn work_for_a_hostile_batch_is_bounded() {
     let schemas = [Arc::new(Schema::parse(SCHEMAS[0].0, SCHEMAS[0].1, &[]).unwrap())];
     let cache = |key, _: &str| resolve(&schemas, &vec![(1, "t-value")], key);
     let value = (SchemaValidation::Full, SubjectNameStrategy::Topic);
-    let (rules, answers) = (SchemaRules { value, ..SchemaRules::default() }, Answers::new());
+    let (rules, responses) = (SchemaRules { value, ..SchemaRules::default() }, Responses::new());
     let judge = |ids: &mut dyn Iterator<Item = u32>, decoding_max| {
         let bytes = ids.map(|id| Some([&wire::prefix(id)[..], b"\x02"].concat()));
         let records: Vec<_> =
             bytes.map(|bytes| [Data::default(), Data { bytes, ..Data::default() }]).collect();
-        pass(SchemaCheck::new("t", rules, (&cache, &answers), decoding_max), &records)
+        pass(SchemaCheck::new("t", rules, (&cache, &responses), decoding_max), &records)
     };
     let slow = judge(&mut std::iter::repeat_n(1, CLOCK_INTERVAL as usize), Duration::ZERO);
     assert!(matches!(slow, Err(Objection::TooSlow)), "{slow:?}");
     let large =
         Data { bytes: Some([&wire::prefix(2)[..], &[0; LARGE_BYTES]].concat()), ..Data::default() };
-    let check = SchemaCheck::new("t", rules, (&cache, &answers), Duration::ZERO);
+    let check = SchemaCheck::new("t", rules, (&cache, &responses), Duration::ZERO);
     let slow = pass(check, &[[Data::default(), large]]);
     assert!(matches!(slow, Err(Objection::TooSlow)), "{slow:?}");
     let Err(Objection::Invalid(rejected)) = judge(&mut (1..5_000), Duration::from_hours(1)) else {

@@ -151,8 +151,8 @@ mod tests {
     fn metrics_keep_their_values() {
         let metrics = Metrics::new(|key| ["Produce", "Fetch"].get(key as usize).copied());
         metrics.connections.open.set(3);
-        metrics.api(0).answered(Duration::from_hours(1));
-        metrics.api(1).answered(Duration::from_micros(100));
+        metrics.api(0).on_response(Duration::from_hours(1));
+        metrics.api(1).on_response(Duration::from_micros(100));
         let all = resource_metrics(&metrics, &Resource::default(), (5, 7));
         let metric = |name: &str| {
             let found = all.scope_metrics[0].metrics.iter().find(|metric| metric.name == name);

@@ -301,8 +301,8 @@ impl ClassicGroup {
         let code = ErrorCode::FencedInstanceId;
         cx.timers.cancel(&Timer::Session(self.id.clone(), member_id.clone()));
         let member = self.member_mut(member_id).expect("a static member's id is a member's");
-        cx.answer_join(member, JoinResponse::rejected(member_id.clone(), code));
-        cx.answer_sync(member, GroupResponse::Failed(code));
+        cx.respond_to_join(member, JoinResponse::rejected(member_id.clone(), code));
+        cx.respond_to_sync(member, GroupResponse::Failed(code));
         member.is_new = false;
         member.clone()
     }
@@ -328,7 +328,7 @@ impl ClassicGroup {
         }
         let group_id = self.id.clone();
         let member = self.member_mut(member_id).expect("it was just found");
-        cx.answer_join(member, response);
+        cx.respond_to_join(member, response);
         // The session may have expired unnoticed while the request was parked.
         let timeout_ms = member.session_timeout_ms.into();
         cx.extend_session(&group_id, member_id, member, timeout_ms);
@@ -347,7 +347,7 @@ impl ClassicGroup {
         }
         cx.timers.cancel(&Timer::Session(self.id.clone(), member_id.clone()));
         let member = self.member_mut(member_id).expect("it was just found");
-        cx.answer_join(member, JoinResponse::rejected(MemberId::default(), code));
+        cx.respond_to_join(member, JoinResponse::rejected(MemberId::default(), code));
         self.rename(member_id, old_id.clone());
         let group_id = self.id.clone();
         self.change(&old_id, |member| {
@@ -376,7 +376,7 @@ impl ClassicGroup {
     /// requests.
     pub(crate) fn abandon(&mut self, code: ErrorCode, cx: &mut GroupContext<'_>) {
         for (member_id, member) in self.members_mut() {
-            cx.answer_join(member, JoinResponse::rejected(member_id.clone(), code));
+            cx.respond_to_join(member, JoinResponse::rejected(member_id.clone(), code));
         }
     }
 
@@ -499,7 +499,7 @@ impl ClassicGroup {
         true
     }
 
-    /// Answers all parked JoinGroup requests and starts the sync phase.
+    /// Responds to all parked JoinGroup requests and starts the sync phase.
     fn tell_generation(&mut self, cx: &mut GroupContext<'_>) {
         let group_id = self.id.clone();
         let responses: Vec<JoinResponse> =
@@ -507,7 +507,7 @@ impl ClassicGroup {
         for response in responses {
             let member_id = response.member_id.clone();
             let member = self.member_mut(&member_id).expect("a member of this generation");
-            cx.answer_join(member, response);
+            cx.respond_to_join(member, response);
             let timeout_ms = member.session_timeout_ms.into();
             cx.extend_session(&group_id, &member_id, member, timeout_ms);
             member.is_new = false;

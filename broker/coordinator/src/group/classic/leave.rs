@@ -116,7 +116,7 @@ impl ClassicGroup {
         Ok(member.map(|member| member.participant(&member_id)))
     }
 
-    /// Removes a member or a pending one, and answers its parked requests.
+    /// Removes a member or a pending one, and responds to its parked requests.
     pub(crate) fn discard(
         &mut self,
         member_id: &MemberId,
@@ -125,8 +125,8 @@ impl ClassicGroup {
         cx.timers.cancel(&Timer::Session(self.id.clone(), member_id.clone()));
         let mut member = self.remove(member_id)?;
         let code = ErrorCode::UnknownMemberId;
-        cx.answer_join(&mut member, JoinResponse::rejected(MemberId::default(), code));
-        cx.answer_sync(&mut member, GroupResponse::Failed(code));
+        cx.respond_to_join(&mut member, JoinResponse::rejected(MemberId::default(), code));
+        cx.respond_to_sync(&mut member, GroupResponse::Failed(code));
         Some(member)
     }
 
@@ -143,7 +143,7 @@ impl ClassicGroup {
             return;
         }
         if self.member(member_id).is_some_and(Member::needs_no_heartbeat) {
-            // A new session starts when the parked request is answered.
+            // A new session starts when the parked request gets its response.
             return;
         }
         let member = self.discard(member_id, cx);

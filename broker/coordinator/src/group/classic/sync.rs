@@ -1,8 +1,8 @@
 //! SyncGroup and Heartbeat: members fetch their assignment and keep their sessions alive.
 //!
 //! The leader's SyncGroup carries the assignments of all members. They are written to the log. Once they are
-//! committed, all parked SyncGroup requests are answered and the group is stable. A member that does not send
-//! a SyncGroup within the rebalance timeout is removed.
+//! committed, all parked SyncGroup requests get their responses and the group is stable. A member that does
+//! not send a SyncGroup within the rebalance timeout is removed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,18 +33,18 @@ impl GroupShard {
         now: Timestamp,
         out: &mut Vec<Effect>,
     ) -> Outcome {
-        let mut answer = Err(ErrorCode::UnknownMemberId);
+        let mut response = Err(ErrorCode::UnknownMemberId);
         if matches!(self.groups.get(group_id), Some(Group::Modern(_))) {
             let metadata = Arc::clone(&self.metadata);
             self.with_modern(group_id, now, out, |group, cx| {
-                answer = group.sync_classic(token, &request, &metadata, cx);
+                response = group.sync_classic(token, &request, &metadata, cx);
             });
         } else {
             self.with_classic(group_id, now, out, |group, cx| {
-                answer = group.sync(token, request, cx);
+                response = group.sync(token, request, cx);
             });
         }
-        answer
+        response
     }
 
     /// Heartbeat. The error code says whether the member must join again.
@@ -54,14 +54,14 @@ impl GroupShard {
         request: &HeartbeatRequest,
         now: Timestamp,
     ) -> Result<GroupResponse, ErrorCode> {
-        let mut answer = Err(ErrorCode::UnknownMemberId);
+        let mut response = Err(ErrorCode::UnknownMemberId);
         self.with_classic(group_id, now, &mut Vec::new(), |group, cx| {
-            answer = group.heartbeat(request, cx);
+            response = group.heartbeat(request, cx);
         });
         self.with_modern(group_id, now, &mut Vec::new(), |group, cx| {
-            answer = group.heartbeat_classic(request, cx);
+            response = group.heartbeat_classic(request, cx);
         });
-        answer.map(|()| GroupResponse::Heartbeat)
+        response.map(|()| GroupResponse::Heartbeat)
     }
 }
 
@@ -140,7 +140,7 @@ impl ClassicGroup {
                 if let GroupResponse::Sync(sync) = &mut response {
                     sync.assignment = member.assignment.clone();
                 }
-                cx.answer_sync(member, response);
+                cx.respond_to_sync(member, response);
                 // The member could not send heartbeats while it waited.
                 let timeout_ms = member.session_timeout_ms.into();
                 cx.extend_session(&group_id, member_id, member, timeout_ms);
@@ -172,8 +172,8 @@ impl ClassicGroup {
     /// Fails all parked requests.
     pub(crate) fn interrupt(&mut self, code: ErrorCode, cx: &mut GroupContext<'_>) {
         for (member_id, member) in self.members_mut() {
-            cx.answer_join(member, JoinResponse::rejected(member_id.clone(), code));
-            cx.answer_sync(member, GroupResponse::Failed(code));
+            cx.respond_to_join(member, JoinResponse::rejected(member_id.clone(), code));
+            cx.respond_to_sync(member, GroupResponse::Failed(code));
         }
     }
 
@@ -183,7 +183,7 @@ impl ClassicGroup {
         for (member_id, member) in self.members_mut() {
             member.assignment = Bytes::new();
             if member.sync.is_some() {
-                cx.answer_sync(member, GroupResponse::Failed(code));
+                cx.respond_to_sync(member, GroupResponse::Failed(code));
                 let timeout_ms = member.session_timeout_ms.into();
                 cx.extend_session(&group_id, member_id, member, timeout_ms);
             }

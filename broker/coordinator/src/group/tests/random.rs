@@ -1,10 +1,10 @@
 //! Random histories, checked against a model: any requests of any members in any order, commits that arrive
 //! late and in parts, rejected appends, closed connections and changes of the leader.
 //!
-//! Invariants, checked after every step. Every parked request is answered once, or canceled. Nothing is
-//! answered before it is committed. The committed state matches the log. Generations only grow, and each has
-//! one leader. The parts of a group are consistent with each other. At the end, when no more requests arrive,
-//! all requests have been answered and nothing is still parked.
+//! Invariants, checked after every step. Every parked request gets one response, or is canceled. Nothing gets
+//! a response before it is committed. The committed state matches the log. Generations only grow, and each
+//! has one leader. The parts of a group are consistent with each other. At the end, when no more requests
+//! arrive, all requests have a response and nothing is still parked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -307,7 +307,7 @@ impl History {
     }
 
     fn replied(&mut self, token: Token, response: GroupResponse) {
-        let asked = self.waiting.remove(&token).expect("answered once, to somebody who waits");
+        let asked = self.waiting.remove(&token).expect("one response, to somebody who waits");
         let kind = format!("{response:?}");
         let kind = kind.split(['(', '{', ' ']).next().unwrap().to_owned();
         *self.replies.entry(kind).or_default() += 1;
@@ -403,7 +403,7 @@ impl History {
         }
     }
 
-    /// Every parked JoinGroup and SyncGroup belongs to a member, so it will be answered.
+    /// Every parked JoinGroup and SyncGroup belongs to a member, so it will get a response.
     fn check_waiting(&self) {
         let members = self.shard.classic_groups().flat_map(|group| group.members().values());
         let waiting = members.flat_map(|member| [member.join, member.sync]);

@@ -98,9 +98,9 @@ fn fetch_omits_offset_of_earlier_topic_with_same_name() {
             require_stable: false,
             member: None,
         };
-        let answer = ask(&mut scene, token, "g", GroupRequest::OffsetFetch(fetch));
-        let GroupResponse::OffsetFetch(topics) = answer else {
-            panic!("a fetch is answered");
+        let response = ask(&mut scene, token, "g", GroupRequest::OffsetFetch(fetch));
+        let GroupResponse::OffsetFetch(topics) = response else {
+            panic!("a fetch gets a response");
         };
         assert_eq!(topics[0].partitions[0].1.offset, Offset(expected), "{token}");
     }
@@ -122,7 +122,7 @@ pub(super) fn join(client_id: &str, metadata: Bytes) -> JoinRequest {
     }
 }
 
-/// Sends a request that is answered at once.
+/// Sends a request that gets a response at once.
 fn ask(scene: &mut Scene, token: u64, group: &str, request: GroupRequest) -> GroupResponse {
     let mut out = Vec::new();
     scene.shard.handle(Token(token), (group.into(), request), scene.now, &mut out);
@@ -130,7 +130,7 @@ fn ask(scene: &mut Scene, token: u64, group: &str, request: GroupRequest) -> Gro
         Effect::Reply { response, .. } => Some(response),
         Effect::Append { .. } => None,
     });
-    reply.expect("answered at once")
+    reply.expect("an immediate response")
 }
 
 #[test]
@@ -140,19 +140,19 @@ fn strings_too_long_for_record_are_rejected() {
     let long = "x".repeat(0x8000);
     let rubbish = Bytes::from_static(b"rubbish");
     let request = join("c", rubbish.clone());
-    let answer = ask(&mut scene, 0, &long, GroupRequest::Join(request));
-    assert_eq!(answer, GroupResponse::Failed(ErrorCode::InvalidGroupId));
+    let response = ask(&mut scene, 0, &long, GroupRequest::Join(request));
+    assert_eq!(response, GroupResponse::Failed(ErrorCode::InvalidGroupId));
     let request = join(&long, rubbish.clone());
-    let answer = ask(&mut scene, 1, "g", GroupRequest::Join(request));
-    assert_eq!(answer, GroupResponse::Failed(ErrorCode::InvalidRequest));
+    let response = ask(&mut scene, 1, "g", GroupRequest::Join(request));
+    assert_eq!(response, GroupResponse::Failed(ErrorCode::InvalidRequest));
 
     // A client id of the maximum length is cut in the member id.
     let request = GroupRequest::Join(join(&longest, rubbish));
-    let GroupResponse::Join(answer) = ask(&mut scene, 2, &longest, request) else {
-        panic!("a join is answered");
+    let GroupResponse::Join(response) = ask(&mut scene, 2, &longest, request) else {
+        panic!("a join gets a response");
     };
-    assert_eq!(answer.error, ErrorCode::MemberIdRequired);
-    assert_eq!(answer.member_id.len(), 255 + "-".len() + 36);
+    assert_eq!(response.error, ErrorCode::MemberIdRequired);
+    assert_eq!(response.member_id.len(), 255 + "-".len() + 36);
 }
 
 #[test]
@@ -160,15 +160,15 @@ fn pending_members_are_limited() {
     let mut scene = Scene::new(GroupConfig::default());
     for token in 0..=PENDING_MEMBERS_MAX as u64 {
         let request = GroupRequest::Join(join("c", subscription("t")));
-        let GroupResponse::Join(answer) = ask(&mut scene, token, "g", request) else {
-            panic!("a join is answered");
+        let GroupResponse::Join(response) = ask(&mut scene, token, "g", request) else {
+            panic!("a join gets a response");
         };
         let expected = if token < PENDING_MEMBERS_MAX as u64 {
             ErrorCode::MemberIdRequired
         } else {
             ErrorCode::GroupMaxSizeReached
         };
-        assert_eq!(answer.error, expected, "{token}");
+        assert_eq!(response.error, expected, "{token}");
     }
 }
 
@@ -183,8 +183,8 @@ fn a_megabyte_of_metadata_reaches_the_leader() {
     let request = ("g".into(), GroupRequest::Join(request));
     scene.shard.handle(Token(0), request, scene.now, &mut out);
     scene.shard.on_time(scene.now, &mut out);
-    let Some(Effect::Reply { response: GroupResponse::Join(answer), .. }) = out.pop() else {
+    let Some(Effect::Reply { response: GroupResponse::Join(joined), .. }) = out.pop() else {
         panic!("the join phase is over: {out:?}");
     };
-    assert_eq!(answer.members[0].metadata, metadata);
+    assert_eq!(joined.members[0].metadata, metadata);
 }

@@ -43,7 +43,7 @@ impl Scene {
                         self.log.extend(records);
                         self.shard.on_committed(seq, now, &mut out);
                     }
-                    Effect::Reply { response: answer, .. } => response = Some(answer),
+                    Effect::Reply { response: it, .. } => response = Some(it),
                 }
             }
         }

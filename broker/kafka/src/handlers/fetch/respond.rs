@@ -35,12 +35,12 @@ pub(super) fn reply(
     let outcomes: Vec<_> = reads.iter().map(outcome).collect();
     let keys: Vec<PartitionKey> =
         context.partitions().iter().map(|fetch| fetch.key.clone()).collect();
-    let answer = match context.answer(&cx.shared.fetch_sessions, cx.clock().now(), &outcomes) {
-        Ok(answer) => answer,
+    let session = match context.respond(&cx.shared.fetch_sessions, cx.clock().now(), &outcomes) {
+        Ok(session) => session,
         Err(code) => return reject(cx, code),
     };
-    let mut response = FetchResponse { session_id: answer.session_id, ..FetchResponse::default() };
-    let partitions = keys.into_iter().zip(reads).zip(runs).zip(targets).zip(answer.reported);
+    let mut response = FetchResponse { session_id: session.session_id, ..FetchResponse::default() };
+    let partitions = keys.into_iter().zip(reads).zip(runs).zip(targets).zip(session.reported);
     for ((((key, read), records), target), is_reported) in partitions {
         if !is_reported {
             continue;

@@ -50,13 +50,13 @@ fn failed() -> Outcome {
 fn create(sessions: &FetchSessions, now: Timestamp, partitions: i32) -> i32 {
     let context = sessions.open(now, &OWNER, (0, 0), true, fetches(0..partitions), &[]).unwrap();
     let outcomes = vec![quiet(10); partitions as usize];
-    context.answer(sessions, now, &outcomes).unwrap().session_id
+    context.respond(sessions, now, &outcomes).unwrap().session_id
 }
 
 /// One incremental round that names nothing.
-fn round(sessions: &FetchSessions, id: i32, epoch: i32, outcomes: &[Outcome]) -> FetchAnswer {
+fn round(sessions: &FetchSessions, id: i32, epoch: i32, outcomes: &[Outcome]) -> SessionResponse {
     let context = sessions.open(NOW, &OWNER, (id, epoch), true, vec![], &[]).unwrap();
-    context.answer(sessions, NOW, outcomes).unwrap()
+    context.respond(sessions, NOW, outcomes).unwrap()
 }
 
 #[test]
@@ -64,8 +64,8 @@ fn sessionless_requests_leave_nothing_behind() {
     let sessions = FetchSessions::new(10, PARTITIONS_MAX, 1);
     let context = sessions.open(NOW, &OWNER, (0, -1), true, fetches(0..2), &[]).unwrap();
     assert_eq!(context.partitions().len(), 2);
-    let answer = context.answer(&sessions, NOW, &[quiet(1), quiet(1)]).unwrap();
-    assert_eq!(answer, FetchAnswer { session_id: 0, reported: vec![true, true] });
+    let response = context.respond(&sessions, NOW, &[quiet(1), quiet(1)]).unwrap();
+    assert_eq!(response, SessionResponse { session_id: 0, reported: vec![true, true] });
     assert!(sessions.is_empty());
 }
 
@@ -113,7 +113,7 @@ fn requests_add_update_and_forget_partitions() {
     let context =
         sessions.open(NOW, &OWNER, (id, 1), true, named, &[key(7, 1), key(8, 8)]).unwrap();
     assert_eq!(context.partitions(), [fetch(0, 55), fetch(9, 1)]);
-    let reported = context.answer(&sessions, NOW, &[quiet(10), quiet(0)]).unwrap().reported;
+    let reported = context.respond(&sessions, NOW, &[quiet(10), quiet(0)]).unwrap().reported;
     assert_eq!(reported, [false, true], "a partition new to the session is reported at once");
 }
 
@@ -122,7 +122,7 @@ fn a_session_emptied_by_its_client_ends() {
     let sessions = FetchSessions::new(10, PARTITIONS_MAX, 1);
     let id = create(&sessions, NOW, 1);
     let context = sessions.open(NOW, &OWNER, (id, 1), true, vec![], &[key(7, 0)]).unwrap();
-    assert_eq!(context.answer(&sessions, NOW, &[]).unwrap().session_id, 0);
+    assert_eq!(context.respond(&sessions, NOW, &[]).unwrap().session_id, 0);
     assert_eq!(
         sessions.open(NOW, &OWNER, (id, 2), true, vec![], &[]).unwrap_err(),
         ErrorCode::FetchSessionIdNotFound
@@ -142,11 +142,11 @@ fn epochs_are_followed_exactly() {
     assert_eq!(rejection((id, 1), true), ErrorCode::InvalidFetchSessionEpoch);
     let second = sessions.open(NOW, &OWNER, (id, 2), true, vec![], &[]).unwrap();
     assert_eq!(
-        first.answer(&sessions, NOW, &[quiet(10)]).unwrap_err(),
+        first.respond(&sessions, NOW, &[quiet(10)]).unwrap_err(),
         ErrorCode::InvalidFetchSessionEpoch,
         "a newer request of the session came while this one waited"
     );
-    assert!(second.answer(&sessions, NOW, &[quiet(10)]).is_ok());
+    assert!(second.respond(&sessions, NOW, &[quiet(10)]).is_ok());
     assert_eq!(next_epoch(i32::MAX), 1);
 }
 
@@ -162,7 +162,7 @@ fn a_full_request_closes_the_session_it_names() {
 }
 
 #[test]
-fn a_full_cache_answers_without_a_session() {
+fn a_full_cache_responds_without_a_session() {
     let sessions = FetchSessions::new(2, PARTITIONS_MAX, 1);
     create(&sessions, NOW, 1);
     create(&sessions, NOW, 1);
@@ -228,7 +228,7 @@ fn invalid_topic_name_is_not_cached() {
     let topic = TopicKey::Name(TopicName::new(&"x".repeat(TOPIC_NAME_BYTES_MAX + 1)));
     let long = PartitionFetch { key: PartitionKey { topic, ..key(1, 0) }, ..fetch(0, 0) };
     let context = sessions.open(NOW, &OWNER, (0, 0), false, vec![long.clone()], &[]).unwrap();
-    assert_eq!(context.answer(&sessions, NOW, &[failed()]).unwrap().session_id, SESSION_NONE);
+    assert_eq!(context.respond(&sessions, NOW, &[failed()]).unwrap().session_id, SESSION_NONE);
     let id = create(&sessions, NOW, 1);
     let rejected = sessions.open(NOW, &OWNER, (id, 1), true, vec![long], &[]);
     assert_eq!(rejected.unwrap_err(), ErrorCode::FetchSessionIdNotFound);
@@ -257,7 +257,7 @@ fn full_cache_is_shared_equally_between_users() {
             let asks = (0..20).map(|_| {
                 let named = fetches(0..partitions as i32);
                 let context = sessions.open(NOW, &owner, (0, 0), true, named, &[]).unwrap();
-                context.answer(&sessions, NOW, &outcomes).unwrap().session_id
+                context.respond(&sessions, NOW, &outcomes).unwrap().session_id
             });
             asks.filter(|id| *id != SESSION_NONE).count()
         };

@@ -17,7 +17,7 @@ mod tests;
 #[derive(Default)]
 pub(super) struct Round {
     pub(super) readings: Vec<Reading>,
-    /// The nodes that have not answered.
+    /// The nodes that have not responded.
     pub(super) missing: Vec<i32>,
     /// If there are any: the topics with a partition that no other node leads, and then also the cluster.
     pub(super) unled: HashSet<Key>,

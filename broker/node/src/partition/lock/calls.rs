@@ -33,7 +33,7 @@ impl Partition {
         self.with_replica(|replica| replica.with_log(change))
     }
 
-    /// Runs a call under the lock, then sends answers and wakes waiters without it.
+    /// Runs a call under the lock, then sends the outcomes of appends and wakes waiters without it.
     pub(in crate::partition) fn drive<R>(
         &self,
         call: impl FnOnce(&mut Replica<Sender>, &mut Output<Sender>) -> R,
@@ -99,9 +99,9 @@ impl Partition {
             // The follower may have rejected damaged records.
             self.verdict();
         }
-        for (sender, answer) in output.answers.drain(..) {
+        for (sender, outcome) in output.outcomes.drain(..) {
             // The producer may be gone, but its batch remains in the log.
-            let _ = sender.send(answer);
+            let _ = sender.send(outcome);
         }
         if has_moved {
             self.wake();

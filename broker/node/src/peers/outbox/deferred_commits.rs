@@ -1,5 +1,5 @@
 //! Commit notifications that wait for the next append of their group. That append carries the commit index
-//! too, so the notification is dropped, and is neither encoded, stepped nor answered.
+//! too, so the notification is dropped, and is neither encoded nor stepped, and gets no response.
 //!
 //! **Invariant:** a notification never follows a later message to the same replica.
 

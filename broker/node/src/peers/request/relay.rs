@@ -82,7 +82,7 @@ impl Peers {
         let request = Encoded { api, purpose: Purpose::Reads, timeout, call: Call { by, request } };
         self.send_request(Destination::Node(to), request).await.map_err(|error| match error {
             PeerError::Rejected(rejection) => rejection,
-            PeerError::Unanswered(_) => ErrorCode::BrokerNotAvailable.into(),
+            PeerError::NoResponse(_) => ErrorCode::BrokerNotAvailable.into(),
         })
     }
 }

@@ -4,14 +4,14 @@ use serde_json::json;
 use vltava_access::schemas::{Deleted, Listed, RegistryError, SchemaKey, Stored, names};
 use vltava_schemas::SchemaType;
 
-use super::Answer;
+use super::RestResult;
 use super::call::Call;
 use super::shown::{Shown, json, page};
 use crate::http::admission::Turn;
 use crate::rest::error::RestError;
 
 /// The versions of all subjects with a prefix.
-pub(super) async fn all(call: &Call) -> Answer {
+pub(super) async fn all(call: &Call) -> RestResult {
     let (prefix, (offset, limit)) = (call.prefix(""), call.range()?);
     call.api.usage.keep_turn(&call.api.access, Turn::List).await?;
     let (is_latest_only, is_lenient) = (call.flag("latestOnly"), call.is_lenient);
@@ -23,7 +23,7 @@ pub(super) async fn all(call: &Call) -> Answer {
 }
 
 /// The formats.
-pub(super) async fn types(_: &Call) -> Answer {
+pub(super) async fn types(_: &Call) -> RestResult {
     json(&json!(SchemaType::ALL))
 }
 
@@ -41,7 +41,7 @@ async fn find(call: &Call) -> Result<Stored, RestError> {
 }
 
 /// One schema, also if it is soft deleted.
-pub(super) async fn schema(call: &Call) -> Answer {
+pub(super) async fn schema(call: &Call) -> RestResult {
     let stored = find(call).await?;
     let mut shown = Shown::new(call, &stored.version).await?;
     // A client that knows GUIDs is not an old one.
@@ -50,7 +50,7 @@ pub(super) async fn schema(call: &Call) -> Answer {
 }
 
 /// The text of one schema.
-pub(super) async fn text(call: &Call) -> Answer {
+pub(super) async fn text(call: &Call) -> RestResult {
     Ok(Shown::new(call, &find(call).await?.version).await?.schema.into_owned().into_bytes())
 }
 
@@ -61,21 +61,21 @@ async fn usages(call: &Call, deleted: Deleted) -> Result<Vec<Listed>, RestError>
 }
 
 /// The subjects that have a schema.
-pub(super) async fn subjects(call: &Call) -> Answer {
+pub(super) async fn subjects(call: &Call) -> RestResult {
     let mut usages = usages(call, call.deleted()).await?;
     usages.dedup_by(|one, other| one.subject == other.subject);
     page(call, usages.into_iter().map(|usage| usage.subject.into()).collect())
 }
 
 /// The versions that have a schema.
-pub(super) async fn versions(call: &Call) -> Answer {
+pub(super) async fn versions(call: &Call) -> RestResult {
     let usages = usages(call, call.deleted()).await?;
     let place = |usage: &Listed| json!({ "subject": usage.subject, "version": usage.version });
     page(call, usages.iter().map(place).collect())
 }
 
 /// The id of a schema in each context.
-pub(super) async fn ids(call: &Call) -> Answer {
+pub(super) async fn ids(call: &Call) -> RestResult {
     let usages = usages(call, Deleted::Include).await?;
     let mut ids: Vec<_> = usages.iter().map(|it| (names::context(&it.subject), it.id)).collect();
     ids.sort_unstable();

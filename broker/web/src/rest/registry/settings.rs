@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use vltava_access::schemas::{Config, Mode, RegistryError};
 
-use super::Answer;
+use super::RestResult;
 use super::call::Call;
 use super::shown::{json, page};
 use crate::rest::error::RestError;
@@ -27,35 +27,35 @@ const FIELDS: [(&str, HasType); 12] = [
 ];
 
 /// Clients use it as a health check.
-pub(super) async fn root(_: &Call) -> Answer {
+pub(super) async fn root(_: &Call) -> RestResult {
     json(&json!({}))
 }
 
 /// There are no associations. Confluent's serializers ask before they use the subject `TOPIC-value`.
-pub(super) async fn associations(_: &Call) -> Answer {
+pub(super) async fn associations(_: &Call) -> RestResult {
     json(&json!([]))
 }
 
-pub(super) async fn cluster(call: &Call) -> Answer {
+pub(super) async fn cluster(call: &Call) -> RestResult {
     let id = &*call.api.cluster_id;
     let clusters = json!({ "kafka-cluster": id, "schema-registry-cluster": "schema-registry" });
     json(&json!({ "scope": { "path": [], "clusters": clusters }, "id": "" }))
 }
 
-pub(super) async fn version(_: &Call) -> Answer {
+pub(super) async fn version(_: &Call) -> RestResult {
     json(&json!({ "version": env!("CARGO_PKG_VERSION"), "commitId": "vltava" }))
 }
 
-pub(super) async fn deployment(_: &Call) -> Answer {
+pub(super) async fn deployment(_: &Call) -> RestResult {
     json(&json!({ "attributes": [] }))
 }
 
-pub(super) async fn config(call: &Call) -> Answer {
+pub(super) async fn config(call: &Call) -> RestResult {
     json(&call.schemas.config(Some(&call.scope()), call.flag("defaultToGlobal")).await?)
 }
 
 /// Sets the fields of the body, removes those that are null, and returns the result.
-pub(super) async fn set_config(call: &Call) -> Answer {
+pub(super) async fn set_config(call: &Call) -> RestResult {
     let (config, unset) = parse_config(&call.object()?)?;
     let mut own = call.schemas.update_config(Some(&call.scope()), config, unset).await?;
     let level = own.compatibility_level.take();
@@ -88,20 +88,20 @@ fn parse_config(body: &Value) -> Result<(Config, Vec<String>), RestError> {
 }
 
 /// Returns what was deleted.
-pub(super) async fn delete_config(call: &Call) -> Answer {
+pub(super) async fn delete_config(call: &Call) -> RestResult {
     json(&call.schemas.delete_config(Some(&call.scope())).await?)
 }
 
-fn with_mode(mode: Mode) -> Answer {
+fn with_mode(mode: Mode) -> RestResult {
     json(&json!({ "mode": mode }))
 }
 
-pub(super) async fn mode(call: &Call) -> Answer {
+pub(super) async fn mode(call: &Call) -> RestResult {
     with_mode(call.schemas.mode(Some(&call.scope()), call.flag("defaultToGlobal")).await?)
 }
 
 /// Sets the mode, or removes it if it is null.
-pub(super) async fn set_mode(call: &Call) -> Answer {
+pub(super) async fn set_mode(call: &Call) -> RestResult {
     let body = call.object()?;
     if body.get("mode").is_some_and(Value::is_null) {
         return match call.schemas.delete_mode(Some(&call.scope())).await {
@@ -115,7 +115,7 @@ pub(super) async fn set_mode(call: &Call) -> Answer {
 }
 
 /// Returns what was deleted.
-pub(super) async fn delete_mode(call: &Call) -> Answer {
+pub(super) async fn delete_mode(call: &Call) -> RestResult {
     if call.flag("recursive") {
         let reason = "recursive=true is not supported: delete the mode of each subject";
         return Err(RegistryError::NotPermitted(reason.to_owned()).into());
@@ -123,13 +123,13 @@ pub(super) async fn delete_mode(call: &Call) -> Answer {
     with_mode(call.schemas.delete_mode(Some(&call.scope())).await?)
 }
 
-pub(super) async fn contexts(call: &Call) -> Answer {
+pub(super) async fn contexts(call: &Call) -> RestResult {
     let mut contexts = call.schemas.contexts().await?;
     contexts.retain(|name| name.starts_with(call.parameter("contextPrefix").unwrap_or_default()));
     page(call, contexts.into_iter().map(Into::into).collect())
 }
 
-pub(super) async fn delete_context(call: &Call) -> Answer {
+pub(super) async fn delete_context(call: &Call) -> RestResult {
     call.schemas.delete_context(call.segment("context").unwrap_or_default()).await?;
     Ok(Vec::new())
 }

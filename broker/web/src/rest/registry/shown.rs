@@ -7,7 +7,7 @@ use serde_json::Value;
 use vltava_access::schemas::{Reference, RegistryError, SubjectVersion, names};
 use vltava_schemas::SchemaType;
 
-use super::Answer;
+use super::RestResult;
 use super::call::Call;
 use crate::rest::error::RestError;
 
@@ -85,12 +85,12 @@ impl<'a> Shown<'a> {
 
 /// A response with this value.
 #[allow(clippy::unnecessary_wraps, reason = "it is the end of every handler")]
-pub(super) fn json(value: &impl Serialize) -> Answer {
+pub(super) fn json(value: &impl Serialize) -> RestResult {
     Ok(serde_json::to_vec(value).expect("all keys are strings"))
 }
 
 /// A response with the part of a list that `offset` and `limit` select.
-pub(super) fn page(call: &Call, items: Vec<Value>) -> Answer {
+pub(super) fn page(call: &Call, items: Vec<Value>) -> RestResult {
     let (offset, limit) = call.range()?;
     json(&Value::Array(items.into_iter().skip(offset).take(limit).collect()))
 }

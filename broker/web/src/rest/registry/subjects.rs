@@ -5,18 +5,18 @@ use vltava_access::schemas::{
     Compatibility, Deleted, Listed, RegistryError, SubjectVersion, Version,
 };
 
-use super::Answer;
+use super::RestResult;
 use super::call::Call;
 use super::shown::{Shown, json, page};
 
 /// The names of the subjects; by default, of all contexts.
-pub(super) async fn all(call: &Call) -> Answer {
+pub(super) async fn all(call: &Call) -> RestResult {
     let subjects = call.schemas.subjects(&call.prefix(":*:"), call.deleted()).await?;
     page(call, subjects.into_iter().map(|latest| latest.subject.into()).collect())
 }
 
 /// The numbers of a subject's versions.
-pub(super) async fn versions(call: &Call) -> Answer {
+pub(super) async fn versions(call: &Call) -> RestResult {
     let is_signed = call.flag("deletedAsNegative");
     let deleted = if is_signed { Deleted::Include } else { call.deleted() };
     let versions = call.schemas.versions(&call.subject(), deleted).await?;
@@ -42,17 +42,17 @@ async fn find(call: &Call, deleted: Deleted) -> Result<SubjectVersion, RegistryE
 }
 
 /// One version.
-pub(super) async fn version(call: &Call) -> Answer {
+pub(super) async fn version(call: &Call) -> RestResult {
     json(&Shown::new(call, &find(call, call.deleted()).await?).await?)
 }
 
 /// The text of one version.
-pub(super) async fn text(call: &Call) -> Answer {
+pub(super) async fn text(call: &Call) -> RestResult {
     Ok(Shown::new(call, &find(call, call.deleted()).await?).await?.schema.into_owned().into_bytes())
 }
 
 /// The latest version whose metadata has the properties `key=…&value=…`.
-pub(super) async fn version_with(call: &Call) -> Answer {
+pub(super) async fn version_with(call: &Call) -> RestResult {
     let [keys, values] = ["key", "value"].map(|name| call.parameters(name).map(String::from));
     let properties = keys.zip(values).collect();
     let found = call.schemas.version_with(&call.subject(), properties, call.deleted()).await?;
@@ -60,7 +60,7 @@ pub(super) async fn version_with(call: &Call) -> Answer {
 }
 
 /// The ids of the schemas that refer to a version.
-pub(super) async fn referenced_by(call: &Call) -> Answer {
+pub(super) async fn referenced_by(call: &Call) -> RestResult {
     let version = Version::Number(find(call, Deleted::Include).await?.version);
     let referring = call.schemas.referenced_by(&call.subject(), version, call.deleted()).await?;
     let mut ids: Vec<_> = referring.iter().map(|it| it.id).collect();
@@ -70,13 +70,13 @@ pub(super) async fn referenced_by(call: &Call) -> Answer {
 }
 
 /// The version that has the schema of the body.
-pub(super) async fn lookup(call: &Call) -> Answer {
+pub(super) async fn lookup(call: &Call) -> RestResult {
     let found = call.schemas.lookup(&call.subject(), call.schema()?, call.deleted()).await?;
     json(&Shown::new(call, &found).await?)
 }
 
 /// Registers the schema of the body, unless the subject has it.
-pub(super) async fn register(call: &Call) -> Answer {
+pub(super) async fn register(call: &Call) -> RestResult {
     let registered = call.schemas.register_over_http(&call.subject(), call.schema()?).await?;
     if !call.is_lenient {
         return json(&json!({ "id": registered.id }));
@@ -85,7 +85,7 @@ pub(super) async fn register(call: &Call) -> Answer {
 }
 
 /// Deletes a version and returns its number, or all versions and returns a list.
-pub(super) async fn delete(call: &Call) -> Answer {
+pub(super) async fn delete(call: &Call) -> RestResult {
     let version = call.version()?;
     let deleted = call.schemas.delete(&call.subject(), version, call.flag("permanent")).await?;
     json(&if version.is_some() { json!(deleted.first()) } else { json!(deleted) })
@@ -95,7 +95,7 @@ pub(super) async fn delete(call: &Call) -> Answer {
 ///
 /// Clients take any message for a problem. So a change that is accepted, but alters the meaning of values,
 /// is in a field of its own, and old clients get it only with `verbose`.
-pub(super) async fn check(call: &Call) -> Answer {
+pub(super) async fn check(call: &Call) -> RestResult {
     let is_verbose = call.flag("verbose");
     let checked =
         call.schemas.check_over_http(&call.subject(), call.schema()?, call.version()?).await;
@@ -105,12 +105,12 @@ pub(super) async fn check(call: &Call) -> Answer {
         }
         checked => checked?,
     };
-    let mut answer = json!({ "is_compatible": problems.is_empty() });
+    let mut response = json!({ "is_compatible": problems.is_empty() });
     if is_verbose {
-        answer["messages"] = problems.into();
+        response["messages"] = problems.into();
     }
     if !warnings.is_empty() && (is_verbose || call.is_lenient) {
-        answer["warnings"] = warnings.into();
+        response["warnings"] = warnings.into();
     }
-    json(&answer)
+    json(&response)
 }

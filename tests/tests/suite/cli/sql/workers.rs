@@ -47,7 +47,7 @@ pub(super) fn query_calls_workers_only_if_asked_and_never_pushes() -> Tested {
     let tried = succeed(&broker, &["try", "--call-workers", "--json"], PUSH)?;
     assert!(tried.contains(r#""twice":4}"#), "{tried}");
     assert!(pushes.try_recv().is_err());
-    // That worker answers with an empty body.
+    // That worker responds with an empty body.
     rejects(
         &["--call-workers"],
         &QUERY.replace("twice", "crm"),

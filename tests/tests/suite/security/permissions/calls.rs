@@ -197,7 +197,7 @@ fn join_group(client: &mut RawClient, name: &str) -> Tested<Vec<i16>> {
         .with_rebalance_timeout_ms(10_000)
         .with_protocol_type(text("consumer"))
         .with_protocols(vec![protocol]);
-    // The first answer only has a member id.
+    // The first response only has a member id.
     Ok(vec![client.call(7, &request)?.error_code])
 }
 

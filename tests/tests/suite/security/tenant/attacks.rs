@@ -68,7 +68,7 @@ impl Attack {
     }
 
     /// The error code of a request, once its coordinator is ready.
-    pub(super) fn answer(
+    pub(super) fn error_code(
         &self,
         client: &mut RawClient,
         tenant: &Tenant,

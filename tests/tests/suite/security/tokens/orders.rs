@@ -47,17 +47,17 @@ enum State {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Answer {
+enum Response {
     Code(i16),
     Challenge,
     None,
 }
 
-type Sequence = Vec<(Step, Answer, State)>;
+type Sequence = Vec<(Step, Response, State)>;
 
 impl State {
-    fn expected(self, step: Step) -> (Answer, State) {
-        use Answer::Code;
+    fn expected(self, step: Step) -> (Response, State) {
+        use Response::Code;
         let is_handshake = matches!(step, Step::Handshake | Step::OtherHandshake);
         match (self, step) {
             (Self::New, Step::Versions) | (Self::Done(_), Step::Versions | Step::Metadata) => {
@@ -65,7 +65,7 @@ impl State {
             }
             (Self::New, Step::Handshake) => (Code(0), Self::Agreed(None)),
             (Self::New | Self::Closed, _) | (_, Step::Versions | Step::Metadata) => {
-                (Answer::None, Self::Closed)
+                (Response::None, Self::Closed)
             }
             (Self::Done(user), Step::Handshake) => (Code(0), Self::Agreed(Some(user))),
             (Self::Done(_), Step::OtherHandshake) => (Code(33), Self::Closed),
@@ -74,7 +74,7 @@ impl State {
             (Self::Agreed(before), Step::Token(user)) if before.is_none_or(|it| it == user) => {
                 (Code(0), Self::Done(user))
             }
-            (Self::Agreed(_), Step::ExpiredToken) => (Answer::Challenge, Self::Rejected),
+            (Self::Agreed(_), Step::ExpiredToken) => (Response::Challenge, Self::Rejected),
             (Self::Agreed(_) | Self::Rejected, _) => (Code(58), Self::Closed),
         }
     }
@@ -91,35 +91,35 @@ fn continuations(before: &Sequence, steps: usize) -> Vec<Sequence> {
 }
 
 fn extended(before: &Sequence, step: Step) -> Sequence {
-    let (answer, state) = before.last().map_or(State::New, |it| it.2).expected(step);
-    [&before[..], &[(step, answer, state)]].concat()
+    let (response, state) = before.last().map_or(State::New, |it| it.2).expected(step);
+    [&before[..], &[(step, response, state)]].concat()
 }
 
-fn send(client: &mut RawClient, issuer: &Issuer, step: Step) -> Tested<Answer> {
+fn send(client: &mut RawClient, issuer: &Issuer, step: Step) -> Tested<Response> {
     let message = match step {
         Step::Versions => {
-            return Ok(Answer::Code(client.call(0, &ApiVersionsRequest::default())?.error_code));
+            return Ok(Response::Code(client.call(0, &ApiVersionsRequest::default())?.error_code));
         }
         Step::Metadata => {
-            return client.call(1, &MetadataRequest::default()).map(|_| Answer::Code(0));
+            return client.call(1, &MetadataRequest::default()).map(|_| Response::Code(0));
         }
-        Step::Handshake => return handshake(client, "OAUTHBEARER").map(Answer::Code),
-        Step::OtherHandshake => return handshake(client, "PLAIN").map(Answer::Code),
+        Step::Handshake => return handshake(client, "OAUTHBEARER").map(Response::Code),
+        Step::OtherHandshake => return handshake(client, "PLAIN").map(Response::Code),
         Step::Token(user) => bearer(&issuer.token(user)),
         Step::ExpiredToken => bearer(&issuer.token_with("ada", &json!({ "exp": 1 }))),
         Step::Acknowledge => "\x01".to_owned(),
     };
     let response = authenticate(client, message)?;
     let is_challenge = response.error_code == 0 && response.auth_bytes == INVALID_TOKEN;
-    Ok(if is_challenge { Answer::Challenge } else { Answer::Code(response.error_code) })
+    Ok(if is_challenge { Response::Challenge } else { Response::Code(response.error_code) })
 }
 
 fn run(address: &str, issuer: &Issuer, sequence: &Sequence) -> Tested {
     let mut client = RawClient::connect(address)?;
     for (step, expected, state) in sequence {
-        let answer = send(&mut client, issuer, *step).unwrap_or(Answer::None);
-        if answer != *expected {
-            return Err(format!("{step:?} gets {answer:?} in {sequence:?}").into());
+        let response = send(&mut client, issuer, *step).unwrap_or(Response::None);
+        if response != *expected {
+            return Err(format!("{step:?} gets {response:?} in {sequence:?}").into());
         }
         if *state == State::Closed {
             client.expect_closed()?;

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::suite::vltava;
 
-/// Whether the broker closes the connection instead of answering the token.
+/// Whether the broker closes the connection instead of responding to the token.
 fn is_undecided(broker: &Broker, token: &str) -> Tested<bool> {
     let mut client = RawClient::connect(broker.listener("SASL_PLAINTEXT")?)?;
     assert_eq!(handshake(&mut client, "OAUTHBEARER")?, 0);

@@ -15,7 +15,7 @@ const TOPICS: usize = 3;
 #[derive(Default)]
 struct SimulatedNode {
     is_down: bool,
-    /// It runs, but does not answer.
+    /// It runs, but does not respond.
     is_silent: bool,
     clock_ahead_ms: i64,
     counts: HashMap<Key, Counts>,

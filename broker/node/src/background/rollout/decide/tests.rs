@@ -149,7 +149,7 @@ impl Model {
     }
 
     /// One step of a node that stops: it begins a round, reads one node, decides, or exits.
-    fn step(&mut self, node: usize, is_answered: bool) {
+    fn step(&mut self, node: usize, gets_response: bool) {
         match self.members[node].intent {
             None | Some(Serving) => return,
             Some(Leaving) => return self.exit(node),
@@ -168,7 +168,7 @@ impl Model {
         }
         let other = round.unread.swap_remove(self.below(round.unread.len()));
         let (id, member) = (NodeId(other as i32), &self.members[other]);
-        if other != node && !is_answered {
+        if other != node && !gets_response {
             round.intents.insert(id, Serving);
         } else if let Some(intent) = member.intent {
             let is_hidden = self.hides_claims && other != node && intent == Claiming;

@@ -243,7 +243,7 @@ final class AdminTopics {
         transcript.call(what, () -> Transcript.get(admin.incrementalAlterConfigs(changes).all()));
     }
 
-    /** Waits until a change shows: Kafka answers it before. */
+    /** Waits until a change shows: Kafka responds before that. */
     private void shown(ConfigResource resource, String expected, String key) {
         transcript.await("shown", expected, () -> {
             ConfigEntry entry = Transcript.get(admin.describeConfigs(List.of(resource)).all())

@@ -59,7 +59,7 @@ final class GroupAdministration {
         System.out.println("ok configs");
     }
 
-    /** Reads until it is as expected: a broker may answer a change before it shows. */
+    /** Reads until it is as expected: a broker may respond to a change before it shows. */
     private static void awaitRetention(
             Admin admin, ConfigResource resource, String value, boolean isDefault) throws Exception {
         long end = System.nanoTime() + TimeUnit.SECONDS.toNanos(60);

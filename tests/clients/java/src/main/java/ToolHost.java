@@ -17,7 +17,7 @@ import org.apache.kafka.common.utils.internals.Exit;
  * would take most of the time of a test.
  *
  * <p>A request on standard input is a count of strings and the strings, each behind its length: the
- * main class, what the tool finds on its standard input, its arguments. The answer on standard
+ * main class, what the tool finds on its standard input, its arguments. The response on standard
  * output is the exit code, then standard output and standard error, each behind its length. All
  * numbers are 32 bits, big-endian. The end of the input ends the program.
  */
@@ -39,7 +39,7 @@ public final class ToolHost {
         new ToolHost().serve(new DataInputStream(System.in), new DataOutputStream(System.out));
     }
 
-    private void serve(DataInputStream requests, DataOutputStream answers) throws IOException {
+    private void serve(DataInputStream requests, DataOutputStream responses) throws IOException {
         Exit.setExitProcedure((code, message) -> end(code));
         Exit.setHaltProcedure((code, message) -> end(code));
         Exit.setShutdownHookAdder((name, hook) -> hooks.add(hook));
@@ -53,11 +53,11 @@ public final class ToolHost {
             } catch (EOFException noMore) {
                 return;
             }
-            answer(words, answers);
+            respond(words, responses);
         }
     }
 
-    private void answer(List<String> words, DataOutputStream answers) throws IOException {
+    private void respond(List<String> words, DataOutputStream responses) throws IOException {
         var out = new ByteArrayOutputStream();
         var err = new ByteArrayOutputStream();
         System.setOut(new PrintStream(out, true));
@@ -65,12 +65,12 @@ public final class ToolHost {
         InputStream input = new ByteArrayInputStream(words.get(1).getBytes(StandardCharsets.UTF_8));
         System.setIn(input);
         int code = run(words.get(0), words.subList(2, words.size()).toArray(String[]::new));
-        answers.writeInt(code);
+        responses.writeInt(code);
         for (ByteArrayOutputStream said : List.of(out, err)) {
-            answers.writeInt(said.size());
-            said.writeTo(answers);
+            responses.writeInt(said.size());
+            said.writeTo(responses);
         }
-        answers.flush();
+        responses.flush();
     }
 
     private int run(String main, String[] arguments) {

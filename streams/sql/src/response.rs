@@ -24,7 +24,7 @@ pub struct Request {
     /// Changes nothing: pipelines run in memory, and their results are the answer.
     #[serde(default)]
     pub dry_run: bool,
-    /// Lets queries and dry runs call the workers whose answers they need. They never push to one.
+    /// Lets queries and dry runs call the workers whose responses they need. They never push to one.
     #[serde(default)]
     pub call_workers: bool,
     /// Reads only this many of the newest records of each topic. Tables are read completely.

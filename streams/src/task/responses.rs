@@ -1,4 +1,4 @@
-//! Applies the answers of workers to a task.
+//! Applies the responses of workers to a task.
 //!
 //! **Invariant:** an item is applied completely or not at all, and so is in one entry of the changelog: the
 //! removal of its events, their outputs, and the state and the timer of its key.
@@ -15,7 +15,7 @@ use crate::state::store::StateStore;
 use crate::state::timers::Timer;
 use crate::task::inbox::call::{Call, Item, TIMER_REPEATS_MAX};
 use crate::task::inbox::event::{Event, SKIPPED};
-use crate::task::inbox::{ANSWER, Inboxes, Usage};
+use crate::task::inbox::{Inboxes, RESPONSE, Usage};
 use crate::task::processor::{Fault, FaultCause, ProcessorId, Stop, TaskContext};
 use crate::task::resources::failures::take_failure;
 use crate::task::resources::sending::Sending;
@@ -48,7 +48,7 @@ impl StreamTask {
         }
     }
 
-    /// Applies the items of an answered call, until the task stops or its next entry is large enough. Returns
+    /// Applies the items of a completed call, until the task stops or its next entry is large enough. Returns
     /// whether it has applied all.
     pub(crate) fn apply(&mut self, call: &mut Call) -> bool {
         while self.stop.is_none()
@@ -58,8 +58,8 @@ impl StreamTask {
             let now = self.resources.time.now;
             self.resources.begin_record();
             if let Some(reason) = self.why_rejected(call.inbox, &item) {
-                let results = vec![Err(reason); item.answer.results.len()];
-                item.answer = ItemAnswer { results, ..ItemAnswer::default() };
+                let results = vec![Err(reason); item.response.results.len()];
+                item.response = ItemAnswer { results, ..ItemAnswer::default() };
             }
             self.stop = self.apply_events(call.inbox, &mut item, now).err();
             self.resources.time.now = now;
@@ -74,7 +74,7 @@ impl StreamTask {
         call.items.is_empty()
     }
 
-    /// Why nothing of the answer to an item may be applied, so that its events fail.
+    /// Why nothing of the response to an item may be applied, so that its events fail.
     fn why_rejected(&mut self, at: usize, item: &Item) -> Option<String> {
         let (inboxes, rows) = (&mut self.resources.inboxes, &self.resources.state);
         if inboxes.count_repeat(at, rows, item) {
@@ -89,7 +89,7 @@ impl StreamTask {
 
     /// Removes the events of an item, and emits their outputs. After a stop, all of that is rolled back.
     fn apply_events(&mut self, at: usize, item: &mut Item, now: Timestamp) -> Result<(), Stop> {
-        let mut results = std::mem::take(&mut item.answer.results).into_iter();
+        let mut results = std::mem::take(&mut item.response.results).into_iter();
         let mut headers = Vec::new();
         for (sequence, is_sent) in item.events.iter().copied() {
             let result = if is_sent { results.next() } else { None };
@@ -176,7 +176,7 @@ impl StreamTask {
         let Self { inputs, resources, .. } = self;
         let inbox = &resources.inboxes.all[at];
         let (node, usage) = (ProcessorId(inbox.step.node), inbox.step.usage);
-        let timer = Timer { due: resources.time.now, store: inbox.queue, payload: ANSWER };
+        let timer = Timer { due: resources.time.now, store: inbox.queue, payload: RESPONSE };
         let found: Vec<Output> = result.map_err(|why| {
             // A worker may quote the values that it rejects.
             let sealed = resources.failures.seal.as_ref().and_then(|seal| seal(why.as_bytes()));
