@@ -113,7 +113,8 @@ fn frame(batch: &Batch, steps: &mut Vec<Step>) {
 }
 
 fn door(batch: &Batch, steps: &mut Vec<Step>) {
-    let (rules, mut scratch) = (fixtures::rules(), Scratch::default());
+    let rules = fixtures::rules();
+    let mut scratch = Scratch::default();
     steps.push(count("batch validated", 0.0, || {
         black_box(validate(&batch.bytes, NOW, &rules, &mut scratch).expect("let in"));
     }));
@@ -169,7 +170,8 @@ fn three_voters(name: &'static str, budget: f64, batch: &Batch, durability: Dura
     let mut replicas = VOTERS.map(|id| {
         let membership = Membership { voters: VOTERS.into(), ..Membership::default() };
         let state = ReplicaState { memberships: vec![(LogIndex(1), membership)], ..lone_voter() };
-        let (log, queue) = (bench.log_of(id, state, durability), bench.queue.clone());
+        let log = bench.log_of(id, state, durability);
+        let queue = bench.queue.clone();
         let mut replica = Replica::<()>::new(log, durability, GroupConfig::default(), queue);
         replica.set_first_candidate(VOTERS[0]);
         replica
@@ -183,7 +185,8 @@ fn three_voters(name: &'static str, budget: f64, batch: &Batch, durability: Dura
                 if matches!(&message.body, PeerBody::Append { entries, .. } if entries.is_empty()) {
                     continue;
                 }
-                let (mut output, to) = (Output::default(), message.to.0 as usize - 1);
+                let mut output = Output::default();
+                let to = message.to.0 as usize - 1;
                 replicas[to].step(message, &mut output).expect("the message is valid");
                 in_flight.extend(output.messages);
             }
@@ -301,11 +304,16 @@ fn feed(
 /// The allocations and the store searches of a statement's tasks for each input record. The tasks run in
 /// memory, so the changelog and the delivery of outputs are not included.
 fn statement(query: &Query, events: &[Event]) -> [f64; 2] {
-    let (mut stepper, mut ends, topics) = (start(query), BTreeMap::new(), query.topics());
+    let mut stepper = start(query);
+    let mut ends = BTreeMap::new();
+    let topics = query.topics();
     let (mut records, mut results, mut allocations, mut searches) = (0, 0, 0, 0);
     for (round, events) in events.chunks(ROUND_EVENTS).enumerate() {
         if round == WARM_UP_ROUNDS {
-            (records, results, allocations, searches) = (0, 0, 0, stepper.searches());
+            records = 0;
+            results = 0;
+            allocations = 0;
+            searches = stepper.searches();
         }
         let events: Vec<_> = events.iter().filter(|it| topics.contains(&it.topic)).collect();
         feed(&mut stepper, &events, &mut ends);

@@ -29,7 +29,8 @@ const BATCHES: u64 = 64;
 /// Creates and reads the views of every record, and does nothing else with them.
 fn decode(c: &mut Criterion<By>) {
     for (name, values) in [("100 B", Values::Noise(100)), ("1 KiB", Values::Noise(1024))] {
-        let (chunk, source) = (Chunk::new(values, BATCH_BYTES, BATCHES), source());
+        let chunk = Chunk::new(values, BATCH_BYTES, BATCHES);
+        let source = source();
         let mut group = c.benchmark_group("streams/records decoded");
         group.throughput(throughput(&chunk));
         group.bench_function(name, |b| {

@@ -41,7 +41,8 @@ fn parts(c: &mut Criterion<By>) {
 }
 
 fn door(c: &mut Criterion<By>, name: &str, batch: &Batch, id: &str) {
-    let (rules, mut scratch) = (fixtures::rules(), Scratch::default());
+    let rules = fixtures::rules();
+    let mut scratch = Scratch::default();
     let mut group = c.benchmark_group(name);
     group.throughput(throughput(batch));
     group.bench_function(BenchmarkId::from_parameter(id), |b| {

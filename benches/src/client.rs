@@ -50,7 +50,8 @@ pub(crate) struct Client(RawClient);
 /// Opens a connection that waits long enough for a broker under load.
 pub(crate) fn connect(address: SocketAddr) -> Result<RawClient, BenchError> {
     let client = RawClient::connect(&address.to_string())?;
-    let (socket, timeout) = (client.stream(), Some(RESPONSE_WITHIN));
+    let socket = client.stream();
+    let timeout = Some(RESPONSE_WITHIN);
     let set = socket.set_read_timeout(timeout).and_then(|()| socket.set_write_timeout(timeout));
     set.map(|()| client).map_err(io_error("cannot set a timeout"))
 }

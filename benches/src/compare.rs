@@ -184,7 +184,8 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
     let mut results = Results::new(suite, Machine::detect(), options.quick, repetitions);
     let end = options.minutes.map(|minutes| Instant::now() + Duration::from_mins(minutes.into()));
     let plan = Plan { cx: Cx::new(&tools, scale), kinds, repetitions, end };
-    let (mut loads, mut lives) = (Vec::new(), Vec::new());
+    let mut loads = Vec::new();
+    let mut lives = Vec::new();
     for row in &rows {
         match &row.work {
             Work::Load(load) => loads.push((*row, load)),

@@ -54,8 +54,10 @@ pub enum Values {
 impl Values {
     /// Appends one value to `value`. `number` is the number of the record.
     fn write(self, number: u64, noise: &mut Noise, value: &mut Vec<u8>) {
-        let (station, level) = (number % 500, (number >> 16) % 900);
-        let (flow, hundredths) = ((number >> 32) % 4000, (number >> 48) % 100);
+        let station = number % 500;
+        let level = (number >> 16) % 900;
+        let flow = (number >> 32) % 4000;
+        let hundredths = (number >> 48) % 100;
         let head = format!(
             r#"{{"station":"Praha-{station:03}","level_cm":{level},"flow":{flow}.{hundredths:02},"#
         ) + r#""note":"#;
@@ -118,7 +120,8 @@ pub fn batch_of(values: Values, variant: u64, plain_bytes: usize, codec: Codec) 
         };
         builder.append(timestamp, Some(&key.to_be_bytes()), Some(&value), &[]);
     }
-    let (records, plain_bytes) = (builder.record_count(), builder.bytes());
+    let records = builder.record_count();
+    let plain_bytes = builder.bytes();
     assert!(records > 0, "a batch of {plain_bytes} bytes holds no record");
     let bytes = builder.build(&BatchFields::default()).expect("the codecs take any payload");
     assert!(bytes.len() > BATCH_HEADER_BYTES);

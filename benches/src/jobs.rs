@@ -222,7 +222,8 @@ mod tests {
             assert_eq!(Job::by_name(job.name()), Some(job));
             let batch = batch_of(values, 3, 8 << 10, Codec::None).bytes;
             let mut driver = TestDriver::new(job.topology("test", "in", "out").build().unwrap());
-            let (mut expected, mut kept) = (Vec::new(), Kept::default());
+            let mut expected = Vec::new();
+            let mut kept = Kept::default();
             let header = BatchHeader::parse(&batch).unwrap();
             for record in Records::new(&batch[BATCH_HEADER_BYTES..], header.record_count) {
                 let record = record.unwrap();

@@ -129,7 +129,8 @@ fn producer(cluster: &Cluster, linger_ms: &str) -> Tested<Producer> {
 fn load(cluster: &Cluster, rows: u32) -> Tested {
     let producer = producer(cluster, "20")?;
     for id in 1..=rows {
-        let (key, balance) = (id.to_string(), id % 9973);
+        let key = id.to_string();
+        let balance = id % 9973;
         let value = format!(r#"{{"id":{id},"balance":{balance},"name":"customer-{id}"}}"#);
         let record = BaseRecord::to("accounts").key(&key).payload(&value);
         producer.send(record).map_err(|(error, _)| error)?;
@@ -174,7 +175,8 @@ fn pgbench(url: &str, size: Size, clients: u32) -> Tested<Option<Vec<Duration>>>
     // `\gset` fails unless there is exactly one row.
     let query = r"SELECT balance, name FROM accounts WHERE id = :id \gset";
     let script = format!("\\set id random(1, {})\n{query}\n", size.rows);
-    let (logs, mut command) = (paths::fresh("pgbench")?, program("pgbench")?);
+    let logs = paths::fresh("pgbench")?;
+    let mut command = program("pgbench")?;
     command.current_dir(logs.path()).args(["-M", "prepared", "--no-vacuum", "--log", "--file=-"]);
     command.arg(format!("--client={clients}")).arg(format!("--time={}", size.seconds)).arg(url);
     let output = process::succeed(&mut command, script.as_bytes(), TIMEOUT)?;

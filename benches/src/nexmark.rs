@@ -109,7 +109,8 @@ pub fn events_apart(topics: Vec<&str>, period_us: u64) -> impl Iterator<Item = E
 }
 
 fn event(topic: &'static str, number: u64, period_us: u64) -> Event {
-    let (mut random, at) = (Random(number), START_MS + number * period_us / 1000);
+    let mut random = Random(number);
+    let at = START_MS + number * period_us / 1000;
     let newest_person = number / ROUND;
     let auctions = newest_person * ROUND_AUCTIONS + (number % ROUND).min(ROUND_AUCTIONS);
     let (id, mut value) = match topic {
@@ -125,7 +126,8 @@ fn event(topic: &'static str, number: u64, period_us: u64) -> Event {
         value["id"] = id.into();
     }
     value["dateTime"] = instant(at).into();
-    let (key, time) = (id.map(|id| id.to_string()), (YEAR_MS + at).cast_signed());
+    let key = id.map(|id| id.to_string());
+    let time = (YEAR_MS + at).cast_signed();
     Event { topic, key, value: value.to_string(), time }
 }
 

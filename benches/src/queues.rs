@@ -127,7 +127,8 @@ fn compare_orders(
     client.create_lasting_topic("jobs", PARTITIONS)?;
     client.await_coordinator()?;
     for partition in 0..PARTITIONS {
-        let (count, keys) = (JOBS / PARTITIONS as u64, keys.div_ceil(PARTITIONS as u64));
+        let count = JOBS / PARTITIONS as u64;
+        let keys = keys.div_ceil(PARTITIONS as u64);
         let key_of = |at: u64| noise(at + count * partition as u64) % keys;
         let jobs = (0..count).map(|at| Job { key: Some(key_of(at)), due_ms: None });
         produce(&mut client, partition, batch_bytes, jobs)?;
@@ -191,7 +192,10 @@ fn measure_backlog(
 
     // The coordinator has the whole backlog when the record after it is delivered.
     let memory = broker.process()?.own_bytes()? as f64;
-    let (before, begun, mut held, mut count) = (broker.cpu_time()?, Instant::now(), Vec::new(), 0);
+    let before = broker.cpu_time()?;
+    let begun = Instant::now();
+    let mut held = Vec::new();
+    let mut count = 0;
     while count < first_jobs {
         if begun.elapsed() > FINISH_WITHIN {
             println!("the job after them is not delivered");
@@ -221,7 +225,8 @@ fn measure_backlog(
     print!("   its page: stall {stall:.0?}");
     broker.kill9()?;
     let broker = launch(options)?;
-    let (address, begun) = (broker.address(), Instant::now());
+    let address = broker.address();
+    let begun = Instant::now();
     let mut client = Client::connect(address)?;
     client.commit("other", "jobs", 0)?;
     let others = begun.elapsed();
@@ -243,7 +248,8 @@ fn beside_commits(
     act: impl FnOnce() -> Result<(), BenchError> + Send,
 ) -> Result<(Duration, Duration), BenchError> {
     thread::scope(|scope| {
-        let (begun, mut slowest) = (Instant::now(), Duration::ZERO);
+        let begun = Instant::now();
+        let mut slowest = Duration::ZERO;
         let acting = scope.spawn(move || act().map(|()| begun.elapsed()));
         while !acting.is_finished() {
             let begun = Instant::now();
@@ -263,7 +269,8 @@ fn work(
     within: Duration,
 ) -> Result<Cost, BenchError> {
     let (jobs, polls) = (AtomicU64::new(0), AtomicU64::new(0));
-    let (before, begun) = (broker.cpu_time()?, Instant::now());
+    let before = broker.cpu_time()?;
+    let begun = Instant::now();
     let poll = |member: &mut Member| -> Result<(), BenchError> {
         while jobs.load(Ordering::Relaxed) < jobs_max && begun.elapsed() < within {
             let count = member.poll(poll_records)?;
@@ -308,9 +315,11 @@ fn produce(
     batch_bytes: usize,
     jobs: impl Iterator<Item = Job>,
 ) -> Result<(), BenchError> {
-    let (mut builder, mut jobs) = (BatchBuilder::new(Codec::None, None), jobs.peekable());
+    let mut builder = BatchBuilder::new(Codec::None, None);
+    let mut jobs = jobs.peekable();
     while let Some(Job { key, due_ms }) = jobs.next() {
-        let (key, due) = (key.map(u64::to_be_bytes), due_ms.map(|ms| ms.to_string()));
+        let key = key.map(u64::to_be_bytes);
+        let due = due_ms.map(|ms| ms.to_string());
         let header =
             due.as_ref().map(|ms| Header { key: b"deliver-at", value: Some(ms.as_bytes()) });
         let key = key.as_ref().map(|key| &key[..]);

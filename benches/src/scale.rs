@@ -55,7 +55,8 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
     let binary = options.broker.clone().map_or_else(find_or_build, Ok)?;
     println!("{} nodes, {} partitions, {REPLICAS} replicas", options.nodes, options.partitions);
     let nodes = usize::from(options.nodes);
-    let (peers, begun) = (Cluster::peer_addresses(nodes)?, Instant::now());
+    let peers = Cluster::peer_addresses(nodes)?;
+    let begun = Instant::now();
     let cluster = Cluster::form(binary, nodes, peers, |options, _| Ok(configure(options)))?;
     let mut nodes = Nodes { cluster, partitions: options.partitions };
     say("cluster formed", seconds(begun.elapsed()));

@@ -105,7 +105,8 @@ fn filter(binary: &Path, format: Option<SchemaType>, thousands: u32) -> Result<f
     let batch = batch(schema.transpose()?, INPUT_RECORDS)?;
     (0..thousands).try_for_each(|_| client.produce("orders", &batch))?;
     client.await_coordinator()?;
-    let (admin, before) = (Admin::of(&broker), broker.cpu_time()?);
+    let admin = Admin::of(&broker);
+    let before = broker.cpu_time()?;
     admin.create("filter", "results", FILTER)?;
     admin.catch_up("filter", None)?;
     let seconds = broker.cpu_time()?.saturating_sub(before).as_secs_f64();

@@ -167,7 +167,8 @@ fn print_pair(
     commands: [Option<&str>; 2],
 ) -> Result<(), BenchError> {
     let records = options.records.unwrap_or(TWIN_RECORDS);
-    let (mut input, mut pairs) = (Input::new(query, 1, PERIOD_US, records), Vec::new());
+    let mut input = Input::new(query, 1, PERIOD_US, records);
+    let mut pairs = Vec::new();
     for _ in 0..REPETITIONS {
         let first = run_twin(query, &mut input, commands[0])?;
         let second = run_twin(query, &mut input, commands[1])?;
@@ -176,7 +177,8 @@ fn print_pair(
     }
     pairs.sort_by(|one, other| one.0.total_cmp(&other.0));
     let (ratio, runs) = pairs[REPETITIONS / 2];
-    let (name, results) = (query.name, runs[0].results.records);
+    let name = query.name;
+    let results = runs[0].results.records;
     let [first, second] = runs.map(|run| run.seconds * 1e6 / f64::from(records));
     println!("| {name} | {first:.2} | {second:.2} | {ratio:.2} | {results}, equal |");
     Ok(())
@@ -187,7 +189,8 @@ fn print_pair(
 fn run_twin(query: &Query, input: &mut Input, command: Option<&str>) -> Result<Run, BenchError> {
     let name = query.name;
     let broker = launch(embedded()?.admin(ANY_PORT))?;
-    let (address, admin) = (broker.address(), Admin::of(&broker));
+    let address = broker.address();
+    let admin = Admin::of(&broker);
     let process = broker.process()?;
     let mut client = Client::connect(address)?;
     input.create_topics(&mut client, "")?;
@@ -252,7 +255,8 @@ fn at_rest(options: &Options, binary: &Path, failures: &mut Failures) {
 /// Each has processed a few records.
 fn run_idle(binary: &Path, query: &Query, count: u32) -> Result<(f64, f64), BenchError> {
     let broker = launch(serving(binary, &SETTINGS).admin(ANY_PORT))?;
-    let (admin, mut client) = (Admin::of(&broker), Client::connect(broker.address())?);
+    let admin = Admin::of(&broker);
+    let mut client = Client::connect(broker.address())?;
     let mut input = Input::new(query, 1, PERIOD_US, 10);
     input.create_topics(&mut client, "")?;
     input.part(0).write(&mut client, "")?;

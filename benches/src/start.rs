@@ -64,7 +64,8 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
     for (step, (name, bar)) in STEPS.into_iter().enumerate() {
         let mut samples: Vec<_> = runs.iter().map(|run| run[step].as_secs_f64() * 1e3).collect();
         samples.sort_by(f64::total_cmp);
-        let (median, slowest) = (samples[runs.len() / 2], samples[runs.len() - 1]);
+        let median = samples[runs.len() / 2];
+        let slowest = samples[runs.len() - 1];
         for (name, value, runs) in
             [(name, median, runs.len()), ("the same, slowest run", slowest, 1)]
         {

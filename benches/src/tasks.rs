@@ -35,7 +35,9 @@ impl Chunk {
     /// # Panics
     /// If `batch_bytes` is too small for one record.
     pub fn new(values: Values, batch_bytes: usize, batches: u64) -> Self {
-        let (mut bytes, mut records, mut starts) = (BytesMut::new(), 0, Vec::new());
+        let mut bytes = BytesMut::new();
+        let mut records = 0;
+        let mut starts = Vec::new();
         for variant in 0..batches {
             let batch = batch_of(values, variant, batch_bytes, Codec::None);
             starts.push(bytes.len());

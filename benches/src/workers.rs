@@ -42,7 +42,8 @@ pub(crate) struct Options {
 
 pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
     let binary = options.broker.clone().map_or_else(find_or_build, Ok)?;
-    let (dir, port) = (scratch()?, stable_port()?);
+    let dir = scratch()?;
+    let port = stable_port()?;
     let worker = start_worker(dir.path(), port)?;
     print_head(&[
         "state",
@@ -60,7 +61,8 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
 
 fn start_worker(dir: &Path, port: u16) -> Result<Process, BenchError> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../broker/examples/workers/spent.go");
-    let (program, mut go) = (dir.join("spent"), Command::new("go"));
+    let program = dir.join("spent");
+    let mut go = Command::new("go");
     go.args(["build", "-o"]).arg(&program).arg(source);
     let built = go.output().map_err(io_error("cannot run go"))?;
     if !built.status.success() {
@@ -79,7 +81,8 @@ fn measure(
     records: u32,
 ) -> Result<String, BenchError> {
     let broker = launch(serving(binary, &["log.durability=page-cache"]).admin(ANY_PORT))?;
-    let (admin, mut client) = (Admin::of(&broker), Client::connect(broker.address())?);
+    let admin = Admin::of(&broker);
+    let mut client = Client::connect(broker.address())?;
     admin.create_worker("spent", &format!("http://127.0.0.1:{port}"))?;
     client.create_lasting_topic("orders", 1)?;
     client.create_lasting_topic("results", 1)?;
@@ -90,7 +93,8 @@ fn measure(
     }
 
     let mut results = Values::of(broker.address(), "results")?;
-    let (begun, before) = (Instant::now(), [broker.cpu_time()?, worker.cpu_time()?]);
+    let begun = Instant::now();
+    let before = [broker.cpu_time()?, worker.cpu_time()?];
     admin.create("spending", "results", query)?;
     let found = results.read_to(records.into())?;
     let rate = f64::from(records) / begun.elapsed().as_secs_f64();
@@ -103,7 +107,8 @@ fn measure(
 
     let mut latencies = Vec::new();
     for end in (i64::from(records) + 1..).take(PROBES) {
-        let (batch, sent) = (orders.batch(1), Instant::now());
+        let batch = orders.batch(1);
+        let sent = Instant::now();
         client.produce("orders", &batch)?;
         results.read_to(end)?.must_equal(orders.expected)?;
         latencies.push(sent.elapsed());
@@ -132,7 +137,8 @@ impl Orders {
         let mut builder = BatchBuilder::new(Codec::None, None);
         for _ in 0..records {
             let id = self.expected.records;
-            let (index, total) = (id as usize * 7919 % CUSTOMERS, id % 997);
+            let index = id as usize * 7919 % CUSTOMERS;
+            let total = id % 997;
             let customer = format!("c-{index}");
             let order = format!(r#"{{"id":{id},"customer":"{customer}","total":{total}}}"#);
             let time = Timestamp(1_700_000_000_000 + id.cast_signed());

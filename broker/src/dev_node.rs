@@ -201,7 +201,8 @@ impl DevNode {
         mut input: mpsc::UnboundedReceiver<ToNode>,
         mut questions: mpsc::Receiver<Question>,
     ) {
-        let (mut unanswered, mut id) = (HashMap::<u64, oneshot::Sender<Fault>>::new(), 0);
+        let mut unanswered = HashMap::<u64, oneshot::Sender<Fault>>::new();
+        let mut id = 0;
         loop {
             tokio::select! {
                 Some(Question { api, client_id, is_complete, answer }) = questions.recv() => {
@@ -257,7 +258,8 @@ impl DevNode {
 
 /// Retries while the metadata has no leader, as right after a fault. The parent has the deadline.
 async fn create_topic(node: &Node, topic: NewTopic) -> Result<Option<View>, String> {
-    let (is_new, mut is_retry) = (node.metadata.image().topic(&topic.name).is_none(), false);
+    let is_new = node.metadata.image().topic(&topic.name).is_none();
+    let mut is_retry = false;
     loop {
         let created = node.controller.create_topics(None, vec![topic.clone()], false).await;
         match &created[..] {
@@ -289,7 +291,8 @@ fn fault_of(effect: Effect) -> Fault {
 }
 
 fn view(node: &Arc<Node>) -> View {
-    let (access, image) = (Access::new(node.clone(), THIS_NODE), node.metadata.image());
+    let access = Access::new(node.clone(), THIS_NODE);
+    let image = node.metadata.image();
     let partitions = |topic: &TopicImage| -> Vec<PartitionView> {
         let all = (0..).map(PartitionIndex).zip(&topic.partitions).map(|(index, partition)| {
             let (known, in_sync) = access.replication(topic, index);

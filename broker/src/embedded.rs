@@ -538,7 +538,8 @@ impl Host for Broker {
     fn runtime(&self) -> std::io::Result<Arc<vltava_streams::Runtime>> {
         if self.node.metadata.is_restoring() {
             tracing::warn!("the pipeline does not start until `vltava restore finish`");
-            let (loader, (finished, waiting)) = (self.node.metadata.clone(), mpsc::sync_channel(1));
+            let loader = self.node.metadata.clone();
+            let (finished, waiting) = mpsc::sync_channel(1);
             drop(tasks::spawn_on(&self.runtime, async move {
                 loader.until(|| !loader.is_restoring()).await;
                 let _ = finished.try_send(());

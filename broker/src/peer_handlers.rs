@@ -204,7 +204,8 @@ static HANDLERS: &[Handler] = &[
     query!(Search).relayed(),
     query!(RecordQuery).relayed(),
     handler!(|cx, it: VerifyTransaction| {
-        let (access, id) = (cx.access()?, it.id.clone());
+        let access = cx.access()?;
+        let id = it.id.clone();
         access.transaction(Operation::Write, &id)?.verify_here(it).await?
     })
     .up_to(LIST_BYTES_MAX),

@@ -274,7 +274,8 @@ async fn start_node(
     faults: Faults,
 ) -> Result<RunningNode, StartError> {
     obstacles::check_directory(&config.flags.data_dir)?;
-    let (policy, clock) = (Policy::of(&config), faults.clock.clone());
+    let policy = Policy::of(&config);
+    let clock = faults.clock.clone();
     let listeners = listeners::bind(&config, &policy)?;
     let supervisor = Arc::new(Supervisor::default());
     let tls = Tls::open(&config, &listeners, &clock, &supervisor)?;
@@ -465,7 +466,8 @@ fn partitions(
     peers: &Arc<Peers>,
     metrics: &Metrics,
 ) -> Arc<Partitions> {
-    let (node, raft) = (config.flags.node_id, metrics.raft.clone());
+    let node = config.flags.node_id;
+    let raft = metrics.raft.clone();
     Arc::new(Partitions::new(node, config.clone(), log_dir.clone(), peers.clone(), raft))
 }
 
@@ -493,7 +495,9 @@ fn controller(
     clock: &Arc<Clock>,
     config: &Arc<BrokerConfig>,
 ) -> Arc<Controller> {
-    let (loader, partitions, peers) = (loader.clone(), partitions.clone(), peers.clone());
+    let loader = loader.clone();
+    let partitions = partitions.clone();
+    let peers = peers.clone();
     Arc::new(Controller::new(group_zero, loader, partitions, peers, clock.clone(), config.clone()))
 }
 
@@ -597,8 +601,9 @@ impl RunningNode {
     /// Like [`RunningNode::shutdown`], but waits at most `grace` for pending requests.
     pub async fn shutdown_within(self, grace: Duration) {
         let Self { node, servers, pages, services, following, .. } = self;
-        let (threads, registering, peer_listener) =
-            (self.threads, self.registering, self.peer_listener);
+        let threads = self.threads;
+        let registering = self.registering;
+        let peer_listener = self.peer_listener;
         let _lock = self.lock;
         node.rollout.on_stop();
         services.announce_stop().await;
@@ -652,7 +657,8 @@ impl RunningNode {
 /// must not keep the logs open.
 async fn end_threads(threads: Option<Arc<Runtime>>) {
     let Some(threads) = threads else { return };
-    let (handle, (ended, is_ended)) = (Handle::current(), oneshot::channel());
+    let handle = Handle::current();
+    let (ended, is_ended) = oneshot::channel();
     let ending = std::thread::Builder::new().name("stream-end".to_owned()).spawn(move || {
         let _context = handle.enter();
         drop(threads);

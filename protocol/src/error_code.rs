@@ -229,7 +229,8 @@ mod tests {
     #[test]
     fn agrees_with_the_wire_crate() {
         for &error in ErrorCode::ALL {
-            let (code, name) = (error.code(), error.name().replace('_', ""));
+            let code = error.code();
+            let name = error.name().replace('_', "");
             match kafka_protocol::error::ResponseError::try_from_code(code) {
                 // Kafka 4.4's, newer than the crate.
                 Some(kafka_protocol::error::ResponseError::Unknown(code)) => assert!(code >= 134),

@@ -164,7 +164,8 @@ impl Compaction {
         let start = self.view.compacted_end.max(self.view.log_start_offset);
         let mut dirty = Dirty { keys: KeyMap::new(start, keys_max), end: start };
         let mut is_full = false;
-        let (memory, mut inflated) = (pace.memory(), Vec::new());
+        let memory = pace.memory();
+        let mut inflated = Vec::new();
         self.visit(
             start,
             |_| true,
@@ -203,9 +204,11 @@ impl Compaction {
         read_bytes: &mut u64,
         pace: &mut dyn Pace,
     ) -> Result<(), CompactionError> {
-        let (start, log_end) = (self.view.log_start_offset, self.view.high_watermark);
+        let start = self.view.log_start_offset;
+        let log_end = self.view.high_watermark;
         let dropped = if planted(Bug::TombstoneRemovedAlone) { dirty.end } else { self.dropped };
-        let (memory, mut inflated) = (pace.memory(), Vec::new());
+        let memory = pace.memory();
+        let mut inflated = Vec::new();
         let has_last = |header: &BatchHeader| {
             let replaced = dirty.keys.replaced_in(header.base_offset, header.end_offset());
             let is_data = !aborted.has(header) && !header.attributes.is_control();

@@ -150,7 +150,8 @@ pub(crate) fn check_space(disk: &dyn Disk, bytes: u64) -> Result<(), NoSpace> {
     const MARGIN_SHARE: u64 = 8;
     const MARGIN_BYTES_MAX: u64 = 1 << 30;
     let extra_bytes = bytes / OVERHEAD_SHARE + MARGIN_BYTES_MAX.min(bytes / MARGIN_SHARE);
-    let (needed_bytes, free_bytes) = (bytes.saturating_add(extra_bytes), disk.free_bytes());
+    let needed_bytes = bytes.saturating_add(extra_bytes);
+    let free_bytes = disk.free_bytes();
     if needed_bytes <= free_bytes { Ok(()) } else { Err(NoSpace { needed_bytes, free_bytes }) }
 }
 

@@ -140,7 +140,9 @@ impl Downloaded {
     /// Notes a use. The cache keeps the object unless the reader `is_finished` with it.
     pub(crate) fn note_use(&self, is_finished: bool) {
         let mut usage = self.usage.lock();
-        (usage.reads, usage.is_finished, usage.is_blocked) = (usage.reads + 1, is_finished, false);
+        usage.reads += 1;
+        usage.is_finished = is_finished;
+        usage.is_blocked = false;
         // Each step of the cache visits all objects, so repeated reads must not keep it busy.
         if is_finished && !std::mem::replace(&mut usage.was_finished, true) {
             self.cache.wake_by_ref();
@@ -150,7 +152,9 @@ impl Downloaded {
     /// Notes a use that [is blocked](Usage::is_blocked).
     pub(crate) fn note_blocked(&self) {
         let mut usage = self.usage.lock();
-        (usage.reads, usage.is_finished, usage.is_blocked) = (usage.reads + 1, false, true);
+        usage.reads += 1;
+        usage.is_finished = false;
+        usage.is_blocked = true;
     }
 
     /// Notes a read of these positions by a reader that needs the offsets from `kept_from` on again. Requests
@@ -162,7 +166,8 @@ impl Downloaded {
         ahead: impl Iterator<Item = RemoteSegment>,
     ) {
         let size = SEGMENT_HEADER_BYTES + self.segment.bytes();
-        let (is_at_end, threshold) = (read.end == size, size / SEQUENTIAL_PARTS);
+        let is_at_end = read.end == size;
+        let threshold = size / SEQUENTIAL_PARTS;
         self.note_use(is_at_end && self.end_offset() <= kept_from);
         let mut usage = self.usage.lock();
         let was_sequential = usage.read_bytes > threshold;
@@ -229,8 +234,8 @@ impl Verified {
     pub(crate) fn new(data: Bytes, offsets: Range<Offset>) -> Result<Self, InvalidObject> {
         let header = object_header(SegmentHeader::decode(&data)?.base_offset.min(offsets.start));
         let mut index = SegmentIndex::new(&header, INDEX_INTERVAL_BYTES);
-        let (batches, mut empty_batches) =
-            (data.slice(SEGMENT_HEADER_BYTES as usize..), Vec::new());
+        let batches = data.slice(SEGMENT_HEADER_BYTES as usize..);
+        let mut empty_batches = Vec::new();
         for batch in split_batches(&batches) {
             let ((batch, bytes), at) = (batch?, index.end());
             let is_next = batch.base_offset == at.offset

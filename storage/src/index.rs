@@ -129,7 +129,8 @@ impl SegmentIndex {
             });
         }
         if header.leader_epoch > at.epoch_before {
-            let (epoch, first_index) = (header.leader_epoch, at.index);
+            let epoch = header.leader_epoch;
+            let first_index = at.index;
             self.epochs.push(EpochStart { epoch, first_index, first_offset: at.offset });
         }
         let length = u32::try_from(header.size()).expect("a batch is shorter than 2 GiB");
@@ -163,7 +164,8 @@ impl SegmentIndex {
         self.epochs.retain(|start| start.first_index < end.index);
         self.aborted.retain(|transaction| transaction.marker < end.offset);
         if kept == 0 {
-            (self.max_timestamp, self.first_timestamp) = (Timestamp::NONE, Timestamp::NONE);
+            self.max_timestamp = Timestamp::NONE;
+            self.first_timestamp = Timestamp::NONE;
         }
         self.end = end;
     }

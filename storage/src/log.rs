@@ -549,7 +549,8 @@ impl PartitionLog {
     /// Publishes the current state to readers.
     fn publish_view(&mut self) {
         let end_offset = self.end_offset();
-        let (epoch, recent) = (self.epochs.last(), self.recent);
+        let epoch = self.epochs.last();
+        let recent = self.recent;
         let segments = &self.segments;
         self.view.update(|view| {
             if !Arc::ptr_eq(&view.segments, segments) {

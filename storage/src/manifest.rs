@@ -61,7 +61,8 @@ impl SnapshotManifest {
     /// The snapshot of a log without batches and members. Like the log of a new group, it starts after index
     /// 1, so that further replicas are filled by a snapshot.
     pub fn empty() -> Self {
-        let (index, epoch) = (LogIndex(1), LeaderEpoch(1));
+        let index = LogIndex(1);
+        let epoch = LeaderEpoch(1);
         Self {
             index,
             epoch,

@@ -191,7 +191,8 @@ mod tests {
     fn steps_lead_from_the_end_to_the_start() {
         for (segment_bytes, step) in [(1500, 1), (1500, 700), (100_000, 1500), (100_000, 1 << 20)] {
             let view = log(segment_bytes, &(1..40).map(|at| at * 1000).collect::<Vec<_>>());
-            let (mut before, mut steps) = (view.high_watermark, 0);
+            let mut before = view.high_watermark;
+            let mut steps = 0;
             while let Some(back) = view.step_back(before, step) {
                 assert!(back.from < before, "{back:?}");
                 let older = view.read(view.log_start_offset, back.from, usize::MAX, true).unwrap();

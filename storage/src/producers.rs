@@ -371,7 +371,8 @@ impl ProducerTable {
 
     /// A snapshot up to the batch at `index`, appended in `epoch`.
     pub fn snapshot(&self, index: LogIndex, epoch: LeaderEpoch) -> TableSnapshot {
-        let (entries, requests) = (self.entries.clone(), self.requests.in_order().clone());
+        let entries = self.entries.clone();
+        let requests = self.requests.in_order().clone();
         TableSnapshot { index, epoch, entries, requests }
     }
 
@@ -477,7 +478,8 @@ fn is_idle(entry: &Entry, now: Timestamp, expiration_ms: i64) -> bool {
 }
 
 fn judge(header: &BatchHeader, entry: &Entry) -> Result<Admission, ProducerError> {
-    let (producer, got) = (header.producer_id, header.base_sequence);
+    let producer = header.producer_id;
+    let got = header.base_sequence;
     if header.producer_epoch == entry.epoch
         && let Some(twin) = entry.batches.iter().find(|batch| batch.is_twin_of(header))
     {

@@ -193,7 +193,9 @@ impl ReadView {
         range: Range<Offset>,
         matches: impl Fn(&BatchHeader) -> bool,
     ) -> Result<Range<Offset>, ReadError> {
-        let (mut from, limit, mut passed) = (range.start, range.end.min(self.high_watermark), 0);
+        let mut from = range.start;
+        let limit = range.end.min(self.high_watermark);
+        let mut passed = 0;
         if from < self.log_start_offset || from >= limit {
             return Ok(range);
         }
@@ -209,7 +211,8 @@ impl ReadView {
                     if !is_passed || *from >= limit || passed == PASSED_BATCHES_MAX {
                         return Ok(Some(limit.min(cursor.end().offset)));
                     }
-                    (*from, passed) = (header.end_offset(), passed + 1);
+                    *from = header.end_offset();
+                    passed += 1;
                 }
                 cursor.pass(&header);
             }
@@ -366,7 +369,8 @@ impl ReadView {
         let segments = self.segments.iter().rev();
         let segments = segments.skip_while(move |it| it.header.base_offset >= before).take(2);
         segments.filter_map(move |it| {
-            let (segment, index) = (it.header.id.segment, it.index.read());
+            let segment = it.header.id.segment;
+            let index = it.index.read();
             let end = if index.end().offset <= before {
                 index.end()
             } else {

@@ -498,7 +498,8 @@ impl Recovery<'_> {
         end: BatchStart,
     ) -> Result<(), RecoverError> {
         let generation = self.state.generation;
-        let (disk, replica) = (self.disk.clone(), self.replica);
+        let disk = self.disk.clone();
+        let replica = self.replica;
         let made = create_segment(&disk, replica, id, generation, end, 0, &self.config)?;
         made.file.file.sync()?;
         disk.sync_dir(&self.dir())?;
@@ -539,7 +540,8 @@ impl Recovery<'_> {
     /// Opens the compacted part of the log.
     fn open_compacted(&mut self) -> Result<(), RecoverError> {
         if let Some(list) = self.state.compacted {
-            let (start, interval) = (self.state.log_start, self.config.index_interval_bytes);
+            let start = self.state.log_start;
+            let interval = self.config.index_interval_bytes;
             self.compacted =
                 LoadedSet::open(&self.disk, self.replica, list, start.offset, interval)?;
         }
@@ -657,7 +659,8 @@ impl Recovery<'_> {
             self.state.durable = self.state.durable.max(durable);
             self.state.unsynced = unsynced;
             self.state.epochs = known;
-            let (replica, state) = (self.replica, self.state.clone());
+            let replica = self.replica;
+            let state = self.state.clone();
             self.flush_items.insert(0, FlushItem::State { replica, state });
         }
         self.report.end_index = last;

@@ -212,7 +212,8 @@ impl RemoteIndex {
 
     /// Decodes the intact changes at the start of a file. Also returns their size.
     pub(crate) fn decode_file(file: &Bytes) -> Result<(Self, usize), Newer> {
-        let (mut index, mut end) = (Self::default(), 0_usize);
+        let mut index = Self::default();
+        let mut end = 0_usize;
         while let Some(body) = side_file::decode(Magic::RemoteIndex, &file.slice(end..))? {
             index = index.with_changes(&body).ok_or_else(|| Newer::new("a remote index"))?;
             end += side_file::HEADER_BYTES + body.len();
@@ -233,7 +234,8 @@ impl RemoteIndex {
         }
         self.skip_to(Offset(body.try_get_i64().ok()?));
         for _ in 0..body.try_get_u32().ok()? {
-            let (epoch, first_offset) = (body.try_get_i32().ok()?, body.try_get_i64().ok()?);
+            let epoch = body.try_get_i32().ok()?;
+            let first_offset = body.try_get_i64().ok()?;
             self.content_mut().push_epoch(LeaderEpoch(epoch), Offset(first_offset));
         }
         if body == [1] {

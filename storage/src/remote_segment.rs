@@ -62,7 +62,8 @@ impl ReadView {
     /// checksum, the offset and the epoch of each batch. Returns `None` if no batch can be uploaded. Blocks
     /// on the disk.
     pub fn build_remote(&self, bytes_max: u64) -> Result<Option<RemoteObject>, ReadError> {
-        let (start, limit) = (self.upload_start(), self.upload_limit());
+        let start = self.upload_start();
+        let limit = self.upload_limit();
         if self.is_damaged {
             return Err(self.damage());
         }
@@ -72,8 +73,10 @@ impl ReadView {
         let capacity = bytes_max.min(SEGMENT_HEADER_BYTES + self.waiting_bytes()) as usize;
         let mut builder =
             Builder { data: Vec::with_capacity(capacity), open: None, marker: None, end: start };
-        let (aborted, mut read_bytes) = (Aborted::of(self), SEGMENT_HEADER_BYTES);
-        let (mut first, mut has_records) = (None, false);
+        let aborted = Aborted::of(self);
+        let mut read_bytes = SEGMENT_HEADER_BYTES;
+        let mut first = None;
+        let mut has_records = false;
         'log: for (segment, from) in self.segments_from(start) {
             let begin = segment.index.read().before_offset(from);
             let mut cursor = BatchCursor::begin(segment, begin, Access::Pread)?;
@@ -95,7 +98,8 @@ impl ReadView {
                     has_records |= header.record_count > 0;
                     let batch = cursor.bytes(&header)?;
                     if batch.len() != header.size() || !verify_crc(&batch) {
-                        let (id, position) = (segment.header.id.segment, cursor.at().position);
+                        let id = segment.header.id.segment;
+                        let position = cursor.at().position;
                         return Err(damaged(id, position, &"a batch fails its checksum"));
                     }
                     builder.add(header, batch, aborted.has(&header));
@@ -142,7 +146,8 @@ impl Builder {
             self.omit(&header);
         } else {
             self.close();
-            (self.open, self.end) = (Some((header, batch)), header.end_offset());
+            self.open = Some((header, batch));
+            self.end = header.end_offset();
         }
     }
 
@@ -175,7 +180,8 @@ impl Builder {
             self.data.extend_from_slice(&batch);
             self.end = header.end_offset();
         }
-        let (data, end_offset) = (Bytes::from(self.data), self.end);
+        let data = Bytes::from(self.data);
+        let end_offset = self.end;
         // The object will be the only copy, so it must be one that a download accepts.
         let verified = Verified::new(data.clone(), base_offset..end_offset);
         let max_timestamp = verified.map_err(io::Error::other)?.index.max_timestamp();

@@ -62,7 +62,8 @@ impl PartitionLog {
 /// The size of a segment's batches from `offset` on. It is rounded down to an entry of the index, so that
 /// retention never deletes too much.
 fn bytes_from(sparse: &SegmentIndex, offset: Offset) -> u64 {
-    let (before, end) = (sparse.before_offset(offset), sparse.end());
+    let before = sparse.before_offset(offset);
+    let end = sparse.end();
     let first =
         if before.offset < offset { sparse.after_position(before.position) } else { Some(before) };
     first.map_or(0, |first| end.position - first.position)

@@ -281,7 +281,8 @@ mod tests {
         // The log checks the offset of the first batch.
         for bit in (8 * OFFSET.end..8 * log.len()).filter(|bit| !EPOCH.contains(&(bit / 8 % size)))
         {
-            let (mut changed, mut chunk) = (log.clone(), Chunk::default());
+            let mut changed = log.clone();
+            let mut chunk = Chunk::default();
             changed[bit / 8] ^= 1 << (bit % 8);
             let mut runs = changed.chunks(2 * size).map(Bytes::copy_from_slice);
             assert!(!runs.all(|run| chunk.push_intact(run)), "bit {bit}");

@@ -31,7 +31,8 @@ impl ReadView {
         &self,
         timestamp: Timestamp,
     ) -> Result<Option<TimedOffset>, ReadError> {
-        let (start, mut objects) = (self.log_start_offset, Vec::new());
+        let start = self.log_start_offset;
+        let mut objects = Vec::new();
         for segment in self.remote_from(start).filter(|it| it.max_timestamp >= timestamp) {
             let from = segment.base_offset.max(start);
             let object = self.next_object(from, &mut objects)?;

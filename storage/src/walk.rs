@@ -49,7 +49,8 @@ pub(crate) enum WalkError {
 impl Walker {
     /// A walker over the bytes of `file` before `end`.
     pub(crate) fn new(file: Arc<SegmentFile>, end: u64, access: Access) -> Self {
-        let (window, window_bytes) = (Bytes::new(), WINDOW_BYTES_MIN);
+        let window = Bytes::new();
+        let window_bytes = WINDOW_BYTES_MIN;
         Self { file, end, access, window, window_at: 0, window_bytes }
     }
 

@@ -184,7 +184,8 @@ impl Emitter {
         key: Option<&[u8]>,
         append: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let (key, start) = (key.map(|key| self.add(key)), self.bytes.len());
+        let key = key.map(|key| self.add(key));
+        let start = self.bytes.len();
         append(&mut self.bytes).map(|()| self.push(key, Some(start..self.bytes.len())))
     }
 
@@ -274,7 +275,8 @@ impl Emitter {
     #[expect(clippy::inline_always, reason = "the record is then built in place, and not copied")]
     pub(crate) fn record<'a>(&'a mut self, at: usize, original: RawRecord<'a>) -> RawRecord<'a> {
         let Self { bytes, records, headers, encoded, .. } = self;
-        let (bytes, record) = (&bytes[..], &records[at]);
+        let bytes = &bytes[..];
+        let record = &records[at];
         let inherited = if record.inherits_headers { original.headers } else { Headers::default() };
         let headers = if record.headers.is_empty() {
             inherited

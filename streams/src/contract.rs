@@ -177,7 +177,9 @@ impl CallWriter {
     /// # Panics
     /// If the first event has no item.
     pub fn add(&mut self, item: Option<&CallItem<'_>>, event: &CallEvent<'_>) -> bool {
-        let (before, is_first, out) = (self.body.len(), self.events == 0, &mut self.body);
+        let before = self.body.len();
+        let is_first = self.events == 0;
+        let out = &mut self.body;
         if let Some(CallItem { key, state, wake_at }) = item {
             out.extend(if is_first { &br#"{"key":"#[..] } else { br#"]},{"key":"# });
             self.encodings.0.write(*key, out);

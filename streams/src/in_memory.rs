@@ -93,9 +93,12 @@ pub(crate) enum TurnEnd {
 
 impl InMemoryRunner {
     pub(crate) fn new(program: Program, is_bounded: bool) -> Self {
-        let (tasks, topics, producers) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let tasks = BTreeMap::new();
+        let topics = BTreeMap::new();
+        let producers = BTreeMap::new();
         let meters = vec![Meter::default(); program.nodes().len()];
-        let (now, origin) = (Timestamp(0), Instant::now());
+        let now = Timestamp(0);
+        let origin = Instant::now();
         Self {
             program,
             tasks,
@@ -192,9 +195,11 @@ impl InMemoryRunner {
         &mut self,
         call_workers: &mut dyn FnMut(&mut StreamTask) -> bool,
     ) -> TurnEnd {
-        let (mut outputs, mut unknown) = (Vec::new(), Vec::new());
+        let mut outputs = Vec::new();
+        let mut unknown = Vec::new();
         self.update_idle();
-        let (mut spent, mut has_called) = (0, false);
+        let mut spent = 0;
+        let mut has_called = false;
         let (blocked, mut is_any_full) = self.blocked_tasks();
         for ((topic, partition), task) in
             self.tasks.iter_mut().filter(|it| !blocked.contains(&it.0.0))
@@ -347,10 +352,12 @@ impl InMemoryRunner {
         let mut has_changed = false;
         let running = self.tasks.keys().filter(|key| !self.postponed.contains(&key.0));
         for key in running.cloned().collect::<Vec<_>>() {
-            let (mut newest, mut limit) = (None, Timestamp(i64::MAX));
+            let mut newest = None;
+            let mut limit = Timestamp(i64::MAX);
             for first in self.timed_writers(&key.0) {
                 if !self.topics.contains_key(first) {
-                    (newest, limit) = (newest.max(Some(NEVER)), NEVER);
+                    newest = newest.max(Some(NEVER));
+                    limit = NEVER;
                 }
                 for (_, writer) in self.tasks.iter().filter(|((topic, _), _)| topic == first) {
                     let due = writer.next_due().map(|due| Timestamp(due.0.saturating_sub(1)));
@@ -413,7 +420,8 @@ fn number(producers: &mut Producers, task: TaskKey, batch: &mut OutputBatch) {
     let next = producers.entry((task, batch.tp.clone())).or_insert(first);
     let mut header = BatchHeader::parse(&batch.bytes).expect("a builder has built it");
     header.producer_id = next.producer.into();
-    (header.producer_epoch, header.base_sequence) = (next.epoch.into(), next.sequence.into());
+    header.producer_epoch = next.epoch.into();
+    header.base_sequence = next.sequence.into();
     next.sequence = header.base_sequence.plus(header.record_count).0;
     let mut bytes = batch.bytes.to_vec();
     header.seal(&mut bytes);

@@ -87,7 +87,8 @@ impl Progress {
         let (numbers, rest) = bytes.strip_prefix(&[VERSION])?.as_chunks();
         let mut numbers = numbers.iter().map(|number| i64::from_be_bytes(*number));
         let time = Timestamp(numbers.next().filter(|_| rest.is_empty())?);
-        let (upstream, read) = ((time, numbers.next()?), numbers.next()?);
+        let upstream = (time, numbers.next()?);
+        let read = numbers.next()?;
         let due = numbers.next().map(Timestamp);
         let idle = due.map(|due| Idle { due, positions: numbers.map(Offset).collect() });
         Some(Self { upstream, read, idle })
@@ -190,7 +191,8 @@ impl RepartitionInput {
         let writers = writers.collect::<Option<Vec<_>>>()?;
         // A writer that has not seen what another one has may still receive records as old as its own time.
         let newest_upstream = writers.iter().map(|(_, (_, progress))| progress.upstream).max();
-        let (newest, limit) = (Timestamp::NONE, Timestamp(i64::MAX));
+        let newest = Timestamp::NONE;
+        let limit = Timestamp(i64::MAX);
         let mut all = InputWatermark { newest, read: 0, limit, is_idle: true, slowest: None };
         for (task, (time, Progress { upstream, read, idle })) in writers {
             let is_current = Some(upstream) == newest_upstream && is_at_end(upstream.1);
@@ -347,7 +349,8 @@ mod tests {
     #[test]
     fn idle_writer_becomes_active_without_advancing_time() {
         let source = TopicPartition::new("t", PartitionIndex(0));
-        let (mut rows, input) = (StateStore::default(), RepartitionInput::new(source.clone(), 2));
+        let mut rows = StateStore::default();
+        let input = RepartitionInput::new(source.clone(), 2);
         let mut is_idle_after = |task: i64, read_before| {
             let idle = Some(Idle { due: Timestamp(i64::MAX), positions: Vec::new() });
             let progress =
@@ -364,8 +367,8 @@ mod tests {
     #[test]
     fn new_upstream_records_hold_back_time_but_not_the_start() {
         let source = TopicPartition::new("t", PartitionIndex(0));
-        let (mut rows, mut input) =
-            (StateStore::default(), RepartitionInput::new(source.clone(), 1));
+        let mut rows = StateStore::default();
+        let mut input = RepartitionInput::new(source.clone(), 1);
         input.upstream_end = Some(6);
         for is_idle in [false, true] {
             let idle = is_idle.then(|| Idle { due: Timestamp(i64::MAX), positions: Vec::new() });
@@ -378,7 +381,8 @@ mod tests {
 
     #[test]
     fn busy_task_sends_only_watermarks_that_have_changed() {
-        let (mut schedule, start) = (WatermarkSchedule::new(), Instant::now());
+        let mut schedule = WatermarkSchedule::new();
+        let start = Instant::now();
         let writes = [
             (0, 5, 1),
             (200, 5, 1),

@@ -510,7 +510,8 @@ impl Queue {
 
     /// Runs one turn of a job, unless it pauses after a panic.
     fn run_job(&self, slot: &mut Slot, now: impl Fn() -> Instant) -> Turn {
-        let (start, waker) = (now(), Waker::from(slot.waker.clone()));
+        let start = now();
+        let waker = Waker::from(slot.waker.clone());
         if let Some(at) = slot.recovers_at.filter(|at| start < *at) {
             return Turn::WaitUntil(at);
         }

@@ -98,7 +98,8 @@ impl Schemas {
     }
 
     fn known_or_reason(&self, encoded: &Encoded<'_>, topic: &str) -> Result<&Known, String> {
-        let (part, key) = (encoded.side().name(), encoded.key());
+        let part = encoded.side().name();
+        let key = encoded.key();
         self.find(encoded, topic).ok_or_else(|| {
             match self.missing.get(&Lookup::of(encoded, topic)) {
                 Some(NoSchema::Missing) | None => {

@@ -358,7 +358,8 @@ impl World {
             if !self.cluster.0.lock().works(node) {
                 continue;
             }
-            let (now, random) = (self.now(), &mut self.random);
+            let now = self.now();
+            let random = &mut self.random;
             let mut turns = 0;
             while turns < most
                 && process.runtime.give_turn(now, |of| random.random_range(0..of)).is_ok()
@@ -477,7 +478,9 @@ impl World {
         let end = {
             let mut state = self.cluster.0.lock();
             state.has_mid_turn_faults = false;
-            (state.service.down, state.service.broken, state.service.is_slow) = (0, 0, false);
+            state.service.down = 0;
+            state.service.broken = 0;
+            state.service.is_slow = false;
             state.service.jammed = 0;
             state.now + RECOVERY_MS_MAX
         };
@@ -550,7 +553,8 @@ impl World {
         // Records that were lost may have been read before.
         let read: BTreeSet<_> = traces.iter().map(Plain::number).collect();
         let inputs = self.program.sources().iter().map(|topic| {
-            let (kept, state) = (of(topic), self.cluster.0.lock());
+            let kept = of(topic);
+            let state = self.cluster.0.lock();
             let partitions = state.topics[&TopicName::new(topic)].1.iter();
             let lost = partitions.flat_map(|at| state.partitions[*at].lost());
             kept.into_iter().chain(lost.filter(|it| read.contains(it.number()))).collect()
@@ -618,11 +622,13 @@ fn each_record_is_processed_exactly_once_under_faults() {
     };
     // Not with `eprintln`, which the test harness holds back until the end.
     let report = |line: String| writeln!(std::io::stderr(), "{line}").unwrap();
-    let (queue, failed) = (Mutex::new(seeds.iter().copied().enumerate()), Mutex::new(Vec::new()));
+    let queue = Mutex::new(seeds.iter().copied().enumerate());
+    let failed = Mutex::new(Vec::new());
     let run_next = || {
         let (started, seed) = queue.lock().next()?;
         if seeds.len() > REPORTED_SEEDS && started % REPORTED_SEEDS == 0 {
-            let (all, failures) = (seeds.len(), failed.lock().len());
+            let all = seeds.len();
+            let failures = failed.lock().len();
             report(format!(
                 "{started} of {all} seeds started, {failures} failed; the next is {seed}"
             ));

@@ -117,7 +117,9 @@ impl Input {
 
 impl StreamTask {
     pub(crate) fn new(inputs: Vec<Input>, resources: Resources) -> Self {
-        let (stop, step_bytes_max, notes) = (None, usize::MAX, Vec::new());
+        let stop = None;
+        let step_bytes_max = usize::MAX;
+        let notes = Vec::new();
         Self { inputs, resources, stop, step_bytes_max, notes, permits: Permits::new(None) }
     }
 
@@ -154,7 +156,8 @@ impl StreamTask {
     pub fn skip_to(&mut self, input: usize, position: Offset) {
         let input = &mut self.inputs[input];
         assert!(position >= input.position, "a task never goes back");
-        (input.position, input.rest) = (position, None);
+        input.position = position;
+        input.rest = None;
         self.resources.schemas.cancel();
     }
 
@@ -163,7 +166,9 @@ impl StreamTask {
         self.resources.trace.clear();
         self.resources.schemas.cancel();
         let input = &mut self.inputs[input];
-        (input.position, input.leader_epoch, input.rest) = (offset, leader_epoch, None);
+        input.position = offset;
+        input.leader_epoch = leader_epoch;
+        input.rest = None;
     }
 
     /// What it has done with a record of an input.
@@ -252,9 +257,13 @@ impl StreamTask {
         let mut run = |stage: &mut dyn Stage, batch: &InputBatch<'_>, from, at| {
             let from = if at < *tables { from } else { streams_from.max(from) };
             let mut run = Run::new(resources, from);
-            (run.until, run.bytes_max) = (until, *step_bytes_max);
-            (run.has_watermarks, run.is_first) = (has_watermarks, at == 0);
-            (run.input, run.time, run.decoded) = (input, *time, *decoded);
+            run.until = until;
+            run.bytes_max = *step_bytes_max;
+            run.has_watermarks = has_watermarks;
+            run.is_first = at == 0;
+            run.input = input;
+            run.time = *time;
+            run.decoded = *decoded;
             run.notes = notes.as_deref_mut();
             run_stage(stage, batch, &mut run);
             if at < *tables {
@@ -346,7 +355,8 @@ impl StreamTask {
     pub(crate) fn fire(&mut self) -> bool {
         self.leave();
         self.resources.time.apply_clocks();
-        let (now, mut fired) = (self.resources.time.now, 0);
+        let now = self.resources.time.now;
+        let mut fired = 0;
         while fired < FIRED_MAX && self.stop.is_none() && !self.is_full() {
             self.resources.begin_record();
             let Some(row) = self.resources.state.take_due(now) else { break };
@@ -425,7 +435,9 @@ impl StreamTask {
         let resources = &mut self.resources;
         resources.begin_record();
         let output = resources.outputs.open_broadcast(topic);
-        let (offset, timestamp, headers) = (Offset::NONE, resources.time.now, Headers::default());
+        let offset = Offset::NONE;
+        let timestamp = resources.time.now;
+        let headers = Headers::default();
         let record = RawRecord { source, offset, timestamp, key: Some(key), value: None, headers };
         if let Err(cause) = resources.write(output, &record) {
             tracing::warn!(%source, %cause, "cannot remove a deleted key from a global table");
@@ -435,7 +447,8 @@ impl StreamTask {
     /// Sets the input partition and the number of partitions, to check that keys are in the right one.
     pub(crate) fn set_place(&mut self, partition: PartitionIndex, partitions: i32) {
         let placement = &mut self.resources.placement;
-        (placement.partition, placement.partitions) = (partition.0, partitions);
+        placement.partition = partition.0;
+        placement.partitions = partitions;
     }
 
     /// Where its keys are expected.
@@ -445,8 +458,8 @@ impl StreamTask {
 
     /// Sets how many tasks write to an input and send watermarks.
     pub(crate) fn set_writers(&mut self, input: usize, writers: i32) {
-        let (source, known) =
-            (&self.inputs[input].source, &mut self.resources.time.repartition_inputs);
+        let source = &self.inputs[input].source;
+        let known = &mut self.resources.time.repartition_inputs;
         match known.iter_mut().find(|input| input.source == *source) {
             Some(input) => input.writers = writers,
             None => known.push(RepartitionInput::new(source.clone(), writers)),

@@ -169,7 +169,8 @@ impl Topology {
     #[track_caller]
     pub fn new(name: &str) -> Self {
         let plan = Plan::new(name, Site::caller());
-        let (plan, on_fault) = (Arc::new(Mutex::new(plan)), OnFault::default());
+        let plan = Arc::new(Mutex::new(plan));
+        let on_fault = OnFault::default();
         Self {
             plan,
             on_fault,
@@ -521,8 +522,8 @@ impl Program {
     }
 
     fn is_in_loop(&self, topic: &TopicName) -> bool {
-        let (mut seen, mut next) =
-            (BTreeSet::new(), self.written_from(topic).into_iter().collect::<Vec<_>>());
+        let mut seen = BTreeSet::new();
+        let mut next = self.written_from(topic).into_iter().collect::<Vec<_>>();
         while let Some(from) = next.pop() {
             let group = self.read_with(&from);
             if group.contains(topic) {
@@ -648,7 +649,8 @@ impl Program {
         task.inboxes.pipeline.clone_from(&self.name);
         task.placement.nodes = self.by_key.clone();
         let mut input = |(at, (topic, position)): (usize, &(TopicName, Offset))| {
-            let (time, clocks) = (self.input_time(topic), task.time.clocks.count());
+            let time = self.input_time(topic);
+            let clocks = task.time.clocks.count();
             let readers = self.sources.iter().filter(|source| source.topic == topic.as_str());
             let key = readers.clone().any(|source| source.decoded.key);
             let value = readers.clone().any(|source| source.decoded.value);

@@ -206,7 +206,8 @@ impl TimeWindows {
 
     /// The starts of the windows that contain a time, if they do not depend on records.
     pub(crate) fn starts(&self, time: i64) -> impl Iterator<Item = i64> + use<> {
-        let (windows, advance) = (self.clone(), self.advance.unwrap_or(self.size));
+        let windows = self.clone();
+        let advance = self.advance.unwrap_or(self.size);
         self.local_starts(self.position(time)).filter_map(move |position| {
             let start = windows.instant(position);
             // Of several starts that the clock passes at once, only the last one has a window.

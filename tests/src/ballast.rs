@@ -11,7 +11,8 @@ const PADDING_BYTES: usize = 16 << 10;
 
 /// The pipeline.
 pub fn topology() -> Topology {
-    let (topology, padding) = (Topology::new(BALLAST), " ".repeat(PADDING_BYTES));
+    let topology = Topology::new(BALLAST);
+    let padding = " ".repeat(PADDING_BYTES);
     let records = topology.stream(BALLAST, (utf8(), raw()));
     let padded = records.aggregate("counts", utf8(), move |before, _, out| {
         let count = before.map_or(0, |before| count_in(before).parse().expect("it is a count"));

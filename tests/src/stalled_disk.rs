@@ -81,7 +81,8 @@ struct Stalls(PathBuf);
 
 impl Observer for Stalls {
     fn observe<T>(&self, kind: DiskCall, call: impl FnOnce() -> T) -> T {
-        let (path, begun) = (self.0.join(format!("{kind:?}")), Instant::now());
+        let path = self.0.join(format!("{kind:?}"));
+        let begun = Instant::now();
         let wait_ms = || std::fs::read_to_string(&path).ok()?.parse::<u128>().ok();
         while wait_ms().is_some_and(|ms| begun.elapsed().as_millis() < ms) {
             std::thread::sleep(POLL_INTERVAL);

@@ -153,7 +153,8 @@ fn sibling_imports(sources: &[Source]) -> BTreeMap<Module, BTreeSet<Module>> {
 fn long_cycles(sources: &[Source]) -> BTreeSet<Vec<String>> {
     let imports = sibling_imports(sources);
     let reachable = |from: &Module| {
-        let (mut reached, mut pending) = (BTreeSet::new(), vec![from]);
+        let mut reached = BTreeSet::new();
+        let mut pending = vec![from];
         while let Some(module) = pending.pop() {
             let imported = imports.get(module).into_iter().flatten();
             pending.extend(imported.filter(|it| reached.insert(it.join("::"))));

@@ -132,7 +132,8 @@ fn functions_are_short() {
             if let Some(length) = length
                 && length >= FUNCTION_LINES_MAX
             {
-                let (path, line) = (&source.path, start + 1);
+                let path = &source.path;
+                let line = start + 1;
                 findings.push(format!("{path}:{line}: function of {} lines", length + 1));
             }
         }

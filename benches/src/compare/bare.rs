@@ -115,7 +115,8 @@ impl Connection {
         socket.set_nodelay(true).map_err(failed())?;
         socket.set_nonblocking(true).map_err(failed())?;
         let incoming = vec![0; FRAME_LENGTH_BYTES];
-        let (outgoing, sent) = (None, 0);
+        let outgoing = None;
+        let sent = 0;
         Ok(Self { socket, is_open: true, turn: 0, incoming, filled: 0, outgoing, sent })
     }
 

@@ -226,7 +226,8 @@ impl Nodes {
     fn throughput(&self) -> Result<(f64, f64), BenchError> {
         let producer = self.producer(&[("linger.ms", "5"), ("batch.size", "1000000")])?;
         let value = vec![b'v'; RECORD_BYTES as usize];
-        let (before, started) = (self.cpu_time()?, Instant::now());
+        let before = self.cpu_time()?;
+        let started = Instant::now();
         for _ in 0..BYTES / RECORD_BYTES {
             send(&producer, "first", &value)?;
         }
@@ -242,7 +243,8 @@ impl Nodes {
     /// milliseconds.
     fn latency(&self) -> Result<(f64, f64), BenchError> {
         let producer = self.producer(&[("linger.ms", "0")])?;
-        let (value, started) = ([b'v'; 100], Instant::now());
+        let value = [b'v'; 100];
+        let started = Instant::now();
         let mut due = Duration::ZERO;
         while due < PACED {
             while started.elapsed() < due {

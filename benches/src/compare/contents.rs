@@ -62,7 +62,8 @@ impl Contents {
 
     /// The contents repeated `times` times.
     pub(crate) fn times(self, times: u64) -> Self {
-        let (records, digest) = (self.records * times, self.digest.wrapping_mul(times));
+        let records = self.records * times;
+        let digest = self.digest.wrapping_mul(times);
         Self { records, digest }
     }
 
@@ -220,7 +221,8 @@ pub(crate) struct Values {
 
 impl Values {
     pub(crate) fn of(address: SocketAddr, topic: &str) -> Result<Self, BenchError> {
-        let (reader, wires) = (Reader::new(topic, 1), [Wire::connect(address)?]);
+        let reader = Reader::new(topic, 1);
+        let wires = [Wire::connect(address)?];
         Ok(Self { reader, wires, contents: Contents::default() })
     }
 

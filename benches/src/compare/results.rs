@@ -115,7 +115,8 @@ impl Results {
         is_quick: bool,
         repetitions: usize,
     ) -> Self {
-        let (lines, failures) = (Vec::new(), Vec::new());
+        let lines = Vec::new();
+        let failures = Vec::new();
         Self { suite, machine, is_quick, repetitions, lines, failures }
     }
 

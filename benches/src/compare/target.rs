@@ -207,7 +207,8 @@ impl Target {
         work: impl FnOnce() -> Result<T, BenchError>,
     ) -> Result<(T, Spent), BenchError> {
         let process = self.process();
-        let (before, started) = (process.cpu_time()?, Instant::now());
+        let before = process.cpu_time()?;
+        let started = Instant::now();
         let done = work()?;
         let wall = started.elapsed();
         let cpu_time = process.cpu_time()?.saturating_sub(before);

@@ -35,7 +35,8 @@ impl Wire {
         let socket = TcpStream::connect(address).map_err(io_error("cannot connect"))?;
         socket.set_nodelay(true).map_err(io_error("cannot set TCP_NODELAY"))?;
         socket.set_nonblocking(true).map_err(io_error("cannot make a socket nonblocking"))?;
-        let (outgoing, incoming) = (Vec::new(), Vec::new());
+        let outgoing = Vec::new();
+        let incoming = Vec::new();
         Ok(Self { socket, outgoing, sent: 0, incoming, taken: 0 })
     }
 
@@ -85,7 +86,8 @@ impl Wire {
             return Ok(None);
         }
         let rest = &self.incoming[self.taken..];
-        let (start, length) = (self.taken + 4, length(rest)?.unwrap_or(0));
+        let start = self.taken + 4;
+        let length = length(rest)?.unwrap_or(0);
         if self.incoming.len() == start + length {
             // Large responses arrive alone and are not copied.
             let all = Bytes::from(std::mem::take(&mut self.incoming));

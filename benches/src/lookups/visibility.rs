@@ -47,7 +47,8 @@ pub(super) fn measure(
 /// Produces records on a fixed schedule. A delay starts when its record is due, so no stall is hidden.
 fn delays(producer: &Producer, client: &mut Client, numbers: Range<u32>) -> Tested<Vec<Duration>> {
     let failed = |error: postgres::Error| format!("{LOOKUP}: {error:?}");
-    let (lookup, begun) = (client.prepare(LOOKUP).map_err(failed)?, Instant::now());
+    let lookup = client.prepare(LOOKUP).map_err(failed)?;
+    let begun = Instant::now();
     let await_due = |number: u32| {
         let due = begun + Duration::from_secs(1) * (number - numbers.start) / RATE;
         thread::sleep(due.saturating_duration_since(Instant::now()));
@@ -66,12 +67,14 @@ fn delays(producer: &Producer, client: &mut Client, numbers: Range<u32>) -> Test
             }
             Ok(in_flight)
         });
-        let (mut delays, mut slowest) = (Vec::new(), Duration::ZERO);
+        let mut delays = Vec::new();
+        let mut slowest = Duration::ZERO;
         // For each key, when each of its records was first seen.
         let mut seen = SAMPLE_KEYS.map(|_| Vec::<Instant>::new());
         for number in numbers.clone() {
             let Some((at, earlier)) = sample(number) else { continue };
-            let (due, seen) = (await_due(number), &mut seen[at]);
+            let due = await_due(number);
+            let seen = &mut seen[at];
             while seen.len() <= earlier {
                 let asked = Instant::now();
                 let row = client.query_opt(&lookup, &[&SAMPLE_KEYS[at]]).map_err(failed)?;
@@ -97,6 +100,7 @@ fn delays(producer: &Producer, client: &mut Client, numbers: Range<u32>) -> Test
 
 /// If a record is awaited: its position in [`SAMPLE_KEYS`], and the number of earlier records with that key.
 fn sample(number: u32) -> Option<(usize, usize)> {
-    let (nth, keys) = ((number / SAMPLE_EVERY) as usize, SAMPLE_KEYS.len());
+    let nth = (number / SAMPLE_EVERY) as usize;
+    let keys = SAMPLE_KEYS.len();
     number.is_multiple_of(SAMPLE_EVERY).then_some((nth % keys, nth / keys))
 }

@@ -67,7 +67,8 @@ impl Admin {
     /// Waits until a pipeline has committed the results of all its input, and has closed the windows that
     /// end by `until`, or by now.
     pub(crate) fn catch_up(&self, name: &str, until: Option<i64>) -> Result<(), BenchError> {
-        let (url, end) = (self.url(&format!("pipelines/{name}/finish")), Instant::now() + TIMEOUT);
+        let url = self.url(&format!("pipelines/{name}/finish"));
+        let end = Instant::now() + TIMEOUT;
         while Instant::now() < end {
             let until = until.map(|until| ("until", until.to_string()));
             let response = self.agent.post(&url).query_pairs(until).send_json(json!({}));

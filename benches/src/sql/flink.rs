@@ -72,7 +72,8 @@ impl Flink {
         let queries = fs::read_to_string(project("flink").join("nexmark.sql"));
         let queries =
             Query::parse(queries.map_err(io_error("cannot read Flink's queries"))?.leak());
-        let (class_path, dir) = (compile("flink", PROGRAM)?, scratch()?);
+        let class_path = compile("flink", PROGRAM)?;
+        let dir = scratch()?;
         kafka::format(dir.path())?;
         let file = OpenOptions::new().append(true).open(dir.path().join("server.properties"));
         file.and_then(|mut file| writeln!(file, "{KAFKA_SETTING}"))
@@ -96,9 +97,13 @@ impl Flink {
     ) -> Result<T, BenchError> {
         let query = self.queries.iter().find(|it| it.name == query);
         let query = query.ok_or_else(|| foreign("Flink")("it lacks the query"))?;
-        let (name, key, text) = (unique(query.name), query.note, query.text.replace('\n', " "));
-        let (mut client, prefix) = (Client::connect(self.address)?, format!("{name}."));
-        let (inputs, results) = (input.topics(&prefix).collect(), format!("{prefix}results"));
+        let name = unique(query.name);
+        let key = query.note;
+        let text = query.text.replace('\n', " ");
+        let mut client = Client::connect(self.address)?;
+        let prefix = format!("{name}.");
+        let inputs = input.topics(&prefix).collect();
+        let results = format!("{prefix}results");
         input.create_topics(&mut client, &prefix)?;
         client.create_lasting_topic(&results, PARTITIONS)?;
         let mut job =

@@ -34,7 +34,8 @@ pub(super) struct Part {
 
 impl Input {
     pub(super) fn new(query: &Query, partitions: i32, period_us: u64, part_records: u32) -> Self {
-        let (topics, events) = (query.topics(), Box::new(events_apart(query.topics(), period_us)));
+        let topics = query.topics();
+        let events = Box::new(events_apart(query.topics(), period_us));
         Self { topics, partitions, part_records: part_records as usize, events, parts: Vec::new() }
     }
 
@@ -80,7 +81,8 @@ impl Part {
         let mut part = Self { batches: Vec::new(), end_time: 0 };
         let mut events = events.zip((0..partitions).cycle()).peekable();
         while events.peek().is_some() {
-            let (mut builders, mut bytes) = (BTreeMap::new(), 0);
+            let mut builders = BTreeMap::new();
+            let mut bytes = 0;
             while let Some((Event { topic, key, value, time }, turn)) =
                 events.next_if(|_| bytes < ROUND_BYTES * partitions as usize)
             {

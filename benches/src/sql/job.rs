@@ -101,9 +101,11 @@ pub(super) fn warm_up(
     input: &mut Input,
     parts: &RangeInclusive<usize>,
 ) -> Result<Vec<f64>, BenchError> {
-    let (mut seconds, mut is_warm) = (Vec::new(), false);
+    let mut seconds = Vec::new();
+    let mut is_warm = false;
     while seconds.len() < *parts.start() || (seconds.len() < *parts.end() && !is_warm) {
-        let (part, before) = (input.part(seconds.len()), job.cpu_time()?);
+        let part = input.part(seconds.len());
+        let before = job.cpu_time()?;
         job.process(part)?;
         // The first checkpoint takes new branches, which invalidates compiled code. So it must come early.
         if seconds.is_empty() {

@@ -54,7 +54,8 @@ fn measure(
 ) -> Result<(f64, u64), BenchError> {
     let budget = format!("streams.state.memory.bytes={}", budget_mib << 20);
     let mut broker = launch(serving(binary, &[SETTINGS[0], &budget]).admin(ANY_PORT))?;
-    let (admin, mut client) = (Admin::of(&broker), Client::connect(broker.address())?);
+    let admin = Admin::of(&broker);
+    let mut client = Client::connect(broker.address())?;
     client.create_lasting_topic("events", PARTITIONS)?;
     client.create_topic_with("results", PARTITIONS, 1, &[LASTING, ("vltava.rows", "table")])?;
     admin.create("keys", "results", QUERY)?;
@@ -76,11 +77,13 @@ fn process(
     broker: &Broker,
     keys: impl Iterator<Item = u64> + Send,
 ) -> Result<(f64, u64), BenchError> {
-    let (admin, address) = (Admin::of(broker), broker.address());
+    let admin = Admin::of(broker);
+    let address = broker.address();
     let write = move || {
         let values = keys.map(|key| format!(r#"{{"id":{}}}"#, FIRST_ID + key));
         let events = values.map(|value| Event { topic: "events", key: None, value, time: 1 });
-        let (mut events, mut client) = (events.peekable(), Client::connect(address)?);
+        let mut events = events.peekable();
+        let mut client = Client::connect(address)?;
         while events.peek().is_some() {
             Part::new(events.by_ref().take(PART_RECORDS), PARTITIONS).write(&mut client, "")?;
             admin.catch_up("keys", Some(0))?;
@@ -102,7 +105,8 @@ fn process(
 
 /// Checks the last count of each key.
 fn check(broker: &Broker, expected: &[u64]) -> Result<(), BenchError> {
-    let (mut counts, mut wrong) = (vec![0; expected.len()], 0);
+    let mut counts = vec![0; expected.len()];
+    let mut wrong = 0;
     read_each(broker.address(), ("results", PARTITIONS), |record| {
         let row: Value =
             serde_json::from_slice(record.value.unwrap_or_default()).unwrap_or_default();

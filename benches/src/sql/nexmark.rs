@@ -88,13 +88,16 @@ impl<'a> Comparison<'a> {
     }
 
     pub(super) fn measure(&self, query: &Query) -> Result<Row, BenchError> {
-        let (mut input, mut first) = (self.input(query), None);
+        let mut input = self.input(query);
+        let mut first = None;
         let (count, mut runs) = (self.systems.len(), 0);
-        let (mut rates, mut marks) = (vec![Vec::new(); count], vec![""; count]);
+        let mut rates = vec![Vec::new(); count];
+        let mut marks = vec![""; count];
         let mut written = vec![String::new(); count];
         let thousands = f64::from(self.part_records) * MEASURED_PARTS as f64 / 1e3;
         for at in (0..self.repetitions).flat_map(|_| 0..count) {
-            let ((name, system), started) = (&self.systems[at], Instant::now());
+            let (name, system) = &self.systems[at];
+            let started = Instant::now();
             if matches!(system, System::Broker(_, LATEST))
                 && !WITH_INTERIM_ROWS.contains(&query.name)
             {

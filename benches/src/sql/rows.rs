@@ -29,7 +29,9 @@ impl Rows {
         topic: (&str, i32),
         is_table: bool,
     ) -> Result<Self, BenchError> {
-        let (mut records, mut stream, mut table) = (0, Vec::new(), HashMap::new());
+        let mut records = 0;
+        let mut stream = Vec::new();
+        let mut table = HashMap::new();
         read_each(address, topic, |record| {
             records += 1;
             let key = record.key.unwrap_or_default();

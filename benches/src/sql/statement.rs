@@ -40,7 +40,8 @@ impl Statement {
         input: &Input,
     ) -> Result<Self, BenchError> {
         let broker = launch(serving(binary, &[SETTINGS[0], MEMORY]).admin(ANY_PORT))?;
-        let (admin, mut client) = (Admin::of(&broker), Client::connect(broker.address())?);
+        let admin = Admin::of(&broker);
+        let mut client = Client::connect(broker.address())?;
         input.create_topics(&mut client, "")?;
         // The statement would create a compacted topic for a table, but Flink's results are not compacted.
         let mut configs = vec![LASTING];

@@ -42,7 +42,8 @@ impl Table {
         let words: Vec<&str> = columns.split_whitespace().collect();
         // The event has the key of `row`, and the other columns of `other`.
         let event = |row: &str, other: &str| {
-            let (mut key, mut fields) = (Vec::new(), Vec::new());
+            let mut key = Vec::new();
+            let mut fields = Vec::new();
             for ((pair, own), mut value) in
                 words.chunks(2).zip(row.split('|')).zip(other.split('|'))
             {
@@ -116,7 +117,8 @@ fn print_row(binary: &Path, name: &str, query: &str, tables: &[Table]) -> Result
     let words: Vec<&str> = query.split(|it: char| !it.is_alphanumeric() && it != '_').collect();
     let tables: Vec<&Table> = tables.iter().filter(|table| words.contains(&table.name)).collect();
     let mut broker = launch(serving(binary, &[SETTINGS[0], MEMORY]).admin(ANY_PORT))?;
-    let (admin, mut client) = (Admin::of(&broker), Client::connect(broker.address())?);
+    let admin = Admin::of(&broker);
+    let mut client = Client::connect(broker.address())?;
     for table in &tables {
         client.create_lasting_topic(table.name, PARTITIONS)?;
         admin.run(table.declaration)?;
@@ -142,7 +144,9 @@ fn print_row(binary: &Path, name: &str, query: &str, tables: &[Table]) -> Result
     admin.check(name)?;
     let outcome = compare(&rows, &admin.run(query)?)?;
     stop(&mut broker)?;
-    let (total, written, count) = (records[0] + records[1], rows.records, rows.sorted.len());
+    let total = records[0] + records[1];
+    let written = rows.records;
+    let count = rows.sorted.len();
     let all = total as f64 / (seconds[0] + seconds[1]) / 1e3;
     let [inserts, changes] = [0_usize, 1].map(|phase| records[phase] as f64 / seconds[phase] / 1e3);
     println!(

@@ -131,8 +131,11 @@ pub(super) fn configure(change: &ConfigChange) -> Action {
         ConfigTarget::Broker(_) => broker_key(key).is_some(),
         ConfigTarget::Resource(kind, _) => kind.key(key).is_some(),
     };
-    let (mut set, mut append, mut subtract) = (Map::new(), Map::new(), Map::new());
-    let (mut reset, mut unknown) = (Vec::new(), Vec::new());
+    let mut set = Map::new();
+    let mut append = Map::new();
+    let mut subtract = Map::new();
+    let mut reset = Vec::new();
+    let mut unknown = Vec::new();
     for (key, operation) in &change.operations {
         // There can be any number of these. Their member sorts last, so that they displace no other.
         if !is_known(key) {

@@ -105,8 +105,8 @@ impl Access {
             self.check(Operation::Alter, Resource::Cluster)?;
         }
         if kind == Some(TopicKind::Audit) {
-            let (principal, remedy) =
-                (&self.caller.principal, "audit.retention.ms sets its retention");
+            let principal = &self.caller.principal;
+            let remedy = "audit.retention.ms sets its retention";
             tracing::warn!(
                 %principal, remedy, "rejecting a change to {AUDIT_TOPIC}: clients may not modify it"
             );
@@ -124,7 +124,8 @@ impl Access {
     /// permission to configure the topic with that name, or to create it if it is missing.
     pub fn check_table_name(&self, topic: &str, declaration: &str) -> Result<(), ErrorCode> {
         let name = Declaration::name_in(declaration).unwrap_or(topic);
-        let (metadata, resource) = (self.metadata(), Resource::Topic(TopicKey::Name(name)));
+        let metadata = self.metadata();
+        let resource = Resource::Topic(TopicKey::Name(name));
         let old = metadata.visible_topic(topic).and_then(|it| it.config.get(TABLE));
         let is_own = name == topic || old.and_then(|it| Declaration::name_in(it)) == Some(name);
         let may_create = metadata.may(Operation::Create, Resource::Cluster)
@@ -149,7 +150,8 @@ impl Access {
     pub async fn await_first_coordinators(&self, name: &str, timeout: Duration) {
         let image = self.node.metadata.image();
         let Some(topic) = image.topic(name) else { return };
-        let (peers, begun) = (&self.node.peers, tokio::time::Instant::now());
+        let peers = &self.node.peers;
+        let begun = tokio::time::Instant::now();
         let had_leader = |index| peers.leaders.get(topic.id, PartitionIndex(index)).is_some();
         let had_leaders = || (0..topic.partitions.len() as i32).all(had_leader);
         // The image is published before the coordinators have applied it.

@@ -160,8 +160,9 @@ impl Access {
         change: impl AsyncFnOnce(Controller, Vec<T>) -> Vec<Result<R, ControlError>>,
     ) -> Vec<Result<R, ControlError>> {
         if items.len() > RESOURCES_PER_REQUEST_MAX {
-            let (principal, count, max) =
-                (&self.caller.principal, items.len(), RESOURCES_PER_REQUEST_MAX);
+            let principal = &self.caller.principal;
+            let count = items.len();
+            let max = RESOURCES_PER_REQUEST_MAX;
             tracing::warn!(%principal, count, max, "cannot make so many changes in one request");
             let reject = |item: T| {
                 let attempt = self.begin_if(!validate_only, || describe(&item));
@@ -174,7 +175,9 @@ impl Access {
         if !validate_only && !items.is_empty() {
             self.wait_for_audit_quota().await;
         }
-        let (mut verdicts, mut allowed, mut begun) = (Vec::new(), Vec::new(), Vec::new());
+        let mut verdicts = Vec::new();
+        let mut allowed = Vec::new();
+        let mut begun = Vec::new();
         for item in items {
             let attempt = self.begin_if(!validate_only, || describe(&item));
             let verdict = may(&attempt, &item);
@@ -209,7 +212,8 @@ impl Access {
     /// The caller's name, if its events are limited. Those of an administrator are not, so that it can always
     /// change the ACLs and the settings of the cluster.
     fn user_with_audit_limit(&self) -> Option<&str> {
-        let (user, metadata) = (self.limited()?.user, self.metadata());
+        let user = self.limited()?.user;
+        let metadata = self.metadata();
         let is_administrator = metadata.may(Operation::Alter, Resource::Cluster)
             || metadata.may(Operation::AlterConfigs, Resource::Cluster);
         (!is_administrator).then_some(user)
@@ -310,7 +314,8 @@ impl Change {
                 _ => rules.allowing.clone(),
             }
         });
-        let (error, rules) = (error.map(str::to_owned), rules.unwrap_or_default());
+        let error = error.map(str::to_owned);
+        let rules = rules.unwrap_or_default();
         let details = details::limited(event.details, result);
         Event { result, error, rules, details, ..event }
     }

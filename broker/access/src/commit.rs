@@ -172,7 +172,8 @@ impl TransactionalProducer<'_> {
         let mut divided = Vec::new();
         for (id, (counts, mut records)) in topics {
             let topic = self.access.topic(Operation::Write, id)?;
-            let (image, config) = (topic.image()?, topic.config()?);
+            let image = topic.image()?;
+            let config = topic.config()?;
             if self.access.node.commits.sealed.contains(image.name.as_str()) {
                 let reason = format!("{} is encrypted, so only the HTTP API writes it", image.name);
                 return Err(NotCommitted { reason, ..ErrorCode::InvalidTopicException.into() });
@@ -283,11 +284,13 @@ impl TransactionalProducer<'_> {
             ..BatchFields::default()
         };
         let now = self.access.clock().now();
-        let (mut tasks, mut outcomes) = (Tasks::default(), Vec::new());
+        let mut tasks = Tasks::default();
+        let mut outcomes = Vec::new();
         for (TransactionPartition { id, partition, .. }, batches) in partitions {
             let access = self.access.clone();
             outcomes.push(tasks.spawn(async move {
-                let (topic, mut fields) = (access.topic(Operation::Write, id)?, first);
+                let topic = access.topic(Operation::Write, id)?;
+                let mut fields = first;
                 for records in batches {
                     let batch = build(&records, &fields, now);
                     fields.base_sequence.0 += records.len() as i32;
@@ -383,7 +386,8 @@ fn take_partitions(records: &mut [Record]) -> BTreeMap<Vec<u8>, BTreeSet<Partiti
 
 /// Only a batch with a single record can be longer than `bytes_max`.
 fn split(records: Vec<Record>, bytes_max: usize) -> Batches {
-    let (mut batches, mut bytes) = (Batches::new(), 0);
+    let mut batches = Batches::new();
+    let mut bytes = 0;
     for record in records {
         let own = record.bytes() + RECORD_OVERHEAD_BYTES;
         if let Some(batch) = batches.last_mut().filter(|_| bytes + own <= bytes_max) {

@@ -46,7 +46,8 @@ impl Access {
     }
 
     async fn forward_expiry(&self, request: ExpiryRequest) -> Result<ExpiryPlan, String> {
-        let (node, version) = (&self.node, self.node.metadata.image().version);
+        let node = &self.node;
+        let version = self.node.metadata.image().version;
         if version < ClusterVersion::V6 {
             return Err(BackupError::NotFinalized.to_string());
         }
@@ -57,7 +58,8 @@ impl Access {
                  run it on the machine of node {leader}"
             ));
         }
-        let (request, handle) = (ExpirePoints(request), |it| self.expire_points_here(it));
+        let request = ExpirePoints(request);
+        let handle = |it| self.expire_points_here(it);
         let response = node.router.handle_at(&self.caller, leader, request, handle).await;
         response.map_err(|code| {
             format!("the request to node {leader} has failed ({}): repeat the command", code.name())

@@ -36,7 +36,8 @@ impl Topic<'_> {
         partition: PartitionIndex,
         time: Option<Timestamp>,
     ) -> Result<FoundOffset, ErrorCode> {
-        let (node, topic) = (self.node, self.image()?.id);
+        let node = self.node;
+        let topic = self.image()?.id;
         match node.router.locate(topic, partition) {
             Location::Here(_) => self.find_offset_here(partition, time).await,
             Location::At(leader) => {
@@ -60,7 +61,8 @@ impl Topic<'_> {
             return Err(ErrorCode::OffsetNotAvailable);
         }
         let view = partition.view();
-        let (end, high_watermark) = (view.last_stable_offset, view.high_watermark);
+        let end = view.last_stable_offset;
+        let high_watermark = view.high_watermark;
         let Some(time) = time else { return Ok(FoundOffset { offset: end, high_watermark }) };
         let found = self.read_tiers(&partition, &view, move |view| view.offset_for_timestamp(time));
         let found = found.await.map_err(|_| ErrorCode::KafkaStorageError)?;

@@ -134,7 +134,8 @@ impl Access {
         &self,
         offsets: &TopicOffsets,
     ) -> Result<Vec<ByTopic<OffsetToCommit>>, ErrorCode> {
-        let (metadata, mut topics) = (self.metadata(), Vec::new());
+        let metadata = self.metadata();
+        let mut topics = Vec::new();
         for (name, offsets) in offsets {
             let topic = metadata.topic(Operation::Read, name.as_str())?;
             let mut partitions = Vec::with_capacity(offsets.len());

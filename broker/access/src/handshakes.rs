@@ -34,7 +34,8 @@ impl Handshakes {
         socket: TcpStream,
         from: IpAddr,
     ) -> Result<(TlsStream<TcpStream>, Option<ClientCertificate>), HandshakeError> {
-        let (accepted, from) = (self.tls.accept(socket).await, from.to_canonical());
+        let accepted = self.tls.accept(socket).await;
+        let from = from.to_canonical();
         match &accepted {
             Ok((_, Some(ClientCertificate { login: Some(login), .. }))) => {
                 self.access.report_login(from, login.method(), Some(&login.name), Ok(()));

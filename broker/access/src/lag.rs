@@ -79,7 +79,8 @@ pub fn lags(
         let mut asked = JoinSet::new();
         for (leader, places) in elsewhere {
             for places in places.chunks(POSITIONS_MAX) {
-                let (peers, places) = (Arc::clone(&node.peers), places.to_vec());
+                let peers = Arc::clone(&node.peers);
+                let places = places.to_vec();
                 let of = places.iter().map(|at| positions[*at].clone()).collect();
                 let request = Lags { of, with_times };
                 asked.spawn(async move { (places, peers.ask(leader, &request).await) });
@@ -119,7 +120,8 @@ fn lag_here(
     inflater: &mut Inflater,
 ) -> Option<Lag> {
     let partition = node.partitions.get(&tp.topic, tp.partition)?;
-    let (view, now) = (partition.view(), node.clock.now());
+    let view = partition.view();
+    let now = node.clock.now();
     // A client can commit any number.
     let offset = offset.max(Offset::ZERO);
     let mut lag = in_records(&view, offset, &partition.config(), now);

@@ -165,7 +165,8 @@ impl Access {
 
     /// The partitions with a replica on this node, if the principal has the permission on their topics.
     pub fn local(&self, operation: Operation) -> Vec<Arc<Partition>> {
-        let (mut local, metadata) = (self.node.partitions.all(), self.metadata());
+        let mut local = self.node.partitions.all();
+        let metadata = self.metadata();
         local.retain(|partition| {
             let topic = Resource::Topic(TopicKey::Name(&partition.tp().topic));
             // Group 0 does not belong to a topic.

@@ -343,7 +343,8 @@ impl Acceptor {
         listener: Arc<TcpListener>,
         serve: impl Fn(TcpStream, Arc<ClientConnection>, Shutdown) -> Serving + Send,
     ) {
-        let (shutdown, watchdog) = (self.shutdown.clone(), self.watchdog.clone());
+        let shutdown = self.shutdown.clone();
+        let watchdog = self.watchdog.clone();
         let mut signal = std::pin::pin!(shutdown.requested());
         loop {
             let connections_max = self.limits.borrow().connections_max;
@@ -431,7 +432,8 @@ impl Acceptor {
         if self.connections.len() + 1 == connections_max {
             warn!(connections = connections_max, "max.connections reached; new connections wait");
         }
-        let (metrics, login_timeout) = (self.metrics.clone(), self.security.login_timeout);
+        let metrics = self.metrics.clone();
+        let login_timeout = self.security.login_timeout;
         let watchdog = self.watchdog.clone();
         let task = self.connections.spawn(async move {
             let serving = async {

@@ -37,7 +37,8 @@ impl Access {
         user: Option<&str>,
         result: Result<(), &dyn Display>,
     ) {
-        let (address, listener) = (address.to_canonical(), self.listener.as_deref());
+        let address = address.to_canonical();
+        let listener = self.listener.as_deref();
         let metrics = &self.node.metrics.logins;
         if let Err(error) = result {
             metrics.failed.inc();

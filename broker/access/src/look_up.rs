@@ -253,7 +253,9 @@ async fn search_local(
     keys: &Keys,
     mut bytes_max: usize,
 ) -> Result<Found, Miss> {
-    let (node, deadline, mut found) = (&access.node, Instant::now() + WAIT_MAX, Found::default());
+    let node = &access.node;
+    let deadline = Instant::now() + WAIT_MAX;
+    let mut found = Found::default();
     super::restoring::check_readable(node, ErrorCode::ReplicaNotAvailable)?;
     // All ends are taken first, so that the wait for one index does not move the ends of the others.
     let mut replicas = Vec::with_capacity(partitions.len());

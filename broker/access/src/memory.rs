@@ -61,7 +61,8 @@ impl Access {
         if entry.source != ConfigSource::Default {
             return;
         }
-        let (name, resources) = (entry.key.name, &self.node.resources);
+        let name = entry.key.name;
+        let resources = &self.node.resources;
         let default = match name {
             "memory.bytes" => Some(resources.bytes()),
             "streams.state.memory.bytes" => Some(resources.pool(Use::PipelineState).total()),

@@ -136,8 +136,8 @@ impl Access {
     async fn restart_tasks(&self, name: &str) {
         let node = &*self.node;
         node.pipelines.resume(name);
-        let (image, request) =
-            (node.controller.image(), ResumePipeline { pipeline: name.to_owned() });
+        let image = node.controller.image();
+        let request = ResumePipeline { pipeline: name.to_owned() };
         for &other in image.brokers.keys() {
             if other != node.node_id && node.peers.is_alive(other) {
                 // If the request is lost, the tasks there stay stopped, and are reported as such.

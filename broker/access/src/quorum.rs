@@ -66,7 +66,8 @@ impl Access {
         // A stuck leader sends no heartbeats, so another node is about to take over.
         let ends = group.replica_ends().ok_or(ErrorCode::NotLeaderOrFollower)?;
         let view = group.view();
-        let (leader, controllers) = (self.node.node_id, cluster.controllers());
+        let leader = self.node.node_id;
+        let controllers = cluster.controllers();
         let describe = |member: &MetadataReplica| {
             let node = NodeId(member.node);
             let known = ends.iter().find(|it| it.replica == member.replica);

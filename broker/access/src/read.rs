@@ -95,7 +95,8 @@ impl Topic<'_> {
         mut from: StartOffset,
         wait: Duration,
     ) -> Result<RecordsRead, ErrorCode> {
-        let (deadline, node) = (Instant::now() + wait, self.node);
+        let deadline = Instant::now() + wait;
+        let node = self.node;
         let left = || deadline.saturating_duration_since(Instant::now());
         let mut attempts = node.router.read_attempts(deadline);
         loop {
@@ -206,7 +207,8 @@ impl Topic<'_> {
             // A replica that is still catching up does not know the end of the log.
             return Ok(None);
         }
-        let (deadline, waiter) = (Instant::now() + wait, Waiter::new());
+        let deadline = Instant::now() + wait;
+        let waiter = Waiter::new();
         partition.watch(&waiter);
         let view = partition.view();
         let from = match from {

@@ -46,7 +46,8 @@ impl Topic<'_> {
         from: Offset,
         end: Offset,
     ) -> Result<RecordsRead, ErrorCode> {
-        let (node, topic) = (self.node, self.image()?.id);
+        let node = self.node;
+        let topic = self.image()?.id;
         let request = ReadUncommitted { topic, partition, from, end };
         match node.router.locate(topic, partition) {
             Location::Here(_) => self.read_uncommitted_here(request).await,

@@ -154,7 +154,8 @@ impl RegistryRuntime {
         &self,
         request: &RegistryRequest,
     ) -> Result<Option<Response>, RegistryError> {
-        let (empty, follows) = (Registry::default(), self.live_config.get().follows_registry());
+        let empty = Registry::default();
+        let follows = self.live_config.get().follows_registry();
         match request {
             RegistryRequest::Query(query) => empty.respond(query).map(Some),
             RegistryRequest::Change(_) if follows => Err(following()),

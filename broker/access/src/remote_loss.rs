@@ -92,7 +92,8 @@ impl Access {
     pub async fn missing_objects(&self) -> Result<Vec<MissingObjects>, ControlError> {
         let attempt = self.begin_if(!self.is_unlimited(), || Action::of_cluster("store.adopt"));
         attempt.allowed_by(Self::check_super_user)?.finish(Ok(()));
-        let (image, mut listings) = (self.node.controller.newest_image().await?, Vec::new());
+        let image = self.node.controller.newest_image().await?;
+        let mut listings = Vec::new();
         for topic in image.topics().filter(|topic| topic.was_tiered) {
             for index in 0..topic.partitions.len() as i32 {
                 listings.push(self.missing_in(topic.name.to_string(), PartitionIndex(index)));
@@ -133,7 +134,8 @@ impl Access {
     }
 
     async fn forward_loss(&self, mut call: LossCall) -> Result<Vec<LostObject>, String> {
-        let (node, image) = (&self.node, self.node.metadata.image());
+        let node = &self.node;
+        let image = self.node.metadata.image();
         // Tiering needs cluster version 6, so the leader knows this request.
         let topic = image
             .topic(&call.topic)
@@ -162,7 +164,8 @@ impl Access {
         let partition = topic.and_then(|id| node.partitions.get_by_id(id, call.partition));
         let partition = partition.ok_or(ErrorCode::NotLeaderOrFollower)?;
         partition.leadership().check(LeaderEpoch::NONE)?;
-        let (key, view) = (partition.remote_key(), partition.view());
+        let key = partition.remote_key();
+        let view = partition.view();
         let describe = |segment: RemoteSegment| LostObject {
             name: names::segment(key, &segment),
             first_offset: segment.base_offset,
@@ -207,7 +210,8 @@ async fn plan(
     let bad = tiering::unreadable(&node.objects, partition, suspect)
         .await
         .map_err(|it| it.to_string())?;
-    let (keys, index) = (&node.objects.stores.keys, partition.view().remote);
+    let keys = &node.objects.stores.keys;
+    let index = partition.view().remote;
     let stored = index.iter_from(Offset::ZERO).filter(|it| {
         !it.is_lost && it.key.is_some_and(|key| keys.is_lost(key)) && !bad.contains(it)
     });

@@ -49,7 +49,8 @@ pub struct Decoder {
 impl Decoder {
     /// `subjects` count as those of the topic, whatever their names are.
     pub fn new(topic: &str, subjects: Vec<String>) -> Self {
-        let (topic, schemas) = (topic.to_owned(), HashMap::new());
+        let topic = topic.to_owned();
+        let schemas = HashMap::new();
         Self { topic, subjects, schemas, failures: 0, scratch: Vec::new() }
     }
 
@@ -81,7 +82,8 @@ impl Decoder {
         encoded: &Encoded<'_>,
         out: &mut Vec<u8>,
     ) -> Result<&Listed, NotDecoded> {
-        let (side, key) = (encoded.side(), encoded.key());
+        let side = encoded.side();
+        let key = encoded.key();
         let (schema, usages) = match self.schemas.get(&key) {
             Some(Ok(fetched)) => fetched,
             Some(Err(error)) if error.is_not_found() => return Err(NotDecoded::Unknown(key)),
@@ -144,14 +146,16 @@ mod tests {
         let mut decoder = Decoder::new("t", vec!["named".to_owned()]);
         decoder.insert(SchemaKey::Id(1), Ok((schema, vec![usage])));
         let headers = headers.iter().map(|(name, value)| (name.as_bytes(), Some(*value)));
-        let (encoded, mut json) = (Encoded::of(Side::Value, data, headers)?, Vec::new());
+        let encoded = Encoded::of(Side::Value, data, headers)?;
+        let mut json = Vec::new();
         decoder.decode(&encoded, &mut json).ok()?;
         Some(String::from_utf8(json).unwrap())
     }
 
     #[test]
     fn only_whole_values_with_a_schema_of_the_topic_are_decoded() {
-        let (value, json) = (b"\0\0\0\0\x01\x0e", Some(r#"{"n":7}"#.to_owned()));
+        let value = b"\0\0\0\0\x01\x0e";
+        let json = Some(r#"{"n":7}"#.to_owned());
         for subject in ["t-value", ":.eu:t-value", "a.R", "t-a.R", "named"] {
             assert_eq!(decode(subject, value, &[]), json, "{subject}");
         }
@@ -166,7 +170,8 @@ mod tests {
 
     #[test]
     fn topic_of_numbers_causes_few_lookups() {
-        let (mut decoder, mut lookups) = (Decoder::new("t", Vec::new()), 0);
+        let mut decoder = Decoder::new("t", Vec::new());
+        let mut lookups = 0;
         for id in 0..10_000 {
             let data = wire::prefix(id);
             if let Some((key, _)) = decoder.missing(&Encoded::of(Side::Key, &data, []).unwrap()) {

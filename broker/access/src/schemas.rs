@@ -358,7 +358,8 @@ impl Schemas {
     /// Whoever may read a schema may use those that it refers to.
     async fn source(&self, subject: &str, definition: &Arc<Definition>) -> Result<Source> {
         let definition = definition.clone();
-        let (subject, references) = (subject.to_owned(), definition.references.clone());
+        let subject = subject.to_owned();
+        let references = definition.references.clone();
         let imports = if references.is_empty() {
             Vec::new()
         } else {

@@ -57,7 +57,9 @@ impl std::fmt::Display for MissingPermission {
 impl Metadata<'_> {
     /// The first permission that the caller needs but lacks to own a statement.
     pub fn missing_to_run(&self, name: &str, uses: &Uses) -> Option<MissingPermission> {
-        let (read, write, group) = (Operation::Read, Operation::Write, base_name(name));
+        let read = Operation::Read;
+        let write = Operation::Write;
+        let group = base_name(name);
         if !self.may(read, Resource::Group(group)) {
             return Some(MissingPermission::new(read, ResourceType::Group, group));
         }

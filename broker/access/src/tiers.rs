@@ -35,7 +35,8 @@ impl Topic<'_> {
         view: &ReadView,
         mut read: impl Fn(&ReadView) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, ReadError> {
-        let (mut view, deadline) = (view.clone(), Instant::now() + DOWNLOAD_WAIT_MAX);
+        let mut view = view.clone();
+        let deadline = Instant::now() + DOWNLOAD_WAIT_MAX;
         loop {
             let done = spawn_blocking(move || (read(&view), read, view)).await;
             let result;

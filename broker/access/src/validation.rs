@@ -91,7 +91,8 @@ impl Validator {
         deferrals.retain(|it| now.0 - it.last.0 < DEFERRAL_MS);
         let reason = reason.to_owned();
         if let Some(known) = deferrals.iter_mut().find(|it| it.topic == *topic) {
-            (known.reason, known.last) = (reason, now);
+            known.reason = reason;
+            known.last = now;
         } else if deferrals.len() < DEFERRALS_MAX {
             deferrals.push(Deferral { topic: topic.clone(), reason, first: now, last: now });
         }
@@ -227,7 +228,8 @@ impl Pass<'_> {
 
     /// Only a batch that is too large for its first attempt waits for memory.
     async fn run_on_pool(self, user: &str, records: &Bytes, now: Timestamp) -> Outcome {
-        let (mut attempt, mut memory) = (self.admission.first_attempt(records), None);
+        let mut attempt = self.admission.first_attempt(records);
+        let mut memory = None;
         loop {
             let pass = Pass { admission: &attempt, ..self };
             let outcome = pass.run_attempt(user, memory, records, now).await;
@@ -249,8 +251,11 @@ impl Pass<'_> {
         now: Timestamp,
     ) -> Outcome {
         let permit = self.node.resources.cpu.permit(user).await;
-        let (node, topic, admission) = (Arc::clone(self.node), self.topic.clone(), *self.admission);
-        let (records, responses) = (records.clone(), self.responses.clone());
+        let node = Arc::clone(self.node);
+        let topic = self.topic.clone();
+        let admission = *self.admission;
+        let records = records.clone();
+        let responses = self.responses.clone();
         let outcome = tasks::spawn_blocking(move || {
             // The work holds the permit, not its caller: the work continues if the caller is dropped.
             let _held = (memory, permit);

@@ -193,7 +193,8 @@ mod tests {
         let mut watch = JumpWatch::default();
         let (mut ahead_ms, mut steady_ms) = (0, 1_000_000);
         let mut observe = |jump_ms: i64, after_ms: i64| {
-            (ahead_ms, steady_ms) = (ahead_ms + jump_ms, steady_ms + after_ms);
+            ahead_ms += jump_ms;
+            steady_ms += after_ms;
             watch.is_settled(Timestamp(steady_ms + ahead_ms), Timestamp(steady_ms))
         };
         assert!(observe(0, 1) && observe(500, 300_000), "time is adjusted in small steps");

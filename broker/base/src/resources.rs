@@ -166,7 +166,8 @@ impl Resources {
     /// Waits until `user` may start another reader. It counts until its memory is dropped.
     pub async fn admit_reader(&self, user: &str) -> BatchMemory {
         let place = self.readers.of(Some(user)).acquire(1).await;
-        let (pool, runtime) = (self.pool(Use::Decompression).of(Some(user)), Handle::current());
+        let pool = self.pool(Use::Decompression).of(Some(user));
+        let runtime = Handle::current();
         BatchMemory::new(move |bytes| {
             // This moves the place into the closure.
             let _ = &place;
@@ -270,7 +271,8 @@ mod tests {
     fn users_at_their_limits_leave_a_query_to_others() {
         for mib in [256_usize, 512, 600, 1024, 1200, 2048, 8192] {
             let resources = Resources::divide(mib * MIB, |_| None);
-            let (pool, query) = (resources.pool(Use::Queries), resources.query_bytes());
+            let pool = resources.pool(Use::Queries);
+            let query = resources.query_bytes();
             let sample_and_write = query / 4 + MIB / 4;
             assert!(3 * query + sample_and_write <= pool.total(), "{mib}");
             let fill = |user: &str| -> Vec<Reservation> {

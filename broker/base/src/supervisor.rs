@@ -208,7 +208,8 @@ impl Watchdog {
     /// Starts a task that its service starts again when it has ended. After a panic, which is reported, it
     /// ends only after a [pause](Self::pause).
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) -> Task {
-        let (watchdog, work) = (self.clone(), work.boxed());
+        let watchdog = self.clone();
+        let work = work.boxed();
         Task::new(tasks::spawn(async move {
             if watchdog.catch(work).await.is_none() {
                 watchdog.pause().await;
@@ -319,7 +320,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn tasks_of_one_kind_share_one_report_and_one_pause() {
-        let (supervisor, begun) = (Supervisor::default(), Instant::now());
+        let supervisor = Supervisor::default();
+        let begun = Instant::now();
         let spawn = |_| supervisor.watch("upload").spawn(async { panic!("a planned panic") });
         let tasks: Vec<_> = (0..10).map(spawn).collect();
         for task in tasks {

@@ -157,7 +157,8 @@ mod tests {
 
     #[tokio::test]
     async fn measurement_ends_with_its_last_blocking_work() {
-        let (work, (end, mut ended)) = (WorkTime::default(), oneshot::channel());
+        let work = WorkTime::default();
+        let (end, mut ended) = oneshot::channel();
         work.on_end(move |time| end.send(time).unwrap());
         let (finish, finished) = std::sync::mpsc::channel::<()>();
         drop(work.measure(|| spawn_blocking(move || finished.recv())));

@@ -259,7 +259,8 @@ async fn explain(args: RuleArgs) -> Result<(), CommandError> {
         CommandError::Usage(format!("invalid host {host:?}: write the IP address of one client"))
     })?;
     let caller = Caller { principal: Principal::User(Arc::from(user)), host };
-    let (mut acls, mut has_hosts) = (AclRules::default(), false);
+    let mut acls = AclRules::default();
+    let mut has_hosts = false;
     for rule in rules(&mut client).await? {
         let is_for_user = rule.principal == args.principal || rule.principal == "User:*";
         has_hosts |= is_for_user && rule.resource == kind && rule.host != WILDCARD;

@@ -151,7 +151,8 @@ async fn mute(args: MuteArgs, now_ms: i64) -> Result<(), CommandError> {
 }
 
 async fn unmute(args: UnmuteArgs, now_ms: i64) -> Result<(), CommandError> {
-    let (mute, mut client) = (args.target.into_mute(), args.connection.connect().await?);
+    let mute = args.target.into_mute();
+    let mut client = args.connection.connect().await?;
     let entries = entries(&mut client).await?;
     remove(&mut client, mutes::with_target(&entries, &mute, None)).await?;
     if !active(&entries, now_ms).iter().any(|old| mutes::has_same_target(old, &mute)) {

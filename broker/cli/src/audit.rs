@@ -101,7 +101,8 @@ async fn print(args: &AuditArgs) -> Result<(), CommandError> {
     // A record is written after its event has happened, so no earlier one can match.
     let start = offset_at(&mut client, &topic, args.since.0.max(0)).await?;
     let mut positions = BTreeMap::from([(PARTITION, if start.0 < 0 { end } else { start })]);
-    let (wait, mut is_empty) = (FETCH_WAIT_MAX.min(client.timeout() / 2), true);
+    let wait = FETCH_WAIT_MAX.min(client.timeout() / 2);
+    let mut is_empty = true;
     while args.follow || positions[&PARTITION] < end {
         let consumed =
             client.fetch_with_retries(&mut topic, &mut positions, wait).await.map_err(explained)?;
@@ -181,7 +182,8 @@ impl AuditArgs {
             pattern
                 .is_none_or(|it| it.strip_suffix('*').map_or(it == text, |it| text.starts_with(it)))
         };
-        let (pattern, user) = (self.user.as_deref(), event.user.as_deref().unwrap_or_default());
+        let pattern = self.user.as_deref();
+        let user = event.user.as_deref().unwrap_or_default();
         event.timestamp >= self.since.0
             && self.until.is_none_or(|until| event.timestamp < until.0)
             && self.kind.is_none_or(|it| it == kind)

@@ -97,7 +97,8 @@ struct PointJson {
 
 impl PointJson {
     fn of(id: PointId) -> Self {
-        let (point, generation) = (id.serial.to_string(), id.generation.to_string());
+        let point = id.serial.to_string();
+        let generation = id.generation.to_string();
         Self { point, generation, time: id.time, complete: id.is_complete }
     }
 }
@@ -151,8 +152,11 @@ async fn execute(
     path: &str,
     command: Command,
 ) -> Result<Option<PointId>, CommandError> {
-    let (mut call, mut has_responded) = (BackupCall::Submit(command), false);
-    let (mut bar, mut outage, mut running) = (Progress::bytes(0), Wait::begin(), Wait::begin());
+    let mut call = BackupCall::Submit(command);
+    let mut has_responded = false;
+    let mut bar = Progress::bytes(0);
+    let mut outage = Wait::begin();
+    let mut running = Wait::begin();
     loop {
         // An adoption first lists the objects of all tiered partitions.
         let timeout =

@@ -159,12 +159,15 @@ async fn drain(args: &NodeArgs) -> Result<(), CommandError> {
     .await?;
     let mut left = replicas_on(&args.client, &mut client, node).await?;
     output::line(&format!("moving {} off node {node}", plural(left, "partition")))?;
-    let (mut since, mut has_hinted) = (Instant::now(), false);
+    let mut since = Instant::now();
+    let mut has_hinted = false;
     while left > 0 {
         tokio::time::sleep(POLL_INTERVAL).await;
         let now = replicas_on(&args.client, &mut client, node).await?;
         if now != left {
-            (left, since, has_hinted) = (now, Instant::now(), false);
+            left = now;
+            since = Instant::now();
+            has_hinted = false;
         } else if since.elapsed() > STALLED_AFTER && !has_hinted {
             output::line(&format!(
                 "node {node} still has {}; vltava cluster explain shows the progress. \

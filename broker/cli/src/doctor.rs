@@ -105,6 +105,7 @@ fn paragraph(finding: &ShownFinding, now_ms: i64) -> String {
         state.push(finding.muted_until_ms.map_or_else(|| "muted".to_owned(), left));
     }
     let steps = finding.steps.iter().map(|step| format!("  {}\n    {}\n", step.text, step.command));
-    let (state, steps) = (state.join(", "), steps.collect::<String>());
+    let state = state.join(", ");
+    let steps = steps.collect::<String>();
     format!("{mark} {} ({state})\n  {}\n{steps}", finding.title, finding.cause)
 }

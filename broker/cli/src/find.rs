@@ -115,8 +115,12 @@ pub async fn run(args: FindArgs) -> Result<(), CommandError> {
         value.as_ref().map(|value| format!("&{name}={}", percent_encoded(value)))
     });
     let query = format!("budget={BUDGET_MS}&bytes={VALUE_BYTES}{}", given.collect::<String>());
-    let (mut printed, mut searched, mut skips_remote) = (0, 0, false);
-    let (mut to, mut lacks_schemas, mut has_damage) = (String::new(), false, false);
+    let mut printed = 0;
+    let mut searched = 0;
+    let mut skips_remote = false;
+    let mut to = String::new();
+    let mut lacks_schemas = false;
+    let mut has_damage = false;
     let mut seen = std::collections::HashSet::new();
     loop {
         let path = format!("/console/api/search?{query}{to}&limit={}", args.limit);

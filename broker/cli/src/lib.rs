@@ -185,8 +185,8 @@ impl ClientArgs {
         if connectivity.unreachable.is_empty() {
             return Ok(client);
         }
-        let (first, unreachable) =
-            (client.bootstrap().to_owned(), connectivity.unreachable.clone());
+        let first = client.bootstrap().to_owned();
+        let unreachable = connectivity.unreachable.clone();
         // Waiting for a node that is down would delay every command.
         let asks_all = connectivity.is_in_minority();
         let is_asked = |node| asks_all || !unreachable.contains(&node);
@@ -286,7 +286,8 @@ impl CommandError {
 pub fn split_results<T>(
     results: impl IntoIterator<Item = Result<T, ClientError>>,
 ) -> (Vec<T>, Result<(), CommandError>) {
-    let (mut done, mut failed) = (Vec::new(), Vec::new());
+    let mut done = Vec::new();
+    let mut failed = Vec::new();
     for result in results {
         match result {
             Ok(one) => done.push(one),

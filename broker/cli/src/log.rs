@@ -156,7 +156,9 @@ pub fn run(command: &LogCommand) -> Result<(), CommandError> {
     } else {
         Progress::bytes(args.files.iter().map(size).sum())
     };
-    let (mut damages, mut has_newer, mut before) = (0, false, 0);
+    let mut damages = 0;
+    let mut has_newer = false;
+    let mut before = 0;
     let shown = match (args.records, args.secrets) {
         (_, true) => Shown::Everything,
         (true, false) => Shown::Records,
@@ -166,7 +168,8 @@ pub fn run(command: &LogCommand) -> Result<(), CommandError> {
     for file in &args.files {
         let content = std::fs::read(file)
             .map_err(|error| CommandError::Io { what: file.display().to_string(), error })?;
-        let (json, bytes) = (args.json, content.len() as u64);
+        let json = args.json;
+        let bytes = content.len() as u64;
         let progress = &mut progress;
         let mut printer =
             Printer { out: &mut out, file, json, damages: 0, has_newer, progress, before };

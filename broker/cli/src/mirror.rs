@@ -69,7 +69,8 @@ pub struct MirrorArgs {
 pub async fn run(args: MirrorArgs) -> Result<(), CommandError> {
     let security = args.other_config.as_deref().map(read_security).transpose()?.unwrap_or_default();
     let MirrorArgs { client, acls, quotas, until_in_sync, .. } = args;
-    let (json, is_outbound) = (client.json, args.to.is_some());
+    let json = client.json;
+    let is_outbound = args.to.is_some();
     let timeout = Duration::from_millis(client.request_timeout);
     let brokers = args.from.or(args.to).expect("one of them is required");
     let other = Endpoint::new(brokers.clone(), move || async move {

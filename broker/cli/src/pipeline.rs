@@ -246,7 +246,8 @@ async fn list(args: &ListArgs) -> Result<(), CommandError> {
     let row = |pipeline: &PipelineStatus| {
         let lag = pipeline.tasks.iter().map(|task| task.lag).sum();
         let lag = shown_lag(lag, pipeline.is_lag_unknown());
-        let (name, state) = (pipeline.name.clone(), pipeline.state.clone());
+        let name = pipeline.name.clone();
+        let state = pipeline.state.clone();
         vec![name, state, pipeline.tasks.len().to_string(), lag]
     };
     output::table(&["PIPELINE", "STATE", "TASKS", "LAG"], pipelines.iter().map(row).collect())?;

@@ -225,7 +225,9 @@ struct Load<'a> {
 impl Load<'_> {
     /// Writes a round, or the rows before the one that ends the command.
     async fn write(&mut self, round: Round) -> Result<(), CommandError> {
-        let (mut rows, mut stop, now) = (Vec::new(), None, self.clock.now());
+        let mut rows = Vec::new();
+        let mut stop = None;
+        let now = self.clock.now();
         for row in round.rows {
             match row.and_then(|row| self.limits.check(row, now)) {
                 Ok(row) => {

@@ -211,7 +211,8 @@ async fn set(args: SetArgs) -> Result<(), CommandError> {
 }
 
 async fn delete(args: DeleteArgs) -> Result<(), CommandError> {
-    let (mut client, entity) = (args.client.connect().await?, args.entity.entity());
+    let mut client = args.client.connect().await?;
+    let entity = args.entity.entity();
     let mut values = quotas(&mut client).await?.get(&entity).cloned().unwrap_or_default();
     let missing = args.keys.iter().find(|key| !values.contains_key(key)).map(|key| key.name());
     if let Some(missing) = missing.or(values.is_empty().then_some("quota")) {

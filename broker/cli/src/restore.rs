@@ -171,8 +171,12 @@ fn origin(restore: &Restore) -> String {
 
 /// Waits until the restore is ready. Fails if a problem lasts, and nothing progresses meanwhile.
 async fn follow(admin: &str) -> Result<Status, CommandError> {
-    let (mut phase, mut furthest, mut healthy_at) = (None, None, Instant::now());
-    let (mut bar, mut in_phase, mut outage) = (Progress::none(), Wait::begin(), Wait::begin());
+    let mut phase = None;
+    let mut furthest = None;
+    let mut healthy_at = Instant::now();
+    let mut bar = Progress::none();
+    let mut in_phase = Wait::begin();
+    let mut outage = Wait::begin();
     loop {
         let response = get(admin, "/restore", TIMEOUT).await;
         let problem = match read_unless_down::<Option<Status>>(admin, response)? {
@@ -188,15 +192,16 @@ async fn follow(admin: &str) -> Result<Status, CommandError> {
                     in_phase = Wait::begin();
                 }
                 bar.suspend(|| in_phase.note(&activity(&status)));
-                let (all, unfilled) =
-                    (status.partitions.1 as u64, status.unfilled_partitions as u64);
+                let all = status.partitions.1 as u64;
+                let unfilled = status.unfilled_partitions as u64;
                 let filled = is_filling.then_some((all.saturating_sub(unfilled), all));
                 if let Some((done, total)) = filled.or(status.bytes) {
                     bar.at_of(done, total);
                 }
                 let reached = Some((phase, status.bytes, filled, Reverse(status.unsettled_shards)));
                 if reached > furthest {
-                    (furthest, healthy_at) = (reached, Instant::now());
+                    furthest = reached;
+                    healthy_at = Instant::now();
                 }
                 problems(&status).join("; ")
             }
@@ -205,7 +210,8 @@ async fn follow(admin: &str) -> Result<Status, CommandError> {
             Err(error) => error.to_string(),
         };
         if problem.is_empty() {
-            (healthy_at, outage) = (Instant::now(), Wait::begin());
+            healthy_at = Instant::now();
+            outage = Wait::begin();
         } else if healthy_at.elapsed() < OUTAGE_MAX {
             bar.suspend(|| outage.note(&problem));
         } else {

@@ -131,7 +131,8 @@ async fn list(args: ListArgs) -> Result<(), CommandError> {
     }
     let row = |it: &Listed| {
         let note = if it.is_deleted { "deleted" } else { "" };
-        let (version, id) = (it.version.to_string(), it.id.to_string());
+        let version = it.version.to_string();
+        let id = it.id.to_string();
         vec![it.subject.clone(), version, id, it.schema_type.name().to_owned(), note.to_owned()]
     };
     output::table(&["SUBJECT", "VERSION", "ID", "TYPE", ""], listed.iter().map(row).collect())

@@ -142,7 +142,8 @@ impl RetireArgs {
             self.await_all_have(kind, kept).await?;
         }
         change()?;
-        let (name, files) = (kind.name(), kind.files());
+        let name = kind.name();
+        let files = kind.files();
         if self.client.json {
             output::json(&json!({ "kept": kept, "retired": retired }))
         } else if retired.is_empty() {

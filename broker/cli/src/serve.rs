@@ -282,7 +282,8 @@ fn secure(args: &ServeArgs) -> Result<Option<Setup>, CommandError> {
 
 /// How clients connect to a secured broker.
 pub fn instructions(setup: &Setup, address: &str) -> String {
-    let (settings, authority) = (setup.client_settings(), setup.authority());
+    let settings = setup.client_settings();
+    let authority = setup.authority();
     let (settings, authority) = (settings.display(), authority.display());
     format!(
         "The first user is admin, with the password in {settings}

@@ -161,7 +161,8 @@ async fn run_prompt(args: &SqlArgs) -> Result<(), CommandError> {
     let mut prompt =
         prompt::Prompt::open(&common.admin, args.history.clone().or_else(default)).await?;
     while let Some(sql) = prompt.read().await? {
-        let (script, mut printer) = (Script { name: None, sql }, Printer::new(common.json));
+        let script = Script { name: None, sql };
+        let mut printer = Printer::new(common.json);
         let done = tokio::select! {
             done = execute(&common.admin, &script, common.request(), &mut printer, args.yes) => done,
             () = crate::consume::interrupted() => Err(CommandError::failed("interrupted")),

@@ -158,7 +158,8 @@ async fn create(args: CreateArgs) -> Result<(), CommandError> {
 }
 
 async fn delete(DeleteArgs { worker, force }: DeleteArgs) -> Result<(), CommandError> {
-    let (admin, path) = (&worker.list.admin, format!("{}/delete?force={force}", worker.path()));
+    let admin = &worker.list.admin;
+    let path = format!("{}/delete?force={force}", worker.path());
     let deleted: Deleted = read(admin, &post(admin, &path, TIMEOUT).await?)?;
     if worker.list.json {
         return output::json(&deleted);

@@ -280,7 +280,8 @@ impl Connection {
     }
 
     fn malformed(&self, api: &'static KnownApi, reason: &dyn std::fmt::Display) -> ClientError {
-        let (address, api) = (self.address.clone(), api.name);
+        let address = self.address.clone();
+        let api = api.name;
         ClientError::Malformed { address, api, reason: reason.to_string() }
     }
 }

@@ -65,7 +65,8 @@ impl Client {
             port: u16::try_from(broker.port).unwrap_or(0),
             rack: broker.rack.as_ref().map(ToString::to_string),
         });
-        let (cluster_id, unreachable) = (response.cluster_id.to_string(), fenced(&response));
+        let cluster_id = response.cluster_id.to_string();
+        let unreachable = fenced(&response);
         Ok(Connectivity {
             cluster_id,
             nodes: nodes.collect(),
@@ -88,8 +89,10 @@ impl Client {
             let is_unreachable = connectivity.unreachable.contains(id);
             let limit =
                 if is_unreachable { UNREACHABLE_RESPONSE_TIMEOUT } else { RESPONSE_TIMEOUT };
-            let (node, limit) = (*id, limit.min(self.timeout));
-            let (address, security) = (format!("{host}:{port}"), self.security.clone());
+            let node = *id;
+            let limit = limit.min(self.timeout);
+            let address = format!("{host}:{port}");
+            let security = self.security.clone();
             self.learn_address(node, (host.clone(), *port));
             asking.spawn(async move {
                 let mut connection = Connection::open(&address, limit, &security).await.ok()?;
@@ -108,7 +111,9 @@ impl Client {
             let unreachable = fenced(&response);
             if unreachable.len() < connectivity.unreachable.len() {
                 connectivity.unreachable.clone_from(&unreachable);
-                (self.first, self.bootstrap, best) = (connection, address, Some(node));
+                self.first = connection;
+                self.bootstrap = address;
+                best = Some(node);
             }
             connectivity.responses.insert(node, unreachable);
         }

@@ -270,7 +270,8 @@ impl Client {
         positions: &mut BTreeMap<PartitionIndex, Offset>,
         wait: Duration,
     ) -> Result<Consumed, ClientError> {
-        let (mut retries, mut is_stale) = (Retries::within(self.timeout()), false);
+        let mut retries = Retries::within(self.timeout());
+        let mut is_stale = false;
         loop {
             // A failed attempt drops the records that it has read from other leaders.
             let mut advanced = positions.clone();
@@ -345,7 +346,8 @@ impl Client {
         let request = fetch_request(&topic.name, wanted, Duration::ZERO, 1);
         let response = self.fetch_within_quota(leader, request).await?;
         ClientError::check(|| format!("fetch from {}", topic.name), response.error_code, None)?;
-        let (mut position, mut records) = (offset, Vec::new());
+        let mut position = offset;
+        let mut records = Vec::new();
         let mut entries = response.responses.iter().flat_map(|topic| &topic.partitions);
         if let Some(entry) = entries.next()
             && let Some(bytes) = &entry.records
@@ -626,7 +628,8 @@ mod tests {
             let batch = builder.build(&fields).unwrap();
             let mut bytes = batch.to_vec();
             bytes.extend_from_slice(&batch[..batch.len() - 1]);
-            let (mut position, mut records) = (Offset(11), Vec::new());
+            let mut position = Offset(11);
+            let mut records = Vec::new();
             read(PartitionIndex(0), &bytes.into(), Vec::new(), &mut position, &mut records)
                 .unwrap();
             let values: Vec<_> =
@@ -645,7 +648,8 @@ mod tests {
             let mut message = vec![0; size];
             message[MAGIC_AT] = magic;
             let bytes = Bytes::from([batch.clone(), message].concat());
-            let (mut position, mut records) = (Offset::ZERO, Vec::new());
+            let mut position = Offset::ZERO;
+            let mut records = Vec::new();
             read(PartitionIndex(0), &bytes, Vec::new(), &mut position, &mut records).unwrap();
             let found = read(PartitionIndex(0), &bytes, Vec::new(), &mut position, &mut records);
             assert!(matches!(found, Err(ReadError::OldFormat { .. })), "{found:?}");
@@ -659,7 +663,8 @@ mod tests {
         builder.append(Timestamp(7), None, Some(b"a"), &[]);
         let mut bytes = builder.build(&BatchFields::default()).unwrap().to_vec();
         bytes[0] ^= 0x80;
-        let (mut position, mut records) = (Offset::ZERO, Vec::new());
+        let mut position = Offset::ZERO;
+        let mut records = Vec::new();
         let found = read(PartitionIndex(0), &bytes.into(), Vec::new(), &mut position, &mut records);
         assert!(matches!(found, Err(ReadError::Header(_))), "{found:?}");
     }

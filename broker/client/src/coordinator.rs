@@ -100,7 +100,8 @@ impl Client {
             return Ok(view.nodes.iter().map(|node| (node.id, 0)).collect());
         };
         let leaders = known.partitions.iter().filter_map(|it| Some((it.leader?, it.leader_epoch)));
-        let (leaders, all): (Vec<_>, _) = (leaders.collect(), known.partitions.len());
+        let leaders: Vec<_> = leaders.collect();
+        let all = known.partitions.len();
         match all - leaders.len() {
             0 => Ok(leaders),
             missing => {

@@ -100,7 +100,8 @@ impl StreamingResponse {
 
     /// Reads up to and including the delimiter, or to the end of the body.
     async fn read_until(&mut self, delimiter: Option<u8>) -> Result<Vec<u8>, ClientError> {
-        let (response, unread) = (&mut self.response, &mut self.unread);
+        let response = &mut self.response;
+        let unread = &mut self.unread;
         let read = async move {
             let mut bytes: Vec<u8> = Vec::new();
             while bytes.len() <= RESPONSE_BYTES_MAX {
@@ -125,7 +126,8 @@ pub async fn get_url(
     limit: Duration,
     security: &ClientSecurity,
 ) -> Result<HttpResponse, ClientError> {
-    let (login, tls) = (authorization(security, limit).await?, security.tls.as_ref());
+    let login = authorization(security, limit).await?;
+    let tls = security.tls.as_ref();
     send_once(Request::builder(), url, "", login.as_deref(), limit, tls).await?.finish().await
 }
 
@@ -160,7 +162,8 @@ async fn send(
     let url = format!("{scheme}{}{path}", address.trim_end_matches('/'));
     let begun = Instant::now();
     loop {
-        let (login, tls) = (authorization(security, limit).await?, security.tls.as_ref());
+        let login = authorization(security, limit).await?;
+        let tls = security.tls.as_ref();
         let request = Request::builder()
             .method(method)
             .header(header::CONTENT_TYPE, "application/json")

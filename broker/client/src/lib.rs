@@ -333,7 +333,8 @@ impl Client {
         addresses.retain(|address| *address != self.bootstrap && Some(&**address) != failed);
         for address in addresses {
             if let Ok(connection) = Connection::open(&address, self.timeout, &self.security).await {
-                (self.first, self.bootstrap) = (connection, address);
+                self.first = connection;
+                self.bootstrap = address;
                 return;
             }
         }

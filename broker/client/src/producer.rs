@@ -187,14 +187,16 @@ impl<'a> Producer<'a> {
     ) -> Result<BTreeMap<PartitionIndex, Pending>, ClientError> {
         let mut batches = BTreeMap::new();
         for (partition, mut builder) in builders {
-            let (records, mut fields) = (builder.record_count(), BatchFields::default());
+            let records = builder.record_count();
+            let mut fields = BatchFields::default();
             if let Some(identity) = self.identity {
                 let next = self.sequences.entry(partition).or_insert(Sequence(0));
                 (fields.producer_id, fields.producer_epoch) = identity;
                 fields.base_sequence = std::mem::replace(next, next.plus(records));
             }
             let bytes = builder.build(&fields).map_err(|error| {
-                let (topic, reason) = (self.topic.name.clone(), error.to_string());
+                let topic = self.topic.name.clone();
+                let reason = error.to_string();
                 ClientError::Records { topic, partition, reason }
             })?;
             batches.insert(partition, Pending { records: records as usize, bytes });
@@ -209,8 +211,10 @@ impl<'a> Producer<'a> {
         pending: &mut BTreeMap<PartitionIndex, Pending>,
         sent: &mut Vec<Sent>,
     ) -> Result<(), ClientError> {
-        let (acks, timeout) = (self.options.acks, self.client.timeout());
-        let (mut requests, mut errors) = (JoinSet::new(), Vec::new());
+        let acks = self.options.acks;
+        let timeout = self.client.timeout();
+        let mut requests = JoinSet::new();
+        let mut errors = Vec::new();
         for (leader, partitions) in by_leader(&self.topic, pending.keys().copied())? {
             let batches = partitions.iter().map(|index| (*index, pending[index].bytes.clone()));
             let request = request(&self.topic.name, batches, acks, timeout);

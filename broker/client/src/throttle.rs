@@ -46,7 +46,8 @@ impl Throttle {
             return true;
         }
         if is_report_due(now) {
-            let (ms, request) = (self.time.as_millis(), self.request);
+            let ms = self.time.as_millis();
+            let request = self.request;
             waiting::report_wait(&format!(
                 "{address} throttles this client for {ms} ms after {request}: it exceeds a quota"
             ));

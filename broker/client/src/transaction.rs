@@ -88,7 +88,8 @@ fn is_open(state: &str) -> bool {
 impl Client {
     /// Returns all transactional ids of the cluster. Waits while a coordinator is unavailable.
     pub async fn list_transactions(&mut self) -> Result<Vec<TransactionListing>, ClientError> {
-        let (versions, request) = (Versions::of(0, 1), ListTransactionsRequest::default);
+        let versions = Versions::of(0, 1);
+        let request = ListTransactionsRequest::default;
         let responses =
             self.list_from_coordinators(TRANSACTIONS_TOPIC, versions, request, |it| it.error_code);
         let mut listed = Vec::new();
@@ -127,7 +128,8 @@ impl Client {
         &mut self,
         id: &str,
     ) -> Result<TransactionDescription, ClientError> {
-        let (key, ids) = (CoordinatorKey::TransactionalId(id), [id.to_owned()]);
+        let key = CoordinatorKey::TransactionalId(id);
+        let ids = [id.to_owned()];
         let response = self
             .ask_coordinator(
                 key,

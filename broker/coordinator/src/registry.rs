@@ -142,7 +142,8 @@ impl Registry {
             }
         }
         if let Some(value) = value {
-            let (bytes, owner) = (records::memory_bytes(form, value), records::owner_in(value));
+            let bytes = records::memory_bytes(form, value);
+            let owner = records::owner_in(value);
             self.bytes += bytes;
             if let Some(owner) = &owner {
                 *self.bytes_by_owner.entry(owner.clone()).or_default() += bytes;
@@ -157,7 +158,8 @@ impl Registry {
         let new = &mut entry.version;
         let place = (new.subject.clone(), new.version);
         if let Some(holder) = self.holder(new.id, names::context(&new.subject)) {
-            let (old, id) = (&holder.definition, new.id);
+            let old = &holder.definition;
+            let id = new.id;
             if *old == new.definition {
                 new.definition = old.clone();
             } else if old.schema != new.definition.schema {

@@ -139,7 +139,8 @@ impl<S: CoordinatorShard> CoordinatorState<S> {
         replies: &mut Replies<S>,
     ) {
         assert!(self.leading.is_none(), "elected twice");
-        let (appends, sweep_at) = (VecDeque::new(), Offset::ZERO);
+        let appends = VecDeque::new();
+        let sweep_at = Offset::ZERO;
         self.leading = Some(Leading { epoch, appends, sweep: None, sweep_at, failed_sweeps: 0 });
         self.shard.on_elected(now, &mut self.effects);
         self.execute(now, log, replies);
@@ -358,7 +359,8 @@ impl<S: CoordinatorShard> CoordinatorState<S> {
     ) -> Result<(), ErrorCode> {
         assert!(!records.is_empty(), "an append has a record");
         self.builder.clear();
-        let (mut keys, bytes_max) = (Vec::with_capacity(records.len()), log.batch_bytes_max());
+        let mut keys = Vec::with_capacity(records.len());
+        let bytes_max = log.batch_bytes_max();
         for record in records {
             let (key, value) = S::encode(record);
             self.builder.append(now, Some(&key), value.as_deref(), &[]);

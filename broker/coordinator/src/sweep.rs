@@ -93,7 +93,8 @@ impl Sweep {
                 Next::Read
             }
             Rows::Left(rows) if !self.is_waiting => {
-                let (mut batch, mut bytes) = (Vec::new(), 0);
+                let mut batch = Vec::new();
+                let mut bytes = 0;
                 while let Some((key, value)) = rows.as_slice().first() {
                     if self.written.contains(key) {
                         rows.next();

@@ -246,7 +246,8 @@ impl Cluster {
         groups.truncate(GROUPS_SHOWN);
         let (mut findings, others): (Vec<_>, Vec<_>) =
             self.findings.into_iter().partition(ShownFinding::is_problem);
-        let (problems, muted) = (findings.len(), others.iter().filter(|it| it.is_muted).count());
+        let problems = findings.len();
+        let muted = others.iter().filter(|it| it.is_muted).count();
         let remarks = others.len() - muted;
         findings.extend(others.into_iter().filter(|_| lists_all));
         let shown_max = if lists_all { ALL_FINDINGS_MAX } else { FINDINGS_MAX };

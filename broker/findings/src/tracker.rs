@@ -186,7 +186,8 @@ mod tests {
 
     #[test]
     fn time_without_topics_is_no_stall_and_a_standby_is_not_blamed() {
-        let (mut tracker, mut group) = (GroupTracker::default(), group_with_lag());
+        let mut tracker = GroupTracker::default();
+        let mut group = group_with_lag();
         group.members.push(Member { id: 1, ..Member::default() });
         group.not_ready = Since::new(ClusterVersion::V6, NotReady::default());
         for now in (0..1_800_000).step_by(10_000) {
@@ -205,7 +206,8 @@ mod tests {
 
     #[test]
     fn threads_of_one_process_are_one_attempt_of_a_crash_loop() {
-        let (mut tracker, mut group) = (GroupTracker::default(), group_with_lag());
+        let mut tracker = GroupTracker::default();
+        let mut group = group_with_lag();
         for start in 0..4_u32 {
             let thread = |number: u32| Member {
                 id: u64::from(10 * start + number),

@@ -112,7 +112,8 @@ mod tests {
             node(2, None, 900, Some("an event")),
             node(3, Some(9), 0, None),
         ];
-        let (names, worker) = (["other".to_owned(), "score".to_owned()], Worker::at("http://a"));
+        let names = ["other".to_owned(), "score".to_owned()];
+        let worker = Worker::at("http://a");
         for _ in 0..nodes.len() {
             let reports =
                 WorkerReport::of_all(&mut names.iter().map(|it| (it, &worker)), &nodes, &[]);

@@ -104,7 +104,8 @@ impl PipelineWorker {
         whole.stalled_ms = whole.stalled_ms.max(self.stalled_ms);
         whole.outage = whole.outage.take().or(self.outage);
         if whole.error.is_none() || self.failing_ms > whole.failing_ms {
-            (whole.failing_ms, whole.error) = (self.failing_ms, self.error);
+            whole.failing_ms = self.failing_ms;
+            whole.error = self.error;
         }
     }
 }

@@ -117,9 +117,11 @@ impl Backlog {
 
     /// Counts a delayed request for the log, the metrics and the findings.
     pub(crate) fn count_delay(&self) {
-        let (limit, user) = (Limit::RequestBacklog, self.user.clone());
+        let limit = Limit::RequestBacklog;
+        let user = self.user.clone();
         let wanted = self.bytes.load(Ordering::Relaxed);
-        let (max, is_lowered) = (self.current_max(), self.limits.is_short());
+        let max = self.current_max();
+        let is_lowered = self.limits.is_short();
         self.limits.reject(Exceeded { limit, user, wanted, max, is_lowered });
     }
 }

@@ -158,7 +158,8 @@ impl Service for Router {
             Err(error) => return Some(done(reject(&error))),
         };
         let Some(handler) = find(head.api_key, head.api_version) else {
-            let (api_key, api_version) = (head.api_key, head.api_version);
+            let api_key = head.api_key;
+            let api_version = head.api_version;
             let cause = format!("api key {api_key} version {api_version} is not supported");
             return Some(done(Reply::Close(CloseCause::Header(cause))));
         };
@@ -214,7 +215,8 @@ impl Router {
             && let Some(Session { user, end }) =
                 self.login.as_ref().and_then(|login| login.session())
         {
-            (self.is_logging_in, self.session_end) = (false, end);
+            self.is_logging_in = false;
+            self.session_end = end;
             self.act_as(user);
         }
         !self.is_logging_in

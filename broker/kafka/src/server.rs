@@ -24,8 +24,9 @@ pub fn start<V: Service>(
     security: ListenerSecurity,
     make: impl Fn(Arc<ClientConnection>, Shutdown) -> V + Send + 'static,
 ) -> io::Result<Server> {
-    let (metrics, tls, has_sasl) =
-        (config.metrics.clone(), security.tls.clone(), security.needs_login);
+    let metrics = config.metrics.clone();
+    let tls = security.tls.clone();
+    let has_sasl = security.needs_login;
     let serve =
         move |socket: TcpStream, peer: Arc<ClientConnection>, shutdown: Shutdown| -> Serving {
             if let Some(socket) = socket.system().filter(|_| peer.addr.ip().is_loopback()) {
@@ -33,7 +34,8 @@ pub fn start<V: Service>(
             }
             let service = make(Arc::clone(&peer), shutdown.clone());
             let signal = async move { shutdown.requested().await };
-            let (config, tls) = (config.clone(), tls.clone());
+            let config = config.clone();
+            let tls = tls.clone();
             Box::pin(async move {
                 let ended = if let Some(tls) = &tls {
                     // Boxed, so that connections without TLS need no memory for it.
@@ -76,7 +78,8 @@ async fn serve_tls(
 }
 
 fn report(peer: &ClientConnection, ended: &Ended, metrics: &ConnectionMetrics) {
-    let (addr, client_id) = (peer.addr, peer.client_id());
+    let addr = peer.addr;
+    let client_id = peer.client_id();
     match ended {
         Ended::Closed(cause) => {
             metrics.closed_for_cause.inc();

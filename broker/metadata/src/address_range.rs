@@ -40,11 +40,13 @@ impl AddressRange {
     pub fn bounds(self) -> [IpAddr; 2] {
         match self.base {
             IpAddr::V4(base) => {
-                let (base, rest) = (base.to_bits(), u32::MAX.unbounded_shr(self.bits));
+                let base = base.to_bits();
+                let rest = u32::MAX.unbounded_shr(self.bits);
                 [base & !rest, (base | rest).wrapping_add(1)].map(|it| IpAddr::V4(it.into()))
             }
             IpAddr::V6(base) => {
-                let (base, rest) = (base.to_bits(), u128::MAX.unbounded_shr(self.bits));
+                let base = base.to_bits();
+                let rest = u128::MAX.unbounded_shr(self.bits);
                 [base & !rest, (base | rest).wrapping_add(1)].map(|it| IpAddr::V6(it.into()))
             }
         }

@@ -86,8 +86,10 @@ impl Controllers {
         let replicas: Vec<_> = replicas.collect();
         let ids = replicas.iter().map(|(replica, _)| *replica);
         let observers = ids.filter(|replica| !self.voters.contains(replica)).collect();
-        let (founders, adding) = (Vec::new(), Vec::new());
-        let (target, replication_factor) = (self.voters.clone(), self.voters.len());
+        let founders = Vec::new();
+        let adding = Vec::new();
+        let target = self.voters.clone();
+        let replication_factor = self.voters.len();
         let image = PartitionImage::new(replicas);
         PartitionImage { founders, target, observers, adding, replication_factor, ..image }
     }

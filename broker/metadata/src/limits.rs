@@ -120,7 +120,8 @@ struct RecentRejection {
 impl fmt::Display for Exceeded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { limit, user, wanted, max, is_lowered } = self;
-        let (unit, setting) = (limit.unit(), limit.setting());
+        let unit = limit.unit();
+        let setting = limit.setting();
         if setting.starts_with(USER_PREFIX) || *limit == Limit::FetchSessions {
             write!(f, "user {user} would have {wanted} {unit}, and ")?;
         } else {
@@ -253,7 +254,8 @@ impl UserLimits {
         let key = (limit, Arc::from(user));
         let mut usages = self.usages.lock();
         let usage = usages.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let (limits, used) = (Arc::clone(self), AtomicUsize::new(0));
+            let limits = Arc::clone(self);
+            let used = AtomicUsize::new(0);
             let usage = Arc::new(UserUsage { limits, key: key.clone(), used });
             usages.insert(key, Arc::downgrade(&usage));
             usage
@@ -263,7 +265,8 @@ impl UserLimits {
 
     /// Counts a rejection and remembers it for the findings. Logs one a minute for each user and limit.
     pub fn reject(&self, exceeded: Exceeded) -> Exceeded {
-        let (now, key) = (self.clock.0(), (exceeded.limit, exceeded.user.clone()));
+        let now = self.clock.0();
+        let key = (exceeded.limit, exceeded.user.clone());
         let mut rejections = self.rejections.lock();
         *rejections.totals.entry(exceeded.limit).or_default() += 1;
         if rejections.recent.get(&key).is_none_or(|known| now.0 - known.at.0 >= RECENT_MS) {
@@ -274,9 +277,11 @@ impl UserLimits {
         }
         let new = || RecentRejection { last: exceeded.clone(), times: 0, at: now, logged_at: None };
         let rejected = rejections.recent.entry(key).or_insert_with(new);
-        (rejected.last.wanted, rejected.last.max) = (exceeded.wanted, exceeded.max);
+        rejected.last.wanted = exceeded.wanted;
+        rejected.last.max = exceeded.max;
         rejected.last.is_lowered = exceeded.is_lowered;
-        (rejected.times, rejected.at) = (rejected.times + 1, now);
+        rejected.times += 1;
+        rejected.at = now;
         if rejected.logged_at.is_none_or(|logged_at| now.0 - logged_at.0 >= LOG_INTERVAL_MS) {
             rejected.logged_at = Some(now);
             // Not a warning: the log limits those by call site, so one user could hide the others.

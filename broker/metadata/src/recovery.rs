@@ -271,7 +271,8 @@ mod tests {
             ([empty, empty, out], (RestartEmpty, None, Some(0), Some(3))),
         ] {
             let plan = plan(logs);
-            let (chosen, doubtful) = (plan.chosen_node.map(|it| it.0), plan.doubtful_node());
+            let chosen = plan.chosen_node.map(|it| it.0);
+            let doubtful = plan.doubtful_node();
             let lost_from = plan.lost_from.map(|it| it.0);
             assert_eq!(
                 (plan.action, chosen, lost_from, doubtful.map(|it| it.0)),
@@ -283,7 +284,8 @@ mod tests {
 
     #[test]
     fn plan_names_the_uncommitted_records_of_the_chosen_log() {
-        let (down, committed) = ((NodeDown, None), (InService, Some(5)));
+        let down = (NodeDown, None);
+        let committed = (InService, Some(5));
         assert_eq!(plan([committed, down, (Damaged, Some(9))]).uncommitted_from(), Some(Offset(5)));
         assert_eq!(plan([committed, down, down]).uncommitted_from(), None);
     }

@@ -76,7 +76,8 @@ impl MetadataImage {
         let configs = configs
             .map(|(node, config)| MetadataRecord::BrokerConfig { node, config: config.clone() });
         let resources = self.resource_configs.iter().map(|((kind, name), config)| {
-            let (name, config) = (name.clone(), config.clone());
+            let name = name.clone();
+            let config = config.clone();
             MetadataRecord::ResourceConfig { kind: *kind, name, config }
         });
         let has_secret = !self.login_secret.0.is_empty();

@@ -205,9 +205,10 @@ pub(crate) fn apply(statements: &mut Arc<Statements>, name: String, state: Optio
         statement.phase == Phase::Dropping || statement.namespace == **rebuild
     });
     if let Some((rebuild, state)) = ended {
-        let (revision, phase) = (statement.revision, Phase::Dropping);
-        let (rebuild, state) =
-            (rebuild.clone(), Statement { revision, phase, ..Statement::clone(state) });
+        let revision = statement.revision;
+        let phase = Phase::Dropping;
+        let rebuild = rebuild.clone();
+        let state = Statement { revision, phase, ..Statement::clone(state) };
         statements.insert(rebuild, Arc::new(state));
     }
     statements.insert(name, Arc::new(statement));

@@ -42,7 +42,8 @@ pub struct Worker {
 impl Worker {
     /// A worker with the default limits, and without users.
     pub fn at(url: impl Into<String>) -> Self {
-        let (url, users) = (url.into(), BTreeSet::new());
+        let url = url.into();
+        let users = BTreeSet::new();
         Self { url, users, concurrency: CONCURRENCY, timeout_ms: TIMEOUT_MS }
     }
 

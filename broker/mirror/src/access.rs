@@ -102,7 +102,8 @@ impl Access {
 
     /// Runs until it is dropped.
     pub(super) async fn run(mut self, work: Arc<Work>) {
-        let (mut clients, mut changing) = (None, 0);
+        let mut clients = None;
+        let mut changing = 0;
         loop {
             let has_copy = work.progress.all(|_, topic| topic.verified.is_some()).contains(&true);
             if !has_copy && !work.progress.is_known() {
@@ -215,7 +216,8 @@ impl Pass<'_> {
                 users.iter().take(USERS_NAMED_MAX).map(|it| excerpt(it)).collect();
             let more = users.len() - names.len();
             names.extend((more > 0).then(|| format!("and {more} more")));
-            let (to, names) = (self.to, names.join(", "));
+            let to = self.to;
+            let names = names.join(", ");
             let warning = format!("users that need a password in {to}{condition}: {names}");
             self.status.warnings.extend((!users.is_empty()).then_some(warning));
         }

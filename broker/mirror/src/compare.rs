@@ -114,8 +114,8 @@ pub(super) async fn compare(
     }
     match unexplained.keys.into_values().min() {
         Some(OnlyIn::Original(offset)) => {
-            (compared.end, compared.rejection) =
-                (offset, Some(CopyRejection::Diverged(partition, offset)));
+            compared.end = offset;
+            compared.rejection = Some(CopyRejection::Diverged(partition, offset));
         }
         Some(OnlyIn::Copy) => compared.rejection = Some(CopyRejection::Tombstones(partition)),
         None => {}
@@ -233,7 +233,8 @@ async fn part(
         }
         ClientError::check(what, fetched.error, None)?;
         let batches = committed(fetched).map_err(unreadable)?;
-        (part.end, part.dense_from) = (batches.end.max(from).min(until), batches.dense_from);
+        part.end = batches.end.max(from).min(until);
+        part.dense_from = batches.dense_from;
         for batch in &batches.batches {
             part.produced.extend(batch.0.has_producer().then_some(batch.0.base_offset));
             records_from(batch, from, |offset, timestamp, record| {

@@ -79,7 +79,8 @@ pub(super) async fn step(
     checkpoints.save(&mut clients.1, &copy.name).await?;
     let mut undecided = Vec::new();
     for fetched in fetched {
-        let (partition, end) = (fetched.partition, fetched.batches.end.max(fetched.at));
+        let partition = fetched.partition;
+        let end = fetched.batches.end.max(fetched.at);
         if (Offset::ZERO..=end).contains(&fetched.stable) && end < fetched.end {
             undecided.push(partition);
         }
@@ -155,7 +156,8 @@ fn missed_tombstones(
     fetched: &[Fetched],
     at_ms: i64,
 ) -> Option<PartitionIndex> {
-    let (now_ms, kept_ms) = (now_ms(), copy.settings.tombstones_kept_ms());
+    let now_ms = now_ms();
+    let kept_ms = copy.settings.tombstones_kept_ms();
     for Fetched { partition, at, batches, is_deleted, stable, end } in fetched {
         let checkpoint = checkpoints.partitions.entry(*partition).or_default();
         let may_miss = if *is_deleted {
@@ -184,7 +186,8 @@ async fn write(
     let end = batches.end;
     // This precedes the append, which may take effect even if it fails.
     for lost in &batches.lost {
-        let (name, from) = (&copy.name, clusters.source_name());
+        let name = &copy.name;
+        let from = clusters.source_name();
         let (first, last) = (lost.start, lost.end.previous());
         warn(&format!(
             "offsets {first} to {last} of {name}-{partition} were lost in the object store of {from}, and \
@@ -201,7 +204,9 @@ async fn write(
         true
     };
     if is_appended && is_deleted && at > Offset::ZERO {
-        let (name, from, last) = (&copy.name, clusters.source_name(), end.0 - 1);
+        let name = &copy.name;
+        let from = clusters.source_name();
+        let last = end.0 - 1;
         warn(&format!(
             "offsets {at} to {last} of {name}-{partition} were deleted in {from} before they were copied"
         ));

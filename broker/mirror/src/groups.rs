@@ -115,7 +115,8 @@ impl GroupStatus {
 pub(super) async fn run(work: &Arc<Work>, group_status: &Mutex<GroupStatus>) {
     let mut groups = Groups::default();
     loop {
-        let (begun, is_last) = (Instant::now(), work.is_ended());
+        let begun = Instant::now();
+        let is_last = work.is_ended();
         let failure = groups.sync(work).await.err();
         let failure =
             failure.map(|error| format!("cannot copy the committed offsets of groups: {error}"));
@@ -179,7 +180,8 @@ impl Groups {
             names.contains(name)
         });
         let count = names.len().div_ceil(GROUPS_PER_LANE).clamp(1, LANES_MAX);
-        let (queue, mut lanes) = (Arc::new(Mutex::new(names)), JoinSet::new());
+        let queue = Arc::new(Mutex::new(names));
+        let mut lanes = JoinSet::new();
         for _ in 0..count {
             let lane = Lane { work: work.clone(), known: self.known.clone() };
             lanes.spawn(lane.run(self.connected.pop(), queue.clone()));
@@ -287,7 +289,8 @@ impl Lane {
         positions: &Positions,
         known: Option<&MirroredGroup>,
     ) -> Result<Positions, ClientError> {
-        let (mut reached, mut topics) = (Positions::new(), BTreeMap::new());
+        let mut reached = Positions::new();
+        let mut topics = BTreeMap::new();
         for (tp, at) in positions {
             // The end offsets were read after the last check of the group. So a position that is still
             // beyond the end of the original may be beyond the end of the copy, too.
@@ -342,7 +345,8 @@ impl Lane {
             is_renewal || in_target.get(tp).is_none_or(|in_target| in_target.offset != *offset)
         });
         let renewed = known.filter(|_| !is_renewal).map_or(now, |known| known.renewed);
-        let (next, has_switched) = (now + CHECK_INTERVAL, has_own);
+        let next = now + CHECK_INTERVAL;
+        let has_switched = has_own;
         let mut mirrored = MirroredGroup {
             positions,
             copies,

@@ -89,7 +89,8 @@ impl TopicProgress {
     /// Whether each partition is copied up to these ends.
     fn has(&self, ends: &Offsets) -> bool {
         let is_copied = |partition: &vltava_client::ClusterPartition| {
-            let (end, copied) = (ends.get(&partition.index), self.copied.get(&partition.index));
+            let end = ends.get(&partition.index);
+            let copied = self.copied.get(&partition.index);
             end.zip(copied).is_some_and(|(end, copied)| copied >= end)
         };
         self.is_verified() && self.original.partitions.iter().all(is_copied)
@@ -188,7 +189,9 @@ impl Progress {
         copy: &TopicCopy,
         undecided: &[PartitionIndex],
     ) {
-        let (name, from, to) = (&copy.name, clusters.source_name(), clusters.target_name());
+        let name = &copy.name;
+        let from = clusters.source_name();
+        let to = clusters.target_name();
         self.change(name, |topic| {
             let now = Instant::now();
             if std::mem::replace(&mut topic.copy_id, copy.target.id) != copy.target.id {

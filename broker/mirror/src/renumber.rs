@@ -320,7 +320,9 @@ fn renumbered(
 ) -> Result<Vec<Renumbered>, String> {
     // Joined and recompressed, records may grow.
     let bytes_max = (message_bytes_max / 2).min(BATCH_BYTES_MAX);
-    let (mut done, mut size, mut end) = (Vec::new(), 0, from);
+    let mut done = Vec::new();
+    let mut size = 0;
+    let mut end = from;
     let mut open = BatchBuilder::new(Codec::None, None);
     let mut codec = Codec::None;
     let mut close = |open: &mut BatchBuilder, end, whole: Option<&(BatchHeader, Bytes)>| {

@@ -51,7 +51,8 @@ pub(super) async fn resume(
                     && diverged == *partition
                     && !clusters.is_outbound()
                 {
-                    (extent.copied, extent.fetched) = (extent.copied.min(at), at);
+                    extent.copied = extent.copied.min(at);
+                    extent.fetched = at;
                 }
             }
             checkpoints.save(&mut clients.1, name).await?;
@@ -186,14 +187,16 @@ impl Verification<'_> {
         if !is_known && let Some(problem) = self.copy.problem(self.clusters) {
             return Err(MirrorError::Failed(problem));
         }
-        let (mut rejection, mut has_same) = (None, false);
+        let mut rejection = None;
+        let mut has_same = false;
         let kept_ms = self.copy.settings.tombstones_kept_ms();
         let intact = self.epoch_ends(&mut clients.1, &self.copy.target, |it| it.copy_epoch).await?;
         for (&partition, original) in originals {
             let checkpoint = self.checkpoints.partitions.entry(partition).or_default();
             let end = self.ends.get(&partition).copied().unwrap_or_default();
             let intact = intact.get(&partition).map_or(end, |it| end.min(*it));
-            let (copied, at_ms) = (checkpoint.extent.copied, now_ms());
+            let copied = checkpoint.extent.copied;
+            let at_ms = now_ms();
             let from = if !self.copy.is_compacted() {
                 // The last record shows a truncation even if the source has no leader epochs.
                 Offset((copied.min(intact).0 - 1).max(0))

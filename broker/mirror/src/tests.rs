@@ -197,7 +197,8 @@ fn foreign_topic_is_left_as_it_is() {
 
 #[test]
 fn tiered_topic_is_resumed_although_downloads_leave_fetches_empty() {
-    let (tiered, no_uploads) = ("remote.storage.enable", "remote.log.copy.disable");
+    let tiered = "remote.storage.enable";
+    let no_uploads = "remote.log.copy.disable";
     simulate(0, async || {
         original(1, &[(tiered, "true"), (no_uploads, "true")], "a");
         for _ in 0..6 {

@@ -87,7 +87,8 @@ impl Work {
     pub(super) fn update_topics(&self, topics: Vec<ClusterTopic>) {
         for topic in &topics {
             if self.names.lock().insert(topic.name.clone()) {
-                let (name, checkpoints) = (topic.name.clone(), Checkpoints::default());
+                let name = topic.name.clone();
+                let checkpoints = Checkpoints::default();
                 let job = Job { name, copy: None, checkpoints, due: Instant::now(), failures: 0 };
                 self.jobs.lock().push_back(job);
             }
@@ -132,7 +133,8 @@ impl Work {
 
     /// The next topic. Those that are known to have new records come first.
     fn next(&self) -> Option<Job> {
-        let (now, mut jobs) = (Instant::now(), self.jobs.lock());
+        let now = Instant::now();
+        let mut jobs = self.jobs.lock();
         let has_work = |job: &Job| {
             let is_behind = self.progress.get(&job.name, |topic| {
                 let is_behind = topic.behind() > 0 || job.checkpoints.is_changed();

@@ -155,7 +155,8 @@ impl Checker {
 
     async fn check(&mut self, is_leader: bool) {
         let collector = self.collector.clone();
-        let (access, by) = (collector.access(), collector.access().node_id().0);
+        let access = collector.access();
+        let by = collector.access().node_id().0;
         let Responses { parts: mut nodes, down, unresponsive } = collector.all_stats().await;
         if nodes.iter().all(|node| node.node != by) {
             // The query has logged its failure.
@@ -179,7 +180,8 @@ impl Checker {
             nodes.iter().map(|it| NodeId(it.node)).filter(|it| it.0 != by).collect();
         collector.exchange_alerts(&others).await;
 
-        let (config, now_ms) = (access.live_config(), access.clock().now().0);
+        let config = access.live_config();
+        let now_ms = access.clock().now().0;
         found.extend(self.term.unresponsive(&unresponsive, &config));
         let check = Check {
             by,
@@ -216,7 +218,8 @@ impl Checker {
         found: Vec<Finding>,
         config: &BrokerConfig,
     ) -> Vec<Event> {
-        let (mutes, now_ms) = (config.mutes(), check.now_ms);
+        let mutes = config.mutes();
+        let now_ms = check.now_ms;
         let is_muted = |finding: &Finding| mute_of(&mutes, finding, now_ms).is_some();
         // A drill must not page anyone. Alerts that are still open after the restore are sent then.
         let has_webhook =

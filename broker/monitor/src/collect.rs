@@ -221,7 +221,8 @@ impl Collector {
         query: Q,
     ) -> Result<Q::Response, ErrorCode> {
         let permit = self.access.portion(threads).acquire(1).await;
-        let (collector, waiting) = (self.clone(), Arc::new(()));
+        let collector = self.clone();
+        let waiting = Arc::new(());
         let cancellation = Cancellation(Arc::downgrade(&waiting));
         let work = move || {
             // The work holds the permit, because it may outlast this future.
@@ -243,7 +244,8 @@ impl Collector {
     /// Runs a query on another node, through a third one if the link is down; `None` if there is no response
     /// in time.
     pub async fn query_node<Q: PeerRequest>(&self, node: NodeId, query: &Q) -> Option<Q::Response> {
-        let (peers, caller) = (&self.shared.node.peers, self.access.caller().clone());
+        let peers = &self.shared.node.peers;
+        let caller = self.access.caller().clone();
         if self.access.is_alive(node) {
             peers.ask_as(caller, node, query).await.ok()
         } else {
@@ -253,9 +255,11 @@ impl Collector {
 
     /// Runs a query on all nodes, concurrently.
     pub async fn query_all<Q: ClusterQuery>(&self, query: Q) -> Responses<Q::Response> {
-        let (mut tasks, mut pending) = (Tasks::default(), Vec::new());
+        let mut tasks = Tasks::default();
+        let mut pending = Vec::new();
         for node in self.other_nodes() {
-            let (collector, query) = (self.clone(), query.clone());
+            let collector = self.clone();
+            let query = query.clone();
             pending
                 .push((node, tasks.spawn(async move { collector.query_node(node, &query).await })));
         }

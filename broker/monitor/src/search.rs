@@ -250,7 +250,8 @@ impl<'a> Searcher<'a> {
         deadline: Instant,
         cancellation: &Cancellation,
     ) {
-        (self.found.ended, self.found.reached_ms) = (Ended::All, None);
+        self.found.ended = Ended::All;
+        self.found.reached_ms = None;
         while !self.filter.is_too_costly()
             && let Some(mut cursor) = cursors.pop()
         {
@@ -346,7 +347,8 @@ impl<'a> Searcher<'a> {
         let Some(step) = cursor.view.step_back(cursor.end, STEP_BYTES) else { return false };
         let from = step.from.max(cursor.start);
         self.found.has_damage |= cursor.view.is_damaged;
-        let (partition, mut next) = (&cursor.partition, from);
+        let partition = &cursor.partition;
+        let mut next = from;
         while next < cursor.end {
             let read = access.read_tiers_blocking(partition, &cursor.view, self.abort_at, |view| {
                 view.chunk(next..cursor.end, CHUNK_BYTES, PageCache::Bypass)
@@ -414,7 +416,8 @@ impl<'a> Searcher<'a> {
         payload: &[u8],
         transaction: Option<&'static str>,
     ) {
-        let (mut decoding, mut json) = (std::mem::take(&mut self.decoding), Default::default());
+        let mut decoding = std::mem::take(&mut self.decoding);
+        let mut json = Default::default();
         for record in Records::new(payload, header.record_count).flatten() {
             let offset = header.offset_of(record.offset_delta);
             let time_ms = time_of(header, &record);

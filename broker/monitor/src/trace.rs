@@ -132,7 +132,8 @@ pub async fn trace(collector: &Collector, query: RecordQuery) -> Result<RecordTr
         return Err(not_found());
     }
     let responses = collector.query_all(query).await;
-    let (unanswered, parts) = (responses.missing(), responses.parts);
+    let unanswered = responses.missing();
+    let parts = responses.parts;
     if !parts.iter().any(|part| part.is_leader) {
         let error = "This record cannot be read now, because its partition has no leader.";
         return Err(TraceError::Unavailable(error));

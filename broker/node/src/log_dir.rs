@@ -198,7 +198,8 @@ impl LogDir {
         let former = recovered.node.clone().unwrap_or_default();
         let is_new = former.cluster_id.is_empty() && recovered.replicas.is_empty();
         if !is_new && former.node_id != node_id.0 && !former.cluster_id.is_empty() {
-            let (found, configured) = (former.node_id, node_id.0);
+            let found = former.node_id;
+            let configured = node_id.0;
             return Err(LogDirError::OtherNode { found, configured });
         }
         let lost_memory = !is_new && !former.clean && former.boot_id != boot_id;

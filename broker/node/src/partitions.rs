@@ -101,7 +101,8 @@ impl Partitions {
         peers: Arc<Peers>,
         metrics: RaftMetrics,
     ) -> Self {
-        let (table, layers) = (RwLock::default(), Mutex::new(None));
+        let table = RwLock::default();
+        let layers = Mutex::new(None);
         let producer_expiration_ms = AtomicI64::new(config.producer_id_expiration_ms.into());
         Self {
             node,
@@ -457,7 +458,8 @@ impl Partitions {
         if image.replicas.len() > 1 || TopicKind::of(&identity.tp.topic) != TopicKind::Data {
             return Err(damage.into());
         }
-        let (id, place) = (identity.replica, Place { segment, position });
+        let id = identity.replica;
+        let place = Place { segment, position };
         let log_config = config.log_config(self.producer_expiration_ms());
         let intact = self.log_dir.view_damaged(id, log_config, place)?;
         // If it can be neither read nor truncated, it must not count as a leader, or no recovery has a plan.

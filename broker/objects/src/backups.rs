@@ -151,7 +151,8 @@ pub fn start(objects: &Arc<Objects>) {
 async fn follow_leadership(objects: Arc<Objects>) {
     // A panic may have left a term behind.
     *objects.backups.term.lock() = None;
-    let (group_zero, waiter) = (objects.controller.group_zero(), Waiter::new());
+    let group_zero = objects.controller.group_zero();
+    let waiter = Waiter::new();
     group_zero.watch(&waiter);
     let led_epoch = || {
         let leadership = group_zero.leadership();
@@ -208,7 +209,8 @@ async fn run_coordinator(objects: &Arc<Objects>, term: &Term) {
     let Ok(store) = &objects.backups.store else { return pending().await };
     loop {
         let leader = Leader { objects: objects.clone(), epoch: term.epoch };
-        let (store, handle) = (store.clone(), term.handle.clone());
+        let store = store.clone();
+        let handle = term.handle.clone();
         let watchdog = objects.supervisor.watch(SERVICE);
         let work =
             Box::pin(

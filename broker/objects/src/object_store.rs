@@ -176,7 +176,8 @@ impl ObjectStores {
 /// declares that a key will not return.
 pub fn read_keys(config: &StoreConfig) -> Result<Keys, SecretError> {
     let Some(path) = &config.key_file else { return Ok(Keys::default()) };
-    let (content, mut lost) = (std::fs::read(path)?, Vec::new());
+    let content = std::fs::read(path)?;
+    let mut lost = Vec::new();
     let mut lines: Vec<&[u8]> = content.split(|byte| *byte == b'\n').collect();
     for line in &mut lines {
         let id = str::from_utf8(line).ok().and_then(|line| line.trim().strip_prefix("lost "));
@@ -237,7 +238,8 @@ impl Prefix {
         T: Send + 'static,
         F: Future<Output = Result<T, StoreError>> + Send + 'static,
     {
-        let (prefix, owned) = (self.clone(), name.to_owned());
+        let prefix = self.clone();
+        let owned = name.to_owned();
         let task: BoxFuture<'static, Result<T, StoreError>> = Box::pin(async move {
             let request = work(prefix.backend()?, owned);
             request.await

@@ -84,7 +84,8 @@ impl Tiering {
 
     /// The stores from which remote segments are read now.
     pub fn stores(&self) -> Lineage {
-        let (image, mut sources) = (self.loader.image(), self.sources.lock());
+        let image = self.loader.image();
+        let mut sources = self.sources.lock();
         let mut stores = Vec::new();
         // The cluster of a drill needs no store of its own.
         if self.own.is_ok() || !image.is_restoring() || image.sources.is_empty() {

@@ -101,7 +101,8 @@ impl Pipelines {
     /// Whether this state of a statement runs here, is known not to, or is over.
     pub fn has_settled(&self, fence: &Fence) -> bool {
         let state = self.state.lock();
-        let (states, known) = (&state.statements, state.known.get(&fence.name));
+        let states = &state.statements;
+        let known = state.known.get(&fence.name);
         fence.statement(&states.all).is_none_or(|statement| statement.phase != Phase::Running)
             || states.started.get(&fence.name) == Some(&fence.revision)
                 && known.is_some_and(|it| !it.is_stopping())

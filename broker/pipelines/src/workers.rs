@@ -157,7 +157,8 @@ impl Workers {
         waker: &Waker,
         request: &mut dyn FnMut() -> Option<CallRequest>,
     ) -> Option<CallTicket> {
-        let (turn, request) = (self.enter(name, waker)?, request()?);
+        let turn = self.enter(name, waker)?;
+        let request = request()?;
         let (sender, response) = oneshot::channel();
         let call = async move { drop(sender.send(turn.call(request).await)) };
         Some(Box::new(Call {
@@ -235,7 +236,8 @@ impl DirectWorker {
         timeout: Duration,
     ) -> Result<Self, String> {
         let url = url.parse().map_err(|error| format!("invalid URL: {error}"))?;
-        let (tls, clock) = (outbound::tls(truststore)?, Arc::default());
+        let tls = outbound::tls(truststore)?;
+        let clock = Arc::default();
         Ok(Self(Client::new(url, timeout, tls, SecretFile::at(secret_file), clock)))
     }
 

@@ -111,7 +111,8 @@ impl Connection {
 
     /// Applies the limits and the quotas of a user from now on.
     pub(crate) fn log_in(&mut self, access: Access, quota: Arc<ClientQuota>) {
-        (self.access, self.quota) = (access, Some(quota));
+        self.access = access;
+        self.quota = Some(quota);
     }
 
     /// The signal that [interrupts](Self::interrupted) the current statement.

@@ -170,7 +170,8 @@ impl Shared {
         &self,
         mut connection: Connection,
     ) -> Result<(Connection, Option<ClientCertificate>, Parameters), Closed> {
-        let (mut frame, mut certificate) = (connection.read_startup().await?, None);
+        let mut frame = connection.read_startup().await?;
+        let mut certificate = None;
         // A client may ask for GSSAPI and for TLS, in either order. Both are declined with the same byte.
         for _ in 0..2 {
             let wants_tls = SslRequest::is_ssl_request_packet(&frame);

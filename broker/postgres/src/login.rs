@@ -149,7 +149,8 @@ impl<'a> Login<'a> {
 
     /// Waits until the password may be checked. A client that has left does not keep its place in the queue.
     async fn turn(&mut self) -> Result<PasswordTurn<'a>, Closed> {
-        let (access, name) = (self.access, self.name);
+        let access = self.access;
+        let name = self.name;
         tokio::select! {
             biased;
             turn = access.password_turn(access.caller().host, name) => Ok(turn),

@@ -65,7 +65,8 @@ pub(crate) fn decode_startup(mut frame: BytesMut) -> Result<Startup, SqlError> {
 
 /// Decodes a message after the login. An error ends the session.
 pub(crate) fn decode(mut frame: BytesMut) -> Result<Incoming, SqlError> {
-    let (kind, mut body) = (frame[0], &frame[HEADER_BYTES..]);
+    let kind = frame[0];
+    let mut body = &frame[HEADER_BYTES..];
     // All strings are at the start. The first byte of Describe and Close is a letter.
     let strings = match kind {
         b'H' | b'S' => 0_u8,

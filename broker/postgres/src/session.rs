@@ -184,7 +184,8 @@ impl Session {
             }
             let parsed = Arc::new(self.prepare(&text, Some(statement), &[]).await?);
             if !parsed.types.is_empty() {
-                let (message, help) = ("a simple query has no parameters", "write the value");
+                let message = "a simple query has no parameters";
+                let help = "write the value";
                 return Err(error(SqlState::UndefinedParameter, message, help).into());
             }
             let _columns = self.reserve("", parsed.column_bytes())?;
@@ -213,7 +214,8 @@ impl Session {
     }
 
     async fn parse(&mut self, parse: Parse) -> Result<(), Stop> {
-        let (name, text) = (parse.name.unwrap_or_default(), Arc::<str>::from(parse.query));
+        let name = parse.name.unwrap_or_default();
+        let text = Arc::<str>::from(parse.query);
         if name.is_empty() {
             self.statements.remove("");
         } else if self.statements.contains_key(&name) {

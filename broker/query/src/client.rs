@@ -107,7 +107,8 @@ impl Client {
             }
             *prepared.lookup.lock() = None;
         }
-        let (prepared, options) = (Arc::clone(prepared), options.clone());
+        let prepared = Arc::clone(prepared);
+        let options = options.clone();
         let thread = self.reserve_thread().await?;
         let (session, chunks) = self.session();
         unmetered(|| {
@@ -128,7 +129,8 @@ impl Client {
         arguments: Vec<Argument>,
         writes: &mut Writes,
     ) -> Result<u64, SqlError> {
-        let (prepared, buffered) = (Arc::clone(prepared), writes.memory);
+        let prepared = Arc::clone(prepared);
+        let buffered = writes.memory;
         let staged = self
             .call(move |session| write::stage(session, &prepared.statement, &arguments, buffered));
         Ok(writes.push(staged.await?))
@@ -136,7 +138,8 @@ impl Client {
 
     /// Writes all records or none. It continues if the future is dropped, so that no transaction stays open.
     pub async fn commit(&self, writes: Writes) -> Result<(), SqlError> {
-        let (access, quota) = (self.access.clone(), Arc::clone(&self.quota));
+        let access = self.access.clone();
+        let quota = Arc::clone(&self.quota);
         let (sender, outcome) = oneshot::channel();
         drop(spawn(async move { drop(sender.send(quota.metered(writes.commit(&access)).await)) }));
         outcome.await.unwrap_or_else(|_| Err(unknown_outcome("the commit was interrupted")))

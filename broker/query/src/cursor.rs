@@ -86,9 +86,12 @@ impl Cursor {
         let mut ranges = vec![empty; image.partitions.len()];
         for &(index, next, end) in held {
             let range = ranges.get_mut(index.0 as usize).ok_or_else(|| deleted(name))?;
-            (range.next, range.end) = (next, end);
+            range.next = next;
+            range.end = end;
         }
-        let (name, id, timeout) = (name.to_owned(), image.id, UNAVAILABLE_MAX);
+        let name = name.to_owned();
+        let id = image.id;
+        let timeout = UNAVAILABLE_MAX;
         Ok(Self { name, id, ranges, timeout, is_sample: false, held: Vec::new(), reads_held: true })
     }
 
@@ -101,7 +104,10 @@ impl Cursor {
         let access = session.access();
         let image = access.topic(Operation::Read, name).and_then(|topic| topic.image());
         let image = image.map_err(|_| deleted(name))?;
-        let (name, id, ranges, held) = (name.to_owned(), image.id, Vec::new(), Vec::new());
+        let name = name.to_owned();
+        let id = image.id;
+        let ranges = Vec::new();
+        let held = Vec::new();
         let mut cursor =
             Self { name, id, ranges, timeout, is_sample: false, held, reads_held: false };
         for index in (0..image.partitions.len() as i32).map(PartitionIndex) {
@@ -121,7 +127,8 @@ impl Cursor {
                 let first = read.batches.first().and_then(|batch| BatchHeader::parse(batch).ok());
                 Ok(first.and_then(|header| before_skipped(range.next, &header)))
             })?;
-            (cursor.ranges, cursor.is_sample) = (ranges, is_sample);
+            cursor.ranges = ranges;
+            cursor.is_sample = is_sample;
         }
         Ok(cursor)
     }
@@ -179,7 +186,8 @@ impl Cursor {
     ) -> Result<Option<Batches>, Stop> {
         let read = self.read(session, partition, self.ranges[partition as usize])?;
         let range = &mut self.ranges[partition as usize];
-        (range.end, range.has_read) = (range.end.max(Offset(read.readable_end)), true);
+        range.end = range.end.max(Offset(read.readable_end));
+        range.has_read = true;
         self.consume(session, partition, &read)
     }
 
@@ -209,7 +217,9 @@ impl Cursor {
         if let Ok(Some(batches)) = &batches {
             session.charge_read(batches.bytes.len())?;
             if let Some(lost) = lost_offsets(&read.batches) {
-                let (name, first, last) = (&self.name, lost.start, lost.end.previous());
+                let name = &self.name;
+                let first = lost.start;
+                let last = lost.end.previous();
                 session.send(&Line::Warning(format!(
                     "offsets {first} to {last} of {name}-{partition} were lost in the object store"
                 )))?;
@@ -276,7 +286,8 @@ impl Range {
                 break;
             }
             bytes.extend_from_slice(&batch);
-            (self.next, self.has_read) = (header.end_offset(), true);
+            self.next = header.end_offset();
+            self.has_read = true;
             if bytes.len() >= bytes_max {
                 break;
             }
@@ -300,7 +311,8 @@ fn keep_newest(
     ranges.sort_by_key(|(_, range)| range.len() % OFFSETS_SKIPPED.unsigned_abs());
     let mut is_shorter = false;
     for (left, (partition, range)) in (1..=ranges.len() as u64).rev().zip(ranges) {
-        let (start, share) = (range.next, range.len().min(total / left));
+        let start = range.next;
+        let share = range.len().min(total / left);
         range.next = Offset(range.end.0 - share as i64);
         while range.end - start >= OFFSETS_SKIPPED
             && (start.next()..range.end).contains(&range.next)

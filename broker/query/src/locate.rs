@@ -83,7 +83,8 @@ fn scan(
     prefix: &[u8],
     locations: &mut Locations,
 ) -> Result<(), Stop> {
-    let (mut found, mut has_other_schema) = (0, false);
+    let mut found = 0;
+    let mut has_other_schema = false;
     for partition in 0..cursor.partitions() {
         while let Some(batches) = cursor.next(session, partition)? {
             // The session should not count as a reader while it is throttled.

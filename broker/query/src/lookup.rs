@@ -79,7 +79,8 @@ impl Reusable {
         if !self.is_current(access) {
             return None;
         }
-        let (lookup, topic) = (&self.lookup, &self.lookup.topic);
+        let lookup = &self.lookup;
+        let topic = &self.lookup.topic;
         let LookupKeys { exact, prefixes } = lookup.keys(arguments)?;
         let found = match access.lookup(topic, &Keys { exact, prefixes }, quota).find().await {
             Ok(found) => found,
@@ -107,7 +108,8 @@ impl Reusable {
 
 /// Looks up the keys of each table that the plan need not scan. Warns if it must scan one after all.
 pub(super) fn search(session: &mut Session, plan: &Plan) -> Result<FoundTables, Stop> {
-    let (mut tables, mut room) = (FoundTables::new(), session.query_bytes() / FOUND_PER_QUERY);
+    let mut tables = FoundTables::new();
+    let mut room = session.query_bytes() / FOUND_PER_QUERY;
     for Input { topic, span, .. } in plan.reads.iter().filter(|input| input.is_table) {
         let Some(keys) = session.prepare(|| plan.lookup_keys(topic))? else { continue };
         session.begin_reading(topic, *span)?;
@@ -187,7 +189,8 @@ async fn schemas_of(access: &Access, topic: &str, found: &Found) -> Option<Schem
     if found.records.len() > DIRECT_RECORDS_MAX {
         return None;
     }
-    let (mut schemas, mut room) = (Schemas::default(), DIRECT_SCHEMA_BYTES_MAX);
+    let mut schemas = Schemas::default();
+    let mut room = DIRECT_SCHEMA_BYTES_MAX;
     for record in &found.records {
         let Record { value, headers, .. } = record.record();
         let Some(encoded) = Encoded::in_batch(Side::Value, value?, headers) else { continue };

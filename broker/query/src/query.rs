@@ -195,7 +195,8 @@ impl Query {
 
     /// Waits, and reads what has arrived in each partition. If nothing has, that time may close windows.
     fn poll(&mut self, session: &mut Session) -> Result<(), Stop> {
-        let (paused, mut has_records) = (self.pause, false);
+        let paused = self.pause;
+        let mut has_records = false;
         session.sleep(paused)?;
         let started = Instant::now();
         for (source, input) in self.inputs.iter_mut().enumerate() {
@@ -233,7 +234,8 @@ impl Query {
     fn send_changes(&mut self, session: &mut Session) -> Result<(), Stop> {
         let rows = self.run.take_rows().into_iter();
         self.changes += rows.len() as u64;
-        let (rejected, all) = (self.run.take_rejected(), self.run.rejected_count());
+        let rejected = self.run.take_rejected();
+        let all = self.run.rejected_count();
         let new = all - std::mem::replace(&mut self.rejected, all);
         if let Some(delivery) = &self.delivery {
             let warning = delivery.report(&rejected, new)?.map(Line::Warning);
@@ -241,7 +243,8 @@ impl Query {
             rows.chain(warning).try_for_each(|line| session.send(&line))?;
             return session.flush();
         }
-        let (rows, unlisted) = (rows.map(Line::Change), new - rejected.len() as u64);
+        let rows = rows.map(Line::Change);
+        let unlisted = new - rejected.len() as u64;
         let warning =
             (unlisted > 0).then(|| format!("not listed: {}", plural(unlisted, "rejected record")));
         let lines = rows.chain(rejected.into_iter().map(Line::Rejected));
@@ -272,7 +275,8 @@ impl Delivery {
         let Some([key, deleted]) = &self.change_fields else { return row };
         let members = row.value.as_ref().and_then(|it| it.get().strip_prefix('{')).unwrap_or("}");
         let comma = if members == "}" { "" } else { "," };
-        let (text, is_deleted) = (serde_json::Value::from(row.key.as_deref()), row.value.is_none());
+        let text = serde_json::Value::from(row.key.as_deref());
+        let is_deleted = row.value.is_none();
         let json = format!(r#"{{"{key}":{text},"{deleted}":{is_deleted}{comma}{members}"#);
         Row { value: Some(RawValue::from_string(json).expect("its parts are JSON")), ..row }
     }

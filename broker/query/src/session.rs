@@ -114,7 +114,8 @@ impl Session {
     ) -> (Self, mpsc::Receiver<Vec<Line>>) {
         // One place is for the last line, so that a finished statement holds no thread.
         let (sender, lines) = mpsc::channel(2);
-        let (runtime, worked) = (Handle::current(), Duration::ZERO);
+        let runtime = Handle::current();
+        let worked = Duration::ZERO;
         let session = Self {
             quota: access.quota(front_end.client_id),
             has_reported_quota: false,

@@ -256,7 +256,8 @@ impl<'a> Runner<'a> {
     }
 
     fn try_pipeline(&mut self, create: &CreatePipeline) -> Result<(), Stop> {
-        let (plan, rows_max) = (self.bind_pipeline(create)?, self.rows_max(ROWS_DEFAULT));
+        let plan = self.bind_pipeline(create)?;
+        let rows_max = self.rows_max(ROWS_DEFAULT);
         self.check_calls(&plan)?;
         let query = Query::start(
             self.session,
@@ -349,7 +350,8 @@ impl<'a> Runner<'a> {
         let _place = self.session.admit_sample()?;
         let mut describer = table.map(Describer::of_table).unwrap_or_default();
         describer.memory = self.session.access().batch_memory();
-        let (mut is_sample, subject) = (false, format!("{}-value", topic.text));
+        let mut is_sample = false;
+        let subject = format!("{}-value", topic.text);
         if let Some(records) = self.topics.records(&topic.text)? {
             self.session.examine(|| describer.push(Offset::ZERO, &records))??;
         } else {
@@ -358,7 +360,8 @@ impl<'a> Runner<'a> {
             let mut cursor = Cursor::open(self.session, &topic.text, Some(last))?;
             for partition in 0..cursor.partitions() {
                 while let Some(batches) = cursor.next(self.session, partition)? {
-                    let (from, bytes) = (batches.from, &batches.bytes);
+                    let from = batches.from;
+                    let bytes = &batches.bytes;
                     for key in self.session.examine(|| describer.wanted_schemas(from, bytes))?? {
                         let found = self.session.schema(key, subject.clone())?;
                         describer.provide_schema(key, found.ok().map(|it| it.schema));
@@ -597,7 +600,8 @@ impl<'a> Runner<'a> {
             self.session.access().metadata().report_if_denied(Operation::AlterConfigs, group);
             return Err(missing("pipeline", name, "SHOW PIPELINES"));
         }
-        let (session, access) = (&*self.session, self.session.access());
+        let session = &*self.session;
+        let access = self.session.access();
         let (changed, done) = if is_paused {
             (
                 session.complete(access.pause_pipeline(&name.text)),

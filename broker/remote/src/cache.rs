@@ -223,7 +223,8 @@ impl Cache {
         &self,
         view_of: &dyn Fn(PartitionKey) -> Option<ReadView>,
     ) -> Vec<(PartitionKey, RemoteSegment, DownloadError)> {
-        let (all, mut needed) = (self.state.lock().bad.clone(), Vec::new());
+        let all = self.state.lock().bad.clone();
+        let mut needed = Vec::new();
         for ((partition, segment), (error, _)) in all {
             let last = Offset(segment.end_offset.0 - 1);
             if view_of(partition).and_then(|view| view.remote.find(last)) == Some(segment) {
@@ -310,7 +311,8 @@ impl Cache {
         let (partition, segment) = key;
         let data = fetch(&host.stores(), partition, &segment).await?;
         let data = Bytes::from_owner(Reserved { data, _memory: memory });
-        let (disk, waker) = (self.disk.clone(), Waker::from(self.signal.clone()));
+        let disk = self.disk.clone();
+        let waker = Waker::from(self.signal.clone());
         let opened =
             unblock(host, move || Downloaded::open(&segment, data, &disk, file, waker)).await;
         let opened = opened.map_err(|error| DownloadError::Unavailable(error.to_string()))?;
@@ -327,7 +329,9 @@ impl State {
     /// Returns the downloads to start, and the objects to close on a thread that may block.
     fn step(&mut self, host: &dyn Host, limits: Limits) -> (Vec<Key>, Vec<Arc<Downloaded>>) {
         let now = host.now();
-        let (mut started, mut ended, mut ahead) = (Vec::new(), Vec::new(), Vec::new());
+        let mut started = Vec::new();
+        let mut ended = Vec::new();
+        let mut ahead = Vec::new();
         for (key, Slot { log, content }) in &mut self.slots {
             let is_over = match content {
                 Content::Awaited { download, abandoned_at, .. } => {
@@ -505,8 +509,8 @@ mod tests {
 
     #[test]
     fn pause_grows_only_for_a_corrupt_object() {
-        let (mut state, key) =
-            (State::default(), (PartitionKey::METADATA, RemoteSegment::default()));
+        let mut state = State::default();
+        let key = (PartitionKey::METADATA, RemoteSegment::default());
         let mut pause_after = |error: DownloadError| {
             state.slots.insert(key, Slot::new(Attached::default()));
             state.on_loaded(key, Err(error), Duration::ZERO);

@@ -159,7 +159,9 @@ impl<'a> Catalog<'a> {
         let manifests_max = (MANIFESTS_BYTES_MAX / largest).max(1) as usize;
         let open_source: OpenSource<'a> =
             Box::new(|_| Err(StoreError::Failed("the source of the cluster is not open".into())));
-        let (links, unlisted, bad_segments) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let links = BTreeMap::new();
+        let unlisted = BTreeMap::new();
+        let bad_segments = BTreeMap::new();
         let segment_keys = BTreeSet::new();
         Ok(Self {
             store,
@@ -309,7 +311,8 @@ impl<'a> Catalog<'a> {
         let (mut predecessor, mut key) = (None, None);
         let check = async {
             let header = self.header(id).await?;
-            (predecessor, key) = (header.predecessor, header.key);
+            predecessor = header.predecessor;
+            key = header.key;
             let mut errors = BTreeMap::new();
             for (name, expected) in header.packs {
                 let size = self.size(&name).await.map_err(ReadError::from);
@@ -336,7 +339,8 @@ impl<'a> Catalog<'a> {
     }
 
     async fn header(&self, id: PointId) -> Result<Header, ReadError> {
-        let (name, keyring) = (id.object(), self.store.keyring());
+        let name = id.object();
+        let keyring = self.store.keyring();
         // Only a whole chunk can be decrypted.
         let bytes = HEADER_BYTES + keyring.keys.newest().map_or(0, |_| CHUNK_BYTES as u64);
         let size = self.size(&name).await?;
@@ -372,11 +376,15 @@ impl<'a> Catalog<'a> {
             return Err(damage);
         }
         let newest = self.manifest(id).await?;
-        let (key, state) = (newest.header.key, newest.state()?);
+        let key = newest.header.key;
+        let state = newest.state()?;
         drop(newest);
         let mut without_base: BTreeSet<_> = state.positions.keys().copied().collect();
-        let (mut packs, mut metadata, mut pieces) = (Vec::new(), None, 0);
-        let (store, required) = (self.store, self.required);
+        let mut packs = Vec::new();
+        let mut metadata = None;
+        let mut pieces = 0;
+        let store = self.store;
+        let required = self.required;
         let chain = successors(Some(id), |it| self.links[it].predecessor);
         let chain: Vec<_> = chain.map(|it| (it, self.listed_bytes(it))).collect();
         let reads = stream::iter(chain).map(|(it, bytes)| async move {
@@ -434,7 +442,8 @@ impl<'a> Catalog<'a> {
         &mut self,
         highest: &mut Highest,
     ) -> Result<Vec<ReadError>, ReadError> {
-        let (mut own, mut unreadable) = (Highest::default(), Vec::new());
+        let mut own = Highest::default();
+        let mut unreadable = Vec::new();
         // A forged point must not hide the relation.
         for id in self.points.iter().rev().take(RELATION_POINTS_MAX) {
             match separate_unreadable(self.state(*id).await)? {
@@ -480,7 +489,8 @@ impl<'a> Catalog<'a> {
         mut segments: Option<&mut Segments>,
         progress: &(dyn Fn(u64) + Sync),
     ) -> Result<Vec<ReadError>, ReadError> {
-        let (store, mut found) = (self.store, Vec::new());
+        let store = self.store;
+        let mut found = Vec::new();
         // The points of one cut share their packs, and the newest one describes the most pieces.
         let mut checked = BTreeMap::<String, Option<ReadError>>::new();
         for id in self.all_points().await?.into_iter().rev() {

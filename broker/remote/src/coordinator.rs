@@ -244,7 +244,8 @@ impl Coordinator<'_> {
     async fn step(&self, lane: &mut Lane, role: Role, serves: bool) {
         let is_full = lane.chain.newest.is_none() && lane.unwritten.is_none();
         lane.submitted = self.handle.submitted();
-        (lane.attempted_ms, lane.is_uploaded) = (Some(self.cluster.steady_ms()), false);
+        lane.attempted_ms = Some(self.cluster.steady_ms());
+        lane.is_uploaded = false;
         let outcome = Box::pin(self.add_point(lane, role)).await;
         self.record(lane, role, outcome.as_ref().err());
         if outcome == Ok(None) {

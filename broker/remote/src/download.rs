@@ -53,7 +53,8 @@ pub async fn fetch(
     key: PartitionKey,
     segment: &RemoteSegment,
 ) -> Result<Bytes, DownloadError> {
-    let (name, mut failure) = (names::segment(key, segment), None);
+    let name = names::segment(key, segment);
+    let mut failure = None;
     for store in &stores.0 {
         match fetch_from(store, &name, segment).await {
             Ok(data) => return Ok(data),
@@ -109,7 +110,8 @@ pub(crate) async fn fetch_from(
     name: &str,
     segment: &RemoteSegment,
 ) -> Result<Bytes, DownloadError> {
-    let (store, bytes) = (store.clone()?, object_bytes(segment));
+    let store = store.clone()?;
+    let bytes = object_bytes(segment);
     let cipher = store.keyring().cipher(segment.key);
     if cipher.is_err() {
         // If a key is gone for good, an operator removes its objects, and then accepts their loss.

@@ -55,7 +55,8 @@ impl Keys {
     /// Derives the id of each key from its secret, so that a wrong key counts as a missing one.
     pub fn new(secrets: impl IntoIterator<Item = [u8; 32]>) -> Self {
         let key = |secret: [u8; 32]| {
-            let (prk, mut hash) = (Prk::new_less_safe(HKDF_SHA256, &secret), [0; 32]);
+            let prk = Prk::new_less_safe(HKDF_SHA256, &secret);
+            let mut hash = [0; 32];
             let expanded = prk.expand(&[ID_LABEL], HKDF_SHA256);
             expanded.and_then(|it| it.fill(&mut hash)).expect("32 bytes are not too many");
             let id = u32::from_be_bytes(*hash.first_chunk().expect("a hash is longer"));
@@ -165,8 +166,10 @@ impl Cipher {
         salt: &[u8; SALT_BYTES],
         content: Bytes,
     ) -> Bytes {
-        let (length, aead) = (content.len(), self.aead(key, name, salt));
-        let (count, mut data) = (chunk_count(length as u64), Vec::from(content));
+        let length = content.len();
+        let aead = self.aead(key, name, salt);
+        let count = chunk_count(length as u64);
+        let mut data = Vec::from(content);
         let stored = stored_bytes(length as u64, Some(key.id)) as usize;
         data.reserve_exact(stored - length);
         data.resize(stored, 0);
@@ -200,7 +203,8 @@ impl Cipher {
 
     /// Returns where an object with `content_bytes` has a range of them.
     pub(crate) fn locate(&self, content: Range<u64>, content_bytes: u64) -> Location {
-        let (mut salt, mut data) = (None, content.clone());
+        let mut salt = None;
+        let mut data = content.clone();
         if self.key.is_some() {
             let start_of = |chunk| SALT_BYTES as u64 + chunk * STORED_CHUNK_BYTES as u64;
             let chunks = chunks_of(&content);
@@ -222,7 +226,8 @@ impl Cipher {
         let Some(key) = &self.key else { return Some(data) };
         let Location { content, content_bytes, .. } = location;
         let aead = self.aead(key, name, salt.or(data.get(..SALT_BYTES))?);
-        let (skipped, chunks) = (if salt.is_some() { 0 } else { SALT_BYTES }, chunks_of(content));
+        let skipped = if salt.is_some() { 0 } else { SALT_BYTES };
+        let chunks = chunks_of(content);
         let opened = open(&aead, data.into(), skipped, chunks, chunk_count(*content_bytes))?;
         let start = content.start as usize % CHUNK_BYTES;
         let end = start + content.end.checked_sub(content.start)? as usize;
@@ -288,7 +293,8 @@ mod tests {
 
     #[test]
     fn encrypted_object_matches_its_sample() {
-        let (mut samples, cipher) = (vltava_samples::Samples::new("encryption"), cipher(1, "c"));
+        let mut samples = vltava_samples::Samples::new("encryption");
+        let cipher = cipher(1, "c");
         let key = cipher.key.as_ref().unwrap();
         let stored = cipher.encrypt_with(key, "a/b", &[2; 32], content(CHUNK_BYTES + 3));
         samples.text("id", key.id.to_string());
@@ -309,7 +315,8 @@ mod tests {
             for range in ranges.filter(|it| !it.is_empty() && it.end <= bytes) {
                 let location = cipher.locate(range.start as u64..range.end as u64, bytes as u64);
                 let get = |it: Range<u64>| stored.slice(it.start as usize..it.end as usize);
-                let (salt, data) = (location.salt.clone().map(get), get(location.data.clone()));
+                let salt = location.salt.clone().map(get);
+                let data = get(location.data.clone());
                 let read = cipher.decrypt_range("a", &location, salt.as_deref(), data);
                 assert_eq!(read, Some(content.slice(range.clone())), "{range:?} of {bytes}");
             }
@@ -323,8 +330,8 @@ mod tests {
         let chunk = |of: &Bytes, number: usize| {
             of.slice(SALT_BYTES + number * STORED_CHUNK_BYTES..).split_to(STORED_CHUNK_BYTES)
         };
-        let (salt, [a, b, c]) =
-            (stored.slice(..SALT_BYTES), [0, 1, 2].map(|it| chunk(&stored, it)));
+        let salt = stored.slice(..SALT_BYTES);
+        let [a, b, c] = [0, 1, 2].map(|it| chunk(&stored, it));
         for (case, parts) in [
             ("empty", vec![]),
             ("only the salt", vec![&salt]),

@@ -122,7 +122,8 @@ impl Keeper {
         let mut state = self.state.lock();
         state.suspects = Some(suspects.including(state.suspects, log_start));
         state.confirmed = state.confirmed.min(suspects.base_offset);
-        (state.recent, state.survey) = (None, Some(Offset::ZERO));
+        state.recent = None;
+        state.survey = Some(Offset::ZERO);
         state.reports += 1;
         // An operator who asks for a plan may have put an object back.
         state.repairs = state.repairs.map(|it| Failures { retry_ms: it.since_ms, ..it });
@@ -145,7 +146,8 @@ impl Keeper {
     /// should run now.
     pub fn poll(&self, view: &ReadView, due: Offset, steady_ms: i64) -> bool {
         let mut state = self.state.lock();
-        (state.due, state.confirmed) = (due, state.confirmed.min(due));
+        state.due = due;
+        state.confirmed = state.confirmed.min(due);
         state
             .bad
             .retain(|segment, _| local_objects(view, segment.base_offset).next() == Some(*segment));
@@ -194,7 +196,8 @@ impl Keeper {
             )
         };
         let checked = self.check(holder, segment, is_read).await;
-        let (now_ms, mut state) = (holder.steady_ms(), self.state.lock());
+        let now_ms = holder.steady_ms();
+        let mut state = self.state.lock();
         match checked {
             Ok(checked) => {
                 state.outage = None;
@@ -216,7 +219,8 @@ impl Keeper {
         segment: RemoteSegment,
         is_read: bool,
     ) -> Result<Checked, DownloadError> {
-        let (key, stores) = (holder.key(), holder.stores());
+        let key = holder.key();
+        let stores = holder.stores();
         let found = if is_read {
             let _turn = holder.reserve(segment.bytes.into()).await;
             fetch(&stores, key, &segment).await.map(drop)
@@ -308,7 +312,8 @@ impl State {
                 tracing::error!(%error, %repair, "a replica cannot upload its records again, and keeps them");
             }
             self.bad.insert(segment, BadObject { error, repair, tried_ms: now_ms });
-            (self.confirmed, self.recent) = (self.confirmed.min(segment.base_offset), None);
+            self.confirmed = self.confirmed.min(segment.base_offset);
+            self.recent = None;
             self.repairs = Some(Failures::after(self.repairs, now_ms));
         } else {
             self.bad.remove(&segment);

@@ -155,7 +155,8 @@ mod tests {
             }
             image.store_keys.active.unwrap()
         };
-        let (first, other) = (restart_all(&keyring(&[1]).keys), keyring(&[2]).keys);
+        let first = restart_all(&keyring(&[1]).keys);
+        let other = keyring(&[2]).keys;
         assert_eq!(restart_all(&other), first);
         assert_eq!(Some(restart_all(&other.clone().with_lost(&[first]))), other.newest());
     }

@@ -112,7 +112,8 @@ impl Loader {
         let mut missing = self.plan(packs);
         let mut steps = Steps::new();
         while !missing.is_empty() || !steps.is_empty() {
-            let (mut window, mut bytes) = (Vec::new(), 0_u64);
+            let mut window = Vec::new();
+            let mut bytes = 0_u64;
             while bytes < WINDOW_BYTES
                 && window.len() < WINDOW_PACKS_MAX
                 && let Some(pack) = missing.pop()
@@ -136,7 +137,9 @@ impl Loader {
         // The last index before the pieces that were passed, for each log whose base is still to come.
         let mut ends: HashMap<PartitionKey, LogIndex> =
             logs.iter().filter_map(|(key, it)| Some((*key, it.target.position?.index))).collect();
-        let (mut missing, mut total_bytes, mut loaded_bytes) = (Vec::new(), 0_u64, 0_u64);
+        let mut missing = Vec::new();
+        let mut total_bytes = 0_u64;
+        let mut loaded_bytes = 0_u64;
         for pack in packs.iter().rev() {
             let mut pieces = Vec::new();
             for piece in pack.pieces.iter().rev() {

@@ -304,7 +304,8 @@ fn take_cipher(
     keyring: &Keyring,
     required: Required,
 ) -> Result<Cipher, ReadError> {
-    let (name, mut rest) = (id.object(), data.clone());
+    let name = id.object();
+    let mut rest = data.clone();
     let first = take_section(id, &mut rest)?;
     let Some((key, cluster_id)) =
         first.strip_prefix(KEY_SECTION).and_then(<[u8]>::split_first_chunk)
@@ -409,8 +410,8 @@ mod tests {
     }
 
     fn encrypted() -> Bytes {
-        let (state, own) =
-            (State { version: ClusterVersion::V7, ..State::default() }, keyring(1, "c"));
+        let state = State { version: ClusterVersion::V7, ..State::default() };
+        let own = keyring(1, "c");
         Manifest::encode(
             id(),
             None,
@@ -472,7 +473,8 @@ mod tests {
             ([(0, 4), (6, 5)], false),
             ([(0, 4), (u64::MAX, 1)], false),
         ] {
-            let (key, kind) = (PartitionKey::METADATA, PieceKind::Base);
+            let key = PartitionKey::METADATA;
+            let kind = PieceKind::Base;
             let pieces =
                 ranges.map(|(start, bytes)| Piece { key, start, bytes, crc: 0, kind }).into();
             let packs = [Pack { name: "pack".to_owned(), bytes: 10, pieces }];

@@ -87,7 +87,8 @@ impl Owner {
             }
             // A deposed coordinator fails here, and does not report the token of its successor.
             self.commit(cluster, self.rotated(cluster.random() as u32, foreign.is_some())).await?;
-            (self.foreign, is_due) = (foreign, false);
+            self.foreign = foreign;
+            is_due = false;
         }
     }
 

@@ -84,7 +84,8 @@ pub async fn copy(leader: &dyn Leader, stores: &Lineage) -> Result<(), UpkeepErr
     let listed = own.list(&names::partition(key)).await?;
     let mut result = Ok(());
     for segment in segments {
-        let (name, bytes) = (names::segment(key, &segment), download::object_bytes(&segment));
+        let name = names::segment(key, &segment);
+        let bytes = download::object_bytes(&segment);
         let is_listed = listed.get(&name) == Some(&bytes);
         if !is_needed(leader, segment) || is_listed && is_own(&*own, &name, &segment).await? {
             continue;
@@ -164,7 +165,8 @@ pub(crate) async fn rebuild(
     replica: &dyn Leader,
     segment: RemoteSegment,
 ) -> Result<Bytes, RepairError> {
-    let (mut view, start) = (replica.view(), segment.base_offset);
+    let mut view = replica.view();
+    let start = segment.base_offset;
     // A local segment keeps its records before the log start, but a compacted part may not.
     let is_deleted = start < view.log_start_offset.min(view.compacted_end);
     view.log_start_offset = start;

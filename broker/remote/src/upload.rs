@@ -206,7 +206,8 @@ impl Uploader {
         let object_bytes = self.0.lock().object_bytes(conditions, begun_ms);
         let is_small = leader.view().waiting_bytes() < object_bytes;
         let result = self.try_upload(leader, object_bytes, conditions.segment_bytes_min / 2).await;
-        let (now_ms, mut state) = (leader.steady_ms(), self.0.lock());
+        let now_ms = leader.steady_ms();
+        let mut state = self.0.lock();
         if let Err(cause) = result.clone() {
             let since_ms = state.wait.as_ref().map_or(now_ms, |wait| wait.since_ms);
             state.retry_ms = Some(now_ms + ((now_ms - since_ms) / 4).min(RETRY_MS_MAX));
@@ -244,7 +245,8 @@ impl Uploader {
                 break;
             }
             leader.commit(segment).await.map_err(Cause::Commit)?;
-            let (now_ms, mut state) = (leader.steady_ms(), self.0.lock());
+            let now_ms = leader.steady_ms();
+            let mut state = self.0.lock();
             state.wait = None;
             if u64::from(segment.bytes) < tiny_bytes {
                 state.count_tiny(now_ms);
@@ -304,8 +306,8 @@ pub(crate) async fn put(
     segment: &RemoteSegment,
     content: Bytes,
 ) -> Result<(), StoreError> {
-    let (name, cipher) =
-        (names::segment(leader.key(), segment), store.keyring().cipher(segment.key)?);
+    let name = names::segment(leader.key(), segment);
+    let cipher = store.keyring().cipher(segment.key)?;
     let data = if segment.key.is_some() {
         let owned = name.clone();
         let encrypted = unblock(leader, move || cipher.encrypt(&owned, content)).await;

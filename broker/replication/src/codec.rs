@@ -128,7 +128,8 @@ impl Encoder {
     /// If the frame exceeds [`FRAME_BYTES_MAX`] or its heads [`HEADS_BYTES_MAX`]. Callers use
     /// [`message_bytes`] to stay below the limits.
     pub fn encode(&mut self, frame: &PeerFrame, pieces: &mut VecDeque<Bytes>) -> usize {
-        let (heads, first) = (&mut self.heads, pieces.len());
+        let heads = &mut self.heads;
+        let first = pieces.len();
         pieces.push_back(Bytes::new());
         heads.reserve(HEADS_AT + 128 * frame.messages.len());
         heads.put_bytes(0, LENGTH_BYTES);
@@ -169,7 +170,8 @@ impl Encoder {
 
 /// Encodes a frame into one buffer, which copies its bulk data.
 pub fn encode_contiguous(frame: &PeerFrame) -> BytesMut {
-    let (mut pieces, mut bytes) = (VecDeque::new(), BytesMut::new());
+    let mut pieces = VecDeque::new();
+    let mut bytes = BytesMut::new();
     Encoder::default().encode(frame, &mut pieces);
     bytes.extend(pieces);
     bytes
@@ -213,7 +215,8 @@ pub fn decode(buffer: &mut BytesMut) -> Result<Option<PeerFrame>, CodecError> {
     if version != FRAME_VERSION {
         return Err(CodecError::Version(version));
     }
-    let (broker_epoch, sent_at) = (fixed.get_u64(), Timestamp(fixed.get_i64()));
+    let broker_epoch = fixed.get_u64();
+    let sent_at = Timestamp(fixed.get_i64());
     let (crc, heads_len) = (fixed.get_u32(), fixed.get_u32());
     if heads_len as usize > HEADS_BYTES_MAX.min(total - HEADS_AT) {
         return Err(CodecError::HeadsLength(heads_len));
@@ -224,7 +227,9 @@ pub fn decode(buffer: &mut BytesMut) -> Result<Option<PeerFrame>, CodecError> {
     hasher.update(&frame[HEADS_AT..bulk_at]);
     let mut reader =
         Reader { heads: frame.slice(HEADS_AT..bulk_at), bulk: frame.slice(bulk_at..), hasher };
-    let (mut messages, mut leaders, mut unknown) = (Vec::new(), Vec::new(), None);
+    let mut messages = Vec::new();
+    let mut leaders = Vec::new();
+    let mut unknown = None;
     while reader.heads.has_remaining() {
         let (kind, others) = reader.begin_head()?;
         match kind {
@@ -456,7 +461,8 @@ struct Reader {
 impl Reader {
     /// Limits `heads` to the fields of the next head. Returns its kind, and the heads after it.
     fn begin_head(&mut self) -> Result<(u8, Bytes), CodecError> {
-        let (kind, length) = (self.u8()?, self.u32()? as usize);
+        let kind = self.u8()?;
+        let length = self.u32()? as usize;
         if length > self.heads.len() {
             return Err(CodecError::Truncated("head"));
         }
@@ -465,7 +471,9 @@ impl Reader {
     }
 
     fn message(&mut self, kind: u8) -> Result<PeerMessage, CodecError> {
-        let (from, to, term) = (ReplicaId(self.u64()?), ReplicaId(self.u64()?), self.u64()?);
+        let from = ReplicaId(self.u64()?);
+        let to = ReplicaId(self.u64()?);
+        let term = self.u64()?;
         let body = self.body(kind)?;
         Ok(PeerMessage { from, to, term, body })
     }
@@ -493,12 +501,14 @@ impl Reader {
             kind::REQUEST_VOTE => {
                 let [pre, transfer] = self.flags()?;
                 let (last_index, last_term) = (self.index()?, self.u64()?);
-                let (commit, commit_term) = (self.index()?, self.u64()?);
+                let commit = self.index()?;
+                let commit_term = self.u64()?;
                 PeerBody::RequestVote { pre, transfer, last_index, last_term, commit, commit_term }
             }
             kind::VOTE_RESPONSE => {
                 let [pre, reject] = self.flags()?;
-                let (commit, commit_term) = (self.index()?, self.u64()?);
+                let commit = self.index()?;
+                let commit_term = self.u64()?;
                 PeerBody::VoteResponse { pre, reject, commit, commit_term }
             }
             kind::APPEND => {
@@ -513,7 +523,8 @@ impl Reader {
             kind::APPEND_RESPONSE => {
                 let [reject, _] = self.flags()?;
                 let (index, hint_index) = (self.index()?, self.index()?);
-                let (hint_term, commit) = (self.u64()?, self.index()?);
+                let hint_term = self.u64()?;
+                let commit = self.index()?;
                 PeerBody::AppendResponse { index, reject, hint_index, hint_term, commit }
             }
             kind::HEARTBEAT => {
@@ -524,7 +535,8 @@ impl Reader {
             kind::TIMEOUT_NOW => PeerBody::TimeoutNow,
             kind::REACHABLE => PeerBody::Reachable,
             kind::SNAPSHOT => {
-                let (index, last_term) = (self.index()?, self.u64()?);
+                let index = self.index()?;
+                let last_term = self.u64()?;
                 PeerBody::Snapshot { index, last_term, manifest: self.bulk()? }
             }
             kind::SNAPSHOT_DECLINED => PeerBody::SnapshotDeclined { index: self.index()? },
@@ -538,7 +550,9 @@ impl Reader {
                 PeerBody::Chunk { index, base_index, position, data: self.bulk()? }
             }
             kind::TAIL_LOST => {
-                let (nonce, last_index, last_term) = (self.u64()?, self.index()?, self.u64()?);
+                let nonce = self.u64()?;
+                let last_index = self.index()?;
+                let last_term = self.u64()?;
                 PeerBody::TailLost { nonce, last_index, last_term }
             }
             kind::LOG_END_REQUEST => {
@@ -548,7 +562,8 @@ impl Reader {
                 let nonce = self.u64()?;
                 let [abstains, _] = self.flags()?;
                 let (last_index, last_term) = (self.index()?, self.u64()?);
-                let (known, since) = (self.known()?, self.index()?);
+                let known = self.known()?;
+                let since = self.index()?;
                 let (voters, outgoing) = (self.replicas()?, self.replicas()?);
                 let voter_set = VoterSet { since, voters, outgoing };
                 PeerBody::LogEndReport { nonce, abstains, last_index, last_term, voter_set, known }
@@ -603,7 +618,8 @@ impl Reader {
     }
 
     fn bulk(&mut self) -> Result<Bytes, CodecError> {
-        let (length, crc) = (self.u32()? as usize, self.u32()?);
+        let length = self.u32()? as usize;
+        let crc = self.u32()?;
         let data = self.take_bulk(length)?;
         if crc32fast::hash(&data) != crc {
             return Err(CodecError::BulkCrc(length));

@@ -141,7 +141,8 @@ impl InSync {
                 self.caught_up.push(*replica);
             }
         }
-        (self.committed, self.behind) = (progress.committed, behind);
+        self.committed = progress.committed;
+        self.behind = behind;
         let has_changed = nodes != self.nodes;
         self.replicas = replicas;
         if has_changed {

@@ -275,7 +275,8 @@ impl<W> Replica<W> {
         output: &mut Output<W>,
     ) -> Result<(), MessageRejection> {
         let Some(message) = self.defer_message(message, output) else { return Ok(()) };
-        let (keeps_quiescence, from) = (Self::keeps_quiescence(&message), message.from);
+        let keeps_quiescence = Self::keeps_quiescence(&message);
+        let from = message.from;
         let is_leader_quiescent =
             matches!(message.body, PeerBody::Heartbeat { is_quiescent: true, .. });
         if self.skippable_ticks > 0 && matches!(message.body, PeerBody::RequestVote { .. }) {
@@ -383,8 +384,9 @@ impl<W> Replica<W> {
                 }
                 break;
             };
-            let (number, vote_changed, must_sync) =
-                (step.number, step.vote.is_some(), step.must_sync);
+            let number = step.number;
+            let vote_changed = step.vote.is_some();
+            let must_sync = step.must_sync;
             match self.execute(step, output) {
                 Ok(()) => {}
                 // A retry would find the same damage.

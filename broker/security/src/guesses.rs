@@ -150,7 +150,8 @@ mod tests {
         let guesses = Arc::new(Guesses::new(WINDOW));
         let mut guessing = tokio::task::JoinSet::new();
         for at in 0..100 {
-            let (guesses, address) = (guesses.clone(), format!("2001:db8::{at}"));
+            let guesses = guesses.clone();
+            let address = format!("2001:db8::{at}");
             guessing.spawn(async move { log_in(&guesses, &address, &at.to_string(), false).await });
         }
         let mut waits = guessing.join_all().await;

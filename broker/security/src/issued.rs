@@ -118,7 +118,8 @@ impl IssuedCertificate {
             let error = IssueError::NoKey { certificate: self.path.clone(), key };
             return if self.is_usable(now) { Ok(()) } else { Err(error) };
         }
-        let (authority, chain) = (Authority::open(&self.dir)?, authority::certificates(&text));
+        let authority = Authority::open(&self.dir)?;
+        let chain = authority::certificates(&text);
         let trusted = authority::trusted(&self.dir)?;
         let renewal = Timestamp(now.0 + (DAY * BROKER_DAYS / 3).as_millis() as i64);
         let reason = if chain.is_empty() {

@@ -505,7 +505,8 @@ mod tests {
 
     #[test]
     fn repeated_reauthentication_waits_for_a_second() {
-        let (login, now) = (agreed("PLAIN"), Instant::now());
+        let login = agreed("PLAIN");
+        let now = Instant::now();
         for seconds in 0..3 {
             let Ok(Step::Check(check)) = login.take(b"\0ada\0pencil", &image()) else { panic!() };
             login.finish(Session { user: check.run().unwrap(), end: Some(now) });

@@ -54,7 +54,8 @@ impl ClusterSecret {
     /// A key for one purpose (RFC 5869).
     pub fn derive(&self, purpose: &[u8]) -> [u8; 32] {
         let key = hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(&self.0);
-        let (mut derived, info) = ([0; 32], [purpose]);
+        let mut derived = [0; 32];
+        let info = [purpose];
         let expanded = key.expand(&info, hkdf::HKDF_SHA256);
         expanded.and_then(|key| key.fill(&mut derived)).expect("32 bytes are not too many");
         derived

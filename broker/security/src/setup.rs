@@ -51,7 +51,8 @@ impl Setup {
     /// Corrects the path of the CA in client settings that were copied from another machine, unless
     /// they are read-only. The broker only takes the login from them.
     fn find_authority(&self) -> io::Result<()> {
-        let (path, authority) = (self.client_settings(), self.authority());
+        let path = self.client_settings();
+        let authority = self.authority();
         let settings = std::fs::read_to_string(&path)?;
         let line = settings.lines().find(|line| line.starts_with(TRUSTSTORE));
         let Some(line) = line.filter(|line| !Path::new(&line[TRUSTSTORE.len()..]).exists()) else {

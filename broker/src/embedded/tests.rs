@@ -107,7 +107,8 @@ fn assert_gone(addr: SocketAddr, data_dir: &Path) {
 #[test]
 fn broker_runs_outside_a_runtime() {
     let broker = Broker::ephemeral().unwrap();
-    let (addr, data_dir) = (broker.kafka_addr(), broker.data_dir().to_owned());
+    let addr = broker.kafka_addr();
+    let data_dir = broker.data_dir().to_owned();
     assert!(data_dir.is_dir());
     let created = broker.runtime().block_on(async {
         let topic = NewTopic { name: "t".into(), partitions: 3, ..NewTopic::default() };
@@ -127,11 +128,13 @@ async fn broker_runs_inside_a_single_threaded_runtime() {
     let other = Broker::ephemeral().unwrap();
     assert_eq!(send(&other, "t").await, Some(Offset(0)), "each has topics of its own");
     assert_eq!(send(&broker, "t").await, Some(Offset(1)));
-    let (addr, data_dir) = (broker.kafka_addr(), broker.data_dir().to_owned());
+    let addr = broker.kafka_addr();
+    let data_dir = broker.data_dir().to_owned();
     drop(broker);
     assert_gone(addr, &data_dir);
     assert_eq!(send(&other, "t").await, Some(Offset(1)), "the other broker is not affected");
-    let (addr, data_dir) = (other.kafka_addr(), other.data_dir().to_owned());
+    let addr = other.kafka_addr();
+    let data_dir = other.data_dir().to_owned();
     other.shutdown();
     assert_gone(addr, &data_dir);
 }
@@ -332,7 +335,8 @@ async fn abandoned_request_does_not_affect_others() {
             break topic;
         }
     };
-    let (partition, start) = (PartitionIndex(0), Offset::ZERO);
+    let partition = PartitionIndex(0);
+    let start = Offset::ZERO;
     for _ in 0..3 {
         // No record arrives during the maximum wait, and the caller cancels before that.
         let mut positions = [(partition, start)].into();
@@ -404,7 +408,8 @@ async fn founder_that_cannot_be_loaded_is_reported_and_does_not_start_empty() {
 async fn restore_allows_reads_when_it_is_ready_and_writes_when_it_is_finished() {
     let broker = Broker::start_async(Config::new()).await.unwrap();
     send(&broker, "t").await.unwrap();
-    let (node, index) = (broker.node(), PartitionIndex(0));
+    let node = broker.node();
+    let index = PartitionIndex(0);
     let access = Access::new(node.clone(), THIS_NODE);
     let rejected = ErrorCode::PolicyViolation;
     for (phase, is_readable, written, group_error) in [

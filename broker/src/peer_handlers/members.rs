@@ -78,7 +78,8 @@ pub(super) fn heartbeat(
     let image = cx.node().ok().map(|node| node.metadata.image());
     let mut members = image.iter().flat_map(|image| &image.controllers.members);
     let member = members.find(|member| member.directory_id == directory_id);
-    let (partitions, now) = (&cx.service.partitions, cx.service.peers.now());
+    let partitions = &cx.service.partitions;
+    let now = cx.service.peers.now();
     if let Some(member) = member {
         partitions.note_space(NodeId(member.node), is_full);
         cx.service.peers.note_keys(NodeId(member.node), keys);

@@ -140,7 +140,8 @@ pub(super) fn peers(
     supervisor: &Arc<Supervisor>,
 ) -> Result<Arc<Peers>, StartError> {
     let tls = node_tls(config)?;
-    let (node, crashes) = (log_dir.node(), crash_file::open(&config.flags.data_dir));
+    let node = log_dir.node();
+    let crashes = crash_file::open(&config.flags.data_dir);
     let own = NodeIdentity {
         cluster_id: node.cluster_id.clone(),
         node: node.node_id,
@@ -254,7 +255,8 @@ fn start_group_zero(group_zero: &Arc<Partition>, peers: &Peers, cluster: &Cluste
     }
     let mut links = peers.opened_links();
     group_zero.start();
-    let (group_zero, watchdog) = (Arc::downgrade(group_zero), peers.watchdog("elect a controller"));
+    let group_zero = Arc::downgrade(group_zero);
+    let watchdog = peers.watchdog("elect a controller");
     tasks::spawn(async move {
         while links.changed().await.is_ok()
             && let Some(group_zero) = group_zero.upgrade()
@@ -311,7 +313,8 @@ pub(super) fn observe_controllers(
     peers: &Arc<Peers>,
 ) {
     let group_zero = controller.group_zero().clone();
-    let (partitions, peers) = (partitions.clone(), peers.clone());
+    let partitions = partitions.clone();
+    let peers = peers.clone();
     loader.subscribe(move |before, image| {
         if before.controllers == image.controllers || image.controllers.members.is_empty() {
             return;
@@ -332,7 +335,8 @@ pub(super) fn observe_topics(
     partitions: &Arc<Partitions>,
     own: &NodeIdentity,
 ) {
-    let (partitions, own) = (partitions.clone(), own.clone());
+    let partitions = partitions.clone();
+    let own = own.clone();
     let is_known = AtomicBool::new(false);
     loader.subscribe(move |before, image| {
         let known = image.controllers.directory_id(own.node_id());
@@ -355,7 +359,8 @@ pub(super) fn listen(
     address: &str,
 ) -> (Option<PeerListener>, Arc<PeerHandlers>) {
     peers.listens_at(address);
-    let (is_old_copy, log_dir) = (peers.is_old_copy(), Arc::downgrade(partitions.log_dir()));
+    let is_old_copy = peers.is_old_copy();
+    let log_dir = Arc::downgrade(partitions.log_dir());
     let others = Arc::downgrade(peers);
     tasks::spawn(async move {
         if is_old_copy.await
@@ -404,8 +409,10 @@ impl Registering {
             return Ok(Self::default());
         }
         let (sender, end) = watch::channel(None);
-        let (controller, cluster_id) = (controller.clone(), cluster.id.clone());
-        let (loader, log_dir) = (loader.clone(), partitions.log_dir().clone());
+        let controller = controller.clone();
+        let cluster_id = cluster.id.clone();
+        let loader = loader.clone();
+        let log_dir = partitions.log_dir().clone();
         let peers = peers.clone();
         let watchdog = peers.watchdog("register with its cluster");
         let registering = async move {

@@ -57,6 +57,7 @@ pub(super) fn transactions(
         interval_ms: config.transaction_remove_expired_transaction_cleanup_interval_ms.into(),
     };
     let make = move |_| TransactionShard::new(expiry).with_limits(limits.clone());
-    let (partitions, clock) = (markers.partitions.clone(), markers.clock.clone());
+    let partitions = markers.partitions.clone();
+    let clock = markers.clock.clone();
     CoordinatorRuntime::new(TRANSACTIONS_TOPIC, partitions, clock, make, markers.worker())
 }

@@ -16,7 +16,8 @@ pub(super) async fn create(node: &Arc<Node>) -> Result<(), StartError> {
     create_if_missing(node).await?;
     let has_other_logins = node.identity_provider.is_some() || tls::names_users(&node.config);
     if has_other_logins && node.policy.is_enforced {
-        let (image, anonymous) = (node.metadata.image(), Principal::Anonymous.name());
+        let image = node.metadata.image();
+        let anonymous = Principal::Anonymous.name();
         for user in &node.policy.super_users {
             if user != anonymous && !image.users.contains_key(user) {
                 tracing::warn!(

@@ -81,7 +81,8 @@ pub(super) async fn find(
             return join(peers, node, &other_addresses(node, flags), address, stage).await;
         }
         let controllers = known_controllers(node, address);
-        let (is_founder, version) = (node.is_founder, ClusterVersion::FIRST);
+        let is_founder = node.is_founder;
+        let version = ClusterVersion::FIRST;
         return Ok(Cluster { id: node.cluster_id.clone(), controllers, is_founder, version });
     }
     if let Some(members) = &flags.join {
@@ -366,7 +367,8 @@ async fn join(
             };
             if failure != *last_failure {
                 tracing::warn!(member, failure, "cannot join the cluster yet");
-                (*last_failure, *since) = (failure, Instant::now());
+                *last_failure = failure;
+                *since = Instant::now();
             } else if is_taken && since.elapsed() >= TAKEN_MAX {
                 // Not earlier: the other node may have just died, and this one may be its replacement.
                 return Err(StartError::NotAdmitted(failure));

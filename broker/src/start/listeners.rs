@@ -66,7 +66,8 @@ pub(super) fn broker_info(
     listeners: &[Bound],
     own_address: &str,
 ) -> BrokerInfo {
-    let (rack, version) = (config.broker_rack.clone(), ClusterVersion::newest());
+    let rack = config.broker_rack.clone();
+    let version = ClusterVersion::newest();
     let address = |(socket, listener): &Bound| {
         let listened = socket.local_addr().unwrap_or(listener.listen);
         let own = listener.advertise.clone();
@@ -145,7 +146,8 @@ pub(super) fn serve(
         }
     });
     if let Some(provider) = &node.identity_provider {
-        let (shared, loader) = (shared.clone(), node.metadata.clone());
+        let shared = shared.clone();
+        let loader = node.metadata.clone();
         provider.subscribe(move || shared.sessions.follow(&loader.image()));
     }
     let limited = connection_limits(node);

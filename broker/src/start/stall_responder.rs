@@ -128,7 +128,8 @@ struct Responder {
 impl Responder {
     /// Returns false if the node stops first.
     fn await_blocked_runtime(&self) -> bool {
-        let (mut probe, mut blocked_checks) = (None, 0);
+        let mut probe = None;
+        let mut blocked_checks = 0;
         let (mut stalled_checks, mut disconnect_at) = (0, 0);
         while self.stopped.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
             let health = self.node.partitions.log_dir().health();
@@ -150,7 +151,8 @@ impl Responder {
                 continue;
             }
             if probe.get_or_insert_with(|| self.probe()).is_finished() {
-                (probe, blocked_checks) = (None, 0);
+                probe = None;
+                blocked_checks = 0;
                 continue;
             }
             blocked_checks += 1;
@@ -189,13 +191,15 @@ impl Responder {
     }
 
     async fn await_running_runtime(&self) {
-        let (mut probe, mut running_checks) = (self.probe(), 0);
+        let mut probe = self.probe();
+        let mut running_checks = 0;
         while running_checks < RUNNING_CHECKS
             && self.stopped.try_recv() == Err(mpsc::TryRecvError::Empty)
         {
             tokio::time::sleep(CHECK_INTERVAL).await;
             if probe.is_finished() {
-                (probe, running_checks) = (self.probe(), running_checks + 1);
+                probe = self.probe();
+                running_checks += 1;
             } else {
                 running_checks = 0;
                 self.disconnect_clients();

@@ -43,7 +43,8 @@ fn uses_of(plan: &Plan, partitions: impl Fn(&str) -> i32, has_old_timestamps: bo
 /// Binds a stored statement in [its catalog](SqlCatalog::of_stored). The error is a message for the user.
 pub(super) fn bind_stored(catalog: &SqlCatalog, statement: &Statement) -> Result<Plan, String> {
     if statement.dialect > DIALECT {
-        let (dialect, node) = (statement.dialect, catalog.node_id());
+        let dialect = statement.dialect;
+        let node = catalog.node_id();
         return Err(format!(
             "its statement uses version {dialect} of the SQL dialect: upgrade node {node}"
         ));

@@ -209,7 +209,8 @@ impl SqlCatalog {
             };
             schemas.insert(subject.clone(), SchemaLookup::Found(found?));
         }
-        let (partitions, schemas) = (statement.uses.reads.clone(), Arc::new(Mutex::new(schemas)));
+        let partitions = statement.uses.reads.clone();
+        let schemas = Arc::new(Mutex::new(schemas));
         let sample = |(topic, Sampled { fields, key })| (topic, Arc::new(Sample { fields, key }));
         let samples = statement.uses.samples.clone().into_iter().map(sample).collect();
         let tables = statement.uses.tables.clone();

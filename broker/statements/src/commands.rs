@@ -121,7 +121,8 @@ impl SqlAccess<'_> {
         samples: &Samples,
         confirmed: Option<&str>,
     ) -> Result<Created, StatementError> {
-        let (name, node) = (&create.name, self.node());
+        let name = &create.name;
+        let node = self.node();
         check_name(&name.text).map_err(|rejection| rejected(rejection.into(), name.span))?;
         self.require(Operation::AlterConfigs, name)?;
         let owner = self.owner_setting();
@@ -171,7 +172,8 @@ impl SqlAccess<'_> {
             None => self.check_unused(&image, name).await?,
         }
         let mut notes = creation_notes(&outputs);
-        let (author, bound) = (self.0.clone(), plan.clone());
+        let author = self.0.clone();
+        let bound = plan.clone();
         notes.extend(blocking(move || exposure_warnings(&author, &bound)).await?);
         // A worker may come later, and so may the permission on it.
         let unusable =
@@ -311,7 +313,8 @@ impl SqlAccess<'_> {
 
     async fn bind_in(catalog: SqlCatalog, create: &CreatePipeline) -> Result<Plan, StatementError> {
         loop {
-            let (shared, tree) = (catalog.clone(), create.clone());
+            let shared = catalog.clone();
+            let tree = create.clone();
             let plan = blocking(move || Plan::of_pipeline(&tree, &shared)).await?;
             if !catalog.fetch_schemas().await {
                 return plan.map_err(StatementError::Invalid);
@@ -332,7 +335,8 @@ impl SqlAccess<'_> {
             let permission = MissingPermission::new(Operation::Write, ResourceType::Topic, &name);
             return Err(self.denied(&permission, span));
         }
-        let (schema_type, text) = (schema.schema_type(), schema.text().to_owned());
+        let schema_type = schema.schema_type();
+        let text = schema.text().to_owned();
         let request = SchemaRequest::Register { subject: subject.clone(), schema_type, text };
         match self.request_schema(&request).await {
             Ok(registered) => Ok(Some((subject.clone(), registered.id))),
@@ -376,7 +380,8 @@ impl SqlAccess<'_> {
         } else {
             self.continuation(create, old, plan, dialect).await?
         };
-        let (owner, caller) = (old.owner_name(), self.caller().principal.to_string());
+        let owner = old.owner_name();
+        let caller = self.caller().principal.to_string();
         if owner != caller {
             let owner = if self.metadata().sees_text(old) { owner } else { "another user" };
             notes.push(format!("Its owner changes from {owner} to {caller}."));
@@ -449,7 +454,8 @@ impl SqlAccess<'_> {
     /// Checks that the name is not that of a program's pipeline or of a consumer group, whose offsets the
     /// statement would take, and later delete.
     async fn check_unused(self, image: &MetadataImage, name: &Name) -> Result<(), StatementError> {
-        let (node, text) = (self.node(), &name.text);
+        let node = self.node();
+        let text = &name.text;
         let invalid =
             |message, help| Err(StatementError::Invalid(SqlError::new(name.span, message, help)));
         for &other in image.brokers.keys().filter(|other| node.peers.is_alive(**other)) {
@@ -526,7 +532,8 @@ impl SqlAccess<'_> {
     /// Waits until the nodes that are up have started a statement, so that `start = 'latest'` includes every
     /// record that is written after the command. Returns what the user should know.
     async fn await_start(self, fence: &Fence) -> Vec<String> {
-        let (node, name) = (self.node(), &fence.name);
+        let node = self.node();
+        let name = &fence.name;
         let nodes: Vec<_> = node.metadata.image().brokers.keys().copied().collect();
         let settled = async {
             for other in nodes {

@@ -45,7 +45,8 @@ pub(super) struct TableUpdate<'a> {
 impl TableUpdate<'_> {
     /// Returns for each partition of the rebuild's rows the offset as of which the table has them.
     pub(super) async fn run(&self) -> Result<Vec<Offset>, String> {
-        let (mut ends, count) = (Vec::new(), self.rows.partitions.len() as i32);
+        let mut ends = Vec::new();
+        let count = self.rows.partitions.len() as i32;
         for index in (0..count).map(PartitionIndex) {
             let (old_end, new_end) =
                 (self.end(self.table, index).await?, self.end(self.rows, index).await?);
@@ -231,7 +232,8 @@ impl Differences {
         offsets: std::ops::Range<Offset>,
         memory: &BatchMemory,
     ) -> Result<Offset, String> {
-        let (mut next, mut buffer) = (offsets.start, Vec::new());
+        let mut next = offsets.start;
+        let mut buffer = Vec::new();
         for batch in batches.iter().flat_map(split_batches) {
             let (header, batch) = batch.map_err(|error| error.to_string())?;
             next = next.max(header.end_offset());
@@ -360,9 +362,10 @@ mod tests {
         for seed in 0..100 {
             let mut random = ChaCha8Rng::seed_from_u64(seed);
             let (old, new) = (random_log(&mut random), random_log(&mut random));
-            let (end, memory) =
-                (random.random_range(0..100_usize), [1, 2_000, 1 << 20][seed as usize % 3]);
-            let (mut written, mut parts) = (old.clone(), vec![Part::ALL]);
+            let end = random.random_range(0..100_usize);
+            let memory = [1, 2_000, 1 << 20][seed as usize % 3];
+            let mut written = old.clone();
+            let mut parts = vec![Part::ALL];
             while let Some(part) = parts.pop() {
                 let place = Place { index: PartitionIndex(0), count: 1 };
                 let mut differences = Differences::new(place, part, memory);

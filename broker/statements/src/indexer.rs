@@ -66,7 +66,8 @@ async fn reconcile(node: Arc<Node>, changed: Arc<Notify>, watchdog: Watchdog) {
     loop {
         changed.notified().await;
         let _pass = watchdog.pass();
-        let (image, mut before) = (node.metadata.image(), std::mem::take(&mut running));
+        let image = node.metadata.image();
+        let mut before = std::mem::take(&mut running);
         for partition in node.partitions.all() {
             let topic = image.topic_by_id(partition.topic_id());
             let Some(topic) = topic.filter(|topic| is_indexed(topic)) else { continue };
@@ -124,8 +125,10 @@ impl Job {
     }
 
     async fn keep_updated(self: &Arc<Self>) {
-        let (partition, status) = (self.replica.partition.tp(), &self.replica.status);
-        let (mut discard, mut pause) = (false, RETRY_MIN);
+        let partition = self.replica.partition.tp();
+        let status = &self.replica.status;
+        let mut discard = false;
+        let mut pause = RETRY_MIN;
         loop {
             let started = Instant::now();
             let error = match self.on_thread(&self.steps, move |job| job.open(discard)).await {
@@ -224,7 +227,8 @@ impl Job {
 
     /// Returns whether there are more records to read.
     fn step(&self, index: &Index) -> Result<bool, IndexError> {
-        let (partition, (log, view)) = (&self.replica.partition, self.replica.log());
+        let partition = &self.replica.partition;
+        let (log, view) = self.replica.log();
         let end_of = |epoch: LeaderEpoch| partition.end_offset_for_epoch(epoch).1;
         let read = |from: Offset| {
             let chunk = view.chunk(from..log.last_stable_offset, READ_BYTES, PageCache::Fill);
@@ -282,7 +286,8 @@ impl Job {
         threads: &Pool,
         work: impl FnOnce(&Self) -> Result<T, IndexError> + Send + 'static,
     ) -> Result<T, IndexError> {
-        let (permit, job) = (threads.acquire(1).await, self.clone());
+        let permit = threads.acquire(1).await;
+        let job = self.clone();
         let done = tasks::spawn_blocking(move || {
             let _permit = permit;
             work(&job)

@@ -138,7 +138,8 @@ fn stop_without_permission(node: &Arc<Node>) {
 }
 
 fn wanted(node: &Arc<Node>, statements: &Statements) -> BTreeMap<String, Basis> {
-    let (access, image) = (system(node), node.metadata.image());
+    let access = system(node);
+    let image = node.metadata.image();
     if image.is_restoring() {
         return BTreeMap::new();
     }
@@ -165,7 +166,8 @@ impl Runner {
     /// Stops the pipelines whose basis has changed, and forgets the failures that may be over.
     fn stop_outdated(&mut self) {
         let mut stopping = self.count(|state| matches!(state, State::Stopping));
-        let (pipelines, now) = (&self.node.pipelines, Instant::now());
+        let pipelines = &self.node.pipelines;
+        let now = Instant::now();
         self.slots.retain(|name, (basis, state)| {
             let is_outdated = self.wanted.get(name) != Some(basis);
             match state {
@@ -186,7 +188,8 @@ impl Runner {
                 && let State::Running(pipeline) = std::mem::replace(state, State::Stopping)
             {
                 stopping += 1;
-                let (name, events) = (name.clone(), self.events.clone());
+                let name = name.clone();
+                let events = self.events.clone();
                 drop(tasks::spawn_blocking(move || {
                     pipeline.watch().stop();
                     drop(pipeline);
@@ -316,8 +319,10 @@ impl StatementHost {
 
     /// Starts the tasks of the statement. Blocks.
     fn start(&self) -> Result<Pipeline, String> {
-        let (name, statement) = (&self.fence.name, &*self.statement);
-        let (plan, owner) = (self.bind()?, self.owner()?);
+        let name = &self.fence.name;
+        let statement = &*self.statement;
+        let plan = self.bind()?;
+        let owner = self.owner()?;
         let limits = Limits {
             task_state_bytes: usize::try_from(owner.config().sql_task_state_bytes).ok(),
             cpu_share: owner.config().sql_cpu_percent.map(|percent| f64::from(percent) / 100.0),

@@ -29,7 +29,8 @@ pub(super) fn database_sink(
     table: &DatabaseTable,
 ) -> Result<Arc<dyn Sink>, String> {
     let (address, DatabaseTable { name, key, columns }) = (load(access, secret)?, table);
-    let (address, columns) = (address.trim(), columns.iter().map(String::as_str));
+    let address = address.trim();
+    let columns = columns.iter().map(String::as_str);
     let invalid = |error| format!("secret {secret}: {error}");
     match address.split_once("://").map(|(scheme, _)| scheme) {
         Some("postgres" | "postgresql") => {

@@ -140,7 +140,8 @@ impl LogAccess for NodeLogs {
         let node = self.node.upgrade()?;
         let image = node.metadata.image();
         let topic = image.topic(name.as_str())?;
-        let (id, partitions) = (topic.id, topic.partitions.len() as i32);
+        let id = topic.id;
+        let partitions = topic.partitions.len() as i32;
         let local = node.partitions.get_by_id(id, PartitionIndex(0));
         let config = local.map_or_else(
             || Arc::new(node.partitions.effective(&image, topic)),
@@ -173,7 +174,8 @@ impl LogAccess for NodeLogs {
         if let Some(statement) = self.statement.clone() {
             return self.spawn(|node| statement.create_topic(node, name.clone(), partitions));
         }
-        let (topic, follows) = (new_topic(name, partitions.unwrap_or(-1), &[]), follows.cloned());
+        let topic = new_topic(name, partitions.unwrap_or(-1), &[]);
+        let follows = follows.cloned();
         self.spawn(move |node| async move {
             if !node.live_config.get().auto_create_topics_enable {
                 return Err(ErrorCode::UnknownTopicOrPartition);
@@ -192,7 +194,8 @@ impl LogAccess for NodeLogs {
         partitions: i32,
         follows: &TopicName,
     ) -> Response<()> {
-        let (topic, follows) = (new_topic(name, partitions, &CHANGELOG_CONFIG), follows.clone());
+        let topic = new_topic(name, partitions, &CHANGELOG_CONFIG);
+        let follows = follows.clone();
         let statement = self.statement.clone();
         self.spawn(move |node| async move {
             let known = node.metadata.image().topic(&topic.name).map(|it| it.partitions.len());
@@ -262,12 +265,14 @@ impl LogAccess for NodeLogs {
     }
 
     fn committed(&self, application: &str, partitions: &[TopicIdPartition]) -> Committed {
-        let (application, partitions) = (application.to_owned(), partitions.to_vec());
+        let application = application.to_owned();
+        let partitions = partitions.to_vec();
         self.spawn(|node| offsets::committed(node, application, partitions, false))
     }
 
     fn operator_offsets(&self, application: &str, partitions: &[TopicIdPartition]) -> Committed {
-        let (application, partitions) = (application.to_owned(), partitions.to_vec());
+        let application = application.to_owned();
+        let partitions = partitions.to_vec();
         self.spawn(|node| offsets::committed(node, application, partitions, true))
     }
 
@@ -288,20 +293,23 @@ impl LogAccess for NodeLogs {
         application: &str,
         positions: &[(TopicIdPartition, Position)],
     ) -> Response<()> {
-        let (application, positions) = (application.to_owned(), positions.to_vec());
+        let application = application.to_owned();
+        let positions = positions.to_vec();
         let fence = self.statement.as_ref().map(|statement| statement.fence.clone());
         self.spawn(|node| offsets::commit(node, application, positions, fence))
     }
 
     fn ask(&self, application: &str, log: &TopicPartition, question: &str) -> Response<String> {
-        let (application, question) = (application.to_owned(), question.to_owned());
+        let application = application.to_owned();
+        let question = question.to_owned();
         let log = log.clone();
         self.spawn(|node| queries::ask(node, application, log, question))
     }
 
     fn schema(&self, request: SchemaRequest) -> SchemaTicket {
         let Some(node) = self.node.upgrade() else { return Box::new(node_gone()) };
-        let (image, mut access) = (node.metadata.image(), access(node));
+        let image = node.metadata.image();
+        let mut access = access(node);
         if let Some(running) = &self.statement {
             let Some(owner) = access.acting_as_owner(&image, &running.statement.owner) else {
                 return Box::new(NoSchema::Rejected(

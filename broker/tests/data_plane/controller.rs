@@ -157,7 +157,8 @@ async fn record_that_stops_the_node_can_be_skipped() {
     let (running, controller) = start(dir.path()).await;
     assert!(controller.create_topics(None, vec![topic("a", 1)], false).await[0].is_ok());
     let group_zero = controller.group_zero();
-    let (epoch, offset) = (group_zero.leadership().epoch, group_zero.view().log_end_offset);
+    let epoch = group_zero.leadership().epoch;
+    let offset = group_zero.view().log_end_offset;
     let unknown = MetadataRecord::TopicDeleted { id: TopicId::from_bits(7) };
     let rejected = controller.append_all(epoch, std::slice::from_ref(&unknown)).await;
     assert!(matches!(rejected, Err(ControlError::InvalidRecord(_))), "{rejected:?}");

@@ -45,7 +45,8 @@ impl Toys {
     async fn start(dir: &Path) -> Self {
         let running = start_node(dir).await;
         let node = running.node();
-        let (partitions, clock) = (node.partitions.clone(), node.clock.clone());
+        let partitions = node.partitions.clone();
+        let clock = node.clock.clone();
         let runtime = CoordinatorRuntime::new(
             TOPIC,
             partitions,
@@ -150,7 +151,8 @@ async fn correction_of_the_clock_reloads_the_shard_instead_of_running_its_timers
     let dir = tempfile::tempdir().unwrap();
     let toys = Toys::start(dir.path()).await;
     toys.create().await;
-    let (context, clock) = (toys.context("a").await, toys.running.node().clock.clone());
+    let context = toys.context("a").await;
+    let clock = toys.running.node().clock.clone();
     let in_an_hour = Timestamp(clock.agreed().0 + 3_600_000);
     let wait = context.submit(Ask::Wait(Some(in_an_hour))).unwrap();
     let put = context.submit(Ask::Put("a", "1".to_owned())).unwrap();
@@ -209,7 +211,8 @@ async fn shard_that_panics_is_reported_and_loaded_again_with_all_its_appends() {
     let toys = Toys::start(dir.path()).await;
     toys.create().await;
     for in_timer in [false, true] {
-        let (context, value) = (toys.context("a").await, in_timer.to_string());
+        let context = toys.context("a").await;
+        let value = in_timer.to_string();
         let parked = context.submit(Ask::Wait(None)).unwrap();
         // It is probably not committed at the panic.
         drop(context.submit(Ask::Put("a", value.clone())).unwrap());

@@ -78,11 +78,14 @@ pub fn start(
     sealed: SealedTopics,
     capacity: Capacity,
 ) -> io::Result<HttpServer> {
-    let (access, login) = (collector.access().clone(), HttpLogin::default());
+    let access = collector.access().clone();
+    let login = HttpLogin::default();
     let console = console::routes(collector.clone(), login.clone(), sealed, capacity);
     let pipelines = pipelines::routes(collector).merge(workers::routes(collector));
-    let (metrics, ready) = (collector.metrics(), ready_page(collector.clone()));
-    let (cluster_id, monitor) = (access.cluster_id().to_owned(), collector.clone());
+    let metrics = collector.metrics();
+    let ready = ready_page(collector.clone());
+    let cluster_id = access.cluster_id().to_owned();
+    let monitor = collector.clone();
     let problems: HealthProblems = Arc::new(move || monitor.health_problems());
     let exposure = if access.rejects() {
         Exposure::Nothing
@@ -101,7 +104,8 @@ pub fn start(
         .merge(console);
     let pages = pages.layer(from_fn(reserve_response));
     let pages = pages.layer(from_fn_with_state(Turns::default(), usage::measure));
-    let (tls, access) = (tls.map(HttpTls::Running), Some(collector.access()));
+    let tls = tls.map(HttpTls::Running);
+    let access = Some(collector.access());
     serve(listener, pages.merge(ready), cluster_id, exposure, proxied, tls, access)
 }
 
@@ -117,7 +121,8 @@ pub fn start_unavailable(
         std::future::ready((StatusCode::SERVICE_UNAVAILABLE, line))
     };
     let pages = Router::new().fallback(page);
-    let (proxied, tls) = (proxied_url(config), tls.map(HttpTls::Starting));
+    let proxied = proxied_url(config);
+    let tls = tls.map(HttpTls::Starting);
     serve(listener, pages, String::new(), Exposure::Nothing, proxied, tls, None)
 }
 

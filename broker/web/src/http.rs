@@ -162,8 +162,10 @@ impl HttpServer {
         pages: Router,
         config: HttpConfig,
     ) -> io::Result<Self> {
-        let (addr, shutdown) = (listener.local_addr()?, config.shutdown.clone());
-        let (connections, is_local) = (ConnectionLimit::default(), addr.ip().is_loopback());
+        let addr = listener.local_addr()?;
+        let shutdown = config.shutdown.clone();
+        let connections = ConnectionLimit::default();
+        let is_local = addr.ip().is_loopback();
         let in_progress = Arc::new(InProgress::new(config.connections_max));
         let shared = Arc::new(Shared { pages, config, connections, in_progress, is_local });
         let listener = Arc::new(listener.into());
@@ -209,7 +211,8 @@ async fn accept(listener: Arc<net::TcpListener>, disconnector: Disconnector, sha
                     watchdog.survive(|| shared.admit(from.ip().to_canonical())).flatten()
                 {
                     disconnector.add(&mut stream);
-                    let (shared, watchdog) = (Arc::clone(&shared), watchdog.clone());
+                    let shared = Arc::clone(&shared);
+                    let watchdog = watchdog.clone();
                     connections.spawn(async move {
                         watchdog.catch(serve(stream, guard, shared)).await;
                     });
@@ -262,7 +265,8 @@ impl Shared {
         if callers.any(|id| *id == self.config.cluster_id) {
             return Some(reject(StatusCode::FORBIDDEN, "a cluster cannot be its own worker"));
         }
-        let (exposure, proxied) = (self.config.exposure, self.config.proxied.as_ref());
+        let exposure = self.config.exposure;
+        let proxied = self.config.proxied.as_ref();
         let reason = origin_guard::rejection(self.is_local, exposure, proxied, request)?;
         Some(reject(StatusCode::FORBIDDEN, reason))
     }

@@ -21,7 +21,8 @@ pub fn is_valid(micros: i64) -> bool {
 #[inline]
 pub const fn days(year: i64, month: i64, day: i64) -> i64 {
     let (year, month) = if month <= 2 { (year - 1, month + 9) } else { (year, month - 3) };
-    let (era, year) = (year.div_euclid(400), year.rem_euclid(400));
+    let era = year.div_euclid(400);
+    let year = year.rem_euclid(400);
     era * 146_097 + year * 365 + year / 4 - year / 100 + (153 * month + 2) / 5 + day - 719_469
 }
 
@@ -54,7 +55,8 @@ pub struct Civil {
 impl Civil {
     #[inline]
     pub fn of(micros: i64) -> Self {
-        let (days, time) = (micros.div_euclid(DAY), micros.rem_euclid(DAY));
+        let days = micros.div_euclid(DAY);
+        let time = micros.rem_euclid(DAY);
         // Eras have 400 years, and years start in March.
         let (era, day) =
             ((days + 719_468).div_euclid(146_097), (days + 719_468).rem_euclid(146_097));

@@ -73,7 +73,8 @@ pub(crate) fn bytes(bytes: &[u8], out: &mut Vec<u8>) {
 pub(crate) fn decimal(unscaled: &dyn Display, scale: u32, out: &mut Vec<u8>) {
     let start = out.len();
     let _ = write!(out, "{unscaled}");
-    let (first, scale) = (start + usize::from(out[start] == b'-'), scale as usize);
+    let first = start + usize::from(out[start] == b'-');
+    let scale = scale as usize;
     if scale > 0 {
         let zeros = (scale + 1).saturating_sub(out.len() - first);
         out.resize(out.len() + zeros, b'0');

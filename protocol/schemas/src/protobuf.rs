@@ -90,8 +90,10 @@ impl ProtobufSchema {
         if let Some(target) = names.iter().position(|name| Some(name) == alias.as_ref()) {
             files.swap(0, target + 1);
         }
-        let (model, missing_imports) = (Model::new(&files)?, missing.into_iter().collect());
-        let (steps, name_bytes) = (resolver.budget.spent(), resolver.name_bytes);
+        let model = Model::new(&files)?;
+        let missing_imports = missing.into_iter().collect();
+        let steps = resolver.budget.spent();
+        let name_bytes = resolver.name_bytes;
         Ok(Self { text: text.to_owned(), file, missing_imports, model, steps, name_bytes })
     }
 

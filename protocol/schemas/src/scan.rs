@@ -51,7 +51,8 @@ impl<'a> Members<'a> {
     /// The member that follows `at`, after a comma unless it is the first.
     #[inline(always)]
     fn member(&mut self, at: usize) -> Option<Member<'a>> {
-        let (bytes, mut member) = (self.text.as_bytes(), Member::default());
+        let bytes = self.text.as_bytes();
+        let mut member = Member::default();
         let mut at = skip_space(bytes, if at > 1 { behind(bytes, at, b',')? } else { at });
         if self.is_object {
             let (end, is_escaped) = name_end(bytes, at)?;
@@ -93,7 +94,8 @@ impl<'a> Iterator for Members<'a> {
 
     #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
-        let (bytes, at) = (self.text.as_bytes(), std::mem::take(&mut self.at));
+        let bytes = self.text.as_bytes();
+        let at = std::mem::take(&mut self.at);
         if at == 0 {
             return None;
         }

@@ -59,7 +59,8 @@ impl Temporal {
 
     /// The count for a text in ISO 8601. `None` also if a part of the text would be lost.
     pub(crate) fn parse(self, text: &str) -> Option<i64> {
-        let (nanos, unit) = (self.parse_nanos(text)?, self.nanos(1));
+        let nanos = self.parse_nanos(text)?;
+        let unit = self.nanos(1);
         i64::try_from(nanos / unit).ok().filter(|_| nanos % unit == 0)
     }
 

@@ -85,7 +85,8 @@ pub struct Changes {
 impl ReaderVersion {
     /// Compares it with `message` of `writer`. The result holds for all records of that message.
     pub fn compare(&self, writer: &Schema, message: MessageId) -> Changes {
-        let (fields, own) = (self.changed_fields(writer, message), self.schema.as_deref());
+        let fields = self.changed_fields(writer, message);
+        let own = self.schema.as_deref();
         if self.lost.is_empty() {
             return Changes { fields, ..Changes::default() };
         }

@@ -40,7 +40,8 @@ impl RequestBody for AnyApiVersions {
         let request = ApiVersionsRequest::default()
             .with_client_software_name(text(body)?)
             .with_client_software_version(text(body)?);
-        let (cluster_id, node_id) = (nullable_text(body)?, int(body)?);
+        let cluster_id = nullable_text(body)?;
+        let node_id = int(body)?;
         tags(body)?;
         Ok(Self { request, cluster_id, node_id: (node_id != -1).then_some(NodeId(node_id)) })
     }

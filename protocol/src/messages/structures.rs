@@ -221,7 +221,8 @@ impl<T: Structure> Wire for Option<T> {
 
 /// Writes a compact length, which is one greater on the wire.
 fn write_length(output: &mut Output<'_>, length: usize) {
-    let (value, mut varint) = (length as u32 + 1, [0_u8; 5]);
+    let value = length as u32 + 1;
+    let mut varint = [0_u8; 5];
     put_unsigned(&mut varint.as_mut_slice(), value);
     output(&varint[..unsigned_bytes(value)]);
 }

@@ -53,7 +53,8 @@ impl<P: ResponsePart> ResponseFrame<P> {
         let end = start + size_of::<i32>();
         // The head of a shared response is a part of its own.
         let mut head = BytesMut::with_capacity(end);
-        let (mut used, mut rest) = (0, None);
+        let mut used = 0;
+        let mut rest = None;
         while head.len() < end {
             let part = self.parts[used].in_memory().expect("only records are in files");
             let taken = part.len().min(end - head.len());

@@ -188,7 +188,8 @@ impl<'a> RecordHeads<'a> {
 
     /// Reads a variable-length number, which `read` decodes.
     fn number<T>(&mut self, read: impl Fn(&mut &[u8]) -> Option<T>) -> Result<T, HeadError> {
-        let (mut bytes, mut length) = ([0; VARLONG_BYTES_MAX], 0);
+        let mut bytes = [0; VARLONG_BYTES_MAX];
+        let mut length = 0;
         while length < bytes.len() {
             if !self.fill()? {
                 break;
@@ -321,7 +322,8 @@ mod tests {
             for flip in [0x01, 0x02, 0x10, 0x80] {
                 let mut bad = payload.clone();
                 bad[at] ^= flip;
-                let (parts, whole) = (heads(Codec::None, &bad, count), read_whole(&bad, count));
+                let parts = heads(Codec::None, &bad, count);
+                let whole = read_whole(&bad, count);
                 assert_eq!(parts.ok(), whole.ok(), "{flip:x} at {at}");
             }
             let cut = &payload[..at];

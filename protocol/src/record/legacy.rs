@@ -65,7 +65,8 @@ pub fn upgraded(records: &Bytes) -> Result<Bytes, LegacyError> {
     if !is_legacy(records) {
         return Ok(records.clone());
     }
-    let (mut rest, mut out) = (&records[..], BytesMut::new());
+    let mut rest = &records[..];
+    let mut out = BytesMut::new();
     let mut open = Batch::new(Codec::None);
     while let Some(message) = next(&mut rest)? {
         if message.codec == Codec::None {
@@ -92,7 +93,8 @@ fn is_legacy(records: &[u8]) -> bool {
 /// The messages in a compressed one.
 fn inner(outer: &Message<'_>) -> Result<Batch, LegacyError> {
     let set = inflate(outer)?;
-    let (mut rest, mut messages) = (&set[..], Vec::new());
+    let mut rest = &set[..];
+    let mut messages = Vec::new();
     while let Some(message) = next(&mut rest)? {
         if message.codec != Codec::None {
             return Err(LegacyError::CompressedTwice(outer.offset));
@@ -112,7 +114,8 @@ fn inner(outer: &Message<'_>) -> Result<Batch, LegacyError> {
 }
 
 fn inflate(outer: &Message<'_>) -> Result<Vec<u8>, LegacyError> {
-    let (compressed, mut set) = (outer.value.unwrap_or_default(), Vec::new());
+    let compressed = outer.value.unwrap_or_default();
+    let mut set = Vec::new();
     let inflated = decompress(outer.codec, compressed, INFLATED_BYTES_MAX, &mut set);
     let Err(error) = inflated else { return Ok(set) };
     if outer.magic == 0 && outer.codec == Codec::Lz4 && compressed.len() > LZ4_CHECKSUM_AT {
@@ -135,7 +138,8 @@ fn next<'m>(rest: &mut &'m [u8]) -> Result<Option<Message<'m>>, LegacyError> {
         return Ok(None);
     }
     let mut head = *rest;
-    let (offset, size) = (Offset(head.get_i64()), head.get_i32());
+    let offset = Offset(head.get_i64());
+    let size = head.get_i32();
     let size = usize::try_from(size).ok().filter(|size| *size >= MESSAGE_BYTES_MIN);
     let size = size.ok_or(LegacyError::TooShort(offset))?;
     if offset < Offset::ZERO {

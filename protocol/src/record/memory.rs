@@ -176,10 +176,12 @@ mod tests {
             (Codec::Zstd, UNRESERVED_BYTES_MAX - 100, 0),
             (Codec::None, UNRESERVED_BYTES_MAX, 0),
         ] {
-            let (mut builder, value) = (BatchBuilder::new(codec, None), vec![7_u8; bytes]);
+            let mut builder = BatchBuilder::new(codec, None);
+            let value = vec![7_u8; bytes];
             builder.append(Timestamp(0), None, Some(value.as_slice()), &[]);
             let batch = builder.build(&BatchFields::default()).unwrap();
-            let (header, mut buffer) = (BatchHeader::parse(&batch).unwrap(), Vec::new());
+            let header = BatchHeader::parse(&batch).unwrap();
+            let mut buffer = Vec::new();
             let payload = memory.payload(&header, &batch, &mut buffer).unwrap();
             assert_eq!(payload.len(), header.payload(&batch, &mut Vec::new()).unwrap().len());
             assert_eq!(Arc::strong_count(&pool), 1 + reservations, "{codec:?} {bytes}");

@@ -148,8 +148,10 @@ pub fn validate_plain(
     if last > header.last_offset_delta || header.record_count < 0 {
         return reject(ErrorCode::InvalidRecord, "a record is outside of its batch");
     }
-    let (header, batch) = (*header, batch.clone());
-    let (log_append_time, offset_of_max_timestamp) = (Timestamp::NONE, Offset::NONE);
+    let header = *header;
+    let batch = batch.clone();
+    let log_append_time = Timestamp::NONE;
+    let offset_of_max_timestamp = Offset::NONE;
     Ok(Validated { header, batch, log_append_time, offset_of_max_timestamp })
 }
 

@@ -98,7 +98,8 @@ impl<'a> Records<'a> {
     }
 
     fn fail(&mut self, error: RecordError) -> Result<Record<'a>, RecordError> {
-        (self.rest, self.left) = (&[], 0);
+        self.rest = &[];
+        self.left = 0;
         Err(error)
     }
 }

@@ -277,7 +277,8 @@ fn check_record_sizes(
 ) -> Result<(), Rejected> {
     let mut heads = RecordHeads::new(payload.inflating(rules)?, header.record_count);
     heads.by_ref().for_each(drop);
-    let (size, limit) = (heads.longest_record_bytes(), rules.max_decompressed_message_bytes);
+    let size = heads.longest_record_bytes();
+    let limit = rules.max_decompressed_message_bytes;
     if !exceeds(size, limit) {
         return Ok(());
     }

@@ -51,7 +51,8 @@ fn payload(batch: &Bytes) -> Vec<u8> {
 #[test]
 fn kafkas_batches_are_read_and_equal_ours() {
     for codec in Codec::ALL {
-        let (kafkas, ours) = (kafkas(codec.name()), same_records(codec));
+        let kafkas = kafkas(codec.name());
+        let ours = same_records(codec);
         assert!(verify_crc(&kafkas), "{codec:?}");
         let header = BatchHeader::parse(&kafkas).unwrap();
         assert_eq!(header.size(), kafkas.len());

@@ -137,7 +137,8 @@ impl<'a> Rewriter<'a> {
         if !self.fits(header, codec, offset, timestamp) {
             self.close(offset)?;
             if codec != self.codec {
-                (self.codec, self.builder) = (codec, BatchBuilder::new(codec, None));
+                self.codec = codec;
+                self.builder = BatchBuilder::new(codec, None);
             }
             self.open = Some(Open::Merged(BatchFields {
                 base_offset: self.at,
@@ -214,7 +215,8 @@ impl<'a> Rewriter<'a> {
         if !self.is_counting {
             self.append(&header, batch)?;
         }
-        (self.at, self.epoch) = (header.end_offset(), header.leader_epoch);
+        self.at = header.end_offset();
+        self.epoch = header.leader_epoch;
         self.written_bytes += batch.len() as u64;
         Ok(())
     }
@@ -289,7 +291,8 @@ impl<'a> Rewriter<'a> {
         let path = self.run.dir.join(list_file_name(list));
         side_file::write(&*self.run.disk, &path, &self.set.encode())?.sync()?;
         self.run.disk.sync_dir(&self.run.dir)?;
-        let (set, segments) = (self.set.clone(), std::mem::take(&mut self.segments));
+        let set = self.set.clone();
+        let segments = std::mem::take(&mut self.segments);
         Ok((LoadedSet { list, set, segments }, self.written_bytes))
     }
 

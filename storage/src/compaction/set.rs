@@ -191,7 +191,9 @@ pub(crate) fn open_segment(
     interval_bytes: u32,
 ) -> Result<Arc<Segment>, ReadError> {
     let header = header_of(replica, list, &set.segments[at]);
-    let (id, end_position, end) = (header.id, set.segments[at].end_position, set.end_of(at));
+    let id = header.id;
+    let end_position = set.segments[at].end_position;
+    let end = set.end_of(at);
     let path = segment_path(id);
     let file = match disk.open(&path, end_position) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {

@@ -75,7 +75,8 @@ impl History {
         let producer = if self.rng.below(4) == 0 { 10 + self.rng.below(3) as i64 } else { -1 };
         let append_time = self.rng.below(5) == 0;
         let mut builder = BatchBuilder::new(codec, None);
-        let (base, count) = (self.end(), self.rng.below(5) + 1);
+        let base = self.end();
+        let count = self.rng.below(5) + 1;
         for delta in 0..count {
             self.now += if append_time { 0 } else { self.rng.below(20) as i64 };
             let key = self.rng.below(KEYS) as u8;
@@ -96,7 +97,8 @@ impl History {
         if producer >= 0 {
             fields.attributes = attributes.with_transactional();
             fields.producer_id = ProducerId(producer);
-            (fields.producer_epoch, fields.base_sequence) = (ProducerEpoch(0), Sequence(0));
+            fields.producer_epoch = ProducerEpoch(0);
+            fields.base_sequence = Sequence(0);
         }
         self.log.produce(&builder.build(&fields).unwrap()).unwrap();
     }
@@ -249,7 +251,8 @@ impl History {
     }
 
     fn compact_all(&mut self) -> Result<(), CompactionError> {
-        let (log, now) = (&mut self.log.log, Timestamp(self.now));
+        let log = &mut self.log.log;
+        let now = Timestamp(self.now);
         let compacted = log.begin_compaction(now, 0).unwrap().run(1000, &mut ())?;
         assert!(log.finish_compaction(compacted, now));
         log.release_compacted(now, Followed::WHOLLY);
@@ -295,7 +298,8 @@ fn fetch(history: &History, manifest: &SnapshotManifest, seed: u64) -> Harness {
 
 /// What a `read_committed` consumer gets.
 fn read(view: &ReadView, from: Offset, end: Offset) -> Vec<(Offset, Written)> {
-    let (mut at, mut found) = (from, Vec::new());
+    let mut at = from;
+    let mut found = Vec::new();
     while at < end {
         let slices = view.read(at, end, 600, true).unwrap();
         assert!(!slices.is_empty(), "stuck at {at} of {end}");
@@ -474,7 +478,8 @@ fn replaced_files_are_deleted_after_their_last_reader() {
             history.end_transaction();
         }
         history.commit();
-        let (log, now) = (&mut history.log.log, Timestamp(history.now));
+        let log = &mut history.log.log;
+        let now = Timestamp(history.now);
         let view = log.view().read();
         let compacted = log.begin_compaction(now, 0).unwrap().run(KEYS as usize * 2, &mut ());
         assert!(log.finish_compaction(compacted.unwrap(), now));
@@ -552,7 +557,8 @@ fn idle_log_is_compacted_to_its_end_after_the_lag() {
         for _ in 0..2 {
             history.check();
             history.check_batches();
-            let (view, end) = (history.log.log.view().read(), history.end());
+            let view = history.log.log.view().read();
+            let end = history.end();
             let mut found = read(&view, Offset::ZERO, end);
             found.pop_if(|(offset, last)| offset.next() == end && last.value.is_none());
             assert_eq!(found.len(), history.table(end).len(), "seed {seed}");
@@ -604,7 +610,8 @@ fn nothing_is_kept_for_followers_on_a_disk_that_is_nearly_full() {
             history.end_transaction();
         }
         history.commit();
-        let (log, now) = (&mut history.log.log, Timestamp(history.now));
+        let log = &mut history.log.log;
+        let now = Timestamp(history.now);
         let first = log.first_index();
         let by_all = if is_held { log.last_index() } else { first };
         let followed = Followed { by_all, by_living: by_all };

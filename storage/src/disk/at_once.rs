@@ -17,7 +17,8 @@ pub(super) fn at_once(
     if count == 0 {
         return Ok(());
     }
-    let (next, failure) = (AtomicUsize::new(0), Mutex::new(None));
+    let next = AtomicUsize::new(0);
+    let failure = Mutex::new(None);
     let some = || loop {
         let at = next.fetch_add(1, Ordering::Relaxed);
         if at >= count {

@@ -93,7 +93,8 @@ impl Descriptors {
     }
 
     fn with(most: usize) -> Arc<Self> {
-        let (open, closing) = (Mutex::default(), Mutex::default());
+        let open = Mutex::default();
+        let closing = Mutex::default();
         Arc::new(Self { most, open, closing, has_failed: false.into() })
     }
 
@@ -110,8 +111,11 @@ impl Descriptors {
     ) -> io::Result<Arc<OpenFile>> {
         self.close_idle_files();
         let file = RwLock::new(Some(options.open(&path)?));
-        let (is_used, is_dirty, is_lost) = (true.into(), false.into(), false.into());
-        let (place, all) = (AtomicU64::new(0), Arc::clone(self));
+        let is_used = true.into();
+        let is_dirty = false.into();
+        let is_lost = false.into();
+        let place = AtomicU64::new(0);
+        let all = Arc::clone(self);
         let open = Arc::new(OpenFile { path, file, place, is_used, is_dirty, is_lost, all });
         self.open.lock().put(&open);
         Ok(open)

@@ -226,7 +226,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let disk = MappedDisk::open(dir.path()).unwrap();
         let part: Vec<u8> = (0..1 << 20).map(|at: u32| (at / 7) as u8).collect();
-        let (mut files, mut parts) = (Vec::new(), Vec::new());
+        let mut files = Vec::new();
+        let mut parts = Vec::new();
         // One file that is read often, and many that are read once.
         for parts_of_file in [60].into_iter().chain([1; 60]) {
             let path = PathBuf::from(files.len().to_string());

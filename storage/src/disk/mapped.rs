@@ -92,8 +92,10 @@ impl MappedDisk {
             }
         }
         let reserve = Arc::new(Reserve::of(&root));
-        let (reaper, descriptors) = (Reaper::start()?, Descriptors::new());
-        let (resident, pacer) = (Arc::default(), Pacer::default());
+        let reaper = Reaper::start()?;
+        let descriptors = Descriptors::new();
+        let resident = Arc::default();
+        let pacer = Pacer::default();
         Ok(Arc::new(Self { root, reaper, resident, descriptors, reserve, pacer }))
     }
 
@@ -110,7 +112,8 @@ impl MappedDisk {
     }
 
     fn mapped(&self, file: Arc<OpenFile>, written: u64, capacity: u64) -> MappedFile {
-        let (resident, reserve) = (Arc::clone(&self.resident), Arc::clone(&self.reserve));
+        let resident = Arc::clone(&self.resident);
+        let reserve = Arc::clone(&self.reserve);
         let written = AtomicU64::new(written);
         MappedFile { file, written, capacity, map: OnceLock::new(), resident, reserve }
     }

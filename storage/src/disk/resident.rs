@@ -35,7 +35,8 @@ pub(super) struct Resident {
 
 impl Default for Resident {
     fn default() -> Self {
-        let (handed_out, due) = (AtomicU64::new(0), AtomicU64::new(u64::MAX));
+        let handed_out = AtomicU64::new(0);
+        let due = AtomicU64::new(u64::MAX);
         Self { handed_out, due, maps: Mutex::default() }
     }
 }

@@ -235,7 +235,8 @@ impl Inner {
             left -= if is_little { *bytes } else { 0 };
             is_little
         });
-        let (mut few, mut rest) = (Vec::new(), VecDeque::with_capacity(self.items.len()));
+        let mut few = Vec::new();
+        let mut rest = VecDeque::with_capacity(self.items.len());
         for (at, item) in std::mem::take(&mut self.items).into_iter().enumerate() {
             let is_taken = at < free && item.replica().is_some_and(|it| queued.contains_key(&it));
             if is_taken { few.push(item) } else { rest.push_back(item) }

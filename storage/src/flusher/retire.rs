@@ -118,7 +118,8 @@ impl Flusher {
     }
 
     fn sync_dirty(&mut self, ids: &[FileId]) -> Result<(), Failure> {
-        let (mut synced, mut files) = (Vec::new(), Vec::new());
+        let mut synced = Vec::new();
+        let mut files = Vec::new();
         for &id in ids {
             let Some(dirty) = self.dirty.get(id) else { continue };
             let end = dirty.end;

@@ -315,7 +315,8 @@ impl PartitionLog {
             self.active_since = if first.0 >= 0 { Some(first) } else { now };
         }
         self.ask_for_spare();
-        let (segment, file) = (self.last_segment().clone(), self.active.clone());
+        let segment = self.last_segment().clone();
+        let file = self.active.clone();
         Written { segment, file, position, header, control, bytes, now }
     }
 
@@ -399,10 +400,12 @@ impl PartitionLog {
     /// Starts a new segment at `at`, where the older ones now end. After an error, nothing has changed.
     pub(super) fn start_segment(&mut self, at: BatchStart, content_bytes: u64) -> io::Result<()> {
         self.failed_segments.clear_away(&*self.disk)?;
-        let (replica, generation) = (self.replica, self.state.generation);
+        let replica = self.replica;
+        let generation = self.state.generation;
         let capacity = capacity_for(content_bytes, &self.config);
         let (id, file) = self.next_file(capacity);
-        let (disk, config) = (&self.disk, &self.config);
+        let disk = &self.disk;
+        let config = &self.config;
         let made = match file {
             Some(file) => begin_segment(disk, id, file, capacity, generation, at, config),
             None => {
@@ -416,7 +419,8 @@ impl PartitionLog {
         while let Some(last) = segments.pop_if(|last| last.header.base_index >= at.index) {
             // Nothing in this segment is part of the log any more.
             self.rolled.retain(|left| !Arc::ptr_eq(left, &last));
-            let (id, path) = (last.header.id, last.path().clone());
+            let id = last.header.id;
+            let path = last.path().clone();
             self.flush_items.push(FlushItem::Delete { id, path });
         }
         self.rolled.extend(segments.last().cloned());

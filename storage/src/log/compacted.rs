@@ -61,7 +61,8 @@ impl Followed {
 impl CompactedPart {
     /// The part that a start has found. Nobody reads what it has replaced.
     pub(super) fn new(loaded: LoadedSet) -> Self {
-        let (segments, released) = (Arc::new(loaded.segments.clone()), loaded.set.end);
+        let segments = Arc::new(loaded.segments.clone());
+        let released = loaded.set.end;
         Self { loaded, segments, released, finished: Vec::new(), backed_up: None }
     }
 
@@ -185,7 +186,8 @@ impl PartitionLog {
         }
         // The replicated log must not end before the compacted part does, even after a power failure.
         self.sync_what_is_in_memory();
-        let (end, tombstones_from) = (loaded.set.end, loaded.set.tombstones_from());
+        let end = loaded.set.end;
+        let tombstones_from = loaded.set.tombstones_from();
         self.state.compacted = Some(loaded.list);
         if !planted(Bug::CompactedPartUnnamed) {
             self.save_state();
@@ -194,7 +196,8 @@ impl PartitionLog {
         self.compacted.released = old.released;
         self.compacted.finished = old.finished;
         self.compacted.backed_up = old.backed_up;
-        let (replaced, readers) = (old.segments.to_vec(), Arc::downgrade(&old.segments));
+        let replaced = old.segments.to_vec();
+        let readers = Arc::downgrade(&old.segments);
         let replaced_list = basis.1;
         self.compacted.finished.push(FinishedRun {
             at: now,
@@ -235,10 +238,12 @@ impl PartitionLog {
     /// fetches it. The replicated log is kept for a while where a follower lacks it, if there is space.
     pub fn release_compacted(&mut self, now: Timestamp, followed: Followed) {
         self.limit_holds();
-        let (is_crowded, backed_up) = (self.is_crowded(), self.kept_for_backup());
+        let is_crowded = self.is_crowded();
+        let backed_up = self.kept_for_backup();
         // A reader that comes too late tries again.
         let kept_ms_max = if self.disk.is_tight() { 0 } else { KEPT_MS };
-        let (mut replaced, mut released) = (Vec::new(), self.compacted.released);
+        let mut replaced = Vec::new();
+        let mut released = self.compacted.released;
         for run in &mut self.compacted.finished {
             let kept_ms = now.0.saturating_sub(run.at.0);
             let is_recent = kept_ms < kept_ms_max;
@@ -323,7 +328,8 @@ impl PartitionLog {
         self.delete_list(list);
         self.view.update(|view| {
             view.compacted = Arc::default();
-            (view.compacted_end, view.tombstones_from) = (Offset::ZERO, Offset::ZERO);
+            view.compacted_end = Offset::ZERO;
+            view.tombstones_from = Offset::ZERO;
         });
     }
 
@@ -366,7 +372,8 @@ impl PartitionLog {
     }
 
     fn delete_segment(&mut self, segment: &Segment) {
-        let (id, path) = (segment.header.id, segment.path().clone());
+        let id = segment.header.id;
+        let path = segment.path().clone();
         self.flush_items.push(FlushItem::Delete { id, path });
     }
 

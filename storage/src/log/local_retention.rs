@@ -24,7 +24,8 @@ impl PartitionLog {
         local_bytes: i64,
     ) -> Offset {
         self.save_remote_if_due();
-        let (view, mut due) = (self.view.read(), Offset::ZERO);
+        let view = self.view.read();
+        let mut due = Offset::ZERO;
         self.remote.released = self.remote.released.min(kept_from.max(view.local_start()));
         let uploaded = view.remote.end().filter(|_| !self.config.keeps_uploaded);
         let Some(mut uploaded) = uploaded else { return due };

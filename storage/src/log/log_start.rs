@@ -53,7 +53,8 @@ impl PartitionLog {
             self.remote.released
         };
         let offset = self.state.log_start.offset;
-        let (is_replaced, applied) = (released > offset, self.state.vote.commit);
+        let is_replaced = released > offset;
+        let applied = self.state.vote.commit;
         let gone = self
             .segments
             .iter()
@@ -92,7 +93,8 @@ impl PartitionLog {
         self.rolled.retain(|left| left.header.base_index >= first.base_index);
         self.save_state();
         for segment in dropped {
-            let (id, path) = (segment.header.id, segment.path().clone());
+            let id = segment.header.id;
+            let path = segment.path().clone();
             self.flush_items.push(FlushItem::Delete { id, path });
         }
         let segments = self.segments.clone();

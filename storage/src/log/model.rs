@@ -117,9 +117,12 @@ impl Harness {
     pub(crate) fn on(disk: SimDisk, config: LogConfig) -> Self {
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let log = PartitionLog::create(shared, REPLICA, config, first_state()).unwrap();
-        let (row, durable) = (first_state(), BTreeMap::new());
-        let (model, committed) = (Vec::new(), LogIndex(1));
-        let (log_start, epoch) = (Offset(0), LeaderEpoch(1));
+        let row = first_state();
+        let durable = BTreeMap::new();
+        let model = Vec::new();
+        let committed = LogIndex(1);
+        let log_start = Offset(0);
+        let epoch = LeaderEpoch(1);
         let mut this = Self {
             disk,
             log,
@@ -368,7 +371,8 @@ impl Harness {
             self.wal = Some(wal);
         }
         let (log, report) = self.try_reopen(&disk).unwrap();
-        (self.disk, self.log) = (disk, log);
+        self.disk = disk;
+        self.log = log;
         report
     }
 
@@ -413,7 +417,8 @@ impl Harness {
 
     /// Checks that the log matches its model in every respect.
     pub(crate) fn check(&self) {
-        let (log, last) = (&self.log, self.last_index());
+        let log = &self.log;
+        let last = self.last_index();
         assert_eq!(log.last_index(), last);
         assert_eq!(log.end_offset(), self.end_offset_of(last));
         assert_eq!(log.committed(), self.committed);
@@ -441,7 +446,8 @@ impl Harness {
         self.check_reads();
         let mut producers = ProducerTable::default();
         self.model.iter().for_each(|batch| producers.apply(&batch.header(), None));
-        let (index, epoch) = (last, LeaderEpoch(0));
+        let index = last;
+        let epoch = LeaderEpoch(0);
         assert_eq!(log.producers.encode(index, epoch), producers.encode(index, epoch));
     }
 

@@ -57,7 +57,8 @@ impl PartitionLog {
     /// has. Call this every few seconds. Each expired producer causes the writing of at most two others.
     pub fn save_expiry(&mut self) -> bool {
         let UnsavedExpiry { count, expired_at, saved_at } = self.unsaved_expiry;
-        let (last, kept) = (Some(self.last_index()), self.producers.len());
+        let last = Some(self.last_index());
+        let kept = self.producers.len();
         let count_min =
             if expired_at == last { kept * IDLE_FACTOR } else { kept.div_ceil(WRITTEN_DIVISOR) };
         let is_due = count >= count_min.max(UNSAVED_MIN) && saved_at != last;
@@ -120,7 +121,8 @@ mod tests {
     #[test]
     fn crash_brings_back_few_expired_producers_and_loses_no_other() {
         for seed in 0..4 {
-            let (mut harness, mut rng) = (harness(seed), Rng::new(seed));
+            let mut harness = harness(seed);
+            let mut rng = Rng::new(seed);
             for step in 0..1_000 + rng.below(200) as i64 {
                 leak(&mut harness, step);
                 if rng.below(50) == 0 {

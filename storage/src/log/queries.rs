@@ -118,7 +118,8 @@ impl PartitionLog {
     /// Kafka's `OffsetForLeaderEpoch`: the highest epoch that is not above `epoch`, and its end offset; (-1,
     /// -1) for an epoch that this log does not know yet.
     pub fn end_offset_for_epoch(&self, epoch: LeaderEpoch) -> (LeaderEpoch, Offset) {
-        let (log_start, end) = (self.state.log_start.offset, self.end_offset());
+        let log_start = self.state.log_start.offset;
+        let end = self.end_offset();
         if self.state.compacted.is_some() || !self.remote.index.is_empty() {
             return end_offset_in(&self.epochs_by_offset(), epoch, log_start, end);
         }

@@ -62,7 +62,8 @@ impl RemotePart {
 impl PartitionLog {
     /// Applies a committed entry that changes the index.
     pub(super) fn apply_remote(&mut self, kind: InternalKind, body: &[u8]) {
-        let (log_start, epochs) = (self.state.log_start.offset, self.epochs_by_offset());
+        let log_start = self.state.log_start.offset;
+        let epochs = self.epochs_by_offset();
         let has_effect = if kind == InternalKind::RemoteClosed {
             InternalBatch::parse_log_start(body).is_some_and(|end| self.remote.index.close(end))
         } else if let Some(segment) = RemoteSegment::decode(body)

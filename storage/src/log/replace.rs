@@ -112,7 +112,8 @@ impl PartitionLog {
         let stale = SideFileChange::NoProducersFrom(self.replica, index.next());
         self.flush_items.push(FlushItem::SideFile(stale));
         for segment in old.iter() {
-            let (id, path) = (segment.header.id, segment.path().clone());
+            let id = segment.header.id;
+            let path = segment.path().clone();
             self.flush_items.push(FlushItem::Delete { id, path });
         }
         let view = ReadView {

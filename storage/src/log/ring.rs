@@ -75,7 +75,8 @@ impl Ring {
     pub(super) fn drop_to(&mut self, index: LogIndex) {
         while self.base < index {
             let Some(first) = self.entries.pop_front() else { break };
-            (self.base, self.base_end_offset) = (self.base.next(), first.end_offset);
+            self.base = self.base.next();
+            self.base_end_offset = first.end_offset;
         }
     }
 }

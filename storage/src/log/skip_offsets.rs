@@ -153,7 +153,8 @@ mod tests {
 
         log.append(&[client_batch(2, 10, 200)]).unwrap();
         log.commit(log.last_index());
-        let (view, end) = (log.log.view().read(), Offset(3 * OFFSETS_SKIPPED + 5));
+        let view = log.log.view().read();
+        let end = Offset(3 * OFFSETS_SKIPPED + 5);
         assert_eq!((view.record_count(), view.records_between(Offset(3), end)), (5, 2));
         let starts = [0, 2, 3, 4, 9].map(|count| view.start_of_newest(count).0);
         assert_eq!(starts, [end.0, end.0 - 2, 2, 1, 0]);
@@ -178,7 +179,8 @@ mod tests {
         log.append(&[client_batch(3, 10, 100), skip.clone(), skip.clone(), skip]).unwrap();
         log.append(&[client_batch(2, 10, 200)]).unwrap();
         log.commit(log.last_index());
-        let (view, next) = (log.log.view().read(), 3 * OFFSETS_SKIPPED + 3);
+        let view = log.log.view().read();
+        let next = 3 * OFFSETS_SKIPPED + 3;
         for (from, limit, expected) in [
             (1, next + 2, (1, 3)),
             (3, next + 2, (next, next + 2)),

@@ -53,7 +53,8 @@ fn step(log: &mut Harness, rng: &mut Rng) -> Result<(), AppendError> {
 
 #[test]
 fn page_cache_keeps_needed_and_recent_batches() {
-    let (mut rng, mut log) = (Rng::new(1), Harness::new(1, small()));
+    let mut rng = Rng::new(1);
+    let mut log = Harness::new(1, small());
     while log.log.view().read().segments.len() < 4 {
         log.produce(&rng.batch()).unwrap();
         log.commit(log.last_index());
@@ -150,7 +151,8 @@ fn a_failing_disk_changes_nothing_and_a_retry_works() {
         for _ in 0..12 {
             let fault = if rng.below(2) == 0 { Fault::Full } else { Fault::Io };
             let op = log.disk.op_count() + rng.below(20);
-            let (written, lasting) = (rng.below(257) as u16, rng.below(2) == 0);
+            let written = rng.below(257) as u16;
+            let lasting = rng.below(2) == 0;
             log.disk.fail(FaultPlan { written, lasting, ..FaultPlan::once(op, fault) });
             for _ in 0..rng.below(12) {
                 if step(&mut log, &mut rng).is_err() {
@@ -179,7 +181,8 @@ fn failed_write_is_never_recovered() {
     let (attempt, other) = (client_batch(1, 50, 1), client_batch(1, 50, 2));
     for seed in 0..40 {
         let mut log = Harness::new(seed, small());
-        let (op, fault) = (log.disk.op_count(), Fault::Io);
+        let op = log.disk.op_count();
+        let fault = Fault::Io;
         // All bytes are written, but the disk reports an error.
         log.disk.fail(FaultPlan { written: 256, ..FaultPlan::once(op, fault) });
         assert!(log.produce(&attempt).is_err());
@@ -194,7 +197,8 @@ fn failed_write_is_never_recovered() {
 #[test]
 fn nothing_is_proposed_over_a_failed_write() {
     let mut log = Harness::new(1, small());
-    let (op, fault) = (log.disk.op_count(), Fault::Full);
+    let op = log.disk.op_count();
+    let fault = Fault::Full;
     log.disk.fail(FaultPlan { written: 7, ..FaultPlan::once(op, fault) });
     assert!(matches!(log.produce(&client_batch(1, 50, 1)), Err(AppendError::Io(_))));
     assert!(log.log.has_failed_write());

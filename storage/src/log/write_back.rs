@@ -58,7 +58,8 @@ mod tests {
         let mut states: Vec<_> = (0..logs).map(|_| (WriteBack::default(), HEADER_BYTES)).collect();
         let mut parts = Vec::new();
         for batch in 0..total / batch_bytes {
-            let (log, start) = (batch % logs, HEADER_BYTES + batch / logs * batch_bytes);
+            let log = batch % logs;
+            let start = HEADER_BYTES + batch / logs * batch_bytes;
             let (write_back, written_back) = &mut states[log as usize];
             let file = FileId { replica: ReplicaId(log), segment: SegmentId(1) };
             if let Some(part) = write_back.wrote(&pacer, file, start..start + batch_bytes) {
@@ -95,7 +96,8 @@ mod tests {
     #[test]
     fn another_file_starts_at_its_first_batch() {
         let id = |segment| FileId { replica: ReplicaId(1), segment: SegmentId(segment) };
-        let (pacer, mut write_back) = (Pacer::default(), WriteBack::default());
+        let pacer = Pacer::default();
+        let mut write_back = WriteBack::default();
         assert_eq!(write_back.wrote(&pacer, id(1), 100..200), None);
         assert_eq!(write_back.wrote(&pacer, id(2), 64..65), None);
         assert_eq!(write_back.wrote(&pacer, id(2), 65..(3 << 20) + 1), Some(64..3 << 20));

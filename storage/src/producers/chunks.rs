@@ -121,7 +121,8 @@ mod tests {
     #[test]
     fn is_an_ordered_map_and_copies_stay_as_they_were() {
         let mut rng = Rng::new(1);
-        let (mut chunks, mut model) = (Chunks::default(), BTreeMap::new());
+        let mut chunks = Chunks::default();
+        let mut model = BTreeMap::new();
         let mut copies = Vec::new();
         for step in 0..20_000_u64 {
             let key = if rng.below(2) == 0 { step } else { rng.below(2000) };

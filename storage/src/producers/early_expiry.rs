@@ -54,7 +54,8 @@ mod tests {
         let (idle, active, replicated, spared, open, ended) = (1, 2, 3, 4, 5, 6);
         let task = ProducerId::FIRST_OF_TASKS.0;
         let header = |producer| BatchHeader::parse(&idempotent_batch(producer, 0, 0, 1)).unwrap();
-        let (mut table, start) = (ProducerTable::default(), Some(Timestamp(0)));
+        let mut table = ProducerTable::default();
+        let start = Some(Timestamp(0));
         for producer in [idle, spared, task] {
             table.apply(&header(producer), start);
         }

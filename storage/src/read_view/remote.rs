@@ -107,7 +107,8 @@ impl ReadView {
         at_least_one: bool,
         slices: &mut Vec<LogSlice>,
     ) -> Result<Option<Offset>, ReadError> {
-        let (mut from, limit) = (offsets.start, offsets.end);
+        let mut from = offsets.start;
+        let limit = offsets.end;
         while self.is_remote(from) {
             let object = match self.object_at(from) {
                 Err(_) if !slices.is_empty() => return Ok(None),

@@ -72,7 +72,8 @@ impl DamagedLog {
         open_remote(&*self.disk, &recovery.dir(), &self.state)?;
         let start = self.state.log_start;
         let mut end: Option<(SegmentId, BatchStart)> = None;
-        let (uncommitted, mut high_watermark) = (self.state.vote.commit.next(), Offset::ZERO);
+        let uncommitted = self.state.vote.commit.next();
+        let mut high_watermark = Offset::ZERO;
         let mut has_unapplied_change = false;
         let segments = recovery.readable_segments()?;
         let estimated_end = recovery.estimate_end(&segments);
@@ -138,9 +139,11 @@ impl DamagedLog {
     /// [`DamagedLog::begin_cut`] must be durable, and the caller must save that of the result.
     pub fn cut(&self, intact: IntactPart) -> Result<PartitionLog, RecoverError> {
         let mut recovery = self.recovery();
-        let (last, segment) = (intact.last_index, recovery.unused_segment()?);
+        let last = intact.last_index;
+        let segment = recovery.unused_segment()?;
         let position = SEGMENT_HEADER_BYTES;
-        let (offset, epoch_before) = (intact.end_offset, intact.epoch);
+        let offset = intact.end_offset;
+        let epoch_before = intact.epoch;
         let end = BatchStart { position, index: last.next(), offset, epoch_before };
         recovery.create(&mut Chain::default(), segment, end)?;
 

@@ -126,12 +126,14 @@ impl LogFiles {
         let epochs = Arc::new(state.epochs.clone());
         // The settings matter only for appends.
         let (config, report) = (LogConfig::default(), RecoveryReport::default());
-        let (flush_items, compacted) = (Vec::new(), LoadedSet::default());
+        let flush_items = Vec::new();
+        let compacted = LoadedSet::default();
         let log =
             Recovery { disk, replica, config, state, durable, report, flush_items, compacted };
         let mut parts = Vec::new();
         for (found, limit) in log.effective(log.readable_segments()?).0 {
-            let (header, interval) = (found.header, config.index_interval_bytes);
+            let header = found.header;
+            let interval = config.index_interval_bytes;
             let end_index = limit.unwrap_or(NO_LIMIT);
             let end_position = found.length.min(log.durable(header.id.segment));
             let path = log.dir().join(index_file_name(header.id.segment));
@@ -229,8 +231,8 @@ impl Search {
         let mut walker = part.walker()?;
         let first = || part.segment.index.read().before_index(part.segment.header.base_index);
         let mut at = self.at.unwrap_or_else(first);
-        let (end_index, pause) =
-            (part.end_index.min(self.files.search_end), at.position + STEP_BYTES);
+        let end_index = part.end_index.min(self.files.search_end);
+        let pause = at.position + STEP_BYTES;
         while at.index < end_index && at.position < part.end_position {
             self.at = Some(at);
             if at.position >= pause {
@@ -271,7 +273,8 @@ impl Gap {
     /// Checks a copy of the [wanted](Self::wanted) batch. Once the log confirms that the accepted copies end
     /// where a batch ended, writes and syncs them. Blocks on the disk.
     pub fn offer(&mut self, copy: Bytes) -> Result<Offered, RestoreError> {
-        let (part, at) = (&self.part, self.next);
+        let part = &self.part;
+        let at = self.next;
         let Ok(header) = BatchHeader::parse(&copy) else { return Ok(Offered::Rejected) };
         let next = after(at, &header);
         let is_indexed = part.is_indexed_as(next);

@@ -88,7 +88,8 @@ fn next_batch(
 /// whose length may be wrong, the next header is found by its magic byte.
 pub(super) fn highest_end(file: Arc<SegmentFile>, length: u64, base: Offset) -> io::Result<Offset> {
     let mut walker = Walker::new(file, length, Access::Pread);
-    let (mut position, mut end) = (SEGMENT_HEADER_BYTES, base);
+    let mut position = SEGMENT_HEADER_BYTES;
+    let mut end = base;
     while position + BATCH_HEADER_BYTES as u64 <= length {
         match walker.header(position) {
             // The offsets of a segment, relative to its start, fit an `i32`.

@@ -64,7 +64,8 @@ fn upload(log: &mut Harness, bytes_max: u64) -> Option<(RemoteSegment, Bytes)> {
 }
 
 fn attach(view: &ReadView, disk: &SimDisk, object: &(RemoteSegment, Bytes)) -> Arc<Downloaded> {
-    let (disk, (segment, data)): (Arc<dyn Disk>, _) = (Arc::new(disk.clone()), object.clone());
+    let disk: Arc<dyn Disk> = Arc::new(disk.clone());
+    let (segment, data) = object.clone();
     let number = segment.base_offset.0 as u64;
     let opened =
         Arc::new(Downloaded::open(&segment, data, &disk, number, Waker::noop().clone()).unwrap());
@@ -106,11 +107,13 @@ fn object_spans_aborted_records_within_each_epoch_and_matches_its_sample() {
 #[test]
 fn aborted_transaction_is_listed_only_if_the_read_gets_its_marker_from_the_log() {
     for (bytes_max, end, listed) in [(1, 3, 1), (400, 4, 0)] {
-        let (mut log, disk) = (Harness::new(1, small()), SimDisk::new(1));
+        let mut log = Harness::new(1, small());
+        let disk = SimDisk::new(1);
         append(&mut log, &[client_batch(1, 10, 100), transactional(0)]);
         assert_eq!(tier(&mut log, 1000).len(), 1);
         append(&mut log, &[abort(1), client_batch(1, 500, 100)]);
-        let (object, view) = (upload(&mut log, bytes_max).unwrap(), log.log.view().read());
+        let object = upload(&mut log, bytes_max).unwrap();
+        let view = log.log.view().read();
         assert_eq!((view.local_start(), object.0.end_offset), (Offset(3), Offset(end)));
         let _object = attach(&view, &disk, &object);
         assert_eq!(read(&view, 1).unwrap(), [(1, 3, 0), (3, 4, 1), (4, 5, 1)]);
@@ -123,8 +126,9 @@ fn aborted_transaction_is_listed_only_if_the_read_gets_its_marker_from_the_log()
 #[test]
 fn reads_and_searches_name_the_object_that_they_need() {
     let skip = empty(Offset(0), LeaderEpoch(1), Offset(OFFSETS_SKIPPED));
-    let (mut log, disk, next) =
-        (Harness::new(1, small()), SimDisk::new(1), 5 * OFFSETS_SKIPPED + 2);
+    let mut log = Harness::new(1, small());
+    let disk = SimDisk::new(1);
+    let next = 5 * OFFSETS_SKIPPED + 2;
     append(&mut log, &[client_batch(2, 10, 100)]);
     append(&mut log, &vec![skip; 5]);
     append(&mut log, &[client_batch(1, 1100, 300)]);
@@ -138,7 +142,8 @@ fn reads_and_searches_name_the_object_that_they_need() {
     assert_eq!(view.step_back(Offset(next + 1), 1).unwrap().max_timestamp_before, Timestamp(101));
 
     disk.set_space(Some(0));
-    let (mut cached, skipped) = (Vec::new(), || view.end_of_skipped(Offset(2)..Offset(next + 1)));
+    let mut cached = Vec::new();
+    let skipped = || view.end_of_skipped(Offset(2)..Offset(next + 1));
     for object in &objects {
         let expected = object.0.base_offset.max(Offset(2));
         assert!(matches!(skipped(), Err(ReadError::Remote { offset }) if offset == expected));
@@ -157,7 +162,8 @@ fn reads_and_searches_name_the_object_that_they_need() {
 fn damaged_cache_file_is_not_damage_of_the_replica() {
     let mut log = Harness::new(1, small());
     append(&mut log, &[client_batch(2, 10, 100)]);
-    let (objects, view) = (tier(&mut log, 1000), log.log.view().read());
+    let objects = tier(&mut log, 1000);
+    let view = log.log.view().read();
     for position in [SEGMENT_HEADER_BYTES, SEGMENT_HEADER_BYTES + 70] {
         let disk = SimDisk::new(1);
         let object = attach(&view, &disk, &objects[0]);
@@ -193,7 +199,8 @@ fn lost_segment_keeps_its_epochs_and_leads_to_the_next_object() {
 fn object_is_not_finished_while_its_reader_needs_it_again() {
     let mut log = Harness::new(1, small());
     append(&mut log, &[transactional(0), abort(0)]);
-    let (objects, view) = (tier(&mut log, 1), log.log.view().read());
+    let objects = tier(&mut log, 1);
+    let view = log.log.view().read();
     let object = attach(&view, &SimDisk::new(1), &objects[0]);
     assert!(view.after_empty_batches(Offset(0)..Offset(3)).is_err());
     assert!(object.take_usage().is_blocked);
@@ -205,9 +212,11 @@ fn object_is_not_finished_while_its_reader_needs_it_again() {
 
 #[test]
 fn slice_holds_its_object_until_that_is_closed() {
-    let (mut log, disk) = (Harness::new(1, small()), SimDisk::new(1));
+    let mut log = Harness::new(1, small());
+    let disk = SimDisk::new(1);
     append(&mut log, &[client_batch(2, 10, 100)]);
-    let (objects, view) = (tier(&mut log, 1000), log.log.view().read());
+    let objects = tier(&mut log, 1000);
+    let view = log.log.view().read();
     let object = attach(&view, &disk, &objects[0]);
     assert!(!object.is_held());
     let slice = view.read(Offset(0), Offset(2), 1, true).unwrap().remove(0);

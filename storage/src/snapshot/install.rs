@@ -94,7 +94,8 @@ pub struct SnapshotInstall {
 impl SnapshotInstall {
     /// Starts to receive a snapshot. The log stays in use.
     pub fn begin(log: &PartitionLog, manifest: SnapshotManifest) -> Result<Self, InstallError> {
-        let (index, committed) = (manifest.index, log.committed());
+        let index = manifest.index;
+        let committed = log.committed();
         if index <= committed {
             return Err(InstallError::Stale { index, committed });
         }
@@ -192,7 +193,8 @@ impl SnapshotInstall {
         let mut segments = self.verified.clone();
         let compacted = self.save_compacted(segments.split_off(self.manifest.segments.len()))?;
         let remote = self.save_remote()?;
-        let (index, epoch) = (self.manifest.index, self.manifest.epoch);
+        let index = self.manifest.index;
+        let epoch = self.manifest.epoch;
         let snapshot = ProducerTable::decode(&self.manifest.producers)?
             .filter(|(as_of, ..)| *as_of <= index)
             .map(|(as_of, _, table)| (as_of, table));
@@ -209,7 +211,8 @@ impl SnapshotInstall {
         };
         segments.push(made.segment);
         let epochs = epochs_of(&segments, self.manifest.log_start.first_index);
-        let (active, created) = (made.file, made.item);
+        let active = made.file;
+        let created = made.item;
         self.checked = Some(VerifiedSnapshot {
             segments,
             active,
@@ -241,7 +244,8 @@ impl SnapshotInstall {
             offset: self.manifest.end_offset,
             epoch_before: self.manifest.epoch,
         };
-        let (replica, generation) = (self.replica, self.generation);
+        let replica = self.replica;
+        let generation = self.generation;
         let made =
             create_segment(&self.disk, replica, self.active, generation, at, 0, &self.config)?;
         made.file.file.sync()?;
@@ -266,7 +270,8 @@ impl SnapshotInstall {
         let checked = self.checked.as_mut().expect("a snapshot is finished before it is installed");
         checked.segments.pop();
         checked.segments.push(made.segment);
-        (checked.active, checked.created) = (made.file, made.item);
+        checked.active = made.file;
+        checked.created = made.item;
         if let Err(error) = self.disk.remove(&old) {
             // This is an empty segment that a newer one replaces.
             tracing::debug!(path = %old.display(), %error, "cannot remove an empty segment; the next start removes it");
@@ -311,7 +316,8 @@ impl SnapshotInstall {
         {
             return Ok(file.clone());
         }
-        let (described, segment) = (self.described[part], self.parts[part].0);
+        let described = self.described[part];
+        let segment = self.parts[part].0;
         let index = if segment.is_compacted() { LogIndex(segment.0) } else { described.base_index };
         let at = BatchStart {
             position: SEGMENT_HEADER_BYTES,
@@ -337,7 +343,8 @@ impl SnapshotInstall {
     /// Verifies a segment of the compacted part, and syncs it with its index.
     fn check_compacted(&self, at: usize) -> Result<Arc<Segment>, InstallError> {
         let set = self.manifest.compacted.as_ref().expect("its segments are among the parts");
-        let (list, set) = (self.generation, set.renamed(self.generation));
+        let list = self.generation;
+        let set = set.renamed(self.generation);
         let id = FileId { replica: self.replica, segment: SegmentId::compacted(list, at) };
         self.disk.open(&segment_path(id), set.segments[at].end_position)?.sync()?;
         let interval = self.config.index_interval_bytes;
@@ -347,7 +354,8 @@ impl SnapshotInstall {
     /// Writes and syncs the list of the compacted part, if there is one.
     fn save_compacted(&self, segments: Vec<Arc<Segment>>) -> io::Result<Option<LoadedSet>> {
         let Some(set) = &self.manifest.compacted else { return Ok(None) };
-        let (list, set) = (self.generation, set.renamed(self.generation));
+        let list = self.generation;
+        let set = set.renamed(self.generation);
         let path = self.dir.join(list_file_name(list));
         side_file::write(&*self.disk, &path, &set.encode())?.sync()?;
         Ok(Some(LoadedSet { list, set, segments }))

@@ -165,7 +165,8 @@ fn a_crash_at_any_operation_leaves_one_log_whole() {
         follower.disk.fail(plan);
         let sent = send(&leader, &follower.log, 512);
         let done = sent.is_ok();
-        let (old_model, old_committed) = (follower.model.clone(), follower.committed);
+        let old_model = follower.model.clone();
+        let old_committed = follower.committed;
         if let Ok(install) = sent {
             follower.disk.heal();
             follower.log.install(install).unwrap();
@@ -173,7 +174,8 @@ fn a_crash_at_any_operation_leaves_one_log_whole() {
         // The row may be durable or not.
         for is_flushed in [false, true] {
             let disk = follower.disk.fork().power_cut(op);
-            let (model, committed) = (old_model.clone(), old_committed);
+            let model = old_model.clone();
+            let committed = old_committed;
             if done && is_flushed {
                 follower.flush();
                 adopt(&mut follower, &leader);
@@ -182,7 +184,9 @@ fn a_crash_at_any_operation_leaves_one_log_whole() {
             } else {
                 let (log, _) = follower.try_reopen(&disk).unwrap();
                 let mut survivor = Harness::on(SimDisk::new(0), small());
-                (survivor.log, survivor.model, survivor.committed) = (log, model, committed);
+                survivor.log = log;
+                survivor.model = model;
+                survivor.committed = committed;
                 survivor.log.commit_to(committed);
                 survivor.check();
                 let left = disk.list(&replica_dir(REPLICA)).unwrap();
@@ -271,7 +275,8 @@ fn hostile_manifests_are_rejected() {
 #[test]
 fn a_snapshot_may_lag_behind_the_commit() {
     let leader = leader();
-    let (first, committed) = (leader.log.first_index(), leader.log.committed());
+    let first = leader.log.first_index();
+    let committed = leader.log.committed();
     for index in first.0..=committed.0 {
         let manifest = leader.log.manifest(LogIndex(index)).unwrap();
         let behind = leader.log.batches(LogIndex(index + 1)..LogIndex(index + 2), 1).unwrap();

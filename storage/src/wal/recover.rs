@@ -483,7 +483,8 @@ struct Redo<'a> {
 impl<'a> Redo<'a> {
     fn new(disk: &'a dyn Disk, facts: &'a Facts) -> Self {
         let redone = facts.redone;
-        let (touched, in_doubt) = (BTreeSet::new(), BTreeSet::new());
+        let touched = BTreeSet::new();
+        let in_doubt = BTreeSet::new();
         Self { disk, facts, open: BTreeMap::new(), touched, in_doubt, redone }
     }
 

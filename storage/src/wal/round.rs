@@ -141,7 +141,8 @@ pub(crate) struct RoundBuilder {
 
 impl Default for RoundBuilder {
     fn default() -> Self {
-        let (own, spliced) = (Vec::with_capacity(OWN_BYTES), SmallVec::new());
+        let own = Vec::with_capacity(OWN_BYTES);
+        let spliced = SmallVec::new();
         Self { own, spliced, spliced_bytes: 0, records: 0 }
     }
 }
@@ -364,8 +365,8 @@ mod tests {
 
     #[test]
     fn round_matches_its_sample() {
-        let (mut samples, round) =
-            (vltava_samples::Samples::new("write-ahead-round"), build(&[write(3)], &HEADER));
+        let mut samples = vltava_samples::Samples::new("write-ahead-round");
+        let round = build(&[write(3)], &HEADER);
         samples.bytes("round", &round);
         samples.check();
         let read = RoundFrame::read(&round.into(), 0).unwrap();

@@ -228,14 +228,16 @@ fn cut_log_ends_at_its_first_damaged_batch_for_every_set_of_damaged_batches() {
             assert!(disk.corrupt(&path, 64 + at % 4 * batch.len() as u64 + 150));
         }
         let disk: Arc<dyn Disk> = Arc::new(disk.crash());
-        let (state, durable) = (before.replicas[&REPLICA].clone(), before.durable_of(REPLICA));
+        let state = before.replicas[&REPLICA].clone();
+        let durable = before.durable_of(REPLICA);
         let damaged = DamagedLog { disk: disk.clone(), replica: REPLICA, config, state, durable };
         let plan = damaged.intact_part().unwrap().unwrap();
         assert_eq!(plan.end_offset.0, i64::from(set.trailing_zeros()), "{set:06b}");
 
         recover_cut(disk.clone(), CONFIG, &[(REPLICA, plan.place)].into()).unwrap();
         let after = recover(disk.clone(), CONFIG).unwrap();
-        let (state, durable) = (after.replicas[&REPLICA].clone(), after.durable_of(REPLICA));
+        let state = after.replicas[&REPLICA].clone();
+        let durable = after.durable_of(REPLICA);
         let (cut, _) = PartitionLog::recover(disk, REPLICA, config, state, &durable).unwrap();
         assert_eq!(cut.end_offset(), plan.end_offset, "{set:06b}");
         let kept = cut.batches(cut.first_index()..cut.last_index().next(), u64::MAX).unwrap();
@@ -252,7 +254,8 @@ fn intact_part_reports_a_membership_change_after_the_saved_commit() {
     log.flush();
     for (commit, expected) in [(change.prev(), true), (change, false)] {
         log.row.vote.commit = commit;
-        let (state, durable) = (log.row.clone(), log.durable.clone());
+        let state = log.row.clone();
+        let durable = log.durable.clone();
         let disk = Arc::new(log.disk.clone());
         let damaged = DamagedLog { disk, replica: REPLICA, config: small(), state, durable };
         assert_eq!(damaged.intact_part().unwrap().unwrap().has_unapplied_change, expected);

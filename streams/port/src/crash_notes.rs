@@ -304,7 +304,8 @@ impl TaskNotes {
             until = next.unwrap_or(i64::MAX).min(at + self.length);
         }
         self.write((at, until), None);
-        (self.until, self.noted) = (Offset(until), Some(now));
+        self.until = Offset(until);
+        self.noted = Some(now);
         true
     }
 
@@ -393,7 +394,8 @@ impl TaskNotes {
     pub fn clear(&mut self) {
         self.leave();
         if self.notes.write.is_some() {
-            (self.until, self.noted) = (Offset(i64::MIN), None);
+            self.until = Offset(i64::MIN);
+            self.noted = None;
             if self.note.at_work.take().is_some() {
                 self.save();
             }
@@ -452,7 +454,8 @@ impl TaskNotes {
     }
 
     fn write(&mut self, at_work: (i64, i64), due: Option<i64>) {
-        (self.note.at_work, self.note.due) = (Some(at_work), due);
+        self.note.at_work = Some(at_work);
+        self.note.due = due;
         self.save();
     }
 

@@ -102,7 +102,8 @@ impl Sink for Table<MySql> {
                           epoch) VALUES (?, ?, ?, ?, ?, -1)";
             server.exec_drop(insert, row).map_err(error)?;
         }
-        let (mapping, schema) = (self.mapping.clone(), Schema::read(&mut server, &self.mapping)?);
+        let mapping = self.mapping.clone();
+        let schema = Schema::read(&mut server, &self.mapping)?;
         Ok(Box::new(Connection { server, mapping, schema, position, first: source.first }))
     }
 
@@ -301,7 +302,8 @@ impl Connection {
     }
 
     fn write_one(&mut self, row: &Row<'_>) -> Result<(), SinkError> {
-        let (table, names) = (quoted(&self.mapping.table), self.names().collect::<Vec<_>>());
+        let table = quoted(&self.mapping.table);
+        let names = self.names().collect::<Vec<_>>();
         let mut values = self.values(row)?;
         let set: Vec<_> = names.iter().map(|name| format!("{name} = ?")).collect();
         let update = format!("UPDATE {table} SET {} WHERE {} = ?", set.join(", "), names[0]);
@@ -410,7 +412,8 @@ mod tests {
 
     #[test]
     fn reason_is_the_message_of_the_cause() {
-        let (state, message) = ("22001".to_owned(), "Data too long".to_owned());
+        let state = "22001".to_owned();
+        let message = "Data too long".to_owned();
         let rejected = error(MySqlError { state, message, code: 1406 }.into());
         assert!(
             matches!(rejected, SinkError::Record { reason, .. } if reason == "Data too long (1406)")

@@ -170,7 +170,8 @@ impl Sink for Table<Postgres> {
             (&self.mapping.generation, Type::INT4),
         ];
         server.wait(server.client.execute_typed(insert, row)).map_err(no_positions)?;
-        let (mapping, types) = (self.mapping.clone(), types(&server, &self.mapping)?);
+        let mapping = self.mapping.clone();
+        let types = types(&server, &self.mapping)?;
         Ok(Box::new(Connection { server, mapping, types, position, first: source.first }))
     }
 

@@ -88,7 +88,8 @@ pub(crate) struct TypeNames {
 
 impl<D> Table<D> {
     pub(crate) fn new(database: D, table: &str, key: &str) -> Self {
-        let (table, key) = (table.to_owned(), key.to_owned());
+        let table = table.to_owned();
+        let key = key.to_owned();
         let timeout = Duration::from_mins(2);
         let columns = Vec::new();
         let mapping = Mapping { table, key, columns, generation: 1, timeout, unknown: None };

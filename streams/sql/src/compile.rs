@@ -163,7 +163,8 @@ impl Plan {
 
     fn new(bound: Bound, name: &str, topic: Option<String>, span: Span) -> Result<Self, SqlError> {
         let Bound { tree, reads } = bound;
-        let (output, options) = (&tree.output, &tree.options);
+        let output = &tree.output;
+        let options = &tree.options;
         let writes = Writes {
             topic,
             worker: tree.uses.push.as_ref().map(|(worker, _)| worker.clone()),
@@ -263,7 +264,8 @@ impl Plan {
     /// Rows are checked against their schemas, but stay JSON.
     pub(crate) fn dry_topology(&self) -> Topology {
         let mut tree = Tree::clone(&self.tree);
-        (tree.uses.push, tree.output.is_dry) = (None, true);
+        tree.uses.push = None;
+        tree.output.is_dry = true;
         lower(&tree, "query", &self.target("query")).topology
     }
 
@@ -355,7 +357,8 @@ impl Plan {
         let schemas = ["key", "value"].map(|part| self.schemas.get(&format!("{topic}-{part}")));
         let declared =
             self.tables().values().find(|it| it.topic == *topic).map(ToString::to_string);
-        let (shape, message) = (&upserts.store.shape, self.tree.columns[*record].message);
+        let shape = &upserts.store.shape;
+        let message = self.tree.columns[*record].message;
         Some(format!("{:?}", (shape, upserts.key.form, keep, message, steps, schemas, declared)))
     }
 
@@ -459,7 +462,8 @@ impl Plan {
         }
         lines.extend(self.calls.iter().map(|name| format!("calls the worker {}", name.text)));
         let Writes { topic, worker, prefix, is_table, errors, late, others } = &self.writes;
-        let (kind, columns) = (if *is_table { "table" } else { "stream" }, self.columns.join(", "));
+        let kind = if *is_table { "table" } else { "stream" };
+        let columns = self.columns.join(", ");
         let database =
             self.tree.uses.database.as_ref().map(|(_, table)| format!("to the database {table}"));
         let worker = worker.as_ref().map(|name| format!("to the worker {name}"));

@@ -235,7 +235,8 @@ impl Logical {
             }
             (Self::Timestamp(unit), Value::Number(count)) => Value::Local(micros(count, unit)?),
             (Self::Time(unit), Value::Number(count)) => {
-                let (micros, mut out) = (micros(count, unit)?, arena.writer());
+                let micros = micros(count, unit)?;
+                let mut out = arena.writer();
                 out.push_str(if micros < 0 { "-" } else { "" });
                 time::write_clock(micros.unsigned_abs(), &mut out);
                 Value::Text(out.finish()?)

@@ -135,7 +135,8 @@ impl Program {
     }
 
     pub(crate) fn slot(slot: usize) -> Self {
-        let (steps, label) = ([Step::Slot(slot)].into(), "the value".into());
+        let steps = [Step::Slot(slot)].into();
+        let label = "the value".into();
         Self {
             steps,
             depth: 1,

@@ -213,7 +213,8 @@ impl Lowering<'_> {
         record: Slot,
         needed: &Slots,
     ) -> Branch {
-        let (columns, is_table) = (&self.tree.columns, matches!(reading, Reading::Table { .. }));
+        let columns = &self.tree.columns;
+        let is_table = matches!(reading, Reading::Table { .. });
         let mut parts = Parts::new(Some(topic), record, self.tree, needed);
         let decodes_keys = columns[record].key_schema.is_some()
             || parts.decoding.as_ref().is_some_and(|it| it.key_bytes.is_none());
@@ -333,14 +334,15 @@ impl Lowering<'_> {
     /// Before such a record, `deletion` writes that of its row, so that no outdated result stays.
     fn step_with_failures(branch: Branch, write: Write, deletion: Option<Write>) -> Records {
         let Branch { records, reader, is_table, is_settled, .. } = branch;
-        let (fields, reader) = (reader.fields(), Arc::new(reader.with_common_steps()));
+        let fields = reader.fields();
+        let reader = Arc::new(reader.with_common_steps());
         let mut projections = Projections::default();
         let records = records.flat_map_with_origin(
             (raw(), raw()),
             fields,
             move |record, origin, types, schemas, out| {
-                let (record, cx) =
-                    (record.raw(), Context { types, schemas, projections: &mut projections });
+                let record = record.raw();
+                let cx = Context { types, schemas, projections: &mut projections };
                 let input = (&record, origin);
                 match with_arena(|arena| run(&reader, is_table, &write, input, cx, arena, out)) {
                     Ok(()) => {}
@@ -405,7 +407,8 @@ impl Lowering<'_> {
             shape = format!("{shape} with {}", texts.join(", "));
         }
         let version = shorten(&shape, VERSION_BYTES_MAX);
-        let (name, filters) = (store.name.clone(), store.filters.clone());
+        let name = store.name.clone();
+        let filters = store.filters.clone();
         self.stores.push(StoreShape {
             name,
             shape,
@@ -442,7 +445,8 @@ fn run<'a>(
         return Err(Failure::new("it has no key, so it is not a row of a table"));
     }
     let exact = reader.exact_key((record, origin), cx.schemas, arena)?;
-    let (exact_key, mut has_row) = (exact.map(|(_, key)| key), false);
+    let exact_key = exact.map(|(_, key)| key);
+    let mut has_row = false;
     if !is_table || record.value.is_some() {
         let slots = arena.slots(reader.slot_count);
         if let Some((slot, key)) = exact {

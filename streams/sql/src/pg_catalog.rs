@@ -190,7 +190,8 @@ pub(crate) fn unsupported(error: SqlError) -> SqlError {
 
 /// The visible topics.
 pub(crate) fn tables(catalog: &dyn Catalog) -> Vec<Table> {
-    let (mut tables, mut oids) = (Vec::new(), BTreeSet::new());
+    let mut tables = Vec::new();
+    let mut oids = BTreeSet::new();
     let mut spare_oid: u32 = 3 << 29;
     for topic in catalog.topic_names() {
         // A hash of the name is the same on all nodes, and stays when other topics are created.

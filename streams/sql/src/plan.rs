@@ -385,7 +385,8 @@ impl<'a> Binder<'a> {
         let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
         let plain = shorten(&words.join("-"), NAME_BYTES_MAX);
         let hashed = format!("{plain}-{:08x}", hash(shape));
-        let (mut name, mut number) = (plain, 1);
+        let mut name = plain;
+        let mut number = 1;
         while !self.names.insert(name.clone()) {
             name = if number == 1 { hashed.clone() } else { format!("{hashed}-{number}") };
             number += 1;
@@ -408,7 +409,8 @@ impl<'a> Binder<'a> {
     /// values have decided where they are.
     fn grouped(&mut self, rows: Rows, slots: Vec<Slot>) -> (Keyed, Placed) {
         let is_enough = |placed: &Placed| placed.key.slots.iter().all(|slot| slots.contains(slot));
-        let (placed, is_table) = (rows.placed.clone().filter(is_enough), rows.table.is_some());
+        let placed = rows.placed.clone().filter(is_enough);
+        let is_table = rows.table.is_some();
         self.place(rows, Key { slots, form: KeyForm::Typed }, placed, is_table)
     }
 

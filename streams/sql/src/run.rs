@@ -148,7 +148,8 @@ impl Run {
     ) -> Result<Self, RunError> {
         let mut sources = Vec::new();
         for input in &plan.reads {
-            let (topic, is_table) = (input.topic.clone(), input.is_table);
+            let topic = input.topic.clone();
+            let is_table = input.is_table;
             let info = Relation::of_topic(&topic)
                 .map(|_| Relation::TOPIC)
                 .or_else(|| catalog.topic(&topic));

@@ -251,7 +251,8 @@ impl<'a> Value<'a> {
         match self {
             Self::Number(number) => Self::Number(number.trimmed()),
             Self::Interval(interval) => {
-                let (length, day) = (interval.length(), i128::from(DAY));
+                let length = interval.length();
+                let day = i128::from(DAY);
                 let days = i32::try_from(length / day);
                 let micros = (length % day) as i64;
                 Self::Interval(days.map_or(interval, |days| Interval { months: 0, days, micros }))
@@ -341,7 +342,8 @@ impl<'a> Value<'a> {
 
     /// `value.name`, with the rules of a record's own fields.
     pub(crate) fn field(self, name: &str, arena: &'a Arena) -> Result<Self, Failure> {
-        let (mut found, mut similar) = (None, false);
+        let mut found = None;
+        let mut similar = false;
         for member in self.members('{', arena)? {
             let member = member?;
             let other = member.name(arena)?;

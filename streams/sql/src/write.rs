@@ -311,7 +311,8 @@ impl<'a> Execution<'a> {
     }
 
     fn evaluate(&mut self, expr: &Expr) -> Result<Value<'a>, SqlError> {
-        let (program, arena) = (compile(expr, self)?, self.arena);
+        let program = compile(expr, self)?;
+        let arena = self.arena;
         let value = program.eval(&self.slots, arena).map_err(failed_at(expr.span))?;
         // The value may be a constant of the program.
         let value = match OwnedValue::new(value) {

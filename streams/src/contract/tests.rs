@@ -10,7 +10,8 @@ use crate::format::{lazy_json, nullable, raw};
 const JSON: Encodings = (Encoding::Text, Encoding::Json);
 
 fn event(value: &[u8]) -> CallEvent<'_> {
-    let (time, headers) = (Timestamp(7), Headers::default());
+    let time = Timestamp(7);
+    let headers = Headers::default();
     CallEvent { id: "e", time, value: Some(value), headers, is_timer: false }
 }
 
@@ -46,7 +47,8 @@ fn call_has_items_with_their_events() {
 #[test]
 fn call_is_limited_but_takes_any_first_event() {
     for (bytes, expected) in [(1, CALL_EVENTS_MAX), (400_000, 2), (CALL_BYTES_MAX, 1)] {
-        let (value, mut call) = (vec![b'1'; bytes], CallWriter::new("p", "s", JSON));
+        let value = vec![b'1'; bytes];
+        let mut call = CallWriter::new("p", "s", JSON);
         while call.add(Some(&CallItem::default()), &event(&value)) {}
         let (request, counts) = call.finish().unwrap();
         assert_eq!(counts.len(), expected);
@@ -133,7 +135,8 @@ fn push_has_the_value_as_its_body() {
     let request = push_request(("shop", "crm"), JSON, Some("a ž".as_bytes()), &event(b"{}"));
     assert_eq!((request.id.as_str(), &request.body[..]), ("e", &b"{}"[..]));
     assert!(request.headers.contains(&("vltava-key", "a%20%C5%BE".to_owned())));
-    let (numbers, tombstone) = ((Encoding::Int32, Encoding::Int32), event(b""));
+    let numbers = (Encoding::Int32, Encoding::Int32);
+    let tombstone = event(b"");
     let tombstone = CallEvent { value: None, ..tombstone };
     let request = push_request(("shop", "crm"), numbers, Some(&[0, 0, 1, 0]), &tombstone);
     let last = [("vltava-key", "256".to_owned()), ("vltava-tombstone", "true".to_owned())];

@@ -76,7 +76,9 @@ impl<'b> Baskets<'b> {
         order.sort_unstable_by_key(|item| std::cmp::Reverse(counts[*item as usize]));
         let mut rank = vec![u32::MAX; counts.len()];
         order.iter().zip(0..).for_each(|(item, place)| rank[*item as usize] = place);
-        let (mut items, mut spans, mut start) = (Vec::new(), Vec::new(), 0);
+        let mut items = Vec::new();
+        let mut spans = Vec::new();
+        let mut start = 0;
         for end in &self.ends {
             let first = items.len();
             let ranks = self.items[start..*end].iter().map(|item| rank[*item as usize]);
@@ -86,8 +88,11 @@ impl<'b> Baskets<'b> {
             start = *end;
         }
         let holders = vec![Vec::new(); order.len()];
-        let (least, sets) = (least.max(1) as usize, HashMap::new());
-        let (set, scans, scans_max) = (Vec::new(), 0, self.len() * SCANS_PER_BASKET);
+        let least = least.max(1) as usize;
+        let sets = HashMap::new();
+        let set = Vec::new();
+        let scans = 0;
+        let scans_max = self.len() * SCANS_PER_BASKET;
         let mut search =
             Search { items, order, least, length, holders, set, sets, scans, scans_max };
         let is_complete = search.extend(search.order.len(), &spans);
@@ -276,7 +281,8 @@ mod tests {
                 letters.map(String::from).collect()
             };
             let all: Vec<Vec<String>> = (0..40).map(&mut basket).collect();
-            let (least, length) = (1 + seed as u32 % 9, 1 + seed as usize % 6);
+            let least = 1 + seed as u32 % 9;
+            let length = 1 + seed as usize % 6;
             let baskets = of(&all);
             let found = baskets.frequent(least, length);
             let sets = found.sets.iter().map(|(set, count)| (sorted(&baskets, set), *count));

@@ -203,7 +203,8 @@ mod tests {
                 records.iter().map(|(mean, _)| Centre { weight: 1.0, mean: *mean }).collect();
             let exact = agreement(&truth, &k_means(&all, Scale::of(&all), 5));
             assert!(found > exact - 0.01, "seed {seed}: {found}, and {exact} with all records");
-            (sum, worst) = (sum + found, worst.min(found));
+            sum += found;
+            worst = worst.min(found);
         }
         assert!(sum / SEEDS as f64 > 0.995 && worst > 0.99, "{sum} of {SEEDS}, at least {worst}");
     }
@@ -213,7 +214,8 @@ mod tests {
         for seed in 0..SEEDS {
             let mut random = Random::new(seed);
             let mut record = |n| {
-                let (moon, angle) = (n % 2, PI * random.unit());
+                let moon = n % 2;
+                let angle = PI * random.unit();
                 let (x, y) = (normal(&mut random) * 0.05, normal(&mut random) * 0.05);
                 let mean = match moon {
                     0 => [angle.cos() + x, angle.sin() + y],

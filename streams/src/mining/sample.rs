@@ -49,8 +49,10 @@ mod tests {
         const SIZE: usize = 40;
         for seed in 0..50 {
             let mut random = Random::new(seed);
-            let (mut rows, mut kept, mut passed, mut all) =
-                (StateStore::default(), 0, 0, Vec::new());
+            let mut rows = StateStore::default();
+            let mut kept = 0;
+            let mut passed = 0;
+            let mut all = Vec::new();
             for task in 0..4 {
                 for n in 1..=(10_u64.pow(task) * 20) {
                     let draw = random.next();

@@ -197,7 +197,8 @@ mod tests {
     fn true_count_is_within_the_merged_bounds() {
         for seed in 0..4 {
             let mut random = Random::new(seed);
-            let (mut whole, mut truth) = (StateStore::default(), Truth::new());
+            let mut whole = StateStore::default();
+            let mut truth = Truth::new();
             for task in 1..=5 {
                 let mut rows = StateStore::default();
                 for (item, times) in count(&mut rows, &mut random, task * 3000) {

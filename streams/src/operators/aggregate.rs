@@ -111,7 +111,8 @@ pub struct Aggregate<V, F> {
 
 impl<V, F> Aggregate<V, F> {
     fn new(store: Store, value: V, update: F) -> Self {
-        let (expiry, store_id) = (Expiry::new(store), StoreId::UNOPENED);
+        let expiry = Expiry::new(store);
+        let store_id = StoreId::UNOPENED;
         Self { value, update, expiry, store_id, after: Buffer::default() }
     }
 }

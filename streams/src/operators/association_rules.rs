@@ -202,7 +202,8 @@ impl Finding for Rules {
         let known = state.rows.get(state.store_id, &row).and_then(Tally::decode);
         let Tally { baskets, cut, .. } = known.map(|(tally, _)| tally).unwrap_or_default();
         let (basket, is_cut) = basket_of(items);
-        let (partition, baskets) = (state.partition, baskets + 1);
+        let partition = state.partition;
+        let baskets = baskets + 1;
         let tally = Tally { partition, baskets, cut: cut + u64::from(is_cut) };
         state.rows.put(state.store_id, &row, Some(&tally.encode()));
         let draw = mix(mix(mix(state.start as u64) ^ partition as u64) ^ baskets);
@@ -238,15 +239,18 @@ impl Finding for Rules {
         };
         let mut all = Sampled { has_all: true, ..Sampled::default() };
         for (tally, is_last) in rows(b"t").filter_map(Tally::decode) {
-            (all.all, all.cut) = (all.all + tally.baskets, all.cut + tally.cut);
+            all.all += tally.baskets;
+            all.cut += tally.cut;
             all.has_all &= is_last == [1];
         }
-        let (mut bytes, mut ends) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut ends = Vec::new();
         for basket in rows(b"b") {
             bytes.extend_from_slice(basket);
             ends.push(bytes.len());
         }
-        let (rules, is_long) = (*self, ends.len() > SAMPLE);
+        let rules = *self;
+        let is_long = ends.len() > SAMPLE;
         let search = move |found: &mut Results| {
             let starts = std::iter::once(0).chain(ends.iter().copied());
             let mut baskets = Baskets::default();

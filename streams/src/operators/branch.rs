@@ -19,7 +19,8 @@ impl<C: Chain> Stream<C> {
     where
         F: for<'a> FnMut(Record<'a, C::Key, C::Value>) -> bool + Function,
     {
-        let (accepted, others) = (Head::default(), Head::default());
+        let accepted = Head::default();
+        let others = Head::default();
         let streams = (accepted.clone(), others.clone());
         let root = Root { formats: self.chain.formats(), delay_ms: self.chain.delay_ms() };
         let node = self.split(OperatorKind::Branch, move |chain, node| {

@@ -79,7 +79,8 @@ pub fn linked(distance: f64) -> Clusters {
 
 impl Clusters {
     fn new(shape: Shape) -> Self {
-        let (every_ms, half_life_ms) = (1000, millis(Duration::from_hours(24)));
+        let every_ms = 1000;
+        let half_life_ms = millis(Duration::from_hours(24));
         Self { shape, every_ms, half_life_ms, unusual: None }
     }
 
@@ -259,12 +260,14 @@ fn floats<const N: usize>(row: &[u8]) -> Option<[f64; N]> {
 impl<F, const N: usize> Learn<F, N> {
     /// Adds a record to the centers. Returns whether it is unusual.
     fn learn(&self, rows: &mut StateStore, now: i64, record: [f64; N]) -> bool {
-        let (centres, store) = (&self.centres, self.centres.store_id);
+        let centres = &self.centres;
+        let store = self.centres.store_id;
         let mut summary = Summary::new(centres.options.centres());
         summary.centres = centres.load(rows, now);
         let measures = rows.get(store, &row_key(b's', b"")).and_then(<[u8]>::split_first_chunk);
         if let Some((reach, scale)) = measures.and_then(|it| Some((it.0, floats(it.1)?))) {
-            (summary.reach, summary.scale) = (f64::from_be_bytes(*reach), Scale(scale));
+            summary.reach = f64::from_be_bytes(*reach);
+            summary.scale = Scale(scale);
         }
         let is_unusual = self.unusual.is_some() && is_unusual(&summary, &record);
         let before = summary.centres.len();
@@ -382,7 +385,8 @@ impl<const N: usize> Serialize for Named<'_, N> {
 impl<const N: usize> Cluster<N> {
     /// Finds the clusters. Each keeps the number that it had before.
     fn find(&mut self, rows: &mut StateStore, now: i64) {
-        let (options, store) = (&self.centres.options, self.centres.store_id);
+        let options = &self.centres.options;
+        let store = self.centres.store_id;
         let mut summary = Summary::new(options.centres().max(CENTRES_OF_SHAPES));
         for centre in self.centres.load(rows, now) {
             summary.learn(centre);
@@ -447,7 +451,8 @@ impl<const N: usize> Operator<Blob, Blob> for Cluster<N> {
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         let Some((partition, sent)) = record.value.split_first_chunk::<4>() else { return Ok(()) };
-        let (rows, mut sent) = (&mut cx.task.state, sent.chunks_exact(Centres::<N>::ROW_BYTES));
+        let rows = &mut cx.task.state;
+        let mut sent = sent.chunks_exact(Centres::<N>::ROW_BYTES);
         for number in 0_u32.. {
             let which = [*partition, number.to_be_bytes()].concat();
             let (key, row) = (row_key(b'c', &which), sent.next());

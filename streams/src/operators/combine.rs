@@ -66,7 +66,8 @@ struct Combine<K, V, C> {
 impl<K: Format, V: Format, C: Combiner> Combine<K, V, C> {
     /// The index of the first record of each key and class, and for each record that of its successor.
     fn link(&self, queue: &Queue) -> (Vec<usize>, Vec<Option<NonZeroUsize>>) {
-        let (mut firsts, mut successors) = (Vec::new(), vec![None; queue.count()]);
+        let mut firsts = Vec::new();
+        let mut successors = vec![None; queue.count()];
         let mut lasts = HashMap::with_capacity(queue.count());
         for at in 0..queue.count() {
             let (timestamp, key, value) = queue.get(at);

@@ -57,7 +57,8 @@ impl<F> Dedup<F> {
 
     /// Records the id. Returns whether it was new.
     fn is_new(&self, task: &mut Resources, id: &[u8], at: i64) -> bool {
-        let (rows, now) = (&mut task.state, task.time.now);
+        let rows = &mut task.state;
+        let now = task.time.now;
         let row = rows.row_mut(self.store_id, id);
         if row.get().is_some_and(|known| self.forgets(number_in(known)) > now) {
             return false;

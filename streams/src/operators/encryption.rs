@@ -214,7 +214,8 @@ impl Topology {
 impl Key {
     fn parse(line: &str) -> Option<Self> {
         let (id, key) = line.split_once('=')?;
-        let (id, key) = (id.trim(), BASE64_STANDARD.decode(key.trim()).ok()?);
+        let id = id.trim();
+        let key = BASE64_STANDARD.decode(key.trim()).ok()?;
         if !is_name(id) || key.len() != KEY_BYTES {
             return None;
         }

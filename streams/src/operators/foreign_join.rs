@@ -65,7 +65,8 @@ impl<C: Chain> Stream<C> {
             ) + Function,
     {
         let (key, left) = self.chain.formats();
-        let (references, newest) = (format!("{store}.references"), format!("{store}.newest"));
+        let references = format!("{store}.references");
+        let newest = format!("{store}.newest");
         let values = format!("{} {}", C::Value::NAME, D::Value::NAME);
         let refer = Refer {
             reference,
@@ -342,7 +343,8 @@ where
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         let Some(message) = Message::read(record.value) else { return Ok(()) };
-        let (left, origin) = ((message.key, message.change), record.raw());
+        let left = (message.key, message.change);
+        let origin = record.raw();
         let Some(refers_to) = record.key else {
             let both = (message.what == What::Refers).then_some((message.value, None));
             return self.0.pass_on(left, both, next, (origin, cx));
@@ -390,11 +392,15 @@ where
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
-        let (right, is_due) = (changed.key.unwrap_or_default(), after.is_some());
-        let (now, rows) = (cx.task.time.now, &mut cx.task.state);
+        let right = changed.key.unwrap_or_default();
+        let is_due = after.is_some();
+        let now = cx.task.time.now;
+        let rows = &mut cx.task.state;
         let place = referring_row(right, &[]);
         let own_bytes = changed.value.map_or(0, <[u8]>::len);
-        let (mut referring, mut bytes, mut has_more) = (Vec::new(), 0, false);
+        let mut referring = Vec::new();
+        let mut bytes = 0;
+        let mut has_more = false;
         let behind = after.map(|left| rows.behind(self.0.store_id, &[&place[..], left].concat()));
         let others = behind.into_iter().flatten();
         let others = others.map_while(|(row, kept)| Some((row.strip_prefix(&place[..])?, kept)));
@@ -457,7 +463,8 @@ where
     ) -> Result<(), Fault> {
         let origin = record.raw();
         let key = origin.key.ok_or_else(|| next.fault(FaultCause::NoKey))?;
-        let (rows, row) = (&mut cx.task.state, referred_row(key));
+        let rows = &mut cx.task.state;
+        let row = referred_row(key);
         if origin.value.is_none() && rows.get(self.0.store_id, &row).is_none() {
             return Ok(());
         }

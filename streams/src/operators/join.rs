@@ -77,7 +77,9 @@ impl<C: Chain> Stream<C> {
         F: for<'a> FnMut(Record<'a, C::Key, C::Value>, Option<T::View<'a>>, &mut Buffer) -> bool
             + Function,
     {
-        let (rows, found, out) = (table.rows.clone(), Vec::new(), Buffer::default());
+        let rows = table.rows.clone();
+        let found = Vec::new();
+        let out = Buffer::default();
         let operator = TableJoin { table: table.value, value, write, rows, found, out };
         let stream = self.then(kind, operator);
         stream.node.work_with(&table.node);
@@ -117,7 +119,8 @@ where
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
-        let (rows, at) = (&cx.task.state, record.timestamp());
+        let rows = &cx.task.state;
+        let at = record.timestamp();
         let key = record.raw().key;
         let is_there = key.is_some_and(|key| self.rows.find(rows, key, at, &mut self.found));
         next.meter.join.add(JoinCounts { rows: [1, 1], has_matched: is_there });

@@ -44,7 +44,8 @@ impl MarkStores<'_> {
         change: impl FnOnce(&[u8], &mut Buffer) -> T,
     ) -> Option<T> {
         self.task.checked(self.node, Ok(())).map_err(|fault| self.fault = Some(fault)).ok()?;
-        let (state, store) = (&mut self.task.state, self.stores[store]);
+        let state = &mut self.task.state;
+        let store = self.stores[store];
         let row = state.row_mut(store, key);
         self.row.clear();
         let result = change(row.get().unwrap_or_default(), self.row);
@@ -75,7 +76,8 @@ impl BoxedStream<Raw, Raw> {
     {
         let Some((first, _)) = stores.first() else { return self };
         let prefixes = stores.iter().map(|(name, _)| store_prefix(name)).collect();
-        let (delay_ms, (row, value)) = (self.chain.delay_ms(), Default::default());
+        let delay_ms = self.chain.delay_ms();
+        let (row, value) = Default::default();
         let stream = self.then(
             OperatorKind::Process,
             Marks { run, delay_ms, prefixes, stores: Vec::new(), row, value },
@@ -119,8 +121,11 @@ where
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
-        let (task, node, delay_ms) = (&mut *cx.task, next.node, self.delay_ms);
-        let (stores, row) = (&self.stores[..], &mut self.row);
+        let task = &mut *cx.task;
+        let node = next.node;
+        let delay_ms = self.delay_ms;
+        let stores = &self.stores[..];
+        let row = &mut self.row;
         let mut stores = MarkStores { task, node, stores, delay_ms, row, fault: None };
         self.value.clear();
         (self.run)(&record.raw(), &mut stores, &mut self.value);

@@ -212,13 +212,15 @@ impl<C: Chain> Windowed<C, TimeWindows> {
         T: Finding,
         F: for<'a> FnMut(Record<'a, C::Key, C::Value>, &mut Items) + Function,
     {
-        let (windows, late) = (self.windows.clone(), self.late());
+        let windows = self.windows.clone();
+        let late = self.late();
         let counted = format!("{store}.counted");
         let kept = self.store(&counted, bytes());
         assert!(windows.advance.is_some(), "{kind} takes tumbling or hopping windows");
         assert!(!kept.emits_updates, "{kind} cannot emit results before a window closes");
         let one = store.as_bytes().to_vec();
-        let (items, parts) = ((items, Items::default()), Vec::new());
+        let items = (items, Items::default());
+        let parts = Vec::new();
         let count =
             Count { windows: windows.clone(), kept, finding: finding.clone(), one, items, parts };
         let parts = self.stream.then(OperatorKind::CountItems, count).keeps_windows(
@@ -228,8 +230,10 @@ impl<C: Chain> Windowed<C, TimeWindows> {
         );
         parts.node.check_zone(windows.zone_error());
         let parts = parts.repartition(&format!("{store}.parts")).window(windows.grace(PARTS_WAIT));
-        let (windows, kept) = (parts.windows.clone(), parts.store(store, bytes()));
-        let (searches, found) = (Searches::default(), Results::default());
+        let windows = parts.windows.clone();
+        let kept = parts.store(store, bytes());
+        let searches = Searches::default();
+        let found = Results::default();
         let combine = Combine { windows: windows.clone(), kept, finding, searches, found };
         parts.stream.then(kind, combine).keeps_windows(store, &windows.shape(), None)
     }
@@ -364,7 +368,8 @@ where
         if items.ends.is_empty() {
             return Ok(());
         }
-        let (raw, mut is_taken) = (record.raw(), false);
+        let raw = record.raw();
+        let mut is_taken = false;
         for start in self.windows.starts(raw.timestamp.0) {
             let window = self.windows.at(start);
             if self.windows.closes(window) <= self.kept.now(cx.task) {
@@ -446,7 +451,8 @@ impl<T: Finding> Operator<Blob, Blob> for Combine<T> {
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         let Some(Window { start, .. }) = record.window() else { return Ok(()) };
-        let (now, closes) = (self.kept.now(cx.task), self.closes(start.0));
+        let now = self.kept.now(cx.task);
+        let closes = self.closes(start.0);
         if self.forgets(start.0) <= now {
             self.kept.reject_late(next, cx);
             return Ok(());

@@ -381,7 +381,8 @@ where
         let view = self.formats.0.view(Some(key)).map_err(|malformed| next.fault(malformed))?;
         let pattern = self.pattern.clone();
         let mut search = Search::new(&pattern, self.formats.1, view, &key_prefix, head);
-        let (mut panic, is_rejected) = (None, cx.task.is_rejected);
+        let mut panic = None;
+        let is_rejected = cx.task.is_rejected;
         let mut nothing = |_: Found<'_, K, V>, _: &mut Buffer| {};
         loop {
             let mut writers = writers(&mut self.write, self.half.as_ref());

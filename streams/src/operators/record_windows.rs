@@ -25,7 +25,8 @@ impl<C: Chain> Windowed<C, RecordWindows> {
         V: Format,
         F: for<'a> FnMut(Option<V::View<'a>>, Record<'a, C::Key, C::Value>, &mut Buffer) + Function,
     {
-        let (kept, late) = (self.store(store, value), self.late());
+        let kept = self.store(store, value);
+        let late = self.late();
         let shape = self.windows.count.to_string();
         let operator = RecordAggregate { windows: self.windows, kept, update };
         self.stream.then(OperatorKind::Records, operator).keeps_windows(store, &shape, late)
@@ -66,7 +67,8 @@ where
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         self.kept.select(record.raw().key, next)?;
-        let (at, rows) = (record.timestamp().0, &mut cx.task.state);
+        let at = record.timestamp().0;
+        let rows = &mut cx.task.state;
         let known = self.kept.get(rows, COUNT);
         let oldest = known.as_ref().map_or(at, |known| known.at.min(at));
         let count =

@@ -37,7 +37,8 @@ impl<C: Chain> Windowed<C, SessionWindows> {
         F: for<'a> FnMut(Option<V::View<'a>>, Record<'a, C::Key, C::Value>, &mut Buffer) + Function,
         M: for<'a> FnMut(V::View<'a>, V::View<'a>, &mut Buffer) + Function,
     {
-        let (mut kept, late) = (self.store(store, value), self.late());
+        let mut kept = self.store(store, value);
+        let late = self.late();
         kept.gap_ms = self.windows.gap_ms;
         let shape = format!("{} ms", self.windows.gap_ms);
         let operator = SessionAggregate { windows: self.windows, kept, update, merge };
@@ -91,7 +92,9 @@ where
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         self.kept.select(record.raw().key, next)?;
-        let (at, gap, time) = (record.timestamp().0, self.windows.gap_ms, self.kept.now(cx.task));
+        let at = record.timestamp().0;
+        let gap = self.windows.gap_ms;
+        let time = self.kept.now(cx.task);
         let earlier = self.kept.between(&cx.task.state, i64::MIN, at.saturating_add(gap)).rev();
         let is_near = |(_, held): &(i64, Held)| held.at.saturating_add(gap) >= at;
         // Sessions of a key do not overlap, so they end in the order in which they start.
@@ -139,7 +142,8 @@ where
         let what = timer.of(self.kept.store_id).and_then(<[u8]>::split_first);
         let Some((_, place)) = what else { return Ok(false) };
         let Some(start) = self.kept.select_timer(place) else { return Ok(true) };
-        let (now, rows) = (self.kept.now(cx.task), &mut cx.task.state);
+        let now = self.kept.now(cx.task);
+        let rows = &mut cx.task.state;
         // The session may have been merged or extended since.
         let Some(held) = self.kept.get(rows, start) else { return Ok(true) };
         let closes = self.windows.closes(held.at);

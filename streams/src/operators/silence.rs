@@ -80,7 +80,8 @@ impl<K: Format, V: Format> Operator<K, V> for Silence<K, V> {
     ) -> Result<(), Fault> {
         let raw = record.raw();
         let key = raw.key.ok_or_else(|| next.fault(FaultCause::NoKey))?;
-        let (row, at) = (cx.task.state.row_mut(self.store_id, key), raw.timestamp.0);
+        let row = cx.task.state.row_mut(self.store_id, key);
+        let at = raw.timestamp.0;
         let known = row.get().and_then(Held::decode);
         if known.as_ref().is_some_and(|known| known.at > at) {
             return Ok(());

@@ -273,7 +273,8 @@ where
         self.kept.extend_from_slice(value);
         let mut chunk = std::mem::take(&mut self.chunk);
         let is_in_chunk = self.chunks_of(side).is_some_and(|chunks| {
-            let (rows, record) = ((&mut task.state, self.store_id), (key, at, &self.kept[..]));
+            let rows = (&mut task.state, self.store_id);
+            let record = (key, at, &self.kept[..]);
             chunks.add(rows, record, &mut chunk, |end| self.expiry(side, end))
         });
         self.chunk = chunk;
@@ -290,7 +291,8 @@ where
 
     /// Stores `self.kept` in its own row.
     fn keep_in_row(&self, (side, key, at): (u8, &[u8], i64), task: &mut Resources) {
-        let (rows, last) = (&mut task.state, row_key(side, key, at, u32::MAX));
+        let rows = &mut task.state;
+        let last = row_key(side, key, at, u32::MAX);
         let is_same_key = |row: &&[u8]| row.starts_with(&last[..last.len() - PLACE_BYTES]);
         let previous = rows.last_in_memory(self.store_id, &last).filter(is_same_key).map(place_of);
         let number = previous.filter(|it| it.0 == at).map_or(0, |it| it.1.saturating_add(1));
@@ -323,7 +325,8 @@ where
         for (place, range) in &matches.rows {
             let other = &matches.values[range.clone()];
             if other.first() == Some(&0) {
-                let (rows, store) = (&cx.task.state, self.store_id);
+                let rows = &cx.task.state;
+                let store = self.store_id;
                 let found = self.window.chunks.and_then(|it| it.find((rows, store), key, place));
                 let (row, bytes, own) =
                     found.unwrap_or_else(|| (row_at(1 - side, key, place), other, 0..other.len()));
@@ -358,7 +361,8 @@ where
         pieces: &[Vec<[u8; PLACE_BYTES]>],
         cx: &mut TaskContext<'_>,
     ) {
-        let (now, rows) = (cx.task.time.now, &mut cx.task.state);
+        let now = cx.task.time.now;
+        let rows = &mut cx.task.state;
         let at = raw.timestamp.0;
         let record = self.next_number(rows, RECORDS, key, at);
         rows.put(self.store_id, &row_key(RECORDS, key, at, record), Some(&raw.to_batch()));
@@ -396,7 +400,9 @@ where
         }
         let Some(raw) = cx.origin.in_batch(&batch) else { return Ok(()) };
         self.matches.clear();
-        let (rows, store, key) = (&*rows, self.store_id, raw.key.unwrap_or_default());
+        let rows = &*rows;
+        let store = self.store_id;
+        let key = raw.key.unwrap_or_default();
         for place in places.as_chunks::<PLACE_BYTES>().0 {
             let found = self.window.chunks.and_then(|it| it.find((rows, store), key, place));
             if let Some((_, chunk, value)) = found {
@@ -475,7 +481,9 @@ impl Matches {
         own_bytes: usize,
     ) -> Vec<Vec<[u8; PLACE_BYTES]>> {
         self.clear();
-        let (mut pieces, mut pairs, mut bytes) = (Vec::<Vec<_>>::new(), 0, 0);
+        let mut pieces = Vec::<Vec<_>>::new();
+        let mut pairs = 0;
+        let mut bytes = 0;
         for (row, value) in rows {
             let Some(place) = row.last_chunk() else { continue };
             let pair_bytes = own_bytes + value.len();
@@ -533,8 +541,10 @@ where
             }
             return self.pass_on(side, raw, (value, None), next, cx, false);
         };
-        let (at, (older, newer)) = (raw.timestamp.0, self.window.reach(side));
-        let (rows, times) = (&cx.task.state, (at.saturating_sub(older), at.saturating_add(newer)));
+        let at = raw.timestamp.0;
+        let (older, newer) = self.window.reach(side);
+        let rows = &cx.task.state;
+        let times = (at.saturating_sub(older), at.saturating_add(newer));
         let first = row_key(1 - side, key, times.0, 0);
         let last = row_key(1 - side, key, times.1, u32::MAX);
         let most = self.window.matches_max;

@@ -116,7 +116,8 @@ where
             right.map_err(|malformed| next.fault(malformed))?,
             &mut self.out,
         );
-        let (result, bytes) = (row(RESULT), self.out.get());
+        let result = row(RESULT);
+        let bytes = self.out.get();
         let was_there = rows.get(self.store_id, &result).is_some();
         if was_there != bytes.is_some() {
             rows.put(self.store_id, &result, bytes.map(|_| &b""[..]));

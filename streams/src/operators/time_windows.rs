@@ -36,7 +36,8 @@ impl<C: Chain> Windowed<C, TimeWindows> {
         V: Format,
         F: for<'a> FnMut(Option<V::View<'a>>, Record<'a, C::Key, C::Value>, &mut Buffer) + Function,
     {
-        let (kept, late) = (self.store(store, value), self.late());
+        let kept = self.store(store, value);
+        let late = self.late();
         let shape = self.windows.shape();
         let zone_error = self.windows.zone_error();
         let operator = TimeAggregate { windows: self.windows, kept, update };
@@ -94,7 +95,8 @@ impl<K: Format, V: Format, F> TimeAggregate<K, V, F> {
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
-        let (window, rows) = (self.windows.at(start), &mut cx.task.state);
+        let window = self.windows.at(start);
+        let rows = &mut cx.task.state;
         if is_new {
             self.kept.set_timer(rows, self.windows.closes(window), CLOSE, start);
         }
@@ -113,7 +115,8 @@ impl<K: Format, V: Format, F> TimeAggregate<K, V, F> {
         F: for<'a> FnMut(Option<V::View<'a>>, Record<'a, K, V0>, &mut Buffer) + Function,
     {
         let at = record.timestamp().0;
-        let (first, behind) = (at.saturating_sub(self.windows.size - 1), at.saturating_add(1));
+        let first = at.saturating_sub(self.windows.size - 1);
+        let behind = at.saturating_add(1);
         let rows = &cx.task.state;
         let mut starts: Vec<_> = self.kept.between(rows, first, at).map(|(it, _)| it).collect();
         let base = self.held_at(first, rows);
@@ -201,7 +204,8 @@ where
         let what = timer.of(self.kept.store_id).and_then(<[u8]>::split_first);
         let Some((kind, place)) = what else { return Ok(false) };
         let Some(start) = self.kept.select_timer(place) else { return Ok(true) };
-        let (rows, window): (_, Window) = (&mut cx.task.state, self.windows.at(start));
+        let rows = &mut cx.task.state;
+        let window: Window = self.windows.at(start);
         let row = rows.row_mut(self.kept.store_id, self.kept.row(start));
         let Some(held) = row.get().and_then(Held::decode) else { return Ok(true) };
         if *kind == CLOSE && self.lingers_ms() > 0 {

@@ -65,7 +65,8 @@ impl<C: Chain> Stream<C> {
     where
         F: for<'a> FnMut(Record<'a, C::Key, C::Value>, &mut String) -> RawRecord<'a> + Function,
     {
-        let (topic, names) = (String::new(), BTreeSet::new());
+        let topic = String::new();
+        let names = BTreeSet::new();
         self.end(
             OperatorKind::ToEach,
             rest,

@@ -138,7 +138,8 @@ where
         let before = self.greatest(&cx.task.state, key);
         self.expiry.touch(cx.task, key, raw.timestamp);
         let rows = &mut cx.task.state;
-        let (thing, ranked) = (Key::concat(&[&key_prefix(0, key), id]), key_prefix(1, key));
+        let thing = Key::concat(&[&key_prefix(0, key), id]);
+        let ranked = key_prefix(1, key);
         if let Some(old) = rows.get(self.store_id, &thing).map(<[u8]>::to_vec) {
             rows.put(self.store_id, &Key::concat(&[&ranked, &old, id]), None);
         }

@@ -117,7 +117,8 @@ impl Finding for TopItems {
 
     fn find(&self, state: &mut WindowState<'_>, found: &mut Results) -> Option<Search> {
         let counters = counters(state);
-        let (tally, mut all) = (counters.tally(), counters.all());
+        let tally = counters.tally();
+        let mut all = counters.all();
         all.sort_by_key(|(_, count)| std::cmp::Reverse((count.at_most, count.at_least)));
         for (place, (item, count)) in (1..=self.count).zip(&all) {
             let Ok(item) = std::str::from_utf8(item) else { continue };

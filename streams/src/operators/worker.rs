@@ -105,7 +105,8 @@ impl<C: Chain> Stream<C> {
     {
         let sent = (Encoding::Text, Encoding::Json);
         let step = WorkerStep { sent, ..self.step(store, worker, Usage::Function, sent) };
-        let (input, asked) = (self.chain.formats(), Default::default());
+        let input = self.chain.formats();
+        let asked = Default::default();
         self.then_call(OperatorKind::Call, &step, formats, Part { input, ask, join, asked })
     }
 
@@ -307,7 +308,8 @@ where
         if timer.of(cx.task.inboxes.all[self.inbox].queue) != Some(RESPONSE) {
             return Ok(add_timer(self.inbox, timer, cx));
         }
-        let (origin, outputs) = (cx.origin, std::mem::take(&mut cx.task.inboxes.outputs));
+        let origin = cx.origin;
+        let outputs = std::mem::take(&mut cx.task.inboxes.outputs);
         self.emitter.clear();
         self.hooks.join(origin, &outputs, &mut self.emitter).map_err(|cause| next.fault(cause))?;
         next.process_all(self.formats, &mut self.emitter, origin, cx)?;

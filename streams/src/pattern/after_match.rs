@@ -56,7 +56,8 @@ impl AfterMatch {
             let begin = one[0].0.cmp(&other[0].0);
             begin.then(other.len().cmp(&one.len())).then_with(|| one.cmp(other))
         });
-        let (mut chosen, mut from) = (Vec::new(), 0);
+        let mut chosen = Vec::new();
+        let mut from = 0;
         for (records, found) in matches {
             if records[0].0 >= from {
                 from = from.max(self.next(&records, target));

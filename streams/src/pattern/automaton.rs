@@ -326,7 +326,8 @@ impl Automaton {
             return Err(PatternError::Times);
         }
         let count = max.unwrap_or((*min).max(1));
-        let (mut rest, mut greedy) = (None::<Fragment>, Guards::new());
+        let mut rest = None::<Fragment>;
+        let mut greedy = Guards::new();
         for turn in (1..=count).rev() {
             let mut fragment = self.fragment(part)?;
             if repeat.is_greedy && *max != Some(*min) {
@@ -371,7 +372,9 @@ impl Outcome {
             taken.is_complete |= state.is_last;
             return;
         }
-        let (name, rule, is_complete) = (state.name, state.rule, state.is_last);
+        let name = state.name;
+        let rule = state.rule;
+        let is_complete = state.is_last;
         let transitions = state.transitions.iter().copied().collect();
         self.taken.push(Branch { name, rule, transitions, is_complete });
     }

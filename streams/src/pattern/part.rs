@@ -113,7 +113,9 @@ impl<T> Part<T> {
 
     pub(crate) fn repeated(self, min: u32, max: Option<u32>) -> Self {
         let between = Contiguity::Relaxed;
-        let (is_optional, is_greedy, until) = (false, false, None);
+        let is_optional = false;
+        let is_greedy = false;
+        let until = None;
         Self::Repeat(Box::new(Repeat {
             part: self,
             min,

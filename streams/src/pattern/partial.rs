@@ -70,8 +70,10 @@ pub(crate) struct Node<'a> {
 
 impl<'a> Node<'a> {
     fn decode(mut row: &'a [u8]) -> Option<Self> {
-        let (before, name) = (u64::from_be_bytes(take(&mut row)?), take(&mut row)?);
-        let (name, at) = (NameId::from_be_bytes(name), i64::from_be_bytes(take(&mut row)?));
+        let before = u64::from_be_bytes(take(&mut row)?);
+        let name = take(&mut row)?;
+        let name = NameId::from_be_bytes(name);
+        let at = i64::from_be_bytes(take(&mut row)?);
         let [is_kept] = take(&mut row)?;
         Some(Self { before, name, at, kept: (is_kept > 0).then_some(row) })
     }
@@ -156,7 +158,8 @@ impl Head {
         let count = take(&mut row).map_or(0, u32::from_be_bytes);
         let release =
             |_| Some((u64::from_be_bytes(take(&mut row)?), i64::from_be_bytes(take(&mut row)?)));
-        let (releases, mut partials) = (Uses((0..count).map_while(release).collect()), Vec::new());
+        let releases = Uses((0..count).map_while(release).collect());
+        let mut partials = Vec::new();
         while let Some(partial) = Partial::decode(&mut row) {
             partials.push(partial);
         }
@@ -185,7 +188,8 @@ impl Head {
 
 impl Partial {
     fn decode(row: &mut &[u8]) -> Option<Self> {
-        let (begin, began) = (u64::from_be_bytes(take(row)?), i64::from_be_bytes(take(row)?));
+        let begin = u64::from_be_bytes(take(row)?);
+        let began = i64::from_be_bytes(take(row)?);
         let last = u64::from_be_bytes(take(row)?);
         let [is_found] = take(row)?;
         let count = u16::from_be_bytes(take(row)?);
@@ -234,7 +238,8 @@ impl Uses {
 
     /// Applies the changes, and removes unused nodes up to a limit. Returns the releases that are left.
     pub(crate) fn remove_unused(mut self, rows: &mut StateStore, key_prefix: &KeyPrefix) -> Self {
-        let (mut left, mut removed) = (Self::default(), 0);
+        let mut left = Self::default();
+        let mut removed = 0;
         // A node is newer than its predecessor, so each is visited once.
         while let Some((id, more)) = self.0.pop_last() {
             if more == 0 {

@@ -82,7 +82,9 @@ fn chain(one: &Readings, between: Contiguity, other: &Readings, longest: usize) 
 fn readings(part: &Part<RuleId>, longest: usize) -> Readings {
     match part {
         Part::Step(name, rule) => {
-            let (name, rule, guards) = (name.clone(), *rule, Guards::new());
+            let name = name.clone();
+            let rule = *rule;
+            let guards = Guards::new();
             let item = Item { name, rule, between: Contiguity::Any, guards };
             BTreeSet::from([Reading { items: vec![item], behind: Guards::new() }])
         }
@@ -238,7 +240,8 @@ impl Case {
             let steps = found.iter().map(|(record, step)| (*record, name(step)));
             (*when, found[0].0, usize::MAX - found.len(), steps.collect::<Vec<_>>())
         });
-        let (mut expected, mut from) = (Vec::new(), 0);
+        let mut expected = Vec::new();
+        let mut from = 0;
         for (found, _) in &all {
             let (first, last) = (found[0].0, found[found.len() - 1].0);
             if first < from {
@@ -313,14 +316,15 @@ impl Case {
         driver.advance(Duration::from_secs(10));
         let pattern = self.pattern().compile().unwrap();
         let store = driver.rows().open(&store_prefix("found"));
-        let (rows, key_prefix) = (driver.rows(), partial::key_prefix(store, b"k"));
+        let rows = driver.rows();
+        let key_prefix = partial::key_prefix(store, b"k");
         let head = Head::read(rows, &key_prefix, pattern.fingerprint).unwrap();
         let chains = head.partials.iter().flat_map(|partial| {
             let chain = Chain { rows, key_prefix: &key_prefix, last: partial.last, newest: None };
             chain.newest_first().map(|(node, _)| node)
         });
-        let (used, node) =
-            (chains.collect::<BTreeSet<u64>>(), [&key_prefix.bytes[..], &[0]].concat());
+        let used = chains.collect::<BTreeSet<u64>>();
+        let node = [&key_prefix.bytes[..], &[0]].concat();
         let nodes = rows.at(store, &node).count();
         assert_eq!(nodes, used.len(), "nothing is kept that is not used");
         if self.within.is_some() {
@@ -418,7 +422,9 @@ fn random_patterns_match_their_definition() {
         let found = case.found(random.random());
         cases += 1;
         with_matches += u32::from(!expected.is_empty());
-        let (pattern, asks, records) = (case.pattern(), &case.asks, &case.records);
+        let pattern = case.pattern();
+        let asks = &case.asks;
+        let records = &case.records;
         assert_eq!(found, expected, "seed {seed}: {pattern} with {asks:?} on {records:?}");
     }
     assert!(cases > 7500 && with_matches > 2000, "{cases} cases, {with_matches} with matches");

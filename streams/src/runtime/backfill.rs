@@ -184,7 +184,9 @@ impl Pipeline {
     /// The time after the newest record before the committed offsets, or [`NEVER`] if there is none. Tables
     /// that are only looked up do not count, nor do topics that the pipeline writes again.
     fn time_after_skipped(&self) -> Result<Timestamp, ErrorCode> {
-        let (program, access, outputs) = (self.program(), self.access(), self.program().outputs());
+        let program = self.program();
+        let access = self.access();
+        let outputs = self.program().outputs();
         let deadline = || Instant::now() + query::TIMEOUT;
         let mut partitions = Vec::new();
         for name in
@@ -234,7 +236,8 @@ pub(super) fn commit_start(
 ) -> Result<(), RunError> {
     let known = partitions.iter().zip(&*committed).filter(|(_, position)| position.is_some());
     let known: BTreeSet<_> = known.map(|(partition, _)| &partition.tp.topic).collect();
-    let (mut deadline, mut starts) = (Instant::now() + START_TIMEOUT, Vec::new());
+    let mut deadline = Instant::now() + START_TIMEOUT;
+    let mut starts = Vec::new();
     let failed = |code| RunError::Start { application: program.name().to_owned(), code };
     for partition in partitions {
         let time = match program.start_of(&partition.tp.topic) {
@@ -264,7 +267,8 @@ pub(super) fn commit_start(
     }
     if !starts.is_empty() {
         retry(deadline, || access.commit(program.name(), &starts)).map_err(failed)?;
-        let (pipeline, start) = (program.name(), program.start());
+        let pipeline = program.name();
+        let start = program.start();
         tracing::info!(pipeline, ?start, "the first start skips the earlier records");
     }
     Ok(())

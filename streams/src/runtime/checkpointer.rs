@@ -101,8 +101,11 @@ impl Checkpointer {
         log: &Arc<dyn PartitionAccess>,
         threads: &Spawner,
     ) -> Option<Self> {
-        let (pipeline, disk) = (pipeline.clone(), threads.state().disk()?.clone());
-        let (tp, log, state) = (tp.clone(), log.clone(), Mutex::default());
+        let pipeline = pipeline.clone();
+        let disk = threads.state().disk()?.clone();
+        let tp = tp.clone();
+        let log = log.clone();
+        let state = Mutex::default();
         let common = Arc::new(Common { pipeline, tp, log, disk, state });
         let bytes_max = threads.state().sizes().write_max;
         let writer = Writer { common: common.clone(), bytes_max, shortage: None };
@@ -146,7 +149,8 @@ impl Checkpointer {
     pub(super) fn request(&self, generation: u64, mark: Mark, row_bytes: usize) {
         let mut state = self.common.state.lock();
         if state.progress.generation == generation {
-            (state.target, state.row_bytes) = (Some(mark), Some(row_bytes));
+            state.target = Some(mark);
+            state.row_bytes = Some(row_bytes);
             state.wake_jobs();
         }
     }
@@ -167,7 +171,8 @@ impl Checkpointer {
 impl Drop for Checkpointer {
     fn drop(&mut self) {
         let mut state = self.common.state.lock();
-        (state.is_closed, state.progress.saved) = (true, None);
+        state.is_closed = true;
+        state.progress.saved = None;
         state.wake_jobs();
     }
 }
@@ -178,14 +183,16 @@ impl Common {
     }
 
     fn discard(&self, state: &mut State, reason: &str) {
-        let (pipeline, changelog) = (self.pipeline.name(), &self.tp);
+        let pipeline = self.pipeline.name();
+        let changelog = &self.tp;
         tracing::info!(pipeline, %changelog, reason, "deleting a checkpoint");
         state.set_error(None, false);
         state.discard();
     }
 
     fn on_error(&self, state: &mut State, verb: &str, error: &dyn Display) {
-        let (pipeline, changelog) = (self.pipeline.name(), &self.tp);
+        let pipeline = self.pipeline.name();
+        let changelog = &self.tp;
         tracing::error!(
             pipeline, %changelog, %error, "cannot {verb} a checkpoint: it is deleted and rebuilt from the changelog"
         );
@@ -193,7 +200,8 @@ impl Common {
     }
 
     fn log_shortage(&self, verb: &str, shortage: NoSpace) {
-        let (pipeline, changelog) = (self.pipeline.name(), &self.tp);
+        let pipeline = self.pipeline.name();
+        let changelog = &self.tp;
         tracing::warn!(pipeline, %changelog, %shortage, "cannot {verb} a checkpoint: it waits for space");
     }
 
@@ -217,7 +225,9 @@ impl Common {
 impl State {
     fn discard(&mut self) {
         self.progress.generation += 1;
-        (self.progress.saved, self.target, self.has_garbage) = (None, None, true);
+        self.progress.saved = None;
+        self.target = None;
+        self.has_garbage = true;
         self.progress.merge_shortage = None;
         self.wake_jobs();
         self.wake_task();
@@ -361,7 +371,8 @@ impl Writer {
                 Turn::WaitUntil(now + RETRY)
             }
             Err(error) => {
-                let (pipeline, changelog) = (common.pipeline.name(), &common.tp);
+                let pipeline = common.pipeline.name();
+                let changelog = &common.tp;
                 tracing::warn!(pipeline, %changelog, %error, "cannot delete a checkpoint");
                 Turn::Again
             }
@@ -399,7 +410,9 @@ impl Writer {
     /// The entries for one write, none of them after `to`, and the position after them.
     fn read(&self, from: Position, to: Offset) -> Result<(Vec<Bytes>, Position), Unwritten> {
         let log = self.common.log.as_ref();
-        let (mut entries, mut at, mut bytes) = (Vec::new(), from, 0);
+        let mut entries = Vec::new();
+        let mut at = from;
+        let mut bytes = 0;
         while at.offset < to && bytes < self.bytes_max && at.offset < from.offset + ROWS_MAX {
             let found = log.read(at.offset, READ_BYTES.min(self.bytes_max));
             let found = found.map_err(|_| Unwritten::Unreadable)?;

@@ -71,7 +71,8 @@ impl Delivery {
         access: &dyn LogAccess,
         waker: &Waker,
     ) -> (Vec<Output>, Option<DeliveryError>) {
-        let (mut delivered, mut failure) = (Vec::new(), None);
+        let mut delivered = Vec::new();
+        let mut failure = None;
         access.coalesce(&mut || {
             for (tp, sender) in &mut self.senders {
                 if let Err(error) = sender.advance(access, tp, waker, &mut delivered) {
@@ -186,7 +187,9 @@ impl Sender {
             self.waiting.push_front(output);
         }
         let Some(first) = self.waiting.front() else { return DeliveryError::Transient };
-        let (tp, sequence, epoch) = (&first.tp, first.first, first.producer_epoch());
+        let tp = &first.tp;
+        let sequence = first.first;
+        let epoch = first.producer_epoch();
         match *error {
             AppendError::OutOfOrder { last } => {
                 let last = first.near(last);

@@ -190,7 +190,8 @@ impl TaskExecutor {
                 return Err(Pause::Woken);
             }
         }
-        let (access, name) = (self.pipeline.access(), self.pipeline.name());
+        let access = self.pipeline.access();
+        let name = self.pipeline.name();
         let partition = self.status.partition();
         let asked = self.asked.get_or_insert_with(|| access.committed(name, &[partition]));
         let Poll::Ready(committed) = asked.poll(waker) else { return Err(Pause::Woken) };
@@ -290,7 +291,8 @@ impl TaskExecutor {
 
     /// Repeats everything after the committable offset.
     fn begin_again(&mut self) {
-        let (source, position) = (&self.status.tp, self.status.committable());
+        let source = &self.status.tp;
+        let position = self.status.committable();
         let from = position.offset;
         tracing::info!(pipeline = self.pipeline.name(), %source, %from, "restarting the task");
         let task = new_task(&self.pipeline, &self.status);
@@ -340,8 +342,10 @@ impl TaskExecutor {
 
     /// Reads and processes what is available. Returns whether there may be more.
     fn read(&mut self) -> Result<bool, Pause> {
-        let (view, position) = (self.source.view(), self.task.position(INPUT));
-        let (pipeline, source) = (self.pipeline.name(), &self.status.tp);
+        let view = self.source.view();
+        let position = self.task.position(INPUT);
+        let pipeline = self.pipeline.name();
+        let source = &self.status.tp;
         if position < view.log_start_offset {
             self.status.on_deleted_unread(pipeline, position, view.log_start_offset);
             self.task.skip_to(INPUT, view.log_start_offset);
@@ -380,7 +384,8 @@ impl TaskExecutor {
                 return Ok(false);
             }
         }
-        let (access, committed) = (self.pipeline.access().as_ref(), self.status.committed().offset);
+        let access = self.pipeline.access().as_ref();
+        let committed = self.status.committed().offset;
         let are_all_here = || access.are_all_here();
         let mut notes = self.notes.iter_mut();
         if notes.any(|it| it.must_wait(position.offset, committed, NO_TIMERS, are_all_here)) {
@@ -414,8 +419,9 @@ impl TaskExecutor {
         if let Some(postponed) = self.wait_schedule.postpone(now) {
             return Some(postponed);
         }
-        let (source, view, position) =
-            (&self.status.tp, self.source.view(), self.status.position());
+        let source = &self.status.tp;
+        let view = self.source.view();
+        let position = self.status.position();
         let sent = self.in_flight.iter().find_map(|in_flight| match in_flight {
             InFlight::Batch(sent) => Some(&sent.batch),
             InFlight::Position(_) => None,
@@ -441,7 +447,8 @@ impl TaskExecutor {
 
     fn stop(&self, reason: &str) {
         if self.status.stop(reason) {
-            let (pipeline, source) = (self.pipeline.name(), &self.status.tp);
+            let pipeline = self.pipeline.name();
+            let source = &self.status.tp;
             tracing::error!(pipeline, %source, reason, "the task stops");
         }
     }

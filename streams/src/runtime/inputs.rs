@@ -79,10 +79,13 @@ impl Inputs {
     pub(crate) fn new(statuses: Vec<Arc<TaskStatus>>, program: &Program) -> Self {
         let input = |status: Arc<TaskStatus>| {
             let topic = &status.tp.topic;
-            let (is_first, rank) = (program.is_read_first(topic), program.rank(topic));
+            let is_first = program.is_read_first(topic);
+            let rank = program.rank(topic);
             let is_table = program.is_broadcast(topic) || is_first && is_repartition(topic);
-            let (ahead, next) = (VecDeque::new(), Timestamp::NONE);
-            let (tables, dropped) = (program.tables_of(topic), Offset::ZERO);
+            let ahead = VecDeque::new();
+            let next = Timestamp::NONE;
+            let tables = program.tables_of(topic);
+            let dropped = Offset::ZERO;
             let others = program.source_count(topic) - tables.len();
             let [reader, probe] = [(); 2].map(|()| Reader::new(status.access().clone()));
             let (read_at, repair) = (None, None);
@@ -168,7 +171,9 @@ impl Inputs {
             input.reader.cancel();
             input.probe.cancel();
             input.dropped_in_generation = Offset::ZERO;
-            (input.dropped, input.repair, input.end) = (Offset::ZERO, None, None);
+            input.dropped = Offset::ZERO;
+            input.repair = None;
+            input.end = None;
         }
     }
 
@@ -247,7 +252,8 @@ impl Inputs {
         if !self.all.iter().any(Input::is_weighted) {
             return true;
         }
-        let (count, first) = (self.all.len(), self.last_fed + 1);
+        let count = self.all.len();
+        let first = self.last_fed + 1;
         for at in (first..first + count).map(|at| at % count) {
             let input = &mut self.all[at];
             while input.is_weighted()
@@ -392,7 +398,8 @@ impl Input {
             return self.status.set_location(Location::Local);
         }
         self.probe.sample(self.status.committable_offset(), cx);
-        let (probed, read) = (self.probe.response(), self.reader.response().and_then(Result::ok));
+        let probed = self.probe.response();
+        let read = self.reader.response().and_then(Result::ok);
         // A probe may be a second old, and the last read much older if the task is paused.
         let is_reading = self.read_at.is_some_and(|(turn, _)| turn == cx.now);
         let response = match (probed.and_then(Result::ok), read) {
@@ -535,7 +542,8 @@ impl Input {
         batches: &mut Vec<Bytes>,
         is_step_open: bool,
     ) -> Result<bool, Unreadable> {
-        let (position, furthest) = (task.position(at), task.furthest(at));
+        let position = task.position(at);
+        let furthest = task.furthest(at);
         let is_table = task.table_count(at) > 0;
         if furthest.leader_epoch == LeaderEpoch::NONE || self.is_weighted() {
             return Ok(false);

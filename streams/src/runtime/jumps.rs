@@ -45,7 +45,8 @@ impl Share {
 
     /// Whether it is far above `usual`, and not by chance: a two-proportion z-test.
     fn exceeds(self, usual: Self) -> bool {
-        let (rise, pooled) = (self.ratio() - usual.ratio(), self.plus(usual).ratio());
+        let rise = self.ratio() - usual.ratio();
+        let pooled = self.plus(usual).ratio();
         let variance =
             pooled * (1.0 - pooled) * (1.0 / self.whole as f64 + 1.0 / usual.whole as f64);
         rise >= RISE_MIN && rise >= STANDARD_ERRORS_MIN * variance.sqrt()
@@ -122,7 +123,8 @@ impl Jumps {
             dropped.observe(Share { part: meter.dropped, whole: meter.records }, now);
         }
         for (detectors, counts) in self.fields.iter_mut().zip(&meter.fields) {
-            let (all, nulls) = (counts.total(), counts.of(JsonType::Null));
+            let all = counts.total();
+            let nulls = counts.of(JsonType::Null);
             for (detector, kind) in detectors.iter_mut().zip(JsonType::ALL) {
                 // Fewer NULLs are no change of the type.
                 let whole = if kind == JsonType::Null { all } else { all - nulls };
@@ -299,7 +301,8 @@ mod tests {
             ([Number, Null], Number, &[]),
             ([Null, Null], Text, &[]),
         ] {
-            let (mut jumps, now) = (Jumps::new(&node), Instant::now());
+            let mut jumps = Jumps::new(&node);
+            let now = Instant::now();
             let mut meter = Meter { fields: vec![TypeCounts::default()], ..Meter::default() };
             for kind in before.repeat(200).into_iter().chain([after; 200]) {
                 meter.fields[0].count(kind);

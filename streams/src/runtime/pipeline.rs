@@ -124,7 +124,8 @@ impl Topology {
     /// because only a running broker can change them. The pipeline is then `stopped`, and
     /// [`Pipeline::status`] says why.
     pub fn run_in(self, host: &impl Host) -> Result<Pipeline, RunError> {
-        let (program, runtime) = (self.build()?, host.runtime()?);
+        let program = self.build()?;
+        let runtime = host.runtime()?;
         let pipeline = Pipeline::new(program, host.log_access())?;
         if !host.register(&pipeline) {
             return Err(RunError::NotNow(pipeline.name().to_owned()));
@@ -166,7 +167,8 @@ impl Pipeline {
     /// A pipeline whose tasks do not run yet.
     fn new(mut program: Program, access: Arc<dyn LogAccess>) -> Result<Self, RunError> {
         program.adopt_changelogs(|log| access.topic(log).is_some());
-        let (name, partitions) = (program.name(), source_partitions(&program, access.as_ref())?);
+        let name = program.name();
+        let partitions = source_partitions(&program, access.as_ref())?;
         for output in &program.output_schemas {
             let deadline = Instant::now() + RESPONSE_TIMEOUT;
             let found = schemas::request(access.as_ref(), &output.request, deadline);
@@ -197,7 +199,8 @@ impl Pipeline {
     }
 
     fn begin(&self, runtime: &Runtime) {
-        let (shared, threads) = (&self.shared, runtime.spawner());
+        let shared = &self.shared;
+        let threads = runtime.spawner();
         // Counts as a job, so that a concurrent stop waits until all tasks were started.
         shared.running.fetch_add(1, Ordering::AcqRel);
         let manager = TaskManager::start(shared.clone(), threads.clone());
@@ -249,7 +252,8 @@ impl Pipeline {
 
     /// Whether all its tasks have started and none has stopped.
     pub fn is_whole(&self) -> bool {
-        let (program, access) = (self.program(), self.access());
+        let program = self.program();
+        let access = self.access();
         let partitions = |topic| access.topic(topic).map_or(0, |topic| topic.partitions);
         let is_started = |task: &Arc<TaskStatus>| {
             task.has_executor() && !task.is_stopped() && self.shared.is_present(task)
@@ -267,7 +271,8 @@ impl Pipeline {
     /// Whether the pipeline still owns its committed offsets. It does if it is not paused and no task has
     /// stopped, or if the paused or stopped tasks have not yet committed their last position.
     pub fn is_running(&self) -> bool {
-        let (tasks, is_paused) = (self.shared.tasks(), self.shared.is_paused());
+        let tasks = self.shared.tasks();
+        let is_paused = self.shared.is_paused();
         // Other nodes report on the tasks that they run.
         let mut halted = tasks
             .iter()
@@ -303,7 +308,8 @@ impl Pipeline {
 
     /// The sum of [`Self::active_inputs`] on all nodes, once every task that can start has done so.
     pub fn expected_inputs(&self) -> usize {
-        let (topics, tasks) = (self.program().topics(), self.shared.tasks());
+        let topics = self.program().topics();
+        let tasks = self.shared.tasks();
         let known = topics.iter().filter_map(|topic| self.access().topic(topic));
         let all: usize = known.map(|topic| topic.partitions.unsigned_abs() as usize).sum();
         let blocked = tasks.iter().filter(|task| task.is_standby() && task.is_stopped());

@@ -47,7 +47,8 @@ impl Job for Purger {
             // If the offsets are not available now, the next round has them.
             for (task, position) in tasks.iter().zip(committed.unwrap_or_default()) {
                 let Some(position) = position else { continue };
-                let (log, start) = (task.access(), task.access().view().log_start_offset);
+                let log = task.access();
+                let start = task.access().view().log_start_offset;
                 // Otherwise it could delete unread records.
                 if position.offset > start && position.is_in(log.as_ref()) {
                     log.delete_records(position.offset);
@@ -60,9 +61,11 @@ impl Job for Purger {
             return Turn::WaitUntil(next);
         }
         let is_due = now >= due;
-        let (program, mut tasks) = (self.pipeline.program(), self.pipeline.tasks());
+        let program = self.pipeline.program();
+        let mut tasks = self.pipeline.tasks();
         tasks.retain(|task| {
-            let (topic, log) = (&task.tp.topic, task.access());
+            let topic = &task.tp.topic;
+            let log = task.access();
             let is_filling =
                 || is_weighted(topic.as_str()) && log.retained_bytes() >= RETAINED_BYTES_MAX / 4;
             (is_due && program.is_purged(topic) || is_filling()) && log.view().role == Role::Leader

@@ -293,7 +293,8 @@ impl StoreReader<'_> {
         }
         let request = StoreRequest::Rows(rows.clone());
         let mut nothing = Answered { kept: Vec::new(), positions: Vec::new(), is_cut: false };
-        let (mut tried, mut have_all_responded) = (BTreeSet::new(), true);
+        let mut tried = BTreeSet::new();
+        let mut have_all_responded = true;
         for partition in likely.into_iter().filter(|partition| tried.insert(*partition)) {
             let tp = TopicPartition::new(self.source.clone(), partition);
             match self.pipeline.ask_anywhere(&tp, &request).map(|reply| self.read(reply, rows)) {

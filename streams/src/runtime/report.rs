@@ -136,7 +136,8 @@ fn add_task(whole: &mut TaskInfo, mut other: TaskInfo) {
         whole.waits = whole.waits.take().or(other.waits);
     }
     if whole.stopped.is_none() {
-        (whole.stopped, whole.needs_decision) = (other.stopped, other.needs_decision);
+        whole.stopped = other.stopped;
+        whole.needs_decision = other.needs_decision;
         whole.failed_offset = other.failed_offset;
     }
     // Followers restore the state and write checkpoints, too.

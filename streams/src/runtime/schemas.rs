@@ -61,7 +61,8 @@ impl SchemaFetcher {
                     let pipeline = pipeline.name();
                     tracing::warn!(pipeline, %source, schema = %key, %error, "cannot get a schema");
                 }
-                (self.failure, self.retry_at) = (Some(error), Some(now + PAUSE));
+                self.failure = Some(error);
+                self.retry_at = Some(now + PAUSE);
                 false
             }
         }

@@ -89,7 +89,9 @@ impl Shared {
         let latency = Histogram::new_with_max(LATENCY_US_MAX, 2).expect("the bounds are in order");
         let turnaround = latency.clone();
         let meters = vec![Meter::default(); program.nodes().len()];
-        let (busy, outputs, named_outputs) = (Duration::ZERO, BTreeSet::new(), program.outputs());
+        let busy = Duration::ZERO;
+        let outputs = BTreeSet::new();
+        let named_outputs = program.outputs();
         let (is_group_taken, has_scattered) = (false, false);
         let state = State {
             meters,
@@ -164,7 +166,8 @@ impl Shared {
     /// The partitions that are read by the same task as this one, in the order of their topics. `None` if one
     /// of them is not known yet.
     pub(crate) fn read_with(&self, status: &TaskStatus) -> Option<Vec<Arc<TaskStatus>>> {
-        let (tasks, partition) = (self.tasks.read(), status.tp.partition);
+        let tasks = self.tasks.read();
+        let partition = status.tp.partition;
         let topics = self.program.read_with(&status.tp.topic).iter();
         let of = |topic: &TopicName| {
             let tp = TopicPartition::new(topic.clone(), partition);
@@ -229,7 +232,8 @@ impl Shared {
 
     pub(crate) fn resume(&self) {
         let mut activity = self.activity.lock();
-        (activity.is_resuming, activity.resumes) = (true, activity.resumes + 1);
+        activity.is_resuming = true;
+        activity.resumes += 1;
         drop(activity);
         self.wake();
     }

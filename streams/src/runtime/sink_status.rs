@@ -21,7 +21,8 @@ pub(crate) struct SinkStatus {
 
 impl SinkStatus {
     pub(crate) fn new(sink: &str, task: Arc<TaskStatus>) -> Self {
-        let (error, not_before) = (Mutex::default(), Mutex::default());
+        let error = Mutex::default();
+        let not_before = Mutex::default();
         Self { sink: sink.to_owned(), task, error, not_before }
     }
 

@@ -233,8 +233,8 @@ impl StatefulExecutor {
         let is_held = is_held
             || !self.schemas.fetch(&self.cx.pipeline, &mut self.cx.task, self.cx.now, waker);
         let is_step_open = open.is_some();
-        let (mut step, before) =
-            (open.unwrap_or_else(|| OpenStep::begin(&self.cx)), self.cx.positions());
+        let mut step = open.unwrap_or_else(|| OpenStep::begin(&self.cx));
+        let before = self.cx.positions();
         let is_congested = self.cx.task.resources().paged.is_congested();
         // A task that waits in a queue reads ahead, to be in contact with other nodes when its turn comes.
         let reads_ahead = self.is_queued() && !is_blocked && !self.stores.is_clearing();
@@ -329,7 +329,8 @@ impl StatefulExecutor {
             is_back |= positions[at].is_back;
             let position = positions[at].position;
             has_read |= position.offset > status.access().view().log_start_offset;
-            let (tp, id) = (&status.tp, status.access().topic_id());
+            let tp = &status.tp;
+            let id = status.access().topic_id();
             let is_repaired = self.cx.task.has_only_tables(at);
             if (!is_repartition(&tp.topic) || is_weighted(tp.topic.as_str()))
                 && !is_repaired
@@ -363,7 +364,8 @@ impl StatefulExecutor {
     }
 
     fn restore_inboxes(&mut self) {
-        let (log, epoch) = (self.log.access().topic_id(), self.leadership.active_epoch());
+        let log = self.log.access().topic_id();
+        let epoch = self.leadership.active_epoch();
         self.calls.restore(&mut self.cx, log, epoch, self.stores.is_clearing());
         self.cx.inputs.first().set_events(self.cx.task.unfinished_count());
     }
@@ -448,7 +450,8 @@ impl StatefulExecutor {
         }
         self.deleted_topics.check(&mut self.cx, waker)?;
         let are_tables_read = self.time.are_tables_read(&mut self.cx);
-        let (pipeline, bytes_max) = (self.cx.pipeline.name(), self.budget.pinned_bytes);
+        let pipeline = self.cx.pipeline.name();
+        let bytes_max = self.budget.pinned_bytes;
         let step_bytes = self.cx.task.step_bytes();
         let read = self.cx.inputs.read(
             &mut self.cx.task,
@@ -546,7 +549,8 @@ impl StatefulExecutor {
     }
 
     fn append(&mut self, mut step: Step) -> Result<(), Pause> {
-        let (log, is_late) = (self.log.access(), planted(Bug::EntryInLaterEpoch));
+        let log = self.log.access();
+        let is_late = planted(Bug::EntryInLaterEpoch);
         let epoch = if is_late { log.view().leader_epoch } else { self.leadership.active_epoch() };
         match log.append(Some(epoch), &step.entry) {
             Ok(ticket) => {
@@ -653,7 +657,8 @@ impl Job for StatefulExecutor {
         if self.is_over(waker) {
             return Turn::Done;
         }
-        let (entry_due, calls_due) = (self.outbox.due(), calls::due(&self.cx));
+        let entry_due = self.outbox.due();
+        let calls_due = calls::due(&self.cx);
         let dues =
             [self.report(), entry_due, self.throttled_until, calls_due, self.schemas.due(now)];
         Turn::after(advanced, now, dues.into_iter().flatten().min())

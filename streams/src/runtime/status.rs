@@ -435,8 +435,9 @@ impl TaskInfo {
     }
 
     fn of(task: &TaskStatus, logs: &dyn LogAccess, version: ClusterVersion, now: Instant) -> Self {
-        let (committable, standby, led) =
-            (task.committable_offset(), task.is_standby(), task.led());
+        let committable = task.committable_offset();
+        let standby = task.is_standby();
+        let led = task.led();
         let node = logs.leader(&led);
         // Without a leader there is no task that could report it.
         let is_vacant = standby && node.is_none();

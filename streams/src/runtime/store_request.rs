@@ -24,7 +24,8 @@ type Row = (Vec<u8>, Vec<u8>);
 
 /// The first of `rows` that `limit` admits, and whether the last of them is the row after a page.
 pub(crate) fn limited(rows: impl Iterator<Item = Row>, limit: usize) -> (Vec<Row>, bool) {
-    let (mut taken, mut bytes) = (Vec::new(), 0);
+    let mut taken = Vec::new();
+    let mut bytes = 0;
     for row in rows.take(limit) {
         let is_full = bytes >= PAGE_BYTES || taken.len() == ROWS_MAX;
         bytes += row.0.len() + row.1.len();

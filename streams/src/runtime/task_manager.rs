@@ -76,8 +76,10 @@ impl TaskManager {
 
     /// Starts the executors of the tasks that have none, and sets or clears their obstacles.
     fn start_executors(&self) {
-        let (pipeline, tasks) = (&self.pipeline, self.pipeline.tasks());
-        let (program, access) = (pipeline.program(), pipeline.access().as_ref());
+        let pipeline = &self.pipeline;
+        let tasks = self.pipeline.tasks();
+        let program = pipeline.program();
+        let access = pipeline.access().as_ref();
         for first in &program.first_topics() {
             let of_changelog = obstacles::of_changelog(program, access, first);
             let may_start = of_changelog.is_none();
@@ -109,7 +111,8 @@ impl TaskManager {
 
     /// Starts the executor of a task, once all its partitions exist and its last executor has ended.
     fn start_executor(&self, status: &TaskStatus) {
-        let (pipeline, budget) = (&self.pipeline, self.threads.budget());
+        let pipeline = &self.pipeline;
+        let budget = self.threads.budget();
         let Some(inputs) = pipeline.read_with(status) else { return };
         if inputs.iter().any(|input| input.has_executor() || !pipeline.is_present(input)) {
             return;
@@ -139,7 +142,8 @@ impl TaskManager {
     fn retire_tasks(&self) {
         for task in self.pipeline.tasks() {
             if !self.pipeline.is_present(&task) && task.retire() {
-                let (pipeline, source) = (self.pipeline.name(), &task.tp);
+                let pipeline = self.pipeline.name();
+                let source = &task.tp;
                 let topic = self.pipeline.access().topic(&source.topic);
                 let has_input = topic.is_some_and(|topic| topic.id == task.access().topic_id());
                 // A reset deletes the changelogs and the repartition topics of a paused pipeline.
@@ -156,7 +160,8 @@ impl TaskManager {
     /// Adds partitions to the changelog topics when the input topics have grown, unless that would separate
     /// keys from their state. Returns whether to call it again soon.
     fn grow_logs(&mut self, now: Instant, waker: &Waker) -> bool {
-        let (program, access) = (self.pipeline.program(), self.pipeline.access());
+        let program = self.pipeline.program();
+        let access = self.pipeline.access();
         if let Some(growing) = &mut self.growing {
             let Poll::Ready(grown) = growing.poll(waker) else { return false };
             self.growing = None;
@@ -170,7 +175,8 @@ impl TaskManager {
                 return true;
             }
         }
-        let (mut before, mut must_retry) = (std::mem::take(&mut self.grown), false);
+        let mut before = std::mem::take(&mut self.grown);
+        let mut must_retry = false;
         for first in program.first_topics() {
             let name = program.changelog_of(&first);
             let topics = program.read_with(&first).iter();
@@ -197,8 +203,10 @@ impl TaskManager {
 
     /// The partitions without a task.
     fn missing(&self) -> Vec<TopicIdPartition> {
-        let (tasks, access) = (self.pipeline.tasks(), self.pipeline.access());
-        let (program, mut missing) = (self.pipeline.program(), Vec::new());
+        let tasks = self.pipeline.tasks();
+        let access = self.pipeline.access();
+        let program = self.pipeline.program();
+        let mut missing = Vec::new();
         for name in program.topics() {
             let Some(topic) = access.topic(&name) else { continue };
             if !program.is_at_least_once() && !self.pipeline.has_changelog(&name) {
@@ -307,7 +315,8 @@ impl TaskManager {
             let Some(task) = TaskStatus::open(access, partition, committed) else {
                 return Turn::WaitUntil(now + RETRY);
             };
-            let (pipeline, source) = (self.pipeline.name(), &partition.tp);
+            let pipeline = self.pipeline.name();
+            let source = &partition.tp;
             let from = task.committable_offset();
             tracing::info!(pipeline, %source, %from, "starting a task for a new partition");
             task.set_standby(true);

@@ -157,7 +157,8 @@ impl Job for Blocked {
 #[test]
 fn idle_thread_takes_a_job_whose_timer_it_does_not_know() {
     let runtime = Runtime::start(config(2)).unwrap();
-    let (spawner, (report, turns)) = (runtime.spawner(), mpsc::channel());
+    let spawner = runtime.spawner();
+    let (report, turns) = mpsc::channel();
     spawner.spawn(Box::new(Counting { turns: vec![Turn::Wait, Turn::Done], report }));
     assert_eq!(turns.recv(), Ok(1));
     while spawner.queue.state.lock().idle < 2 {

@@ -153,15 +153,18 @@ mod tests {
 
     #[test]
     fn busy_tasks_divide_the_share_equally() {
-        let (share, start) = (CpuShare::new(Some(0.25)), Instant::now() + CREDIT);
-        let (turn, end) = (Duration::from_millis(10), start + Duration::from_secs(119));
+        let share = CpuShare::new(Some(0.25));
+        let start = Instant::now() + CREDIT;
+        let turn = Duration::from_millis(10);
+        let end = start + Duration::from_secs(119);
         // When each task may continue, and its turns so far.
         let (mut tasks, mut now) = ([(start, 0); 3], start);
         while now < end {
             let (next, turns) = tasks.iter_mut().min().unwrap();
             now = now.max(*next);
             *next = share.charge(turn, now).unwrap_or(now);
-            (*turns, now) = (*turns + 1, now + turn);
+            *turns += 1;
+            now += turn;
         }
         assert!(tasks.iter().all(|(_, turns)| (998..=1003).contains(turns)), "{tasks:?}");
         assert_eq!(share.charge(turn, end + 2 * CREDIT), None, "after a pause");

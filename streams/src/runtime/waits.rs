@@ -168,7 +168,8 @@ impl Wait {
 /// The cause as a clause, such as `orders-3 has no leader`.
 impl fmt::Display for Wait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (topic, tp) = (&self.topic, format!("{}-{}", self.topic, self.partition));
+        let topic = &self.topic;
+        let tp = format!("{}-{}", self.topic, self.partition);
         match self.reason {
             WaitReason::NoLeader => write!(f, "{tp} has no leader"),
             WaitReason::Unreachable => write!(f, "the leader of {tp} does not respond"),
@@ -283,7 +284,8 @@ impl Waits {
         let wait = |(Cause { reason, tp, .. }, start): &(Cause, Instant)| {
             let time =
                 Some(now.saturating_duration_since(*start)).filter(|it| *it >= REPORTED_MIN)?;
-            let (topic, ms) = (tp.topic.to_string(), time.as_millis() as u64);
+            let topic = tp.topic.to_string();
+            let ms = time.as_millis() as u64;
             Some(Wait { reason: *reason, topic, partition: tp.partition.0, ms })
         };
         self.0.lock().iter().filter_map(wait).min_by_key(|wait| (!wait.is_long(), wait.reason))
@@ -311,7 +313,8 @@ mod tests {
 
     #[test]
     fn only_a_cause_without_progress_is_reported() {
-        let (waits, start) = (Waits::default(), Instant::now());
+        let waits = Waits::default();
+        let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let tp = TopicPartition::new("t", PartitionIndex(3));
         let output = |sequence| Cause::new(WaitReason::Output, &tp, sequence);

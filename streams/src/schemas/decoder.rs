@@ -131,7 +131,8 @@ impl Part {
         topic: &str,
         schemas: &Schemas,
     ) -> Result<Option<&'a [u8]>, String> {
-        let (name, header) = (self.side.name(), header(headers, self.side.header()));
+        let name = self.side.name();
+        let header = header(headers, self.side.header());
         for buffer in [&mut self.payload, &mut self.json, &mut self.scalar] {
             buffer.clear();
             buffer.shrink_to(BYTES_KEPT_MAX);
@@ -146,7 +147,8 @@ impl Part {
             return Ok(Some(data));
         }
         let Known { registered, only_field } = schemas.known_or_reason(&encoded, topic)?;
-        let (key, payload) = (encoded.key(), encoded.payload(&mut self.payload));
+        let key = encoded.key();
+        let payload = encoded.payload(&mut self.payload);
         if self.form == Form::Prefixed {
             self.scalar.extend(wire::prefix(registered.id));
             self.scalar.extend_from_slice(payload);
@@ -155,7 +157,8 @@ impl Part {
         let decoded = registered.schema.to_json(payload, &mut self.json);
         decoded.map_err(|error| format!("its {name} does not match the schema {key}: {error}"))?;
         if let Some(expected) = &self.expected {
-            let (schema, all) = (&registered.schema, &mut self.compared);
+            let schema = &registered.schema;
+            let all = &mut self.compared;
             let message = schema.message_of(payload).map_err(|error| error.to_string())?;
             let known =
                 all.iter().position(|it| it.0.as_ptr() == Arc::as_ptr(schema) && it.1 == message);

@@ -110,7 +110,8 @@ impl OutputSchema {
         (input, is_decoded): (Option<(&Schema, &[u8])>, bool),
         scratch: &mut Vec<u8>,
     ) -> Result<Branches, DataError> {
-        let (own, mut known) = (&encoder.registered.schema, Branches::default());
+        let own = &encoder.registered.schema;
+        let mut known = Branches::default();
         if let Some((schema, payload)) = input {
             let message = schema.message_of(payload)?;
             match (schema.schema_type(), own.schema_type(), schema.name(message)) {
@@ -184,7 +185,8 @@ impl Encoder {
             SchemaType::Avro | SchemaType::Json => None,
         };
         let takes_numbers = encoded("1").is_some() && encoded("\"one\"").is_none();
-        let (columns, twin) = (schema.columns(message), schema.twin());
+        let columns = schema.columns(message);
+        let twin = schema.twin();
         Self { registered, message, columns, takes_numbers, indexes, twin }
     }
 

@@ -238,7 +238,8 @@ impl Checker {
             return;
         }
         self.apply_committed(partitions);
-        let (tp, header) = (&partitions[at].tp, BatchHeader::parse(batch).expect("it was built"));
+        let tp = &partitions[at].tp;
+        let header = BatchHeader::parse(batch).expect("it was built");
         if self.is_at_least_once && !header.has_producer() {
             return;
         }
@@ -263,7 +264,8 @@ impl Checker {
     /// Checks a deletion of the records before an offset.
     pub(super) fn on_delete(&mut self, partitions: &[Partition], at: usize, before: Offset) {
         self.apply_committed(partitions);
-        let (tp, truth) = (&partitions[at].tp, partitions[at].truth());
+        let tp = &partitions[at].tp;
+        let truth = partitions[at].truth();
         let end = truth.high_watermark();
         let Some(task) = self.tasks.iter_mut().find(|task| task.log == at) else {
             let reader = self.tasks.iter().find(|task| task.inputs.contains(&at));
@@ -347,8 +349,9 @@ impl Checker {
                 let rows = rows.map(|(key, value)| (key[prefix.len()..].to_vec(), value.to_vec()));
                 let rows: BTreeMap<_, _> = rows.collect();
                 if rows != *expected {
-                    let (tp, rows, expected) =
-                        (&partitions[task.log].tp, rows.len(), expected.len());
+                    let tp = &partitions[task.log].tp;
+                    let rows = rows.len();
+                    let expected = expected.len();
                     return Err(format!(
                         "{tp}: a table with {rows} rows, and not the {expected} of its topic"
                     ));
@@ -436,10 +439,12 @@ impl Task {
                 records(outputs.map(|output| &output.bytes))
             };
             let counted = made("out").into_iter().map(|(_, it)| (it.key, it.value));
-            let (moved, read) = ((last, after[0]), made("trace").len());
+            let moved = (last, after[0]);
+            let read = made("trace").len();
             before[0] = starts.on_entry(moved, header.leader_epoch, read, counted)?;
         }
-        let (mut consumed, mut traced) = (Vec::new(), Vec::new());
+        let mut consumed = Vec::new();
+        let mut traced = Vec::new();
         for ((input, from), to) in self.inputs.iter().zip(before).zip(after).filter(|_| !is_table) {
             let read = partitions[*input].read_between(from, to);
             let read = read.ok_or_else(|| format!("it goes from {from:?} to {to:?}"))?;

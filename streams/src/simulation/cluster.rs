@@ -383,8 +383,8 @@ impl PartitionAccess for Handle {
         if !partition.is_on(self.node) {
             return View::NONE;
         }
-        let (replica, is_voter) =
-            (&partition.replicas[self.node], partition.voters.contains(&self.node));
+        let replica = &partition.replicas[self.node];
+        let is_voter = partition.voters.contains(&self.node);
         let is_in_touch = is_voter && replica.current + IN_TOUCH_MS > state.now;
         let end = replica.high_watermark();
         let high_watermark = partition.undecided.map_or(end, |undecided| undecided.min(end));
@@ -416,7 +416,8 @@ impl PartitionAccess for Handle {
         if state.nodes[self.node].is_downloading && partition.tp.topic.as_str() == "in" {
             return Err(DOWNLOADING);
         }
-        let (mut batches, mut bytes) = (Vec::new(), 0);
+        let mut batches = Vec::new();
+        let mut bytes = 0;
         let is_decided = |batch: &&Bytes| {
             let end = || BatchHeader::parse(batch).expect("a builder has built it").end_offset();
             partition.undecided.is_none_or(|undecided| end() <= undecided)
@@ -477,7 +478,8 @@ impl PartitionAccess for Handle {
             response.report(Err(AppendError::Elsewhere(None)));
             return Ok(Box::new(response));
         }
-        let (batch, run) = (batch.clone(), run.clone());
+        let batch = batch.clone();
+        let run = run.clone();
         let frame = Frame { to: *to, partition: self.at, run, batch, response: response.clone() };
         state.frames.entry((self.node, *to)).or_default().push_back(frame);
         state.asked.push((self.node, *to, response.clone()));

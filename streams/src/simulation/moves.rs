@@ -57,7 +57,8 @@ impl World {
         let state = &mut *self.cluster.0.lock();
         let inputs = &state.topics[&TopicName::new("in")].1;
         let input = inputs[self.random.random_range(0..inputs.len())];
-        let (node, until) = (self.random.random_range(0..state.nodes.len()), state.now + 30_000);
+        let node = self.random.random_range(0..state.nodes.len());
+        let until = state.now + 30_000;
         let replica = &mut state.partitions[input].replicas[node];
         if !replica.is_leader {
             replica.stuck = until;
@@ -90,7 +91,8 @@ impl World {
                 let Some(task) = job.task().filter(|it| it.checkpoint_end().is_some()) else {
                     return;
                 };
-                let (state, log) = (self.cluster.0.lock(), task.log());
+                let state = self.cluster.0.lock();
+                let log = task.log();
                 if state.partition_of(&log).is_some_and(|at| !state.partitions[at].is_on(node)) {
                     unused = Some(log);
                 }

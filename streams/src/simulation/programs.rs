@@ -246,7 +246,8 @@ impl Program {
             Self::Timed => timed::count(records()),
             Self::Joined => {
                 let near = within(Duration::from_millis(NEAR_MS as u64)).grace(GRACE);
-                let (records, other) = (records(), traced(&t, "other"));
+                let records = records();
+                let other = traced(&t, "other");
                 let pairs =
                     records.join_within("pairs", other, near, utf8(), |_, one, other, out| {
                         write!(out, "{}+{}", parts(one).0, parts(other).0);
@@ -273,7 +274,8 @@ impl Program {
             _ => t,
         };
         let mut program = t.build().expect("it is right");
-        (program.inbox, program.page_rows) = (workers::INBOX, weighted::PAGE_ROWS);
+        program.inbox = workers::INBOX;
+        program.page_rows = weighted::PAGE_ROWS;
         program
     }
 

@@ -53,7 +53,9 @@ impl State {
             return Box::new(ReadError::Unreachable);
         }
         let reading = Arc::new(Mutex::new((ReadState::Pending, None)));
-        let (known, in_transit, heard) = (Arc::downgrade(&reading), None, self.now);
+        let known = Arc::downgrade(&reading);
+        let in_transit = None;
+        let heard = self.now;
         self.reads.push(Read {
             node,
             leader,
@@ -93,7 +95,8 @@ impl Cluster {
     /// What the reader learns now, if anything.
     fn serve(self: &Arc<Self>, read: &mut Read) -> Option<ReadState> {
         let mut state = self.0.lock();
-        let (now, leader) = (state.now, state.partitions[read.partition].leader());
+        let now = state.now;
+        let leader = state.partitions[read.partition].leader();
         let is_lost = state.has_mid_turn_faults && state.random.random_ratio(1, 200);
         if is_lost || read.heard + IN_TOUCH_MS <= now {
             return Some(ReadState::Done(Err(ReadError::Unreachable)));
@@ -105,8 +108,8 @@ impl Cluster {
             return None;
         }
         read.heard = now;
-        let (is_slow, is_late) =
-            (state.nodes[read.node].reads_slow > now, state.random.random_ratio(1, 4));
+        let is_slow = state.nodes[read.node].reads_slow > now;
+        let is_late = state.random.random_ratio(1, 4);
         drop(state);
         let leader = Handle::open(self, (read.partition, read.leader));
         let response = read.in_transit.take();

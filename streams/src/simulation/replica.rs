@@ -187,7 +187,9 @@ impl Replica {
     /// Follows the leader of `epoch`.
     fn become_follower(&mut self, epoch: i32, leader: Option<usize>) {
         let is_new = (self.epoch, self.leader) != (epoch, leader) || self.is_leader;
-        (self.epoch, self.leader, self.is_leader) = (epoch, leader, false);
+        self.epoch = epoch;
+        self.leader = leader;
+        self.is_leader = false;
         for (_, response) in self.waiting.drain(..) {
             response.give(Err(AppendError::Elsewhere(None)));
         }
@@ -212,8 +214,10 @@ impl Replica {
 
     /// Ends the process. The log is kept.
     pub(super) fn crash(&mut self) {
-        (self.is_leader, self.leader) = (false, None);
-        (self.waiting, self.watches) = (Vec::new(), Vec::new());
+        self.is_leader = false;
+        self.leader = None;
+        self.waiting = Vec::new();
+        self.watches = Vec::new();
     }
 
     /// Checks that a producer's batch follows its last one, as a broker does. For a duplicate, returns the
@@ -359,7 +363,8 @@ impl Partition {
 
     /// All replicas lose everything after the first `kept` entries. The next leader continues after a gap.
     pub(super) fn lose(&mut self, kept: usize, gap: i64) {
-        let (epoch, truth) = (self.epoch(), self.truth());
+        let epoch = self.epoch();
+        let truth = self.truth();
         let end = truth.end_of(kept);
         let next = end + gap;
         let mut log = truth.log[..kept].to_vec();
@@ -371,7 +376,8 @@ impl Partition {
         for node in (0..self.replicas.len()).filter(|node| self.is_on(*node)).collect::<Vec<_>>() {
             let replica = &mut self.replicas[node];
             replica.log.clone_from(&log);
-            (replica.committed, replica.current) = (log.len(), 0);
+            replica.committed = log.len();
+            replica.current = 0;
             replica.become_follower(epoch, None);
             replica.wake();
         }
@@ -379,8 +385,11 @@ impl Partition {
 
     /// Gives the voters new replicas with the committed log, which then skips offsets and epochs.
     pub(super) fn restore(&mut self, billions: usize, keeps_producers: bool) {
-        let (epoch, truth, nodes) = (self.epoch() + 1000, self.truth(), self.replicas.len());
-        let (mut log, start) = (truth.log[..truth.committed].to_vec(), truth.start);
+        let epoch = self.epoch() + 1000;
+        let truth = self.truth();
+        let nodes = self.replicas.len();
+        let mut log = truth.log[..truth.committed].to_vec();
+        let start = truth.start;
         for entry in log.iter_mut().filter(|_| !keeps_producers) {
             entry.producer = NO_PRODUCER;
         }
@@ -401,7 +410,8 @@ impl Partition {
             return;
         }
         let committed = self.voters.iter().map(|node| self.replicas[*node].committed);
-        let (entries, first) = (committed.min().unwrap_or_default(), self.voters[0]);
+        let entries = committed.min().unwrap_or_default();
+        let first = self.voters[0];
         let mut log = self.replicas[first].log[..entries].to_vec();
         let mut newest = BTreeMap::new();
         for batch in log.iter().filter_map(|entry| entry.batch.as_ref()) {
@@ -528,7 +538,8 @@ impl Partition {
         leader.matched = vec![0; nodes];
         leader.heard = vec![now; nodes];
         let end = leader.end_of(leader.log.len());
-        let (producer, sequences) = (NO_PRODUCER, (Sequence::NONE, Sequence::NONE));
+        let producer = NO_PRODUCER;
+        let sequences = (Sequence::NONE, Sequence::NONE);
         leader.log.push(Entry { epoch, end, batch: None, producer, sequences });
         leader.wake();
         self.count(candidate);
@@ -616,7 +627,8 @@ fn skip_offsets(log: &mut Vec<Entry>, count: i64) {
         BatchFields { base_offset, leader_epoch: LeaderEpoch(epoch), ..BatchFields::default() };
     let batch =
         BatchBuilder::new(Codec::None, None).build_spanning(&fields, (count - 1) as i32).ok();
-    let (producer, sequences) = (NO_PRODUCER, (Sequence::NONE, Sequence::NONE));
+    let producer = NO_PRODUCER;
+    let sequences = (Sequence::NONE, Sequence::NONE);
     log.push(Entry { epoch, end: base_offset + count, batch, producer, sequences });
 }
 

@@ -156,7 +156,8 @@ impl Service {
         } else if self.is_slow && self.random.random_ratio(1, 100) {
             (delay, response) = (TIMEOUT_MS, failure("timeout"));
         }
-        let (slot, caller) = (Slot::default(), self.callers.get_mut(&(node, worker.to_owned()))?);
+        let slot = Slot::default();
+        let caller = self.callers.get_mut(&(node, worker.to_owned()))?;
         caller.is_in_outage = is_outage;
         if is_outage {
             caller.next_probe = now + PROBE_MS;
@@ -215,10 +216,13 @@ impl Service {
             (state, wake_at) = (known[0].as_u64().unwrap(), known[1].as_i64().unwrap());
             self.states.insert(state);
         }
-        let (mut results, mut is_dead) = (Vec::new(), false);
+        let mut results = Vec::new();
+        let mut is_dead = false;
         for (at, event) in item["events"].as_array().unwrap().iter().enumerate() {
-            let (id, time) = (event["id"].as_str().unwrap(), event["time"].as_i64().unwrap());
-            let (is_timer, value) = (event["timer"] == true, event["value"].as_str());
+            let id = event["id"].as_str().unwrap();
+            let time = event["time"].as_i64().unwrap();
+            let is_timer = event["timer"] == true;
+            let value = event["value"].as_str();
             let value = value.map_or("timer 0", |value| value.trim_end_matches(" record"));
             if self.events.insert(id.to_owned(), value.to_owned()).is_some_and(|it| it != value) {
                 self.fail(format!("event {id} has had another value than {value}"));

@@ -68,10 +68,12 @@ pub(super) fn count(records: Stream<Root<Utf8, Utf8>>) {
 /// Returns what is wrong or missing, if anything.
 pub(super) fn check(found: &Found) -> Result<(), String> {
     let mut clocks = vec![i64::MIN; found.partitions as usize];
-    let (mut late, mut windows) = (Vec::new(), BTreeMap::new());
+    let mut late = Vec::new();
+    let mut windows = BTreeMap::new();
     for record in &found.inputs[0] {
         let partition = partition_of_key(record.key.as_bytes(), found.partitions);
-        let (clock, time) = (&mut clocks[partition.0 as usize], time_of(&record.value));
+        let clock = &mut clocks[partition.0 as usize];
+        let time = time_of(&record.value);
         if time < *clock {
             late.push(record.number());
             continue;

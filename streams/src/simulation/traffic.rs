@@ -92,7 +92,9 @@ impl State {
 
     /// Followers copy missing entries, and elect a new leader if there is none.
     fn replicate(&mut self, at: usize) {
-        let (now, nodes, voters) = (self.now, self.nodes.len(), self.partitions[at].voters.clone());
+        let now = self.now;
+        let nodes = self.nodes.len();
+        let voters = self.partitions[at].voters.clone();
         for from in 0..nodes {
             if !self.partitions[at].replicas[from].is_leader || !self.works(from) {
                 continue;

@@ -162,8 +162,8 @@ impl Logs {
         let at = *self.topics[&topic].1.choose(random).unwrap();
         if loses_end {
             let input = &mut self.partitions[at];
-            let (committed, safe) =
-                (input.truth().committed, input.dropped.max(input.skipped_to()));
+            let committed = input.truth().committed;
+            let safe = input.dropped.max(input.skipped_to());
             let log = input.truth().log[..committed].iter();
             let exposed = log.filter(|entry| entry.end > safe).count();
             let kept = committed - random.random_range(0..=exposed.min(20));
@@ -213,13 +213,15 @@ impl World {
         let logs = self.cluster.0.lock();
         logs.checker.check_complete(&logs.partitions)?;
         let table = |topic| logs.partitions_of(topic).flat_map(Partition::table);
-        let (others, mut groups) = (table("other").collect::<Vec<_>>(), BTreeMap::new());
+        let others = table("other").collect::<Vec<_>>();
+        let mut groups = BTreeMap::new();
         for (_, left) in table("in") {
             for (_, right) in others.iter().filter(|(_, right)| join_key(right) == join_key(&left))
             {
                 let (group, amount) = group_of(&left, right);
                 let (count, sum) = groups.entry(group).or_insert((0, 0));
-                (*count, *sum) = (*count + 1, *sum + amount);
+                *count += 1;
+                *sum += amount;
             }
         }
         let expected =
@@ -235,7 +237,9 @@ impl World {
 /// How often a new leader of this changelog has found a paused call of the join.
 fn inherited_cursors(log: &Partition) -> usize {
     let waiting = [&changelog::times_prefix(JOIN)[..], b"w"].concat();
-    let (mut rows, mut epoch, mut count) = (StateStore::default(), LeaderEpoch::NONE, 0);
+    let mut rows = StateStore::default();
+    let mut epoch = LeaderEpoch::NONE;
+    let mut count = 0;
     for batch in log.truth().batches_from(Offset::ZERO) {
         let before = std::mem::replace(&mut epoch, BatchHeader::parse(batch).unwrap().leader_epoch);
         // The other keys of the backlog end with a row.

@@ -67,7 +67,8 @@ fn record_in(value: &str) -> &str {
 
 /// Checks that the outputs of each key continue each other's state, and returns the states.
 fn check_states(outputs: &[Plain]) -> Result<BTreeSet<u64>, String> {
-    let (mut last, mut states) = (BTreeMap::new(), BTreeSet::from([0]));
+    let mut last = BTreeMap::new();
+    let mut states = BTreeSet::from([0]);
     for output in outputs {
         let words: Vec<u64> = output.value.split(' ').skip(2).flat_map(str::parse).collect();
         let (state, wake_at) = last.insert(&output.key, (words[1], words[2])).unwrap_or((0, 0));
@@ -117,8 +118,8 @@ impl World {
                 let value = self.cluster.0.lock().service.events.get(&event.id).cloned();
                 if value.is_some_and(|value| is_poison(&value)) {
                     let tp = TopicPartition::new("in", PartitionIndex(task.partition));
-                    let (request, reply) =
-                        (StoreRequest::Skip(event.id.clone()), sync_channel(1).0);
+                    let request = StoreRequest::Skip(event.id.clone());
+                    let reply = sync_channel(1).0;
                     let process = self.processes[node].as_ref().unwrap();
                     process.pipeline.ask(&tp, PendingRequest { request, reply });
                 }
@@ -149,7 +150,8 @@ impl World {
     /// the number of the first jam of each key.
     fn check_progress(&self) -> Result<BTreeSet<u64>, String> {
         let Found { traces, outputs, .. } = self.found();
-        let (mut jams, mut free) = (BTreeMap::new(), Vec::new());
+        let mut jams = BTreeMap::new();
+        let mut free = Vec::new();
         for record in &traces {
             if is_jam(&record.value) {
                 jams.entry(&record.key).or_insert(number_of(&record.value));
@@ -173,7 +175,8 @@ impl World {
         if let Some(healthy) = errors.iter().find(|it| !fails(it)) {
             return Err(format!("{healthy:?} has failed"));
         }
-        let (failed, records) = (by_key(errors.iter(), record_in), traces.iter());
+        let failed = by_key(errors.iter(), record_in);
+        let records = traces.iter();
         ensure(failed == by_key(records.clone().filter(fails), record_in), "dead letters differ")?;
         let results = outputs.iter().filter(|it| !it.value.starts_with("timer"));
         let expected = by_key(records.clone().filter(|it| !fails(it)), record_in);
@@ -244,7 +247,8 @@ fn calm() -> World {
     programs::begin();
     let mut worlds = (0..1000).map(|seed| World::with(seed, Some(Program::Workers)));
     let mut world = worlds.find(|it| (it.processes.len(), it.partitions) == (1, 1)).unwrap();
-    (world.batch_max, world.disks) = (1, Disks::none());
+    world.batch_max = 1;
+    world.disks = Disks::none();
     {
         let state = &mut *world.cluster.0.lock();
         state.has_mid_turn_faults = false;
@@ -354,7 +358,8 @@ fn events_that_get_status_502_delay_only_their_keys_and_never_fail() {
     for _ in 0..10 {
         pass(&mut world, 15, 2);
     }
-    let (jams, waiting) = (world.check_progress().unwrap(), task(&world));
+    let jams = world.check_progress().unwrap();
+    let waiting = task(&world);
     let shown = inbox(&waiting).failing_events();
     let origins: BTreeSet<_> = shown.filter_map(|event| event.origin.clone()).collect();
     assert_eq!(origins, jams.iter().map(|number| format!("in/0/{number}")).collect());

@@ -393,7 +393,8 @@ mod tests {
         assert_eq!((outputs[0].first, outputs[1].first), (0, 3));
         let entry = encode(rows.take_changes().rows(), &outputs, Timestamp(1));
 
-        let (mut found, mut sent) = (StateStore::default(), Vec::new());
+        let mut found = StateStore::default();
+        let mut sent = Vec::new();
         let end = replay(&entry, &mut found, &mut sent).map(|end| end.offset);
         assert_eq!(end, Some(Offset(4 + 1)));
         assert!(found.scan_after(b"").eq(rows.scan_after(b"")));
@@ -417,7 +418,8 @@ mod tests {
 
     #[test]
     fn row_that_follows_its_tombstone_is_replayed() {
-        let (mut rows, mut found) = (StateStore::default(), StateStore::default());
+        let mut rows = StateStore::default();
+        let mut found = StateStore::default();
         let store = rows.open(&store_prefix("s"));
         // The first step has no row to remove.
         for (value, records) in [(b"1", 1), (b"2", 2)] {
@@ -447,8 +449,8 @@ mod tests {
 
     #[test]
     fn entry_matches_its_sample() {
-        let (mut samples, mut rows) =
-            (vltava_samples::Samples::new("changelog"), StateStore::default());
+        let mut samples = vltava_samples::Samples::new("changelog");
+        let mut rows = StateStore::default();
         let topic = TopicId::from_bits(0x0102_0304_0506_0708_090a);
         let read = Position { offset: Offset(44), leader_epoch: LeaderEpoch(3) };
         set_position(&mut rows, &tp("in"), topic, read);

@@ -192,7 +192,8 @@ fn last_of_each_key<'a>(changes: &[Change<'a>]) -> Vec<Change<'a>> {
             prefetch(numbers.iter().filter_map(|number| change(*number).0.get(start)));
             for number in numbers {
                 let key = change(*number).0;
-                let (part, length) = (word_at(key, start) >> 40, PART_BYTES.min(key.len() - start));
+                let part = word_at(key, start) >> 40;
+                let length = PART_BYTES.min(key.len() - start);
                 *number = (part << 40) | ((length as u128) << 32) | u128::from(*number as u32);
             }
         }
@@ -254,8 +255,10 @@ impl Mark {
             [] | [VERSION, ..] => return Err(CheckpointError::Damaged("it has no mark".into())),
             [version, ..] => return Err(CheckpointError::UnknownVersion(*version)),
         };
-        let (offset, leader_epoch) = (Offset(fields.get_i64()), LeaderEpoch(fields.get_i32()));
-        let (outputs_from, log_bytes) = (Offset(fields.get_i64()), fields.get_u64() as usize);
+        let offset = Offset(fields.get_i64());
+        let leader_epoch = LeaderEpoch(fields.get_i32());
+        let outputs_from = Offset(fields.get_i64());
+        let log_bytes = fields.get_u64() as usize;
         Ok(Self { end: Position { offset, leader_epoch }, outputs_from, log_bytes })
     }
 }

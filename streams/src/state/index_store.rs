@@ -137,7 +137,9 @@ impl IndexStore {
         let tree = self.tree.clone().map_or_else(|| self.disk.create(self.log), Ok);
         let tree = tree.map_err(io_error)?;
         let sweep_bytes = if self.needs_write() { 2 * self.changed_bytes } else { SWEEP_BYTES };
-        let (mut obsolete, mut swept, mut bytes) = (Vec::new(), MARK.to_vec(), 0);
+        let mut obsolete = Vec::new();
+        let mut swept = MARK.to_vec();
+        let mut bytes = 0;
         for row in tree.range(Bound::Excluded(self.swept.as_slice()), Bound::Unbounded) {
             let (key, row) = row.map_err(io_error)?;
             if is_obsolete(&row) && !self.recent.contains_key(&key[..]) {
@@ -159,7 +161,9 @@ impl IndexStore {
 
     /// Releases the memory of the rows that were written.
     pub fn end_write(&mut self, write: IndexWrite) {
-        (self.tree, self.swept, self.changed_bytes) = (Some(write.tree), write.swept, 0);
+        self.tree = Some(write.tree);
+        self.swept = write.swept;
+        self.changed_bytes = 0;
         self.recent.clear();
         self.memory.set_used(0);
     }

@@ -169,7 +169,8 @@ pub(crate) mod tests {
 
     #[test]
     fn sequences_begin_again_in_a_later_epoch() {
-        let (mut rows, mut last) = (StateStore::default(), -1);
+        let mut rows = StateStore::default();
+        let mut last = -1;
         for (epoch, sequence) in [(0, 0), (0, 3), (2, 0), (2, 3), (3, 0)] {
             let output = output_in(epoch, &mut rows, b"a");
             let header = BatchHeader::parse(&output.bytes).unwrap();

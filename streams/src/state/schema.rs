@@ -90,8 +90,10 @@ pub(crate) fn reconcile(
     has_read: bool,
 ) -> Result<SchemaChange, String> {
     let before = known(rows)?;
-    let (mut known, mut gone) = (before.clone(), Vec::new());
-    let (mut leaving, mut returning_stores) = (Vec::new(), Vec::new());
+    let mut known = before.clone();
+    let mut gone = Vec::new();
+    let mut leaving = Vec::new();
+    let mut returning_stores = Vec::new();
     for (name, StoredSchema { shape, is_away }) in &before {
         let is_forgotten = wanted.forgotten.contains(name) || planted(Bug::OthersForgotten);
         let events = || events_in(rows, name, shape);
@@ -271,14 +273,16 @@ mod tests {
 
     impl Task {
         fn new() -> Self {
-            let (forgotten, elsewhere) = (BTreeSet::new(), BTreeSet::new());
+            let forgotten = BTreeSet::new();
+            let elsewhere = BTreeSet::new();
             Self { rows: StateStore::default(), forgotten, elsewhere }
         }
 
         /// Reconciles with a program that has these stores.
         fn reconcile(&mut self, stores: &[(&str, &str)]) -> Result<Vec<String>, String> {
             let Self { rows, forgotten, elsewhere } = self;
-            let (here, elsewhere) = (kept(stores), elsewhere.clone());
+            let here = kept(stores);
+            let elsewhere = elsewhere.clone();
             let wanted = ExpectedStores { pipeline: "p", here, elsewhere, forgotten };
             reconcile(rows, &wanted, false).map(|adopted| adopted.returning_stores)
         }
@@ -367,7 +371,8 @@ mod tests {
             task.fill(store);
         }
         task.reconcile(&[("a", "aggregate int64")]).unwrap();
-        let (here, forgotten) = (kept(&[("a", "aggregate int64")]), BTreeSet::new());
+        let here = kept(&[("a", "aggregate int64")]);
+        let forgotten = BTreeSet::new();
         let elsewhere = BTreeSet::new();
         let wanted = ExpectedStores { pipeline: "p", here, elsewhere, forgotten: &forgotten };
         assert!(forget(&mut task.rows, &wanted, "a").unwrap_err().contains("reset"));

@@ -139,7 +139,8 @@ impl StateStore {
         self.searches.update(|count| count + 1);
         self.release_cache();
         let Self { maps, overlay, entry, failure, journal, written, .. } = self;
-        let (slot, overlay) = (maps.slot(store, key), overlay.as_deref_mut());
+        let slot = maps.slot(store, key);
+        let overlay = overlay.as_deref_mut();
         let saved = match (&overlay, slot.row()) {
             (Some(overlay), None) => overlay.get(store, &slot.full_key(), failure),
             _ => None,
@@ -261,7 +262,8 @@ impl StateStore {
         let first = self.first_timer();
         if is_set && first.is_none_or(|first| key <= first) {
             key.clone_into(&mut self.first_timer);
-            (self.next_due, self.is_timer_removed) = (Some(due_of(key)), false);
+            self.next_due = Some(due_of(key));
+            self.is_timer_removed = false;
         } else if !is_set && first == Some(key) {
             self.is_timer_removed = true;
         }
@@ -282,7 +284,8 @@ impl StateStore {
         {
             key.clone_into(first);
         }
-        (self.next_due, self.is_timer_removed) = (self.first_timer().map(due_of), false);
+        self.next_due = self.first_timer().map(due_of);
+        self.is_timer_removed = false;
     }
 
     /// Drops the cached rows from the disk.
@@ -396,7 +399,8 @@ impl StateStore {
             last = end.map_or(Bound::Unbounded, Bound::Excluded);
         }
         let bounds = [&first, &last].map(|bound| bound.as_ref().map(|key| &key[..]));
-        let (saved, length) = (overlay.range(bounds.into(), &self.failure), prefix.len());
+        let saved = overlay.range(bounds.into(), &self.failure);
+        let length = prefix.len();
         let saved = saved.map(move |(key, value)| (&key[length..], value));
         Range::Merged(Merged(vec![Part::new(in_memory), Part::new(saved)]))
     }
@@ -420,7 +424,8 @@ impl StateStore {
         // With an end, a search on the disk does not skip the tombstones of later keys.
         let end = Key::after_prefix(prefix);
         let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let (rows, length) = (self.range(store, Bound::Included(prefix), end), prefix.len());
+        let rows = self.range(store, Bound::Included(prefix), end);
+        let length = prefix.len();
         rows.map(move |(key, value)| (&key[length..], value))
     }
 

@@ -38,7 +38,8 @@ impl StreamTask {
         }
         for input in &mut self.inputs {
             if input.scratch.capacity() > IDLE_SCRATCH_BYTES_MAX {
-                (input.rest, input.scratch) = (None, Vec::new());
+                input.rest = None;
+                input.scratch = Vec::new();
             }
         }
     }
@@ -208,7 +209,8 @@ mod tests {
             builder.append(Timestamp(time), Some(b"k"), Some("x".repeat(3 << 20).as_bytes()), &[]);
         }
         let batch = builder.build(&BatchFields::default()).unwrap();
-        let (app, host) = (Topology::new("app"), Host::default());
+        let app = Topology::new("app");
+        let host = Host::default();
         app.stream("in", (utf8(), utf8())).to("out");
         let program = app.build().unwrap();
         let mut task = program.task(PartitionIndex(0), &[(TopicName::new("in"), Offset(0))]);
@@ -240,8 +242,10 @@ mod tests {
             builder.append(Timestamp(time), Some(b"k"), Some("x".repeat(length).as_bytes()), &[]);
         }
         let batch = builder.build(&BatchFields::default()).unwrap();
-        let (app, seen) = (Topology::new("app"), Arc::new(Mutex::new(Vec::<(usize, bool)>::new())));
-        let (noted, host) = (Arc::clone(&seen), Host::default());
+        let app = Topology::new("app");
+        let seen = Arc::new(Mutex::new(Vec::<(usize, bool)>::new()));
+        let noted = Arc::clone(&seen);
+        let host = Host::default();
         let permits = Arc::downgrade(&host.exhausted);
         let records = app.stream("in", (utf8(), utf8()));
         records

@@ -182,7 +182,8 @@ impl Clocks {
     pub(crate) fn copy_idle(&mut self, from: &Self) {
         for clock in self.all.iter_mut().filter(|clock| clock.idle_after.is_some()) {
             if let Some(other) = from.all.iter().find(|other| other.name == clock.name) {
-                (clock.silent, clock.is_idle) = (other.silent, other.is_idle);
+                clock.silent = other.silent;
+                clock.is_idle = other.is_idle;
             }
         }
     }

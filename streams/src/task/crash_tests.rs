@@ -44,7 +44,8 @@ fn run(
 ) -> (Option<File>, StreamTask, u32) {
     let left = Arc::new(Mutex::new(None));
     let crash = {
-        let (left, file) = (left.clone(), file.clone());
+        let left = left.clone();
+        let file = file.clone();
         move |value: &str| {
             if value == at {
                 left.lock().get_or_insert_with(|| file.crash());

@@ -79,7 +79,8 @@ impl StreamTask {
         known: Option<Position>,
     ) -> bool {
         let Some(stored) = self.generation(input) else { return false };
-        let (topic, start) = (topic_hash(id), self.read_up_to(input));
+        let topic = topic_hash(id);
+        let start = self.read_up_to(input);
         let reached = stored.reached.get().filter(|_| !planted(Bug::ReachedNotRestored));
         self.inputs[input].reached =
             reached.copied().unwrap_or(Position::at(Offset(stored.streams_from)));
@@ -103,7 +104,8 @@ impl StreamTask {
             if is_reset || is_other_log {
                 (it.is_outdated, it.is_incomplete) = (true, false);
             }
-            (it.number, it.topic) = (it.number.max(1), topic);
+            it.number = it.number.max(1);
+            it.topic = topic;
         })
     }
 
@@ -147,7 +149,8 @@ impl StreamTask {
     /// How far the tables of an input have read in any generation. If the log loses records before that, the
     /// entries of those records would win against all that replace them.
     pub(crate) fn furthest(&self, input: usize) -> Position {
-        let (position, reached) = (self.read_up_to(input), self.inputs[input].reached);
+        let position = self.read_up_to(input);
+        let reached = self.inputs[input].reached;
         let has_read = position.leader_epoch != LeaderEpoch::NONE;
         // Records of an earlier epoch that end at the same offset are not those that were read.
         let order = |it: Position| (it.offset, it.leader_epoch);
@@ -210,7 +213,8 @@ impl StreamTask {
         let Self { inputs, resources, .. } = self;
         let Input { source, stages, tables, .. } = &mut inputs[input];
         let payload = &serde_json::to_vec(&(source.partition.0, notice)).unwrap_or_default();
-        let (timestamp, headers) = (resources.time.now.max(Timestamp(0)), Headers::default());
+        let timestamp = resources.time.now.max(Timestamp(0));
+        let headers = Headers::default();
         let origin = RawRecord { source, offset, timestamp, key: None, value: None, headers };
         let timer = Timer { due: timestamp, store: StoreId::TASK, payload };
         resources.begin_record();

@@ -178,7 +178,8 @@ impl Inboxes {
         self.next = changelog::number(rows, StoreId::TASK, EVENT_SEQUENCE)
             .cast_unsigned()
             .max(sequence_min);
-        (self.id_prefix, self.indexed) = (id_prefix, 0);
+        self.id_prefix = id_prefix;
+        self.indexed = 0;
         self.unwritten = Uncommitted::default();
         self.uncommitted.iter_mut().for_each(|entry| *entry = Uncommitted::default());
         self.scan(rows, inputs);

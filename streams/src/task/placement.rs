@@ -104,7 +104,8 @@ impl Placement {
         let Some(key) = key.filter(|_| by_key != ByKey::No && self.partitions > 1) else {
             return true;
         };
-        let (is_kafkas, is_librdkafkas) = (self.is_kafkas(key), self.is_librdkafkas(key));
+        let is_kafkas = self.is_kafkas(key);
+        let is_librdkafkas = self.is_librdkafkas(key);
         meter.not_kafkas += u64::from(!is_kafkas);
         meter.not_librdkafkas += u64::from(!is_librdkafkas);
         if by_key == ByKey::Placed {
@@ -215,7 +216,8 @@ pub(crate) fn scattered(nodes: &[ProcessorNode], meters: &[Meter]) -> Vec<u64> {
         let (kafkas, librdkafkas) = met.fold((0, 0), |(kafkas, librdkafkas), meter| {
             (kafkas + meter.not_kafkas, librdkafkas + meter.not_librdkafkas)
         });
-        let (own, fewer) = (&meters[at], kafkas.min(librdkafkas));
+        let own = &meters[at];
+        let fewer = kafkas.min(librdkafkas);
         if own.not_kafkas + own.not_librdkafkas > 0 { fewer } else { 0 }
     };
     (0..nodes.len().min(meters.len())).map(of).collect()

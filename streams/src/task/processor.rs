@@ -114,7 +114,10 @@ impl ProcessorNode {
         site: Site,
     ) -> Self {
         let topic = topic.map(ToOwned::to_owned);
-        let (name, input, with, pattern) = (String::new(), None, None, None);
+        let name = String::new();
+        let input = None;
+        let with = None;
+        let pattern = None;
         Self {
             name,
             operator,
@@ -340,8 +343,10 @@ pub trait Processor<K: Format, V: Format>: Send {
                     if is_due {
                         run.task.time.now = now;
                     }
-                    let (next, offset) = (raw.timestamp, raw.offset);
-                    let (bytes, records) = (rest.0.len(), rest.1);
+                    let next = raw.timestamp;
+                    let offset = raw.offset;
+                    let bytes = rest.0.len();
+                    let records = rest.1;
                     run.rest = Some(Rest { next, offset, bytes, records, is_due });
                     return;
                 }
@@ -641,7 +646,8 @@ impl<'r> Run<'r> {
     /// Stops before a record at which processes have ended, whatever the policy is.
     #[cold]
     fn stop_at_crash(&mut self, record: &RawRecord<'_>, node: ProcessorId) {
-        let (partition, reason) = (record.source.clone(), STOP_REASON.to_owned());
+        let partition = record.source.clone();
+        let reason = STOP_REASON.to_owned();
         self.stop = Some(Stop::Record { partition, offset: record.offset, node, reason });
     }
 
@@ -653,7 +659,8 @@ impl<'r> Run<'r> {
             self.task.paged.halt.get_or_insert_with(|| format!("a change has failed: {reason}"));
         }
         if self.task.stops_on_fault() {
-            let (offset, reason) = (record.offset, reason.to_owned());
+            let offset = record.offset;
+            let reason = reason.to_owned();
             self.stop =
                 Some(Stop::Record { partition: record.source.clone(), offset, node, reason });
         }

@@ -111,7 +111,8 @@ impl Resources {
     pub(crate) fn begin_turn(&mut self, work_max: usize) {
         // What this thread has counted so far may be the work of another task.
         work::take();
-        (self.work, self.work_max) = (0, work_max);
+        self.work = 0;
+        self.work_max = work_max;
         self.schemas.reclaim();
     }
 

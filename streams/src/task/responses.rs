@@ -76,7 +76,8 @@ impl StreamTask {
 
     /// Why nothing of the response to an item may be applied, so that its events fail.
     fn why_rejected(&mut self, at: usize, item: &Item) -> Option<String> {
-        let (inboxes, rows) = (&mut self.resources.inboxes, &self.resources.state);
+        let inboxes = &mut self.resources.inboxes;
+        let rows = &self.resources.state;
         if inboxes.count_repeat(at, rows, item) {
             return Some(format!(
                 "the worker has responded to this timer more than {TIMER_REPEATS_MAX} times in a row \
@@ -175,7 +176,8 @@ impl StreamTask {
     ) -> Result<(), Fault> {
         let Self { inputs, resources, .. } = self;
         let inbox = &resources.inboxes.all[at];
-        let (node, usage) = (ProcessorId(inbox.step.node), inbox.step.usage);
+        let node = ProcessorId(inbox.step.node);
+        let usage = inbox.step.usage;
         let timer = Timer { due: resources.time.now, store: inbox.queue, payload: RESPONSE };
         let found: Vec<Output> = result.map_err(|why| {
             // A worker may quote the values that it rejects.

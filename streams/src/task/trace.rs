@@ -102,8 +102,11 @@ impl Trace {
     /// Starts an input record. `changed_bytes` is always that of the task's state.
     #[inline]
     pub(super) fn begin(&mut self, input: usize, offset: Offset, changed_bytes: usize) {
-        (self.record, self.is_active) = (Some((input as u16, offset.0)), true);
-        (self.effects, self.node, self.changed_bytes) = (0, None, changed_bytes);
+        self.record = Some((input as u16, offset.0));
+        self.is_active = true;
+        self.effects = 0;
+        self.node = None;
+        self.changed_bytes = changed_bytes;
     }
 
     /// Ends the record: what follows is the work of timers, or of the task itself.
@@ -248,7 +251,8 @@ impl Trace {
         let is_waiting = |span: &&mut Span| span.partition == UNPLACED && span.topic == topic;
         for span in self.spans.iter_mut().filter(is_waiting) {
             if let Some(place) = places.get(span.number as usize) {
-                (span.partition, span.number) = (place.partition, place.number);
+                span.partition = place.partition;
+                span.number = place.number;
             }
         }
     }
@@ -285,7 +289,8 @@ impl Span {
 
     #[inline]
     fn is_continued_by(&self, next: &Self) -> bool {
-        let (first, number) = (self.first + i64::from(self.count), self.number_at(self.count));
+        let first = self.first + i64::from(self.count);
+        let number = self.number_at(self.count);
         Self { first, number, count: 1, ..*self } == *next
             && self.count < u16::MAX
             && self.partition != UNPLACED

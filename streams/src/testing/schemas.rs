@@ -59,8 +59,8 @@ impl TestDriver {
     /// # Panics
     /// If the subject has no schema, or the value does not match it.
     pub fn encode(&self, subject: &str, json: &str) -> Vec<u8> {
-        let (encoder, mut out) =
-            (Encoder::new(self.registry.latest(subject), MessageId::FIRST), Vec::new());
+        let encoder = Encoder::new(self.registry.latest(subject), MessageId::FIRST);
+        let mut out = Vec::new();
         let encoded = encoder.json(json.as_bytes(), &mut out);
         encoded.unwrap_or_else(|error| panic!("{json} does not match {subject}: {error}"));
         out

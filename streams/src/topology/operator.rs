@@ -192,7 +192,8 @@ impl<C: Chain, O: Operator<C::Key, C::Value>> Chain for Then<C, O> {
     {
         let mut operator = self.operator.clone();
         operator.init(task);
-        let (node, by_key) = (self.node, task.placement.nodes.get(self.node.0));
+        let node = self.node;
+        let by_key = task.placement.nodes.get(self.node.0);
         let by_key = by_key.copied().unwrap_or_default();
         if by_key == ByKey::Yes {
             // A chain is closed from its end.
@@ -221,7 +222,8 @@ where
 {
     #[inline]
     fn process(&mut self, record: Record<'_, K, V>, cx: &mut TaskContext<'_>) -> Result<(), Fault> {
-        let (begun, raw) = (self.meter.begin(), record.raw());
+        let begun = self.meter.begin();
+        let raw = record.raw();
         self.meter.count(&raw);
         if !cx.task.placement.check(self.by_key, raw.key, &mut self.meter) {
             return Err(Fault { node: self.node, cause: FaultCause::Elsewhere });

@@ -54,7 +54,8 @@ impl Program {
 
     /// The first topics of the tasks whose records reach those with this first topic, including itself.
     fn upstream(&self, first: &TopicName, links: Links) -> BTreeSet<TopicName> {
-        let (mut found, mut next) = (BTreeSet::new(), vec![first.clone()]);
+        let mut found = BTreeSet::new();
+        let mut next = vec![first.clone()];
         while let Some(first) = next.pop() {
             if found.insert(first.clone()) {
                 for topic in self.read_with(&first) {

@@ -282,7 +282,8 @@ impl Plan {
         let mut names = HashMap::new();
         for node in &self.nodes {
             if let Some(first) = names.insert(&node.name, node.site) {
-                let (name, second) = (node.name.clone(), node.site);
+                let name = node.name.clone();
+                let second = node.site;
                 return Err(BuildError::Duplicate { name, first, second });
             }
         }
@@ -303,7 +304,8 @@ impl Plan {
         for group in groups {
             let log = changelog::name_of(&self.name, &group[0]).to_string();
             if let Err(error) = TopicName::validate(&log) {
-                let (topology, site) = (self.name.clone(), self.site);
+                let topology = self.name.clone();
+                let site = self.site;
                 return Err(BuildError::Changelog { topology, site, log, error });
             }
         }
@@ -353,7 +355,8 @@ pub(crate) fn ranks(
 ) -> BTreeMap<TopicName, usize> {
     // The topics whose records reach a node.
     let sources = |from: ProcessorId| {
-        let (mut seen, mut next) = (BTreeSet::new(), vec![from]);
+        let mut seen = BTreeSet::new();
+        let mut next = vec![from];
         while let Some(id) = next.pop() {
             if seen.insert(id) {
                 next.extend([nodes[id.0].input, nodes[id.0].with].into_iter().flatten());

@@ -173,7 +173,8 @@ impl<C: Chain> Stream<C> {
         let left = Then { chain: self.chain, node: node.id, operator: left };
         let right = Then { chain: other.chain, node: node.id, operator: right };
         let delay_ms = left.delay_ms().max(right.delay_ms());
-        let (root, head) = (Root { formats: left.formats(), delay_ms }, Head::default());
+        let root = Root { formats: left.formats(), delay_ms };
+        let head = Head::default();
         // Each has its own chain, because all shared state is in the task.
         let next = head.clone();
         self.head.end(Box::new(move |task| left.close(next.start(task), task)));

@@ -67,7 +67,8 @@ impl Timing {
         topics: &[(ProcessorId, TopicName)],
         groups: &[Vec<TopicName>],
     ) -> Result<Self, BuildError> {
-        let (nodes, stateful) = (&plan.nodes[..], plan.stateful_nodes());
+        let nodes = &plan.nodes[..];
+        let stateful = plan.stateful_nodes();
         let is_table = |at: &usize| nodes[*at].operator.fills_table();
         let is_timed = |at: &usize| nodes[*at].operator == OperatorKind::Timed;
         // Weighted rows have no order, so time means nothing to their operators.
@@ -193,7 +194,8 @@ fn reach(
     across: Across,
     is_barrier: impl Fn(usize) -> bool,
 ) -> BTreeSet<usize> {
-    let (mut found, mut next) = (BTreeSet::new(), from.collect::<Vec<_>>());
+    let mut found = BTreeSet::new();
+    let mut next = from.collect::<Vec<_>>();
     while let Some(at) = next.pop() {
         if is_barrier(at) || !found.insert(at) {
             continue;
@@ -252,7 +254,8 @@ fn check_workers(nodes: &[ProcessorNode], stateful: &BTreeSet<usize>) -> Result<
         let is_wrong = |it: &&usize| **it != at && !nodes[**it].operator.has_only_inbox();
         if let Some(wrong) = after.intersection(stateful).find(is_wrong) {
             let ProcessorNode { name, site, .. } = &nodes[*wrong];
-            let (node, after) = (name.clone(), step.name.clone());
+            let node = name.clone();
+            let after = step.name.clone();
             return Err(BuildError::AfterWorker { node, site: *site, after });
         }
     }

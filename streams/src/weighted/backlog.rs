@@ -55,8 +55,10 @@ impl<'a> Page<'a> {
             Self { key: b"", input: 0, timestamp: Timestamp::NONE, changes: &[], cursor: None };
         while !rows.is_empty() {
             let (mut row, mut value) = (read_part(&mut rows)?, read_part(&mut rows)?);
-            let (key, timestamp) = (read_part(&mut row)?, Timestamp(read_number(&mut value)?));
-            (page.key, page.timestamp) = (key, page.timestamp.max(timestamp));
+            let key = read_part(&mut row)?;
+            let timestamp = Timestamp(read_number(&mut value)?);
+            page.key = key;
+            page.timestamp = page.timestamp.max(timestamp);
             if let Some(input) = row.split_off_first().and_then(|tag| tag.checked_sub(1)) {
                 page.input = input;
                 changes.push(Change {
@@ -112,7 +114,8 @@ impl Backlog {
         self.key.push(1 + change.input);
         self.key.extend_from_slice(change.row);
         let row = rows.row_mut(self.store, &self.key);
-        let (mut timestamp, mut weight) = (change.timestamp.0, change.weight);
+        let mut timestamp = change.timestamp.0;
+        let mut weight = change.weight;
         if let Some(mut value) = row.get() {
             timestamp = timestamp.max(read_number(&mut value)?);
             weight = weight.checked_add(read_number(&mut value)?).ok_or_else(Halt::overflow)?;
@@ -207,7 +210,9 @@ mod tests {
     fn rows_match_their_samples() {
         let mut rows = StateStore::default();
         let mut backlog = Backlog::new(rows.open(&store_prefix("s")));
-        let (key, input, timestamp) = (&b"key"[..], 1, Timestamp(3));
+        let key = &b"key"[..];
+        let input = 1;
+        let timestamp = Timestamp(3);
         let change = Change { key, input, row: b"row", weight: -4, timestamp };
         backlog.add(&mut rows, &change).unwrap();
         let page = Page { key, input, timestamp, changes: &[change], cursor: None };

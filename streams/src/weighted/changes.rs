@@ -147,7 +147,8 @@ pub(super) fn sum(queue: &Queue) -> Result<Vec<Change<'_>>, Halt> {
         let is_same = (next.row, next.key, next.input) == (sum.row, sum.key, sum.input);
         if is_same {
             let (weight, overflows) = sum.weight.overflowing_add(next.weight);
-            (sum.weight, sum.timestamp) = (weight, sum.timestamp.max(next.timestamp));
+            sum.weight = weight;
+            sum.timestamp = sum.timestamp.max(next.timestamp);
             has_overflowed |= overflows;
         }
         is_same
@@ -165,7 +166,8 @@ pub(super) fn take_page<'c, 'a>(
     rows_max: usize,
     bytes_max: usize,
 ) -> &'c [Change<'a>] {
-    let (all, mut bytes) = (*changes, 0);
+    let all = *changes;
+    let mut bytes = 0;
     let fits = |change: &&Change<'_>| {
         let has_room = bytes < bytes_max;
         bytes += change.row.len();

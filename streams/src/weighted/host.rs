@@ -152,7 +152,8 @@ impl<O: WeightedOperator> Operator<Raw, Raw> for Host<O> {
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
-        let (node, unfinished) = (next.node, &mut cx.task.paged.operators[self.at]);
+        let node = next.node;
+        let unfinished = &mut cx.task.paged.operators[self.at];
         unfinished.node = node.0;
         unfinished.flushed_copies = (unfinished.flushed_copies + 1) % unfinished.copies;
         if unfinished.flushed_copies > 0 {
@@ -211,7 +212,8 @@ impl Flush<'_> {
     /// Returns the number of the step's changes.
     fn run(&mut self, initial: Option<&[Vec<u8>; 2]>) -> Result<usize, Halt> {
         let Unfinished { queue, has_backlog, store, .. } = *self.unfinished();
-        let (queue, state_bytes) = (self.cx.task.deferred.take(queue), self.cx.task.state.bytes());
+        let queue = self.cx.task.deferred.take(queue);
+        let state_bytes = self.cx.task.state.bytes();
         let mut later = self.cx.task.paged.operators.iter().filter(|it| it.node > self.node.0);
         let must_wait = later.any(|it| it.is_congested);
         self.has_emitted_left = has_backlog && self.cx.task.state.get(store, EMITTED).is_some();
@@ -283,7 +285,8 @@ impl Flush<'_> {
         let mut must_wait = had_backlog && self.backlog.has_key(&self.cx.task.state, key);
         while !rest.is_empty() && !must_wait && self.can_call() {
             let changes = take_page(&mut rest, self.out.rows_max, PAGE_BYTES);
-            let (input, timestamp) = (changes[0].input, latest(changes).unwrap_or_default());
+            let input = changes[0].input;
+            let timestamp = latest(changes).unwrap_or_default();
             must_wait = !self.apply(Page { key, input, timestamp, changes, cursor: None })?;
         }
         self.unfinished().has_backlog |= !rest.is_empty();
@@ -370,10 +373,12 @@ impl Flush<'_> {
         work: impl FnOnce(&mut dyn Hosted, &mut State<'_>, &mut Out) -> T,
     ) -> T {
         let Resources { state: rows, paged, outputs, .. } = &mut *self.cx.task;
-        let (now, topics) = (paged.now, &mut paged.topics);
+        let now = paged.now;
+        let topics = &mut paged.topics;
         let unfinished = &mut paged.operators[self.at];
         let timers = (unfinished.store, &mut unfinished.due);
-        let (stores, watermarks) = (self.stores, self.watermarks);
+        let stores = self.stores;
+        let watermarks = self.watermarks;
         let mut state = State { rows, stores, outputs, timers, now, watermarks, topics };
         work(&mut *self.operator, &mut state, &mut self.out)
     }
@@ -384,7 +389,9 @@ impl Flush<'_> {
         timestamp: Timestamp,
         work: impl FnOnce(&mut dyn Hosted, &mut State<'_>, &mut Out) -> Result<T, Halt>,
     ) -> Result<T, Halt> {
-        (self.out.rows, self.out.bytes, self.out.timestamp) = (0, 0, timestamp);
+        self.out.rows = 0;
+        self.out.bytes = 0;
+        self.out.timestamp = timestamp;
         let result = self.with_state(work)?;
         self.budget.rows = self.budget.rows.saturating_sub(self.out.rows.max(1));
         self.budget.work = self.budget.work.saturating_sub(self.out.bytes);
@@ -403,7 +410,8 @@ impl Flush<'_> {
 
     /// Passes emitted rows to the next step. That can make much of each, so the last ones may have to wait.
     fn pass_on(&mut self, mut records: &[u8]) -> Result<(), Halt> {
-        let (timestamp, origin) = (self.out.timestamp, self.cx.origin);
+        let timestamp = self.out.timestamp;
+        let origin = self.cx.origin;
         // An ordinary page is passed on as a whole, so that the halves of an update stay together.
         let bytes_max = self.step_bytes() + 4 * PAGE_BYTES;
         let work_max = self.cx.task.step_work().saturating_add(WORK_PER_BYTE * PAGE_BYTES);

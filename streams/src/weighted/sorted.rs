@@ -110,9 +110,12 @@ impl<O> Sorted<O> {
         task: &mut Resources,
         work: impl FnOnce(&mut O, &mut State<'_>, &mut Vec<u8>) -> Result<T, Halt>,
     ) -> Option<T> {
-        let (rows, now, topics) = (&mut task.state, task.paged.now, &mut task.paged.topics);
+        let rows = &mut task.state;
+        let now = task.paged.now;
+        let topics = &mut task.paged.topics;
         let timers = (self.waiting, &mut Timestamp(0));
-        let (outputs, watermarks) = (&task.outputs, Watermarks::default());
+        let outputs = &task.outputs;
+        let watermarks = Watermarks::default();
         let mut state =
             State { rows, stores: &self.stores, outputs, timers, now, watermarks, topics };
         self.bytes.clear();
@@ -155,8 +158,8 @@ impl<O: SortedOperator> Operator<Raw, Raw> for Sorted<O> {
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         let raw = record.raw();
-        let (at, parts) =
-            (raw.timestamp.0, (raw.key.unwrap_or_default(), raw.value.unwrap_or_default()));
+        let at = raw.timestamp.0;
+        let parts = (raw.key.unwrap_or_default(), raw.value.unwrap_or_default());
         let behind_ms = cx.task.time.now.0.saturating_sub(at.saturating_add(self.delay_ms));
         match (
             self.call(cx.task, |it, state, place| it.insert(parts, behind_ms, state, place)),
@@ -196,13 +199,14 @@ impl<O: SortedOperator> Operator<Raw, Raw> for Sorted<O> {
         }
         let batch = cx.task.state.take(self.waiting, place).unwrap_or_default();
         let Some(raw) = cx.origin.in_batch(&batch) else { return Ok(true) };
-        let (at, parts) = (raw.timestamp.0, (key, raw.value.unwrap_or_default()));
+        let at = raw.timestamp.0;
+        let parts = (key, raw.value.unwrap_or_default());
         if let Some(keep_ms) = self.operator.keep_ms() {
             self.set_timer(at.saturating_add(keep_ms), (REMOVE, place), cx.task);
         }
         cx.task.savepoint();
-        let (mut out, mut result) =
-            (Out { rows_max: cx.task.paged.page_rows, ..Out::default() }, None);
+        let mut out = Out { rows_max: cx.task.paged.page_rows, ..Out::default() };
+        let mut result = None;
         next.attempt(raw, cx, |_, cx| {
             result = self.call(cx.task, |it, state, value| {
                 it.compute(parts, place, (state, &mut out), value)

@@ -83,7 +83,8 @@ impl TaskContext<'_> {
             && is_weighted(letter.source.topic.as_str())
             && !reason.is_empty()
         {
-            let (weight, mut bytes) = (weight.to_string(), Vec::new());
+            let weight = weight.to_string();
+            let mut bytes = Vec::new();
             let header = Header { key: WEIGHT_HEADER.as_bytes(), value: Some(weight.as_bytes()) };
             let letter = RawRecord { headers: Headers::write(&[header], &mut bytes), ..*letter };
             return self.task.fail_part(&letter, node, reason);
@@ -130,14 +131,17 @@ where
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
-        let (raw, node, rows) = (record.raw(), next.node, &mut self.rows);
+        let raw = record.raw();
+        let node = next.node;
+        let rows = &mut self.rows;
         let mut changes = raw.value.unwrap_or_default();
         let key = read_part(&mut changes).map_err(|halt| cx.halt(node, halt))?;
         while !changes.is_empty() {
             let (row, weight) = read_change(&mut changes).map_err(|halt| cx.halt(node, halt))?;
             rows.records.clear();
             rows.records.shrink_to(RECORD_BYTES);
-            (rows.weight, rows.size) = (weight, 0);
+            rows.weight = weight;
+            rows.size = 0;
             let failure = (self.write)(key, row, rows).err().or_else(|| {
                 let is_too_large = rows.size > ROW_BYTES_MAX;
                 is_too_large.then(|| "the rows that are made from it exceed 8 MiB".to_owned())
@@ -179,7 +183,9 @@ impl Shuffle {
         let output = self.output.expect("`init` has opened it");
         let queue = cx.task.deferred.take(self.queue);
         let all = sum(&queue)?;
-        let (mut route, mut value, mut broadcasts) = (Vec::new(), Vec::new(), Vec::new());
+        let mut route = Vec::new();
+        let mut value = Vec::new();
+        let mut broadcasts = Vec::new();
         let mut write = |route: Option<&[u8]>, mut changes: &[Change<'_>]| {
             while !changes.is_empty() {
                 let page = take_page(&mut changes, cx.task.paged.page_rows, RECORD_BYTES);

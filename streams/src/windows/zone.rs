@@ -170,7 +170,8 @@ mod tests {
             {
                 let middle = format!("{day}T00:00:00Z").parse::<Timestamp>().unwrap();
                 let instant = |step: i64| middle.as_millisecond() + step * STEP;
-                let (mut latest, mut clock) = (i64::MIN, Vec::new());
+                let mut latest = i64::MIN;
+                let mut clock = Vec::new();
                 for at in (-400..400).map(instant) {
                     let offset = rules.to_offset(Timestamp::from_millisecond(at).unwrap());
                     latest = latest.max(at + millis(offset));

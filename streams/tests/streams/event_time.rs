@@ -60,8 +60,8 @@ fn day_of(time: i64) -> (i64, i64) {
 fn windows_equal_a_plain_loop_in_any_interleaving() {
     for seed in 0..60 {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
-        let (partitions, disorder) =
-            (random.random_range(1..=3), random.random_range(0..30) * HOUR);
+        let partitions = random.random_range(1..=3);
+        let disorder = random.random_range(0..30) * HOUR;
         let t = Topology::new("t");
         let names = t.table("names", (utf8(), utf8())).read_first();
         t.stream("in", (utf8(), json()))
@@ -84,7 +84,10 @@ fn windows_equal_a_plain_loop_in_any_interleaving() {
         }
         let mut newest = vec![i64::MIN; partitions as usize];
         let mut next = vec![CHANGES[random.random_range(0..2)] - 3 * DAY; partitions as usize];
-        let (mut open, mut late, mut rejected, mut dropped) = (BTreeMap::new(), 0, 0, 0);
+        let mut open = BTreeMap::new();
+        let mut late = 0;
+        let mut rejected = 0;
+        let mut dropped = 0;
         for _ in 0..80 {
             match random.random_range(0..20) {
                 0 => driver.advance(Duration::from_hours(1000)),
@@ -132,7 +135,8 @@ fn expect_closed(
     let closed = open.extract_if(.., |((_, end), _), _| *end <= time);
     let closed =
         closed.map(|(((start, end), id), n)| (id.to_string(), format!("{start}/{end}"), n));
-    let (mut closed, mut found) = (closed.collect::<Vec<_>>(), counts(driver));
+    let mut closed = closed.collect::<Vec<_>>();
+    let mut found = counts(driver);
     closed.sort();
     found.sort();
     assert_eq!(found, closed, "seed {seed}");
@@ -261,7 +265,8 @@ fn in_order_sorts_within_the_disorder() {
 fn row_of_a_table_does_not_make_records_late() {
     for kind in ["table", "versioned", "global", "counted"] {
         let t = Topology::new("t");
-        let (formats, copy) = ((utf8(), utf8()), utf8());
+        let formats = (utf8(), utf8());
+        let copy = utf8();
         let records = t.stream("in", formats);
         let joined = match kind {
             "global" => {

@@ -88,7 +88,9 @@ fn failed_record_leaves_no_trace_in_any_operator() {
             operator(counted.boxed()).to("out");
             driver(app)
         };
-        let (mut all, mut good, mut bad) = (start(), start(), Vec::new());
+        let mut all = start();
+        let mut good = start();
+        let mut bad = Vec::new();
         let mut random = ChaCha8Rng::seed_from_u64(seed as u64);
         for at in 0..60 {
             let key = ["a", "b"][random.random_range(0..2)];
@@ -283,7 +285,8 @@ fn topology_from_a_text_names_places_in_that_text() {
 
 #[test]
 fn large_key_fails_before_it_is_in_all_its_windows() {
-    let (app, calls) = (app(), Arc::new(AtomicUsize::new(0)));
+    let app = app();
+    let calls = Arc::new(AtomicUsize::new(0));
     let counted = calls.clone();
     let windows = input(&app, "in").window(hopping(ms(100), ms(1)));
     let counts = windows.aggregate("w", utf8(), move |_, _, out| {

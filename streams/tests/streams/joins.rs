@@ -29,7 +29,8 @@ fn send(driver: &mut TestDriver, topic: &str, at: i64, key: &str, value: &str) {
 /// What came to `out`, as `key@time=value`.
 fn shown(driver: &mut TestDriver) -> Vec<String> {
     let shown = |record: &TestRecord| {
-        let (key, time) = (record.key_text().unwrap(), record.timestamp.unwrap());
+        let key = record.key_text().unwrap();
+        let time = record.timestamp.unwrap();
         format!("{key}@{time}={}", record.value_text().unwrap_or("-"))
     };
     driver.read("out").iter().map(shown).collect()
@@ -168,8 +169,8 @@ fn random_stream_joins_match_the_model() {
             })
             .collect();
         for (number, (is_left, at, is_first_key)) in records.iter().enumerate() {
-            let (topic, key) =
-                (["r", "l"][usize::from(*is_left)], ["b", "a"][usize::from(*is_first_key)]);
+            let topic = ["r", "l"][usize::from(*is_left)];
+            let key = ["b", "a"][usize::from(*is_first_key)];
             send(&mut driver, topic, *at, key, &number.to_string());
         }
         driver.advance(ms(5000));
@@ -264,7 +265,8 @@ fn random_tables_are_joined() {
         let mut driver = driver(t, seed);
         let mut sides = [BTreeMap::new(), BTreeMap::new()];
         for number in 0..random.random_range(1..40) {
-            let (side, key) = (random.random_range(0..2), ["a", "b"][random.random_range(0..2)]);
+            let side = random.random_range(0..2);
+            let key = ["a", "b"][random.random_range(0..2)];
             let value = random.random_ratio(2, 3).then(|| number.to_string());
             send(&mut driver, ["l", "r"][side], number, key, value.as_deref().unwrap_or("-"));
             match value {
@@ -342,7 +344,8 @@ fn record_in_the_wrong_partition_is_rejected() {
         send_by_librdkafka(&mut driver, "customers", 4, &format!("c{number}"), "python");
         send_by_librdkafka(&mut driver, "orders", 4, &number.to_string(), &format!("c{number}"));
     }
-    let (met, rejected) = (driver.read("out").len(), driver.read("dead"));
+    let met = driver.read("out").len();
+    let rejected = driver.read("dead");
     assert_eq!(met + rejected.len(), 40);
     assert!(rejected[0].header_text(REASON_HEADER).unwrap().contains("murmur2_random"));
 }
@@ -407,7 +410,8 @@ fn random_foreign_key_joins_match_the_model() {
             .to("out");
         let driver = driver(t, seed).partitions("orders", 3);
         let mut driver = driver.partitions("customers", 2);
-        let (mut orders, mut customers) = (BTreeMap::new(), BTreeMap::new());
+        let mut orders = BTreeMap::new();
+        let mut customers = BTreeMap::new();
         for number in 0..random.random_range(1..60) {
             let is_there = random.random_ratio(3, 4);
             if random.random() {
@@ -424,7 +428,8 @@ fn random_foreign_key_joins_match_the_model() {
                 let value = is_there.then(|| number.to_string());
                 // Whatever partitioner they are written with.
                 let partition = random.random_range(0..2).into();
-                let (key, bytes) = (customer.clone().into(), value.clone().map(Into::into));
+                let key = customer.clone().into();
+                let bytes = value.clone().map(Into::into);
                 let row = TestRecord { key: Some(key), value: bytes, ..TestRecord::default() };
                 driver.send("customers", row.at(Timestamp(number)).to_partition(partition));
                 match value {
@@ -504,7 +509,8 @@ fn rows_of_an_inner_join_expire_on_time_with_fewer_timers() {
         let t = Topology::new("t");
         let [a, b] = ["a", "b"].map(|topic| t.stream(topic, (utf8(), utf8())));
         a.join_within("s", b, ms(40), utf8(), |_, _, _, out| out.text("x")).to("out");
-        let (mut driver, mut random) = (driver(t, seed), ChaCha8Rng::seed_from_u64(seed));
+        let mut driver = driver(t, seed);
+        let mut random = ChaCha8Rng::seed_from_u64(seed);
         let mut times = Vec::new();
         for start in 1000..1200 {
             let at = start + random.random_range(0..50);
@@ -565,7 +571,8 @@ fn chunks_give_the_same_pairs_in_the_same_order_and_are_removed() {
             plain.in_chunks(true, false),
         ];
         let results = windows.map(|window| {
-            let (t, mut random) = (Topology::new("t"), ChaCha8Rng::seed_from_u64(seed));
+            let t = Topology::new("t");
+            let mut random = ChaCha8Rng::seed_from_u64(seed);
             let [a, b] = ["a", "b"].map(|topic| t.stream(topic, (utf8(), utf8())));
             a.join_within("s", b, window, utf8(), |_, left, right, out| {
                 write!(out, "{} {}", &left[..3], &right[..3]);

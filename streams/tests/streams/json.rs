@@ -55,7 +55,8 @@ fn assert_same(json: Json<'_>, expected: &RawValue) {
 
 #[test]
 fn documents_are_read_as_serde_json_reads_them() {
-    let (mut random, mut accepted) = (ChaCha8Rng::seed_from_u64(1), 0);
+    let mut random = ChaCha8Rng::seed_from_u64(1);
+    let mut accepted = 0;
     for _ in 0..10_000 {
         let mut bytes = document(&mut random, 3).into_bytes();
         for _ in 0..random.random_range(0..3) {

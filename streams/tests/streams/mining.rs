@@ -101,7 +101,8 @@ fn counts_of_very_many_items_are_within_their_bounds() {
     let found = found(&mut driver);
     assert_eq!(found.len(), 20);
     for (item, json) in &found {
-        let (count, truth) = (json["count"].as_u64().unwrap(), truth[item]);
+        let count = json["count"].as_u64().unwrap();
+        let truth = truth[item];
         let at_least = json["at_least"].as_u64().unwrap_or(count);
         assert!((at_least..=count).contains(&truth), "{item}: {truth}, not {json}");
         assert!(count - at_least <= 30, "a thousandth: {json}");
@@ -194,7 +195,8 @@ fn baskets_are_sampled_uniformly() {
     let (_, rule) = found.iter().find(|(rule, _)| rule == "bread > butter").unwrap();
     assert_eq!((&rule["exact"], &rule["all"]), (&json!(false), &json!(8000)));
     let truth = orders.iter().filter(|order| order.contains("butter")).count() as f64 / 80.0;
-    let (support, error) = (rule["support"].as_f64().unwrap(), rule["error_points"].as_f64());
+    let support = rule["support"].as_f64().unwrap();
+    let error = rule["error_points"].as_f64();
     let error = error.unwrap();
     assert!((0.5..2.0).contains(&error), "{error}");
     assert!((100.0 * support - truth).abs() < 1.5 * error, "{support}, not {truth}");

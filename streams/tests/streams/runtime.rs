@@ -63,7 +63,8 @@ fn until(what: &str, mut is_so: impl FnMut() -> bool) {
 
 #[test]
 fn records_are_processed_as_they_arrive() {
-    let (log, runtime) = (MemoryLog::new(&[("in", 3)]), runtime());
+    let log = MemoryLog::new(&[("in", 3)]);
+    let runtime = runtime();
     let pipeline = start(shouting(), &log, &runtime);
     for n in 0..100 {
         log.append("in", n % 3, &format!("v{n}"));
@@ -95,7 +96,8 @@ fn counting() -> Topology {
 
 #[test]
 fn changed_program_does_not_lose_state() {
-    let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let runtime = runtime();
     let pipeline = start(counting(), &log, &runtime);
     log.append("in", 0, "a");
     until("the count", || log.values("out") == ["a=1"]);
@@ -123,7 +125,8 @@ fn changed_program_does_not_lose_state() {
 
 #[test]
 fn state_survives_restarts_without_duplicates() {
-    let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let runtime = runtime();
     let mut expected = Vec::new();
     for round in 1..=5 {
         let pipeline = start(counting(), &log, &runtime);
@@ -146,7 +149,8 @@ fn state_survives_restarts_without_duplicates() {
 
 #[test]
 fn the_turnaround_ends_with_the_commit() {
-    let (log, runtime) = (MemoryLog::new(&[("in", 1), ("out", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1), ("out", 1)]);
+    let runtime = runtime();
     let pipeline = start(shouting(), &log, &runtime);
     log.hold_commits("out");
     let begun = Instant::now();
@@ -166,7 +170,8 @@ fn the_turnaround_ends_with_the_commit() {
 
 #[test]
 fn restarted_pipeline_continues_at_its_committed_offset() {
-    let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let runtime = runtime();
     for round in 0..3 {
         let pipeline = start(shouting(), &log, &runtime);
         log.append("in", 0, &format!("round {round}"));
@@ -179,7 +184,8 @@ fn restarted_pipeline_continues_at_its_committed_offset() {
 
 #[test]
 fn stop_pauses_after_each_failed_commit() {
-    let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let runtime = runtime();
     *log.commit_errors.lock() = vec![ErrorCode::CoordinatorNotAvailable; 5];
     let begun = Instant::now();
     let pipeline = start(shouting(), &log, &runtime);
@@ -192,7 +198,8 @@ fn stop_pauses_after_each_failed_commit() {
 
 #[test]
 fn stop_during_a_turn_of_the_task_manager_commits_the_last_offset() {
-    let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let runtime = runtime();
     let pipeline = start(shouting(), &log, &runtime);
     let changelog = pipeline.led_topics().remove(0);
     // The task manager blocks while it grows the changelog, until `release` is dropped.
@@ -215,7 +222,8 @@ fn stop_during_a_turn_of_the_task_manager_commits_the_last_offset() {
 
 #[test]
 fn the_offsets_of_an_idle_pipeline_do_not_expire() {
-    let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let runtime = runtime();
     let _pipeline = start(shouting(), &log, &runtime);
     log.append("in", 0, "a");
     let is_committed = || log.committed("shouting", "in", 0) == Some(1);
@@ -227,9 +235,11 @@ fn the_offsets_of_an_idle_pipeline_do_not_expire() {
 #[test]
 fn paused_pipeline_is_running_until_its_records_in_progress_are_committed() {
     for is_at_least_once in [false, true] {
-        let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
+        let log = MemoryLog::new(&[("in", 1)]);
+        let runtime = runtime();
         let barrier = Arc::new(Barrier::new(2));
-        let (t, blocked) = (Topology::new("slow"), barrier.clone());
+        let t = Topology::new("slow");
+        let blocked = barrier.clone();
         let t = if is_at_least_once { t.at_least_once() } else { t };
         let block = move || (0..2).for_each(|_| _ = blocked.wait());
         t.stream("in", (raw(), utf8())).peek(move |_| block()).to("out");
@@ -248,7 +258,8 @@ fn paused_pipeline_is_running_until_its_records_in_progress_are_committed() {
 
 #[test]
 fn paused_pipeline_processes_nothing() {
-    let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let runtime = runtime();
     let pipeline = start(shouting(), &log, &runtime);
     until("the task", || !pipeline.status().tasks[0].standby);
     pipeline.pause();
@@ -277,7 +288,8 @@ fn a_rejected_batch_is_appended_again() {
     let both =
         |error: AppendError| [(error.clone(), shouting()), (error, shouting().at_least_once())];
     for (error, topology) in PASSING.into_iter().flat_map(both) {
-        let (log, runtime) = (MemoryLog::new(&[("in", 1), ("out", 1)]), runtime());
+        let log = MemoryLog::new(&[("in", 1), ("out", 1)]);
+        let runtime = runtime();
         log.reject("out", Some(error));
         let pipeline = start(topology, &log, &runtime);
         log.append("in", 0, "a");
@@ -291,7 +303,8 @@ fn a_rejected_batch_is_appended_again() {
 
 #[test]
 fn late_rejection_resends_the_batch_and_its_successors() {
-    let (log, runtime) = (MemoryLog::new(&[("in", 1), ("out", 2)]), runtime());
+    let log = MemoryLog::new(&[("in", 1), ("out", 2)]);
+    let runtime = runtime();
     log.reject_later("out", &PASSING);
     log.hold_commits("out");
     let pipeline = start(shouting().at_least_once(), &log, &runtime);
@@ -314,7 +327,8 @@ fn late_rejection_resends_the_batch_and_its_successors() {
 fn a_batch_that_its_topic_does_not_accept_stops_its_task_alone() {
     let error = AppendError::Invalid("MessageTooLarge".to_owned());
     for is_late in [false, true] {
-        let (log, runtime) = (MemoryLog::new(&[("in", 2), ("out", 1)]), runtime());
+        let log = MemoryLog::new(&[("in", 2), ("out", 1)]);
+        let runtime = runtime();
         let pipeline = start(shouting().at_least_once(), &log, &runtime);
         if is_late {
             log.reject_later("out", std::slice::from_ref(&error));
@@ -339,7 +353,8 @@ fn a_batch_that_its_topic_does_not_accept_stops_its_task_alone() {
 
 #[test]
 fn the_first_record_of_a_new_topic_may_be_too_large() {
-    let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let runtime = runtime();
     let t = Topology::new("t").on_fault(OnFault::DeadLetter("dead".to_owned()));
     t.stream("in", (raw(), utf8()))
         .map_values(utf8(), |r, out| {
@@ -357,7 +372,8 @@ fn the_first_record_of_a_new_topic_may_be_too_large() {
 #[test]
 fn record_that_its_routed_topic_would_reject_fails_alone() {
     for is_exactly_once in [true, false] {
-        let (log, runtime) = (MemoryLog::new(&[("in", 1), ("a_b", 1)]), runtime());
+        let log = MemoryLog::new(&[("in", 1), ("a_b", 1)]);
+        let runtime = runtime();
         // In this log, the topics that start with `keyed-` are compacted.
         let t = Topology::new("t").on_fault(OnFault::DeadLetter("keyed-dead".to_owned()));
         t.stream("in", (raw(), utf8())).to_each(|r, name| name.push_str(r.value));
@@ -375,7 +391,8 @@ fn record_that_its_routed_topic_would_reject_fails_alone() {
 
 #[test]
 fn blocked_closure_delays_no_other_pipeline() {
-    let (log, runtime) = (MemoryLog::new(&[("slow", 3), ("in", 2)]), runtime());
+    let log = MemoryLog::new(&[("slow", 3), ("in", 2)]);
+    let runtime = runtime();
     let (release, wait) = std::sync::mpsc::channel::<()>();
     let wait = Arc::new(std::sync::Mutex::new(wait));
     let t = Topology::new("waiting");
@@ -398,7 +415,8 @@ fn blocked_closure_delays_no_other_pipeline() {
 
 #[test]
 fn panic_fails_only_its_record() {
-    let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let runtime = runtime();
     let t = Topology::new("t");
     t.stream("in", (raw(), utf8())).peek(|r| assert_ne!(r.value, "bad")).named("check").to("out");
     let t = t.on_fault(OnFault::DeadLetter("dead".to_owned()));
@@ -437,7 +455,8 @@ fn a_task_that_is_far_behind_keeps_to_its_budget() {
 
 #[test]
 fn new_partitions_get_tasks_while_the_others_run() {
-    let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let runtime = runtime();
     let pipeline = start(shouting(), &log, &runtime);
     log.append("in", 0, "a");
     until("the record", || log.values("out") == ["A"]);
@@ -455,7 +474,8 @@ fn new_partitions_get_tasks_while_the_others_run() {
 
 #[test]
 fn output_topics_may_grow_and_be_created_again() {
-    let (log, runtime) = (MemoryLog::new(&[("in", 1), ("out", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1), ("out", 1)]);
+    let runtime = runtime();
     let pipeline = start(shouting(), &log, &runtime);
     let committable = || pipeline.status().tasks[0].committable_offset;
     log.append("in", 0, "a");
@@ -489,7 +509,8 @@ fn output_topics_may_grow_and_be_created_again() {
 
 #[test]
 fn tasks_of_a_deleted_topic_stop_with_a_reason() {
-    let (log, runtime) = (MemoryLog::new(&[("in", 2)]), runtime());
+    let log = MemoryLog::new(&[("in", 2)]);
+    let runtime = runtime();
     let t = shouting();
     t.stream("other", (raw(), raw())).to("rest");
     let pipeline = start(t, &log, &runtime);
@@ -508,7 +529,8 @@ fn tasks_of_a_deleted_topic_stop_with_a_reason() {
 
 #[test]
 fn a_source_that_is_created_again_is_read_from_its_beginning() {
-    let (log, runtime) = (MemoryLog::new(&[("in", 3)]), runtime());
+    let log = MemoryLog::new(&[("in", 3)]);
+    let runtime = runtime();
     let pipeline = start(shouting(), &log, &runtime);
     for value in ["a", "b"] {
         log.append("in", 0, value);
@@ -559,7 +581,8 @@ fn records_at_offsets_that_a_log_had_lost_are_read() {
     // Whoever leads next continues where the log ended, or far behind that.
     let at_least_once: fn() -> Topology = || shouting().at_least_once();
     for (topology, end) in [(at_least_once, 1), (numbering, 1), (shouting, 1000)] {
-        let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
+        let log = MemoryLog::new(&[("in", 1)]);
+        let runtime = runtime();
         let pipeline = start(topology(), &log, &runtime);
         for value in ["a", "b", "c"] {
             log.set("in", "k", Some(value));
@@ -592,7 +615,8 @@ fn records_at_offsets_that_a_log_had_lost_are_read() {
 #[test]
 fn records_deleted_unread_are_reported() {
     for topology in [(|| shouting().at_least_once()) as fn() -> Topology, numbering] {
-        let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
+        let log = MemoryLog::new(&[("in", 1)]);
+        let runtime = runtime();
         for value in ["a", "b", "c"] {
             log.set("in", "k", Some(value));
         }
@@ -612,7 +636,8 @@ fn records_deleted_unread_are_reported() {
 
 #[test]
 fn a_source_that_is_missing_is_created_as_for_a_consumer() {
-    let (log, runtime) = (MemoryLog::new(&[]), runtime());
+    let log = MemoryLog::new(&[]);
+    let runtime = runtime();
     let _pipeline = start(shouting(), &log, &runtime);
     log.append("in", 0, "a");
     until("the record", || log.values("out") == ["A"]);
@@ -620,7 +645,8 @@ fn a_source_that_is_missing_is_created_as_for_a_consumer() {
 
 #[test]
 fn a_source_that_is_missing_is_named() {
-    let (log, runtime) = (MemoryLog::new(&[]), runtime());
+    let log = MemoryLog::new(&[]);
+    let runtime = runtime();
     log.close();
     let program = shouting().build().unwrap();
     let error = Pipeline::start(program, log, &runtime).unwrap_err();

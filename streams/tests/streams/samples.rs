@@ -30,8 +30,10 @@ fn add<T>(samples: &mut Samples, name: &str, define: impl FnOnce(&Topology) -> T
 
 #[test]
 fn rows_of_keyed_operators_match_their_samples() {
-    let (mut samples, time) = (Samples::new("operators"), ms(1000));
-    let (s, a) = (&mut samples, |t: &Topology| input(t, "a"));
+    let mut samples = Samples::new("operators");
+    let time = ms(1000);
+    let s = &mut samples;
+    let a = |t: &Topology| input(t, "a");
     add(s, "count", |t| a(t).count("s").to("out"));
     add(s, "expiring", |t| a(t).count(expiring("s", time)).to("out"));
     add(s, "expire-after", |t| {
@@ -79,8 +81,10 @@ fn rows_of_keyed_operators_match_their_samples() {
 
 #[test]
 fn rows_of_windows_match_their_samples() {
-    let (mut samples, time) = (Samples::new("windows"), ms(1000));
-    let (s, a) = (&mut samples, |t: &Topology| input(t, "a"));
+    let mut samples = Samples::new("windows");
+    let time = ms(1000);
+    let s = &mut samples;
+    let a = |t: &Topology| input(t, "a");
     add(s, "tumbling", |t| a(t).window(tumbling(time)).count("s").to("out"));
     add(s, "hopping", |t| a(t).window(hopping(time, ms(500))).count("s").to("out"));
     add(s, "sliding", |t| a(t).window(sliding(time)).count("s").to("out"));
@@ -107,8 +111,11 @@ fn rows_of_windows_match_their_samples() {
 
 #[test]
 fn rows_of_joins_match_their_samples() {
-    let (mut samples, time, text) = (Samples::new("joins"), ms(1000), (utf8(), utf8()));
-    let (s, a) = (&mut samples, |t: &Topology| input(t, "a"));
+    let mut samples = Samples::new("joins");
+    let time = ms(1000);
+    let text = (utf8(), utf8());
+    let s = &mut samples;
+    let a = |t: &Topology| input(t, "a");
     let rows = |t: &Topology, topic: &str| t.stream(topic, (utf8(), nullable(utf8())));
     add(s, "table", |t| {
         a(t).join(&t.table("b", text), utf8(), |_, _, out| out.text("x")).to("out")

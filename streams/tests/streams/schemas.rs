@@ -101,7 +101,8 @@ fn unchanged_value_keeps_its_type_or_is_rejected_after_a_repartition() {
         (SchemaType::Avro, r#"["int","long"]"#, &[2_u8, 10][..]),
         (SchemaType::Protobuf, twins, &[2, 2, 8, 5][..]),
     ] {
-        let (t, latest) = (topology(), || (Encoding::unchanged(), Encoding::latest()));
+        let t = topology();
+        let latest = || (Encoding::unchanged(), Encoding::latest());
         t.stream("in", (raw(), decoded(json()))).to_encoded("out", latest());
         t.stream("far", (raw(), decoded(json())))
             .repartition("between")

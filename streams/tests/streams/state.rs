@@ -21,7 +21,8 @@ fn send(driver: &mut TestDriver, at: i64, key: &str, value: &str) {
 
 fn shown(driver: &mut TestDriver) -> Vec<String> {
     let shown = |record: &TestRecord| {
-        let (key, time) = (record.key_text().unwrap(), record.timestamp.unwrap());
+        let key = record.key_text().unwrap();
+        let time = record.timestamp.unwrap();
         format!("{key}@{time}={}", record.value_text().unwrap_or("-"))
     };
     driver.read("out").iter().map(shown).collect()
@@ -265,7 +266,8 @@ fn results_are_the_same_in_memory_and_on_disk() {
             records().count(expiring("seen", ms(40))).to("seen");
             records().window(tumbling(ms(25)).grace(ms(5))).count("counts").to("counts");
             let mut driver = driver(TestDriver::new(t.build().unwrap()));
-            let (mut random, mut at) = (ChaCha8Rng::seed_from_u64(seed), 1000);
+            let mut random = ChaCha8Rng::seed_from_u64(seed);
+            let mut at = 1000;
             for number in 0..300 {
                 at += random.random_range(0..6);
                 let late = random.random_range(0..10);

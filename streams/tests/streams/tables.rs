@@ -40,7 +40,9 @@ fn groups_over_a_table_whose_rows_move_and_expire_equal_a_plain_count() {
         let driver = TestDriver::new(app.build().unwrap());
         let mut driver = if seed % 2 == 0 { driver.crashing() } else { driver.on_disk() };
         let mut random = ChaCha8Rng::seed_from_u64(seed);
-        let (mut rows, mut counts, mut at) = (BTreeMap::new(), BTreeMap::new(), 0);
+        let mut rows = BTreeMap::new();
+        let mut counts = BTreeMap::new();
+        let mut at = 0;
         for _ in 0..100 {
             at += random.random_range(0..8);
             let person = random.random_range(0..6).to_string();

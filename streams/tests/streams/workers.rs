@@ -72,7 +72,8 @@ fn keyed_worker_keeps_state_and_one_timer_across_failovers() {
     let t = Topology::new("t");
     t.stream("in", (utf8(), utf8())).call_keyed("n", worker("w"), (utf8(), utf8())).to("out");
     let mut driver = TestDriver::new(t.build().unwrap()).crashing().on_disk().worker("w", |item| {
-        let (event, count) = (&item["events"][0], item["state"].as_i64().unwrap_or(0));
+        let event = &item["events"][0];
+        let count = item["state"].as_i64().unwrap_or(0);
         if event["timer"] == true {
             let value = format!("{count} at {}", event["time"]);
             return json!({ "state": null, "results": [[{ "value": value }]] });
@@ -117,7 +118,8 @@ fn responses_to_a_backlog_keep_the_state_limit() {
     let mut driver = driver
         .worker("w", |_| json!({ "state": "x".repeat(1000), "results": [[{ "value": "" }]] }));
     driver.advance(ms(1));
-    let (results, errors) = (driver.read("out").len(), driver.read("errors"));
+    let results = driver.read("out").len();
+    let errors = driver.read("errors");
     assert!((5..10).contains(&results) && results + errors.len() == 20, "{results}");
     assert!(
         errors[0]

@@ -291,7 +291,8 @@ impl Broker {
     pub fn prepare(options: BrokerOptions) -> Tested<Broker> {
         let scratch = paths::fresh("broker")?;
         let data_dir = options.data_dir.clone().unwrap_or_else(|| scratch.path().join("data"));
-        let (bootstrap, ready) = (String::new(), String::new());
+        let bootstrap = String::new();
+        let ready = String::new();
         Ok(Broker { options, process: None, scratch, data_dir, bootstrap, ready })
     }
 

@@ -61,7 +61,8 @@ impl Process {
     ///
     /// Errors: the process ends, or prints no such line in time.
     pub fn await_line(&self, within: Duration, is_wanted: impl Fn(&str) -> bool) -> Tested<String> {
-        let (lines, end) = (self.lines.lock()?, Instant::now() + within);
+        let lines = self.lines.lock()?;
+        let end = Instant::now() + within;
         loop {
             match lines.recv_timeout(end.saturating_duration_since(Instant::now())) {
                 Ok(line) if is_wanted(&line) => return Ok(line),

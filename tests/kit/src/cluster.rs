@@ -124,7 +124,8 @@ impl Cluster {
         &mut self,
         set: impl FnOnce(BrokerOptions, usize) -> Tested<BrokerOptions>,
     ) -> Tested<usize> {
-        let (node, address) = (self.brokers.len() + 1, stable_address()?);
+        let node = self.brokers.len() + 1;
+        let address = stable_address()?;
         let options = self.options(node).joining(&self.addresses[0], &address);
         let mut broker = Broker::prepare(set(options, node)?)?;
         broker.restart()?;
@@ -321,7 +322,8 @@ impl Cluster {
     /// Errors: there is no value in time. The error has the caller's location and the last failure.
     #[track_caller]
     pub fn await_that<T>(&self, check: impl Fn(&Self) -> Tested<Option<T>>) -> Tested<T> {
-        let (caller, mut last) = (std::panic::Location::caller(), None);
+        let caller = std::panic::Location::caller();
+        let mut last = None;
         let value = until(&format!("the condition at {caller}"), || {
             Ok(check(self).unwrap_or_else(|failed| {
                 last = failed.message().map(str::to_owned);
@@ -329,7 +331,8 @@ impl Cluster {
             }))
         });
         value.map_err(|failed| {
-            let (message, last) = (failed.message().unwrap_or_default(), last.unwrap_or_default());
+            let message = failed.message().unwrap_or_default();
+            let last = last.unwrap_or_default();
             Failed::from(format!("{message}\n{last}"))
         })
     }

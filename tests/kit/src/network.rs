@@ -34,7 +34,8 @@ impl Network {
         ip(&["addr", "add", &own, "dev", &bridge])?;
         ip(&["link", "set", &bridge, "up"])?;
         for host in 1..=hosts {
-            let (space, link) = (network.namespace(host), format!("{bridge}-{host}"));
+            let space = network.namespace(host);
+            let link = format!("{bridge}-{host}");
             let address = format!("{}/24", network.address(host));
             ip(&["netns", "add", &space])?;
             ip(&["link", "add", &link, "type", "veth", "peer", "name", "eth0", "netns", &space])?;

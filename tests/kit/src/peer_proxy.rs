@@ -32,12 +32,14 @@ impl PeerProxy {
         let mut proxy = Self { addresses: Vec::new(), targets: Vec::new(), cut: Arc::default() };
         for node in 1..=nodes {
             let listener = TcpListener::bind("127.0.0.1:0")?;
-            let (target, cut) = (stable_address()?, proxy.cut.clone());
+            let target = stable_address()?;
+            let cut = proxy.cut.clone();
             proxy.addresses.push(listener.local_addr()?.to_string());
             proxy.targets.push(target.clone());
             thread::spawn(move || {
                 for dialer in listener.incoming().flatten() {
-                    let (target, cut) = (target.clone(), cut.clone());
+                    let target = target.clone();
+                    let cut = cut.clone();
                     thread::spawn(move || forward(&dialer, node, &target, &cut));
                 }
             });
@@ -75,7 +77,8 @@ fn forward(mut dialer: &TcpStream, to: usize, target: &str, cut: &CutLinks) -> i
     // The magic and the length of the hello.
     let mut head = [0; 8];
     dialer.read_exact(&mut head)?;
-    let (mut hello, mut from) = (Vec::new(), UNKNOWN);
+    let mut hello = Vec::new();
+    let mut from = UNKNOWN;
     if head[0] != TLS_HANDSHAKE {
         let [.., a, b, c, d] = head;
         hello.resize(u32::from_be_bytes([a, b, c, d]) as usize, 0);

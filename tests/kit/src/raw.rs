@@ -50,7 +50,8 @@ impl RawClient {
     pub fn connect_from(source: IpAddr, address: &str) -> Tested<RawClient> {
         // The standard library cannot bind before it connects.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
-        let (socket, address) = (tokio::net::TcpSocket::new_v4()?, address.parse()?);
+        let socket = tokio::net::TcpSocket::new_v4()?;
+        let address = address.parse()?;
         socket.bind((source, 0).into())?;
         let stream = runtime.block_on(async { socket.connect(address).await?.into_std() })?;
         stream.set_nonblocking(false)?;

@@ -39,7 +39,8 @@ impl Server {
         if let Ok(address) = std::env::var(ADDRESS) {
             return Ok(Self { address, own: None });
         }
-        let (dir, address) = (paths::fresh("minio")?, stable_address()?);
+        let dir = paths::fresh("minio")?;
+        let address = stable_address()?;
         let mut command = process::isolated(minio().ok_or("minio is not installed")?);
         command
             .args(["server", "--address", &address, "--certs-dir"])
@@ -64,7 +65,8 @@ impl Server {
 
     /// Creates a bucket, and returns the URL of a store in it.
     pub fn create_store(&self) -> Tested<String> {
-        let (bucket, mut curl) = (requests::unique("bucket"), process::isolated("curl"));
+        let bucket = requests::unique("bucket");
+        let mut curl = process::isolated("curl");
         curl.args(["-q", "-sS", "--fail", "-X", "PUT", "--aws-sigv4", "aws:amz:us-east-1:s3"])
             .args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD", "--user"])
             .args([format!("{ACCESS_KEY}:{SECRET_KEY}"), format!("{}/{bucket}", self.endpoint())]);
@@ -113,12 +115,15 @@ struct State {
 impl Proxy {
     /// Listens until the process ends.
     pub fn start(server: &Server) -> Tested<Self> {
-        let (listener, state) = (TcpListener::bind("127.0.0.1:0")?, Arc::<Mutex<State>>::default());
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let state = Arc::<Mutex<State>>::default();
         let endpoint = format!("http://{}", listener.local_addr()?);
-        let (address, shared) = (server.address.clone(), state.clone());
+        let address = server.address.clone();
+        let shared = state.clone();
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
-                let (address, state) = (address.clone(), shared.clone());
+                let address = address.clone();
+                let state = shared.clone();
                 thread::spawn(move || forward(&client, &address, &state));
             }
         });
@@ -148,7 +153,8 @@ impl Proxy {
 }
 
 fn forward(mut client: &TcpStream, address: &str, state: &Mutex<State>) -> io::Result<()> {
-    let (mut request, mut line) = (BufReader::new(client), String::new());
+    let mut request = BufReader::new(client);
+    let mut line = String::new();
     request.read_line(&mut line)?;
     let mut state = state.lock();
     let fault = state.fault;

@@ -58,9 +58,11 @@ pub(crate) struct Generator<'a> {
 pub(crate) fn values(
     encode: &dyn Fn(Generator<'_>) -> Result<String>,
 ) -> Vec<(String, Result<String>)> {
-    let (search, mut values) = (Search::default(), Vec::new());
+    let search = Search::default();
+    let mut values = Vec::new();
     loop {
-        let (path, outer) = (Path::new(), Vec::new());
+        let path = Path::new();
+        let outer = Vec::new();
         let json = encode(Generator { search: &search, path, outer, is_recursive: false });
         if let (Err(_), Some(path)) = (&json, search.last_text.take()) {
             let mut rejected = search.rejected.borrow_mut();

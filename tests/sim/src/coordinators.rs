@@ -159,7 +159,8 @@ impl<S: CoordinatorShard> Coordinators<S> {
                 self.all.remove(&left);
             }
             if let Some(id) = opened {
-                let (seed, make) = (rng.random(), self.make);
+                let seed = rng.random();
+                let make = self.make;
                 let coordinator = Coordinator {
                     node,
                     boot,
@@ -219,7 +220,8 @@ impl<S: CoordinatorShard> Coordinators<S> {
             if coordinator.is_time_outdated() {
                 return;
             }
-            let (now, node) = (coordinator.now(world), coordinator.node);
+            let now = coordinator.now(world);
+            let node = coordinator.node;
             let mut log = SimLog { world, node, id, info: &mut coordinator.info };
             coordinator.state.handle(token, request, now, &mut log, replies);
         })
@@ -331,7 +333,8 @@ impl<S: CoordinatorShard> Coordinator<S> {
         world: &mut World,
         coverage: &mut Coverage,
     ) {
-        let (node, now) = (self.node, self.now(world));
+        let node = self.node;
+        let now = self.now(world);
         let mut log = SimLog { world, node, id, info: &mut self.info };
         match self.state.sweep(view.log_start_offset, LOG_RECORDS_MIN, now, &mut log) {
             None => {}

@@ -156,7 +156,8 @@ impl<S: Expiring> Partition<S> {
         }
         for id in self.coordinators.leading() {
             let Some(coordinator) = self.coordinators.get(id) else { continue };
-            let (node, state) = (coordinator.node, &coordinator.state);
+            let node = coordinator.node;
+            let state = &coordinator.state;
             if state.epoch().is_some_and(|epoch| world.models[self.group].is_newest(epoch)) {
                 check(&mut self.entries, state.shard(), clocks.now, coverage)?;
             }

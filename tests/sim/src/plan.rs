@@ -301,7 +301,8 @@ fn lasts(rng: &mut ChaCha8Rng) -> Time {
 }
 
 fn power_fault(node: NodeId, rng: &mut ChaCha8Rng) -> Action {
-    let (seed, down) = (rng.random(), down(rng));
+    let seed = rng.random();
+    let down = down(rng);
     match rng.random_range(0..8) {
         0..3 => Action::PowerCut { node, seed, down },
         3..6 => Action::PowerCutAt { node, ops: rng.random_range(0..30), seed, down },
@@ -314,11 +315,13 @@ fn disk_fault(node: NodeId, rng: &mut ChaCha8Rng) -> Action {
     match rng.random_range(0..8) {
         0..2 => Action::DiskFull { node, spare: rng.random_range(0..2000), lasts: lasts(rng) },
         2..4 => {
-            let (ops, written) = (rng.random_range(0..40), written(rng));
+            let ops = rng.random_range(0..40);
+            let written = written(rng);
             Action::DiskError { node, ops, written, lasts: None }
         }
         4..6 => {
-            let (ops, written) = (rng.random_range(0..40), written(rng));
+            let ops = rng.random_range(0..40);
+            let written = written(rng);
             Action::DiskError { node, ops, written, lasts: Some(lasts(rng)) }
         }
         6 => Action::SlowDisk { node, delay: rng.random_range(500..20 * TICK), lasts: lasts(rng) },

@@ -63,7 +63,8 @@ fn outcome_of(
     history: impl FnOnce(&Arc<Site>, &mut Vec<(Time, Action)>) -> Result<(), Violation>,
 ) -> Outcome {
     site.bucket.with(|it| {
-        (it.checker.interval, it.checker.retention) = (site.config.interval, site.config.retention);
+        it.checker.interval = site.config.interval;
+        it.checker.retention = site.config.retention;
     });
     let mut scenario = Vec::new();
     let result = catch_unwind(AssertUnwindSafe(|| history(site, &mut scenario)));
@@ -96,7 +97,8 @@ fn create_site(seed: u64) -> Arc<Site> {
 }
 
 fn run_history(site: &Arc<Site>, scenario: &mut Vec<(Time, Action)>) -> Result<(), Violation> {
-    let (executor, bucket) = (&site.executor, &site.bucket);
+    let executor = &site.executor;
+    let bucket = &site.bucket;
     executor.spawn(Box::pin(node::serve(site.clone())));
     executor.block_on(async {
         faults::inject(site, scenario).await;

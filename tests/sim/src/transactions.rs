@@ -301,7 +301,8 @@ impl Transactions {
         let asked = this.act(world, rng, history, coverage);
         world.end_event()?;
         let Some(request) = asked else { return Ok(()) };
-        let (name, token) = (this.name(), self.next_token());
+        let name = this.name();
+        let token = self.next_token();
         self.producers[producer].wait(token, now);
         self.waiting.insert(token, producer);
         let Some(id) = coordinator else {
@@ -368,7 +369,8 @@ fn shard() -> TransactionShard {
             client_version: 0,
             owner: None,
         };
-        let (id, value) = (producer::name(number).into(), Some(Arc::new(metadata)));
+        let id = producer::name(number).into();
+        let value = Some(Arc::new(metadata));
         let (key, value) = TransactionShard::encode(&TransactionRecord { id, value });
         let (key, value) = (Some(&key[..]), value.as_deref());
         shard

@@ -75,7 +75,8 @@ pub struct Producer {
 impl Producer {
     /// A producer that has written nothing.
     pub fn new(group: GroupId, acks: Acks, id: ProducerId) -> Self {
-        let (waiting, recent) = (VecDeque::new(), VecDeque::new());
+        let waiting = VecDeque::new();
+        let recent = VecDeque::new();
         Self { group, acks, id, next_sequence: 0, waiting, recent }
     }
 

@@ -410,8 +410,10 @@ impl World {
         call: impl FnOnce(&mut Replica<Waiter>, &mut Output<Waiter>) -> R,
     ) -> Option<R> {
         let Machine { broker, is_damaged, .. } = &mut self.machines[node];
-        let (broker, is_damaged) = (broker.as_mut()?, *is_damaged);
-        let (boot, image) = (broker.boot, broker.image.clone());
+        let broker = broker.as_mut()?;
+        let is_damaged = *is_damaged;
+        let boot = broker.boot;
+        let image = broker.image.clone();
         let Some(Slot::Open(live)) = broker.slots.get_mut(&id) else { return None };
         let mut output = Output::default();
         let result = call(&mut live.replica, &mut output);

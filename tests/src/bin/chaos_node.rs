@@ -144,7 +144,8 @@ impl Machine {
         for _ in 0..FAULTS {
             let fault = ALL[self.random.random_range(0..ALL.len())];
             println!("round {number}: {fault:?} after {} records", load.count());
-            let (acknowledged, committed) = (load.acknowledged(), members.committed());
+            let acknowledged = load.acknowledged();
+            let committed = members.committed();
             self.inject(fault)?;
             let audit = || {
                 load::audit(self.broker.bootstrap(), &topics, PARTITIONS, &acknowledged)?;

@@ -104,7 +104,9 @@ fn coordinate(
     run: fn(u64) -> coordinators::Outcome,
 ) -> ExitCode {
     let end = Instant::now() + Duration::from_secs_f64(arguments.minutes * 60.0);
-    let (mut coverage, mut count, mut failures) = (Coverage::default(), 0, 0);
+    let mut coverage = Coverage::default();
+    let mut count = 0;
+    let mut failures = 0;
     while count < arguments.seeds && Instant::now() < end && (failures == 0 || arguments.all) {
         let seed = first + count;
         let outcome = run(seed);
@@ -125,7 +127,10 @@ fn coordinate(
 fn simulate(arguments: &Arguments, first: u64) -> ExitCode {
     let begun = Instant::now();
     let limit = Duration::from_secs_f64(arguments.minutes * 60.0);
-    let (mut coverage, mut steps, mut count, mut failures) = (Coverage::default(), 0, 0, 0);
+    let mut coverage = Coverage::default();
+    let mut steps = 0;
+    let mut count = 0;
+    let mut failures = 0;
     // Only long histories count, and a plan does not determine the length of its history.
     let mut long = 0;
     let mut reported = begun;

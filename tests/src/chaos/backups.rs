@@ -88,7 +88,8 @@ impl Round<'_> {
         println!("        restoring {point:?} from {url}, which is {age_ms} ms old");
         store.add_cluster()?;
         self.nodes.replace(count)?;
-        let (begun_ms, start) = (now_ms(), format!("restore start --from {url} --at {}", point.id));
+        let begun_ms = now_ms();
+        let start = format!("restore start --from {url} --at {}", point.id);
         if let Some(fault) = fault {
             let delay = FAULT_DELAY_MAX / 2_u32.pow(u32::from(choice % FAULT_DELAY_HALVINGS));
             start_with_fault(site, self.nodes, &start, fault, delay)?;

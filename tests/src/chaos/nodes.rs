@@ -64,7 +64,8 @@ pub(super) struct Nodes {
 
 impl Nodes {
     pub(super) fn start(binary: &str, site: &Arc<Site>, schedule: &Schedule) -> Tested<Self> {
-        let (layout, old) = (schedule.layout, schedule.release);
+        let layout = schedule.layout;
+        let old = schedule.release;
         let (cluster, proxy) = form(binary, layout, |it, node| {
             let options = with_pipelines(site, options(site, it, node));
             if old == Release::First { old.options(options) } else { options }
@@ -91,9 +92,11 @@ impl Nodes {
     /// Starts a new cluster in place of the destroyed one. It has no pipelines in Rust yet: they would create
     /// their topics, and a restore needs an empty cluster.
     pub(super) fn replace(&mut self, count: usize) -> Tested {
-        let (site, layout) = (&self.site, Layout::Fixed(count));
+        let site = &self.site;
+        let layout = Layout::Fixed(count);
         let (cluster, proxy) = form(&site.binary, layout, |it, node| options(site, it, node))?;
-        (self.layout, self.proxy) = (layout, proxy);
+        self.layout = layout;
+        self.proxy = proxy;
         self.members = (1..=count).collect();
         let source = std::mem::replace(&mut self.cluster, cluster);
         self.source_logs = source.brokers().iter().map(Broker::stderr).collect::<Tested<_>>()?;
@@ -107,7 +110,8 @@ impl Nodes {
             return Ok(());
         }
         for node in &self.members {
-            let (site, binary) = (&self.site, Some(PathBuf::from(&self.binary)));
+            let site = &self.site;
+            let binary = Some(PathBuf::from(&self.binary));
             self.cluster.node(*node).next_options(|it| with_pipelines(site, it).substitute(binary));
         }
         self.inject(Fault::KillAll, || Ok(()))?;

@@ -518,7 +518,8 @@ mod tests {
                     }
                     _ => {}
                 }
-                (most, replicas) = (most.max(members.len()), replicas.min(members.len()));
+                most = most.max(members.len());
+                replicas = replicas.min(members.len());
             }
             assert_eq!((most, members.len()), (NODES_MAX, founders), "seed {seed}");
         }

@@ -82,7 +82,8 @@ pub(super) struct Topic {
 
 impl Topic {
     pub(super) fn new(name: &str, configs: &'static [&'static str], change: Change) -> Self {
-        let (partitions, generation) = (Arc::new(PARTITIONS.into()), Arc::default());
+        let partitions = Arc::new(PARTITIONS.into());
+        let generation = Arc::default();
         let changes = Arc::new(Mutex::new(Timeline::new((0, PARTITIONS))));
         Self { name: name.to_owned(), configs, change, partitions, generation, changes }
     }

@@ -53,7 +53,8 @@ enum Monitor {
 
 impl Round<'_> {
     pub(super) fn stall_disks(&mut self, stall: DiskStall) -> Tested {
-        let (site, members) = (&**self.site, self.nodes.members().to_vec());
+        let site = &**self.site;
+        let members = self.nodes.members().to_vec();
         let stalled = match stall.disks {
             Disks::One { node } => self.nodes.await_redundant().map(|()| vec![node])?,
             Disks::All => members.clone(),
@@ -86,7 +87,8 @@ impl Monitor {
     /// none, because the node may accept it just before all its threads block.
     fn check_until(self, site: &Site, node: usize, end: Instant) -> Tested<Duration> {
         let admin = &site.addresses[node - 1].admin;
-        let (mut slowest, mut has_failed) = (Duration::ZERO, false);
+        let mut slowest = Duration::ZERO;
+        let mut has_failed = false;
         while Instant::now() < end {
             let begun = Instant::now();
             match self.ask(site, admin) {

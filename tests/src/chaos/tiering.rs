@@ -68,7 +68,8 @@ fn configure(site: &Site) -> Tested<Vec<(String, i32)>> {
             .with_name(StrBytes::from_static_str(key))
             .with_value(Some(StrBytes::from_static_str(value)))
     });
-    let (mut request, mut tiered) = (IncrementalAlterConfigsRequest::default(), Vec::new());
+    let mut request = IncrementalAlterConfigsRequest::default();
+    let mut tiered = Vec::new();
     for topic in all_topics(&site.plain())? {
         let name = topic.name.ok_or("a topic without a name")?.0;
         if TopicKind::of(&name) == TopicKind::Data

@@ -73,7 +73,8 @@ impl Finding {
 
 pub(super) fn start(site: Arc<Site>, workloads: Arc<Workloads>) -> Worker {
     Worker::spawn(move |stop| {
-        let (begun, mut watch) = (Instant::now(), Watch::default());
+        let begun = Instant::now();
+        let mut watch = Watch::default();
         while !stop.load(Ordering::Relaxed) {
             watch.accepts_no_finding = site.stalls.is_minority_stalled();
             let sampled = watch.sample(workloads.progress()?, begun.elapsed(), || doctor(&site));
@@ -102,7 +103,8 @@ fn doctor(site: &Site) -> Tested<Vec<Finding>> {
         errors += &output.stderr;
     }
     if errors.contains(STALL_RESPONSE) {
-        let (level, title) = ("critical".to_owned(), STALL_RESPONSE.to_owned());
+        let level = "critical".to_owned();
+        let title = STALL_RESPONSE.to_owned();
         return Ok(vec![Finding { level, rule: String::new(), title, about: About::Cluster }]);
     }
     Err(Failed::from(format!("no node responds to doctor:\n{errors}")))
@@ -146,7 +148,8 @@ impl Watch {
             return Ok(());
         }
         let findings = doctor()?;
-        let (mut unnamed, mut named) = (Vec::new(), BTreeMap::<_, usize>::new());
+        let mut unnamed = Vec::new();
+        let mut named = BTreeMap::<_, usize>::new();
         for (counter, watched) in &mut self.counters {
             if now < watched.grown_at + STALL {
                 continue;

@@ -25,7 +25,8 @@ impl Backlog {
         let batch = RawBatch::of_size(RECORD_BYTES, now_ms()).encode();
         let fill = |partition| {
             let request = requests::produce_request(topic, partition, -1, batch.clone());
-            let (mut left, mut last_offset) = (bytes.div_ceil(RECORD_BYTES), -1);
+            let mut left = bytes.div_ceil(RECORD_BYTES);
+            let mut last_offset = -1;
             let mut failure = String::new();
             for _ in 0..ATTEMPTS_MAX {
                 let mut leader = requests::leader(&cluster.bootstrap(), topic, partition)?;
@@ -36,7 +37,8 @@ impl Backlog {
                         failure = format!("{topic} [{partition}]: error {}", result.error_code);
                         break;
                     }
-                    (left, last_offset) = (left - 1, result.base_offset);
+                    left -= 1;
+                    last_offset = result.base_offset;
                 }
                 if left == 0 {
                     return Ok(last_offset);

@@ -82,7 +82,8 @@ impl LoadedCluster {
 
     /// Checks that everything acknowledged so far exists, once and in order, including the group's commits.
     pub fn audit(&self) -> Tested {
-        let (acknowledged, committed) = (self.load.acknowledged(), self.members.committed());
+        let acknowledged = self.load.acknowledged();
+        let committed = self.members.committed();
         let bootstrap = self.cluster.bootstrap();
         load::audit(&bootstrap, &self.topics, PARTITIONS, &acknowledged)
             .and_then(|()| self.members.audit(&bootstrap, &committed))

@@ -35,7 +35,8 @@ impl DevCluster {
         nodes: usize,
         change: impl FnOnce(&mut Command) -> &mut Command,
     ) -> Tested<Self> {
-        let (mut command, scratch) = (process::isolated(binary), paths::fresh("dev-cluster")?);
+        let mut command = process::isolated(binary);
+        let scratch = paths::fresh("dev-cluster")?;
         command
             .args(["dev-cluster", &nodes.to_string(), "--control"])
             .env("TMPDIR", scratch.path());

@@ -177,7 +177,9 @@ pub fn serve_with_headers(
 fn receive(socket: &TcpStream) -> Tested<(Message, String)> {
     socket.set_read_timeout(Some(REQUEST_DEADLINE))?;
     let mut reader = BufReader::new(socket);
-    let (mut length, mut first, mut line) = (0, String::new(), String::new());
+    let mut length = 0;
+    let mut first = String::new();
+    let mut line = String::new();
     let mut headers = String::new();
     reader.read_line(&mut first)?;
     while line != "\r\n" {

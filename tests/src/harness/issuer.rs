@@ -168,7 +168,8 @@ impl State {
         let url = &self.url;
         match request.path.as_str() {
             "/.well-known/openid-configuration" => {
-                let (keys, token) = (format!("{url}/keys"), format!("{url}/token"));
+                let keys = format!("{url}/keys");
+                let token = format!("{url}/token");
                 (200, json!({ "issuer": url, "jwks_uri": keys, "token_endpoint": token }))
             }
             "/keys" => {
@@ -181,7 +182,8 @@ impl State {
             "/token" => match request.client() {
                 Some((id, CLIENT_SECRET)) => {
                     self.grants.push((id.to_owned(), request.form.clone()));
-                    let (token, seconds) = (self.token(id, &json!({})), self.lifetime.as_secs());
+                    let token = self.token(id, &json!({}));
+                    let seconds = self.lifetime.as_secs();
                     (
                         200,
                         json!({ "access_token": token, "token_type": "Bearer", "expires_in": seconds }),
@@ -208,7 +210,8 @@ impl Request {
         let mut lines = reader.by_ref().lines();
         let first = lines.next().ok_or("no request")??;
         let path = first.split(' ').nth(1).ok_or("no path")?.to_owned();
-        let (mut length, mut basic) = (0, None);
+        let mut length = 0;
+        let mut basic = None;
         for line in lines {
             let line = line?;
             let Some((name, value)) = line.split_once(": ") else { break };
@@ -266,7 +269,8 @@ fn serve(listener: &TcpListener, state: &Weak<Mutex<State>>) {
 }
 
 fn new_key() -> (String, EcdsaKeyPair) {
-    let (algorithm, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
+    let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
+    let random = SystemRandom::new();
     let document = EcdsaKeyPair::generate_pkcs8(algorithm, &random);
     let document = document.expect("the system has randomness");
     let key = EcdsaKeyPair::from_pkcs8(algorithm, document.as_ref(), &random);

@@ -199,8 +199,10 @@ impl Load {
         config.create_native_config()?;
         let mut clients = Clients::default();
         for producer in 0..shape.producers {
-            let (topics, ledger) = (Arc::clone(&topics), Arc::clone(&ledger));
-            let (config, shape) = (config.clone(), shape.clone());
+            let topics = Arc::clone(&topics);
+            let ledger = Arc::clone(&ledger);
+            let config = config.clone();
+            let shape = shape.clone();
             clients.push(move |stop| {
                 let context = Context {
                     topics: Arc::clone(&topics),
@@ -442,7 +444,8 @@ fn batches_near(
             let made = parse(&record.value.unwrap_or_default());
             made.map_or("?".to_owned(), |(producer, number)| format!("{producer}:{number}"))
         });
-        let (made, (id, epoch, sequence)) = (made.collect::<Vec<_>>(), batch.producer());
+        let made = made.collect::<Vec<_>>();
+        let (id, epoch, sequence) = batch.producer();
         lines.push(format!(
             "{} of leader epoch {}, producer id {id} epoch {epoch} sequence {sequence}: {}",
             batch.base_offset,

@@ -109,8 +109,9 @@ impl Members {
         let ledger = Arc::new(Mutex::new(Ledger::default()));
         let mut clients = Clients::default();
         for _ in 0..count {
-            let (config, topics, ledger) =
-                (config.clone(), Arc::clone(&topics), Arc::clone(&ledger));
+            let config = config.clone();
+            let topics = Arc::clone(&topics);
+            let ledger = Arc::clone(&ledger);
             clients.push(move |stop| {
                 let consumer: BaseConsumer<Quiet> = config.create_with_context(Quiet::default())?;
                 let names: Vec<&str> = topics.iter().map(String::as_str).collect();
@@ -172,15 +173,18 @@ impl Members {
     }
 
     fn await_progress(&self, deadline: Duration, what: &str, done: impl Fn() -> bool) -> Tested {
-        let (mut end, mut read) = (Instant::now() + deadline, 0);
+        let mut end = Instant::now() + deadline;
+        let mut read = 0;
         while !done() {
             // Reading many records takes time, so the deadline applies to progress.
             let now_read = self.ledger().read.len();
             if now_read > read {
-                (end, read) = (Instant::now() + deadline, now_read);
+                end = Instant::now() + deadline;
+                read = now_read;
             }
             if Instant::now() >= end {
-                let (commits, read) = (self.commits(), self.ledger().read.len());
+                let commits = self.commits();
+                let read = self.ledger().read.len();
                 let text = format!("{what} missing after {deadline:?}: {commits} {read}");
                 return Err(Failed::from(text));
             }

@@ -41,7 +41,9 @@ impl Reader {
     /// Starts to read with settings that begin as [`reader_config`]. `partitions` may grow.
     pub fn start(config: &ClientConfig, topic: &str, partitions: Arc<AtomicI32>) -> Self {
         let records = Arc::new(Mutex::new(Records::new()));
-        let (config, topic, read) = (config.clone(), topic.to_owned(), Arc::clone(&records));
+        let config = config.clone();
+        let topic = topic.to_owned();
+        let read = Arc::clone(&records);
         let client = Clients::spawn(move |stop| {
             let consumer = create(&config)?;
             let mut assigned = 0;

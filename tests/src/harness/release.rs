@@ -76,11 +76,13 @@ impl Release {
     /// Kills a broker, and checks that this release exits with `reason` and changes no byte of its directory.
     pub fn check_rejects(self, broker: &mut Broker, reason: &str) -> Tested {
         broker.kill9()?;
-        let (before, logged) = (files(broker.data_dir())?, broker.stderr()?.len());
+        let before = files(broker.data_dir())?;
+        let logged = broker.stderr()?.len();
         if self.restart(broker).is_ok() {
             return Err(Failed::from(format!("{self:?} starts, although: {reason}")));
         }
-        let (status, stderr) = (broker.await_exit()?, broker.stderr()?.split_off(logged));
+        let status = broker.await_exit()?;
+        let stderr = broker.stderr()?.split_off(logged);
         if status.code() != Some(1) || !stderr.contains(reason) {
             return Err(Failed::from(format!("{self:?} ends with {status}: {stderr}")));
         }

@@ -109,7 +109,8 @@ impl Suite {
             println!("\n{} further tests run with {TIER}=extended", selected - tests.len());
         }
         println!("\nrunning {} tests", tests.len());
-        let (begun, filtered) = (Instant::now(), count - tests.len());
+        let begun = Instant::now();
+        let filtered = count - tests.len();
         let mut results = Results::default();
         let jobs = jobs(tests, &mut results);
         // Some tests change the settings of their broker, and an external one is shared by all.

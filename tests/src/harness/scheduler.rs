@@ -58,7 +58,8 @@ impl Scheduler {
             return None;
         }
         let job = self.pending.remove(at);
-        let (name, limit) = (job.test.name.clone(), job.test.limit.clone());
+        let name = job.test.name.clone();
+        let limit = job.test.limit.clone();
         self.running.push(Running { name, cpu_percent, limit, installs: job.installs });
         Some(job)
     }

@@ -55,7 +55,8 @@ impl Sql {
                 Ok((!error.contains("The schema registry is not available")).then_some(last))
             })
         };
-        let (mut last, mut preview) = (send(&Value::Null)?, String::new());
+        let mut last = send(&Value::Null)?;
+        let mut preview = String::new();
         if let Some(confirm) = last.get("confirm").cloned() {
             (last, preview) = (send(&confirm["confirmed"])?, confirm["changes"].to_string());
         }

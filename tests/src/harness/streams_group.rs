@@ -64,7 +64,9 @@ impl StreamsMember {
 
     /// Releases all tasks, and sets the epoch of the next heartbeat.
     pub fn reset(&mut self, epoch: i32) {
-        (self.epoch, self.reported, self.assigned) = (epoch, Tasks::default(), Tasks::default());
+        self.epoch = epoch;
+        self.reported = Tasks::default();
+        self.assigned = Tasks::default();
     }
 
     /// Sends a heartbeat, and applies the response. A member that has left or was fenced joins next time.

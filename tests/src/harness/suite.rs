@@ -49,7 +49,8 @@ impl Test {
     /// Estimates its duration on an idle machine, and how much of one core it uses meanwhile, including
     /// its child processes. The estimate only decides when it starts.
     pub fn takes(&mut self, seconds: u32, cpu_percent: u32) -> &mut Self {
-        (self.seconds, self.cpu_percent) = (seconds, cpu_percent);
+        self.seconds = seconds;
+        self.cpu_percent = cpu_percent;
         self
     }
 
@@ -220,7 +221,8 @@ impl Suite {
         run: RunWith<T>,
     ) -> &mut Test {
         let started = Arc::clone(&shared.started);
-        let (start, check) = (Arc::clone(&shared.start), shared.check);
+        let start = Arc::clone(&shared.start);
+        let check = shared.check;
         let run = move || {
             let fixture = started.get_or_init(|| start()).as_ref().map_err(Clone::clone)?;
             let _log = AttachLog(fixture);

@@ -204,7 +204,8 @@ fn once(root: &Path, sources: &[PathBuf], install: impl FnOnce() -> Tested) -> T
     for source in sources {
         std::fs::read(source)?.hash(&mut hasher);
     }
-    let (stamp, expected) = (root.join(".installed"), format!("{:016x}", hasher.finish()));
+    let stamp = root.join(".installed");
+    let expected = format!("{:016x}", hasher.finish());
     if std::fs::read_to_string(&stamp).is_ok_and(|found| found == expected) {
         return Ok(());
     }

@@ -70,7 +70,8 @@ impl Tools {
             }
         });
         let topic = requests::unique(name);
-        let (bootstrap, group) = (broker.bootstrap().to_owned(), format!("group-of-{topic}"));
+        let bootstrap = broker.bootstrap().to_owned();
+        let group = format!("group-of-{topic}");
         Ok(Tools { java, process, requests, responses, bootstrap, topic, group, scratch })
     }
 
@@ -91,7 +92,8 @@ impl Tools {
         let response = response.unwrap_or_else(|late| Err(Failed::from(late.to_string())));
         let (code, out, err) = response.map_err(|failed| {
             let stderr = std::fs::read_to_string(self.scratch.path().join("stderr"));
-            let (message, stderr) = (failed.message().unwrap_or("?"), stderr.unwrap_or_default());
+            let message = failed.message().unwrap_or("?");
+            let stderr = stderr.unwrap_or_default();
             Failed::from(format!("no response from {command}: {message}\n{stderr}"))
         })?;
         Ok(ToolOutput {
@@ -120,7 +122,8 @@ impl Tools {
         let (main, arguments) = self.parse(command)?;
         let mut java = self.java.command(main);
         let output = process::succeed(java.args(arguments), b"", TOOL_DEADLINE)?;
-        let (out, err) = (&output.stdout, &output.stderr);
+        let out = &output.stdout;
+        let err = &output.stderr;
         Ok(ToolOutput {
             code: 0,
             out: self.with_placeholders(out),

@@ -17,7 +17,8 @@ pub struct Worker {
 impl Worker {
     /// Runs `work`, which must return once its argument is true.
     pub fn spawn(work: impl FnOnce(&AtomicBool) -> Tested + Send + 'static) -> Self {
-        let (stop, failure) = (Arc::<AtomicBool>::default(), Arc::<OnceLock<_>>::default());
+        let stop = Arc::<AtomicBool>::default();
+        let failure = Arc::<OnceLock<_>>::default();
         let shared = (Arc::clone(&stop), Arc::clone(&failure));
         let thread = std::thread::spawn(move || {
             if let Err(failed) = report::capture(|| work(&shared.0)) {

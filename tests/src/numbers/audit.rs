@@ -58,7 +58,8 @@ pub(super) fn await_equal<K: Ord + Debug>(
             let keys: BTreeSet<_> = expected.keys().chain(found.keys()).collect();
             let all = keys.into_iter().map(|key| (key, expected.get(key), found.get(key)));
             let wrong: Vec<_> = all.filter(|(_, expected, found)| expected != found).collect();
-            let (count, first) = (wrong.len(), &wrong[..wrong.len().min(DIFFERENCES_SHOWN)]);
+            let count = wrong.len();
+            let first = &wrong[..wrong.len().min(DIFFERENCES_SHOWN)];
             return Err(Failed::from(format!("{count} differ (key, expected, found): {first:?}")));
         }
         std::thread::sleep(POLL_INTERVAL);
@@ -90,7 +91,8 @@ pub fn read_late(bootstrap: &str) -> Tested<Vec<Made>> {
 /// How many records were produced for each window, and how many of them it has counted or were late. No
 /// window may come twice, or have too many.
 pub fn read_windows(bootstrap: &str) -> Tested<(Windows, Windows)> {
-    let (mut made, mut counted) = (Windows::new(), Windows::new());
+    let mut made = Windows::new();
+    let mut counted = Windows::new();
     for partition in 0..PARTITIONS {
         for (offset, record) in read(bootstrap, PER_SECOND, partition)? {
             let (key, count) = parse_count(record.key.as_deref(), record.value.as_deref())?;
@@ -130,7 +132,8 @@ pub type Counts = BTreeMap<String, i64>;
 
 /// The number of records per key, and the last count of each, which must have no gaps or repetitions.
 pub fn read_counts(bootstrap: &str) -> Tested<(Counts, Counts)> {
-    let (mut made, mut counted) = (Counts::new(), Counts::new());
+    let mut made = Counts::new();
+    let mut counted = Counts::new();
     for partition in 0..PARTITIONS {
         for (offset, record) in read(bootstrap, COUNTED, partition)? {
             add_count(&mut counted, record.key.as_deref(), record.value.as_deref()).map_err(

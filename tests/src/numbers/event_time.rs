@@ -113,7 +113,8 @@ fn compare(bootstrap: &str) -> Tested<(Outputs, Outputs)> {
         for (_, record) in read(bootstrap, REJECTED, partition)? {
             let source = header(&record, ORIGIN_HEADER)?.split('/').nth(1).unwrap_or_default();
             let value = std::str::from_utf8(record.value.as_deref().unwrap_or_default())?;
-            let (part, reason) = (part(value, source.parse()?), header(&record, REASON_HEADER)?);
+            let part = part(value, source.parse()?);
+            let reason = header(&record, REASON_HEADER)?;
             found.push((rejected(part, reason), 1));
         }
     }
@@ -128,7 +129,8 @@ fn rejected(part: Part, reason: &str) -> Output {
 
 /// The outputs for records with their timestamps, in the order of each partition.
 fn plain_loop(input: &[(Part, i64)]) -> Outputs {
-    let (mut outputs, mut newest) = (Outputs::new(), BTreeMap::new());
+    let mut outputs = Outputs::new();
+    let mut newest = BTreeMap::new();
     for &(part, timestamp) in input {
         let Some(time) = time_of(part.number, timestamp) else {
             outputs.insert(Output::Unreadable(part), 1);

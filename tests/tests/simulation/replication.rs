@@ -65,7 +65,8 @@ pub(super) fn add(suite: &mut Suite) {
 }
 
 fn no_invariant_is_violated() {
-    let (mut coverage, mut steps) = (Coverage::default(), 0);
+    let mut coverage = Coverage::default();
+    let mut steps = 0;
     for seed in SEEDS.chain(REGRESSION_SEEDS.iter().copied()) {
         let outcome = run(&Plan::of_seed(seed), false);
         assert_eq!(outcome.violation, None, "simulate --seeds 1 --seed {seed}");

@@ -291,7 +291,8 @@ mod tests {
 
     #[test]
     fn what_is_produced_to_the_bare_loop_is_read_back_by_many() {
-        let (dir, batch) = (tempfile::tempdir().unwrap(), fixtures::batch(64 << 10, Codec::None));
+        let dir = tempfile::tempdir().unwrap();
+        let batch = fixtures::batch(64 << 10, Codec::None);
         let mut sink = Sink::new(dir.path(), "topic", &batch).unwrap();
         let pump = Pump {
             topic: "topic",
@@ -313,7 +314,8 @@ mod tests {
 
     #[test]
     fn failure_reports_the_error_of_the_loop() {
-        let (dir, batch) = (tempfile::tempdir().unwrap(), fixtures::batch(1 << 10, Codec::None));
+        let dir = tempfile::tempdir().unwrap();
+        let batch = fixtures::batch(1 << 10, Codec::None);
         let mut sink = Sink::new(dir.path(), "another topic", &batch).unwrap();
         let batches = &[batch];
         let pump = Pump {

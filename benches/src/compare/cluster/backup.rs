@@ -60,7 +60,8 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
 }
 
 fn latency(setup: &Setup, interval_ms: u32, length: Duration) -> Result<(), BenchError> {
-    let (cluster, batch) = (setup.start()?, batch(BATCH_BYTES).bytes);
+    let cluster = setup.start()?;
+    let batch = batch(BATCH_BYTES).bytes;
     let requests = requests(&create(&cluster, TOPIC, PARTITIONS)?, &batch);
     let interval = format!("backup.interval.ms={interval_ms}");
     setup.configure(&cluster, &["cluster"], &[&interval])?;
@@ -92,7 +93,8 @@ fn freezes(setup: &Setup, partitions: u32) -> Result<(), BenchError> {
         longest_ms.push(nodes.map(|(after, before)| (after - before) * 1e3).fold(0.0, f64::max));
     }
     longest_ms.sort_unstable_by(f64::total_cmp);
-    let (median, max) = (longest_ms[POINTS / 2], longest_ms[POINTS - 1]);
+    let median = longest_ms[POINTS / 2];
+    let max = longest_ms[POINTS - 1];
     println!("\nfreeze at {partitions} partitions: median {median:.2} ms, max {max:.2} ms");
     Ok(())
 }
@@ -109,10 +111,12 @@ fn frozen_seconds(cluster: &Cluster) -> Result<Vec<f64>, BenchError> {
 }
 
 fn restore(setup: &Setup, gibibytes: u64) -> Result<(), BenchError> {
-    let (source, batch) = (setup.start()?, batch(LARGE_BATCH_BYTES).bytes);
+    let source = setup.start()?;
+    let batch = batch(LARGE_BATCH_BYTES).bytes;
     let leaders = create(&source, TOPIC, PARTITIONS)?;
     let mut clients = connect(&source)?;
-    let (bytes, mut backup) = (gibibytes << 30, Duration::ZERO);
+    let bytes = gibibytes << 30;
+    let mut backup = Duration::ZERO;
     // The first half is saved as bases, and the second as entries.
     for _ in 0..2 {
         for _ in 0..bytes.div_ceil((2 * leaders.len() * batch.len()) as u64) {
@@ -127,7 +131,8 @@ fn restore(setup: &Setup, gibibytes: u64) -> Result<(), BenchError> {
     println!("\nbackup of {gibibytes} GiB: {:.1} s", backup.as_secs_f64());
     drop(source);
 
-    let (target, begun) = (setup.start()?, Instant::now());
+    let target = setup.start()?;
+    let begun = Instant::now();
     setup.command(&target, &["restore", "start", "--from", &setup.url])?;
     let took = begun.elapsed().as_secs_f64();
     for mut client in connect(&target)? {

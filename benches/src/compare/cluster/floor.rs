@@ -74,7 +74,8 @@ impl Floor {
     pub(super) fn start(kind: Kind, nodes: usize, partitions: usize) -> Result<Self, BenchError> {
         let mut floor = Self { processes: Vec::new(), addresses: Vec::new(), dirs: Vec::new() };
         for _ in 0..nodes {
-            let (mut command, dir) = (Command::new(own_path()?), scratch()?);
+            let mut command = Command::new(own_path()?);
+            let dir = scratch()?;
             command.args(["floor", "--partitions", &partitions.to_string(), "--dir"]);
             command.arg(dir.path()).args((kind == Kind::Fsync).then_some("--fsync"));
             let process = Process::start(&mut command)?;
@@ -135,8 +136,8 @@ mod tests {
 
     #[test]
     fn check_rejects_an_extra_batch_and_a_damaged_one() {
-        let (file, batch) =
-            (tempfile::NamedTempFile::new().unwrap(), fixtures::batch(1 << 10, Codec::None));
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let batch = fixtures::batch(1 << 10, Codec::None);
         let write =
             |bytes: &[u8], at: usize| file.as_file().write_all_at(bytes, at as u64).unwrap();
         let length = batch.bytes.len();

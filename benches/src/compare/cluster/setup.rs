@@ -54,7 +54,8 @@ pub(super) struct Setup {
 
 impl Setup {
     pub(super) fn new(options: &NodeOptions) -> Result<Self, BenchError> {
-        let (binary, dir) = (options.broker.clone().map_or_else(find_or_build, Ok)?, scratch()?);
+        let binary = options.broker.clone().map_or_else(find_or_build, Ok)?;
+        let dir = scratch()?;
         let url = match &options.store {
             Some(bucket) => format!("{bucket}/{}", unique("bench")),
             None => dir.path().display().to_string(),
@@ -137,7 +138,8 @@ pub(super) fn create(
     topic: &str,
     partitions: i32,
 ) -> Result<Vec<usize>, BenchError> {
-    let (mut clients, batch) = (connect(cluster)?, batch(BATCH_BYTES).bytes);
+    let mut clients = connect(cluster)?;
+    let batch = batch(BATCH_BYTES).bytes;
     let leaders = clients[0].create_led_topic(topic, partitions, NODES as i16)?;
     let leaders: Vec<_> = leaders.into_iter().map(|leader| leader as usize - 1).collect();
     for (partition, node) in (0..).zip(&leaders) {

@@ -215,7 +215,8 @@ struct Load {
 impl Load {
     fn connect(nodes: &[SocketAddr], leaders: &[usize], batch: &Batch) -> Result<Self, BenchError> {
         let wires = nodes.iter().copied().map(Wire::connect).collect::<Result<_, _>>()?;
-        let (requests, acknowledged) = (requests(leaders, &batch.bytes), vec![0; leaders.len()]);
+        let requests = requests(leaders, &batch.bytes);
+        let acknowledged = vec![0; leaders.len()];
         Ok(Self { wires, requests, acknowledged })
     }
 
@@ -241,7 +242,9 @@ impl Load {
         while warming.elapsed() < warm_up {
             self.produce(WARM_UP_PART)?;
         }
-        let (before, stolen, started) = (usage(nodes)?, stolen_time(), Instant::now());
+        let before = usage(nodes)?;
+        let stolen = stolen_time();
+        let started = Instant::now();
         let acks = self.produce(length)?;
         let steal = stolen_time().saturating_sub(stolen).div_duration_f64(started.elapsed());
         let after = usage(nodes)?;
@@ -254,7 +257,9 @@ impl Load {
 
 /// The CPU time and the user time of all nodes so far, in microseconds, and their context switches.
 fn usage(nodes: &[&Process]) -> Result<[f64; 3], BenchError> {
-    let (mut cpu, mut user, mut switches) = (Duration::ZERO, Duration::ZERO, 0);
+    let mut cpu = Duration::ZERO;
+    let mut user = Duration::ZERO;
+    let mut switches = 0;
     for node in nodes {
         cpu += node.cpu_time()?;
         user += user_time(node.id())?;
@@ -296,13 +301,16 @@ pub(super) fn produce(
     let mut acks = empty_histogram();
     // When the requests without a response were due, by node.
     let mut in_flight = vec![VecDeque::new(); wires.len()];
-    let (start, mut due, mut sent) = (Instant::now(), Duration::ZERO, 0);
+    let start = Instant::now();
+    let mut due = Duration::ZERO;
+    let mut sent = 0;
     while due < length || in_flight.iter().any(|it| !it.is_empty()) {
         while due < length && due <= start.elapsed() {
             let Request { node, frame, .. } = &requests[sent % requests.len()];
             wires[*node].send(frame)?;
             in_flight[*node].push_back(due);
-            (due, sent) = (due + PERIOD, sent + 1);
+            due += PERIOD;
+            sent += 1;
         }
         let pause = if due < length { due.saturating_sub(start.elapsed()) } else { PERIOD };
         wait(wires, pause)?;

@@ -84,11 +84,10 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
 /// Prints the nodes' CPU time in each run, and what a key adds to it.
 #[allow(clippy::disallowed_methods, reason = "it writes a file with a key")]
 fn cost_of_key(options: &Options, server: Option<&Server>) -> Result<(), BenchError> {
-    let (dir, mebibytes) = (scratch()?, options.key_mebibytes);
-    let (file, store) = (
-        dir.path().join("store.key"),
-        if server.is_some() { "MinIO" } else { options.nodes.store_name() },
-    );
+    let dir = scratch()?;
+    let mebibytes = options.key_mebibytes;
+    let file = dir.path().join("store.key");
+    let store = if server.is_some() { "MinIO" } else { options.nodes.store_name() };
     std::fs::write(&file, "k".repeat(32)).map_err(io_error("writing a key"))?;
     let mut totals = [(0.0, 0.0); 2];
     // In this order, a drift of the machine's speed cancels out.
@@ -114,12 +113,14 @@ fn cost_of_key(options: &Options, server: Option<&Server>) -> Result<(), BenchEr
 
 /// Returns the nodes' CPU time for the upload of a partition, and for a read of it from the store.
 fn upload_and_read(setup: &Setup, mebibytes: u32) -> Result<[Duration; 2], BenchError> {
-    let (cluster, batch) = (&setup.start()?, batch(COLD_BATCH_BYTES));
+    let cluster = &setup.start()?;
+    let batch = batch(COLD_BATCH_BYTES);
     let leader = connect(cluster)?[0].create_led_topic(COLD, 1, 1)?[0];
     // The first use of the store waits until all nodes have reported their key.
     eventually("the store is in use", || Ok(setup.command(cluster, &["backup", "now"]).is_ok()))?;
     fill(cluster, (COLD, 0), leader as usize - 1, mebibytes)?;
-    let (end, before) = (offset(cluster, COLD, 0, LATEST)?, cpu_time(cluster)?);
+    let end = offset(cluster, COLD, 0, LATEST)?;
+    let before = cpu_time(cluster)?;
     // Without local retention, nothing is deleted meanwhile, and the last object waits until it is full.
     setup.configure(cluster, &["topic", COLD], &["remote.storage.enable=true"])?;
     let due = end - i64::from(OBJECT_MIB * BATCHES_PER_MIB) * batch.records as i64;
@@ -147,7 +148,8 @@ fn without_tiering(setup: &Setup, length: Duration) -> Result<(), BenchError> {
 
 /// Each reader has its own object, and reads at a rate at which that lasts for the run.
 fn with_tiering(setup: &Setup, readers: i32, length: Duration) -> Result<(), BenchError> {
-    let (cluster, whole) = (&setup.start()?, WARM_UP + length);
+    let cluster = &setup.start()?;
+    let whole = WARM_UP + length;
     create_cold(setup, cluster, readers, OBJECT_MIB)?;
     let leaders = create_hot(cluster)?;
     setup.configure(cluster, &["topic", TOPIC], &["remote.storage.enable=true"])?;
@@ -159,7 +161,8 @@ fn with_tiering(setup: &Setup, readers: i32, length: Duration) -> Result<(), Ben
         &["cluster"],
         &[&quota, &format!("backup.interval.ms={INTERVAL_MS}")],
     )?;
-    let (batch, pace) = (&batch(COLD_BATCH_BYTES), whole / (OBJECT_MIB * BATCHES_PER_MIB));
+    let batch = &batch(COLD_BATCH_BYTES);
+    let pace = whole / (OBJECT_MIB * BATCHES_PER_MIB);
     let (figures, reads) = thread::scope(|scope| {
         let start =
             |partition| scope.spawn(move || read(cluster, partition, batch, Some(pace), whole));
@@ -210,12 +213,14 @@ fn new_replica(setup: &Setup, cluster: &Cluster) -> Result<(), BenchError> {
         &["topic", COLD],
         &["local.retention.ms=-1", "segment.ms=86400000"],
     )?;
-    let (leader, mut clients) = (cluster.leader(COLD, 0)?, connect(cluster)?);
+    let leader = cluster.leader(COLD, 0)?;
+    let mut clients = connect(cluster)?;
     fill(cluster, (COLD, 0), leader - 1, LOCAL_MIB)?;
     let waiting = i64::from(OBJECT_MIB * BATCHES_PER_MIB) * batch(COLD_BATCH_BYTES).records as i64;
     let due = offset(cluster, COLD, 0, LATEST)? - waiting;
     eventually("the uploads end", || Ok(offset(cluster, COLD, 0, LATEST_TIERED)? >= due))?;
-    let (added, begun) = (leader % NODES + 1, Instant::now());
+    let added = leader % NODES + 1;
+    let begun = Instant::now();
     cluster.reassign(COLD, &[leader as i32, added as i32])?;
     let took = begun.elapsed();
     let copied = clients[added - 1].log_bytes(COLD, 1)? >> 20;
@@ -264,7 +269,8 @@ fn create_cold(
 
 /// Appends to a partition that the node with this index leads.
 fn fill(cluster: &Cluster, to: (&str, i32), node: usize, mebibytes: u32) -> Result<(), BenchError> {
-    let (mut client, batch) = (connect(cluster)?.swap_remove(node), batch(COLD_BATCH_BYTES).bytes);
+    let mut client = connect(cluster)?.swap_remove(node);
+    let batch = batch(COLD_BATCH_BYTES).bytes;
     (0..mebibytes * BATCHES_PER_MIB)
         .try_for_each(|_| until_served(|| client.produce_to(to, &batch)))
 }
@@ -296,7 +302,8 @@ fn read(
     if pace.is_some() {
         request.max_bytes = batch.bytes.len() as i32;
     }
-    let (begun, mut read) = (Instant::now(), Read::default());
+    let begun = Instant::now();
+    let mut read = Read::default();
     while read.last < length {
         let response = requests::fetch_with(&mut client, &request)?;
         check("Fetch", Some(response.error_code))?;
@@ -325,7 +332,8 @@ fn with_memory<T: Send>(
     let take_peak = || most_mib(|it| Ok(it.take_peak_bytes()?.ok_or("a node has ended")?));
     take_peak()?;
     thread::scope(|scope| {
-        let (working, mut own) = (scope.spawn(work), 0_u64);
+        let working = scope.spawn(work);
+        let mut own = 0_u64;
         while !working.is_finished() {
             own = own.max(most_mib(|it| it.process()?.own_bytes())?);
             thread::sleep(SAMPLE_INTERVAL);

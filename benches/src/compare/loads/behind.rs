@@ -53,7 +53,8 @@ impl Behind {
         pump.run(address)?;
         forget(target.dir())?;
         let life = Arc::new(());
-        let (name, alive) = (topic.clone(), Arc::downgrade(&life));
+        let name = topic.clone();
+        let alive = Arc::downgrade(&life);
         let reading = thread::spawn(move || read(&name, &batch, address, &alive));
         Ok(Self { topic, life, reading })
     }
@@ -79,7 +80,8 @@ fn read(
     let mut socket = TcpStream::connect(address).map_err(io_error("cannot connect"))?;
     socket.set_read_timeout(Some(TIMEOUT)).map_err(io_error("cannot set a timeout"))?;
     let bytes_max = (REQUEST_BATCHES * batch.bytes.len()) as i32;
-    let (start, mut due) = (Instant::now(), Duration::ZERO);
+    let start = Instant::now();
+    let mut due = Duration::ZERO;
     let mut records = 0;
     while alive.strong_count() > 0 {
         thread::sleep(due.saturating_sub(start.elapsed()));

@@ -94,7 +94,8 @@ pub(super) fn consume(run: &Run<'_>) -> Result<u64, BenchError> {
             .map_err(failed("assigning"))?;
     }
     consumer.assign(&assignment).map_err(failed("assigning"))?;
-    let (mut sum, mut end) = (0_u64, Instant::now() + TIMEOUT);
+    let mut sum = 0_u64;
+    let mut end = Instant::now() + TIMEOUT;
     for _ in 0..run.records {
         let message = loop {
             match consumer.poll(Duration::from_secs(1)) {

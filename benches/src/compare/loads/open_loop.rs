@@ -93,11 +93,13 @@ pub(crate) struct Through {
 impl OpenLoop {
     /// Runs the load, and repeats it a few times at most if the host disturbs it.
     pub(crate) fn run(&self, cx: &Cx<'_>, target: &Target) -> Result<Vec<Sample>, BenchError> {
-        let (mut samples, mut least) = (Vec::new(), f64::INFINITY);
+        let mut samples = Vec::new();
+        let mut least = f64::INFINITY;
         for _ in 0..RUNS_MAX {
             let (of_run, stolen) = self.run_once(cx, target)?;
             if stolen < least {
-                (samples, least) = (of_run, stolen);
+                samples = of_run;
+                least = stolen;
             }
             if least <= STOLEN_SHARE_MAX {
                 break;
@@ -358,7 +360,8 @@ impl Generator {
         }
         let is_consumed = self.reader.is_some();
         let records = u64::from(self.requests * self.load.request_records);
-        let (start, stolen) = (Instant::now(), stolen_time());
+        let start = Instant::now();
+        let stolen = stolen_time();
         let end = self.load.due(self.requests) + TIMEOUT;
         let mut sent = 0;
         while self.outstanding > 0 || is_consumed && self.received.records < records {

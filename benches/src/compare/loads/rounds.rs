@@ -21,7 +21,8 @@ pub(super) fn flush_rounds(
     let failed = || io_error("cannot write and sync a file");
     let mut file = NamedTempFile::with_prefix_in("rounds-", dir).map_err(failed())?;
     let request = vec![b'v'; bytes];
-    let (mut rounds, mut due) = (Vec::new(), Duration::ZERO);
+    let mut rounds = Vec::new();
+    let mut due = Duration::ZERO;
     let start = Instant::now();
     while due < length {
         thread::sleep(due.saturating_sub(start.elapsed()));

@@ -148,7 +148,8 @@ impl Streaming {
 
     /// The expected output for a partition.
     fn expected(&self, batches: &[Batch], rounds: usize) -> Contents {
-        let (mut contents, mut kept) = (Contents::default(), Kept::default());
+        let mut contents = Contents::default();
+        let mut kept = Kept::default();
         // All other jobs have no state that is older than a minute.
         let rounds_that_differ = if self.job == Job::Count { rounds } else { 1 };
         for _ in 0..rounds_that_differ {
@@ -209,10 +210,13 @@ fn watch(
     sink: &str,
     expected: u64,
 ) -> Result<Window, BenchError> {
-    let (mut begin, mut memory) = (None, [0.0_f64; 2]);
-    let (mut last, mut moved_at) = (0, Instant::now());
+    let mut begin = None;
+    let mut memory = [0.0_f64; 2];
+    let mut last = 0;
+    let mut moved_at = Instant::now();
     for poll in 0_u32.. {
-        let (now, outputs) = (Instant::now(), outputs(client, sink)?);
+        let now = Instant::now();
+        let outputs = outputs(client, sink)?;
         let cpu_time = application.cpu_time()?;
         if poll % POLLS_PER_SAMPLE == 0 || outputs >= expected {
             let seen = application.memory()?;
@@ -224,13 +228,15 @@ fn watch(
                 begin = Some((outputs, now, cpu_time));
             }
             Some((before, started, spent)) if outputs >= expected => {
-                let (outputs, wall) = (outputs - before, now - started);
+                let outputs = outputs - before;
+                let wall = now - started;
                 return Ok(Window { outputs, wall, cpu_time: cpu_time.since(spent), memory });
             }
             _ => {}
         }
         if outputs > last {
-            (last, moved_at) = (outputs, now);
+            last = outputs;
+            moved_at = now;
         } else if now - moved_at > TIMEOUT {
             return Err(BenchError::TooLong("an output of a pipeline"));
         }

@@ -40,11 +40,14 @@ impl Transactions {
             .map_err(failed("creating a producer"))?;
         producer.init_transactions(TIMEOUT).map_err(failed("getting a producer id"))?;
         let end = Instant::now() + Duration::from_secs(cx.scale.seconds);
-        let (mut commits, mut sum, mut records) = (Vec::new(), 0, 0);
+        let mut commits = Vec::new();
+        let mut sum = 0;
+        let mut records = 0;
         let mut work = || -> Result<(), KafkaError> {
             while Instant::now() < end {
                 producer.begin_transaction()?;
-                let (begun, first) = (Instant::now(), records);
+                let begun = Instant::now();
+                let first = records;
                 while match self {
                     Self::OfRecords(count) => records - first < count,
                     Self::Every(time) => begun.elapsed() < time,

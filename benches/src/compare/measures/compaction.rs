@@ -34,7 +34,8 @@ pub(crate) struct Compaction {
 impl Compaction {
     /// Runs it once.
     pub(crate) fn run(self, cx: &Cx<'_>, kind: Kind) -> Result<Vec<Sample>, BenchError> {
-        let (target, topic) = (Target::start(kind, cx.tools)?, cx.topic());
+        let target = Target::start(kind, cx.tools)?;
+        let topic = cx.topic();
         let mut client = target.client()?;
         client.create_lasting_topic(&topic, 1)?;
         let alter = |setting| {
@@ -54,9 +55,12 @@ impl Compaction {
         target.settle()?;
 
         let whole = client.log_bytes(&topic, 1)?;
-        let (before, begun) = (target.process().cpu_time()?, Instant::now());
+        let before = target.process().cpu_time()?;
+        let begun = Instant::now();
         alter(COMPACT)?;
-        let (mut size, mut spent, mut changed) = (whole, Duration::ZERO, begun);
+        let mut size = whole;
+        let mut spent = Duration::ZERO;
+        let mut changed = begun;
         while size > whole / 2 || changed.elapsed() < STILL {
             if begun.elapsed() > TIMEOUT {
                 return Err(BenchError::TooLong("a compaction"));
@@ -64,7 +68,8 @@ impl Compaction {
             thread::sleep(POLL);
             let now = client.log_bytes(&topic, 1)?;
             if now != size {
-                (size, changed) = (now, Instant::now());
+                size = now;
+                changed = Instant::now();
                 spent = target.process().cpu_time()?.saturating_sub(before);
             }
         }

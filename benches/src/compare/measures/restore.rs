@@ -54,7 +54,9 @@ impl Restore {
     /// Runs it once.
     pub(crate) fn run(self, cx: &Cx<'_>, kind: Kind) -> Result<Vec<Sample>, BenchError> {
         let mut target = Target::start(kind, cx.tools)?;
-        let (source, sink, job) = (cx.topic(), cx.topic(), Job::JoinTable);
+        let source = cx.topic();
+        let sink = cx.topic();
+        let job = Job::JoinTable;
         let table = job.other_side(&source).expect("a join has another side");
         let mut client = target.client()?;
         for topic in [&source, &table, &sink] {
@@ -104,7 +106,8 @@ fn comes_out(
     probe: &Bytes,
     within: Duration,
 ) -> Result<bool, BenchError> {
-    let (before, begun) = (client.end_offsets(start.sink, 1)?, Instant::now());
+    let before = client.end_offsets(start.sink, 1)?;
+    let begun = Instant::now();
     client.produce(start.source, probe)?;
     while begun.elapsed() < within {
         if client.end_offsets(start.sink, 1)? != before {

@@ -62,7 +62,8 @@ async fn end_interval(node: Arc<Node>) {
 
 /// Gives the topic the retention that this node is configured with.
 async fn apply_retention(node: &Node) {
-    let (key, wanted) = ("retention.ms", node.config.audit_retention_ms.to_string());
+    let key = "retention.ms";
+    let wanted = node.config.audit_retention_ms.to_string();
     if node.metadata.image().topic(AUDIT_TOPIC).is_none_or(|it| it.config.get(key) == Some(&wanted))
     {
         return;

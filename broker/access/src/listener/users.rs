@@ -53,7 +53,8 @@ impl UserConnections {
         let for_all = counts.max.saturating_sub((counts.max / 8).clamp(RESERVE_MIN, RESERVE_MAX));
         let max = (counts.max - counts.max / 4).min(for_all.saturating_sub(counts.total - own));
         if own >= max {
-            let (limit, user) = (Limit::ListenerConnections, user.to_owned());
+            let limit = Limit::ListenerConnections;
+            let user = user.to_owned();
             return Err(limits.reject(Exceeded {
                 limit,
                 user,

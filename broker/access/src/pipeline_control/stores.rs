@@ -58,7 +58,8 @@ pub(super) fn query_store(
 
 /// The permission that the caller lacks to see a pipeline's state, which is made from its input records.
 fn missing_input(pipeline: &Pipeline, access: &Access) -> Option<String> {
-    let (status, metadata) = (pipeline.status(), access.metadata());
+    let status = pipeline.status();
+    let metadata = access.metadata();
     if let Err(permission) = metadata.check_secrets_of(pipeline.name()) {
         return Some(format!("not authorized: this needs the permission {permission}"));
     }

@@ -88,7 +88,8 @@ pub(super) async fn describe_elsewhere(
     name: &str,
 ) -> Vec<(NodeId, Option<PipelineState>)> {
     let request = DescribePipeline { pipeline: name.to_owned() };
-    let (image, mut responses) = (node.controller.image(), Vec::new());
+    let image = node.controller.image();
+    let mut responses = Vec::new();
     for &other in image.brokers.keys().filter(|other| **other != node.node_id) {
         let is_up = node.peers.is_alive(other);
         responses

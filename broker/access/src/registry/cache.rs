@@ -145,7 +145,8 @@ impl Cache {
                 .reserve(size(&response), self.map_bytes_max)
                 .entry(subject.to_owned())
                 .or_default();
-            let (since, is_due) = (Instant::now(), AtomicBool::new(false));
+            let since = Instant::now();
+            let is_due = AtomicBool::new(false);
             responses.insert(key, CachedResponse { resolved: response, since, is_due });
         }
     }

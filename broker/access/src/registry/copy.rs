@@ -85,13 +85,15 @@ impl LocalCopy {
 
     /// `None` if this node has no replica, or has not tried to load it yet.
     pub(crate) fn status(&self, now: Timestamp) -> Option<RegistryStatus> {
-        let (partition, state) = (self.partition()?, self.state.read());
+        let partition = self.partition()?;
+        let state = self.state.read();
         if state.replica != Some(partition.replica_id()) && state.failure.is_none() {
             return None;
         }
         let Summary { subjects, versions, skipped, busy_subjects, warnings } =
             state.registry.summary(now);
-        let (is_leader, failure) = (partition.leadership().is_leader, state.failure.clone());
+        let is_leader = partition.leadership().is_leader;
+        let failure = state.failure.clone();
         Some(RegistryStatus {
             is_leader,
             failure,
@@ -108,7 +110,8 @@ impl LocalCopy {
         self: &Arc<Self>,
         partition: &Arc<Partition>,
     ) -> Result<(), RegistryError> {
-        let (replica, end) = (Some(partition.replica_id()), partition.view().high_watermark);
+        let replica = Some(partition.replica_id());
+        let end = partition.view().high_watermark;
         let has_all = || {
             let state = self.state.read();
             state.replica == replica && state.applied >= end && state.failure.is_none()
@@ -120,7 +123,8 @@ impl LocalCopy {
         if has_all() {
             return Ok(());
         }
-        let (copy, partition) = (self.clone(), partition.clone());
+        let copy = self.clone();
+        let partition = partition.clone();
         let loaded = tasks::spawn_blocking(move || (copy.load(&partition), loading).0).await;
         let loaded = loaded.unwrap_or_else(|panic| Err(panic.to_string()));
         loaded
@@ -155,7 +159,8 @@ impl LocalCopy {
     }
 
     fn replay(&self, partition: &Partition) -> Result<(), ReplayError> {
-        let (view, replica) = (partition.view(), Some(partition.replica_id()));
+        let view = partition.view();
+        let replica = Some(partition.replica_id());
         let (known, from) = {
             let state = self.state.read();
             (state.replica, state.applied)

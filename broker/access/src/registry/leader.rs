@@ -101,7 +101,8 @@ impl<'a> Leader<'a> {
         start: Offset,
         records: &[(Bytes, Option<Bytes>)],
     ) -> Result<(), Failure> {
-        let (now, mut at) = (self.runtime.clock.now(), start);
+        let now = self.runtime.clock.now();
+        let mut at = start;
         let mut builder = BatchBuilder::new(Codec::None, None);
         for (index, (key, value)) in records.iter().enumerate() {
             builder.append(now, Some(key), value.as_deref(), &[]);

@@ -52,7 +52,8 @@ impl Schemas {
 
     async fn canonical_text(&self, subject: &str, definition: &Definition) -> Result<String> {
         definition.check_limits()?;
-        let (subject, mut definition) = (names::subject(subject)?, definition.clone());
+        let subject = names::subject(subject)?;
+        let mut definition = definition.clone();
         for reference in &mut definition.references {
             if reference.version == -1 {
                 let target = names::referenced(&subject, &reference.subject);

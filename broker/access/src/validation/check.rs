@@ -139,7 +139,8 @@ impl<'a> SchemaCheck<'a> {
         for (part, data) in [(&mut self.key, record.key), (&mut self.value, record.value)] {
             let Some(data) = data.filter(|_| !part.is_known_good(data, record)) else { continue };
             if let Err(Fault::Invalid(fault)) = part.check(data, record, &mut self.lookups) {
-                let (topic, name) = (self.lookups.topic, part.side.name());
+                let topic = self.lookups.topic;
+                let name = part.side.name();
                 let mut sentence =
                     format!("record {index} of a batch for {topic}: the {name} {fault}");
                 sentence.truncate(sentence.floor_char_boundary(SENTENCE_BYTES_MAX));
@@ -166,7 +167,8 @@ impl<'a> SchemaCheck<'a> {
 
 impl Part {
     fn new(side: Side, (validation, strategy): (SchemaValidation, SubjectNameStrategy)) -> Self {
-        let (verdicts, scratch) = (BTreeMap::new(), Vec::new());
+        let verdicts = BTreeMap::new();
+        let scratch = Vec::new();
         Self { side, validation, strategy, accepted: None, verdicts, scratch }
     }
 
@@ -192,7 +194,8 @@ impl Part {
     ) -> Result<(), Fault> {
         let header = self.header_of(record);
         let Self { side, strategy, ref mut verdicts, ref mut scratch, .. } = *self;
-        let (is_full, topic) = (self.validation == SchemaValidation::Full, lookups.topic);
+        let is_full = self.validation == SchemaValidation::Full;
+        let topic = lookups.topic;
         let is_by_topic = strategy == SubjectNameStrategy::Topic;
         let split = match header {
             // The payload is not read, so it need not be joined with its message indexes.

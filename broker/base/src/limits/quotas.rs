@@ -211,7 +211,8 @@ impl ClientQuotas {
     /// their own, so that no byte counts twice, and the user's other consumers do not wait.
     pub fn charge_download(&self, user: &str, bytes: u32) -> bool {
         const KEY: QuotaKey = QuotaKey::ConsumerByteRate;
-        let (mut table, now) = (self.table.lock(), self.now());
+        let mut table = self.table.lock();
+        let now = self.now();
         let Some(quota) = table.quotas.of_user(KEY, user) else { return true };
         let exact = |name: &str| Some(Name::of(Some(name)));
         let shared_by =
@@ -270,7 +271,8 @@ impl ClientQuotas {
 
     /// The buckets that a client is charged to.
     fn buckets(&self, key: QuotaKey, user: &str, client_id: &str) -> Vec<Arc<Bucket>> {
-        let (mut table, now) = (self.table.lock(), self.now());
+        let mut table = self.table.lock();
+        let now = self.now();
         let quotas = table.quotas.of_client(key, user, client_id);
         let exact = |name: &str| Name::of(Some(name));
         let bucket = |quota: Quota| {
@@ -309,7 +311,8 @@ impl ClientQuotas {
         let totals = &self.totals[key as usize];
         totals.times.fetch_add(1, Ordering::Relaxed);
         totals.micros.fetch_add(delay.as_micros() as u64, Ordering::Relaxed);
-        let (quota, rate) = (key.name(), bucket.rate());
+        let quota = key.name();
+        let rate = bucket.rate();
         match bucket.note(delay, self.now(), name) {
             None => {}
             Some(ThrottledName::Client { user, client_id }) => {

@@ -32,7 +32,8 @@ impl Resources {
         usage: impl FnOnce() -> Vec<Usage>,
     ) {
         self.used_bytes.store(used_bytes, Ordering::Relaxed);
-        let (was_short, limit_bytes) = (limits.is_short(), self.bytes);
+        let was_short = limits.is_short();
+        let limit_bytes = self.bytes;
         let sixteenths = if was_short { END_SIXTEENTHS } else { BEGIN_SIXTEENTHS };
         let is_short = is_enforced && used_bytes > limit_bytes / 16 * sixteenths;
         if is_short == was_short {
@@ -56,7 +57,8 @@ mod tests {
 
     #[test]
     fn shortage_ends_at_a_lower_level_than_it_begins() {
-        let (resources, limits) = (Resources::divide(256 * MIB, |_| None), UserLimits::default());
+        let resources = Resources::divide(256 * MIB, |_| None);
+        let limits = UserLimits::default();
         let states = [224_usize, 225, 209, 208, 224].map(|mib| {
             resources.note_used(mib * MIB, &limits, true, Vec::new);
             limits.is_short()

@@ -45,7 +45,8 @@ impl Failures {
 
     /// Notes a failure of work that is not attempted again before a restart. It is reported at once.
     pub fn note_final(&self, work: &'static str) {
-        let (now, gap_max) = (Instant::now(), Duration::MAX);
+        let now = Instant::now();
+        let gap_max = Duration::MAX;
         let series = Series { first: now, last: now, count: 1, gap_max, is_reported: true };
         self.0.lock().insert(work, series);
     }

@@ -423,7 +423,8 @@ mod tests {
             page.gauge("b", "B", value)?;
             page.gauges("c", "C", [([("of", "x")], 0.5_f64)])
         }
-        let (metrics, source) = (Metrics::default(), Arc::new(AtomicU64::new(7)));
+        let metrics = Metrics::default();
+        let source = Arc::new(AtomicU64::new(7));
         metrics.gather(&source, write);
         let lines = ["vltava_a_total 7\n", "vltava_b 7\n", "vltava_c{of=\"x\"} 0.5\n"];
         assert_eq!(lines.map(|line| metrics.encode().contains(line)), [true; 3]);

@@ -114,8 +114,10 @@ impl Otlp {
             failures.note_final(EXPORT);
             return Self::default();
         }
-        let (requests, searches) = (PerSecond::default(), PerSecond::default());
-        let (queue, has_ended) = (Mutex::new(Some(queue)), Mutex::new(has_ended));
+        let requests = PerSecond::default();
+        let searches = PerSecond::default();
+        let queue = Mutex::new(Some(queue));
+        let has_ended = Mutex::new(has_ended);
         let clock = Arc::clone(clock);
         Self(Some(Arc::new(Spans { clock, queue, has_ended, requests, searches })))
     }
@@ -301,7 +303,8 @@ impl Exporter {
     /// Ends with the broker.
     fn run(&mut self, queue: &Receiver<Span>) {
         let start = nanos(self.clock.now());
-        let (mut spans, mut is_over) = (Vec::new(), false);
+        let mut spans = Vec::new();
+        let mut is_over = false;
         let mut metrics_at = Instant::now() + self.metrics_every.min(SEND_EVERY);
         while !is_over {
             let send_at = Instant::now() + SEND_EVERY.min(self.metrics_every);

@@ -34,7 +34,8 @@ pub struct ExpireArgs {
 
 impl ExpireArgs {
     async fn call(&self, accepted: Option<String>) -> Result<ExpiryPlan, CommandError> {
-        let (admin, request) = (&self.list.admin, ExpiryRequest { before: self.before, accepted });
+        let admin = &self.list.admin;
+        let request = ExpiryRequest { before: self.before, accepted };
         read(admin, &post_json(admin, "/backup/expire", &request, EXPIRY_TIMEOUT).await?)
     }
 

@@ -47,7 +47,8 @@ pub struct LossArgs {
 
 impl LossArgs {
     async fn call(&self, step: LossStep) -> Result<Vec<LostObject>, CommandError> {
-        let (admin, partition) = (&self.list.admin, PartitionIndex(self.partition));
+        let admin = &self.list.admin;
+        let partition = PartitionIndex(self.partition);
         let call = LossCall { topic: self.topic.clone(), partition, step };
         read(admin, &post_json(admin, "/store/loss", &call, LOSS_TIMEOUT).await?)
     }

@@ -103,7 +103,8 @@ pub(super) async fn verify(args: &SourceArgs, reads_remote: bool) -> Result<(), 
     let damaged: Vec<_> = errors.iter().map(ToString::to_string).collect();
     let are_all_unencrypted = errors.iter().all(|error| matches!(error, ReadError::Unencrypted(_)));
     let needed = catalog.needed_keys();
-    let (all, usable) = (rows.len(), rows.iter().filter(|row| row.id.complete).count());
+    let all = rows.len();
+    let usable = rows.iter().filter(|row| row.id.complete).count();
     let printed = if args.json {
         let keys: Vec<_> = needed.iter().map(ToString::to_string).collect();
         output::json(
@@ -211,7 +212,8 @@ async fn catalog<'a>(
 
 /// Returns one row for each point of the catalog, in its order.
 async fn check_points(catalog: &mut Catalog<'_>) -> Result<Vec<Row>, ReadError> {
-    let (mut rows, mut bar) = (Vec::new(), Progress::items(catalog.points.len() as u64, "points"));
+    let mut rows = Vec::new();
+    let mut bar = Progress::items(catalog.points.len() as u64, "points");
     catalog.read_all_references().await?;
     for id in catalog.points.clone() {
         rows.push(Row::new(id, catalog.defect(id, None).await?));

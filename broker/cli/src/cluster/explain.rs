@@ -28,7 +28,8 @@ pub(super) async fn run(args: &ClientArgs) -> Result<(), CommandError> {
     let mut client = args.connect_directly().await?;
     let status = Status::of(&mut client).await?;
     status.findings().iter().try_for_each(|finding| output::line(finding))?;
-    let (moves, connectivity) = (&status.moves, &status.connectivity);
+    let moves = &status.moves;
+    let connectivity = &status.connectivity;
     if moves.is_empty() {
         return status.finish();
     }

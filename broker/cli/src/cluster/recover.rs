@@ -481,8 +481,11 @@ mod tests {
     #[test]
     fn empty_plan_is_conclusive_only_if_all_nodes_report_no_damage_or_outage() {
         let with = |rule| {
-            let (level, about) = (Level::Warning, About::Cluster);
-            let (title, cause, steps) = (String::new(), String::new(), Vec::new());
+            let level = Level::Warning;
+            let about = About::Cluster;
+            let title = String::new();
+            let cause = String::new();
+            let steps = Vec::new();
             let obstacles = vec![Finding { level, rule, title, cause, steps, about }];
             Verdict { obstacles, ..Verdict::default() }
         };
@@ -504,7 +507,8 @@ mod tests {
     #[test]
     fn plan_warns_of_open_transactions_unless_the_chosen_log_has_none() {
         let warning = |topic: &str, stable: Option<i64>| {
-            let (offset, last_stable_offset) = (Some(Offset(5)), stable.map(Offset));
+            let offset = Some(Offset(5));
+            let last_stable_offset = stable.map(Offset);
             let end = Some(IntactEnd {
                 term: 1,
                 index: 2,

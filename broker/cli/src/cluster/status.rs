@@ -84,7 +84,9 @@ struct NodeJson {
 
 pub(super) async fn run(args: &ClientArgs) -> Result<(), CommandError> {
     let status = Status::of(&mut args.connect_directly().await?).await?;
-    let (view, loads, voters) = (&status.view, loads(&status.view.topics), status.voters());
+    let view = &status.view;
+    let loads = loads(&status.view.topics);
+    let voters = status.voters();
     let members = status.quorum.iter().flat_map(|it| it.voters.iter().chain(&it.observers));
     let nodes: BTreeSet<_> = status.nodes().into_iter().chain(members.copied()).collect();
     let load = |node: &NodeId| loads.get(node).copied().unwrap_or_default();
@@ -394,7 +396,8 @@ mod tests {
             connectivity.nodes.iter().filter(|it| connectivity.is_up(it.id)).cloned().collect();
         let view = ClusterView { cluster_id: None, controller: None, nodes, topics: vec![topic] };
         let quorum = Ok(Quorum { voters: ids(&[1, 2, 3]), ..Quorum::default() });
-        let (is_full, verdict) = (BTreeMap::new(), Ok(Verdict::default()));
+        let is_full = BTreeMap::new();
+        let verdict = Ok(Verdict::default());
         Status { connectivity, view, quorum, moves: Vec::new(), is_full, verdict }
     }
 

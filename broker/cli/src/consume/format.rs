@@ -253,7 +253,8 @@ mod tests {
         let headers = vec![(bytes.clone(), None)];
         let record = Shown::from(ConsumedRecord { key, value, headers, ..record() });
         for part in [Part::Key, Part::Value, Part::Headers] {
-            let (mut piped, mut shown) = (Vec::new(), Vec::new());
+            let mut piped = Vec::new();
+            let mut shown = Vec::new();
             write_part(&mut piped, &part, &record, false).unwrap();
             write_part(&mut shown, &part, &record, true).unwrap();
             assert!(piped.starts_with(&bytes), "{part:?}");

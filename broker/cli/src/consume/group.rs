@@ -118,7 +118,8 @@ impl GroupConsumer {
 
     /// Reads records. Tolerates temporary failures for up to the request timeout.
     async fn read(&mut self) -> Result<(), CommandError> {
-        let (mut failing, mut unassigned) = (None, Wait::begin());
+        let mut failing = None;
+        let mut unassigned = Wait::begin();
         loop {
             match self.step().await {
                 Ok(Step::Done) => return Ok(()),
@@ -276,7 +277,8 @@ impl GroupConsumer {
         &mut self,
         mut step: impl AsyncFnMut(&mut Self) -> Result<(), CommandError>,
     ) -> Result<(), CommandError> {
-        let (mut wait, limit) = (Wait::begin(), LEAVE_TIMEOUT.min(self.client.timeout()));
+        let mut wait = Wait::begin();
+        let limit = LEAVE_TIMEOUT.min(self.client.timeout());
         loop {
             match step(self).await {
                 Err(CommandError::Client(error))

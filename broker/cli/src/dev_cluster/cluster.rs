@@ -103,12 +103,14 @@ impl Cluster {
     /// Acquires the directory and the ports. No node runs yet.
     pub(super) fn new(args: &DevClusterArgs) -> Result<Self, String> {
         let (dir, temporary) = directory(args.data_dir.as_deref())?;
-        let (cuts, mut proxies) = (watch::Sender::new(Cuts::new()), Tasks::default());
+        let cuts = watch::Sender::new(Cuts::new());
+        let mut proxies = Tasks::default();
         let mut nodes = BTreeMap::new();
         for index in 0..args.nodes {
             let id = NodeId(i32::from(index) + 1);
             let port = |above: u16| args.port.map_or(0, |first| first + above + index);
-            let (peer, proxy) = (Port::reserve(0)?, Port::bind(Ipv4Addr::LOCALHOST, port(1000))?);
+            let peer = Port::reserve(0)?;
+            let proxy = Port::bind(Ipv4Addr::LOCALHOST, port(1000))?;
             let listener = proxy.socket.listen(BACKLOG);
             let listener =
                 listener.map_err(|error| format!("cannot use port {}: {error}", proxy.number))?;
@@ -157,7 +159,8 @@ impl Cluster {
         });
         let nodes: Vec<ReadyNode> = nodes.collect();
         let bootstrap: Vec<String> = nodes.iter().map(|node| node.kafka.to_string()).collect();
-        let (bootstrap, data_dir) = (bootstrap.join(","), self.dir.display().to_string());
+        let bootstrap = bootstrap.join(",");
+        let data_dir = self.dir.display().to_string();
         Ok(Ready { protocol: PROTOCOL, bootstrap, data_dir, nodes })
     }
 

@@ -55,7 +55,8 @@ impl Fault {
                 return Err("error needs the field error, and takes no delay_ms".to_owned());
             }
         };
-        let (client_id, count) = (new.client.clone(), new.count.map_or(1, NonZeroU32::get));
+        let client_id = new.client.clone();
+        let count = new.count.map_or(1, NonZeroU32::get);
         Ok(Self { api, client_id, node: None, effect, is_after, count, fired: 0 })
     }
 

@@ -102,12 +102,15 @@ async fn exchange(
     faults: Arc<Mutex<Faults>>,
 ) -> io::Result<()> {
     input.write_all(&line_of(&setup)?).await?;
-    let (mut lines, mut latest, mut caller) = (BufReader::new(output).lines(), 0, None);
+    let mut lines = BufReader::new(output).lines();
+    let mut latest = 0;
+    let mut caller = None;
     loop {
         let message = tokio::select! {
             call = calls.recv() => {
                 let Some((call, sender)) = call else { return Ok(()) };
-                (latest, caller) = (latest + 1, Some(sender));
+                latest += 1;
+                caller = Some(sender);
                 ToNode::Call { id: latest, call }
             }
             line = lines.next_line() => {

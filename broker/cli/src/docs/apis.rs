@@ -7,9 +7,11 @@ use super::{check_page, table};
 
 #[test]
 fn page_is_up_to_date() {
-    let (mut served, mut missing) = (Vec::new(), Vec::new());
+    let mut served = Vec::new();
+    let mut missing = Vec::new();
     for known in (0..=i16::MAX).filter_map(KnownApi::find) {
-        let (key, name) = (known.key.to_string(), known.name.to_owned());
+        let key = known.key.to_string();
+        let name = known.name.to_owned();
         match HANDLERS.iter().find(|handler| handler.api.key as i16 == known.key) {
             Some(handler) => served.push([
                 key,

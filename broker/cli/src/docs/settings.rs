@@ -12,7 +12,8 @@ use crate::settings::{Scope, Setting};
 fn page_is_up_to_date() {
     let [broker, topic, group, client_metrics] =
         [Scope::Broker, Scope::Topic, Scope::Group, Scope::ClientMetrics].map(keys);
-    let (without_effect, unsupported) = (without_effect(), unsupported());
+    let without_effect = without_effect();
+    let unsupported = unsupported();
     let page = format!(
         "# Settings
 

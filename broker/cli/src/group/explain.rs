@@ -217,6 +217,7 @@ fn print_rebalances(rebalances: &[RebalanceReport]) -> Result<(), CommandError> 
 
 /// The listener is not Vltava's, or belongs to another cluster.
 fn foreign(address: &str, reason: &str) -> ClientError {
-    let (address, reason) = (address.to_owned(), reason.to_owned());
+    let address = address.to_owned();
+    let reason = reason.to_owned();
     ClientError::Malformed { address, api: "GET /groups", reason }
 }

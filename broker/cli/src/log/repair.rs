@@ -131,7 +131,8 @@ pub(super) fn run(args: &RepairArgs) -> Result<(), CommandError> {
         let command = accept_loss::command(&id);
         return output::line(&format!("nothing was changed; to execute this plan, run: {command}"));
     }
-    let (mut cuts, mut without_producers) = (BTreeMap::new(), 0);
+    let mut cuts = BTreeMap::new();
+    let mut without_producers = 0;
     for log in damaged {
         match log.remedy {
             Remedy::Truncate(intact) => {
@@ -188,13 +189,15 @@ fn find(
     let mut damaged = Vec::new();
     for (&replica, state) in &recovered.replicas {
         let durable = recovered.durable_of(replica);
-        let (disk_of_log, config) = (disk.clone(), LogConfig::default());
+        let disk_of_log = disk.clone();
+        let config = LogConfig::default();
         let opened = PartitionLog::recover(disk_of_log, replica, config, state.clone(), &durable);
         // A start also reads the batches of the metadata, and loads the coordinators and the schema registry.
         // If those can load, a truncation would only lose records.
         let is_read = keeps_metadata(replica) || unloadable.contains(&replica);
         let opened = opened.and_then(|(log, report)| {
-            let (mut next, end) = (log.first_index(), log.last_index().next());
+            let mut next = log.first_index();
+            let end = log.last_index().next();
             while is_read && next < end {
                 let batches = log.batches(next..end, VERIFY_BYTES)?;
                 next = batches.last().map_or(end, |(index, ..)| index.next());

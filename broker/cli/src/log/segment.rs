@@ -121,7 +121,8 @@ fn next_valid(content: &[u8], from: usize) -> Option<(usize, BatchHeader)> {
 }
 
 fn header_line(header: &SegmentHeader) -> Line<'static> {
-    let (id, generation) = (header.id, header.generation.0);
+    let id = header.id;
+    let generation = header.generation.0;
     let text = format!(
         "  segment {} of replica {}, generation {generation}: base index {} base offset {} after \
          epoch {}",
@@ -185,7 +186,9 @@ fn batch_line(batch: &BatchHeader, bytes: &Bytes, cursor: &Cursor) -> Line<'stat
         batch.max_timestamp
     )];
     if batch.has_producer() {
-        let (id, epoch, sequence) = (batch.producer_id, batch.producer_epoch, batch.base_sequence);
+        let id = batch.producer_id;
+        let epoch = batch.producer_epoch;
+        let sequence = batch.base_sequence;
         json.producer = Some(BatchProducer {
             producer_id: id.0,
             producer_epoch: epoch.0,

@@ -51,7 +51,8 @@ pub(super) fn dump(printer: &mut Printer<'_>, content: &Bytes) -> Result<bool, C
 fn remote_line(segment: &RemoteSegment) -> Line<'static> {
     let RemoteSegment { bytes, crc, is_lost: lost, .. } = *segment;
     let (base_offset, end_offset) = (segment.base_offset.0, segment.end_offset.0);
-    let (object, max_timestamp) = (names::segment_in_partition(segment), segment.max_timestamp.0);
+    let object = names::segment_in_partition(segment);
+    let max_timestamp = segment.max_timestamp.0;
     let note = if lost { ", lost" } else { "" };
     let text =
         format!("  object {object}: offset {base_offset}..{end_offset}, {bytes} bytes{note}");

@@ -99,7 +99,8 @@ pub(super) fn describe(status: &PipelineStatus) -> Result<(), CommandError> {
 }
 
 fn problems(pipeline: &str, task: &TaskInfo, inbox: &InboxStatus) -> Vec<String> {
-    let (source, worker) = (format!("{}-{}", task.topic, task.partition), &inbox.worker);
+    let source = format!("{}-{}", task.topic, task.partition);
+    let worker = &inbox.worker;
     let mut lines = Vec::new();
     lines.extend(
         inbox.outage.iter().map(|it| format!("{source} cannot call worker {worker}: {it}")),

@@ -70,7 +70,8 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
     let mut connected = client.connect().await?;
     let cluster_id = locate::cluster_id(&admin, TIMEOUT).await?;
     if connected.cluster(Some(&[]), false).await?.cluster_id != cluster_id {
-        let (here, there) = (&client.bootstrap, &admin);
+        let here = &client.bootstrap;
+        let there = &admin;
         let reason = format!(
             "{here} and {there} belong to different clusters: check --bootstrap and --admin"
         );

@@ -56,7 +56,8 @@ pub(super) async fn run(admin: &str, name: &str) -> Result<PipelineStatus, Comma
         return Ok(local);
     }
     let begun = Instant::now();
-    let (mut kind, mut since) = (None, begun);
+    let mut kind = None;
+    let mut since = begun;
     loop {
         let status = match describe(admin, &path).await {
             Ok(status) => status,
@@ -66,7 +67,8 @@ pub(super) async fn run(admin: &str, name: &str) -> Result<PipelineStatus, Comma
         };
         let observation = observe(&before, &status);
         if kind != Some(discriminant(&observation)) {
-            (kind, since) = (Some(discriminant(&observation)), Instant::now());
+            kind = Some(discriminant(&observation));
+            since = Instant::now();
         }
         if since.elapsed() >= observation.patience() || begun.elapsed() >= START_MAX {
             return Ok(match observation {
@@ -164,7 +166,8 @@ mod tests {
     fn pipeline_runs_only_if_each_task_does() {
         let wait = |reason| json!({ "reason": reason, "topic": "in", "partition": 1, "ms": 1500 });
         let restoring = |node| json!([{ "node": node, "replayed": 0, "total": 9 }]);
-        let (paused, failed) = (json!({}), json!({ "stopped": "bad", "failed_offset": 7 }));
+        let paused = json!({});
+        let failed = json!({ "stopped": "bad", "failed_offset": 7 });
         for (before, now, expected) in [
             (&paused, json!({}), "Idle"),
             (&paused, json!({ "lag": 3 }), "Working"),

@@ -46,7 +46,8 @@ impl Parser {
                 raw.push(b'\n');
             }
             self.cells.resize(raw.len(), 0);
-            let (cells, ends) = (&mut self.cells[written..], &mut self.ends[count..]);
+            let cells = &mut self.cells[written..];
+            let ends = &mut self.ends[count..];
             let (result, input, output, ended) = self.reader.read_record(&raw[read..], cells, ends);
             (read, written, count) = (read + input, written + output, count + ended);
             match result {
@@ -190,7 +191,8 @@ impl Columns {
     /// A row as a JSON object, with the fields in the order of the columns.
     pub(super) fn to_json(&self, cells: &[&str]) -> Result<Vec<u8>, String> {
         if cells.len() != self.all.len() {
-            let (cells, columns) = (plural(cells.len(), "cell"), self.all.len());
+            let cells = plural(cells.len(), "cell");
+            let columns = self.all.len();
             return Err(format!("the row has {cells}, but the header has {columns}"));
         }
         let mut json = Vec::new();

@@ -126,7 +126,8 @@ impl Writer {
     ) -> Result<Self, CommandError> {
         let complete: Complete =
             registry::call(client, &Call::ForWriting { subject, version }).await?;
-        let (schema, it) = (registry::parse(&complete)?, complete.stored.version);
+        let schema = registry::parse(&complete)?;
+        let it = complete.stored.version;
         let used = UsedSchema {
             id: it.id,
             subject: it.subject,

@@ -78,7 +78,8 @@ impl TopicLimits {
                 (-ahead_ms, self.behind_ms_max, "old", "message.timestamp.before.max.ms"),
             ] {
                 if let Some(limit_ms) = limit_ms.filter(|limit_ms| distance_ms > *limit_ms) {
-                    let (at, limit) = (time::show(timestamp), duration(limit_ms));
+                    let at = time::show(timestamp);
+                    let limit = duration(limit_ms);
                     return bad(format!("the timestamp {at} is more than {limit} {side} ({key})"));
                 }
             }
@@ -106,7 +107,8 @@ impl TopicLimits {
         } else {
             let retention_ms =
                 self.retention_ms.filter(|limit| now.0.saturating_sub(timestamp.0) > *limit)?;
-            let (at, retention) = (time::show(timestamp), duration(retention_ms));
+            let at = time::show(timestamp);
+            let retention = duration(retention_ms);
             let problem = format!(
                 "the timestamp {at} is older than the topic's retention of {retention}, so such \
                  records may be deleted within minutes"

@@ -63,7 +63,8 @@ impl<R: Read> Iterator for Rounds<R> {
     type Item = Round;
 
     fn next(&mut self) -> Option<Round> {
-        let (mut rows, mut bytes) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut bytes = 0;
         while rows.len() < ROUND_ROWS_MAX
             && (rows.is_empty() || self.rows.lines.has_buffered_line())
         {

@@ -66,8 +66,8 @@ impl FormatArgs {
         let implied = extension.filter(|_| self.key_separator.is_none());
         let implied = implied.and_then(|extension| Format::from_str(extension, true).ok());
         let format = self.format.or(implied).unwrap_or(Format::Lines);
-        let (is_lines, is_csv) =
-            (format == Format::Lines, matches!(format, Format::Csv | Format::Tsv));
+        let is_lines = format == Format::Lines;
+        let is_csv = matches!(format, Format::Csv | Format::Tsv);
         for (is_misused, option, formats) in [
             (self.key_separator.is_some() && !is_lines, "--key-separator", "lines"),
             (self.key_field.is_some() && is_lines, "--key-field", "csv or jsonl"),
@@ -157,7 +157,8 @@ impl<R: Read> Rows<R> {
             Format::Csv => csv(b','),
             Format::Tsv => csv(b'\t'),
         };
-        let (lines, encoder) = (Lines::new(source), Encoder::default());
+        let lines = Lines::new(source);
+        let encoder = Encoder::default();
         Self { lines, args, decoder, encoder, raw: Vec::new(), has_ended: false }
     }
 

@@ -210,7 +210,8 @@ fn random_table(rng: &mut ChaCha8Rng) -> (String, String, Vec<(u64, Option<Row>)
         let field = |(name, json): (&String, _)| format!("{}:{json}", Value::from(&**name));
         let value =
             format!("{{{}}}", header.iter().zip(&json).map(field).collect::<Vec<_>>().join(","));
-        let (key, timestamp) = (Some(cells[0].clone().into()), Some(timestamp));
+        let key = Some(cells[0].clone().into());
+        let timestamp = Some(timestamp);
         let is_good = cells.len() == header.len() && json[0] != "null";
         expected.push((line, is_good.then(|| Row { line, key, value: value.into(), timestamp })));
     }
@@ -230,7 +231,8 @@ fn random_tables_are_read_back_in_rounds_that_fit() {
         let from_line = expected.get(first).map_or(1, |(line, _)| *line);
         let pipe = Pipe { rest: csv.as_bytes(), size: *[1, 7, 300, 9_999].choose(rng).unwrap() };
         let rows = rows(&format!("{options} --from-line {from_line}"), pipe);
-        let (batch_bytes_max, mut found) = (rng.random_range(100..1_000), Vec::new());
+        let batch_bytes_max = rng.random_range(100..1_000);
+        let mut found = Vec::new();
         for round in Rounds::new(rows, &[], batch_bytes_max) {
             let mut batch = BatchBuilder::new(Codec::None, None);
             for row in round.rows.iter().flatten() {

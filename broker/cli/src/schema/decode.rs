@@ -60,7 +60,8 @@ impl RecordDecoder {
             };
             decoder.insert(key, fetched);
         }
-        let (mut json, (message, branches)) = (Vec::new(), decoder.types(&encoded));
+        let mut json = Vec::new();
+        let (message, branches) = decoder.types(&encoded);
         let reason = match decoder.decode(&encoded, &mut json) {
             Ok(it) => {
                 let used = UsedSchema {
@@ -77,7 +78,8 @@ impl RecordDecoder {
         };
         self.retry_at.get_or_insert_with(|| Instant::now() + RETRY_INTERVAL);
         if !encoded.may_be_number() && self.warned.insert(discriminant(&reason)) {
-            let (side, topic) = (side.name(), &self.topic);
+            let side = side.name();
+            let topic = &self.topic;
             let at = format!("{topic}-{}:{}", record.partition, record.offset);
             output::warn(&format!("the {side} at {at} {reason}; such {side}s are not decoded"));
         }

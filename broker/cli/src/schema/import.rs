@@ -116,7 +116,8 @@ pub(super) async fn run(args: ImportArgs) -> Result<(), CommandError> {
 
 /// Reads the selected subjects, and all that they refer to.
 async fn read(source: &Source, args: &ImportArgs) -> Result<Subjects, CommandError> {
-    let (selection, all) = (Selection::new(&args.subjects, &[]), source.subjects().await?);
+    let selection = Selection::new(&args.subjects, &[]);
+    let all = source.subjects().await?;
     if let Some(name) = selection.named().find(|name| !all.contains(*name)) {
         return Err(CommandError::Failed(format!("{} has no subject {name}", args.url)));
     }
@@ -152,7 +153,8 @@ fn in_order(subjects: &Subjects) -> Vec<Entry<'_>> {
     let all = subjects.iter().flat_map(|(name, subject)| {
         subject.versions.iter().map(move |(number, version)| (name.as_str(), *number, version))
     });
-    let (mut ordered, mut seen) = (Vec::new(), HashSet::new());
+    let mut ordered = Vec::new();
+    let mut seen = HashSet::new();
     // With `true` once its references are above it.
     let mut stack: Vec<_> = all.rev().map(|entry| (entry, false)).collect();
     while let Some((next @ (name, number, version), is_ready)) = stack.pop() {
@@ -177,7 +179,8 @@ impl<'a> Plan<'a> {
         }
         let mut plan = Self::default();
         for entry @ (name, number, version) in in_order(subjects) {
-            let (listed, id) = (here.get(&(name, number)), version.id);
+            let listed = here.get(&(name, number));
+            let id = version.id;
             if let Some(Listed { id: other, .. }) = listed.filter(|it| it.id != id) {
                 plan.conflicts
                     .push(format!("{name} v{number} has the id {id} there, but {other} here"));
@@ -210,7 +213,8 @@ impl<'a> Plan<'a> {
         };
         let mut progress = Progress::items(self.register.len() as u64, "versions");
         for &entry @ (name, number, version) in &self.register {
-            let (id, definition) = (version.id, version.definition.clone());
+            let id = version.id;
+            let definition = version.definition.clone();
             let schema =
                 NewSchema { definition, id: Some(id), version: Some(number), normalize: false };
             let registered =
@@ -273,7 +277,8 @@ async fn scopes(
     let contexts = subjects.keys().map(|it| scope_of(it)).chain([Some(GLOBAL.to_owned())]);
     let mut scopes = Subjects::new();
     for context in contexts.collect::<BTreeSet<_>>() {
-        let (scope, is_global) = (context.as_deref(), context.as_deref() == Some(GLOBAL));
+        let scope = context.as_deref();
+        let is_global = context.as_deref() == Some(GLOBAL);
         let config = source.config(scope).await?;
         if !own.iter().any(|it| is_global || scope_of(&it.subject) == context) {
             let mode = match scope {
@@ -288,8 +293,9 @@ async fn scopes(
             let read = Call::Config { scope: scope.map(str::to_owned), is_inherited: true };
             let here = call::<Config>(client, &read).await?.compatibility_level.unwrap_or_default();
             if here != there {
-                let (scope, here, there) =
-                    (scope.unwrap_or("the registry"), here.name(), there.name());
+                let scope = scope.unwrap_or("the registry");
+                let here = here.name();
+                let there = there.name();
                 output::warn(&format!(
                     "the compatibility of {scope} is {there} there, but stays {here} here, because \
                      it has other subjects too"
@@ -367,7 +373,8 @@ mod tests {
             let mut all: Vec<_> =
                 names.iter().flat_map(|name| [1, 2, 5].map(|it| (*name, it))).collect();
             all.shuffle(&mut rng);
-            let (mut subjects, mut edges) = (Subjects::new(), Vec::new());
+            let mut subjects = Subjects::new();
+            let mut edges = Vec::new();
             for (at, &(name, number)) in all.iter().enumerate() {
                 let mut definition = Definition::default();
                 for &(other, version) in all[..at].iter().filter(|_| rng.random_bool(0.2)) {

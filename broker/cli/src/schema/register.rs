@@ -105,7 +105,8 @@ fn read_text(path: &Path) -> std::io::Result<String> {
 pub(super) async fn check(
     CheckArgs { version, schema: args }: CheckArgs,
 ) -> Result<(), CommandError> {
-    let (subject, schema) = (args.subject.clone(), args.read()?);
+    let subject = args.subject.clone();
+    let schema = args.read()?;
     let mut client = args.client.connect().await?;
     let call = Call::Check { subject, schema, with: version };
     let Compatibility { problems, warnings } = registry::call(&mut client, &call).await?;
@@ -132,7 +133,8 @@ pub(super) async fn check(
 }
 
 pub(super) async fn register(args: RegisterArgs) -> Result<(), CommandError> {
-    let (subject, schema) = (args.subject.clone(), args.read()?);
+    let subject = args.subject.clone();
+    let schema = args.read()?;
     let mut client = args.client.connect().await?;
     // Only a check has warnings. If it is rejected, the registration gives the reason, or needs no check.
     let check = Call::Check { subject: subject.clone(), schema: schema.clone(), with: None };

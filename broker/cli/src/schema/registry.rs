@@ -41,7 +41,8 @@ pub(crate) async fn call<T: DeserializeOwned>(
 }
 
 fn malformed(client: &Client, error: &serde_json::Error) -> ClientError {
-    let (address, reason) = (client.bootstrap().to_owned(), error.to_string());
+    let address = client.bootstrap().to_owned();
+    let reason = error.to_string();
     ClientError::Malformed { address, api: "a call to the schema registry", reason }
 }
 

@@ -84,7 +84,8 @@ pub(super) async fn run(args: ShowArgs) -> Result<(), CommandError> {
 
 /// Breaks the long objects and arrays of a JSON text into lines. Only white space changes.
 fn indented(json: &str) -> String {
-    let (mut out, mut depth) = (String::new(), 0_usize);
+    let mut out = String::new();
+    let mut depth = 0_usize;
     let break_line = |out: &mut String, depth: usize| {
         out.push('\n');
         out.push_str(&"  ".repeat(depth.min(LINE_BYTES_MAX)));

@@ -58,7 +58,8 @@ impl Names {
 
 /// One column of the answer to a statement.
 async fn column(admin: &str, sql: &str, name: &str) -> Result<Vec<String>, CommandError> {
-    let (last, max_rows) = (Some(RECORDS), Some(ROWS_MAX));
+    let last = Some(RECORDS);
+    let max_rows = Some(ROWS_MAX);
     let request = Request { sql: sql.to_owned(), last, max_rows, ..Request::default() };
     let mut values = Vec::new();
     let mut receive = |line| {
@@ -82,7 +83,8 @@ impl Completer for Names {
     ) -> rustyline::Result<(usize, Vec<String>)> {
         let topics = self.request("SHOW TOPICS", "topic");
         let fields = |topic: &str| self.request(&format!("DESCRIBE \"{topic}\""), "field");
-        let (earlier, text) = (self.earlier_lines.len(), self.earlier_lines.clone() + line);
+        let earlier = self.earlier_lines.len();
+        let text = self.earlier_lines.clone() + line;
         let (start, names) = complete(&text, earlier + at, &topics, &fields);
         Ok((start - earlier, names))
     }

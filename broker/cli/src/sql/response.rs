@@ -28,7 +28,8 @@ pub(super) async fn read(
 ) -> Result<Ending, CommandError> {
     let json = serde_json::to_string(request).expect("a request has no maps");
     let mut response = post_streaming(admin, "/sql", &json, TIMEOUT).await?;
-    let (mut wait, mut is_following) = (Wait::begin(), false);
+    let mut wait = Wait::begin();
+    let mut is_following = false;
     while let Some(line) = response.line().await? {
         if line.is_empty() {
             if !is_following {
@@ -75,7 +76,8 @@ mod tests {
                 socket.shutdown().await.unwrap();
                 socket.read_to_end(&mut Vec::new()).await.unwrap();
             };
-            let (request, mut lines) = (Request::default(), 0);
+            let request = Request::default();
+            let mut lines = 0;
             let mut count = |_| {
                 lines += 1;
                 Ok(())

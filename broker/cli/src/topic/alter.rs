@@ -44,7 +44,8 @@ fn is_compacted(entry: &ConfigEntry) -> bool {
 
 pub(super) async fn run(args: AlterArgs) -> Result<(), CommandError> {
     let mut client = args.client.connect().await?;
-    let (name, changes) = (&args.name, args.changes);
+    let name = &args.name;
+    let changes = args.changes;
     let sets = changes.configs.into_iter().map(|(key, value)| ConfigChange::Set(key, value));
     let deletes = changes.deletes.into_iter().map(ConfigChange::Delete);
     let configs: Vec<ConfigChange> = sets.chain(deletes).collect();

@@ -68,7 +68,8 @@ fn print(args: &CreateArgs, created: &[(&String, CreatedTopic)]) -> Result<(), C
     }
     let what = if args.validate_only { "would be created" } else { "created" };
     for (name, topic) in created {
-        let (partitions, replicas) = (topic.partitions, topic.replication_factor);
+        let partitions = topic.partitions;
+        let replicas = topic.replication_factor;
         let numbers = format!("partitions={partitions} replicas={replicas}");
         output::line(&format!("topic {name} {what}: {numbers}"))?;
     }

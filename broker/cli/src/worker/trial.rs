@@ -145,7 +145,8 @@ pub(super) async fn run(args: TryArgs) -> Result<(), CommandError> {
         }
     }
     let mut trial = Trial::new(&args, records).map_err(CommandError::Failed)?;
-    let (mut calls, mut slowest) = (0, Duration::ZERO);
+    let mut calls = 0;
+    let mut slowest = Duration::ZERO;
     while let Some(call) = trial.next_call() {
         let request = &call.request;
         if !args.client.json {
@@ -159,7 +160,8 @@ pub(super) async fn run(args: TryArgs) -> Result<(), CommandError> {
         let response = worker.call(request.clone()).await;
         let response =
             response.map_err(|error| CommandError::Failed(format!("{}: {error}", args.url)))?;
-        (calls, slowest) = (calls + 1, slowest.max(begun.elapsed()));
+        calls += 1;
+        slowest = slowest.max(begun.elapsed());
         if args.client.json {
             output::json_line(
                 &json!({ "call": Data::of(&request.body), "answer": Data::of(&response) }),
@@ -237,11 +239,12 @@ impl Trial {
             self.events.iter().take(self.batch).take_while(|it| it.is_timer == is_timer).count();
         // A key occurs once in a call, so its events are neighbors. They keep their order.
         self.events.make_contiguous()[..count].sort_by(|a, b| a.key.cmp(&b.key));
-        let (mut writer, mut keys) =
-            (CallWriter::new(SENDER.0, SENDER.1, self.formats), Vec::new());
+        let mut writer = CallWriter::new(SENDER.0, SENDER.1, self.formats);
+        let mut keys = Vec::new();
         for _ in 0..count {
             let event = self.events.front()?;
-            let (id, mut buffer) = (format!("{}-{:016x}", self.run, self.sent), Vec::new());
+            let id = format!("{}-{:016x}", self.run, self.sent);
+            let mut buffer = Vec::new();
             let headers =
                 event.headers.iter().map(|(key, value)| Header { key, value: value.as_deref() });
             let headers = Headers::write(&headers.collect::<Vec<_>>(), &mut buffer);

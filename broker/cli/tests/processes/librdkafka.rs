@@ -106,7 +106,8 @@ pub(crate) fn receive(member: &BaseConsumer, count: usize) -> Tested<Vec<OwnedMe
 
 /// Commits the offset that follows a record.
 pub(crate) fn commit_after(member: &BaseConsumer, record: &OwnedMessage) -> Tested {
-    let (mut offsets, next) = (TopicPartitionList::new(), Offset::Offset(record.offset() + 1));
+    let mut offsets = TopicPartitionList::new();
+    let next = Offset::Offset(record.offset() + 1);
     offsets.add_partition_offset(record.topic(), record.partition(), next)?;
     Ok(member.commit(&offsets, CommitMode::Sync)?)
 }
@@ -115,7 +116,8 @@ pub(crate) fn commit_after(member: &BaseConsumer, record: &OwnedMessage) -> Test
 pub(crate) fn read(config: &ClientConfig, topic: &str, count: usize) -> Tested<Vec<String>> {
     let reader: BaseConsumer =
         consumer_config(config).set("enable.partition.eof", "true").create()?;
-    let (mut partitions, mut records) = (TopicPartitionList::new(), Vec::new());
+    let mut partitions = TopicPartitionList::new();
+    let mut records = Vec::new();
     partitions.add_partition_offset(topic, 0, Offset::Beginning)?;
     reader.assign(&partitions)?;
     eventually(&format!("{topic} has {count} records"), || {

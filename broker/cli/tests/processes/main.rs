@@ -28,7 +28,8 @@ fn three_nodes_keep_acknowledged_records_when_the_leader_is_killed() {
         let topic = create_topic(&cluster.bootstrap(), 1)?;
         cluster.await_in_sync(&topic, 3)?;
         let config = config(&cluster.bootstrap());
-        let (mut writer, numbers) = (Writer::new(&config, &topic)?, numbered("record", 800));
+        let mut writer = Writer::new(&config, &topic)?;
+        let numbers = numbered("record", 800);
         writer.write(0, &numbers[..200])?;
 
         // The leader dies with batches in flight, so the producer has to send some of them again.
@@ -49,7 +50,8 @@ fn three_nodes_keep_acknowledged_records_when_the_leader_is_killed() {
 fn group_divides_partitions_and_a_successor_resumes_at_its_commits() {
     with_logs(|| {
         let broker = Broker::start(options())?;
-        let (topic, config) = (create_topic(broker.bootstrap(), 2)?, config(broker.bootstrap()));
+        let topic = create_topic(broker.bootstrap(), 2)?;
+        let config = config(broker.bootstrap());
         let members = [member(&config, &topic)?, member(&config, &topic)?];
         let partitions = until("each member has one partition", || {
             let assigned = [assignment(&members[0])?, assignment(&members[1])?];
@@ -79,8 +81,8 @@ fn group_divides_partitions_and_a_successor_resumes_at_its_commits() {
 fn read_committed_sees_committed_transactions_and_not_aborted_ones() {
     with_logs(|| {
         let broker = Broker::start(options())?;
-        let (topic, mut config) =
-            (create_topic(broker.bootstrap(), 1)?, config(broker.bootstrap()));
+        let topic = create_topic(broker.bootstrap(), 1)?;
+        let mut config = config(broker.bootstrap());
         let mut writer = Writer::new(config.clone().set("transactional.id", "writer"), &topic)?;
         writer.producer.init_transactions(DEADLINE)?;
         for (value, commits) in [("first", true), ("aborted", false), ("last", true)] {
@@ -107,7 +109,8 @@ fn login_succeeds_only_with_the_correct_password() {
         // Otherwise the wrong password would delay later logins from the same address.
         let options = options().set("connection.failed.authentication.window.ms", "0");
         let broker = Broker::start(options.secured())?;
-        let (plain, topic) = (broker.bootstrap(), create_topic(broker.bootstrap(), 1)?);
+        let plain = broker.bootstrap();
+        let topic = create_topic(broker.bootstrap(), 1)?;
         vltava(&["user", "add", "ada", "--bootstrap", plain])?;
         vltava(&["acl", "allow", "User:ada", "all", "--topic", &topic, "--bootstrap", plain])?;
         // This build of librdkafka has no OpenSSL, which it needs for TLS and SCRAM.
@@ -164,7 +167,8 @@ fn new_broker_restores_records_and_offsets_from_a_directory() {
         // A busy machine cannot keep the default limit of a freeze.
         let source = options().set("store.url", &url).set("backup.freeze.max.ms", "10000");
         let source = Broker::start(source)?;
-        let (topic, old) = (create_topic(source.bootstrap(), 1)?, config(source.bootstrap()));
+        let topic = create_topic(source.bootstrap(), 1)?;
+        let old = config(source.bootstrap());
         let (mut writer, reader) = (Writer::new(&old, &topic)?, member(&old, &topic)?);
         writer.write(0, &["consumed", "saved"])?;
         commit_after(&reader, &receive(&reader, 2)?[0])?;
@@ -192,8 +196,8 @@ fn consumer_reads_records_that_are_only_in_a_directory() {
         let store = paths::fresh("store")?;
         let broker =
             Broker::start(options().set("store.url", &store.path().display().to_string()))?;
-        let (mut client, config) =
-            (RawClient::connect(broker.bootstrap())?, config(broker.bootstrap()));
+        let mut client = RawClient::connect(broker.bootstrap())?;
+        let config = config(broker.bootstrap());
         let settings = [("remote.storage.enable", "true"), ("local.retention.ms", "1")];
         let topic = requests::create_topic(&mut client, "topic", 1, &settings)?;
         let mut writer = Writer::new(&config, &topic)?;

@@ -97,7 +97,8 @@ impl Connection {
             let message = format!("\0{}\0{}", login.user, login.password).into_bytes();
             return Ok(self.authenticate(&what, message, limit).await?.session_lifetime_ms);
         };
-        let (scram, address) = (ScramClient::new(mechanism, login), self.address.clone());
+        let scram = ScramClient::new(mechanism, login);
+        let address = self.address.clone();
         let response = self.authenticate(&what, scram.first(), limit).await?;
         let Some((last, expected)) = scram.last(&response.auth_bytes) else {
             return Err(ClientError::Untrusted { address });

@@ -58,7 +58,8 @@ fn order(a: &Subscriber, b: &Subscriber) -> Ordering {
 
 /// Returns the range of the member at `place` among `readers`.
 fn run(place: usize, readers: usize, partitions: usize) -> Vec<PartitionIndex> {
-    let (length, longer) = (partitions / readers, partitions % readers);
+    let length = partitions / readers;
+    let longer = partitions % readers;
     let start = place * length + place.min(longer);
     let end = start + length + usize::from(place < longer);
     (start..end).map(|index| PartitionIndex(index as i32)).collect()

@@ -111,8 +111,8 @@ impl Member {
     /// Joins the group, and repeats that until the group is stable. The caller may retry after an error
     /// that [is transient](ClientError::is_transient).
     pub async fn join(&mut self, client: &mut Client) -> Result<(), ClientError> {
-        let (mut wait, reason) =
-            (Wait::begin(), format!("group {} is rebalancing", self.options.group));
+        let mut wait = Wait::begin();
+        let reason = format!("group {} is rebalancing", self.options.group);
         while matches!(self.try_join(client).await?, Attempt::Again) {
             wait.retry(Duration::MAX, &reason).await;
         }
@@ -121,7 +121,8 @@ impl Member {
 
     async fn try_join(&mut self, client: &mut Client) -> Result<Attempt, ClientError> {
         self.assignment.clear();
-        let (group, member_id) = (self.options.group.clone(), self.id.clone());
+        let group = self.options.group.clone();
+        let member_id = self.id.clone();
         let session_ms = millis(self.options.session_timeout);
         let rebalance_ms = millis(self.options.rebalance_timeout);
         let metadata = protocol::subscription(&self.options.topics);
@@ -186,7 +187,8 @@ impl Member {
         client: &mut Client,
         shares: BTreeMap<String, Partitions>,
     ) -> Result<Attempt, ClientError> {
-        let (group, member_id) = (self.options.group.clone(), self.id.clone());
+        let group = self.options.group.clone();
+        let member_id = self.id.clone();
         let generation = self.generation;
         let share = |(member_id, share): (String, Partitions)| {
             SyncGroupRequestAssignment::default()
@@ -234,7 +236,8 @@ impl Member {
             // There are new partitions without a reader. If the leader rejoins, all members must rejoin.
             return Ok(Standing::Rebalance);
         }
-        let (group, member_id) = (self.options.group.clone(), self.id.clone());
+        let group = self.options.group.clone();
+        let member_id = self.id.clone();
         let generation = self.generation;
         let build = |_| {
             HeartbeatRequest::default()
@@ -271,7 +274,8 @@ impl Member {
         if self.id.is_empty() {
             return Ok(());
         }
-        let (group, member_id) = (self.options.group.clone(), self.id.clone());
+        let group = self.options.group.clone();
+        let member_id = self.id.clone();
         let build = |version| {
             let request = LeaveGroupRequest::default().with_group_id(text(&group).into());
             // From version 3 on, several members may leave at once; from 5 on, with a reason (KIP-800).

@@ -235,9 +235,12 @@ pub(super) fn commit_request(group: &str, offsets: &Offsets) -> OffsetCommitRequ
 
 /// Splits offsets with metadata into commits of at most [`COMMIT_BYTES_MAX`].
 fn noted_commit_requests(group: &str, offsets: &NotedOffsets) -> Vec<OffsetCommitRequest> {
-    let (mut offsets, mut requests) = (offsets.iter().peekable(), Vec::new());
+    let mut offsets = offsets.iter().peekable();
+    let mut requests = Vec::new();
     while offsets.peek().is_some() {
-        let (mut plain, mut notes, mut bytes) = (Offsets::new(), Vec::new(), 0);
+        let mut plain = Offsets::new();
+        let mut notes = Vec::new();
+        let mut bytes = 0;
         while let Some((tp, (offset, metadata))) = offsets.next_if(|((topic, _), (_, metadata))| {
             bytes += RECORD_OVERHEAD_BYTES + group.len() + topic.len() + metadata.len();
             bytes <= COMMIT_BYTES_MAX || notes.is_empty()

@@ -216,7 +216,8 @@ impl Client {
         request: &R,
         error: fn(&R::Response) -> (i16, Option<&StrBytes>),
     ) -> Result<R::Response, ClientError> {
-        let (key, build) = (CoordinatorKey::Group(group), |_| request.clone());
+        let key = CoordinatorKey::Group(group);
+        let build = |_| request.clone();
         let response =
             self.ask_coordinator(key, Versions::of(0, 0), build, |it| error(it).0).await?;
         let (code, message) = error(&response);

@@ -84,7 +84,8 @@ impl Connection {
         request.headers_mut().entry(HOST).or_insert(host);
         request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static("vltava"));
         *request.uri_mut() = url.path_and_query().cloned().map(Uri::from).unwrap_or_default();
-        let (mut sender, mut driver) = (self.sender, Some(self.driver));
+        let mut sender = self.sender;
+        let mut driver = Some(self.driver);
         let (head, body) = match drive(&mut driver, sender.send_request(request)).await {
             Ok(response) => response.into_parts(),
             Err(error) if error.is_parse() => {

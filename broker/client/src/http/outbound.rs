@@ -173,8 +173,8 @@ mod tests {
                 .with_no_client_auth()
                 .with_single_cert(vec![made.cert.der().clone()], key)
                 .unwrap();
-            let (listener, url) =
-                (TcpListener::bind("127.0.0.1:0").unwrap(), "https://hook.invalid");
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let url = "https://hook.invalid";
             let proxy = select(url, &format!("http://{}", listener.local_addr().unwrap()), "");
             let server = std::thread::spawn(move || {
                 let (mut socket, _) = listener.accept().unwrap();

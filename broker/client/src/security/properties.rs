@@ -55,7 +55,9 @@ impl From<BTreeMap<String, String>> for Properties {
 
 /// The options of a login module: `name=value`, with or without blanks and quotes.
 pub(super) fn jaas_options(jaas: &str) -> BTreeMap<String, String> {
-    let (mut rest, mut key, mut options) = (jaas.trim_start(), String::new(), BTreeMap::new());
+    let mut rest = jaas.trim_start();
+    let mut key = String::new();
+    let mut options = BTreeMap::new();
     loop {
         let value = rest.strip_prefix('=');
         let Some((token, after)) = jaas_token(value.unwrap_or(rest).trim_start()) else {

@@ -208,13 +208,15 @@ impl TokenCache {
             return Next::Use(cached.token.clone());
         }
         let left = cached.expires - now;
-        (cached.asked, cached.due) = (now, now + (left / 4).max(REFRESH_BACKOFF));
+        cached.asked = now;
+        cached.due = now + (left / 4).max(REFRESH_BACKOFF);
         Next::Refresh(cached.token.clone(), (left / 2).min(REFRESH_TIMEOUT))
     }
 
     /// Stores a token that was requested at `asked`.
     pub(crate) fn store(&mut self, token: Arc<str>, lifetime: Duration, asked: Instant) {
-        let (due, expires) = (asked + lifetime.mul_f64(REFRESHED_AT), asked + lifetime);
+        let due = asked + lifetime.mul_f64(REFRESHED_AT);
+        let expires = asked + lifetime;
         self.0 = Some(Cached { token, asked, due, expires });
     }
 
@@ -292,9 +294,12 @@ mod tests {
     /// A login every 100 ms, with tokens of 100 s, and with every outage whose ends are multiples of 10 s.
     #[test]
     fn outage_fails_a_login_only_after_the_last_token_has_expired() {
-        let (start, lifetime) = (Instant::now(), Duration::from_secs(100));
+        let start = Instant::now();
+        let lifetime = Duration::from_secs(100);
         for (from, to) in (1..30).flat_map(|from| (from..30).map(move |to| (from, to))) {
-            let (mut cache, mut issued, mut refreshes) = (TokenCache::default(), start, 0);
+            let mut cache = TokenCache::default();
+            let mut issued = start;
+            let mut refreshes = 0;
             for step in 0..3_000 {
                 let now = start + Duration::from_millis(100) * step;
                 let next = cache.next(now);
@@ -311,7 +316,8 @@ mod tests {
 
     #[test]
     fn rejected_token_is_replaced_but_not_at_every_login() {
-        let (start, mut cache) = (Instant::now(), TokenCache::default());
+        let start = Instant::now();
+        let mut cache = TokenCache::default();
         cache.store("t".into(), Duration::from_hours(1), start);
         cache.rejected();
         assert!(matches!(cache.next(start), Next::Use(_)));

@@ -80,7 +80,8 @@ pub(crate) struct Target<'a, T = TopicIdPartition> {
 
 impl<T> Default for MemberAssignment<T> {
     fn default() -> Self {
-        let (assigned, revoking) = (BTreeMap::new(), BTreeMap::new());
+        let assigned = BTreeMap::new();
+        let revoking = BTreeMap::new();
         Self { epoch: 0, previous_epoch: 0, state: MemberState::Stable, assigned, revoking }
     }
 }

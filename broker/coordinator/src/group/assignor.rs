@@ -78,7 +78,8 @@ fn range(members: &[Candidate<'_>], topics: &PartitionCounts) -> Vec<Assignment>
             order.iter().copied().filter(|&at| members[at].topics.contains(&topic)).collect();
         let mut partitions = partitions_of(topic, count);
         for (place, &reader) in readers.iter().enumerate() {
-            let (share, rest) = (count as usize / readers.len(), count as usize % readers.len());
+            let share = count as usize / readers.len();
+            let rest = count as usize % readers.len();
             parts[reader].extend(partitions.by_ref().take(share + usize::from(place < rest)));
         }
     }

@@ -110,7 +110,8 @@ impl GroupConfig {
 
     /// The further settings of a streams group.
     pub(crate) fn tasks_of(&self, metadata: &MetadataImage, group: &str) -> TaskSettings {
-        let (setting, defaults) = (settings_of(metadata, group, Kind::Streams), self.tasks);
+        let setting = settings_of(metadata, group, Kind::Streams);
+        let defaults = self.tasks;
         TaskSettings {
             initial_rebalance_delay_ms: setting(
                 "initial.rebalance.delay.ms",

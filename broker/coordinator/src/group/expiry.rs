@@ -87,7 +87,8 @@ impl GroupShard {
             None => Bound::Unbounded,
         };
         let mut records = Vec::new();
-        let (mut gone, mut overdue) = (Vec::new(), Vec::new());
+        let mut gone = Vec::new();
+        let mut overdue = Vec::new();
         let mut looked = 0;
         let groups = self.groups.range::<GroupId, _>((from, Bound::Unbounded));
         for (group_id, group) in groups {

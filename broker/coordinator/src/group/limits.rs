@@ -86,7 +86,8 @@ impl GroupShard {
         id: &GroupId,
         join: &JoinRequest,
     ) -> Result<usize, Exceeded> {
-        let (member_id, instance_id) = (&join.member_id, join.instance_id.as_ref());
+        let member_id = &join.member_id;
+        let instance_id = join.instance_id.as_ref();
         let old_bytes = match self.groups.get(id) {
             Some(Group::Classic(group)) => {
                 let replaced = instance_id.and_then(|it| group.static_member(it));
@@ -218,7 +219,8 @@ impl GroupShard {
 
     /// Updates the charges at the end of a step. Returns the groups that are gone, but still have an owner.
     pub(super) fn update_charges(&mut self) -> Vec<GroupId> {
-        let (usages, mut gone) = (&mut self.store.usages, Vec::new());
+        let usages = &mut self.store.usages;
+        let mut gone = Vec::new();
         for id in usages.touched.drain(..) {
             let Some(usage) = usages.all.get_mut(&id) else { continue };
             let group = self.groups.get(&id);

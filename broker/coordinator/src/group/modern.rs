@@ -203,7 +203,8 @@ impl ModernGroup {
         default: Assignor,
     ) -> BTreeMap<MemberId, Assignment> {
         let counts = self.partition_counts(metadata);
-        let (nothing, racks) = (Assignment::new(), self.partitions_by_rack(&counts, metadata));
+        let nothing = Assignment::new();
+        let racks = self.partitions_by_rack(&counts, metadata);
         let in_rack = |member: &Arc<Subscription>| racks.get(member.rack.as_deref()?);
         let candidates = self.roster.members().iter().map(|(member_id, member)| Candidate {
             member_id,

@@ -282,15 +282,16 @@ impl GroupRecord {
 impl PendingOffset {
     /// The order, the start, then the offset in Kafka's format.
     fn encode(&self) -> Bytes {
-        let (order, started) = (self.order.to_be_bytes(), self.started.0.to_be_bytes());
+        let order = self.order.to_be_bytes();
+        let started = self.started.0.to_be_bytes();
         [&order, &started, &*self.offset.encode()].concat().into()
     }
 
     fn decode(value: &[u8]) -> Result<Self, DecodeError> {
         let (order, rest) = value.split_first_chunk().ok_or(DecodeError)?;
         let (started, offset) = rest.split_first_chunk().ok_or(DecodeError)?;
-        let (order, started) =
-            (i64::from_be_bytes(*order), Timestamp(i64::from_be_bytes(*started)));
+        let order = i64::from_be_bytes(*order);
+        let started = Timestamp(i64::from_be_bytes(*started));
         Ok(Self { order, started, offset: CommittedOffset::decode(offset)? })
     }
 }
@@ -336,14 +337,16 @@ impl CommittedOffset {
         let metadata = value.text()?.into();
         let commit_timestamp = Timestamp(value.i64()?);
         let expire_timestamp = if has_expiry { Timestamp(value.i64()?) } else { Timestamp::NONE };
-        let (mut topic_id, mut missed) = (TopicId::ZERO, None);
+        let mut topic_id = TopicId::ZERO;
+        let mut missed = None;
         value.tags(|tag, bytes| {
             if tag == TOPIC_ID_TAG {
                 let bytes = bytes.try_into().map_err(|_| DecodeError)?;
                 topic_id = TopicId(uuid::Uuid::from_bytes(bytes));
             } else if tag == MISSED_TAG {
                 let mut fields = Reader::new(bytes);
-                let (records, counted_at) = (fields.i64()?, Timestamp(fields.i64()?));
+                let records = fields.i64()?;
+                let counted_at = Timestamp(fields.i64()?);
                 let counted_to = Offset(fields.i64()?);
                 missed = Some(fields.end(MissedRecords { records, counted_at, counted_to })?);
             } else {

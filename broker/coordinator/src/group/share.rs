@@ -119,7 +119,8 @@ impl ShareState {
 
     /// Returns the records for everything that has changed since the last call, in the order for the log.
     pub(super) fn take_changes(&mut self) -> Vec<(ShareKey, Option<ShareValue>)> {
-        let (mut changes, mut buffer) = (Vec::new(), BytesMut::new());
+        let mut changes = Vec::new();
+        let mut buffer = BytesMut::new();
         for (&partition, state) in &mut self.partitions {
             state.write_changes(&mut buffer, |part, value| {
                 changes.push((ShareKey { partition, part }, value));

@@ -121,7 +121,8 @@ impl Registry {
         new: &NewSchema,
         purpose: Purpose,
     ) -> Result<Basis, RegistryError> {
-        let (config, mode) = (self.config(Some(subject)), self.mode(Some(subject)));
+        let config = self.config(Some(subject));
+        let mode = self.mode(Some(subject));
         let deleted = if let Purpose::Lookup(deleted) = purpose {
             self.select(subject, Version::Latest, deleted)?;
             deleted

@@ -166,7 +166,8 @@ impl Registry {
         now: Timestamp,
     ) -> Result<Decision, RegistryError> {
         self.check_room()?;
-        let (subject, context) = (basis.subject.clone(), names::context(&basis.subject));
+        let subject = basis.subject.clone();
+        let context = names::context(&basis.subject);
         let is_import = basis.mode == Mode::Import;
         let id = self.choose_id(basis, &definition, highest_id)?;
         let version = self.choose_version(basis, id)?;

@@ -33,7 +33,8 @@ impl Basis {
             Err(error) => return by_sent_text().cloned().map(Some).ok_or(error),
         };
         let found = self.wanted.iter().find_map(|it| {
-            let (metadata, rule_set) = (it.metadata.clone(), it.rule_set.clone());
+            let metadata = it.metadata.clone();
+            let rule_set = it.rule_set.clone();
             let wanted = Definition { metadata, rule_set, ..canonical.clone() };
             with_definition(&wanted).or_else(|| {
                 let found = self.candidates.iter().find(|(stored, source)| {
@@ -111,7 +112,8 @@ fn may_be_equivalent(wanted: &Definition, stored: &SubjectVersion) -> bool {
 }
 
 fn has_metadata(wanted: &Definition, stored: &SubjectVersion) -> bool {
-    let (number, asked) = (stored.version.to_string(), wanted.property(VERSION_PROPERTY));
+    let number = stored.version.to_string();
+    let asked = wanted.property(VERSION_PROPERTY);
     // A version without the property is found by its number.
     let version = stored.definition.property(VERSION_PROPERTY).or(asked.and(Some(number.as_str())));
     asked.is_none_or(|asked| Some(asked) == version)

@@ -82,7 +82,8 @@ pub struct SubjectVersion {
 impl SubjectVersion {
     pub fn listed(&self) -> Listed {
         let Self { version, id, is_deleted, timestamp, .. } = *self;
-        let (subject, schema_type) = (self.subject.clone(), self.definition.schema_type);
+        let subject = self.subject.clone();
+        let schema_type = self.definition.schema_type;
         Listed { subject, version, id, schema_type, is_deleted, timestamp }
     }
 }

@@ -118,7 +118,8 @@ impl Content {
             Key::Schema(subject, version) => {
                 let ValueFields { id, deleted, ts: timestamp, warning, .. } = fields()?;
                 let definition = Arc::new(parse::<Definition>(bytes, "schema")?);
-                let (id, guid) = (id.ok_or_else(|| missing("id"))?, definition.guid());
+                let id = id.ok_or_else(|| missing("id"))?;
+                let guid = definition.guid();
                 let is_deleted = deleted.unwrap_or_default();
                 let version = SubjectVersion {
                     subject,

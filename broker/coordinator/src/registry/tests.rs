@@ -343,7 +343,8 @@ fn read_only_mode_finds_schemas_and_rejects_changes() {
 
 #[test]
 fn unsetting_a_level_keeps_the_other_settings() {
-    let (mut scene, scope) = (Scene::default(), || Some("a".to_owned()));
+    let mut scene = Scene::default();
+    let scope = || Some("a".to_owned());
     let own = |scene: &Scene| {
         scene.registry.respond(&Query::Config { scope: scope(), is_inherited: false })
     };

@@ -141,7 +141,8 @@ fn init(expected: Option<Producer>, fresh: i64) -> TransactionRequest {
 }
 
 fn partition(index: i32) -> TransactionPartition {
-    let (topic, id) = (TopicName::new("a"), TopicId::from_bits(5));
+    let topic = TopicName::new("a");
+    let id = TopicId::from_bits(5);
     TransactionPartition { topic, id, partition: PartitionIndex(index) }
 }
 
@@ -218,7 +219,8 @@ fn abort_ends_only_the_named_transaction_unless_it_commits() {
         let started = Timestamp(scene.shard.get("t").unwrap().started.0 + later_ms);
         TransactionRequest::Abort { started }
     };
-    let (mut scene, rejected) = (Scene::new(), failed(ErrorCode::InvalidTxnState));
+    let mut scene = Scene::new();
+    let rejected = failed(ErrorCode::InvalidTxnState);
     scene.ask(init(None, 7));
     scene.ask(verify(producer(7, 0), true));
     assert_eq!(scene.ask(abort(&scene, 1)), rejected, "another transaction");
@@ -312,7 +314,8 @@ fn deposed_coordinator_confirms_no_retry_of_the_old_protocol() {
 
 #[test]
 fn deposed_coordinator_verifies_no_offsets_of_the_old_protocol() {
-    let (mut scene, of) = (Scene::new(), producer(7, 0));
+    let mut scene = Scene::new();
+    let of = producer(7, 0);
     let offsets = TransactionPartition { topic: TopicName::new(OFFSETS_TOPIC), ..partition(0) };
     scene.ask(init(None, 7));
     let partitions = [offsets.clone()].into();
@@ -490,7 +493,8 @@ impl Scene {
             match (self.shard.ids.get(&id).map(|it| it.producer()), rng.random_range(0..6)) {
                 (None, _) | (_, 0) => init(None, self.next as i64),
                 (Some(producer), 1) => {
-                    let (result, starts_epoch) = (TransactionResult::Commit, true);
+                    let result = TransactionResult::Commit;
+                    let starts_epoch = true;
                     let end =
                         EndRequest { producer, result, starts_epoch, fresh: None, connection: 0 };
                     TransactionRequest::End(end)
@@ -533,7 +537,8 @@ fn usage_equals_a_recount_in_random_histories() {
     let maxima = Maxima::unlimited().with(Limit::TransactionalIds, 3);
     let limits = Arc::new(UserLimits::new(maxima.with(Limit::TransactionPartitions, 4)));
     for seed in 0..30 {
-        let (mut rng, mut scene) = (ChaCha8Rng::seed_from_u64(seed), Scene::new());
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        let mut scene = Scene::new();
         scene.shard.usages.limits = Arc::clone(&limits);
         for step in 0..200 {
             match rng.random_range(0..20) {

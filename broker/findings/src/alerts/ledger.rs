@@ -141,8 +141,10 @@ impl Alert {
         self.resolved = self.resolved.max(other.resolved);
         self.delivered = self.delivered.max(other.delivered);
         if other.changed > self.changed {
-            (self.since_ms, self.ended_ms) = (other.since_ms, other.ended_ms);
-            (self.changed, self.finding) = (other.changed, other.finding);
+            self.since_ms = other.since_ms;
+            self.ended_ms = other.ended_ms;
+            self.changed = other.changed;
+            self.finding = other.finding;
         }
     }
 
@@ -212,7 +214,8 @@ impl Ledger {
     /// Removes alerts that ended long ago, and all finished ones if space is short. Returns the messages that
     /// are dropped with them.
     pub fn prune(&mut self, now_ms: i64) -> Vec<Message> {
-        let (is_crowded, mut given_up) = (self.bytes() >= BYTES_MAX / 2, Vec::new());
+        let is_crowded = self.bytes() >= BYTES_MAX / 2;
+        let mut given_up = Vec::new();
         self.0.retain(|_, alert| {
             let kept_ms = if alert.raised.is_some() { KEPT_MS } else { KEPT_UNSENT_MS };
             let is_old = alert.ended_ms.is_some_and(|at| now_ms.saturating_sub(at) > kept_ms);

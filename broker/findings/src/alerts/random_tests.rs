@@ -120,7 +120,9 @@ impl World {
 
     fn restart(&mut self) {
         for node in self.nodes.iter_mut().filter(|node| node.is_down) {
-            (node.is_down, node.epoch, node.uptime) = (false, node.epoch + 1, 0);
+            node.is_down = false;
+            node.epoch += 1;
+            node.uptime = 0;
         }
     }
 
@@ -133,7 +135,8 @@ impl World {
             subject.is_muted ^= mutes;
             subject.excuses += u32::from(mutes && !subject.is_muted);
             if moves && at >= NODES && host != subject.host {
-                (subject.host, subject.observed) = (host, 0);
+                subject.host = host;
+                subject.observed = 0;
             }
         }
         self.is_webhook_down ^= self.one_in(if self.is_webhook_down { 20 } else { 80 });
@@ -149,7 +152,8 @@ impl World {
 
     /// The statistics of the live nodes, and their findings.
     fn observe(&mut self) -> (Vec<NodeStats>, Vec<Finding>) {
-        let (mut stats, mut found) = (Vec::new(), Vec::new());
+        let mut stats = Vec::new();
+        let mut found = Vec::new();
         for (at, subject) in self.subjects.iter_mut().enumerate() {
             let is_observed = subject.has_problem && !self.nodes[subject.host].is_down;
             subject.observed = if is_observed { subject.observed + 1 } else { 0 };
@@ -200,7 +204,8 @@ impl World {
         let muted = (0..SUBJECTS).filter(|at| self.subjects[*at].is_muted);
         let entry = |at| format!("{}={at}", if at < NODES { "node" } else { "group" });
         let mutes: Vec<Mute> = muted.map(|at| entry(at).parse().unwrap()).collect();
-        let (by, leader) = (self.leader, &mut self.nodes[self.leader]);
+        let by = self.leader;
+        let leader = &mut self.nodes[self.leader];
         let now_ms = self.now_ms + leader.clock_error_ms;
         let check = Check {
             by: by as i32,

@@ -84,7 +84,8 @@ impl Scene {
 
 #[test]
 fn short_finding_and_short_gap_send_nothing() {
-    let (mut scene, warning) = (Scene::new(), stuck(Level::Warning));
+    let mut scene = Scene::new();
+    let warning = stuck(Level::Warning);
     for _ in 0..3 {
         assert_eq!(scene.run(CONFIRM_CHECKS - 1, &[&warning]), NOTHING);
         assert_eq!(scene.run(1, &[]), NOTHING);
@@ -194,8 +195,8 @@ fn flood_of_findings_is_bounded_and_leaves_room_for_nodes() {
 
 #[test]
 fn no_alert_is_resolved_while_a_rule_panics() {
-    let (mut scene, failure) =
-        (Scene::with(&stuck(Level::Critical)), crate::rules::failure_of_a_rule());
+    let mut scene = Scene::with(&stuck(Level::Critical));
+    let failure = crate::rules::failure_of_a_rule();
     assert_eq!(scene.run(99, &[&failure]), [(MessageKind::Trigger, Level::Warning)]);
     let kinds: Vec<_> = scene.run(99, &[]).into_iter().map(|(kind, _)| kind).collect();
     assert_eq!(kinds, [MessageKind::Resolve, MessageKind::Resolve]);

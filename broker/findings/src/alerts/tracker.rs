@@ -138,7 +138,8 @@ impl Step<'_> {
 
     fn rise(&mut self, streak: &mut Streak, finding: Finding) {
         if streak.rising == 0 {
-            (streak.rising_since_ms, streak.confirmed) = (self.check.now_ms, None);
+            streak.rising_since_ms = self.check.now_ms;
+            streak.confirmed = None;
         }
         streak.rising = streak.rising.saturating_add(1);
         let earlier = streak.confirmed.take().filter(|earlier| earlier.level > finding.level);
@@ -171,7 +172,8 @@ impl Step<'_> {
             return;
         }
         if streak.unsettled > 0 {
-            (streak.falling, streak.unsettled) = (0, streak.unsettled - 1);
+            streak.falling = 0;
+            streak.unsettled -= 1;
             return;
         }
         streak.falling += 1;
@@ -183,14 +185,16 @@ impl Step<'_> {
             self.set(lesser, self.check.now_ms);
         } else if let Some(alert) = self.ledger.get_mut(key) {
             alert.end(self.check.now_ms, self.check.by);
-            let (finding, since_ms) = (alert.finding.clone(), alert.since_ms);
+            let finding = alert.finding.clone();
+            let since_ms = alert.since_ms;
             self.outcome.transitions.push(Transition { finding, since_ms, has_ended: true });
         }
     }
 
     fn set(&mut self, finding: Finding, since_ms: i64) {
         let alert = self.ledger.set(finding, since_ms, self.check.now_ms, self.check.by);
-        let (finding, since_ms) = (alert.finding.clone(), alert.since_ms);
+        let finding = alert.finding.clone();
+        let since_ms = alert.since_ms;
         self.outcome.transitions.push(Transition { finding, since_ms, has_ended: false });
     }
 }

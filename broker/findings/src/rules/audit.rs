@@ -11,7 +11,8 @@ const STALLED_MS_MIN: i64 = 60_000;
 const DROPS_SHOWN_MS: i64 = 24 * 3_600_000;
 
 pub(super) fn incomplete(node: &NodeStats, commands: &Commands) -> impl Iterator<Item = Finding> {
-    let (id, audit) = (node.node, &node.audit);
+    let id = node.node;
+    let audit = &node.audit;
     let finding = |rule, title, cause, step| Finding {
         level: Level::Warning,
         rule,

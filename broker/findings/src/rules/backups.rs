@@ -82,7 +82,8 @@ fn overdue(
     let CoordinatorStats { newest, running_ms, error, upload, .. } = coordinator;
     let error =
         error.as_deref().map(|it| format!("The last attempt has failed: {}.", printable(it)));
-    let (failure, interval_ms) = (missing_setting(nodes).or(error), interval_ms(nodes));
+    let failure = missing_setting(nodes).or(error);
+    let interval_ms = interval_ms(nodes);
     let max_ms = age_ms_max(interval_ms, failure.is_some());
     let is_overdue = match newest.age_ms {
         Some(age_ms) => age_ms > max_ms,
@@ -183,7 +184,8 @@ fn restore(nodes: &[NodeStats], commands: &Commands) -> Option<Finding> {
 
 /// Returns a finding about the cluster, with the most urgent level of its rule.
 pub(super) fn finding(rule: Rule, title: &str, cause: String, step: Step) -> Finding {
-    let (level, title) = (rule.levels()[0], title.to_owned());
+    let level = rule.levels()[0];
+    let title = title.to_owned();
     Finding { level, rule, title, cause, steps: vec![step], about: About::Cluster }
 }
 
@@ -232,8 +234,8 @@ mod tests {
             (false, None, UNKNOWN_MS_MAX + 1, false, warning),
             (false, None, 0, true, warning),
         ] {
-            let (newest, error) =
-                (NewestPoint { is_known, age_ms }, fails.then(|| "503".to_owned()));
+            let newest = NewestPoint { is_known, age_ms };
+            let error = fails.then(|| "503".to_owned());
             let stats =
                 CoordinatorStats { running_ms, newest, error, ..CoordinatorStats::default() };
             let found = of_node(leader(stats.clone()));
@@ -273,7 +275,8 @@ mod tests {
             (leader(aged(2 * HOUR)), true),
             (leader(aged(0)), false),
         ] {
-            let (nodes, mut tracker) = ([stats], Tracker::default());
+            let nodes = [stats];
+            let mut tracker = Tracker::default();
             let check = Check {
                 by: 0,
                 now_ms: 1,

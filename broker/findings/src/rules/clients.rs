@@ -156,7 +156,9 @@ fn non_json(client: &ClientStats, commands: &Commands) -> Option<Finding> {
 /// A client whose timestamps are wrong, all in the same way.
 fn wrong_timestamps(client: &ClientStats, commands: &Commands) -> Option<Finding> {
     let WrongTimestamps { topic, age_ms, are_seconds } = client.wrong_timestamps.as_ref()?;
-    let (shown, named, off) = (name(&client.client_id), name(topic), duration(age_ms.abs()));
+    let shown = name(&client.client_id);
+    let named = name(topic);
+    let off = duration(age_ms.abs());
     let advice = "Unless it sets them on purpose, check the clocks of the broker and of";
     let clock = || step(format!("{advice} {}:", name(&client.address)), "timedatectl".to_owned());
     let (title, cause, step) = if *are_seconds {
@@ -208,7 +210,8 @@ mod tests {
     fn rejected_producer_is_reported_with_the_reason() {
         let rejected = |code: ErrorCode, ahead_ms| {
             let (user, topic) = ("meters".into(), "metering".into());
-            let (code, reason) = (code.code(), Some("the value is\nnot Avro".to_owned()));
+            let code = code.code();
+            let reason = Some("the value is\nnot Avro".to_owned());
             let rejected = RejectedWrites { user, topic, code, reason, batches: 239, ahead_ms };
             let client = ClientStats {
                 client_id: "gateway-8".into(),

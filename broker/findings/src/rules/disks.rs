@@ -106,7 +106,8 @@ mod tests {
         let shorter_retention = Some((6 * HOUR, topic_bytes / 2));
         let savings =
             vec![SpaceSaving { topic: "orders".into(), bytes: topic_bytes, shorter_retention }];
-        let (path, total_bytes) = ("/data".to_owned(), 100 * GB);
+        let path = "/data".to_owned();
+        let total_bytes = 100 * GB;
         let disk = DiskStats { path, free_bytes, total_bytes, topic_bytes, full_in_ms, savings };
         NodeStats { node: 1, disk, ..NodeStats::default() }
     }

@@ -14,7 +14,8 @@ pub(super) fn all(exposure: &Exposure, commands: &Commands) -> Vec<Finding> {
 
 fn not_backed_up(exposure: &Exposure, commands: &Commands) -> Option<Finding> {
     let Exposure { tiered_without_backups: tiered, excluded_from_backups: excluded, .. } = exposure;
-    let (mut causes, mut step) = (Vec::new(), None);
+    let mut causes = Vec::new();
+    let mut step = None;
     if let Some(topic) = excluded.first() {
         causes
             .push(format!("With backup.enable=false, a restore leaves {} empty.", list(excluded)));
@@ -51,7 +52,8 @@ mod tests {
 
     #[test]
     fn each_exposure_has_its_remark() {
-        let (none, topics) = (Exposure::default, || vec!["clicks".to_owned()]);
+        let none = Exposure::default;
+        let topics = || vec!["clicks".to_owned()];
         for (exposure, expected) in [
             (none(), None),
             (

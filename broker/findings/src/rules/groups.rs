@@ -117,7 +117,8 @@ fn not_ready(group: &GroupStats, commands: &Commands) -> Option<Finding> {
 /// All stalls have one rule, so that a member that hangs, is removed and then keeps crashing is one alert.
 fn stuck(group: &GroupStats, commands: &Commands) -> Option<Finding> {
     let stall = group.diagnosis.stall.as_ref()?;
-    let (client, partitions) = (name(&stall.client_id), plural(stall.partitions, "partition"));
+    let client = name(&stall.client_id);
+    let partitions = plural(stall.partitions, "partition");
     let clients = match stall.members {
         ..=1 => format!("client {client}"),
         members => format!("client {client} and {}", plural(members - 1, "other member")),
@@ -278,7 +279,8 @@ fn uncommitted(group: &GroupStats, commands: &Commands) -> Option<Finding> {
 
 fn rebalancing(group: &GroupStats, commands: &Commands) -> Option<Finding> {
     let (client_id, times) = group.diagnosis.rejoins.as_ref()?;
-    let (client, times) = (name(client_id), plural(*times, "time"));
+    let client = name(client_id);
+    let times = plural(*times, "time");
     let cause = format!("Client {client} has joined and left at least {times} in 5 minutes.");
     Some(remark(group, Rule::GroupRebalancing, "keeps rebalancing", cause, commands))
 }
@@ -332,7 +334,8 @@ fn missed(group: &GroupStats, commands: &Commands) -> Option<Finding> {
         LossKind::Unassigned => return Some(unassigned(group, lost, commands)),
         LossKind::SingleOffsets => return Some(single_offsets(group, lost, commands)),
     }
-    let (records, topic) = (plural(lost.records, "record"), name(&lost.topic));
+    let records = plural(lost.records, "record");
+    let topic = name(&lost.topic);
     let (were, them) = if lost.records == 1 { ("was", "it") } else { ("were", "them") };
     let when = match group.missed_ago_ms {
         ..RESTART_MS => lateness(group),

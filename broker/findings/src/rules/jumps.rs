@@ -25,7 +25,8 @@ fn fields(pipeline: &PipelineStats, commands: &Commands) -> Option<Finding> {
     // Several operators may read one field.
     all.sort_unstable_by_key(|(field, jump)| (*field, &jump.node));
     all.dedup_by_key(|(field, _)| *field);
-    let (first, earliest_ms) = (all.first()?.0, all.iter().map(|(_, jump)| jump.ago_ms).max()?);
+    let first = all.first()?.0;
+    let earliest_ms = all.iter().map(|(_, jump)| jump.ago_ms).max()?;
     let mut clauses = Vec::new();
     for (field, jump) in all.iter().take(FIELDS_MAX) {
         let what = match field.kind.as_str() {
@@ -37,7 +38,8 @@ fn fields(pipeline: &PipelineStats, commands: &Commands) -> Option<Finding> {
     if all.len() > FIELDS_MAX {
         clauses.push(format!("and {}", plural(all.len() - FIELDS_MAX, "more change")));
     }
-    let (shown, ago) = (name(&pipeline.name), duration(earliest_ms));
+    let shown = name(&pipeline.name);
+    let ago = duration(earliest_ms);
     Some(Finding {
         level: Level::Warning,
         rule: Rule::PipelineFieldChanged,
@@ -108,7 +110,8 @@ mod tests {
 
     #[test]
     fn changed_fields_are_one_finding_that_names_each_once() {
-        let (total, id) = (Some(("total", "null")), Some(("id", "text")));
+        let total = Some(("total", "null"));
+        let id = Some(("id", "text"));
         let found = of_two_nodes(&[("a", total), ("b", total), ("b", id)]);
         let [finding] = &found[..] else { panic!("{found:?}") };
         assert_eq!(finding.title, "Pipeline `shop` reads a field that has changed: `id`");

@@ -26,7 +26,8 @@ fn user(limits: &[(i32, &LimitStats)], commands: &Commands) -> Option<Finding> {
         limits.iter().max_by_key(|(node, it)| (it.rejections, &it.setting, *node))?;
     let LimitStats { user, setting, unit, amount, max, rejections } = worst;
     let [amount, max] = [amount, max].map(|it| count(i64::try_from(*it).unwrap_or(i64::MAX)));
-    let (shown, setting) = (name(user), excerpt(setting));
+    let shown = name(user);
+    let setting = excerpt(setting);
     let is = |limit: Limit| worst.setting == limit.setting();
     let (level, title, mut cause) = if *rejections > 0 {
         let rejected = plural(*rejections, "request");

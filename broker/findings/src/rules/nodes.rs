@@ -176,7 +176,8 @@ fn no_election(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Option
         Some((node.node, &problem.line))
     });
     let (_, line) = problems.collect::<Option<Vec<_>>>()?.into_iter().min()?;
-    let (mut title, mut cause) = ("No leader can be elected".to_owned(), sentence(line));
+    let mut title = "No leader can be elected".to_owned();
+    let mut cause = sentence(line);
     if !down.is_empty() {
         title = format!("{}, and no leader can be elected", absent(nodes, down, "unreachable"));
     }

@@ -76,7 +76,8 @@ pub(super) fn pipeline(pipeline: &PipelineStats, commands: &Commands) -> Vec<Fin
 fn missing(pipeline: &PipelineStats, commands: &Commands) -> impl Iterator<Item = Finding> {
     let shown = name(&pipeline.name);
     let records = |count: u64| plural(i64::try_from(count).unwrap_or(i64::MAX), "record");
-    let (unread, lost) = (pipeline.deleted_unread, pipeline.lost_after_reading);
+    let unread = pipeline.deleted_unread;
+    let lost = pipeline.lost_after_reading;
     let see_partitions = "To see which partitions are affected:";
     let unread = (unread > 0).then(|| {
         (
@@ -161,7 +162,8 @@ pub(super) fn unread_input(
 }
 
 fn out_of_order(pipeline: &PipelineStats, commands: &Commands) -> Option<Finding> {
-    let (shown, records) = (name(&pipeline.name), plural(pipeline.out_of_order, "record"));
+    let shown = name(&pipeline.name);
+    let records = plural(pipeline.out_of_order, "record");
     (pipeline.out_of_order > 0).then(|| Finding {
         level: Level::Info,
         rule: Rule::PipelineOutOfOrder,
@@ -213,7 +215,8 @@ mod tests {
     #[test]
     fn input_that_retention_deletes_is_reported_while_a_pipeline_does_not_read() {
         let of = |state, missed: bool| {
-            let (name, topic) = ("copy".to_owned(), "orders".to_owned());
+            let name = "copy".to_owned();
+            let topic = "orders".to_owned();
             let loss = RecordLoss {
                 topic,
                 records: 9,

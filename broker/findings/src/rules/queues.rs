@@ -5,7 +5,8 @@ use crate::stats::{CopyObstacle, GroupStats, RecordPosition};
 use crate::text::{duration, list, name, plural};
 
 pub(super) fn queue(group: &GroupStats, commands: &Commands) -> Vec<Finding> {
-    let (queue, shown) = (&group.queue, name(&group.name));
+    let queue = &group.queue;
+    let shown = name(&group.name);
     let finding = |level, rule, title, cause: &str, advice: &str| Finding {
         level,
         rule,
@@ -99,7 +100,8 @@ fn blocked_dead_letters(group: &GroupStats, commands: &Commands) -> Option<Findi
             "Check the topic and the consumers",
         ),
     };
-    let (shown, records) = (name(&group.name), plural(records, "record"));
+    let shown = name(&group.name);
+    let records = plural(records, "record");
     Some(Finding {
         level: Level::Warning,
         rule: Rule::DeadLettersBlocked,

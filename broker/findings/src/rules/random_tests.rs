@@ -200,7 +200,8 @@ fn assert_harmless(step: &Step, retentions_ms: &[i64]) {
 
 #[test]
 fn no_finding_offers_a_command_that_loses_records() {
-    let (mut seen, commands) = (BTreeSet::new(), Commands::default());
+    let mut seen = BTreeSet::new();
+    let commands = Commands::default();
     for seed in 0..SEEDS {
         let generator = RefCell::new(ChaCha8Rng::seed_from_u64(seed));
         let random = Random(&generator);

@@ -192,7 +192,8 @@ mod tests {
     #[test]
     fn problems_of_the_registry_are_reported_with_their_subject() {
         assert_eq!(of_nodes(vec![SchemaStats::default()]), [""; 0]);
-        let (subject, sentence) = ("my orders".to_owned(), String::new());
+        let subject = "my orders".to_owned();
+        let sentence = String::new();
         let stats = SchemaStats {
             failure: Some("checksum mismatch".to_owned()),
             skipped: Some((2, "not JSON".to_owned())),

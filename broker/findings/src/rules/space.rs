@@ -9,7 +9,8 @@ use crate::text::{bytes, name, plural, printable, sentence};
 
 /// Compactions and replicas of a node that need more space than is free.
 pub(super) fn blocked(node: &NodeStats) -> impl Iterator<Item = Finding> {
-    let (id, free) = (node.node, node.disk.free_bytes);
+    let id = node.node;
+    let free = node.disk.free_bytes;
     let finding = |rule, title: &str, effect: &str, needed: &SpaceNeeded| {
         let missing = needed.bytes.checked_sub(free).filter(|missing| *missing > 0)?;
         let partitions = match needed.partitions {

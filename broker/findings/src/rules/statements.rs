@@ -103,7 +103,8 @@ mod tests {
     fn problems_are_decided_by_all_nodes_together() {
         let of = |parts: [StatementStats; 2]| {
             let nodes = parts.map(|part| {
-                let (name, statement) = ("p".to_owned(), Since::new(ClusterVersion::V6, part));
+                let name = "p".to_owned();
+                let statement = Since::new(ClusterVersion::V6, part);
                 let pipelines = vec![PipelineStats { name, statement, ..Default::default() }];
                 NodeStats { pipelines, ..NodeStats::default() }
             });

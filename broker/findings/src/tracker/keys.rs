@@ -92,7 +92,8 @@ impl KeyWatch {
 impl Watched {
     /// Returns whether the key may still be failing.
     fn update(&mut self, key: BlockedKey, now: i64) -> bool {
-        (self.last, self.peak) = (key, self.peak.max(key.waiting_records));
+        self.last = key;
+        self.peak = self.peak.max(key.waiting_records);
         if key.has_failed {
             self.failed_at = now;
         }

@@ -167,7 +167,8 @@ impl Run {
         let until = self.world.now + self.random(1..=20);
         match self.random(0..=600) {
             0 => {
-                (self.tracker, self.loading_until) = (GroupTracker::default(), until);
+                self.tracker = GroupTracker::default();
+                self.loading_until = until;
                 self.world.history.clear();
             }
             1 => self.world.unavailable_until = until,
@@ -262,7 +263,8 @@ impl Healthy {
     }
 
     fn act(self, run: &mut Run) {
-        let (now, phase) = (run.world.now, run.phase());
+        let now = run.world.now;
+        let phase = run.phase();
         match self {
             Self::LongTransactions | Self::Bursts => run.produce_in_bursts(),
             _ => run.produce_steadily(),
@@ -284,9 +286,10 @@ impl Healthy {
             Self::Restarts if phase == 80 => run.world.stop_all(),
             Self::Restarts if phase == 110 => run.start_missing(),
             Self::QueueWithRetries => {
-                let (deliveries, waiting_records) =
-                    (1 + (now % 30 / 10) as u16, run.random(1..=4) as u64);
-                let (offset, has_failed) = (now / 30, deliveries > 1);
+                let deliveries = 1 + (now % 30 / 10) as u16;
+                let waiting_records = run.random(1..=4) as u64;
+                let offset = now / 30;
+                let has_failed = deliveries > 1;
                 run.world.blocked_key =
                     Some(BlockedKey { offset, deliveries, has_failed, waiting_records });
             }
@@ -387,9 +390,10 @@ impl Fault {
             Self::BadRecord | Self::FatalRecord => self.crash(run),
             Self::Exit | Self::QueueExit | Self::JobStops => run.world.stop_all(),
             Self::KeyFails => {
-                let (deliveries, waiting_records) =
-                    (1 + (elapsed / 5 % 5) as u16, 1 + elapsed as u64 / 2);
-                let (offset, has_failed) = (elapsed / 25, deliveries > 1);
+                let deliveries = 1 + (elapsed / 5 % 5) as u16;
+                let waiting_records = 1 + elapsed as u64 / 2;
+                let offset = elapsed / 25;
+                let has_failed = deliveries > 1;
                 run.world.blocked_key =
                     Some(BlockedKey { offset, deliveries, has_failed, waiting_records });
             }
@@ -397,7 +401,8 @@ impl Fault {
     }
 
     fn crash(self, run: &mut Run) {
-        let (now, world) = (run.world.now, &mut run.world);
+        let now = run.world.now;
+        let world = &mut run.world;
         world.poisoned = Some(world.logs.len() / 2);
         let running = world.processes.iter().position(|it| it.state == State::Running);
         let Some(at) = running else { return world.start("app-0") };

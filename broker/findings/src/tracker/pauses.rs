@@ -46,7 +46,8 @@ impl Pauses {
         let is_over = now - *self.period_began_at.get_or_insert(now) > memory_ms(self.current_ms);
         if is_over && self.period_evidence >= EVIDENCE_MIN {
             self.previous_ms = std::mem::take(&mut self.current_ms);
-            (self.period_began_at, self.period_evidence) = (Some(now), 0);
+            self.period_began_at = Some(now);
+            self.period_evidence = 0;
         }
         let evidence = match kind {
             PauseKind::FullInterval => FULL_INTERVAL_EVIDENCE,

@@ -87,8 +87,10 @@ struct Reader {
 impl Partition {
     fn update(&mut self, state: &PartitionState, group: &Observation, is_settled: bool, now: i64) {
         if state.position != self.position {
-            (self.position, self.moved_at) = (state.position, Some(now));
-            (self.waiting_since, self.stall) = (None, StallState::Fine);
+            self.position = state.position;
+            self.moved_at = Some(now);
+            self.waiting_since = None;
+            self.stall = StallState::Fine;
         }
         let is_member = |id: &u64| group.members.iter().any(|member| member.id == *id);
         let owner = match group.consumers {
@@ -100,7 +102,8 @@ impl Partition {
             Consumers::Unmanaged => self.owner.or(self.moved_at.and(ALL_CONSUMERS)),
         };
         if owner != self.owner || owner.is_none() && group.members.is_empty() {
-            (self.owner, self.owned_since) = (owner, now);
+            self.owner = owner;
+            self.owned_since = now;
         }
         if owner.is_some() || !group.members.is_empty() && !group.is_rebalancing {
             self.is_unused = owner.is_none();
@@ -157,7 +160,8 @@ impl Stalls {
         now: i64,
     ) -> Option<f64> {
         let mut before = std::mem::take(&mut self.partitions);
-        let (mut done, mut moved) = (0.0, BTreeSet::new());
+        let mut done = 0.0;
+        let mut moved = BTreeSet::new();
         for state in &group.partitions {
             let new =
                 || Partition { position: state.position, owned_since: now, ..Default::default() };

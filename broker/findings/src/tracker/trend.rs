@@ -84,7 +84,8 @@ impl Trend {
         self.peak = self.peak.max(backlog);
         let recently_done = self.block(0, BLOCK_SLOTS[0]).map_or(0.0, |block| block.done);
         if backlog <= self.peak / 2 || backlog as f64 <= recently_done {
-            (self.is_fine, self.problem) = (true, None);
+            self.is_fine = true;
+            self.problem = None;
         }
         if let Some(problem) = &mut self.problem {
             problem.records = backlog;

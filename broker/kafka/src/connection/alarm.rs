@@ -63,7 +63,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn each_wait_ends_at_its_own_time() {
-        let (alarm, start) = (Alarm::default(), Instant::now());
+        let alarm = Alarm::default();
+        let start = Instant::now();
         let after = |ms| start + Duration::from_millis(ms);
         // The later deadline is polled first, and resets the timer once the earlier one has fired.
         let late = async {
@@ -80,7 +81,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn leftover_timer_does_not_affect_later_waits() {
-        let (alarm, start) = (Alarm::default(), Instant::now());
+        let alarm = Alarm::default();
+        let start = Instant::now();
         let soon = start + Duration::from_millis(50);
         assert_eq!(alarm.before(soon, tokio::task::yield_now()).await, Some(()));
         let later = start + Duration::from_millis(300);

@@ -553,7 +553,8 @@ async fn muted_connection_holds_no_shared_memory() {
     let mut request = (1_i32 << 20).to_be_bytes().to_vec();
     request.extend([b'n', 1]);
     request.resize(4 + (1 << 20), 0);
-    let (mut fixture, second) = (fixture_with(2 << 20, &config), Duration::from_secs(1));
+    let mut fixture = fixture_with(2 << 20, &config);
+    let second = Duration::from_secs(1);
     let mute = |script: &Script| *script.muted_until.lock() = Some(Instant::now() + 10 * second);
     mute(&fixture.script);
     fixture.client.write_all(&request).await.unwrap();

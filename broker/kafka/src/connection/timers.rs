@@ -32,7 +32,8 @@ pub(super) struct Timers {
 
 impl Timers {
     pub(super) fn new(idle_max: Option<Duration>, receive_max: Option<Duration>) -> Self {
-        let (active, timer) = (Instant::now(), Timer::default());
+        let active = Instant::now();
+        let timer = Timer::default();
         Self { idle_max, receive_max, active, receiving: None, progress_check: None, timer }
     }
 

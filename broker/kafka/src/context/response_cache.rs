@@ -54,7 +54,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn cached_response_is_never_older_than_request() {
-        let (cache, computed) = (ResponseCache::default(), Cell::new(0));
+        let cache = ResponseCache::default();
+        let computed = Cell::new(0);
         let get = async |key, arrived| {
             let compute = || {
                 computed.set(computed.get() + 1);

@@ -98,7 +98,8 @@ fn find(
         _ => Err(ErrorCode::TopicAuthorizationFailed),
     };
     let partition = |index: &i32| {
-        let (known, index) = (known?, PartitionIndex(*index));
+        let known = known?;
+        let index = PartitionIndex(*index);
         known.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
         Ok(partition_of(known, index))
     };

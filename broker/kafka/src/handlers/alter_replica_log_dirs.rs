@@ -28,7 +28,8 @@ pub async fn handle(
     request: AlterReplicaLogDirsRequest,
 ) -> AlterReplicaLogDirsResponse {
     let cluster = cx.cluster(Operation::Alter);
-    let (own_path, is_cordoned) = (log_dir(cx).display().to_string(), is_cordoned(cx));
+    let own_path = log_dir(cx).display().to_string();
+    let is_cordoned = is_cordoned(cx);
     let check = |path: &str, topic: &str, index: i32| match cluster {
         Err(code) => code,
         Ok(_) if path != own_path => ErrorCode::LogDirNotFound,

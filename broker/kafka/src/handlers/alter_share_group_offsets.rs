@@ -42,7 +42,8 @@ pub async fn handle(
 
 fn action(request: &AlterShareGroupOffsetsRequest) -> Action {
     let offsets = request.topics.iter().flat_map(|topic| {
-        let (name, partitions) = (topic.topic_name.as_str(), topic.partitions.iter());
+        let name = topic.topic_name.as_str();
+        let partitions = topic.partitions.iter();
         partitions.map(move |it| format!("{name:.255}-{}={}", it.partition_index, it.start_offset))
     });
     let is_redrive = request.unknown_tagged_fields.contains_key(&REDRIVE_TAG);
@@ -58,7 +59,8 @@ async fn alter(
     if request.group_id.is_empty() {
         return Err(ErrorCode::InvalidGroupId);
     }
-    let (mut offsets, mut topics) = (Vec::new(), Vec::new());
+    let mut offsets = Vec::new();
+    let mut topics = Vec::new();
     {
         let metadata = access.metadata();
         for topic in &request.topics {

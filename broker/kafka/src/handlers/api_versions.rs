@@ -59,7 +59,8 @@ pub async fn handle(cx: &RequestContext, asked: AnyApiVersions) -> ApiVersionsRe
     }
     let request = asked.request;
     if cx.api_version >= NAMED_FROM {
-        let (name, version) = (&request.client_software_name, &request.client_software_version);
+        let name = &request.client_software_name;
+        let version = &request.client_software_version;
         let software = format!("{name} {version}").chars().take(SOFTWARE_CHARS_MAX).collect();
         cx.traffic.introduced(software, cx.peer.ip().to_string());
     }

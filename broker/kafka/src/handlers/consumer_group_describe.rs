@@ -30,7 +30,8 @@ pub async fn handle(
     cx: &RequestContext,
     request: ConsumerGroupDescribeRequest,
 ) -> Result<ConsumerGroupDescribeResponse, CloseCause> {
-    let (mut budget, mut groups) = (cx.response_budget(), Vec::new());
+    let mut budget = cx.response_budget();
+    let mut groups = Vec::new();
     for group_id in &once_each(request.group_ids) {
         let with_operations = request.include_authorized_operations;
         let group = match describe(cx, group_id, Kind::Consumer, with_operations).await {

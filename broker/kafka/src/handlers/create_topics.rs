@@ -54,7 +54,8 @@ pub async fn handle(
     };
     let mut responses = Vec::with_capacity(results.len());
     let mut behind = Vec::new();
-    let (mut budget, mut seen) = (cx.response_budget(), HashSet::new());
+    let mut budget = cx.response_budget();
+    let mut seen = HashSet::new();
     for (topic, result) in request.topics.iter().zip(results) {
         if let Err(error) = &result {
             cx.count(error.code());
@@ -74,7 +75,8 @@ pub async fn handle(
 
 /// How many partitions a topic would add to the cluster.
 pub(super) fn partitions(cx: &RequestContext, topic: &NewTopic) -> usize {
-    let (metadata, name) = (cx.metadata(), topic.name.as_str());
+    let metadata = cx.metadata();
+    let name = topic.name.as_str();
     if !may_create(&metadata, name)
         || existing_partitions(&metadata, Operation::Describe, name.into()).is_some()
     {

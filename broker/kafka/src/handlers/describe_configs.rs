@@ -344,7 +344,8 @@ mod tests {
 
     #[test]
     fn internal_topic_key_is_described_once_it_is_set() {
-        let (config, image) = (config(&[]), image());
+        let config = config(&[]);
+        let image = image();
         let layers = image.layers(config.flags.node_id, &config.settings);
         let set = [("internal.segment.bytes".to_owned(), "500".to_owned())].into();
         let entries: Vec<_> = topic_entries(&set, &layers).map(Described::Key).collect();

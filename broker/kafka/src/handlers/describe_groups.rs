@@ -27,7 +27,8 @@ pub async fn handle(
     cx: &RequestContext,
     request: DescribeGroupsRequest,
 ) -> Result<DescribeGroupsResponse, CloseCause> {
-    let (mut budget, mut groups) = (cx.response_budget(), Vec::new());
+    let mut budget = cx.response_budget();
+    let mut groups = Vec::new();
     for group_id in &once_each(request.groups) {
         let mut group = describe(cx, group_id).await;
         if request.include_authorized_operations && group.error_code == 0 {

@@ -39,7 +39,8 @@ pub async fn handle(
     cx: &RequestContext,
     request: DescribeProducersRequest,
 ) -> Result<DescribeProducersResponse, CloseCause> {
-    let (mut budget, mut seen) = (cx.response_budget(), HashSet::new());
+    let mut budget = cx.response_budget();
+    let mut seen = HashSet::new();
     let topics = request.topics.iter().map(|topic| {
         let fresh = |index: &&i32| seen.insert((&*topic.name, **index));
         let partitions = topic.partition_indexes.iter().filter(fresh).copied().collect();

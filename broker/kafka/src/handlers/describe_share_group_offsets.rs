@@ -42,7 +42,8 @@ pub async fn handle(
         |group| group.group_id.clone(),
         |first, next| add_topics(&mut first.topics, next.topics),
     );
-    let (mut budget, mut groups) = (cx.response_budget(), Vec::new());
+    let mut budget = cx.response_budget();
+    let mut groups = Vec::new();
     for group in &asked {
         let described = describe(cx, group).await.unwrap_or_else(|code| {
             cx.count(code);

@@ -37,7 +37,8 @@ pub async fn handle(
             }
         }
     };
-    let (mut budget, ids) = (cx.response_budget(), once_each(request.transactional_ids));
+    let mut budget = cx.response_budget();
+    let ids = once_each(request.transactional_ids);
     let states = ids.iter().map(|id| budget.take(describe(id))).collect::<Result<_, _>>()?;
     Ok(DescribeTransactionsResponse::default().with_transaction_states(states))
 }

@@ -96,7 +96,8 @@ impl RequestFaults {
         if !self.api_keys.lock().contains(&cx.api_key) {
             return (handler.begin)(cx, body);
         }
-        let (faults, begin) = (Arc::clone(self), handler.begin);
+        let faults = Arc::clone(self);
+        let begin = handler.begin;
         Box::pin(async move {
             if let Some(Fault::Error(code)) = faults.ask(&cx, false).await {
                 return Stage::Done(fail(cx, body, code).await.unwrap_or_else(|close| close));

@@ -120,7 +120,8 @@ pub(super) fn merged<T, K: Hash + Eq>(
     key: impl Fn(&T) -> K,
     merge: impl Fn(&mut T, T),
 ) -> Vec<T> {
-    let (mut places, mut distinct) = (HashMap::<K, usize>::new(), Vec::new());
+    let mut places = HashMap::<K, usize>::new();
+    let mut distinct = Vec::new();
     for entry in entries {
         match places.entry(key(&entry)) {
             Entry::Occupied(place) => merge(&mut distinct[*place.get()], entry),

@@ -267,7 +267,8 @@ async fn search_all(
     deadline: Instant,
 ) -> Vec<Result<ListedOffset, ErrorCode>> {
     let mut results = vec![Err(ErrorCode::RequestTimedOut); questions.len()];
-    let (mut ready, mut waiting) = (Vec::new(), Vec::new());
+    let mut ready = Vec::new();
+    let mut waiting = Vec::new();
     for (at, question) in questions.iter().enumerate() {
         match question {
             Ok(question) => ready.push((at, question)),

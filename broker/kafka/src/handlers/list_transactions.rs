@@ -42,7 +42,8 @@ async fn list(
             Some(compiled.map_err(|_| ErrorCode::InvalidRegularExpression)?)
         }
     };
-    let (now, duration) = (cx.clock().agreed(), request.duration_filter);
+    let now = cx.clock().agreed();
+    let duration = request.duration_filter;
     let states: HashSet<&str> = request.state_filters.iter().map(StrBytes::as_str).collect();
     let producers: HashSet<ProducerId> =
         request.producer_id_filters.iter().map(|id| (*id).into()).collect();

@@ -131,7 +131,8 @@ fn respond(cx: &RequestContext, request: &MetadataRequest) -> MetadataResponse {
 /// librdkafka's admin client would then wait for a minute before it retries. If there is no controller, there
 /// is nothing to wait for.
 fn names_controller(cx: &RequestContext) -> bool {
-    let (metadata, controller) = (cx.metadata(), controller(cx));
+    let metadata = cx.metadata();
+    let controller = controller(cx);
     let brokers = metadata.brokers();
     !brokers.is_empty() && (controller == -1 || brokers.contains_key(&NodeId(controller)))
 }

@@ -111,7 +111,8 @@ pub(super) fn sort(
     asked: &[OffsetCommitRequestTopic],
     version: i16,
 ) -> (Outcomes, Vec<ByTopic<OffsetToCommit>>) {
-    let (metadata, mut outcomes) = (cx.metadata(), Outcomes::new());
+    let metadata = cx.metadata();
+    let mut outcomes = Outcomes::new();
     let mut topics = Vec::new();
     for topic in asked {
         let key = if version >= TOPIC_IDS_FROM {
@@ -141,7 +142,8 @@ pub(super) fn sort(
                 }
                 outcomes.push(codes);
                 if !partitions.is_empty() {
-                    let (name, topic_id) = (known.name.clone(), known.id);
+                    let name = known.name.clone();
+                    let topic_id = known.id;
                     topics.push(ByTopic { name, topic_id, partitions });
                 }
             }

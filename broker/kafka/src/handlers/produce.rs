@@ -188,7 +188,8 @@ fn rejection_of(cx: &RequestContext, topics: &Topics) -> Option<Reply> {
         for entry in entries {
             if let Err(rejection) = &entry.outcome {
                 cx.count(rejection.code);
-                let (index, code) = (entry.index, rejection.code.name());
+                let index = entry.index;
+                let code = rejection.code.name();
                 let cause = format!("{}-{index}: {code}", &**name);
                 return Some(Reply::Close(CloseCause::Unacknowledged(cause)));
             }
@@ -205,7 +206,8 @@ async fn append_to_partition(
     (acks, verification): (Result<Acks, ErrorCode>, &Verification),
     deadline: Instant,
 ) -> (Option<Arc<Partition>>, Result<Appended, ProduceRejection>) {
-    let (index, key) = (PartitionIndex(data.index), topic_key(topic, cx.api_version));
+    let index = PartitionIndex(data.index);
+    let key = topic_key(topic, cx.api_version);
     let topic = cx.topic(Operation::Write, key);
     if topic.is_ok() && cx.is_restoring() {
         let message = Some(READ_ONLY.into());

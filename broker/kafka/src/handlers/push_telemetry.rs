@@ -36,7 +36,8 @@ async fn push(cx: &RequestContext, request: PushTelemetryRequest) -> Result<(), 
     if request.subscription_id != subscription.id || subscription.metrics.is_empty() {
         return Err(ErrorCode::UnknownSubscriptionId);
     }
-    let (telemetry, now) = (Arc::clone(&cx.metrics().telemetry), cx.clock().steady());
+    let telemetry = Arc::clone(&cx.metrics().telemetry);
+    let now = cx.clock().steady();
     if request.terminating {
         telemetry.forget(instance);
         return Ok(());

@@ -22,7 +22,8 @@ pub async fn handle(cx: &RequestContext, request: SaslHandshakeRequest) -> SaslH
         SaslHandshakeResponse::default().with_error_code(code.code())
     };
     let Some(login) = &cx.login else { return reject(ErrorCode::IllegalSaslState) };
-    let (offered, now) = (login.mechanisms(), Instant::now());
+    let offered = login.mechanisms();
+    let now = Instant::now();
     let mechanism = request.mechanism.as_str();
     let response = match login.agree(mechanism, cx.api_version == 0, now) {
         Ok(start) => {

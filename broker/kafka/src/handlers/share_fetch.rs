@@ -204,7 +204,8 @@ impl Fetch<'_> {
         }
         let may_wait = matches!(intent, Intent::Acquire(_))
             && !targets.iter().filter_map(|it| it.partition.as_ref().err()).copied().any(is_urgent);
-        let (mut deadline, mut late_reads) = (cx.begun + max_wait, 0);
+        let mut deadline = cx.begun + max_wait;
+        let mut late_reads = 0;
         loop {
             let mut response = member.send(session, targets, intent).await?;
             let needs_read = apply(&mut response, session, targets);
@@ -276,7 +277,8 @@ fn apply(response: &mut ShareResponse, session: &mut ShareSession, targets: &mut
         if let Some(partition) = session.partitions.get_mut(target.id) {
             let PartitionResponse { end, wants_candidates, .. } = result;
             needs_read |= wants_candidates && !(partition.wants_candidates && partition.end == end);
-            (partition.end, partition.wants_candidates) = (end, wants_candidates);
+            partition.end = end;
+            partition.wants_candidates = wants_candidates;
         }
     }
     needs_read

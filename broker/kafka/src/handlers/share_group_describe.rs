@@ -26,7 +26,8 @@ pub async fn handle(
     cx: &RequestContext,
     request: ShareGroupDescribeRequest,
 ) -> Result<ShareGroupDescribeResponse, CloseCause> {
-    let (mut budget, mut groups) = (cx.response_budget(), Vec::new());
+    let mut budget = cx.response_budget();
+    let mut groups = Vec::new();
     for group_id in &once_each(request.group_ids) {
         let with_operations = request.include_authorized_operations;
         let group = match describe(cx, group_id, Kind::Share, with_operations).await {

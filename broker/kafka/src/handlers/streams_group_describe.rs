@@ -32,7 +32,8 @@ pub async fn handle(
 ) -> Result<StreamsGroupDescribeResponse, CloseCause> {
     // This comes first, because the coordinator already copies the members.
     cx.admit_listing().await;
-    let (mut budget, mut groups) = (cx.response_budget(), Vec::new());
+    let mut budget = cx.response_budget();
+    let mut groups = Vec::new();
     for group_id in once_each(request.group_ids) {
         let group = match describe(cx, &group_id).await {
             Ok(mut group) => {

@@ -54,8 +54,8 @@ async fn heartbeat(
     request: StreamsGroupHeartbeatRequest,
 ) -> Result<StreamsGroupHeartbeatResponse, Rejection> {
     let failed = |error: ErrorCode| Rejection { error, message: error.to_string() };
-    let (group_id, endpoints_epoch) =
-        (request.group_id.clone(), request.endpoint_information_epoch);
+    let group_id = request.group_id.clone();
+    let endpoints_epoch = request.endpoint_information_epoch;
     let group = cx.group(Operation::Read, &group_id).map_err(failed)?;
     let heartbeat = StreamsHeartbeat::new(request, client(cx), group.metadata())?;
     for topic in heartbeat.topology.iter().flat_map(|topology| topology.topics()) {
@@ -93,7 +93,8 @@ fn start_creation(cx: &RequestContext, group_id: String, topics: Vec<TopicInfo>)
         report_failure(cx, &group_id, "too many internal topics are being created".to_owned());
         return;
     };
-    let (cx, topics) = (cx.clone(), topics.into_iter().map(new_topic).collect());
+    let cx = cx.clone();
+    let topics = topics.into_iter().map(new_topic).collect();
     tasks::spawn(async move {
         if let Err(reason) = create(&cx, topics, memory).await {
             report_failure(&cx, &group_id, reason);
@@ -107,7 +108,8 @@ async fn create(
     topics: Vec<NewTopic>,
     memory: Reservation,
 ) -> Result<(), String> {
-    let (mut access, wait) = (cx.access.clone(), Duration::from_millis(CREATION_WAIT_MS.into()));
+    let mut access = cx.access.clone();
+    let wait = Duration::from_millis(CREATION_WAIT_MS.into());
     if tokio::time::timeout(wait, access.admit_changes()).await.is_err() {
         return Err("the user has reached a limit of the audit log".to_owned());
     }

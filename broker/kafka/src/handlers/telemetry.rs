@@ -32,7 +32,8 @@ impl Subscription {
     /// The sum of all subscriptions that match the client.
     pub(super) async fn of(cx: &RequestContext, instance: Uuid) -> Self {
         let image = cx.access.login_metadata();
-        let (mut metrics, mut interval_ms) = (Vec::new(), INTERVAL_MS);
+        let mut metrics = Vec::new();
+        let mut interval_ms = INTERVAL_MS;
         'subscriptions: for ((kind, _), config) in image.resource_configs.iter() {
             let list = |key: &str| config.get(key).map_or("", String::as_str).split(',');
             if *kind != ResourceKind::ClientMetrics {

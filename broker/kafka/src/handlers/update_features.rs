@@ -65,7 +65,8 @@ fn wanted_version(
 ) -> Result<Option<ClusterVersion>, VersionRejection> {
     let mut wanted = None;
     for update in updates {
-        let (name, level) = (update.feature.as_str(), update.max_version_level);
+        let name = update.feature.as_str();
+        let level = update.max_version_level;
         let is_upgrade = update.upgrade_type == UPGRADE && !update.allow_downgrade;
         let reason = match FEATURES.iter().find(|(known, _)| *known == name) {
             Some(_) if !is_enabled(name, current) => {

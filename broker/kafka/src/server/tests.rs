@@ -129,8 +129,8 @@ async fn listener_reports_a_panic_and_accepts_the_next_connection() {
     let limits = Limits { connections_max: 9, connections_per_ip_max: 9, overrides: overrides("") };
     let (_, limits) = tokio::sync::watch::channel(limits);
     let listener = bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let (security, has_panicked) =
-        (ListenerSecurity::default(), std::sync::atomic::AtomicBool::new(false));
+    let security = ListenerSecurity::default();
+    let has_panicked = std::sync::atomic::AtomicBool::new(false);
     let server = super::start(listener, limits, connection, security.clone(), move |_, _| {
         assert!(has_panicked.swap(true, std::sync::atomic::Ordering::Relaxed), "a planned panic");
         Echo

@@ -250,7 +250,8 @@ impl FetchSessions {
             session.forget(key);
         }
         session.epoch = next_epoch(session.epoch);
-        let (epoch, size) = (session.epoch, session.order.len());
+        let epoch = session.epoch;
+        let size = session.order.len();
         let partitions: Vec<_> =
             session.order.values().map(|cached| cached.fetch.clone()).collect();
         drop(session);
@@ -296,7 +297,9 @@ impl FetchSessions {
         let most = (self.slots, self.partitions_max());
         let evicted = table.evict_for(now, size, most);
         let Some(evicted) = evicted.or_else(|| table.evict_fairly(&owner, size, most)) else {
-            let (limit, user, max) = (Limit::FetchSessions, owner.name().to_owned(), self.slots);
+            let limit = Limit::FetchSessions;
+            let user = owner.name().to_owned();
+            let max = self.slots;
             let wanted = 1 + table.slots.values().filter(|slot| slot.owner == owner).count();
             drop(table);
             self.limits.reject(Exceeded { limit, user, wanted, max, is_lowered: false });
@@ -362,7 +365,8 @@ impl Table {
         (slots_max, partitions_max): (usize, usize),
     ) -> Option<Vec<Slot>> {
         let fits = |count, partitions| count < slots_max && partitions + size <= partitions_max;
-        let (mut count, mut partitions) = (self.slots.len(), self.partitions);
+        let mut count = self.slots.len();
+        let mut partitions = self.partitions;
         if fits(count, partitions) {
             return Some(Vec::new());
         }
@@ -380,7 +384,9 @@ impl Table {
         let mut taken = 0;
         while !fits(count, partitions) {
             let (_, _, size) = victims.get(taken)?;
-            (count, partitions, taken) = (count - 1, partitions - size, taken + 1);
+            count -= 1;
+            partitions -= size;
+            taken += 1;
         }
         Some(victims[..taken].iter().filter_map(|&(_, id, _)| self.remove(id)).collect())
     }
@@ -403,7 +409,8 @@ impl Table {
         }
         let (own_partitions, own_sessions) = users.remove(owner.name()).unwrap_or_default();
         let own_part = part(own_sessions.len() + 1, own_partitions + size);
-        let (mut victims, mut total) = (Vec::new(), self.partitions);
+        let mut victims = Vec::new();
+        let mut total = self.partitions;
         while self.slots.len() - victims.len() >= slots_max || total + size > partitions_max {
             let largest = users.values_mut().max_by_key(|it| part(it.1.len(), it.0));
             let (partitions, sessions) = largest.filter(|it| part(it.1.len(), it.0) > own_part)?;

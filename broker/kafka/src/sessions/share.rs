@@ -255,7 +255,8 @@ mod tests {
             )
         };
         let add_partition = |session: &mut ShareSession| {
-            let (id, end) = ((TopicId::ZERO, PartitionIndex(0)), None);
+            let id = (TopicId::ZERO, PartitionIndex(0));
+            let end = None;
             session.partitions.push(SessionPartition {
                 id,
                 end,

@@ -22,7 +22,8 @@ fn outbox_survives_a_snapshot_and_loses_only_copied_events() {
     }
     let copied = MetadataRecord::AuditCopied { through: image.audit.number_of("a").unwrap() };
     apply(&mut image, &copied);
-    let (mut restored, mut repeated) = (MetadataImage::default(), image.clone());
+    let mut restored = MetadataImage::default();
+    let mut repeated = image.clone();
     for record in image.snapshot() {
         apply(&mut restored, &record);
         apply(&mut repeated, &record);

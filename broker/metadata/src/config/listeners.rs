@@ -293,7 +293,8 @@ mod tests {
             "listener.name.both.ssl.client.auth=required",
         ]);
         let auth = |is_required, truststore: &str, rules: Option<&str>| {
-            let (truststore, mapping_rules) = (truststore.to_owned(), rules.map(str::to_owned));
+            let truststore = truststore.to_owned();
+            let mapping_rules = rules.map(str::to_owned);
             Some(ClientAuth { is_required, truststore, mapping_rules })
         };
         let expected = [

@@ -71,7 +71,9 @@ impl FromStr for Mute {
     type Err = MuteError;
 
     fn from_str(text: &str) -> Result<Self, MuteError> {
-        let (mut mute, mut is_prefix, mut seen) = (Self::default(), false, Vec::new());
+        let mut mute = Self::default();
+        let mut is_prefix = false;
+        let mut seen = Vec::new();
         for part in text.split(';') {
             let (key, value) = part.split_once('=').ok_or(MuteError::Syntax)?;
             let value = percent_decode_str(value).decode_utf8().map_err(|_| MuteError::Syntax)?;
@@ -87,7 +89,8 @@ impl FromStr for Mute {
                 }
                 "reason" => mute.reason = value.into_owned(),
                 _ if SUBJECT_KINDS.contains(&key) && mute.subject.is_none() => {
-                    let (kind, name) = (key.to_owned(), value.into_owned());
+                    let kind = key.to_owned();
+                    let name = value.into_owned();
                     mute.subject = Some(MutedSubject { kind, name, is_prefix: false });
                 }
                 _ => return Err(MuteError::Syntax),

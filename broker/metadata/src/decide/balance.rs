@@ -177,7 +177,8 @@ fn moves(image: &MetadataImage, balance: &Balance) -> Vec<Reassignment> {
 
 /// All partitions, which are also added to `loads`.
 fn units<'a>(image: &'a MetadataImage, balance: &Balance, loads: &mut Loads) -> Vec<Unit<'a>> {
-    let (mut units, mut seen) = (Vec::<Unit<'a>>::new(), HashSet::new());
+    let mut units = Vec::<Unit<'a>>::new();
+    let mut seen = HashSet::new();
     for member in image.topics() {
         if seen.contains(&member.id) {
             continue;
@@ -188,7 +189,8 @@ fn units<'a>(image: &'a MetadataImage, balance: &Balance, loads: &mut Loads) -> 
             by_index.resize_with(by_index.len().max(topic.partitions.len()), Vec::new);
             let is_urgent = topic.kind().grows_with_cluster();
             for ((index, partition), unit) in (0..).zip(&topic.partitions).zip(&mut by_index) {
-                let (nodes, is_moving) = (partition.target_nodes(), partition.is_moving());
+                let nodes = partition.target_nodes();
+                let is_moving = partition.is_moving();
                 let mut factor = partition.replication_factor;
                 if is_urgent {
                     factor = factor.max(balance.offsets_factor);

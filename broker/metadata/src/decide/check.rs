@@ -212,7 +212,10 @@ mod tests {
     fn image() -> MetadataImage {
         let mut image = MetadataImage::default();
         let broker = |node| {
-            let (host, port, rack, version) = ("h".into(), 1, None, ClusterVersion::FIRST);
+            let host = "h".into();
+            let port = 1;
+            let rack = None;
+            let version = ClusterVersion::FIRST;
             MetadataRecord::Broker {
                 node,
                 host,

@@ -106,7 +106,9 @@ pub fn alter_all(
     changes: &[ConfigChange],
     config: &BrokerConfig,
 ) -> Vec<Decision<()>> {
-    let (mut image, mut marks, mut decisions) = (image.clone(), Vec::new(), Vec::new());
+    let mut image = image.clone();
+    let mut marks = Vec::new();
+    let mut decisions = Vec::new();
     for change in changes {
         let decision = alter(&image, change, config);
         if let (ConfigTarget::Topic(name), Ok((record, ()))) = (&change.target, &decision) {

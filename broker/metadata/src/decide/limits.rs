@@ -65,12 +65,14 @@ struct Tally<'a> {
 
 impl<'a> Tally<'a> {
     fn new(image: &'a MetadataImage, by: Limited<'a>) -> Self {
-        let (usage, cluster_partitions) = (BTreeMap::new(), image.partition_count());
+        let usage = BTreeMap::new();
+        let cluster_partitions = image.partition_count();
         Self { image, by, usage, cluster_partitions, topics: Vec::new(), groups: Vec::new() }
     }
 
     fn add(&mut self, record: &MetadataRecord) -> Result<(), Exceeded> {
-        let (image, user) = (self.image, self.by.user);
+        let image = self.image;
+        let user = self.by.user;
         match record {
             MetadataRecord::Topic { id, partitions, config, .. } => {
                 let bytes = MetadataImage::config_bytes(config);
@@ -168,7 +170,8 @@ mod tests {
         user: Option<&'static str>,
         number: u128,
     ) -> MetadataRecord {
-        let (count, bytes) = (rng.random_range(1..5), rng.random_range(0..3) * 150);
+        let count = rng.random_range(1..5);
+        let bytes = rng.random_range(0..3) * 150;
         let partitions = vec![vec![(1, 1)]; count];
         let entry = (bytes > 0).then(|| ("k".to_owned(), "v".repeat(bytes - 1)));
         let config: Overrides = entry.into_iter().collect();
@@ -181,7 +184,8 @@ mod tests {
             }
             return MetadataRecord::ResourceConfig { kind: ResourceKind::Group, name, config };
         }
-        let (name, id) = (format!("t{number}"), TopicId::from_bits(number + 1));
+        let name = format!("t{number}");
+        let id = TopicId::from_bits(number + 1);
         match (model.get_mut(&name), rng.random_range(0..3)) {
             (None, _) => {
                 model.insert(name.clone(), (user, count, bytes));
@@ -218,10 +222,12 @@ mod tests {
         let limits = UserLimits::new(maxima);
         for seed in 0..20 {
             let mut rng = ChaCha8Rng::seed_from_u64(seed);
-            let (mut image, mut model) = (MetadataImage::default(), Model::new());
+            let mut image = MetadataImage::default();
+            let mut model = Model::new();
             for step in 0..150 {
                 let user = USERS.get(rng.random_range(0..3)).copied();
-                let (mut next, number) = (model.clone(), rng.random_range(0..10));
+                let mut next = model.clone();
+                let number = rng.random_range(0..10);
                 let record = change(&mut rng, &mut next, user, number);
                 let by = user.map(|user| Limited { user, limits: &limits });
                 let decisions = apply(&image, by, vec![Ok((Some(record), ()))]);
@@ -251,7 +257,8 @@ mod tests {
     fn large_settings_make_a_user_the_owner_of_a_topic() {
         let limits = UserLimits::new(Maxima::unlimited().with(Limit::ConfigBytes, 6_000));
         let by = Some(Limited { user: "a", limits: &limits });
-        let (mut image, id) = (MetadataImage::default(), TopicId::from_bits(1));
+        let mut image = MetadataImage::default();
+        let id = TopicId::from_bits(1);
         let (partitions, config) = (vec![vec![(1, 1)]], Overrides::new());
         let topic = MetadataRecord::Topic { name: "t".to_owned(), id, partitions, config };
         image.apply(image.applied, topic).unwrap();
@@ -270,8 +277,10 @@ mod tests {
     fn topics_of_one_request_count_together() {
         let limits = UserLimits::new(Maxima::unlimited().with(Limit::Partitions, 5));
         let topic = |(bits, count)| {
-            let (name, id) = (format!("t{bits}"), TopicId::from_bits(bits));
-            let (partitions, config) = (vec![vec![(1, 1)]; count], Overrides::new());
+            let name = format!("t{bits}");
+            let id = TopicId::from_bits(bits);
+            let partitions = vec![vec![(1, 1)]; count];
+            let config = Overrides::new();
             Ok((Some(MetadataRecord::Topic { name, id, partitions, config }), ()))
         };
         let by = Some(Limited { user: "a", limits: &limits });

@@ -42,7 +42,8 @@ pub fn create_partitions(
         let topic = topic.ok_or_else(|| ControlError::UnknownName(wanted.topic.clone()))?;
         internal::check_growth(wanted)?;
         let mut placed = grow(&image, &topic, wanted, remaining)?;
-        let (first, is_manual) = (topic.partitions.len(), wanted.assignments.is_some());
+        let first = topic.partitions.len();
+        let is_manual = wanted.assignments.is_some();
         follow::place_with_group(&image, &topic.name, first, &mut placed, is_manual)?;
         remaining -= placed.len();
         let added = with_ids(&image, placed);

@@ -30,7 +30,8 @@ pub fn place(
     }
     let ring = alternate_racks(brokers);
     let nodes = ring.len();
-    let (round, start) = (start as usize / nodes, start as usize % nodes);
+    let round = start as usize / nodes;
+    let start = start as usize % nodes;
     let place = |partition: usize| {
         let leader = (start + partition) % nodes;
         // In each round, across all topics, the followers are one node further from the leader.

@@ -155,7 +155,8 @@ mod tests {
 
     #[test]
     fn invalid_change_is_rejected() {
-        let (user, ip) = (&[("user", "ada")][..], &[("ip", "10.0.0.1")][..]);
+        let user = &[("user", "ada")][..];
+        let ip = &[("ip", "10.0.0.1")][..];
         let long = "a".repeat(NAME_BYTES_MAX + 1);
         for (entity, key, value, expected) in [
             (&[][..], "request_percentage", 1.0, "empty client quota entity"),
@@ -191,7 +192,8 @@ mod tests {
 
     #[test]
     fn address_has_one_entity_in_all_its_forms_and_survives_a_snapshot() {
-        let (mut image, key) = (MetadataImage::default(), "connection_creation_rate");
+        let mut image = MetadataImage::default();
+        let key = "connection_creation_rate";
         assert!(apply(&mut image, change(&[("ip", "[::ffff:10.0.0.1]")], &[(key, Some(5.0))])));
         assert!(!apply(&mut image, change(&[("ip", "10.0.0.1")], &[(key, Some(5.0))])));
         let mut restored = MetadataImage::default();

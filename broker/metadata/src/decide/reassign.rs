@@ -31,7 +31,8 @@ pub struct Reassignment {
 pub fn reassign(image: &MetadataImage, wanted: &[Reassignment]) -> Vec<Decision<()>> {
     let mut image = image.clone();
     let mut decide = |wanted: &Reassignment| {
-        let (name, index) = (&wanted.topic, wanted.partition);
+        let name = &wanted.topic;
+        let index = wanted.partition;
         let topic = image.topic(name).cloned();
         let topic = topic.ok_or_else(|| ControlError::NoTopicToMove(name.clone()))?;
         let partition = topic.partition(index);
@@ -148,7 +149,8 @@ pub fn restart_empty(
 ) -> Vec<Decision<()>> {
     let alive: Vec<_> = image.brokers.keys().copied().filter(|node| is_alive(*node)).collect();
     let mut substitutes = alive.iter().cycle();
-    let (mut image, mut decisions) = (image.clone(), Vec::new());
+    let mut image = image.clone();
+    let mut decisions = Vec::new();
     for &(id, index) in lost {
         let partition = image.topic_by_id(id).and_then(|topic| topic.partition(index));
         let Some(nodes) = partition.map(PartitionImage::target_nodes) else { continue };
@@ -182,8 +184,10 @@ fn record(
     replicas: Vec<(u64, i32)>,
     target: Vec<u64>,
 ) -> MetadataRecord {
-    let (id, partition) = (topic.id, index.0);
-    let (starts_empty, replication_factor) = (false, None);
+    let id = topic.id;
+    let partition = index.0;
+    let starts_empty = false;
+    let replication_factor = None;
     MetadataRecord::Replicas { id, partition, replicas, target, starts_empty, replication_factor }
 }
 
@@ -249,7 +253,9 @@ mod tests {
     fn image() -> MetadataImage {
         let mut image = MetadataImage::default();
         let broker = |node| {
-            let (host, port, rack) = ("h".to_owned(), 1, None);
+            let host = "h".to_owned();
+            let port = 1;
+            let rack = None;
             let version = crate::ClusterVersion::FIRST;
             MetadataRecord::Broker {
                 node,

@@ -139,7 +139,9 @@ pub fn define_limited(
         return Ok(decided);
     };
     let new_bytes = new.text.len() + new.uses.copied_bytes();
-    let (mut count, mut bytes, mut replaced_bytes) = (1, new_bytes, None);
+    let mut count = 1;
+    let mut bytes = new_bytes;
+    let mut replaced_bytes = None;
     let statements = image.statements.iter();
     for (name, own) in statements.filter(|(_, it)| it.owner_name().strip_prefix(USER) == Some(user))
     {
@@ -210,7 +212,8 @@ fn replaceable<'i>(
     image: &'i MetadataImage,
     fence: &Fence,
 ) -> Result<&'i Statement, StatementRejection> {
-    let (statement, name) = (fenced(image, fence)?, fence.name.clone());
+    let statement = fenced(image, fence)?;
+    let name = fence.name.clone();
     match (statement.phase, rebuild_of(&image.statements, &name)) {
         (Phase::Dropping, _) => Err(StatementRejection::Dropping(name)),
         (Phase::Switching, _) => Err(StatementRejection::Switching(name)),
@@ -265,7 +268,8 @@ pub fn begin_drop(image: &MetadataImage, name: &str) -> Decision<Fence> {
     if base != name && image.statements.get(base).is_some_and(|it| it.phase == Phase::Switching) {
         return Err(StatementRejection::Switching(base.to_owned()).into());
     }
-    let (revision, phase) = (image.applied, Phase::Dropping);
+    let revision = image.applied;
+    let phase = Phase::Dropping;
     Ok(store(name.to_owned(), Statement { revision, phase, ..Statement::clone(statement) }))
 }
 
@@ -290,7 +294,8 @@ pub fn finish_drop(image: &MetadataImage, fence: &Fence) -> Vec<Decision<()>> {
     if !fenced(image, fence).is_ok_and(|statement| statement.phase == Phase::Dropping) {
         return vec![Err(StatementRejection::Changed(fence.name.clone()).into())];
     }
-    let (mut decisions, name) = (delete_state(image, fence), fence.name.clone());
+    let mut decisions = delete_state(image, fence);
+    let name = fence.name.clone();
     let kind = ResourceKind::Group;
     let mut config = image.resource_configs.get(&(kind, name.clone())).cloned().unwrap_or_default();
     if config.remove(PAUSED).is_some() {
@@ -307,7 +312,8 @@ pub fn begin_switch(image: &MetadataImage, rebuild: &Fence) -> Decision<Fence> {
     let is_running = fenced(image, rebuild)?.phase == Phase::Running;
     let old = image.statements.get(name).filter(|old| is_running && old.phase == Phase::Running);
     let old = old.ok_or_else(|| StatementRejection::Changed(name.to_owned()))?;
-    let (revision, phase) = (image.applied, Phase::Switching);
+    let revision = image.applied;
+    let phase = Phase::Switching;
     Ok(store(name.to_owned(), Statement { revision, phase, ..Statement::clone(old) }))
 }
 

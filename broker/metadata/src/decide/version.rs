@@ -126,8 +126,8 @@ mod tests {
         let (mut raised, mut interrupted) = (0, 0);
         for seed in 0..300 {
             let mut random = ChaCha8Rng::seed_from_u64(seed);
-            let (mut image, mut machines) =
-                (MetadataImage::default(), BTreeMap::<String, Machine>::new());
+            let mut image = MetadataImage::default();
+            let mut machines = BTreeMap::<String, Machine>::new();
             // The wanted version, the members at its beginning, and how many of them have stored it.
             let mut attempt: Option<(ClusterVersion, Vec<MetadataReplica>, usize)> = None;
             for step in 0..60 {

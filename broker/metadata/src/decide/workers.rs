@@ -111,7 +111,8 @@ mod tests {
 
     #[test]
     fn worker_is_created_replaced_and_deleted() {
-        let (mut image, name) = (MetadataImage::default(), || "score".to_owned());
+        let mut image = MetadataImage::default();
+        let name = || "score".to_owned();
         let (old, new) = (Worker::at("https://old"), Worker::at("https://new"));
         let created = create(&image, "score", &old, true);
         assert!(!apply(&mut image, created));
@@ -149,7 +150,8 @@ mod tests {
 
     #[test]
     fn full_cluster_only_replaces_workers() {
-        let (mut image, worker) = (MetadataImage::default(), Worker::at("https://a"));
+        let mut image = MetadataImage::default();
+        let worker = Worker::at("https://a");
         for number in 0..WORKERS_MAX {
             let created = create(&image, &number.to_string(), &worker, false);
             apply(&mut image, created);

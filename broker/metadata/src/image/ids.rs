@@ -140,7 +140,8 @@ mod tests {
     fn ids_are_skipped_after_a_loss_however_the_log_is_split() {
         let mut image = MetadataImage::default();
         image.reach(Offset(300));
-        let (replica, producer) = (image.next_replica_id, image.next_producer_id);
+        let replica = image.next_replica_id;
+        let producer = image.next_producer_id;
         let after = next_after_loss(image.applied);
         let mut by_parts = image.clone();
         image.reach(after + 7);
@@ -159,7 +160,9 @@ mod tests {
 
     #[test]
     fn last_of_two_replicas_drops_no_voter_if_both_predate_a_loss() {
-        let (old, gone, node) = (ReplicaId(1000), ReplicaId(1001), NodeId(1));
+        let old = ReplicaId(1000);
+        let gone = ReplicaId(1001);
+        let node = NodeId(1);
         let with = |own| PartitionImage::new(vec![(own, node)]);
         let mut image = MetadataImage { next_replica_id: 1002, ..MetadataImage::default() };
         assert!(image.may_drop_voter(&with(old), node, gone));

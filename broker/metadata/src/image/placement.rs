@@ -44,7 +44,8 @@ impl MetadataImage {
     /// distance from it. The cost depends only on the size of the group.
     pub fn placement_group<'a>(&'a self, name: &'a str) -> Vec<&'a TopicImage> {
         let root = self.placement_chain(name).last().unwrap_or(name);
-        let (mut names, mut next) = (vec![root], 0);
+        let mut names = vec![root];
+        let mut next = 0;
         while let Some(name) = names.get(next) {
             let followers = self.followers.get(*name).into_iter().flat_map(|it| it.iter());
             names.extend(followers.map(TopicName::as_str).filter(|it| *it != root));

@@ -83,7 +83,8 @@ fn a_node_that_lost_its_disk_gets_new_replicas() {
     let mut image = MetadataImage::default();
     apply(&mut image, members(["a", "b"])).unwrap();
     let partitions = vec![vec![(1000, 1), (1001, 2)], vec![(1002, 2)], vec![(1003, 1)]];
-    let (name, config) = ("t".to_owned(), Overrides::new());
+    let name = "t".to_owned();
+    let config = Overrides::new();
     apply(&mut image, MetadataRecord::Topic { name, id: id(1), partitions, config }).unwrap();
     apply(&mut image, members(["a", "b"])).unwrap();
     assert_eq!(image.next_replica_id, 1004);
@@ -106,11 +107,13 @@ fn a_node_that_lost_its_disk_gets_new_replicas() {
 
 #[test]
 fn partition_restarts_after_all_offsets_that_it_has_used() {
-    let (mut image, index) = (MetadataImage::default(), PartitionIndex(0));
+    let mut image = MetadataImage::default();
+    let index = PartitionIndex(0);
     apply(&mut image, topic("a", 1, &[1000])).unwrap();
     assert_eq!(image.raise_offset_bound(id(1), index, Offset(1 << 40)), None, "not finalized");
     apply(&mut image, MetadataRecord::Version { version: ClusterVersion::V6 }).unwrap();
-    let (mut end, mut records) = (Offset::ZERO, 0);
+    let mut end = Offset::ZERO;
+    let mut records = 0;
     // The records that a leader has reported, and those that it has appended since.
     for (reported, later) in [(7, 0), (0, 0), (999_999_990, 25), (0, 400_000_000), (1 << 40, 9)] {
         if let Some(record) = image.raise_offset_bound(id(1), index, end + reported) {

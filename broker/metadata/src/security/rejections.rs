@@ -88,7 +88,8 @@ mod tests {
 
     #[test]
     fn same_rejection_is_logged_once_a_minute() {
-        let (rejections, start) = (Rejections::new(), Instant::now());
+        let rejections = Rejections::new();
+        let start = Instant::now();
         let times = |what: &str, now| match rejections.count("bob", now, || what.to_owned()) {
             Report::Rejection(_, times) => times,
             _ => 0,
@@ -99,7 +100,8 @@ mod tests {
 
     #[test]
     fn user_over_the_limit_does_not_hide_others() {
-        let (rejections, now) = (Rejections::new(), Instant::now());
+        let rejections = Rejections::new();
+        let now = Instant::now();
         for at in 0..LINES_MAX {
             assert_eq!(
                 rejections.count("eve", now, || at.to_string()),

@@ -98,7 +98,8 @@ impl ClientFirst {
         server_nonce: &str,
     ) -> (String, ScramExchange) {
         let salt = STANDARD.encode(&credential.salt.0);
-        let (nonce, iterations) = (&self.nonce, credential.iterations);
+        let nonce = &self.nonce;
+        let iterations = credential.iterations;
         let challenge = format!("r={nonce}{server_nonce},s={salt},i={iterations}");
         let exchange = ScramExchange {
             first: self,

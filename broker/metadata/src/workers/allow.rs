@@ -85,7 +85,8 @@ impl AllowList {
 impl Permit {
     /// Checks an address of the URL's host.
     pub fn check(&self, address: IpAddr) -> Result<(), String> {
-        let (address, host) = (address.to_canonical(), &self.host);
+        let address = address.to_canonical();
+        let host = &self.host;
         let is_listed = match Scope::of(address) {
             Scope::Forbidden => {
                 return Err(format!("{address} is a link-local or reserved address"));

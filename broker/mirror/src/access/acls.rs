@@ -86,7 +86,8 @@ pub(super) async fn copy(
     let foreign = foreign.into_iter().filter(|rule| !source.contains_key(rule));
     let foreign: Vec<_> = foreign.map(shown).collect();
     if !foreign.is_empty() {
-        let (count, rules) = (plural(foreign.len(), "ACL"), plain_list(&foreign));
+        let count = plural(foreign.len(), "ACL");
+        let rules = plain_list(&foreign);
         pass.status.warnings.push(format!("{to} keeps {count} that {from} does not have: {rules}"));
     }
     let users = wanted.iter().filter(|rule| is_allow(rule));
@@ -101,8 +102,10 @@ fn select<'a>(
     topics: &Selection,
     copies_ranges: bool,
 ) -> (BTreeSet<&'a Acl>, RejectedRules) {
-    let (mut wanted, mut rejected) = (BTreeSet::new(), RejectedRules::new());
-    let (mut unselected, mut ineffective) = (Vec::new(), Vec::new());
+    let mut wanted = BTreeSet::new();
+    let mut rejected = RejectedRules::new();
+    let mut unselected = Vec::new();
+    let mut ineffective = Vec::new();
     for rule in source.keys() {
         match decode_acl(rule).map(AclBinding::checked) {
             _ if is_allow(rule) && !is_selected(rule, topics) => unselected.push(shown(rule)),

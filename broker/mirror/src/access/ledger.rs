@@ -72,7 +72,8 @@ impl Ledger {
     }
 
     fn new(prefix: String, permission: (Operation, &'static str)) -> Self {
-        let (own, doubtful) = (BTreeSet::new(), BTreeSet::new());
+        let own = BTreeSet::new();
+        let doubtful = BTreeSet::new();
         Self { prefix, permission, own, doubtful, pages: Vec::new(), renewed: None }
     }
 
@@ -160,7 +161,8 @@ impl Ledger {
             }
             if is_due || new != *page {
                 let offsets = new.iter().map(|(tp, it)| (tp.clone(), (Offset(0), it.clone())));
-                let (group, offsets) = (format!("{}/{index}", self.prefix), offsets.collect());
+                let group = format!("{}/{index}", self.prefix);
+                let offsets = offsets.collect();
                 let saved = pass.target.set_noted_offsets(&group, &offsets).await;
                 saved.map_err(failure(
                     "record what the mirror creates in",

@@ -53,8 +53,8 @@ pub(super) async fn copy(pass: &mut Pass<'_>, ledger: &mut Ledger) -> Result<usi
 
 /// Sets values, or removes those that are `None`.
 async fn alter(pass: &mut Pass<'_>, changes: Vec<(&Key, Option<f64>)>) -> Result<(), Failure> {
-    let (failure, mut rejected) =
-        (failure("change quotas in", pass.to, "alter-configs"), Vec::new());
+    let failure = failure("change quotas in", pass.to, "alter-configs");
+    let mut rejected = Vec::new();
     for ((entity, name), value) in changes {
         let quota = format!("[{} {name}]", shown(entity));
         match pass.target.alter_quotas(entity, &[(name.clone(), value)], false).await {

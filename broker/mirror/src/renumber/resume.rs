@@ -32,7 +32,8 @@ impl Tables {
         checkpoints: &Checkpoints,
     ) -> Result<Option<CopyRejection>, MirrorError> {
         self.producer.get_or_try_init(|| target.init_producer()).await?;
-        let (name, partitions) = (copy.name.clone(), copy.partitions());
+        let name = copy.name.clone();
+        let partitions = copy.partitions();
         // The state of a deleted copy is obsolete.
         let is_kept = |writer: &Writer| {
             !copy.is_new && writer.target == copy.target.id && writer.table.topic == copy.source.id
@@ -139,7 +140,8 @@ async fn load_tables(
     copy: &TopicCopy,
     is_taken_over: bool,
 ) -> Result<Vec<(PartitionIndex, (Offset, Option<Table>))>, ClientError> {
-    let (begun, partitions) = (Instant::now(), copy.partitions());
+    let begun = Instant::now();
+    let partitions = copy.partitions();
     let asked = [(copy.name.clone(), partitions.clone())].into();
     loop {
         let known = target.committed(GROUP, Some(&asked)).await?;

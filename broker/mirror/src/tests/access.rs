@@ -198,7 +198,8 @@ impl Client {
             if *entity == quota(INVALID).0 {
                 return Err(rejected(ErrorCode::InvalidRequest));
             }
-            let (key, permissions) = ((entity.clone(), key.clone()), &mut world.target.permissions);
+            let key = (entity.clone(), key.clone());
+            let permissions = &mut world.target.permissions;
             let old = permissions.quotas.remove(&key);
             let is_foreign = permissions.own_quotas.insert(key.clone()) && old.is_some();
             permissions.quotas.extend(value.map(|value| (key, value)));
@@ -229,7 +230,8 @@ fn act(world: &mut World, has_invalid: bool) {
     let (operation, name) =
         (pick(world, &[ALL, READ, WRITE, DESCRIBE]), pick(world, &["a", "ab", "b", "a*", "*"]));
     let new = rule(pick(world, &[ALLOW, ALLOW, DENY]), user, operation, name, host);
-    let (choice, value) = (world.rng.random_range(0..20), f64::from(world.rng.random_range(1..4)));
+    let choice = world.rng.random_range(0..20);
+    let value = f64::from(world.rng.random_range(1..4));
     let at = world.rng.random_range(0..8);
     world.note(&format!("change {choice}: {new:?}, rule {at}, value {value}"));
     let (source, target) = (&mut world.source.permissions, &mut world.target.permissions);
@@ -295,7 +297,8 @@ async fn history() {
         sleep(Duration::from_millis(ms)).await;
     }
     world(|world| {
-        (world.failure_rate, world.source.permissions.is_hidden) = (0.0, false);
+        world.failure_rate = 0.0;
+        world.source.permissions.is_hidden = false;
         world.target.permissions.is_read_only = false;
     });
     mirror = Mirror::start(&BOTH);

@@ -103,7 +103,8 @@ pub(super) fn commit(
     if group == CHECKPOINTS_GROUP {
         require(world, !is_foreign, "a foreign topic is taken for a copy");
         let topic = world.topic(Side::Target, name);
-        (topic.is_accepted, topic.foreign_since) = (true, None);
+        topic.is_accepted = true;
+        topic.foreign_since = None;
         let (_, checkpoint): (Origin, Checkpoint) = serde_json::from_str(metadata).unwrap();
         topic.logs[partition.0 as usize].announced = checkpoint.extent.fetched.0;
     }

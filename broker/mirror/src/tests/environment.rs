@@ -285,7 +285,9 @@ impl Client {
         transactional_id: Option<&str>,
     ) -> ClientResult<Offset> {
         assert_eq!(self.side, Side::Target);
-        let (name, id, keeps_offsets) = (topic.name.clone(), topic.id, transactional_id.is_some());
+        let name = topic.name.clone();
+        let id = topic.id;
+        let keeps_offsets = transactional_id.is_some();
         if world(|world| world.rng.random_bool(world.failure_rate)) {
             // It arrives after the client has timed out.
             let delay = Duration::from_millis(world(|world| world.rng.random_range(0..900)));
@@ -387,7 +389,8 @@ fn append(
     let mut first = None;
     for (header, bytes) in split_batches(batches).map(Result::unwrap) {
         let log = log(world, Side::Target, name, partition)?;
-        let (base, producer) = (log.end, header.producer_id);
+        let base = log.end;
+        let producer = header.producer_id;
         if keeps_offsets && header.base_offset.0 != base {
             return Err(rejected(ErrorCode::OffsetOutOfRange));
         }

@@ -117,7 +117,8 @@ impl History {
             }
             return;
         };
-        let (count, is_compacted) = (topic.logs.len(), topic.is_compacted());
+        let count = topic.logs.len();
+        let is_compacted = topic.is_compacted();
         let partition = world.rng.random_range(0..count);
         let log = world.topic(side, name).logs[partition].clone();
         let truncation = if side == Source { Hazard::Truncation } else { Hazard::CopyTruncation };
@@ -136,7 +137,8 @@ impl History {
                 "compaction".to_owned()
             }
             66..76 if side == Source || world.rng.random_bool(0.2) => {
-                let (group, offset) = (pick(world, &GROUPS), world.rng.random_range(0..=log.end));
+                let group = pick(world, &GROUPS);
+                let offset = world.rng.random_range(0..=log.end);
                 world.commit(side, group, name, partition, offset);
                 format!("{group} commits {offset}")
             }

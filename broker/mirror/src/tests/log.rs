@@ -159,10 +159,12 @@ impl Log {
     /// Reads some committed batches.
     pub(super) fn fetch(&self, partition: PartitionIndex, at: i64, count: usize) -> FetchedBatches {
         let (end, stable) = (Offset(self.end), Offset(self.stable()));
-        let (batches, aborted) = (Bytes::new(), Vec::new());
+        let batches = Bytes::new();
+        let aborted = Vec::new();
         let mut fetched = FetchedBatches { partition, error: 0, batches, aborted, end, stable };
         if !(self.start..=self.end).contains(&at) {
-            let (error, none) = (ErrorCode::OffsetOutOfRange.code(), Offset::NONE);
+            let error = ErrorCode::OffsetOutOfRange.code();
+            let none = Offset::NONE;
             return FetchedBatches { error, end: none, stable: none, ..fetched };
         }
         let mut bytes = Vec::new();

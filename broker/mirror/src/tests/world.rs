@@ -204,11 +204,13 @@ impl World {
         kind: Kind,
         keys: &str,
     ) {
-        let (at, topic) = (self.running(), self.topic(side, name).id);
+        let at = self.running();
+        let topic = self.topic(side, name).id;
         let base = self.topic(side, name).logs[partition].end;
         let mut records = Vec::new();
         for (key, offset) in keys.bytes().zip(base..) {
-            let (id, is_tombstone) = (self.next_id(), key.is_ascii_uppercase());
+            let id = self.next_id();
+            let is_tombstone = key.is_ascii_uppercase();
             records.push(Record { offset, id, key: key.to_ascii_lowercase(), is_tombstone });
             if side == Side::Source {
                 self.written.insert(id, Written { topic, partition, offset, at });

@@ -84,7 +84,8 @@ fn of_metadata(before: &MetadataImage, after: &MetadataImage) -> Changes {
         ));
     }
     for topic in after.topics_unlike(before).filter(|it| it.kind() == TopicKind::Data) {
-        let (shown, about) = (name(&topic.name), About::Topic(topic.name.to_string()));
+        let shown = name(&topic.name);
+        let about = About::Topic(topic.name.to_string());
         let Some(old) = before.topic(&topic.name).filter(|old| old.id == topic.id) else {
             let partitions = plural(topic.partitions.len() as i64, "partition");
             changes.push((about, format!("{shown} was created with {partitions}")));
@@ -148,7 +149,8 @@ mod tests {
     #[test]
     fn software_changes_only_when_no_node_reports_the_old_one() {
         let node = |software: &str| {
-            let (client_id, software) = ("app".to_owned(), software.to_owned());
+            let client_id = "app".to_owned();
+            let software = software.to_owned();
             let clients = vec![ClientStats { client_id, software, ..ClientStats::default() }];
             NodeStats { clients, ..NodeStats::default() }
         };
@@ -167,12 +169,14 @@ mod tests {
             events.into_iter().map(|event| event.title).collect::<Vec<_>>()
         };
         assert_eq!(titles(&image), [""; 0]);
-        let (name, id) = ("orders".to_owned(), TopicId(uuid::Uuid::from_u128(1)));
+        let name = "orders".to_owned();
+        let id = TopicId(uuid::Uuid::from_u128(1));
         let partitions = vec![vec![(1, 1)]; 2];
         let topic = MetadataRecord::Topic { name, id, partitions, config: BTreeMap::new() };
         image.apply(Offset(1), topic).unwrap();
         assert_eq!(titles(&image), ["`orders` was created with 2 partitions"]);
-        let (kind, name) = (ResourceKind::Group, "billing".to_owned());
+        let kind = ResourceKind::Group;
+        let name = "billing".to_owned();
         let config = [("share.order".to_owned(), "key".to_owned())].into();
         image.apply(Offset(2), MetadataRecord::ResourceConfig { kind, name, config }).unwrap();
         assert_eq!(titles(&image), ["`billing`: share.order=key"]);

@@ -87,14 +87,17 @@ impl Delivery {
         due: Vec<Message>,
         others: &[NodeId],
     ) -> Result<(), WebhookError> {
-        let (mut result, node) = (Ok(()), self.collector.access().node_id().0);
+        let mut result = Ok(());
+        let node = self.collector.access().node_id().0;
         let mut exchanged_at = Instant::now();
         for message in due {
             if exchanged_at.elapsed() >= PROGRESS_INTERVAL {
                 self.collector.exchange_alerts(others).await;
                 exchanged_at = Instant::now();
             }
-            let (webhook, sent, now_ms) = (webhook.clone(), [message.clone()], self.now_ms());
+            let webhook = webhook.clone();
+            let sent = [message.clone()];
+            let now_ms = self.now_ms();
             match spawn_blocking(move || webhook.send(&sent, now_ms)).await? {
                 Ok(()) => self.collector.alerting().ledger.lock().acknowledge(
                     &message,

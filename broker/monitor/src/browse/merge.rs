@@ -63,7 +63,8 @@ impl Direction {
 
 impl Lane {
     pub(super) fn new(partition: i32, direction: Direction, from: i64, until: i64) -> Self {
-        let (scanned, marks) = (from, VecDeque::new());
+        let scanned = from;
+        let marks = VecDeque::new();
         Self { partition, direction, from, until, scanned, scanned_ms: None, marks }
     }
 
@@ -102,7 +103,8 @@ impl Lane {
 
     /// `None` at its end.
     fn rank(&self) -> Option<Rank> {
-        let (next_ms, partition) = (self.next_ms(), self.partition);
+        let next_ms = self.next_ms();
+        let partition = self.partition;
         let ms = i128::from(next_ms.unwrap_or(0));
         (self.cut() != self.until).then_some(match self.direction {
             Direction::Older => (next_ms.is_none(), ms, partition),
@@ -121,7 +123,8 @@ pub(super) fn merge(
     read: &mut dyn FnMut(usize, &mut Lane) -> bool,
 ) -> Vec<(usize, Mark)> {
     let ranked = lanes.iter().enumerate().filter_map(|(index, lane)| Some((lane.rank()?, index)));
-    let (mut turns, mut taken): (BinaryHeap<_>, _) = (ranked.collect(), Vec::new());
+    let mut turns: BinaryHeap<_> = ranked.collect();
+    let mut taken = Vec::new();
     while taken.len() < limit
         && let Some((_, index)) = turns.pop()
     {
@@ -162,7 +165,9 @@ mod tests {
     }
 
     fn random_log(random: &mut ChaCha8Rng, is_ordered: bool) -> Log {
-        let (mut end, mut time_ms, mut records) = (0, 0, Vec::new());
+        let mut end = 0;
+        let mut time_ms = 0;
+        let mut records = Vec::new();
         let share = [0.0, 0.05, 0.5, 1.0][random.random_range(0..4)];
         for _ in 0..random.random_range(0..60) {
             time_ms += random.random_range(if is_ordered { 0..4 } else { -20..21 });
@@ -176,7 +181,8 @@ mod tests {
 
     /// Examines the records among the next `offsets` of a lane.
     fn read(log: &Log, lane: &mut Lane, offsets: i64) {
-        let (at, is_older) = (lane.scanned, lane.direction == Direction::Older);
+        let at = lane.scanned;
+        let is_older = lane.direction == Direction::Older;
         let range = if is_older { at - offsets..at } else { at..at + offsets };
         let mut records: Vec<_> =
             log.records.iter().filter(|(mark, _)| range.contains(&mark.offset)).collect();
@@ -246,10 +252,12 @@ mod tests {
             let first: Vec<_> = logs.iter().map(|it| random.random_range(0..=it.end)).collect();
             let end = |log: &Log| if direction == Direction::Older { 0 } else { log.end };
             let last: Vec<_> = logs.iter().map(end).collect();
-            let (mut cuts, mut all) = (first.clone(), Vec::new());
+            let mut cuts = first.clone();
+            let mut all = Vec::new();
             while cuts != last {
                 let steps = if is_hurried { random.random_range(1..6) } else { usize::MAX };
-                let (before, limit) = (cuts.clone(), random.random_range(1..15));
+                let before = cuts.clone();
+                let limit = random.random_range(1..15);
                 let mut records = page(&logs, &mut cuts, (direction, limit, steps), random);
                 assert_ne!(cuts, before, "seed {seed}: a page makes progress");
                 assert!(records.len() <= limit, "seed {seed}");

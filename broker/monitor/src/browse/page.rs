@@ -54,10 +54,12 @@ pub async fn ask_leaders(collector: &Collector, topic: &TopicImage, query: &Brow
             by_leader.entry(leader).or_default().push((index, position));
         }
     }
-    let (mut tasks, mut pending) = (Tasks::default(), Vec::new());
+    let mut tasks = Tasks::default();
+    let mut pending = Vec::new();
     for (node, positions) in by_leader {
         let partitions: Vec<_> = positions.iter().map(|(index, _)| *index).collect();
-        let (collector, query) = (collector.clone(), Browse { positions, ..query.clone() });
+        let collector = collector.clone();
+        let query = Browse { positions, ..query.clone() };
         let response = tasks.spawn(async move {
             if node == collector.access().node_id() {
                 collector.query_local(query).await.ok()
@@ -80,8 +82,9 @@ pub async fn ask_leaders(collector: &Collector, topic: &TopicImage, query: &Brow
 impl Page {
     /// `query` has the positions of consecutive partitions.
     pub fn new(query: &Browse, Parts { parts, unanswered }: Parts) -> Self {
-        let (mut page, mut partitions, mut reasons) =
-            (Self::default(), Vec::new(), BTreeMap::new());
+        let mut page = Self::default();
+        let mut partitions = Vec::new();
+        let mut reasons = BTreeMap::new();
         for (node, led) in unanswered {
             page.unanswered.push(node.0);
             reasons.extend(led.into_iter().map(|index| (index, UnreadReason::Unanswered)));
@@ -138,7 +141,8 @@ impl Page {
         self.has_newer |= high < *end;
         self.gaps.extend(*gap);
         if reading == Reading::Follow && low > lane.until {
-            let (partition, reason) = (lane.partition, GapReason::TooFast);
+            let partition = lane.partition;
+            let reason = GapReason::TooFast;
             self.gaps.push(Gap { partition, reason, from: Some(lane.until), to: low });
         }
         [low, high]

@@ -258,7 +258,8 @@ impl Scan<'_> {
 
     /// The partitions that are led here, and their lanes. It waits for downloads until `deadline`.
     fn open(&mut self, access: &Access, deadline: Instant) -> (Vec<Source>, Vec<Lane>) {
-        let (mut sources, mut lanes) = (Vec::new(), Vec::new());
+        let mut sources = Vec::new();
+        let mut lanes = Vec::new();
         let Ok(topic) = access.topic(Operation::Read, self.query.topic) else {
             return (sources, lanes);
         };
@@ -350,7 +351,8 @@ impl Scan<'_> {
     ) -> Option<bool> {
         let is_older = self.query.reading.direction() == Direction::Older;
         let ahead = lane.scanned.min(lane.until)..lane.scanned.max(lane.until);
-        let (mut window, mut is_whole) = (VecDeque::new(), true);
+        let mut window = VecDeque::new();
+        let mut is_whole = true;
         for record in Records::new(payload, header.record_count) {
             let record = record.ok()?;
             let offset = header.offset_of(record.offset_delta).0;
@@ -370,7 +372,8 @@ impl Scan<'_> {
             window.push_back((offset, record));
         }
         let may_match = self.filter.may_match(header, payload, &self.decoding);
-        let (topic, mut json) = (&source.partition.tp().topic, Default::default());
+        let topic = &source.partition.tp().topic;
+        let mut json = Default::default();
         while let Some((offset, record)) =
             if is_older { window.pop_back() } else { window.pop_front() }
         {
@@ -390,11 +393,14 @@ impl Scan<'_> {
     fn show(&mut self, source: &Source, lane: &Lane) -> Option<Vec<ShownRecord>> {
         let mut offsets: Vec<_> = lane.marks.iter().map(|mark| mark.offset).collect();
         offsets.sort_unstable();
-        let (mut shown, mut inflated) = (Vec::new(), Vec::new());
-        let (partition, value_bytes) = (&source.partition, self.query.value_bytes);
+        let mut shown = Vec::new();
+        let mut inflated = Vec::new();
+        let partition = &source.partition;
+        let value_bytes = self.query.value_bytes;
         while let Some(&next) = offsets.get(shown.len()) {
             let batch = source.chunk(next, next + 1, 1)?.batches().pop()?;
-            let (header, before) = (&batch.header, shown.len());
+            let header = &batch.header;
+            let before = shown.len();
             let transaction = hidden(&batch, &source.open);
             let payload = self.decoding.memory.payload(header, &batch.bytes, &mut inflated).ok()?;
             for record in Records::new(&payload, header.record_count) {
@@ -402,8 +408,8 @@ impl Scan<'_> {
                 if header.offset_of(record.offset_delta).0 != next {
                     continue;
                 }
-                let (is_late, mut none) =
-                    (self.started.elapsed() >= DECODING_MAX, Decoding::default());
+                let is_late = self.started.elapsed() >= DECODING_MAX;
+                let mut none = Decoding::default();
                 let decoding = if is_late { &mut none } else { &mut self.decoding };
                 let mut view = decoding
                     .view(partition, header, &record, |it| self.filter.excerpt(it, value_bytes));
@@ -434,8 +440,10 @@ impl Source {
         query: &Browse,
         deadline: Instant,
     ) -> Result<(Self, Lane), UnreadReason> {
-        let (view, index) = (partition.view(), partition.tp().partition.0);
-        let (start, open) = (view.log_start_offset.0, open_transactions(&partition, &view));
+        let view = partition.view();
+        let index = partition.tp().partition.0;
+        let start = view.log_start_offset.0;
+        let open = open_transactions(&partition, &view);
         let end = if query.is_committed { view.last_stable_offset } else { view.high_watermark };
         let end = end.0.max(start);
         let gap = |reason, from, to| Some(Gap { partition: index, reason, from, to });
@@ -507,7 +515,8 @@ impl Source {
         while next < cut {
             let chunk = self.chunk(next, cut, 2 * STEP_BYTES_MAX)?;
             let Some(end) = chunk.end() else { break };
-            (last, next) = ((next, chunk), end.0);
+            last = (next, chunk);
+            next = end.0;
         }
         Some(last)
     }

@@ -181,9 +181,12 @@ impl Collector {
 
     /// Merges the responses, and returns the nodes whose copies differed.
     async fn send_alerts(&self, nodes: &[NodeId], request: ExchangeAlerts) -> Vec<NodeId> {
-        let (mut tasks, mut pending, mut differing) = (Tasks::default(), Vec::new(), Vec::new());
+        let mut tasks = Tasks::default();
+        let mut pending = Vec::new();
+        let mut differing = Vec::new();
         for &node in nodes {
-            let (collector, request) = (self.clone(), request.clone());
+            let collector = self.clone();
+            let request = request.clone();
             pending.push((
                 node,
                 tasks.spawn(async move { collector.query_node(node, &request).await }),
@@ -215,7 +218,8 @@ impl Collector {
     /// Reports to the other nodes that this one begins to stop in order, or that it has started. If none of
     /// them gets the first, the stop counts as a failure.
     pub(crate) async fn announce(&self, is_stopping: bool) {
-        let (mut tasks, mut pending) = (Tasks::default(), Vec::new());
+        let mut tasks = Tasks::default();
+        let mut pending = Vec::new();
         for other in self.other_nodes() {
             if is_stopping && !self.access.is_alive(other) {
                 continue;

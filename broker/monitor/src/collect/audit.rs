@@ -4,7 +4,8 @@ use vltava_access::Node;
 use vltava_findings::audit::AuditStats;
 
 pub(super) fn stats(node: &Node) -> AuditStats {
-    let (status, now) = (node.audit.status(), node.clock.steady().0);
+    let status = node.audit.status();
+    let now = node.clock.steady().0;
     let (dropped, dropped_ago_ms) =
         status.dropped.map_or((0, 0), |(count, at)| (count, now - at.0));
     let (stalled_ms, reason) =

@@ -12,7 +12,8 @@ use vltava_objects::backups::is_saved;
 use vltava_protocol::format::Since;
 
 pub(super) fn stats(node: &Node) -> Since<6, BackupStats> {
-    let (image, now) = (node.metadata.image(), node.clock.now());
+    let image = node.metadata.image();
+    let now = node.clock.now();
     let stats = BackupStats {
         interval_ms: interval_ms(node),
         url: node.objects.stores.own_url(&node.cluster_id).ok().map(|url| url.to_string()),

@@ -84,7 +84,8 @@ fn recent_rejection(rejected: RejectedRecords, now: Timestamp) -> Option<Rejecte
 fn wrong_timestamps(profile: &ClientProfile, now: Timestamp) -> Option<WrongTimestamps> {
     let recent = profile.writes.iter().filter(|it| now.0 - it.last.0 < REJECTED_MS);
     let wrong = recent.filter_map(|it| {
-        let (age_ms, are_seconds) = (it.steady_age_ms()?, it.are_seconds);
+        let age_ms = it.steady_age_ms()?;
+        let are_seconds = it.are_seconds;
         let is_wrong = are_seconds || age_ms.abs() > CLOCK_ERROR_MS;
         is_wrong.then(|| WrongTimestamps { topic: it.topic.to_string(), age_ms, are_seconds })
     });

@@ -100,12 +100,14 @@ pub struct TransactionEntry {
 
 impl ClusterQuery for Groups {
     fn run(&self, collector: &Collector, _: &Cancellation) -> Part<GroupEntry> {
-        let (node, metadata) = (&*collector.shared.node, collector.access.metadata());
+        let node = &*collector.shared.node;
+        let metadata = collector.access.metadata();
         let sees_all = metadata.may(Operation::Describe, Resource::Cluster);
         let sees = |resource: Resource<'_>| sees_all || metadata.may(Operation::Describe, resource);
         let matches = containing(&self.filter);
         let is_wanted = |name: &str| matches(name) && sees(Resource::Group(name));
-        let (mut listed, mut shards) = (Vec::new(), Vec::new());
+        let mut listed = Vec::new();
+        let mut shards = Vec::new();
         for context in node.groups.contexts() {
             if let Ok(groups) = context.read(|shard| shard.list(&ListFilter::default())) {
                 listed.extend(groups.into_iter().filter(|group| is_wanted(&group.group_id)));
@@ -119,7 +121,8 @@ impl ClusterQuery for Groups {
         measure(node, known.iter_mut().flat_map(|group| &mut group.partitions), false);
         let known: HashMap<&str, &GroupProgress> = known.iter().map(|it| (&*it.id, it)).collect();
         let rows = listed.iter().map(|group| {
-            let (name, progress) = (&*group.group_id, known.get(&*group.group_id));
+            let name = &*group.group_id;
+            let progress = known.get(&*group.group_id);
             let is_pipeline = super::group_report::is_pipeline(node, name);
             GroupEntry {
                 name: name.to_owned(),
@@ -137,12 +140,14 @@ impl ClusterQuery for Groups {
 
 impl ClusterQuery for Transactions {
     fn run(&self, collector: &Collector, _: &Cancellation) -> Part<TransactionEntry> {
-        let (node, metadata) = (&*collector.shared.node, collector.access.metadata());
+        let node = &*collector.shared.node;
+        let metadata = collector.access.metadata();
         let sees = |resource: Resource<'_>| metadata.may(Operation::Describe, resource);
         let entry = |id: &str, transaction: &TransactionMetadata| {
             TransactionEntry::new(id, transaction, node.node_id.0, node.clock.agreed())
         };
-        let (mut rows, mut shards) = (Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut shards = Vec::new();
         for context in node.transactions.contexts() {
             let read = context.read(|shard| match self {
                 Self::Matching { filter, only_open } => {
@@ -192,14 +197,16 @@ impl Collector {
     /// The groups that the caller may describe, and whose names contain `filter`. In the order of the names.
     pub async fn groups(&self, filter: &str) -> Listing<GroupEntry> {
         let responses = self.query_all(Groups { filter: filter.to_owned() }).await;
-        let (unanswered, shards) = (responses.missing(), self.shards(OFFSETS_TOPIC));
+        let unanswered = responses.missing();
+        let shards = self.shards(OFFSETS_TOPIC);
         Listing::of(responses.parts, unanswered, shards, |row| row.name.as_str())
     }
 
     /// The transactional ids that the caller may describe, in their order.
     pub async fn transactions(&self, query: Transactions) -> Listing<TransactionEntry> {
         let responses = self.query_all(query).await;
-        let (unanswered, shards) = (responses.missing(), self.shards(TRANSACTIONS_TOPIC));
+        let unanswered = responses.missing();
+        let shards = self.shards(TRANSACTIONS_TOPIC);
         Listing::of(responses.parts, unanswered, shards, |row| row.id.as_str())
     }
 
@@ -210,7 +217,9 @@ impl Collector {
 
 impl<T> Listing<T> {
     fn of(parts: Vec<Part<T>>, unanswered: Vec<i32>, shards: usize, name: fn(&T) -> &str) -> Self {
-        let (mut rows, mut omitted, mut reported) = (Vec::new(), 0, HashSet::new());
+        let mut rows = Vec::new();
+        let mut omitted = 0;
+        let mut reported = HashSet::new();
         for part in parts {
             rows.extend(part.rows);
             omitted += part.omitted;
@@ -239,7 +248,8 @@ fn containing(filter: &str) -> impl Fn(&str) -> bool + use<> {
 /// go first, so that they displace no ordinary one.
 fn keep_fitting<T>(rows: &mut Vec<T>, name: fn(&T) -> &str) -> usize {
     rows.sort_unstable_by(|a, b| (name(a).len(), name(a)).cmp(&(name(b).len(), name(b))));
-    let (all, mut bytes) = (rows.len(), 0);
+    let all = rows.len();
+    let mut bytes = 0;
     rows.retain(|row| {
         bytes += ROW_BYTES + name(row).len();
         bytes <= PART_BYTES_MAX

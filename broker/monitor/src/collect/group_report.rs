@@ -40,7 +40,8 @@ pub(super) fn report(
     set_aside: SetAsideList,
 ) -> Result<(GroupReport, Option<Arc<Topology>>), ErrorCode> {
     let context = node.groups.context_of(group)?;
-    let (now, metadata) = (node.clock.agreed(), node.metadata.image());
+    let now = node.clock.agreed();
+    let metadata = node.metadata.image();
     let known = context.read(|shard| {
         let group = shard.group(group)?;
         let report = match group {
@@ -373,7 +374,8 @@ mod tests {
 
     #[test]
     fn assignment_has_only_existing_partitions_once_each() {
-        let (mut metadata, id) = (MetadataImage::default(), TopicId::from_bits(7));
+        let mut metadata = MetadataImage::default();
+        let id = TopicId::from_bits(7);
         let (partitions, config) = (vec![vec![(1, 1)], vec![(2, 1)]], BTreeMap::new());
         let topic = MetadataRecord::Topic { name: "a".into(), id, partitions, config };
         metadata.apply(Offset(1), topic).unwrap();

@@ -44,7 +44,8 @@ pub(super) fn most_behind(node: &Node, trackers: &Trackers) -> (Vec<GroupProgres
     };
     let mut groups: Vec<_> = groups.into_iter().map(|group| (rank(&group), group)).collect();
     groups.sort_unstable_by(|(a_lag, a), (b_lag, b)| (b_lag, &a.id).cmp(&(a_lag, &b.id)));
-    let (all, mut fits) = (groups.len(), name_budget());
+    let all = groups.len();
+    let mut fits = name_budget();
     let groups = groups.into_iter().map(|(_, group)| group);
     let kept: Vec<_> = groups.filter(|group| fits(&group.id)).take(GROUPS_MAX).collect();
     let omitted = all - kept.len();
@@ -71,7 +72,8 @@ pub(super) fn stats(
     trackers: &Trackers,
     window: &Window,
 ) -> GroupStats {
-    let (now, counts) = (node.clock.agreed(), GroupCounts::of(group));
+    let now = node.clock.agreed();
+    let counts = GroupCounts::of(group);
     let mut stats = GroupStats {
         name: group.id.to_string(),
         state: group.state.to_owned(),
@@ -185,7 +187,8 @@ fn service_of(client_id: &str) -> Option<&str> {
 fn add_losses(group: &GroupProgress, trackers: &Trackers, now: Timestamp, stats: &mut GroupStats) {
     // Sums, with the least time since or until a deletion.
     type Losses<'a> = BTreeMap<(&'a str, LossKind), (RecordLoss, i64)>;
-    let (mut missed, mut at_risk) = (Losses::new(), Losses::new());
+    let mut missed = Losses::new();
+    let mut at_risk = Losses::new();
     for partition in &group.partitions {
         let topic = partition.tp.topic.as_str();
         let is_unassigned = trackers.is_unassigned(&group.id, &partition.tp);
@@ -216,7 +219,8 @@ fn add_losses(group: &GroupProgress, trackers: &Trackers, now: Timestamp, stats:
     }
     let rank = |(loss, ms): &(RecordLoss, i64)| (loss.kind, *ms);
     if let Some((loss, ago_ms)) = missed.into_values().min_by_key(rank) {
-        (stats.missed, stats.missed_ago_ms) = (Some(loss), ago_ms);
+        stats.missed = Some(loss);
+        stats.missed_ago_ms = ago_ms;
     }
     let next = at_risk.into_values().min_by_key(rank);
     stats.at_risk = next.map(|(loss, in_ms)| RecordLoss { in_ms, ..loss });
@@ -233,7 +237,8 @@ mod tests {
 
     #[test]
     fn long_names_are_bounded_and_displace_no_ordinary_group() {
-        let (long, mut fits) = ("ř".repeat(16_000), name_budget());
+        let long = "ř".repeat(16_000);
+        let mut fits = name_budget();
         assert_eq!((0..GROUPS_MAX).filter(|_| fits(&long)).count(), 2);
         assert!(fits("billing"));
         assert!(short_client_id(&long).len() <= NAME_BYTES_MAX);

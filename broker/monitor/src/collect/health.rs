@@ -188,7 +188,8 @@ fn suspects(node: &Node) -> Option<HealthProblem> {
 
 /// Background work that keeps failing. The log has the errors, and the names of the pipelines.
 fn failing_work(node: &Node, partitions: &[PartitionReader]) -> Option<HealthProblem> {
-    let (image, log_dir) = (node.metadata.image(), node.partitions.log_dir());
+    let image = node.metadata.image();
+    let log_dir = node.partitions.log_dir();
     // Problems are sent to other nodes, and release 1.0 shows a kind that it does not know as critical.
     if image.version < ClusterVersion::V6 {
         return None;

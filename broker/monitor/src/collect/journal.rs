@@ -77,7 +77,8 @@ impl<T: Entry> Journal<T> {
         let mut paths: Vec<_> = files.filter_map(|file| Some(file.ok()?.path())).collect();
         // Their names end with the date.
         paths.sort_unstable_by(|a, b| b.cmp(a));
-        let (mut entries, mut minor) = (Vec::<T>::new(), 0);
+        let mut entries = Vec::<T>::new();
+        let mut minor = 0;
         for path in paths.into_iter().take(DAYS) {
             // A line may be torn, even within a character.
             let text = std::fs::read(&path).unwrap_or_default();

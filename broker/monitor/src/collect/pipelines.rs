@@ -57,7 +57,9 @@ pub(super) fn stats(
             stats.workers = statement.uses.workers.iter().map(|it| workers::of(it)).collect();
         }
         if reason.is_some() {
-            (stats.stopped, stats.needs_decision, stats.cannot_start) = (reason, false, true);
+            stats.stopped = reason;
+            stats.needs_decision = false;
+            stats.cannot_start = true;
             stats.fails_at = None;
         }
         stats
@@ -181,7 +183,8 @@ fn jumps(nodes: &[NodeStatus]) -> Vec<PipelineJump> {
         all.extend(node.dropped_jump.map(|jump| of(None, jump)));
         for status in &node.fields {
             for (kind, jump) in &status.jumps {
-                let (topic, name) = (status.field.topic.clone(), status.field.name.clone());
+                let topic = status.field.topic.clone();
+                let name = status.field.name.clone();
                 all.push(of(Some(FieldType { topic, name, kind: kind.name().to_owned() }), *jump));
             }
         }

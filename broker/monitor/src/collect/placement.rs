@@ -118,7 +118,8 @@ mod tests {
         for (id, (name, (nodes, follows))) in (1..).zip(topics) {
             let replicas = (image.next_replica_id..).zip(nodes.iter().copied()).collect();
             let config = [("placement.follows".to_owned(), follows.to_owned())].into();
-            let (name, id) = (name.to_owned(), TopicId::from_bits(id));
+            let name = name.to_owned();
+            let id = TopicId::from_bits(id);
             let topic = MetadataRecord::Topic { name, id, partitions: vec![replicas], config };
             image.apply(image.applied, topic).unwrap();
         }

@@ -58,7 +58,8 @@ struct Schedule {
 
 impl Schedule {
     fn of(shared: &SharePartition) -> Option<Self> {
-        let (mut due_at, mut is_scheduled) = (Timestamp(i64::MAX), false);
+        let mut due_at = Timestamp(i64::MAX);
+        let mut is_scheduled = false;
         let runs = shared.open().overlapping(shared.start()..=Offset(i64::MAX));
         for (_, run) in runs.take(SCHEDULED_RUNS_MAX) {
             match run.state {
@@ -101,14 +102,16 @@ impl GroupProgress {
         room: &mut usize,
     ) -> Option<Self> {
         let group = shard.group(group_id)?;
-        let (mut last_active, mut partitions) = (group.state_since(), Vec::new());
+        let mut last_active = group.state_since();
+        let mut partitions = Vec::new();
         for (key, committed) in shard.committed_offsets_of(group_id) {
             last_active = last_active.max(committed.commit_timestamp);
             // A coordinator that was down during the deletion of a topic still has its offsets.
             let is_current = committed.topic_id == TopicId::ZERO
                 || metadata.topic_by_id(committed.topic_id).is_some();
             if is_current && is_wanted(&key.tp) {
-                let (tp, committed) = (key.tp.clone(), committed.clone());
+                let tp = key.tp.clone();
+                let committed = committed.clone();
                 partitions.push(PartitionProgress {
                     tp,
                     committed,
@@ -214,7 +217,8 @@ pub(crate) fn groups(
     node: &Node,
     is_wanted: impl Fn(&TopicPartition) -> bool,
 ) -> Vec<GroupProgress> {
-    let (mut groups, metadata) = (Vec::new(), node.metadata.image());
+    let mut groups = Vec::new();
+    let metadata = node.metadata.image();
     let mut room = SHARED_PARTITIONS_MAX;
     for context in node.groups.contexts() {
         let ids = context.read(|shard| shard.group_ids().cloned().collect::<Vec<_>>());

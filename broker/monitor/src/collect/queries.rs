@@ -100,7 +100,8 @@ fn with_current_state(collector: &Collector, stats: NodeStats) -> NodeStats {
 impl ClusterQuery for Topics {
     fn run(&self, collector: &Collector, _: &Cancellation) -> Vec<TopicTotals> {
         let Shared { node, sampler, .. } = &*collector.shared;
-        let (metadata, filter) = (collector.access.metadata(), self.filter.to_lowercase());
+        let metadata = collector.access.metadata();
+        let filter = self.filter.to_lowercase();
         topics::totals(node, &sampler.window(), |topic| {
             topic.name.to_lowercase().contains(&filter)
                 && metadata.may(Operation::Describe, Resource::Topic(TopicKey::Name(&topic.name)))
@@ -117,7 +118,8 @@ impl ClusterQuery for Topic {
         let mut part = topics::part(node, &sampler.window(), &self.name);
         if !visible::sees_settings(&self.name, &collector.access.metadata()) {
             for partition in &mut part.parts {
-                (partition.expiring, partition.cleanup) = (Vec::new(), None);
+                partition.expiring = Vec::new();
+                partition.cleanup = None;
             }
         }
         // The report is stored with the offsets of the mirror's group.
@@ -165,8 +167,8 @@ impl Collector {
     /// The statistics of all nodes, without what the caller may not see.
     pub async fn visible_stats(&self) -> Responses<NodeStats> {
         let mut responses = self.all_stats().await;
-        let (metadata, shows_records) =
-            (self.access.metadata(), visible::shows_records(&self.access));
+        let metadata = self.access.metadata();
+        let shows_records = visible::shows_records(&self.access);
         let may_read = |topic: &str| metadata.may(Operation::Read, Resource::Topic(topic.into()));
         for part in &mut responses.parts {
             visible::hide_records(part, |topic| shows_records && may_read(topic));

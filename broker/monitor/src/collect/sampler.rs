@@ -177,7 +177,8 @@ impl Sampler {
 
 fn pending_upgrade(node: &Node) -> Option<PendingUpgrade> {
     const DAY_MS: i64 = 86_400_000;
-    let (image, supported) = (node.metadata.image(), ClusterVersion::newest());
+    let image = node.metadata.image();
+    let supported = ClusterVersion::newest();
     let file = &node.partitions.log_dir().version;
     let since = file.build_since();
     (!image.cluster_id.is_empty() && image.version < supported).then(|| PendingUpgrade {
@@ -236,7 +237,8 @@ impl<'a> Survey<'a> {
     }
 
     fn visit(&mut self, partition: &PartitionReader) {
-        let (topic, view) = (&partition.tp().topic, partition.view());
+        let topic = &partition.tp().topic;
+        let view = partition.view();
         let is_leader = partition.leadership().is_leader;
         self.replicas += 1;
         self.leads += u64::from(is_leader);
@@ -273,7 +275,8 @@ impl<'a> Survey<'a> {
 
     /// The partitions without a leader: all, and those of topics that have had some for a while.
     fn leaderless(&self, since: &mut HashMap<TopicId, i64>, now: i64) -> (u64, u64) {
-        let (image, before) = (self.node.metadata.image(), std::mem::take(since));
+        let image = self.node.metadata.image();
+        let before = std::mem::take(since);
         let (mut all, mut lasting) = (0, 0);
         for topic in image.topics().filter(|_| self.has_others) {
             let count = leaderless(self.node, topic, |it| self.node.peers.is_running(it));

@@ -82,7 +82,8 @@ impl SchemaAudit {
 
     /// The pipelines that were bound without the key schema that one of their inputs has now.
     fn undecoded_keys(&self, node: &Node, partitions: &[PartitionReader]) -> Vec<String> {
-        let (image, checks) = (node.metadata.image(), self.checks.lock());
+        let image = node.metadata.image();
+        let checks = self.checks.lock();
         let encoded = partitions
             .iter()
             .filter(|it| checks.get(&name_of(it)).is_some_and(|it| it.has_key_schema));
@@ -101,8 +102,10 @@ impl SchemaAudit {
         registry: Schemas,
         partitions: &[PartitionReader],
     ) -> Vec<MissingSchema> {
-        let (now, mut checks) = (node.clock.steady(), self.checks.lock());
-        let (mut before, mut due) = (std::mem::take(&mut *checks), Vec::new());
+        let now = node.clock.steady();
+        let mut checks = self.checks.lock();
+        let mut before = std::mem::take(&mut *checks);
+        let mut due = Vec::new();
         for partition in partitions.iter().filter(|partition| is_audited(partition)) {
             let check = before.remove(&name_of(partition));
             let at = check.as_ref().map(|check| check.at);

@@ -25,7 +25,8 @@ pub(super) fn problems(node: &Node) -> Vec<HealthProblem> {
 /// Reports a key that the remote segments of this node's replicas need, and that it lacks.
 fn missing_old_key(node: &Node) -> Option<String> {
     node.metadata.image().store_keys.active?;
-    let (keys, partitions) = (&node.objects.stores.keys, node.partitions.readers());
+    let keys = &node.objects.stores.keys;
+    let partitions = node.partitions.readers();
     let mut tiered = partitions.iter().filter(|it| it.config().remote_storage_enable);
     let key = tiered.find_map(|partition| {
         let index = partition.view().remote;

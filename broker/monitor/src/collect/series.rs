@@ -150,8 +150,9 @@ impl Recording {
 
     fn round(&self, responses: Responses<Reading>) -> Round {
         let node = &self.collector.shared.node;
-        let (image, missing, mut readings) =
-            (node.metadata.image(), responses.missing(), responses.parts);
+        let image = node.metadata.image();
+        let missing = responses.missing();
+        let mut readings = responses.parts;
         if readings.first().is_none_or(|own| own.node != node.node_id.0) {
             // The query has failed here, so this node's traffic is unknown.
             readings.push(Reading { node: node.node_id.0, ..Reading::default() });

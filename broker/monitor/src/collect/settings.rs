@@ -46,7 +46,8 @@ peer_request!(18, SettingsQuery -> Option<Vec<Setting>>, QUERY_TIMEOUT);
 
 impl ClusterQuery for SettingsQuery {
     fn run(&self, collector: &Collector, _: &Cancellation) -> Option<Vec<Setting>> {
-        let (access, metadata) = (collector.access(), collector.access().metadata());
+        let access = collector.access();
+        let metadata = collector.access().metadata();
         let image = metadata.image(Operation::DescribeConfigs, self.resource()).ok()?;
         let layers = image.layers(access.node_id(), &access.config().settings);
         let mut entries: Vec<Entry> = match self.kind {

@@ -66,7 +66,8 @@ pub(super) fn backlog_bytes(view: &ReadView) -> u64 {
 
 /// Whether uploads do not keep up with a replica. A follower can tell that only from its log.
 pub(super) fn is_behind(node: &Node, partition: &PartitionReader, view: &ReadView) -> bool {
-    let (last, now) = (view.remote.iter_from(Offset::ZERO).next_back(), node.clock.now());
+    let last = view.remote.iter_from(Offset::ZERO).next_back();
+    let now = node.clock.now();
     let is_active = last.is_some_and(|it| now.0.saturating_sub(it.uploaded_at.0) < STALL_MS_MIN);
     let bytes_max = if is_active { BACKLOG_BYTES_MAX } else { 2 * REMOTE_SEGMENT_BYTES };
     backlog_bytes(view) > bytes_max || stall(node, partition).is_some_and(|it| it.is_failing)
@@ -85,7 +86,8 @@ fn stall(node: &Node, partition: &PartitionReader) -> Option<UploadStall> {
 }
 
 pub(super) fn stats(node: &Node) -> Since<6, TieringStats> {
-    let (image, mut stats) = (node.metadata.image(), TieringStats::default());
+    let image = node.metadata.image();
+    let mut stats = TieringStats::default();
     if !image.uses_tiering() {
         return Since::default();
     }

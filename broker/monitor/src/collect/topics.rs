@@ -112,7 +112,8 @@ pub(super) fn totals(
 ) -> Vec<TopicTotals> {
     let image = node.metadata.image();
     let of_topic = |topic: &Arc<TopicImage>| {
-        let (name, records_per_s) = (topic.name.to_string(), window.records_in(&topic.name));
+        let name = topic.name.to_string();
+        let records_per_s = window.records_in(&topic.name);
         let mut totals = TopicTotals { name, records_per_s, ..TopicTotals::default() };
         for view in led(node, topic).map(|partition| partition.view()) {
             totals.led += 1;

@@ -39,7 +39,8 @@ pub(super) struct Trackers(HashMap<GroupId, (GroupTracker, Diagnosis)>);
 impl Trackers {
     /// Observes these groups, whose lags must have been measured, and forgets all others.
     pub(super) fn update(&mut self, node: &Node, groups: &[GroupProgress]) {
-        let (mut before, metadata) = (std::mem::take(&mut self.0), node.metadata.image());
+        let mut before = std::mem::take(&mut self.0);
+        let metadata = node.metadata.image();
         let observe = |group| {
             let now = node.clock.agreed();
             Some((group, now, observe(node, group, &metadata, now)?))
@@ -127,7 +128,8 @@ fn observe(
             let by = rebalance.member.as_ref()?;
             Some((rebalance.started.0, member(&by.member_id, &by.client.id)))
         });
-        let (rebalanced_by, changed_at) = (rebalanced_by.collect(), group.state_since().0);
+        let rebalanced_by = rebalanced_by.collect();
+        let changed_at = group.state_since().0;
         let observation = Observation { rebalanced_by, changed_at, ..observation };
         Some((observation, uncommitted, readiness(group, now)))
     });
@@ -171,8 +173,8 @@ fn member(member_id: &str, client_id: &str) -> Member {
 
 /// A follower knows the lag of a partition without a leader, but no consumer can read it.
 fn committed_state(partition: &PartitionProgress, is_led: bool) -> PartitionState {
-    let (offset, lag) =
-        (partition.committed.offset.max(Offset::ZERO), partition.lag.filter(|_| is_led));
+    let offset = partition.committed.offset.max(Offset::ZERO);
+    let lag = partition.lag.filter(|_| is_led);
     PartitionState {
         tp: partition.tp.clone(),
         position: offset.0,
@@ -245,7 +247,8 @@ fn of_queue(
 ) -> Option<Observation> {
     let Group::Modern(group) = group else { return None };
     let share = group.share()?;
-    let (shared, full) = (share.partitions_in(metadata), share.full_partitions());
+    let shared = share.partitions_in(metadata);
+    let full = share.full_partitions();
     let full: HashSet<_> = full.collect();
     let unfetched = group.unfetched_partitions(metadata, Timestamp(now.0 - UNFETCHED_MS));
     let unfetched: HashSet<_> = unfetched.into_iter().map(|(id, _)| id).collect();

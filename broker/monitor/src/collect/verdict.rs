@@ -27,7 +27,8 @@ impl Collector {
     pub(crate) async fn all_stats(&self) -> Responses<NodeStats> {
         let mut responses = self.query_all(Stats).await;
         let node = &self.shared.node;
-        let (image, wrong_clocks) = (node.metadata.image(), node.peers.wrong_clocks());
+        let image = node.metadata.image();
+        let wrong_clocks = node.peers.wrong_clocks();
         let count = |replicas: usize| {
             let partitions = image.topics().flat_map(|topic| topic.partitions.iter());
             let count = partitions.filter(|it| it.replicas.len() == replicas).count();
@@ -58,7 +59,8 @@ impl Collector {
     /// The topics and the nodes of the partitions for which this node knows no leader.
     fn outage(&self, parts: &[NodeStats]) -> Outage {
         let node = &self.shared.node;
-        let (image, now_ms) = (node.metadata.image(), node.clock.now().0);
+        let image = node.metadata.image();
+        let now_ms = node.clock.now().0;
         let mut outage = Outage { mutes: node.live_config.get().mutes(), ..Outage::default() };
         outage.mutes.retain(|mute| is_active(mute, now_ms));
         if parts.iter().all(|part| part.leaderless == 0) {
@@ -87,7 +89,8 @@ impl Collector {
         if self.shared.node.live_config.get().backup_interval_ms > 0 {
             cluster.expect_backups(commands);
         }
-        let (mutes, now_ms) = (self.access.live_config().mutes(), self.access.clock().now().0);
+        let mutes = self.access.live_config().mutes();
+        let now_ms = self.access.clock().now().0;
         let ledger = self.alerting().ledger.lock();
         for shown in &mut cluster.findings {
             let mute = mute_of(&mutes, &shown.finding, now_ms);
@@ -100,14 +103,16 @@ impl Collector {
 
     /// The open problems that are not among the current findings, as far as the caller may see them.
     pub fn unconfirmed(&self, current: &[ShownFinding]) -> Vec<Event> {
-        let (mutes, now_ms) = (self.access.live_config().mutes(), self.access.clock().now().0);
+        let mutes = self.access.live_config().mutes();
+        let now_ms = self.access.clock().now().0;
         let current: HashSet<_> = current.iter().map(|finding| finding.key()).collect();
         let is_listed = |finding: &Finding| {
             finding.level != Level::Info
                 && !current.contains(&finding.key())
                 && mute_of(&mutes, finding, now_ms).is_none()
         };
-        let (ledger, metadata) = (self.alerting().ledger.lock(), self.access.metadata());
+        let ledger = self.alerting().ledger.lock();
+        let metadata = self.access.metadata();
         let open = ledger.alerts().filter(|alert| alert.is_open() && is_listed(&alert.finding));
         let events =
             open.map(|it| Event::of_finding(EventKind::Opened, &it.finding, it.since_ms, now_ms));

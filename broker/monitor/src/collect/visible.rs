@@ -171,7 +171,8 @@ fn restrict_to_own_resources(stats: &mut NodeStats, metadata: &Metadata<'_>) {
 fn hide_retention(group: &mut GroupStats, metadata: &Metadata<'_>) {
     let losses = group.missed.iter_mut().chain(&mut group.at_risk);
     for loss in losses.filter(|loss| !sees_settings(&loss.topic, metadata)) {
-        (loss.retention_ms, loss.is_size_limited) = (None, false);
+        loss.retention_ms = None;
+        loss.is_size_limited = false;
     }
 }
 
@@ -281,7 +282,8 @@ pub fn event(event: Event, metadata: &Metadata<'_>) -> Option<Event> {
             .contains(&event.rule),
     };
     let Event { at_ms, kind, since_ms, level, rule, title, about, cause: _, command: _ } = event;
-    let (cause, command) = (String::new(), None);
+    let cause = String::new();
+    let command = None;
     is_title_visible.then_some(Event {
         at_ms,
         kind,
@@ -330,7 +332,8 @@ mod tests {
         };
         let added = [ResourceType::Group, ResourceType::TransactionalId].map(rule).into();
         image.apply(Offset(1), MetadataRecord::Acls { removed: Vec::new(), added }).unwrap();
-        let (caller, image) = (Caller::anonymous(Ipv4Addr::LOCALHOST.into()), Arc::new(image));
+        let caller = Caller::anonymous(Ipv4Addr::LOCALHOST.into());
+        let image = Arc::new(image);
         let policy = Policy { is_enforced: true, ..Policy::open() };
         test(&Metadata::new(image, &caller, &policy));
     }

@@ -28,7 +28,8 @@ fn by_topic(partitions: &Partitions) -> Vec<(String, TopicMetrics)> {
     let mut topics: HashMap<String, TopicMetrics> = HashMap::new();
     for partition in partitions.readers() {
         let topic = topics.entry(partition.tp().topic.to_string()).or_default();
-        let (status, traffic) = (partition.status(), partition.traffic());
+        let status = partition.status();
+        let traffic = partition.traffic();
         topic.partitions += 1;
         topic.leaders += u64::from(partition.leadership().is_leader);
         topic.rejecting += u64::from(partition.rejects_records());

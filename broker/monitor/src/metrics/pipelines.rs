@@ -74,7 +74,8 @@ fn known_lag(pipeline: &PipelineStatus, lag: f64) -> f64 {
 
 pub(super) fn write(node: &Node, page: &mut Page<'_>) -> fmt::Result {
     let pipelines = node.pipelines.statuses(None);
-    let (mut nodes, mut waiting) = (Vec::new(), Vec::new());
+    let mut nodes = Vec::new();
+    let mut waiting = Vec::new();
     for pipeline in &pipelines {
         let label = ("pipeline", pipeline.name.as_str());
         for node in &pipeline.nodes {

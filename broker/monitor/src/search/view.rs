@@ -142,9 +142,11 @@ impl Decoding {
         record: &Record<'_>,
         excerpt: impl Fn(&[u8]) -> &[u8],
     ) -> RecordView {
-        let (topic, mut problem) = (&partition.tp().topic, None);
+        let topic = &partition.tp().topic;
+        let mut problem = None;
         let mut decode = |side: Side| {
-            let (encoded, mut json) = (encoded(record, side)?, Vec::new());
+            let encoded = encoded(record, side)?;
+            let mut json = Vec::new();
             match self.decode(topic, &encoded, &mut json)? {
                 Ok(Listed { subject, version, id, .. }) => Some((
                     json,

@@ -71,7 +71,8 @@ impl ClusterQuery for OutputQuery {
         let mut decoding = Decoding::new(collector.access());
         let follow = |(pipeline, effect): &(String, Effect)| {
             let OutputRecord { topic, partition, id } = effect.output.as_ref()?;
-            let (partition, id) = (PartitionIndex(*partition), (*id)?);
+            let partition = PartitionIndex(*partition);
+            let id = (*id)?;
             if Instant::now() >= deadline {
                 return None;
             }
@@ -140,7 +141,8 @@ pub(super) async fn follow(
         let parts = collector.query_all(OutputQuery(query.collect())).await.parts;
         for (index, at) in asked.into_iter().enumerate() {
             let followed = parts.iter().find_map(|part| part.get(index)?.clone());
-            let (pipeline, later) = (found[at].0, followed.iter().flat_map(|it| &it.effects));
+            let pipeline = found[at].0;
+            let later = followed.iter().flat_map(|it| &it.effects);
             found.extend(later.map(|effect| (pipeline, effect.clone(), None)));
             found[at].2 = followed;
         }

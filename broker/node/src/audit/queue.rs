@@ -124,7 +124,8 @@ mod tests {
     #[test]
     fn each_event_is_written_or_reported_as_dropped() {
         for seed in 0..10 {
-            let (mut random, mut queue) = (ChaCha8Rng::seed_from_u64(seed), Queue::default());
+            let mut random = ChaCha8Rng::seed_from_u64(seed);
+            let mut queue = Queue::default();
             let (mut written, mut reported) = (0, 0);
             let mut write = |queue: &mut Queue, most: usize| {
                 queue.push_drops(Event::default);

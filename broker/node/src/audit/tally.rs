@@ -215,7 +215,8 @@ mod tests {
     use super::*;
 
     fn count(tally: &Tally, user: u32, resource: u32, limits: Limits) -> Option<Event> {
-        let (name, text) = (Some(user.to_string()), resource.to_string());
+        let name = Some(user.to_string());
+        let text = resource.to_string();
         let event = || Some(Event { user: name, resource: text, count: 1, ..Event::default() });
         match tally.count(&(user, resource), &user, limits, event) {
             Counted::Done => None,
@@ -226,11 +227,12 @@ mod tests {
 
     #[test]
     fn each_occurrence_is_counted_once_while_intervals_end() {
-        let (tally, limits) =
-            (Tally::new(), Limits { individual_events: 2, keys: 20, per_user: 30 });
+        let tally = Tally::new();
+        let limits = Limits { individual_events: 2, keys: 20, per_user: 30 };
         let work = |seed| {
             let mut random = ChaCha8Rng::seed_from_u64(seed);
-            let (mut made, mut events) = (Vec::new(), Vec::new());
+            let mut made = Vec::new();
+            let mut events = Vec::new();
             for _ in 0..5_000 {
                 let (user, resource) = (random.next_u32() % 3, random.next_u32() % 20);
                 made.push((Some(user.to_string()), resource.to_string()));
@@ -259,8 +261,8 @@ mod tests {
     #[test]
     fn many_categories_of_one_user_have_a_common_limit() {
         for (per_user, expected) in [(200, 200), (usize::MAX, KEYS_MAX / 2)] {
-            let (tally, limits) =
-                (Tally::new(), Limits { individual_events: 1, keys: 1_000, per_user });
+            let tally = Tally::new();
+            let limits = Limits { individual_events: 1, keys: 1_000, per_user };
             let is_individual = |at: &usize| {
                 let counted = tally.count(at, &(at % 100), limits, || Some(Event::default()));
                 matches!(counted, Counted::Individual(_))
@@ -272,8 +274,8 @@ mod tests {
 
     #[test]
     fn users_with_many_resources_do_not_hide_another_user() {
-        let (tally, limits) =
-            (Tally::new(), Limits { individual_events: 0, keys: 20_000, per_user: usize::MAX });
+        let tally = Tally::new();
+        let limits = Limits { individual_events: 0, keys: 20_000, per_user: usize::MAX };
         for (user, resource) in (0..4).flat_map(|user| (0..20_100).map(move |it| (user, it))) {
             assert_eq!(count(&tally, user, resource, limits), None);
         }

@@ -92,7 +92,8 @@ impl Cleaning {
     /// Completes the segments that `max.compaction.lag.ms` makes due, even if nothing more is written.
     async fn roll_overdue(&self, partitions: &[Arc<Partition>]) {
         let limited = partitions.iter().filter(|it| it.config().max_compaction_lag_ms < i64::MAX);
-        let (limited, now): (Vec<_>, _) = (limited.cloned().collect(), self.kernel.clock.now());
+        let limited: Vec<_> = limited.cloned().collect();
+        let now = self.kernel.clock.now();
         if limited.is_empty() {
             return;
         }
@@ -123,7 +124,8 @@ impl Cleaning {
         let _memory = pool.acquire(pool.total()).await;
         let memory = self.kernel.resources.batch_memory("node", Handle::current());
         let work = tasks::spawn_blocking(move || {
-            let (now, steady) = (compaction_time(&kernel), kernel.clock.steady());
+            let now = compaction_time(&kernel);
+            let steady = kernel.clock.steady();
             let bytes_per_second = kernel.config.log_cleaner_io_max_bytes_per_second;
             let mut pace =
                 Throttle { bytes_per_second, watchdog, begun: Instant::now(), bytes: 0, memory };

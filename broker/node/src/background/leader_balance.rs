@@ -83,7 +83,8 @@ pub async fn balance(kernel: &Kernel, local: &dyn LocalPipelines) {
 /// Updates which nodes could take over the tasks of this one. Call it before the pipelines stop for a
 /// shutdown.
 pub async fn prepare_shutdown(kernel: &Kernel, local: &dyn LocalPipelines) {
-    let (pipelines, mut elsewhere) = (local.led_topics(), Elsewhere::default());
+    let pipelines = local.led_topics();
+    let mut elsewhere = Elsewhere::default();
     // After a timeout, the reports of the last pass count.
     let found = find_successors(kernel, &pipelines, &mut elsewhere);
     let _ = tokio::time::timeout(SHUTDOWN_DELAY_MAX, found).await;
@@ -185,7 +186,8 @@ async fn claim(kernel: &Kernel, pipelines: &Sources, elsewhere: &mut Elsewhere) 
             if !sources.contains(&partition.tp().topic) || partition.leadership().is_leader {
                 continue;
             }
-            let (topic, index) = (partition.topic_id(), partition.tp().partition);
+            let topic = partition.topic_id();
+            let index = partition.tp().partition;
             let Some(leader) = kernel.peers.leaders.get(topic, index) else { continue };
             if leader.node == own
                 || !leader.in_sync.contains(&own)

@@ -138,7 +138,8 @@ async fn check_readiness(kernel: Arc<Kernel>, watchdog: Watchdog) {
 /// this future.
 pub async fn await_safe_stop(kernel: &Arc<Kernel>) {
     *kernel.rollout.intent.lock() = Intent::Claiming;
-    let (mut pause, mut logged) = (PAUSE_MIN, None);
+    let mut pause = PAUSE_MIN;
+    let mut logged = None;
     loop {
         let round = Round::ask(kernel).await;
         let (partitions, quorums) = round.quorums(kernel);
@@ -199,7 +200,8 @@ struct Round {
 impl Round {
     /// A node that lives but does not respond counts as serving, without any replica.
     async fn ask(kernel: &Arc<Kernel>) -> Self {
-        let (peers, image) = (&kernel.peers, kernel.metadata.image());
+        let peers = &kernel.peers;
+        let image = kernel.metadata.image();
         let mut round = Self::default();
         let members = image.controllers.members.iter().map(|member| NodeId(member.node));
         let others: Vec<_> = members.filter(|other| *other != kernel.node_id).collect();
@@ -261,7 +263,8 @@ impl Round {
     /// The quorums in which a replica of this node votes, and the partition of each. A partition has two of
     /// them during joint consensus.
     fn quorums(&self, kernel: &Kernel) -> (Vec<Arc<Partition>>, Vec<Quorum>) {
-        let (mut partitions, mut quorums) = (Vec::new(), Vec::new());
+        let mut partitions = Vec::new();
+        let mut quorums = Vec::new();
         // No client is served yet, and filling the replicas of a restore can take hours.
         let is_restoring = kernel.metadata.image().is_restoring_before(Phase::Ready);
         for_each_replica(kernel, |replica, partition| {

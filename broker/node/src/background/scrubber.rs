@@ -212,7 +212,8 @@ impl Progress {
     /// Begins a round, unless one was interrupted. Returns its position.
     fn begin_round(&mut self) -> Position {
         if self.position.is_none() {
-            (self.age_ms, self.counted_at) = (0, Instant::now());
+            self.age_ms = 0;
+            self.counted_at = Instant::now();
         }
         *self.position.get_or_insert_default()
     }

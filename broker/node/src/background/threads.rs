@@ -90,7 +90,8 @@ impl Threads {
             let partitions = partitions.clone();
             move || partitions.on_disk_failed()
         };
-        let (queue, append_quota) = (log_dir.queue.clone(), log_dir.append_quota.clone());
+        let queue = log_dir.queue.clone();
+        let append_quota = log_dir.append_quota.clone();
         let writing = WriteBack { parts, queue, append_quota, on_failure };
         let watchdog = supervisor.watch("write back its logs");
         threads.write_back = Some(disk_thread("write-back", watchdog, partitions, async |it| {
@@ -117,7 +118,8 @@ impl Threads {
         partitions: &Arc<Partitions>,
         pass: fn(&Partitions, &Watchdog),
     ) -> io::Result<()> {
-        let (partitions, stop) = (partitions.clone(), self.stop.clone());
+        let partitions = partitions.clone();
+        let stop = self.stop.clone();
         self.timers.push(Thread::spawn(name, async move || {
             while !stop.load(Ordering::Relaxed) {
                 host::sleep(TICK).await;
@@ -357,7 +359,8 @@ mod tests {
         let count = UNWRITTEN_BYTES_MAX / PART_BYTES;
         for _ in 0..count {
             assert!(quota.has(1, Durability::PageCache));
-            let (file, range) = (segment.clone(), 0..PART_BYTES);
+            let file = segment.clone();
+            let range = 0..PART_BYTES;
             queue.push([FlushItem::WriteBack { file: file.clone(), range: range.clone() }]);
             sender.send(Unwritten::Part(file, range)).unwrap();
         }

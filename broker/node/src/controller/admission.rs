@@ -91,7 +91,8 @@ impl Controller {
         has_lost: bool,
         newest: ClusterVersion,
     ) -> Result<Vec<MetadataReplica>, ControlError> {
-        let (node, directory_id) = (joining.node_id(), joining.directory_id.as_str());
+        let node = joining.node_id();
+        let directory_id = joining.directory_id.as_str();
         let is_another =
             |it: &MetadataReplica| it.directory_id != directory_id || !joining.has_key(&it.key);
         let replaces = |image: &MetadataImage| {
@@ -216,7 +217,8 @@ impl Controller {
         let partitions = image.topics().flat_map(|topic| topic.partitions.iter());
         let pairs: Vec<_> =
             partitions.filter_map(|it| it.replica_on(node).zip(partner_of(it, node))).collect();
-        let (mut partners, mut silent) = (Partners::default(), BTreeSet::new());
+        let mut partners = Partners::default();
+        let mut silent = BTreeSet::new();
         // These nodes are not asked again who leads alone, but their verifications still count.
         let mut late = BTreeSet::new();
         for (replaced, (replica, host)) in pairs {

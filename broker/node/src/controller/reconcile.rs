@@ -153,7 +153,8 @@ impl Controller {
     pub async fn cut_log(&self) -> Result<(), ControlError> {
         let _appending = self.appending.lock().await;
         let epoch = self.wait_until_applied().await?;
-        let (image, start) = (self.image(), self.group_zero.view().high_watermark);
+        let image = self.image();
+        let start = self.group_zero.view().high_watermark;
         let records: Vec<_> = image.snapshot().collect();
         let mut written = Vec::new();
         for batch in records.chunks(SNAPSHOT_BATCH) {

@@ -203,7 +203,8 @@ impl Controller {
             return false;
         }
         let has_source = others.iter().any(|(_, node)| situation.is_intact(*node));
-        let (partitions, peers) = (self.partitions.clone(), self.peers.clone());
+        let partitions = self.partitions.clone();
+        let peers = self.peers.clone();
         self.batch_repairs.advance(Attempt { partitions, peers, replica, others }, has_source)
     }
 
@@ -361,7 +362,8 @@ mod tests {
             let intact_records = |replicas: &[Replica]| -> Vec<u8> {
                 (0..RECORDS).filter(|record| replicas.iter().any(|it| it.has(*record))).collect()
             };
-            let (before, mut leader) = (intact_records(&replicas), 0);
+            let before = intact_records(&replicas);
+            let mut leader = 0;
             let is_noticed = replicas.iter().any(|it| it.is_known);
             let is_repairable = replicas.iter().any(|it| it.damaged.is_empty())
                 || is_finalized && before.len() == usize::from(RECORDS);

@@ -194,7 +194,8 @@ impl Controller {
     /// one, or may have.
     pub async fn plan_metadata_recovery(&self) -> Result<Plan, ControlError> {
         self.check_links().await?;
-        let (own, image) = (self.peers.own_id(), self.image());
+        let own = self.peers.own_id();
+        let image = self.image();
         let own_end = LogReport::of(&self.group_zero).end;
         let length = |end: Option<IntactEnd>| end.map(|end| (end.term, end.index));
         let mut replicas = Vec::new();
@@ -322,7 +323,8 @@ impl Controller {
 
     /// The state and the intact end of each partition here. Damaged logs are read, which can take long.
     pub async fn describe_logs(&self, partitions: Vec<PartitionKey>) -> Vec<LogReport> {
-        let (controller, image) = (self.clone(), self.image());
+        let controller = self.clone();
+        let image = self.image();
         let reports = tasks::spawn_blocking(move || {
             let report = |key: PartitionKey| {
                 if key == METADATA {

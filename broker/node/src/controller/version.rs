@@ -25,7 +25,8 @@ impl Controller {
     ) -> Result<(), ControlError> {
         // The audit event belongs to the last change.
         let image = self.auditing(Vec::new()).newest_image().await?;
-        let (members, is_raise) = (&image.controllers.members, is_raise(&image, version)?);
+        let members = &image.controllers.members;
+        let is_raise = is_raise(&image, version)?;
         if is_raise {
             // Checked first, so that one node that is down does not keep the others from going back.
             let checked =
@@ -71,7 +72,8 @@ impl Controller {
     ) -> Result<(), String> {
         let mut asking = JoinSet::new();
         for node in members.iter().map(|member| NodeId(member.node)) {
-            let (peers, file) = (self.peers.clone(), self.partitions.log_dir().version.clone());
+            let peers = self.peers.clone();
+            let file = self.partitions.log_dir().version.clone();
             asking.spawn(async move {
                 let rejected = |reason: String| format!("node {node}: {reason}");
                 let response = if node == peers.own_id() {

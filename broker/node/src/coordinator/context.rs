@@ -569,7 +569,9 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
             && let Some(snapshot) = self.snapshots.newest(&view)
         {
             for (key, value) in &snapshot.entries {
-                let (producer, key, value) = (ProducerId::NONE, Some(&key[..]), Some(&value[..]));
+                let producer = ProducerId::NONE;
+                let key = Some(&key[..]);
+                let value = Some(&value[..]);
                 self.inner.lock().state.replay(Replayed::Record { producer, key, value })?;
             }
             at = snapshot.offset;

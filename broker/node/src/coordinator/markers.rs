@@ -76,7 +76,8 @@ pub struct MarkerWriter {
 impl MarkerWriter {
     /// The worker for the coordinators of transactions. To be called on a tokio runtime.
     pub fn worker(self: &Arc<Self>) -> Worker<TransactionShard> {
-        let (writer, runtime) = (self.clone(), Handle::current());
+        let writer = self.clone();
+        let runtime = Handle::current();
         Arc::new(move |context, markers| {
             let (writer, watchdog) =
                 (writer.clone(), writer.peers.watchdog("write transaction markers"));
@@ -138,8 +139,8 @@ impl MarkerWriter {
                 result: work.result,
                 coordinator_epoch: epoch,
             };
-            let (writer, leader) =
-                (self.clone(), leader.expect("partitions without a leader were removed"));
+            let writer = self.clone();
+            let leader = leader.expect("partitions without a leader were removed");
             writing.spawn(async move {
                 let written = writer.write_on(leader, request).await;
                 let partitions = partitions.into_iter().zip(written);

@@ -17,7 +17,8 @@ pub fn settle_transactions(
     loader: &MetadataLoader,
     transactions: &CoordinatorRuntime<TransactionShard>,
 ) -> Vec<PartitionIndex> {
-    let (image, mut settled) = (loader.image(), Vec::new());
+    let image = loader.image();
+    let mut settled = Vec::new();
     if image.restore.as_ref().is_none_or(|restore| restore.phase != Phase::Recovering) {
         return settled;
     }

@@ -31,7 +31,8 @@ impl LogDir {
     pub(super) fn verify_fenced(&self, log: &PartitionLog) -> Result<(), RecoverError> {
         let replica = log.replica();
         let Some(from) = self.fenced.lock().get(&replica).copied() else { return Ok(()) };
-        let (mut next, end) = (from.max(log.first_index()), log.last_index().next());
+        let mut next = from.max(log.first_index());
+        let end = log.last_index().next();
         while next < end {
             let batches = log.batches(next..end, VERIFY_BYTES)?;
             next = batches.last().map_or(end, |(index, ..)| index.next());
@@ -44,7 +45,8 @@ impl LogDir {
     /// The log of a replica that recovery found, unless it has been opened.
     pub fn damaged_log(&self, replica: ReplicaId, config: LogConfig) -> Option<DamagedLog> {
         let state = self.recovered.lock().replicas.get(&replica).cloned()?;
-        let (disk, durable) = (self.disk.clone(), self.durable(replica));
+        let disk = self.disk.clone();
+        let durable = self.durable(replica);
         Some(DamagedLog { disk, replica, config, state, durable })
     }
 
@@ -130,9 +132,11 @@ mod tests {
 
     #[test]
     fn repaired_log_skips_the_offsets_after_its_damage() {
-        let (replica, key) = (ReplicaId(1000), (TopicId::ZERO, PartitionIndex(0)));
+        let replica = ReplicaId(1000);
+        let key = (TopicId::ZERO, PartitionIndex(0));
         let image = PartitionImage::new(vec![(replica, NodeId(1))]);
-        let (disk, config) = (SimDisk::new(1), LogConfig::default());
+        let disk = SimDisk::new(1);
+        let config = LogConfig::default();
         let wal =
             WalConfig { first_file_bytes: 16 << 10, file_bytes: 64 << 10, ..WalConfig::default() };
         let start = |disk: &SimDisk| {

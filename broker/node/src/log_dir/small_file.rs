@@ -30,7 +30,8 @@ pub(crate) fn replace(
     content: &[u8],
     durability: Durability,
 ) -> io::Result<()> {
-    let (path, is_synced) = (Path::new(name), durability == Durability::Synced);
+    let path = Path::new(name);
+    let is_synced = durability == Durability::Synced;
     let new = path.with_extension("new");
     let create = || disk.create(&new, content.len() as u64);
     let file = match create() {

@@ -291,7 +291,8 @@ impl Admission {
     /// would change or reject the batch. The caller then validates it.
     pub fn accept_own(&self, batch: &Bytes, now: Timestamp) -> Option<Validated> {
         BatchHeader::parse(batch).ok().filter(|header| header.size() == batch.len())?;
-        let (own, rules) = (Validated::own(batch.clone()), &self.rules);
+        let own = Validated::own(batch.clone());
+        let rules = &self.rules;
         let is_accepted = self.schemas.is_off()
             && !rules.compacted
             && rules.compression.is_none()
@@ -325,7 +326,8 @@ impl Admission {
     pub fn validate_mirrored(&self, records: &Bytes) -> Result<Vec<Validated>, Rejected> {
         let batch = |batch: Result<(BatchHeader, Bytes), _>| match batch {
             Ok((header, batch)) => {
-                let (bytes_max, limit) = (self.rules.segment_bytes, self.rules.inflated_bytes_max);
+                let bytes_max = self.rules.segment_bytes;
+                let limit = self.rules.inflated_bytes_max;
                 validate_plain(&header, &batch, bytes_max, limit)
             }
             Err(_) => Err(Rejected {

@@ -84,7 +84,8 @@ mod tests {
 
     #[test]
     fn arrival_time_lies_between_two_samples() {
-        let (arrivals, start) = (Arrivals::default(), Instant::now());
+        let arrivals = Arrivals::default();
+        let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let stay = |offset, now| arrivals.stay(Offset(offset), at(now));
         assert_eq!(stay(0, 5), Residence { at_least: 0, at_most: None });
@@ -99,7 +100,8 @@ mod tests {
 
     #[test]
     fn old_samples_are_thinned_out() {
-        let (arrivals, start) = (Arrivals::default(), Instant::now());
+        let arrivals = Arrivals::default();
+        let start = Instant::now();
         // One record per second for a day, and a sample every five seconds.
         for second in (0..86_400).step_by(5) {
             arrivals.note(Offset(second), start + Duration::from_secs(second as u64));

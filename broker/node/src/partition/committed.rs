@@ -37,7 +37,8 @@ impl Partition {
         inflater: &mut Inflater,
         visit: &mut dyn FnMut(&BatchHeader, Records<'_>),
     ) {
-        let (view, partition) = (self.view().local(), self.tp());
+        let view = self.view().local();
+        let partition = self.tp();
         for batch in self.scan(&view, range) {
             match batch {
                 Ok(batch) if batch.has_data() => match inflater.records(&batch) {

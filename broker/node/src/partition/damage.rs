@@ -214,7 +214,8 @@ impl Partition {
         if self.topic_id() == TopicId::ZERO || replica.leading().is_none() {
             return false;
         }
-        let (target, voters) = (replica.target(), replica.membership().voters);
+        let target = replica.target();
+        let voters = replica.membership().voters;
         let is_other_voter = |it: &ReplicaId| *it != self.identity.replica && voters.contains(it);
         let has_leaver = self.integrity.lock().unread_leavers.iter().any(is_other_voter);
         let only_removes = has_leaver && target.iter().all(|it| voters.contains(it));
@@ -369,7 +370,8 @@ pub async fn verify_repaired(partition: &Partition) {
     }
     if scan_in_turn(&partition.own).await {
         let mut integrity = partition.integrity.lock();
-        (integrity.damage, integrity.verified_at) = (None, Some(Instant::now()));
+        integrity.damage = None;
+        integrity.verified_at = Some(Instant::now());
         integrity.has_failed = false;
         tracing::info!(partition = %partition.tp(), "all records are intact again");
     }
@@ -380,7 +382,8 @@ async fn verify(partition: Weak<Partition>) {
     let is_intact = scan_in_turn(&partition).await;
     if let Some(partition) = partition.upgrade() {
         let mut integrity = partition.integrity.lock();
-        (integrity.is_verifying, integrity.verified_at) = (false, is_intact.then(Instant::now));
+        integrity.is_verifying = false;
+        integrity.verified_at = is_intact.then(Instant::now);
         integrity.has_failed = !is_intact;
     }
 }

@@ -114,7 +114,8 @@ impl Partition {
     /// Announces to all nodes that this one leads.
     pub(super) fn announce(&self, in_sync: &InSync) {
         if self.topic_id() != TopicId::ZERO {
-            let (partition, own) = (self.identity.tp.partition, self.peers.own_id());
+            let partition = self.identity.tp.partition;
+            let own = self.peers.own_id();
             self.peers.announce(&in_sync.announcement(self.topic_id(), partition, own));
         }
     }
@@ -290,7 +291,8 @@ impl Partition {
         }
         let assignment = self.assignment.read();
         let newcomer = *self.newcomer.lock();
-        let (mut lost, mut is_busy) = (Vec::new(), None);
+        let mut lost = Vec::new();
+        let mut is_busy = None;
         for message in output.messages.drain(..) {
             let to = message.to;
             // Requests wait until the local replica of an internal log has the commit index.
@@ -325,7 +327,8 @@ impl Partition {
 
     /// The node of another replica, if it is known.
     pub(super) fn node_of(&self, replica: ReplicaId) -> Option<NodeId> {
-        let (assignment, newcomer) = (self.assignment.read(), *self.newcomer.lock());
+        let assignment = self.assignment.read();
+        let newcomer = *self.newcomer.lock();
         let mut known = assignment.iter().chain(&newcomer);
         known.find(|(id, _)| *id == replica).map(|(_, node)| *node)
     }

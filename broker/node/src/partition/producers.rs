@@ -84,7 +84,8 @@ impl Partition {
 
     /// Removes the producers that have been idle for the expiration of their holder, in ms.
     pub(crate) fn expire_producers_early(&self, now: Timestamp, expirations: &[(Holder, i64)]) {
-        let (mut of_users, mut of_topic) = (BTreeMap::new(), None);
+        let mut of_users = BTreeMap::new();
+        let mut of_topic = None;
         for (holder, expiration_ms) in expirations {
             match holder {
                 Holder::User(user) => _ = of_users.insert(user, *expiration_ms),

@@ -34,7 +34,8 @@ impl Partition {
         if successors.is_none() && self.succession.lock().successors.is_none() {
             return;
         }
-        let (own, assignment) = (self.peers.own_id(), self.assignment.read().to_vec());
+        let own = self.peers.own_id();
+        let assignment = self.assignment.read().to_vec();
         let replicas_on = |nodes: &[NodeId]| -> Vec<_> {
             let found = assignment.iter().filter(|(_, node)| nodes.contains(node));
             found.map(|(replica, _)| *replica).collect()
@@ -83,7 +84,8 @@ mod tests {
 
     #[test]
     fn leaving_leader_waits_for_a_restored_node_but_not_forever() {
-        let (mut succession, start) = (Succession::default(), Instant::now());
+        let mut succession = Succession::default();
+        let start = Instant::now();
         let mut allowed = |ready: &[NodeId], is_leaving, minutes| {
             let successors = Successors { ready: ready.to_vec(), restoring: vec![NodeId(3)] };
             let now = start + Duration::from_mins(minutes);

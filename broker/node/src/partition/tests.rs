@@ -36,7 +36,8 @@ struct Leader {
 
 impl Leader {
     fn new() -> Self {
-        let (node, id) = (NodeId(1), ReplicaId(1000));
+        let node = NodeId(1);
+        let id = ReplicaId(1000);
         let opened = LogDir::open(Arc::new(SimDisk::new(0)), LogDirConfig::new(node));
         let OpenedLogDir { log_dir, flusher } = opened.unwrap();
         let image = PartitionImage::new(vec![(id, node)]);
@@ -105,7 +106,8 @@ async fn panic_during_a_change_fences_the_replica_and_fails_its_waiters() {
         let partition = leader.partition.clone();
         let admission = partition.admit(Writer::Http).unwrap();
         let mut ack = append(&partition, &batch_of(1)).unwrap().ack;
-        let (epoch, batch) = (partition.leadership().epoch, batch_of(2));
+        let epoch = partition.leadership().epoch;
+        let batch = batch_of(2);
         let write_without_proposing = |log: &mut PartitionLog| {
             log.write_ahead(epoch, &batch.batch, &batch.header, Timestamp(0)).unwrap();
             panic!("a planned panic");
@@ -130,16 +132,19 @@ async fn panic_during_a_change_fences_the_replica_and_fails_its_waiters() {
 #[tokio::test]
 async fn producers_of_several_slices_expire_by_their_holder_and_lose_their_charges() {
     let partition = Leader::new().partition;
-    let (limits, node_limit) = (Arc::new(UserLimits::default()), ProducerLimit::new(1 << 30));
+    let limits = Arc::new(UserLimits::default());
+    let node_limit = ProducerLimit::new(1 << 30);
     let count = 2 * PRODUCERS_PER_LOCK + 2;
     for producer in 0..count {
-        let (batch, user) = (batch_of(producer as i64), ["leak", "shop"][producer % 2]);
+        let batch = batch_of(producer as i64);
+        let user = ["leak", "shop"][producer % 2];
         let owner =
             ProducerOwner { user, is_limited: true, limits: &limits, node_limit: &node_limit };
         partition.charge_producer(&batch.header, &owner, || true).unwrap();
         append(&partition, &batch).unwrap();
     }
-    let (now, mut census) = (Timestamp(EXPIRATION_MS_MIN), Census::default());
+    let now = Timestamp(EXPIRATION_MS_MIN);
+    let mut census = Census::default();
     assert_eq!(partition.add_producers_to(&mut census, now), count);
     assert_eq!((census.expirations(count).len(), census.expirations(count - 1).len()), (0, 2));
 

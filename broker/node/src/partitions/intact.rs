@@ -45,7 +45,8 @@ impl LogReport {
         match intact {
             Ok(Some(intact)) => {
                 let term = u64::try_from(intact.epoch.0).unwrap_or_default();
-                let (index, offset) = (intact.last_index.0, Some(intact.end_offset));
+                let index = intact.last_index.0;
+                let offset = Some(intact.end_offset);
                 let high_watermark = Some(intact.high_watermark);
                 let end =
                     IntactEnd { term, index, offset, high_watermark, last_stable_offset: None };
@@ -133,7 +134,8 @@ impl Partitions {
 
     /// The local log of a partition, if damage kept it from opening, and the disk works.
     fn damaged_log(&self, image: &MetadataImage, key: PartitionId) -> Option<DamagedLog> {
-        let (topic, replica) = (image.topic_by_id(key.0)?, self.assigned(image, key)?);
+        let topic = image.topic_by_id(key.0)?;
+        let replica = self.assigned(image, key)?;
         // A damaged single replica is registered, so that its intact part can be read.
         let is_damaged = self.by_replica(replica).is_some_and(|it| it.leadership().is_offline)
             || self.unopened.lock().get(&replica).is_some_and(|it| it.is_damaged);
@@ -150,7 +152,8 @@ impl Partitions {
     /// run at the same time as [`Partitions::reconcile`].
     pub fn continue_damaged(&self, image: &MetadataImage, key: PartitionId) -> Option<()> {
         let damaged = self.damaged_log(image, key)?;
-        let (replica, topic) = (damaged.replica, image.topic_by_id(key.0)?);
+        let replica = damaged.replica;
+        let topic = image.topic_by_id(key.0)?;
         let assigned = topic.partition(key.1)?;
         let (_, members) = damaged.state.memberships.last()?;
         let mut voters = members.voters.iter().chain(&members.outgoing);

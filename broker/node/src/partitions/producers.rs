@@ -53,7 +53,8 @@ impl Partitions {
             let count = partition.add_producers_to(&mut census, steady);
             *topics.entry(partition.tp().topic.clone()).or_default() += count;
         }
-        let (count, max) = (topics.values().sum(), limit.max());
+        let count = topics.values().sum();
+        let max = limit.max();
         let largest = topics.into_iter().max_by_key(|(_, count)| *count);
         let Some(topic) = largest.filter(|_| count > max) else { return };
         let expirations = census.expirations(max);

@@ -243,7 +243,8 @@ mod tests {
 
     /// The same for any replica, if a snapshot has replaced the first `trimmed` changes.
     fn is_deleted_on(node: NodeId, replica: ReplicaId, trimmed: usize, steps: &[Step]) -> bool {
-        let (mut image, mut evidence) = (MetadataImage::default(), Evidence::default());
+        let mut image = MetadataImage::default();
+        let mut evidence = Evidence::default();
         let partitions = vec![vec![(1000, 1), (1001, 2)]];
         let config = BTreeMap::new();
         let topic = MetadataRecord::Topic { name: "t".into(), id: KEY.0, partitions, config };
@@ -331,7 +332,8 @@ mod tests {
 
     #[test]
     fn replica_of_a_topic_that_only_lost_metadata_knew_is_not_deleted() {
-        let (mut image, mut evidence) = (MetadataImage::default(), Evidence::default());
+        let mut image = MetadataImage::default();
+        let mut evidence = Evidence::default();
         image.reach(next_after_loss(Offset(5)));
         evidence.learn(NodeId(1), &image, &MetadataRecord::TopicDeleted { id: KEY.0 });
         assert!(!evidence.allows_deletion(&image, OWN, KEY));
@@ -352,7 +354,8 @@ mod tests {
 
     #[test]
     fn absent_topic_counts_as_deleted_only_after_the_record_of_its_deletion() {
-        let (image, mut evidence) = (MetadataImage::default(), Evidence::default());
+        let image = MetadataImage::default();
+        let mut evidence = Evidence::default();
         assert!(!evidence.allows_deletion(&image, OWN, KEY));
         evidence.learn(NodeId(1), &image, &MetadataRecord::TopicDeleted { id: KEY.0 });
         assert!(evidence.allows_deletion(&image, OWN, KEY));

@@ -30,8 +30,8 @@ pub struct Unloaded {
 impl Unloaded {
     /// Opens what a crash has left of the log, or creates it without members. Blocks on the disk.
     pub fn open(&self, log_dir: &LogDir) -> Result<PartitionLog, OpenError> {
-        let (key, no_founders) =
-            ((self.key.topic, self.key.partition), PartitionImage::new(Vec::new()));
+        let key = (self.key.topic, self.key.partition);
+        let no_founders = PartitionImage::new(Vec::new());
         let config = LogConfig { durability: Durability::Fsync, ..self.config };
         Ok(log_dir.open_log(self.replica, key, &no_founders, config)?.0)
     }

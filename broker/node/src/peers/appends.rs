@@ -456,7 +456,9 @@ fn put_response(responses: &mut BytesMut, id: u64, result: Result<Offset, BatchR
 fn take_response(responses: &mut BytesMut) -> Option<(u64, Result<Offset, BatchRejection>)> {
     let length = usize::from(u16::from_be_bytes(*responses.get(..RESPONSE_BYTES)?.last_chunk()?));
     let reason = String::from_utf8_lossy(responses[RESPONSE_BYTES..].get(..length)?).into_owned();
-    let (id, code, value) = (responses.get_u64(), responses.get_u8(), responses.get_i64());
+    let id = responses.get_u64();
+    let code = responses.get_u8();
+    let value = responses.get_i64();
     responses.advance(size_of::<u16>() + length);
     let rejected = BatchRejection { code, value, reason };
     Some((id, if code == COMMITTED { Ok(Offset(value)) } else { Err(rejected) }))
@@ -497,7 +499,8 @@ mod tests {
 
     fn append(epoch: Option<i32>, batch: &'static [u8]) -> Append {
         let (topic, partition) = (TopicId(Uuid::from_u128(7)), PartitionIndex(3));
-        let (epoch, batch) = (epoch.map(LeaderEpoch), Bytes::from_static(batch));
+        let epoch = epoch.map(LeaderEpoch);
+        let batch = Bytes::from_static(batch);
         Append { topic, partition, epoch, batch, is_alone: false, transaction: None }
     }
 
@@ -622,7 +625,8 @@ mod tests {
 
     #[tokio::test]
     async fn connection_with_too_many_ended_sessions_is_closed() {
-        let (mut sent, one) = (BytesMut::new(), append(None, b"bad"));
+        let mut sent = BytesMut::new();
+        let one = append(None, b"bad");
         for session in 1..=ENDED_MAX as u64 {
             put_append(&mut sent, session, session, &one);
             sent.put_slice(&one.batch);

@@ -131,7 +131,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn change_during_an_attempt_is_not_lost_and_a_flood_of_changes_is_paced() {
         for (needed, expected) in [(2, true), (200, false)] {
-            let (changes, attempts, begun) = (watch::Sender::new(()), Cell::new(0), Instant::now());
+            let changes = watch::Sender::new(());
+            let attempts = Cell::new(0);
+            let begun = Instant::now();
             let attempt = || {
                 changes.send_replace(());
                 attempts.set(attempts.get() + 1);
@@ -145,7 +147,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn condition_without_an_event_is_noticed_until_the_timeout() {
         for delay in [Duration::ZERO, TIMEOUT / 2, TIMEOUT, TIMEOUT * 2] {
-            let (changes, begun) = (watch::Sender::new(()), Instant::now());
+            let changes = watch::Sender::new(());
+            let begun = Instant::now();
             let leaders = LeaderWatch::new(changes.subscribe());
             let is_done = leaders.until(TIMEOUT, || begun.elapsed() >= delay).await;
             assert_eq!((is_done, begun.elapsed()), (delay <= TIMEOUT, delay.min(TIMEOUT)));

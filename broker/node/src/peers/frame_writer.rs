@@ -41,9 +41,10 @@ impl FrameWriter {
         broker_epoch: u64,
         clock: Arc<Clock>,
     ) -> Self {
-        let (stream, unsent) = (Box::pin(stream), VecDeque::new());
-        let (frame, encoder) =
-            (PeerFrame { broker_epoch, ..PeerFrame::default() }, Encoder::default());
+        let stream = Box::pin(stream);
+        let unsent = VecDeque::new();
+        let frame = PeerFrame { broker_epoch, ..PeerFrame::default() };
+        let encoder = Encoder::default();
         Self { stream, frame, encoder, clock, unsent, is_idle: true, failure: None }
     }
 

@@ -43,7 +43,9 @@ pub(super) struct Intake {
 
 impl Intake {
     pub(super) fn new(memory: RequestMemory) -> Self {
-        let (buffer, held, now) = (BytesMut::new(), RequestReservation::default(), Instant::now());
+        let buffer = BytesMut::new();
+        let held = RequestReservation::default();
+        let now = Instant::now();
         let silent_max = SILENT_TIMEOUTS * Duration::from_millis(super::TIMEOUT_MS_DEFAULT.into());
         Self { buffer, memory, held, growing: None, came: now, silent_max, last_check: (now, 0) }
     }
@@ -178,7 +180,8 @@ mod tests {
         let (first, second) = (step().await, step().await);
         let others = memory.clone().grow(second, 1 << 20).await;
         drop(first);
-        let (mut intake, held) = (Intake::new(memory.clone()), memory.held_bytes());
+        let mut intake = Intake::new(memory.clone());
+        let held = memory.held_bytes();
         let sent = text(1 << 20);
         let mut sent = &sent[..];
         assert_eq!(intake.read(&mut sent).await.unwrap(), READ_BYTES);

@@ -54,15 +54,18 @@ pub(super) async fn run(
 }
 
 async fn keep_connected(link: &Link, address: &mut watch::Receiver<String>) {
-    let (node, lane) = (link.node, link.lane);
-    let (mut pause, mut last_failure) = (PAUSE_MIN, String::new());
+    let node = link.node;
+    let lane = link.lane;
+    let mut pause = PAUSE_MIN;
+    let mut last_failure = String::new();
     loop {
         let Some((own, tls)) = link.peers.upgrade().map(|peers| (peers.own(), peers.tls.clone()))
         else {
             return;
         };
         let target = address.borrow_and_update().clone();
-        let (broker_epoch, directory_epoch) = (own.broker_epoch, own.directory_epoch);
+        let broker_epoch = own.broker_epoch;
+        let directory_epoch = own.directory_epoch;
         let hello = Hello { to: Some(node), ..Hello::new(own, Purpose::Frames(lane)) };
         let dialed = hello::dial(&target, &hello, tls.as_ref()).await;
         let Some(peers) = link.peers.upgrade() else { return };
@@ -117,7 +120,8 @@ impl Link {
         broker_epoch: u64,
         clock: Arc<Clock>,
     ) -> Duration {
-        let (node, lane) = (self.node, self.lane);
+        let node = self.node;
+        let lane = self.lane;
         tracing::info!(%node, address, ?lane, "connected");
         let reached_at = stream.socket().peer_addr().ok();
         let (reader, writer) = tokio::io::split(stream);

@@ -141,7 +141,8 @@ impl PeerListener {
                 while connections.try_join_next().is_some() {}
                 match listener.accept().await {
                     Ok((stream, from)) => {
-                        let (shared, watchdog) = (shared.clone(), watchdog.clone());
+                        let shared = shared.clone();
+                        let watchdog = watchdog.clone();
                         connections.spawn(async move {
                             let served = watchdog.catch(serve(&shared, stream, from.ip())).await;
                             match served.unwrap_or(Ok(())) {
@@ -253,8 +254,8 @@ async fn serve(
         *proof = shared.peers.tls.as_ref().and_then(|tls| tls.prove(&stream, Side::Listener));
         response = shared.reject(&hello).await.map_or(response, HelloResponse::Rejected);
     }
-    let (node, is_welcome) =
-        (hello.from.node_id(), matches!(response, HelloResponse::Welcome { .. }));
+    let node = hello.from.node_id();
+    let is_welcome = matches!(response, HelloResponse::Welcome { .. });
     // Everything except requests requires a member.
     let is_member = hello.purpose != Purpose::Requests || shared.peers.is_member(&hello.from);
     let guard = if is_welcome && is_member {

@@ -104,7 +104,8 @@ mod tests {
 
     impl Scene {
         fn new(timeout: Duration) -> Self {
-            let (now, mut pauses) = (Instant::now(), Pauses::default());
+            let now = Instant::now();
+            let mut pauses = Pauses::default();
             pauses.begin(now);
             Self { now, timeout, pauses, heard: Heard::new(now, 1, timeout) }
         }

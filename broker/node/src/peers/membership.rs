@@ -56,7 +56,9 @@ pub async fn is_member(peers: &Arc<Peers>, node: NodeState, asked: &NodeIdentity
     let node = Arc::new(node);
     let mut asking = JoinSet::new();
     for other in node.controllers.iter().filter(|it| it.node != node.node_id) {
-        let (peers, node, other) = (peers.clone(), node.clone(), other.clone());
+        let peers = peers.clone();
+        let node = node.clone();
+        let other = other.clone();
         asking.spawn(async move { members_known_to(&peers, &node, &other).await });
     }
     while let Some(response) = asking.join_next().await {

@@ -378,7 +378,8 @@ mod tests {
     #[test]
     fn envelopes_match_their_samples() {
         let mut samples = vltava_samples::Samples::new("peer-envelopes");
-        let (host, request) = ("10.0.0.7".parse().unwrap(), || to_raw_value(&()).unwrap());
+        let host = "10.0.0.7".parse().unwrap();
+        let request = || to_raw_value(&()).unwrap();
         let user = Caller { principal: Principal::User("ada".into()), host };
         for by in [Caller::anonymous(host), user, THIS_NODE] {
             samples.text("call", serde_json::to_string(&Call { by, request: request() }).unwrap());

@@ -199,7 +199,8 @@ async fn the_clock_of_a_node_that_is_gone_for_an_hour_does_not_count() {
 async fn node_with_a_wrong_clock_uses_the_time_of_the_majority() {
     const MONTH_MS: i64 = 30 * 86_400_000;
     for error_ms in [-MONTH_MS, MONTH_MS] {
-        let (correct, clock) = (Clock::default(), Arc::new(Clock::ahead_by(error_ms)));
+        let correct = Clock::default();
+        let clock = Arc::new(Clock::ahead_by(error_ms));
         let is_correct = |time: Timestamp| time.0.abs_diff(correct.now().0) < 60_000;
         let peers = Peers::new(identity(1), clock.clone(), Arc::default(), None);
         peers.set_addresses(&[2, 3].map(|id| (NodeId(id), String::new())).into());
@@ -353,8 +354,10 @@ async fn secret_alone_cannot_impersonate_a_node() {
 async fn retired_secret_ends_connections_unless_their_node_has_a_current_one() {
     let [first, member, other] = [(); 3].map(|()| TestTls::new("a", false));
     let (_listener, peers, address) = listen_with(&Arc::default(), Some(first.tls.clone())).await;
-    let (service, socket) = (Arc::<Counting>::default(), TcpListener::bind("127.0.0.1:0").await);
-    let (socket, tls) = (socket.unwrap(), Some(member.tls.clone()));
+    let service = Arc::<Counting>::default();
+    let socket = TcpListener::bind("127.0.0.1:0").await;
+    let socket = socket.unwrap();
+    let tls = Some(member.tls.clone());
     peers.set_addresses(&[(NodeId(2), socket.local_addr().unwrap().to_string())].into());
     peers.add_member(&NodeIdentity { key: Some(member.tls.public_key()), ..identity(2) });
     let second = Peers::new(identity(2), Arc::default(), Arc::default(), tls);

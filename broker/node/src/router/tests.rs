@@ -70,7 +70,8 @@ async fn write_that_may_be_applied_is_never_rejected_and_repeated_only_if_idempo
     for seed in 0..2000 {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let retry = if seed % 2 == 0 { Retry::IfRejected } else { Retry::Idempotent };
-        let (changes, mut model) = (watch::Sender::new(()), Model::default());
+        let changes = watch::Sender::new(());
+        let mut model = Model::default();
         let deadline = Instant::now() + TIMEOUT;
         let mut attempts = attempts(retry, &changes);
         let result = loop {
@@ -110,7 +111,8 @@ async fn write_that_may_be_applied_is_never_rejected_and_repeated_only_if_idempo
 
 #[tokio::test(start_paused = true)]
 async fn read_is_repeated_until_the_deadline() {
-    let (changes, begun) = (watch::Sender::new(()), Instant::now());
+    let changes = watch::Sender::new(());
+    let begun = Instant::now();
     let mut attempts: Attempts = attempts(Retry::Idempotent, &changes);
     let mut retries = 0;
     while attempts.retry_read().await {

@@ -80,7 +80,8 @@ impl Host for Replicas {
     }
 
     fn measure_freeze(&self) -> Box<dyn FnOnce() + Send> {
-        let (freezes, started) = (self.freezes.clone(), Instant::now());
+        let freezes = self.freezes.clone();
+        let started = Instant::now();
         Box::new(move || freezes.observe(started.elapsed()))
     }
 }

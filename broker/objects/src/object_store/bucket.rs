@@ -123,7 +123,8 @@ impl Bucket {
         prefix: &str,
         delimiter: Option<&'static str>,
     ) -> Result<BTreeMap<String, u64>, StoreError> {
-        let (mut entries, mut token) = (BTreeMap::new(), None);
+        let mut entries = BTreeMap::new();
+        let mut token = None;
         let start = Instant::now();
         for _ in 0..PAGES_MAX {
             let page = self.page(prefix, delimiter, token).await?;

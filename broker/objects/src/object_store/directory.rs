@@ -54,8 +54,9 @@ impl Directory {
         limit: Duration,
         work: impl FnOnce(&Path, &str) -> io::Result<T> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let (base, name, operations) =
-            (self.base.clone(), name.to_owned(), self.operations.clone());
+        let base = self.base.clone();
+        let name = name.to_owned();
+        let operations = self.operations.clone();
         let operation = async move {
             let permit = operations.acquire_owned().await.expect("the semaphore is never closed");
             let done = tasks::spawn_blocking(move || {
@@ -189,8 +190,9 @@ fn remove(base: &Path, name: &str) -> io::Result<()> {
 }
 
 fn walk(base: &Path, prefix: &str) -> io::Result<BTreeMap<String, u64>> {
-    let (mut objects, mut pending, mut left) =
-        (BTreeMap::new(), vec![prefix.to_owned()], LISTED_MAX);
+    let mut objects = BTreeMap::new();
+    let mut pending = vec![prefix.to_owned()];
+    let mut left = LISTED_MAX;
     while let Some(prefix) = pending.pop() {
         let found = entries_at(base, &prefix, left)?;
         left -= found.len();

@@ -53,7 +53,8 @@ impl HttpService for Http {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
-        let (server, is_head) = (address_of(&head.uri), head.method == Method::HEAD);
+        let server = address_of(&head.uri);
+        let is_head = head.method == Method::HEAD;
         let allowed = head.extensions.get::<BytesMax>().map_or(RESPONSE_BYTES_MAX, |it| it.0);
         // Metadata services send credentials without TLS, and a proxy must not see them.
         let proxy =

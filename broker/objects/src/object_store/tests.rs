@@ -47,7 +47,8 @@ async fn directory_conforms_and_is_private() {
 
 #[tokio::test]
 async fn missing_mount_is_not_written() {
-    let (root, stores) = (tempfile::tempdir().unwrap(), stores());
+    let root = tempfile::tempdir().unwrap();
+    let stores = stores();
     let mount = root.path().join("mount");
     let store = stores.open(&url_of(&mount.join("id")));
     assert_fails(store.put(CLUSTER, Bytes::new()).await, "mount does not exist");
@@ -62,7 +63,8 @@ async fn missing_mount_is_not_written() {
 #[tokio::test]
 async fn only_abandoned_partial_files_are_removed() {
     let root = tempfile::tempdir().unwrap();
-    let (store, partials) = (stores().open(&url_of(root.path())), root.path().join(".partial"));
+    let store = stores().open(&url_of(root.path()));
+    let partials = root.path().join(".partial");
     fs::create_dir(&partials).unwrap();
     File::create(partials.join("old")).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
     File::create(partials.join("new")).unwrap();
@@ -108,7 +110,8 @@ async fn object_that_is_written_in_parts_is_complete() {
 
 #[tokio::test]
 async fn hung_mount_times_out_and_does_not_prevent_a_stop() {
-    let (threads, permits) = (Threads::new("store", THREADS), Arc::new(Semaphore::new(1)));
+    let threads = Threads::new("store", THREADS);
+    let permits = Arc::new(Semaphore::new(1));
     let directory = Directory::new(&url_of(Path::new("/")), permits.clone());
     let (_release, released) = std::sync::mpsc::channel::<()>();
     let hung = threads.run(Box::pin(async move {
@@ -122,7 +125,8 @@ async fn hung_mount_times_out_and_does_not_prevent_a_stop() {
 
 #[tokio::test]
 async fn url_resolves_to_its_only_cluster() {
-    let (root, stores) = (tempfile::tempdir().unwrap(), stores());
+    let root = tempfile::tempdir().unwrap();
+    let stores = stores();
     let url = url_of(root.path());
     let [one, two] = ["one", "two"].map(|id| url.join(id).unwrap());
     fs::create_dir(root.path().join("other")).unwrap();
@@ -137,7 +141,8 @@ async fn url_resolves_to_its_only_cluster() {
 
 #[tokio::test]
 async fn generation_identifies_a_cluster_without_its_marker() {
-    let (root, stores) = (tempfile::tempdir().unwrap(), stores());
+    let root = tempfile::tempdir().unwrap();
+    let stores = stores();
     // A store may itself be named like the prefix of the generations.
     fs::create_dir_all(root.path().join("backup/id/backup/1-00000000-0")).unwrap();
     let (url, cluster) =

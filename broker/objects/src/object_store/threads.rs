@@ -66,7 +66,8 @@ impl Threads {
         &self,
         work: BoxFuture<'static, T>,
     ) -> Result<T, StoreError> {
-        let (runtime, (sender, output)) = (self.handle()?, oneshot::channel());
+        let runtime = self.handle()?;
+        let (sender, output) = oneshot::channel();
         let _task =
             Task::new(tasks::spawn_on(&runtime, async move { drop(sender.send(work.await)) }));
         output.await.map_err(|_| failed("the task was stopped, or has panicked"))

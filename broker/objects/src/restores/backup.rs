@@ -84,7 +84,8 @@ impl Backup {
         check: Option<(Option<BTreeSet<String>>, bool)>,
     ) -> Result<Self, RestoreError> {
         let url = stores.resolve(&stores.restore_url(url)?).await?;
-        let (store, all_stores) = (stores.open(&url), stores.clone());
+        let store = stores.open(&url);
+        let all_stores = stores.clone();
         let read = async move {
             let required = Required::by(&store.keyring(), accepts_unencrypted);
             let mut catalog = list(&*store, required, all_stores.clone()).await?;
@@ -136,7 +137,8 @@ impl Backup {
 
     /// The data topics that a restore of these `topics` has, and the size of all logs that it loads.
     pub(super) fn content(&self, topics: Option<&BTreeSet<String>>) -> (Vec<String>, u64) {
-        let (mut names, mut ids) = (Vec::new(), BTreeSet::new());
+        let mut names = Vec::new();
+        let mut ids = BTreeSet::new();
         for record in &self.point.metadata {
             if let MetadataRecord::TopicState { name, id, .. } = record
                 && is_selected(topics, name)
@@ -170,7 +172,9 @@ impl Backup {
         has_authorizer: bool,
     ) -> Vec<String> {
         let state = &self.point.state;
-        let (mut older, mut missing, mut excluded) = (Vec::new(), Vec::new(), Vec::new());
+        let mut older = Vec::new();
+        let mut missing = Vec::new();
+        let mut excluded = Vec::new();
         for record in &self.point.metadata {
             let MetadataRecord::TopicState { name, id, partitions, .. } = record else { continue };
             if !is_selected(topics, name) {

@@ -38,7 +38,8 @@ impl CopyStatus {
     /// Asks all nodes. Returns `None` if the metadata of this node has no source.
     pub async fn collect(objects: &Objects) -> Option<Self> {
         let image = Some(objects.metadata.image()).filter(|image| !image.sources.is_empty())?;
-        let (mut copied, mut errors) = (BTreeSet::<PartitionKey>::new(), BTreeMap::new());
+        let mut copied = BTreeSet::<PartitionKey>::new();
+        let mut errors = BTreeMap::new();
         for (id, report) in ask_all(objects, &image).await {
             let Some(report) = report else {
                 errors.insert(id, "it does not respond".to_owned());
@@ -93,7 +94,8 @@ pub(super) async fn run(objects: Arc<Objects>) {
 
 /// Copies a partition, and returns whether that has had no error.
 async fn copy(led: Led) -> bool {
-    let (objects, partition) = (&led.objects, led.partition.tp());
+    let objects = &led.objects;
+    let partition = led.partition.tp();
     match upkeep::copy(&led, &objects.tiering.stores()).await {
         Ok(()) => _ = objects.restores.copied.lock().insert(led.key()),
         Err(UpkeepError::NotLeader) => {}

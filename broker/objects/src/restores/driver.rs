@@ -69,7 +69,8 @@ async fn import(objects: &Objects) -> Result<(), RestoreError> {
 /// Loads the founders on this node, and starts them. It must run only once, because a log can be opened only
 /// once. The phase cannot end meanwhile, since they have no leader.
 async fn load(objects: &Arc<Objects>, restore: &Restore) -> Result<(), RestoreError> {
-    let (restores, owned) = (&objects.restores, objects.clone());
+    let restores = &objects.restores;
+    let owned = objects.clone();
     let list = move || {
         let mut unloaded = Vec::new();
         owned.metadata.repeat_after(|image| unloaded = owned.partitions.unloaded(image));
@@ -101,7 +102,8 @@ async fn load(objects: &Arc<Objects>, restore: &Restore) -> Result<(), RestoreEr
 }
 
 async fn open(objects: &Objects, founder: &Unloaded) -> Result<PartitionLog, RestoreError> {
-    let (log_dir, owned) = (objects.partitions.log_dir().clone(), founder.clone());
+    let log_dir = objects.partitions.log_dir().clone();
+    let owned = founder.clone();
     let opened = objects.restores.run_blocking(move || owned.open(&log_dir)).await?;
     opened.map_err(|error| RestoreError::Open(founder.tp.clone(), Box::new(error)))
 }

@@ -91,7 +91,8 @@ impl Restores {
     }
 
     pub(super) fn note_failure(&self, error: &RestoreError) {
-        let (will_retry, error) = (!error.is_final(), error.with_remedy());
+        let will_retry = !error.is_final();
+        let error = error.with_remedy();
         tracing::error!(%error, will_retry, "cannot continue the restore");
         *self.failure.lock() = Some((error, self.progress().0));
     }

@@ -57,8 +57,10 @@ impl Status {
         let image = objects.metadata.image();
         let restore = image.restore.as_deref()?.clone();
         let mut bytes = (restore.phase == Phase::Loading).then_some((0_u64, 0_u64));
-        let (mut led, mut settled) = (0_usize, BTreeSet::<PartitionIndex>::new());
-        let (mut errors, mut unresponsive) = (BTreeMap::new(), Vec::new());
+        let mut led = 0_usize;
+        let mut settled = BTreeSet::<PartitionIndex>::new();
+        let mut errors = BTreeMap::new();
+        let mut unresponsive = Vec::new();
         for (id, report) in ask_all(objects, &image).await {
             let Some(report) = report else {
                 bytes = None;
@@ -110,7 +112,8 @@ pub fn report(objects: &Objects) -> Report {
         let is_restored = is_imported && image.topic_by_id(partition.topic_id()).is_some();
         is_restored && is_leader && confirmed && !is_offline
     });
-    let (led, settled) = (led.count(), objects.restores.settled.lock().clone());
+    let led = led.count();
+    let settled = objects.restores.settled.lock().clone();
     let (copied, copy_error) =
         (objects.restores.copied.lock().clone(), objects.restores.copy_error.lock().clone());
     let error = copy_error.or_else(|| objects.restores.error()).or_else(|| obstacle(objects));

@@ -63,7 +63,8 @@ impl Host for CacheHost {
     }
 
     fn limits(&self) -> Limits {
-        let (config, pool) = (self.0.live_config.get(), self.0.resources.pool(Use::Tiering));
+        let config = self.0.live_config.get();
+        let pool = self.0.resources.pool(Use::Tiering);
         Limits {
             bytes: config.store_cache_bytes.unsigned_abs(),
             memory_bytes: Use::Tiering.limits(pool.total()).per_user as u64,

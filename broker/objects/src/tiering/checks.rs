@@ -47,19 +47,21 @@ pub struct LocalOffsets {
 /// It never returns.
 pub(super) async fn run(objects: Arc<Objects>, watchdog: Watchdog) {
     until_active(&objects).await;
-    let (mut passed_ms, found) =
-        (HashMap::<PartitionKey, i64>::new(), &objects.tiering.failed_checks);
+    let mut passed_ms = HashMap::<PartitionKey, i64>::new();
+    let found = &objects.tiering.failed_checks;
     loop {
         tokio::time::sleep(INTERVAL).await;
         super::losses::retry_downloads(&objects).await;
-        let (mut due, now_ms) = (Led::all(&objects), objects.clock.steady().0);
+        let mut due = Led::all(&objects);
+        let now_ms = objects.clock.steady().0;
         passed_ms.retain(|_, at| now_ms - *at < DAY_MS);
         due.retain(|led| !passed_ms.contains_key(&led.key()) && !led.view().remote.is_empty());
         let keys: HashSet<_> = due.iter().map(Led::key).collect();
         found.lock().retain(|key, _| keys.contains(key));
         for led in due {
             let _pass = watchdog.pass();
-            let (key, partition) = (led.key(), led.partition.tp());
+            let key = led.key();
+            let partition = led.partition.tp();
             let suspect = found.lock().get(&key).map(|(segment, _)| *segment);
             match upkeep::check(&led, &objects.tiering.stores(), suspect).await {
                 Ok(None) => {
@@ -114,8 +116,8 @@ async fn check_followers(
     if objects.metadata.image().version < ClusterVersion::V7 {
         return Ok(());
     }
-    let (request, mut hosts) =
-        (CanRebuild { of: partition.remote_key(), offset }, partition.nodes());
+    let request = CanRebuild { of: partition.remote_key(), offset };
+    let mut hosts = partition.nodes();
     hosts.retain(|id| *id != objects.node_id && objects.peers.is_alive(*id));
     for id in hosts {
         let response = objects.peers.ask(id, &request).await;
@@ -134,7 +136,8 @@ pub async fn offsets_of_replicas(
     objects: &Objects,
     partition: &Partition,
 ) -> Result<Vec<(NodeId, Range<Offset>)>, String> {
-    let (request, mut found) = (LocalOffsets { of: partition.remote_key() }, Vec::new());
+    let request = LocalOffsets { of: partition.remote_key() };
+    let mut found = Vec::new();
     for id in partition.nodes() {
         let (start, end) = if id == objects.node_id {
             local_offsets(objects, request)

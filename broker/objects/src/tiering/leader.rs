@@ -141,7 +141,8 @@ impl Leader for Led {
 
 /// This node's replicas of the topics that were ever tiered.
 pub(super) fn tiered_replicas(objects: &Objects) -> Vec<Arc<Partition>> {
-    let (image, mut replicas) = (objects.metadata.image(), Vec::new());
+    let image = objects.metadata.image();
+    let mut replicas = Vec::new();
     for topic in image.topics().filter(|topic| topic.was_tiered) {
         let indexes = (0..topic.partitions.len() as i32).map(PartitionIndex);
         replicas.extend(indexes.filter_map(|index| objects.partitions.get_by_id(topic.id, index)));

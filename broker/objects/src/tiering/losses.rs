@@ -49,7 +49,8 @@ pub async fn unlisted(
     objects: &Objects,
     partition: &Partition,
 ) -> Result<BTreeSet<RemoteSegment>, DownloadError> {
-    let (key, index) = (partition.remote_key(), partition.view().remote);
+    let key = partition.remote_key();
+    let index = partition.view().remote;
     let mut found: BTreeSet<_> = index.iter_from(Offset::ZERO).filter(|it| !it.is_lost).collect();
     for store in objects.tiering.stores().0 {
         if found.is_empty() {
@@ -74,7 +75,8 @@ pub async fn unreadable(
     partition: &Partition,
     suspect: Option<Offset>,
 ) -> Result<BTreeSet<RemoteSegment>, DownloadError> {
-    let (key, view) = (partition.remote_key(), partition.view());
+    let key = partition.remote_key();
+    let view = partition.view();
     for store in objects.tiering.stores().0 {
         marked(store).await?;
     }

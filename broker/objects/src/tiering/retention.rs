@@ -86,9 +86,11 @@ impl Retention {
 /// Applies local retention, and returns the replicas whose objects are to be checked. Blocks on the disk.
 pub(super) fn scan(objects: &Arc<Objects>, replicas: &[Arc<Partition>]) -> Vec<Led> {
     report_new(objects);
-    let (retention, now) = (&objects.tiering.retention, objects.clock.now());
+    let retention = &objects.tiering.retention;
+    let now = objects.clock.now();
     let may_lack_store = objects.tiering.uploads.may_lack_store();
-    let (mut keys, mut found) = (HashSet::new(), Vec::new());
+    let mut keys = HashSet::new();
+    let mut found = Vec::new();
     for partition in replicas.iter().filter(|it| it.config().remote_storage_enable) {
         let key = partition.remote_key();
         let keeper = retention.keeper(key);
@@ -117,7 +119,8 @@ fn report_new(objects: &Objects) {
 
 /// Makes all replicas check the bad object with these offsets. They keep their records of it meanwhile.
 pub(crate) fn report(objects: &Objects, key: PartitionKey, offsets: Range<Offset>) {
-    let (retention, found_at) = (&objects.tiering.retention, objects.clock.now());
+    let retention = &objects.tiering.retention;
+    let found_at = objects.clock.now();
     let suspects = Suspects { base_offset: offsets.start, end_offset: offsets.end, found_at };
     let log_start = view_of(objects, key).map_or(Offset::ZERO, |view| view.log_start_offset);
     retention.keeper(key).report(suspects, log_start);

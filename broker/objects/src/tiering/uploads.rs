@@ -72,7 +72,8 @@ struct Scan {
 
 /// It never returns.
 pub(super) async fn run(objects: Arc<Objects>, watchdog: Watchdog) {
-    let (mut running, mut dropping) = (HashMap::<PartitionKey, Task>::new(), None::<Task>);
+    let mut running = HashMap::<PartitionKey, Task>::new();
+    let mut dropping = None::<Task>;
     let mut checking = HashMap::<PartitionKey, Task>::new();
     loop {
         until_active(&objects).await;
@@ -128,8 +129,8 @@ pub(super) async fn probe_store(objects: Arc<Objects>, watchdog: Watchdog) {
 
 /// Applies local retention, and finds the work of the leaders. Blocks on the disk.
 fn scan(objects: &Arc<Objects>) -> Scan {
-    let (is_tight, replicas) =
-        (objects.partitions.log_dir().disk.is_tight(), tiered_replicas(objects));
+    let is_tight = objects.partitions.log_dir().disk.is_tight();
+    let replicas = tiered_replicas(objects);
     let uploaders = &objects.tiering.uploads.uploaders;
     let successors = &objects.tiering.uploads.successors;
     let (mut kept, mut found) = (HashMap::new(), Scan::default());
@@ -143,7 +144,8 @@ fn scan(objects: &Arc<Objects>) -> Scan {
         if !partition.leadership().confirmed {
             continue;
         }
-        let (config, view) = (partition.config(), partition.view());
+        let config = partition.config();
+        let view = partition.view();
         let led = Led { objects: objects.clone(), partition };
         if config.uploads_records() {
             let running = uploaders.lock().get(&led.key()).cloned();

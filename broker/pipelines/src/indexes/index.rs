@@ -144,7 +144,8 @@ impl Index {
         }
         let batches =
             if mark.next < log.last_stable_offset { read(mark.next)? } else { Vec::new() };
-        let (mut buffer, mut step_bytes) = (Vec::new(), 0);
+        let mut buffer = Vec::new();
+        let mut step_bytes = 0;
         for batch in &batches {
             let header = &batch.header;
             let is_gap = header.record_count == 0
@@ -252,7 +253,8 @@ impl Index {
             return Ok(Search::Behind);
         }
         let exact = keys.exact.iter().filter(|key| mark.may_have(key, self.partition));
-        let (mut records, mut bytes) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut bytes = 0;
         let rows = exact.filter_map(|key| store.get(key, may_block).transpose());
         for row in rows.chain(keys.prefixes.iter().flat_map(|prefix| store.with_prefix(prefix))) {
             if row.is_err() && !may_block {

@@ -27,9 +27,11 @@ impl FoundRecord {
     /// Returns `None` if the row has no valid record with a key.
     pub fn new(partition: PartitionIndex, row: Bytes) -> Option<Self> {
         let record = record_of(&row)?;
-        let (key, has_value) = (row.slice_ref(record.key?), record.value.is_some());
+        let key = row.slice_ref(record.key?);
+        let has_value = record.value.is_some();
         let mut prefix = &row[..PREFIX_BYTES];
-        let (offset, timestamp) = (Offset(prefix.get_i64()), Timestamp(prefix.get_i64()));
+        let offset = Offset(prefix.get_i64());
+        let timestamp = Timestamp(prefix.get_i64());
         Some(Self { partition, offset, timestamp, key, has_value, row })
     }
 

@@ -57,7 +57,8 @@ impl Replica {
 
     /// Removes replaced records and expired tombstones, except at the last offset. Then the others expire.
     fn compact(&mut self) {
-        let (last, end) = (self.scan(), self.entries.len().saturating_sub(1));
+        let last = self.scan();
+        let end = self.entries.len().saturating_sub(1);
         for (offset, entry) in self.entries[..end].iter_mut().enumerate() {
             let is_expired = Offset(offset as i64) < self.log.tombstones_dropped;
             if entry.value.is_none() && is_expired
@@ -107,7 +108,8 @@ impl Replica {
 
 /// Whether a lookup and a scan find the same values.
 fn lookup_equals_scan(replicas: &mut [Replica], runtime: &Runtime, keys: &Keys) -> bool {
-    let (mut found, mut candidates) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut candidates = Vec::new();
     for replica in replicas {
         let records = (0..1000).find_map(|_| {
             let search = replica.index().search(keys, &replica.log, usize::MAX, true).unwrap();
@@ -144,7 +146,8 @@ fn lookup_equals_scan(replicas: &mut [Replica], runtime: &Runtime, keys: &Keys) 
 
 /// Whether all lookups of a history are right.
 fn run(seed: u64) -> bool {
-    let (mut random, directory) = (ChaCha8Rng::seed_from_u64(seed), tempfile::tempdir().unwrap());
+    let mut random = ChaCha8Rng::seed_from_u64(seed);
+    let directory = tempfile::tempdir().unwrap();
     let state_directory = Some(directory.path().to_owned());
     let config = RuntimeConfig { threads: 1, state_directory, ..RuntimeConfig::default() };
     let runtime = Runtime::start(config).unwrap();

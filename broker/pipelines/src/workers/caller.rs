@@ -137,7 +137,8 @@ impl Caller {
 
     fn finish(self: &Arc<Self>, pass: Pass, result: Result<Duration, &Error>) {
         let mut state = self.state.lock();
-        let (now, was_in_outage) = (Instant::now(), state.gate.is_in_outage());
+        let now = Instant::now();
+        let was_in_outage = state.gate.is_in_outage();
         let failing = state.failing.take().filter(|it| now - it.last < FAILING_MAX);
         let outcome = match result {
             Ok(latency) => {

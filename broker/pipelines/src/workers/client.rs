@@ -68,7 +68,8 @@ impl Client {
         secrets: SecretFile,
         clock: Arc<Clock>,
     ) -> Self {
-        let (pool, memory) = (ConnectionPool::new(url, tls), Pool::new(usize::MAX));
+        let pool = ConnectionPool::new(url, tls);
+        let memory = Pool::new(usize::MAX);
         Self { pool, timeout, secrets, clock, guard: None, memory }
     }
 
@@ -131,7 +132,8 @@ impl Client {
         call: &CallRequest,
         secrets: &Secrets,
     ) -> hyper::http::Result<Request<Full<Bytes>>> {
-        let (url, timestamp) = (&self.pool.url, self.clock.now().0.div_euclid(1000));
+        let url = &self.pool.url;
+        let timestamp = self.clock.now().0.div_euclid(1000);
         let mut request = Request::post(&url.target)
             .header(HOST, url.authority())
             .header(USER_AGENT, concat!("vltava/", env!("CARGO_PKG_VERSION")))
@@ -160,7 +162,8 @@ impl Client {
             return Err(too_large());
         }
         let bytes_max = announced.map_or(RESPONSE_BYTES_MAX, |bytes| bytes as usize);
-        let (mut bytes, mut held) = (Vec::new(), None);
+        let mut bytes = Vec::new();
+        let mut held = None;
         while let Some(frame) =
             timeout_at(deadline, body.frame()).await.map_err(|_| self.timed_out())?
         {
@@ -198,7 +201,9 @@ impl Client {
 
 /// The error for a status other than 2xx.
 async fn rejection(response: Response<Incoming>, secrets: &Secrets) -> Error {
-    let (status, mut body, mut bytes) = (response.status(), response.into_body(), Vec::new());
+    let status = response.status();
+    let mut body = response.into_body();
+    let mut bytes = Vec::new();
     let read = async {
         while bytes.len() < ERROR_BYTES_MAX
             && let Some(Ok(frame)) = body.frame().await
@@ -239,7 +244,8 @@ impl Error {
     }
 
     fn failure(reason: &str) -> Self {
-        let (reason, quote) = (printable(reason), String::new());
+        let reason = printable(reason);
+        let quote = String::new();
         Self { is_outage: false, has_outage_status: false, reason, quote }
     }
 

@@ -77,7 +77,8 @@ impl ConnectionPool {
         let addresses = timeout(CONNECT_MAX, self.resolve()).await;
         let addresses = addresses.unwrap_or_else(|_| Err("timed out".to_owned()));
         let addresses = addresses.map_err(|error| format!("cannot resolve {host}: {error}"))?;
-        let (mut rejection, mut failures) = (None, Vec::new());
+        let mut rejection = None;
+        let mut failures = Vec::new();
         for address in addresses {
             if let Some((guard, permit)) = rules
                 && let Err(reason) = guard.check_address(permit, address).await

@@ -97,7 +97,8 @@ impl Gate {
         self.open -= 1;
         match (&mut self.outage, pass, outcome) {
             (None, _, Outcome::Unavailable(reason)) => {
-                let (reason, next_probe) = (reason.to_owned(), Some(now + PAUSE_MIN));
+                let reason = reason.to_owned();
+                let next_probe = Some(now + PAUSE_MIN);
                 self.outage = Some(Outage {
                     since: now,
                     reason,
@@ -195,7 +196,9 @@ mod tests {
 
     #[test]
     fn free_calls_go_to_tasks_in_turn_and_pass_one_that_has_stopped() {
-        let ([greedy, stopped, patient], mut gate, now) = (tasks(), Gate::new(1), Instant::now());
+        let [greedy, stopped, patient] = tasks();
+        let mut gate = Gate::new(1);
+        let now = Instant::now();
         assert_eq!(gate.enter(&greedy, now), Some(Pass::Regular));
         for task in [&stopped, &patient, &stopped] {
             assert_eq!(gate.enter(task, now), None);
@@ -211,7 +214,9 @@ mod tests {
 
     #[test]
     fn outage_has_one_probe_after_growing_pauses() {
-        let ([task], mut gate, mut now) = (tasks(), Gate::new(3), Instant::now());
+        let [task] = tasks();
+        let mut gate = Gate::new(3);
+        let mut now = Instant::now();
         let (first, late) = (gate.enter(&task, now).unwrap(), gate.enter(&task, now).unwrap());
         gate.leave(first, Outcome::Unavailable("down"), now);
         gate.leave(late, Outcome::Available, now);
@@ -235,7 +240,9 @@ mod tests {
 
     #[test]
     fn task_that_has_not_probed_goes_first() {
-        let ([jammed, healthy], mut gate, now) = (tasks(), Gate::new(1), Instant::now());
+        let [jammed, healthy] = tasks();
+        let mut gate = Gate::new(1);
+        let now = Instant::now();
         for now in [now, now + PAUSE_MAX] {
             let pass = gate.enter(&jammed, now).unwrap();
             gate.leave(pass, Outcome::Unavailable("status 502"), now);
@@ -250,10 +257,12 @@ mod tests {
     #[test]
     fn random_histories_keep_the_limits_and_forget_no_task() {
         for seed in 0..200 {
-            let (mut random, tasks) = (ChaCha8Rng::seed_from_u64(seed), tasks::<5>());
+            let mut random = ChaCha8Rng::seed_from_u64(seed);
+            let tasks = tasks::<5>();
             let concurrency = random.random_range(1..4);
-            let (mut gate, mut now, mut open) =
-                (Gate::new(concurrency), Instant::now(), Vec::new());
+            let mut gate = Gate::new(concurrency);
+            let mut now = Instant::now();
+            let mut open = Vec::new();
             for _ in 0..200 {
                 match random.random_range(0..5) {
                     0 => now += Duration::from_millis(random.random_range(0..300)),

@@ -52,7 +52,8 @@ impl SecretFile {
 
     /// A file that must exist, or none.
     pub(super) fn at(path: Option<&Path>) -> Self {
-        let (is_optional, path) = (path.is_none(), path.map(Path::to_owned));
+        let is_optional = path.is_none();
+        let path = path.map(Path::to_owned);
         Self { path, is_optional, cached: tokio::sync::Mutex::default() }
     }
 

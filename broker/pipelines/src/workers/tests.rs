@@ -60,7 +60,8 @@ impl Server {
 
     async fn start_with(steps: Vec<Step>, tls: Option<Arc<ListenerTls>>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, mut tasks) = (listener.local_addr().unwrap(), Tasks::default());
+        let address = listener.local_addr().unwrap();
+        let mut tasks = Tasks::default();
         let (report, seen) = mpsc::unbounded_channel();
         tasks.spawn_boxed(Box::pin(async move {
             let mut steps = steps.into_iter();
@@ -179,7 +180,9 @@ impl TestNode {
     }
 
     fn add_node(&mut self, node: i32, host: &str, port: u16) {
-        let (host, version, listeners) = (host.to_owned(), ClusterVersion::newest(), [].into());
+        let host = host.to_owned();
+        let version = ClusterVersion::newest();
+        let listeners = [].into();
         self.apply(MetadataRecord::Broker {
             node,
             host,
@@ -208,7 +211,8 @@ impl TestNode {
 
     /// A client for a URL, as if its host resolved to these addresses.
     async fn resolving(&self, url: &str, addresses: &[&str]) -> Client {
-        let (url, tls): (WorkerUrl, _) = (url.parse().unwrap(), self.workers.tls.clone());
+        let url: WorkerUrl = url.parse().unwrap();
+        let tls = self.workers.tls.clone();
         let client =
             Client::new(url, Duration::from_mins(1), tls, SecretFile::at(None), Arc::default());
         resolve(&client, addresses).await;
@@ -460,7 +464,8 @@ async fn large_response_waits_for_memory_and_a_small_one_does_not() {
         held.push(node.workers.memory.acquire(RESPONSE_BYTES_MAX).await);
     }
     assert_eq!(node.call().await, "ok");
-    let (mut ticket, wait) = (node.start().await, Duration::from_millis(100));
+    let mut ticket = node.start().await;
+    let wait = Duration::from_millis(100);
     assert!(timeout(wait, poll_fn(|cx| ticket.poll(cx.waker()))).await.is_err());
     held.pop();
     assert_eq!(shown(poll_fn(|cx| ticket.poll(cx.waker())).await), "100000 bytes");

@@ -124,7 +124,8 @@ impl Session {
                 "DECLARE CURSOR"
             }
             SessionStatement::Fetch { count: Some(0), .. } => {
-                let (message, help) = ("a cursor cannot repeat a row", "fetch at least 1 row");
+                let message = "a cursor cannot repeat a row";
+                let help = "fetch at least 1 row";
                 return Err(error(SqlState::FeatureNotSupported, message, help).into());
             }
             SessionStatement::Fetch { name, count } => {

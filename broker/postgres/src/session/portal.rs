@@ -182,7 +182,9 @@ impl Session {
         }
         let is_stream = emits_changes(prepared);
         let end = timeout.filter(|_| is_stream).map(|it| Instant::now() + it);
-        let (mut sent, mut skipped, mut pause) = (0_u64, 0_u64, end);
+        let mut sent = 0_u64;
+        let mut skipped = 0_u64;
+        let mut pause = end;
         while sent < rows_max && end.is_none_or(|end| Instant::now() < end) {
             let Some(response) = &mut portal.response else { break };
             let line = tokio::select! {

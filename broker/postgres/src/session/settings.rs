@@ -116,8 +116,8 @@ impl Settings {
         defaults.insert("session_authorization".to_owned(), user.to_owned());
         let initial = Arc::new(defaults);
         let values = Snapshot { current: Arc::clone(&initial), after_commit: Arc::clone(&initial) };
-        let (mut settings, mut warning) =
-            (Self { values, initial, reported: Values::default() }, None);
+        let mut settings = Self { values, initial, reported: Values::default() };
+        let mut warning = None;
         for (name, value) in parameters {
             match name.to_ascii_lowercase().as_str() {
                 "user" | "database" => {}
@@ -242,8 +242,8 @@ impl Accepts {
     fn check(self, name: &str, value: &str, initial: &str) -> Result<String, SqlError> {
         let lower = value.to_ascii_lowercase();
         let lower = lower.as_str();
-        let (invalid, unsupported) =
-            (SqlState::InvalidParameterValue, SqlState::FeatureNotSupported);
+        let invalid = SqlState::InvalidParameterValue;
+        let unsupported = SqlState::FeatureNotSupported;
         let (state, help) = match self {
             Self::Text => return Ok(cut(value).replace(char::is_control, "?")),
             _ if value.len() > VALUE_BYTES_MAX => (invalid, "write a shorter value".to_owned()),

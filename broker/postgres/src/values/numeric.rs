@@ -31,7 +31,8 @@ pub(super) fn write(text: &str, out: &mut BytesMut) {
 
 /// Decodes a finite number. The text may have leading zeros.
 pub(super) fn read(mut bytes: &[u8]) -> Option<String> {
-    let (count, weight) = (bytes.try_get_u16().ok()?, i32::from(bytes.try_get_i16().ok()?));
+    let count = bytes.try_get_u16().ok()?;
+    let weight = i32::from(bytes.try_get_i16().ok()?);
     let (sign, places) = (bytes.try_get_u16().ok()?, bytes.try_get_u16().ok()?);
     if 4 * weight >= DIGITS_MAX || i32::from(places) > DIGITS_MAX {
         return None;

@@ -52,12 +52,14 @@ pub(crate) fn arguments(
     oids: &[u32],
     types: &[ColumnType],
 ) -> Result<Vec<Argument>, SqlError> {
-    let (given, needed) = (bind.parameters.len(), types.len());
+    let given = bind.parameters.len();
+    let needed = types.len();
     if given != needed {
         return Err(violation(format!("the statement has {needed} parameters, and not {given}")));
     }
     check_formats(&bind.parameter_format_codes, needed)?;
-    let (mut arguments, mut bytes_left) = (Vec::with_capacity(needed), DECODED_BYTES_MAX);
+    let mut arguments = Vec::with_capacity(needed);
+    let mut bytes_left = DECODED_BYTES_MAX;
     for (index, ((bytes, oid), ty)) in bind.parameters.iter().zip(oids).zip(types).enumerate() {
         let (sent, oid) = resolve(*oid)?;
         let is_binary = is_binary(&bind.parameter_format_codes, index);
@@ -216,7 +218,8 @@ fn text_elements(bytes: &[u8], count_max: usize) -> Option<Vec<Option<Vec<u8>>>>
             rest = rest.strip_prefix(b",")?.trim_ascii_start();
         }
         if let Some(quoted) = rest.strip_prefix(b"\"") {
-            let (mut quoted, mut element) = (quoted.iter(), Vec::new());
+            let mut quoted = quoted.iter();
+            let mut element = Vec::new();
             loop {
                 match *quoted.next()? {
                     b'"' => break,

@@ -92,7 +92,8 @@ pub(crate) fn prepare(
     statement: Statement,
     types: &[Option<ColumnType>],
 ) -> Result<Prepared, Stop> {
-    let (request, now) = (Request::default(), session.access().clock().now());
+    let request = Request::default();
+    let now = session.access().clock().now();
     let mut runner = Runner::new(session, &request);
     let mut prepared = Prepared::new(statement, types);
     if let Some((query, emit_changes)) = query_of(&prepared.statement) {

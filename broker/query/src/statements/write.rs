@@ -66,7 +66,8 @@ impl Runner<'_> {
     }
 
     pub(super) fn try_write(&mut self, statement: &Statement) -> Result<(), Stop> {
-        let (write, now) = (self.bind_write(statement)?, self.session.access().clock().now());
+        let write = self.bind_write(statement)?;
+        let now = self.session.access().clock().now();
         let records = self.session.prepare(|| write.records(&[], now, 0))??;
         let done = summary(statement, records.len() as u64);
         if self.session.prepare(|| self.topics.write(write.topic(), records, now))? {
@@ -87,7 +88,8 @@ impl Runner<'_> {
         };
         self.session.await_quota(QuotaKey::ProducerByteRate)?;
         let write = self.bind_write(statement)?;
-        let (access, name) = (self.session.access().clone(), write.topic());
+        let access = self.session.access().clone();
+        let name = write.topic();
         let topic = access.topic(Operation::Write, name).map_err(|_| {
             let permission = command::permission(Operation::Write, ResourceType::Topic, name);
             let help = format!("this needs the permission `{permission}`");
@@ -99,7 +101,8 @@ impl Runner<'_> {
         })?;
         let deleted = |_| failed(format!("{name} was deleted"), "", SqlState::UndefinedTable);
         let image = topic.image().map_err(deleted)?;
-        let (topic, now) = (image.id, access.clock().now());
+        let topic = image.id;
+        let now = access.clock().now();
         // With an index on the primary key, a row with another key already fails each scan.
         let primary_key = self.topics.declaration(name).ok().flatten().map(|it| it.primary_key);
         if write.has_primary_key() && self.topics.index(name) != primary_key {
@@ -193,7 +196,8 @@ impl Runner<'_> {
         let mut cursor = Cursor::open(self.session, write.topic(), Some(CHECKED_RECORDS))?;
         for partition in 0..cursor.partitions() {
             while let Some(batches) = cursor.next(self.session, partition)? {
-                let (from, bytes) = (batches.from, &batches.bytes);
+                let from = batches.from;
+                let bytes = &batches.bytes;
                 for key in self.session.examine(|| describer.wanted_schemas(from, bytes))?? {
                     let found = self.session.schema(key, format!("{}-value", write.topic()))?;
                     describer.provide_schema(key, found.ok().map(|it| it.schema));

@@ -194,7 +194,8 @@ impl<H: Host> Attempt<H> {
         key: Option<StoreKeyId>,
         pack_bytes: usize,
     ) {
-        let (attempt, wanted) = (self.clone(), cut.clone());
+        let attempt = self.clone();
+        let wanted = cut.clone();
         let result = match unblock(&*self.host, move || attempt.sources(&wanted)).await {
             Ok(sources) => self.put_all(Packer::new(prefix, pack_bytes, sources), key).await,
             Err(error) => Err(error.into()),

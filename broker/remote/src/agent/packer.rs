@@ -58,13 +58,16 @@ impl Packer {
     pub(super) fn fill(&mut self, cipher: &Cipher) -> Filled {
         // The margin is for the last batch.
         let mut data = Vec::with_capacity(self.pack_bytes + self.pack_bytes / 8);
-        let (mut pieces, mut finished) = (Vec::new(), Vec::new());
+        let mut pieces = Vec::new();
+        let mut finished = Vec::new();
         while data.len() < self.pack_bytes
             && let Some((key, mut source)) = self.sources.pop_front()
         {
-            let (start, had_references) = (data.len(), !source.references.is_empty());
+            let start = data.len();
+            let had_references = !source.references.is_empty();
             let result = source.read(key, &mut data, self.pack_bytes).map(|kind| {
-                let (bytes, crc) = ((data.len() - start) as u64, crc32fast::hash(&data[start..]));
+                let bytes = (data.len() - start) as u64;
+                let crc = crc32fast::hash(&data[start..]);
                 pieces.push(Piece { key, start: start as u64, bytes, crc, kind });
             });
             if result.is_err() || source.is_empty() {
@@ -75,7 +78,8 @@ impl Packer {
                 self.sources.push_front((key, source));
             }
         }
-        let (name, bytes) = (format!("{}{}", self.prefix, self.count), data.len() as u64);
+        let name = format!("{}{}", self.prefix, self.count);
+        let bytes = data.len() as u64;
         self.count += 1;
         let data = cipher.encrypt(&name, data.into());
         let pack = (!pieces.is_empty()).then_some(Pack { name, bytes, pieces });
@@ -158,7 +162,8 @@ impl Source {
         let is_in_base = !self.segments.is_empty();
         let extents = if is_in_base { &mut self.segments } else { &mut self.entries };
         let extent = extents.front_mut().expect("an empty source is not read");
-        let (base_index, first) = (extent.base_index(), extent.next_index());
+        let base_index = extent.base_index();
+        let first = extent.next_index();
         let position = extent.read(data, pack_bytes)?;
         if extent.is_empty() {
             extents.pop_front();

@@ -115,15 +115,17 @@ impl Policy {
 
     pub(super) fn on_cached(&mut self, key: &Key, is_in_memory: bool, now: Duration) {
         if let Some(object) = self.objects.get_mut(key) {
-            (object.cached_at, object.used_at, object.is_in_memory) =
-                (Some(now), now, is_in_memory);
+            object.cached_at = Some(now);
+            object.used_at = now;
+            object.is_in_memory = is_in_memory;
         }
     }
 
     pub(super) fn on_read(&mut self, key: &Key, is_finished: bool, now: Duration) {
         if let Some(object) = self.objects.get_mut(key) {
             object.need = if is_finished { Need::Idle } else { Need::Pinned };
-            (object.used_at, object.is_blocked) = (now, false);
+            object.used_at = now;
+            object.is_blocked = false;
         }
     }
 
@@ -181,8 +183,10 @@ impl Policy {
         now: Duration,
         charge: Charge<'_>,
     ) -> Option<Step> {
-        let (rate, elapsed) = (limits.bytes_per_second as f64, now.saturating_sub(self.paid_at));
-        (self.debt, self.paid_at) = ((self.debt - rate * elapsed.as_secs_f64()).max(0.0), now);
+        let rate = limits.bytes_per_second as f64;
+        let elapsed = now.saturating_sub(self.paid_at);
+        self.debt = (self.debt - rate * elapsed.as_secs_f64()).max(0.0);
+        self.paid_at = now;
         let load = Load::of(self, limits, now);
         let surplus = load.victim(|_, object| {
             object.cached_at.is_some_and(|at| now >= at + AGE_MAX)
@@ -287,8 +291,9 @@ struct Load<'a> {
 
 impl<'a> Load<'a> {
     fn of(policy: &'a Policy, limits: Limits, now: Duration) -> Self {
-        let (objects, pinned, has_held) =
-            (&policy.objects, BTreeMap::new(), !policy.held.is_empty());
+        let objects = &policy.objects;
+        let pinned = BTreeMap::new();
+        let has_held = !policy.held.is_empty();
         let mut load = Self {
             objects,
             has_held,

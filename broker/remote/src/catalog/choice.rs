@@ -159,7 +159,8 @@ impl Catalog<'_> {
     ) -> Result<Option<PointId>, ReadError> {
         let mut older = self.points.clone();
         older.retain(|id| *id < end);
-        let (mut ids, mut reads) = (None, 0);
+        let mut ids = None;
+        let mut reads = 0;
         while let Some(id) = older.pop() {
             // Only a whole chain has the names, so the first readable one provides them for all.
             if topics.is_some() && ids.is_none() {

@@ -130,8 +130,10 @@ impl Catalog<'_> {
     }
 
     async fn read_references(&mut self, generation: Serial) -> Result<Unlisted, ReadError> {
-        let (store, mut all) = (self.store, Unlisted::default());
-        let (keyring, required) = (store.keyring(), self.required);
+        let store = self.store;
+        let mut all = Unlisted::default();
+        let keyring = store.keyring();
+        let required = self.required;
         let mut ids = self.generations.get(&generation).cloned().unwrap_or_default();
         ids.retain(|id| self.links.contains_key(id));
         let ids: Vec<_> = ids.into_iter().map(|id| (id, self.listed_bytes(id))).collect();
@@ -157,8 +159,8 @@ impl Catalog<'_> {
             }
             for (key, Reference { name, bytes, is_lost, key: store_key }) in references {
                 self.segment_keys.extend(store_key.filter(|_| !is_lost));
-                let (bytes, missing_key) =
-                    (stored_bytes(bytes, store_key), keyring.cipher(store_key).err());
+                let bytes = stored_bytes(bytes, store_key);
+                let missing_key = keyring.cipher(store_key).err();
                 let new =
                     Object { bytes, missing_key, since: id, lost_since: None, is_in_source: false };
                 let objects = all.partitions.entry(key).or_default();
@@ -221,7 +223,8 @@ async fn read_added(
 ) -> Result<Added, ReadError> {
     let manifest = read_manifest(store, id, listed_bytes, required).await?;
     let cipher = cipher_of(store, &manifest)?;
-    let (mut references, mut damage) = (Vec::new(), Vec::new());
+    let mut references = Vec::new();
+    let mut damage = Vec::new();
     for mut pack in manifest.packs()? {
         pack.pieces.retain(|piece| piece.kind == PieceKind::References);
         match separate_damage(read_pieces(store, &cipher, &pack).await)? {

@@ -57,10 +57,13 @@ pub(super) async fn take(
     chain: &Chain,
     role: Role,
 ) -> Result<Taken, BackupError> {
-    let (mut misses, mut awaits_elections) = (Misses::default(), false);
+    let mut misses = Misses::default();
+    let mut awaits_elections = false;
     loop {
-        let (id, nodes) = (cx.cluster.random(), cx.cluster.nodes());
-        let (problems, uploads) = (Mutex::default(), Mutex::default());
+        let id = cx.cluster.random();
+        let nodes = cx.cluster.nodes();
+        let problems = Mutex::default();
+        let uploads = Mutex::default();
         let attempt = Attempt { cx, chain, role, id, problems, uploads };
         let cut = attempt.cut(&nodes, awaits_elections).await;
         let missing = cut.as_ref().map_or_else(|_| vec![PartitionKey::METADATA], Cut::unproven);
@@ -110,7 +113,8 @@ struct Attempt<'a> {
 
 impl Attempt<'_> {
     async fn cut(&self, nodes: &[NodeId], awaits_elections: bool) -> Result<Cut, BackupError> {
-        let (cluster, attempt) = (self.cx.cluster, self.id);
+        let cluster = self.cx.cluster;
+        let attempt = self.id;
         let mut cuts = self.cx.cuts.lock().await;
         let mut turn = None;
         if awaits_elections {
@@ -146,7 +150,8 @@ impl Attempt<'_> {
             return Err(BackupError::Restoring);
         }
         let frozen = self.freeze(&prepared).await;
-        let (time, retention_ms) = (cluster.now(), cluster.settings().retention_ms);
+        let time = cluster.now();
+        let retention_ms = cluster.settings().retention_ms;
         let serial = Serial { token: *self.cx.token.lock(), counter: *cuts * POINTS_PER_CUT_MAX };
         *cuts += 1;
         // Group 0 is frozen too, so changes of the metadata need not wait for the slowest node to thaw.
@@ -249,7 +254,8 @@ impl Attempt<'_> {
         let attempt = self.id;
         let prefix = format!("{BACKUP}{}/packs/{attempt:016x}-{node}-", self.chain.generation(cut));
         let mut request = Request::Upload { attempt, prefix, cut: part, key: cut.cipher.key() };
-        let (mut failures, mut progressed_ms) = (0, self.cx.cluster.steady_ms());
+        let mut failures = 0;
+        let mut progressed_ms = self.cx.cluster.steady_ms();
         while failures < TRIES_MAX {
             let Some((_, response)) = self.ask(node, &request).await else {
                 failures += 1;

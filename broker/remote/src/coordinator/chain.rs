@@ -72,8 +72,8 @@ impl Cut {
     fn raise_to_metadata(&self, highest: &mut Highest) {
         for topic in self.image.topics() {
             for (partition, image) in (0..).map(PartitionIndex).zip(&topic.partitions) {
-                let (key, (offset, epoch)) =
-                    (PartitionKey { topic: topic.id, partition }, image.reached());
+                let key = PartitionKey { topic: topic.id, partition };
+                let (offset, epoch) = image.reached();
                 if offset.0 > 0 && !self.positions.contains_key(&key) {
                     highest.raise(key, offset, epoch);
                 }
@@ -175,7 +175,8 @@ impl Chain {
 
     /// A topic that is no longer saved loses its positions, so it needs new bases if it is saved again.
     fn state_at(&self, cut: &Cut, saved: &BTreeSet<PartitionKey>) -> State {
-        let (mut positions, mut stale) = (BTreeMap::new(), Vec::new());
+        let mut positions = BTreeMap::new();
+        let mut stale = Vec::new();
         for key in cut.wanted() {
             if let Some((_, position)) = cut.positions.get(&key).filter(|_| saved.contains(&key)) {
                 positions.insert(key, *position);
@@ -197,8 +198,10 @@ impl Chain {
         highest.partitions.retain(|key, numbers| {
             positions.get(key).is_none_or(|it| (it.end_offset, it.epoch) != *numbers)
         });
-        let (cluster_id, version) = (cut.image.cluster_id.clone(), cut.image.version);
-        let (totals, retention_ms) = (self.state.totals, Since::new(version, cut.retention_ms));
+        let cluster_id = cut.image.cluster_id.clone();
+        let version = cut.image.version;
+        let totals = self.state.totals;
+        let retention_ms = Since::new(version, cut.retention_ms);
         State { cluster_id, version, positions, stale, highest, totals, retention_ms }
     }
 }
@@ -264,7 +267,8 @@ mod tests {
 
     #[test]
     fn highest_offsets_include_partitions_without_a_leader_and_the_next_one_to_add() {
-        let (id, mut cut) = (TopicId::from_bits(1), Cut::default());
+        let id = TopicId::from_bits(1);
+        let mut cut = Cut::default();
         let (partitions, config) = (vec![vec![(1000, 1)]], BTreeMap::new());
         for record in [
             MetadataRecord::Topic { name: "rivers".into(), id, partitions, config },

@@ -249,7 +249,8 @@ impl Deleter<'_> {
             let page = self.cx.store.list_page(prefix, token).await?;
             self.cx.wait_for_cut().await;
             let bound = self.bound(&pass.expired, key);
-            let (mut unused, mut is_past_bound) = (Vec::new(), false);
+            let mut unused = Vec::new();
+            let mut is_past_bound = false;
             for (name, bytes) in page.objects {
                 let Some((_, end_offset, epoch)) = parse_segment(&name) else { continue };
                 pass.occupied.insert(key.topic);
@@ -301,8 +302,10 @@ impl Deleter<'_> {
     /// Ends the purging of the topics that have been empty for long enough to rule out a late upload.
     async fn forget_purged(&mut self, pass: &Pass) -> Result<(), BackupError> {
         let cluster = self.cx.cluster;
-        let (now_ms, settle_ms) = (cluster.steady_ms(), cluster.settings().settle_ms);
-        let (earlier, mut purged) = (std::mem::take(&mut self.empty_since_ms), Vec::new());
+        let now_ms = cluster.steady_ms();
+        let settle_ms = cluster.settings().settle_ms;
+        let earlier = std::mem::take(&mut self.empty_since_ms);
+        let mut purged = Vec::new();
         for topic in pass.image.purging.difference(&pass.occupied) {
             let since_ms = earlier.get(topic).copied();
             if since_ms.is_some_and(|since_ms| now_ms - since_ms >= settle_ms) {
@@ -327,7 +330,8 @@ impl Deleter<'_> {
         let result = self.cx.check_no_copy().await;
         self.checked_ms = result.is_ok().then(|| self.cx.cluster.steady_ms());
         if matches!(result, Ok(Ok(()))) && !self.has_written_token {
-            (self.owned_since_ms, self.has_written_token) = (None, true);
+            self.owned_since_ms = None;
+            self.has_written_token = true;
         }
         self.owned_since_ms = self.owned_since_ms.or(self.checked_ms);
         // A rejected token stops no deletion, but is reported: a copy of the cluster cannot see this one.

@@ -63,7 +63,8 @@ pub(super) struct Waiting {
 
 /// A pass follows an attempt at a point, so there is none while backups are off or the store is down.
 pub(super) async fn run(cx: &Coordinator<'_>) {
-    let (mut passes, mut passed_ms) = (Passes { cx, recorded: BTreeMap::new() }, None);
+    let mut passes = Passes { cx, recorded: BTreeMap::new() };
+    let mut passed_ms = None;
     loop {
         cx.until(|| cx.is_pass_due(passed_ms)).await;
         let Some(in_use) = cx.in_use.lock().take() else { continue };
@@ -127,10 +128,12 @@ impl Passes<'_> {
         usable: &[PointId],
     ) -> Result<BTreeSet<Serial>, ReadError> {
         let cluster = self.cx.cluster;
-        let (settings, now) = (cluster.settings(), cluster.now());
+        let settings = cluster.settings();
+        let now = cluster.now();
         let mut lives = BTreeMap::new();
         for generation in expiry::covered(generations, points, usable, settings, now) {
-            let (mut retention_ms, mut last) = (settings.retention_ms, None);
+            let mut retention_ms = settings.retention_ms;
+            let mut last = None;
             for id in points.iter().filter(|id| id.generation == generation) {
                 let recorded = self.recorded_retention_ms(*id).await?;
                 retention_ms = retention_ms.max(settings.retention_ms_of(recorded));

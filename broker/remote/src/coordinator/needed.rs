@@ -65,8 +65,9 @@ mod tests {
 
     #[test]
     fn cut_protects_its_segments_until_its_last_write_has_settled() {
-        let (key, mut needed, mut cuts) =
-            (PartitionKey::METADATA, Needed::default(), RecentCuts::default());
+        let key = PartitionKey::METADATA;
+        let mut needed = Needed::default();
+        let mut cuts = RecentCuts::default();
         needed.include(
             key,
             &Position { log_start: Offset(5), end_offset: Offset(9), ..Position::default() },

@@ -74,7 +74,8 @@ pub fn check_numbers(
     for key in keys {
         let position = positions.get(key).copied().unwrap_or_default();
         let (offset, epoch) = highest.get(key).copied().unwrap_or_default();
-        let (used, epoch) = (offset.max(position.end_offset), epoch.max(position.epoch));
+        let used = offset.max(position.end_offset);
+        let epoch = epoch.max(position.epoch);
         let skipped = used.0.saturating_sub(position.end_offset.0);
         let is_valid = position.index <= INDEX_MAX
             && has_room(position.end_offset, used, epoch)
@@ -193,7 +194,9 @@ impl Loading {
     fn append(&mut self, first: LogIndex, data: &Bytes) -> Result<(usize, PieceKind), TargetError> {
         let last = self.target.log.last_index();
         require(self.has_base() && first <= last.next(), "a part of the log is missing")?;
-        let (mut index, mut bytes, mut batches) = (first, 0, Vec::new());
+        let mut index = first;
+        let mut bytes = 0;
+        let mut batches = Vec::new();
         for batch in split_batches(data) {
             let (header, batch) = batch.map_err(AppendError::from)?;
             bytes += batch.len();
@@ -285,7 +288,8 @@ mod tests {
         ] {
             let key = |it| PartitionKey { partition: PartitionIndex(it), ..PartitionKey::METADATA };
             let keys: Vec<_> = (0..partitions).map(key).collect();
-            let (mut positions, mut highest) = (BTreeMap::new(), BTreeMap::new());
+            let mut positions = BTreeMap::new();
+            let mut highest = BTreeMap::new();
             for key in &keys {
                 positions.insert(*key, Position { index: LogIndex(index), ..Position::default() });
                 highest.insert(*key, (Offset(offset), LeaderEpoch(epoch)));

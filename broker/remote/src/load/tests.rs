@@ -305,7 +305,8 @@ impl Backup {
 
     /// Appends a batch of a new producer.
     fn append(&mut self, at: usize, key: u8, bytes: usize) {
-        let (end, value) = (self.node.view(at).log_end_offset, vec![7; bytes]);
+        let end = self.node.view(at).log_end_offset;
+        let value = vec![7; bytes];
         let mut builder = BatchBuilder::new(Codec::None, None);
         builder.append(NOW, Some(&[key]), Some(&value), &[]);
         let fields = BatchFields {
@@ -328,7 +329,8 @@ impl Backup {
 
     fn prepare(&mut self) {
         self.attempt += 1;
-        let (attempt, saved) = (self.attempt, self.saved.clone());
+        let attempt = self.attempt;
+        let saved = self.saved.clone();
         assert_eq!(self.ask(Request::Prepare { attempt, saved, excluded: vec![] }), Response::Done);
     }
 

@@ -110,7 +110,8 @@ fn all() -> PeerFrame {
 
 #[test]
 fn encoder_keeps_earlier_frames_intact() {
-    let (mut encoder, mut pieces) = (Encoder::default(), VecDeque::new());
+    let mut encoder = Encoder::default();
+    let mut pieces = VecDeque::new();
     let large = frame_of((0..100).flat_map(|_| all().messages).collect());
     let frames = [all(), frame_of(Vec::new()), large, all()];
     let sizes = frames.each_ref().map(|frame| encoder.encode(frame, &mut pieces));
@@ -219,7 +220,8 @@ fn head_with_more_fields_is_newer() {
 
 #[test]
 fn each_kind_of_head_has_a_sample_or_is_newer() {
-    let (mut samples, mut kinds) = (vltava_samples::Samples::new("frames"), Vec::new());
+    let mut samples = vltava_samples::Samples::new("frames");
+    let mut kinds = Vec::new();
     let frames = bodies().into_iter().map(|body| frame_of(vec![message(body)]));
     for frame in frames.chain([PeerFrame { messages: Vec::new(), ..all() }]) {
         let mut bytes = encode_contiguous(&frame);

@@ -85,7 +85,8 @@ impl<W> Replica<W> {
         output: &mut Output<W>,
     ) {
         let group = self.active();
-        let (committed, applied) = (group.log().committed(), group.log().state().vote.commit);
+        let committed = group.log().committed();
+        let applied = group.log().state().vote.commit;
         if index <= committed && term == group.term() {
             // Without a response, the leader would offer this snapshot forever.
             let response = PeerBody::AppendResponse {

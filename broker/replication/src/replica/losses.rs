@@ -15,13 +15,15 @@ impl<W> Replica<W> {
         if self.suspension.is_none() {
             return;
         }
-        let (own, end) = (self.id, self.log_end());
+        let own = self.id;
+        let end = self.log_end();
         let leader = self.active().leader();
         if self.suspension.as_mut().is_some_and(|it| it.is_leader_silent(leader)) {
             self.active().forget_leader();
         }
         let group = self.active();
-        let (leader, term) = (group.leader(), group.term());
+        let leader = group.leader();
+        let term = group.term();
         let voter_set = self.voter_set();
         let suspension = self.suspension.as_mut().expect("it was just seen");
         suspension.on_new_term(term);

@@ -35,7 +35,8 @@ impl<W> Replica<W> {
         }
         let suspension = log.state().vote_suspended.is_some().then(Box::default);
         let unpersisted = Unpersisted::new(log.state());
-        let (view, log) = (log.view(), Box::new(log));
+        let view = log.view();
+        let log = Box::new(log);
         let state = State::Opening { log, is_durable: false, has_ticked: true };
         Self {
             config,
@@ -140,7 +141,8 @@ impl<W> Replica<W> {
             return;
         }
         log.failed_write_sealed();
-        let (durability, config) = (self.durability, self.config);
+        let durability = self.durability;
+        let config = self.config;
         let begun = AssertUnwindSafe(|| RaftNode::new(*log, durability, config));
         match catch_unwind(begun) {
             Ok(group) => {

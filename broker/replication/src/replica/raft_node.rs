@@ -522,7 +522,8 @@ impl RaftNode {
     /// Completes a step whose writes can be read from the log, and applies the entries that it committed.
     pub fn advance(&mut self, Unfinished(mut ready): Unfinished) {
         let committed = ready.take_committed_entries();
-        let (number, installed) = (ready.number(), ready.snapshot().get_metadata().index);
+        let number = ready.number();
+        let installed = ready.snapshot().get_metadata().index;
         self.node.advance_append_async(ready);
         if installed > 0 {
             self.installing = Some((number, installed));

@@ -87,7 +87,8 @@ impl SnapshotsSent {
     ) -> PeerBody {
         let sent = self.peers.get_mut(&peer).filter(|sent| sent.index == index);
         let data = sent.and_then(|sent| {
-            (sent.idle_ticks, sent.has_begun) = (0, true);
+            sent.idle_ticks = 0;
+            sent.has_begun = true;
             let data = log.read_segment(base_index, position, CHUNK_BYTES_MAX).ok()?;
             let end = position + data.len() as u64;
             let continues = log.read_segment(base_index, end, 1).is_ok_and(|it| !it.is_empty());
@@ -101,7 +102,8 @@ impl SnapshotsSent {
     pub(super) fn follows(&mut self, peer: ReplicaId, matched: LogIndex, log: &mut PartitionLog) {
         let Some(sent) = self.peers.get_mut(&peer) else { return };
         if sent.matched.is_none_or(|before| before < matched) {
-            (sent.matched, sent.idle_ticks) = (Some(matched), 0);
+            sent.matched = Some(matched);
+            sent.idle_ticks = 0;
             sent.verified_bytes = 0;
         }
         if matched >= self.committed {

@@ -76,8 +76,10 @@ impl<W> Replica<W> {
         if self.is_as_targeted() || self.is_move_paused {
             return;
         }
-        let (matched, committed) = (group.matched(), group.log().committed());
-        let (target, observers) = (&self.target, &self.observers);
+        let matched = group.matched();
+        let committed = group.log().committed();
+        let target = &self.target;
+        let observers = &self.observers;
         let members = group.membership();
         let transferees = self.transferees.as_deref().unwrap_or(target);
         let change =

@@ -38,7 +38,8 @@ pub fn continue_alone(
     current_term: u64,
     offset_bound: Offset,
 ) -> Result<(), AppendError> {
-    let (replica, end_offset) = (log.replica(), log.end_offset());
+    let replica = log.replica();
+    let end_offset = log.end_offset();
     tracing::error!(
         %replica, %end_offset,
         "unclean recovery: a majority of the replicas is lost, and with it any records from this offset on"
@@ -66,7 +67,8 @@ pub fn continue_alone(
 /// Commits all entries of a log that is in no group, skips the terms that lost replicas may have used after
 /// `current_term`, and then makes its replica the only voter.
 pub fn become_only_voter(log: &mut PartitionLog, current_term: u64) {
-    let (replica, commit) = (log.replica(), log.last_index());
+    let replica = log.replica();
+    let commit = log.last_index();
     log.commit_to(commit);
     log.save_vote(VoteState { term: current_term + EPOCHS_AHEAD, vote: 0, commit });
     log.set_membership(commit, Membership::alone(replica));

@@ -82,7 +82,8 @@ fn client_accepts_every_node_at_every_moment_of_a_change() {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let (source, _) = node();
         let nodes = [node(), node(), node()];
-        let (client, mut now) = (tempfile::tempdir().unwrap(), START);
+        let client = tempfile::tempdir().unwrap();
+        let mut now = START;
         let mut targets = vec![(client.path(), CERTIFICATES)];
         targets.extend(
             nodes.iter().flat_map(|(dir, _)| [KEY, CERTIFICATES].map(|it| (dir.path(), it))),
@@ -115,7 +116,8 @@ fn client_accepts_every_node_at_every_moment_of_a_change() {
             assert_eq!(ids.len(), if is_adding { 2 } else { 1 });
             for (_, issued) in &nodes {
                 assert_eq!((issued.authorities(), issued.problem()), (ids.clone(), None));
-                let (chain, oldest) = (authority::certificates(&issued.text()), before.len() - 1);
+                let chain = authority::certificates(&issued.text());
+                let oldest = before.len() - 1;
                 assert_eq!(
                     is_valid(&chain, &before[oldest..], now),
                     is_adding,

@@ -85,7 +85,8 @@ impl Key {
             ("OKP", Some("Ed25519")) => Material::Ed25519(bytes("x")?),
             _ => return None,
         };
-        let (id, algorithm) = (text("kid").map(str::to_owned), text("alg").map(str::to_owned));
+        let id = text("kid").map(str::to_owned);
+        let algorithm = text("alg").map(str::to_owned);
         let key = Self { id, algorithm, material, is_withdrawn: Arc::default() };
         ALGORITHMS.iter().any(|algorithm| key.is_for(algorithm)).then_some(key)
     }

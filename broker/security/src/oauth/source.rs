@@ -235,7 +235,8 @@ mod tests {
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 for ((status, body), socket) in responses.iter().zip(listener.incoming()) {
-                    let (mut socket, body) = (socket.unwrap(), body.replace('@', &url));
+                    let mut socket = socket.unwrap();
+                    let body = body.replace('@', &url);
                     assert!(socket.read(&mut [0; 4096]).unwrap() > 0);
                     let head = format!("location: {url}/other\r\ncontent-length: {}", body.len());
                     let _ = write!(socket, "HTTP/1.1 {status} X\r\n{head}\r\n\r\n{body}");
@@ -280,7 +281,8 @@ mod tests {
     fn current_token_is_sent_to_the_issuer_and_not_to_the_host_that_it_names() {
         let servers = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let urls = servers.each_ref().map(|it| format!("http://{}", it.local_addr().unwrap()));
-        let (issuer, file) = (urls[0].as_str(), tempfile::NamedTempFile::new().unwrap());
+        let issuer = urls[0].as_str();
+        let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "initial").unwrap();
         let source = Source::new(issuer, None, None).unwrap();
         let source = source.with_token(issuer, file.path().to_str().unwrap()).unwrap();

@@ -102,7 +102,8 @@ impl KeyStore {
         self.state.send_if_modified(|state| {
             let is_due = state.requested.is_none_or(|at| at.elapsed() >= REQUEST_INTERVAL_MIN);
             if !state.is_fetching && is_due {
-                (state.is_fetching, state.requested) = (true, Some(Instant::now()));
+                state.is_fetching = true;
+                state.requested = Some(Instant::now());
                 self.requested.notify_one();
             }
             attempts = state.is_fetching.then(|| state.attempts());
@@ -135,7 +136,8 @@ impl KeyStore {
     /// Returns whether the fetch has succeeded. It does not use the blocking pool, for which a shutdown
     /// would wait.
     async fn fetch_on_thread(self: Arc<Self>) -> bool {
-        let (store, (sender, receiver)) = (self.clone(), oneshot::channel());
+        let store = self.clone();
+        let (sender, receiver) = oneshot::channel();
         let thread = std::thread::Builder::new().name("oauth-keys".to_owned());
         let fetched = match thread.spawn(move || drop(sender.send(store.fetch()))) {
             Ok(_) => receiver.await.unwrap_or_else(|_| Err("the thread has panicked".to_owned())),
@@ -186,12 +188,14 @@ impl KeyStore {
         self.state.send_modify(|state| {
             let status = &mut state.status;
             if status.outage.take().is_some() || added + withdrawn > 0 {
-                let (url, keys) = (&status.url, keys.len());
+                let url = &status.url;
+                let keys = keys.len();
                 tracing::info!(url, keys, added, withdrawn, "fetched the identity provider's keys");
             }
             status.fetches += 1;
             status.keys = keys.len();
-            (state.keys, state.is_fetching) = (keys.into(), false);
+            state.keys = keys.into();
+            state.is_fetching = false;
         });
         if withdrawn > 0 {
             self.subscribers.lock().iter().for_each(|subscriber| subscriber());
@@ -202,7 +206,8 @@ impl KeyStore {
         self.state.send_modify(|state| {
             state.is_fetching = false;
             let status = &mut state.status;
-            let (url, keys) = (&status.url, status.keys);
+            let url = &status.url;
+            let keys = status.keys;
             if status.outage.as_ref().is_none_or(|(_, last)| *last != reason) {
                 tracing::warn!(
                     url,

@@ -90,7 +90,9 @@ impl Expected {
     pub(super) fn verify(&self, token: &str, keys: &[Key]) -> Result<Verified, TokenError> {
         let (signed, signature) = token.rsplit_once('.').ok_or(TokenError::Malformed)?;
         let (header, claims) = signed.split_once('.').ok_or(TokenError::Malformed)?;
-        let (header, claims, signature) = (object(header)?, object(claims)?, decode(signature)?);
+        let header = object(header)?;
+        let claims = object(claims)?;
+        let signature = decode(signature)?;
         let algorithm = header["alg"].as_str().filter(|it| ALGORITHMS.contains(it));
         let algorithm =
             algorithm.ok_or_else(|| TokenError::Algorithm(header["alg"].to_string()))?;

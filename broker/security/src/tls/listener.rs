@@ -144,7 +144,8 @@ impl ClientCertificate {
     async fn ended(&self) -> String {
         let Clients { truststore, clock, .. } = &*self.clients;
         let mut changes = truststore.subscribe();
-        let (mut used, mut due) = (self.verified.0.clone(), self.next_expiry(self.verified.1));
+        let mut used = self.verified.0.clone();
+        let mut due = self.next_expiry(self.verified.1);
         loop {
             let (current, now) = (changes.borrow_and_update().clone(), clock.now());
             if now >= due || !Arc::ptr_eq(&current, &used) {

@@ -53,7 +53,8 @@ impl FromStr for MappingRules {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (mut rules, mut rest) = (Vec::new(), text);
+        let mut rules = Vec::new();
+        let mut rest = text;
         loop {
             rest = rest.trim_start_matches(|it: char| it == ',' || it.is_whitespace());
             if rest.is_empty() {
@@ -97,7 +98,9 @@ impl Replacement {
     /// Like Java's `replaceAll`: it searches anew, and also replaces an empty match after another match.
     fn apply(&self, subject: &str) -> String {
         let mut captures = self.pattern.create_captures();
-        let (mut name, mut copied, mut from) = (String::new(), 0, 0);
+        let mut name = String::new();
+        let mut copied = 0;
+        let mut from = 0;
         while from <= subject.len() {
             self.pattern.search_captures(&Input::new(subject).range(from..), &mut captures);
             let Some(found) = captures.get_match() else { break };
@@ -177,7 +180,8 @@ fn compile(pattern: &str) -> Result<Regex, String> {
 
 /// Translates a pattern of Java's for [`compile`]. Unicode is turned on for what can match more than ASCII.
 fn translate(pattern: &str) -> Result<String, String> {
-    let (mut text, mut characters) = (String::new(), pattern.chars());
+    let mut text = String::new();
+    let mut characters = pattern.chars();
     while let Some(character) = characters.next() {
         let rest = characters.as_str();
         match character {
@@ -217,7 +221,8 @@ fn widened(class: String) -> String {
 fn class(characters: &mut Chars<'_>) -> Result<String, String> {
     let mut text = "[".to_owned();
     loop {
-        let (character, rest) = (characters.next(), characters.as_str());
+        let character = characters.next();
+        let rest = characters.as_str();
         match character.ok_or("a class is not closed")? {
             '\\' => text.push_str(&escape(characters)?),
             ']' if text != "[" && text != "[^" => return Ok(text + "]"),
@@ -270,7 +275,8 @@ fn literal(character: char) -> String {
 /// Parses a replacement as `Matcher.appendReplacement` does: `$1`, `${name}`, and a backslash before a
 /// literal character.
 fn pieces(replacement: &str, pattern: &Regex) -> Result<Vec<Piece>, String> {
-    let (mut pieces, mut characters) = (Vec::new(), replacement.chars());
+    let mut pieces = Vec::new();
+    let mut characters = replacement.chars();
     while let Some(character) = characters.next() {
         pieces.push(match character {
             '\\' => Piece::Literal(characters.next().ok_or("a replacement ends with a backslash")?),

@@ -55,7 +55,8 @@ impl File {
         store: Store,
     ) -> Result<Vec<CertificateDer<'static>>, String> {
         if let Some((format, command)) = self.other_format(store) {
-            let (name, new) = (&self.name, format!("{}.pem", self.name));
+            let name = &self.name;
+            let new = format!("{}.pem", self.name);
             return Err(format!("{name} is {format}. Use {new} instead, after running: {command}"));
         }
         let all: Result<_, _> = CertificateDer::pem_slice_iter(&self.content).collect();

@@ -51,7 +51,8 @@ impl<'a> Element<'a> {
 
     /// The elements in this one, which must have this tag.
     fn children(self, tag: u8) -> Option<Vec<Self>> {
-        let (mut children, mut rest) = (Vec::new(), self.value);
+        let mut children = Vec::new();
+        let mut rest = self.value;
         while !rest.is_empty() {
             let child = Self::first(rest)?;
             rest = &rest[child.encoded.len()..];

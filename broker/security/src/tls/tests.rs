@@ -188,7 +188,8 @@ fn has_ended(certificate: &ClientCertificate) -> bool {
 async fn client_is_named_by_a_trusted_certificate_or_rejected_with_the_reason() {
     let site = Site::new();
     let valid = |name| site.params(name, -1, 1);
-    let (pinned, ada) = (sign(valid("pinned"), None), site.issue("ada", -1, 1));
+    let pinned = sign(valid("pinned"), None);
+    let ada = site.issue("ada", -1, 1);
     let namesake = sign(authority(valid("authority")), None);
     let team = sign(authority(valid("team")), Some(&site.authority));
     let old_team = sign(authority(site.params("team", -2, -1)), Some(&site.authority));
@@ -268,17 +269,21 @@ async fn session_is_resumed_only_if_no_certificate_is_asked_for() {
 async fn logins_and_connections_follow_the_truststore_and_the_clock() {
     let (mut accepted, mut ended) = (0, 0);
     for seed in 0..8 {
-        let (site, mut random) = (Site::new(), ChaCha8Rng::seed_from_u64(seed));
+        let site = Site::new();
+        let mut random = ChaCha8Rng::seed_from_u64(seed);
         let roots = ["a", "b", "c"].map(|name| sign(authority(site.params(name, -1, 1)), None));
         let files = site.open().unwrap();
         let listener = site.listener(&files, true);
-        let (mut trusted, mut hour, mut connections) = ([false; 3], 0, Vec::new());
+        let mut trusted = [false; 3];
+        let mut hour = 0;
+        let mut connections = Vec::new();
         for _ in 0..40 {
             match random.random_range(0..4) {
                 0 => {
                     let chosen = [(); 3].map(|()| random.random_bool(0.7));
                     let pems = roots.iter().zip(chosen).filter(|it| it.1).map(|it| &*it.0.pem);
-                    let (text, is_cut) = (pems.collect::<String>(), random.random_bool(0.2));
+                    let text = pems.collect::<String>();
+                    let is_cut = random.random_bool(0.2);
                     site.write(
                         "ca.pem",
                         &text[..text.len().saturating_sub(usize::from(is_cut) * 40)],
@@ -322,7 +327,8 @@ async fn logins_and_connections_follow_the_truststore_and_the_clock() {
 async fn unfitting_file_never_replaces_the_certificate() {
     let site = Site::new();
     let files = site.open().unwrap();
-    let (first, good) = (files.certificate(), site.issue(HOST, -1, 9));
+    let first = files.certificate();
+    let good = site.issue(HOST, -1, 9);
     let for_clients = only_for(ExtendedKeyUsagePurpose::ClientAuth, site.params(HOST, -1, 1));
     let old_team = sign(authority(site.params("team", -2, -1)), Some(&site.authority));
     for (text, reason) in [

@@ -37,8 +37,10 @@ pub(super) struct Truststore {
 
 impl Truststore {
     pub(super) fn read(files: &[File]) -> Result<Self, String> {
-        let (mut entries, mut roots) = (Vec::new(), RootCertStore::empty());
-        let (mut hints, mut summaries) = (Vec::new(), Vec::new());
+        let mut entries = Vec::new();
+        let mut roots = RootCertStore::empty();
+        let mut hints = Vec::new();
+        let mut summaries = Vec::new();
         for file in files {
             let malformed = || format!("{} has a malformed certificate", file.name);
             for der in file.certificates(Store::Authorities)? {

@@ -63,7 +63,8 @@ impl<T> Watched<T> {
     /// Reads the files. `load` gets them and the current value. Files that it rejects are tried again each
     /// time, because a certificate may become valid. Blocks.
     pub(super) fn refresh(&self, load: impl FnOnce(&[File], &T) -> Result<T, String>) {
-        let (files, setting) = (read(&self.paths), self.setting);
+        let files = read(&self.paths);
+        let setting = self.setting;
         let mut state = self.state.lock();
         if files != state.seen {
             state.seen = files;
@@ -77,7 +78,8 @@ impl<T> Watched<T> {
             Ok((value, files)) => {
                 self.current.send_replace(Arc::new(value));
                 tracing::info!(setting, files = File::names(&files), "reloaded the certificates");
-                (state.used, state.rejection) = (files, None);
+                state.used = files;
+                state.rejection = None;
             }
             Err(reason) if state.rejection.as_ref() == Some(&reason) => {}
             Err(reason) => {

@@ -69,7 +69,8 @@ async fn loss_is_rejected_if_the_object_is_intact_or_the_store_is_not_mounted() 
     let accept = || accept_loss(&broker.node().objects, partition(&broker), Offset::ZERO);
     assert!(accept().await.unwrap_err().to_string().contains("intact"));
 
-    let (prefix, aside) = (dir.path().join(&broker.node().cluster_id), dir.path().join("aside"));
+    let prefix = dir.path().join(&broker.node().cluster_id);
+    let aside = dir.path().join("aside");
     std::fs::rename(&prefix, &aside).unwrap();
     assert!(accept().await.is_err());
     std::fs::rename(&aside, &prefix).unwrap();
@@ -95,7 +96,8 @@ async fn restore_needs_the_remote_segments_until_it_has_copied_them() {
     let url = format!("file://{}/{}", dir.path().display(), source.node().cluster_id);
     let request = json!({"url": url, "at": "Newest", "accepts_incomplete": false});
     let restore = || Box::pin(access.start_restore(from_value(request.clone()).unwrap()));
-    let (original, aside) = (object(dir.path(), &source), dir.path().join(".aside"));
+    let original = object(dir.path(), &source);
+    let aside = dir.path().join(".aside");
     std::fs::rename(&original, &aside).unwrap();
     let error = restore().await.unwrap_err().to_string();
     assert!(error.contains("no object data/"), "{error}");

@@ -131,7 +131,9 @@ pub async fn commit_here(
         return Ok(());
     }
     let topics = positions.iter().map(|(partition, Position { offset, leader_epoch })| {
-        let (offset, leader_epoch, metadata) = (*offset, *leader_epoch, Text::from(OF_PIPELINE));
+        let offset = *offset;
+        let leader_epoch = *leader_epoch;
+        let metadata = Text::from(OF_PIPELINE);
         // A pipeline counts the records that it misses itself.
         let log_start_offset = Offset::ZERO;
         by_topic(partition, OffsetToCommit { offset, leader_epoch, metadata, log_start_offset })
@@ -185,7 +187,8 @@ mod tests {
 
     #[test]
     fn reset_offset_of_weighted_rows_is_hidden_from_the_purger() {
-        let (weighted, plain) = ("__repartition.p.by-id.__rows", "__repartition.p.by-id");
+        let weighted = "__repartition.p.by-id.__rows";
+        let plain = "__repartition.p.by-id";
         assert!(!is_reported(weighted, "", false));
         assert!(is_reported(weighted, OF_PIPELINE, false));
         assert!(is_reported(plain, "", false));

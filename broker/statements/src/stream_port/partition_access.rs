@@ -93,7 +93,8 @@ impl ClusterPartition {
         if let Some(way) = self.way.get() {
             return Ok(way);
         }
-        let (topic, index) = (self.topic_id, self.tp.partition);
+        let topic = self.topic_id;
+        let index = self.tp.partition;
         let way = match node.router.locate(topic, index) {
             Location::Here(_) => Route::Here,
             Location::At(leader) => Route::There(node.peers.begin_appends(leader, topic, index)),
@@ -118,7 +119,8 @@ impl PartitionAccess for ClusterPartition {
         // Read the leadership first, so that the view includes everything that it has confirmed.
         let (leadership, view) = (local.leadership(), local.view());
         let is_reachable = || {
-            let (node, leader) = (self.node.upgrade()?, leader()?);
+            let node = self.node.upgrade()?;
+            let leader = leader()?;
             // A lagging replica could mistake its log for the complete one.
             Some(leader.in_sync.contains(&node.node_id) && node.peers.is_alive(leader.node))
         };

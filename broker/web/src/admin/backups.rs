@@ -75,7 +75,8 @@ async fn expire(
     body: Bytes,
 ) -> Response {
     let Ok(request) = serde_json::from_slice(&body) else { return invalid_body() };
-    let (config, ip) = (access.config(), from.ip().to_canonical());
+    let config = access.config();
+    let ip = from.ip().to_canonical();
     // A listener that is bound to one address sees the commands of its machine come from that address.
     let is_own = ip.is_loopback() || config.flags.admin.is_some_and(|it| it.ip() == ip);
     let is_local = is_own && config.console_url.is_empty();

@@ -178,7 +178,9 @@ pub(super) fn missing_permission(operation: Operation, resource: Resource<'_>) -
 /// The permission that a request of this route needs, for the pipeline of this name.
 fn needed<'a>(method: &Method, route: &str, name: &'a str) -> (Operation, Resource<'a>) {
     let mut parts = route.trim_start_matches('/').split('/');
-    let (section, has_name, rest) = (parts.next(), parts.next().is_some(), parts.next());
+    let section = parts.next();
+    let has_name = parts.next().is_some();
+    let rest = parts.next();
     if section == Some("workers") && *method == Method::POST {
         return (Operation::Alter, Resource::Cluster);
     }

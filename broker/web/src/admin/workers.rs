@@ -71,7 +71,8 @@ async fn reports(
     only: Option<&str>,
 ) -> (Vec<WorkerReport>, Vec<i32>) {
     let stats = collector.acting_as(access.caller().clone()).visible_stats().await;
-    let (mut unanswered, metadata) = (stats.missing(), access.metadata());
+    let mut unanswered = stats.missing();
+    let metadata = access.metadata();
     unanswered.sort_unstable();
     let workers = metadata.visible_workers().map(|(name, worker)| (name, &**worker));
     let mut workers = workers.filter(|(name, _)| only.is_none_or(|only| only == *name));

@@ -79,7 +79,8 @@ async fn alerts(
     Query(params): Query<ListParams>,
 ) -> Json<AlertsPage> {
     let (cluster, unresponsive) = cx.cluster().await;
-    let (config, now_ms) = (cx.access().live_config(), cx.access().clock().now().0);
+    let config = cx.access().live_config();
+    let now_ms = cx.access().clock().now().0;
     let sees_settings = cx.access().metadata().may(Operation::DescribeConfigs, Resource::Cluster);
     let active = config.mutes().into_iter().filter(|mute| mutes::is_active(mute, now_ms));
     let row = |mute| MuteRow { findings: selected(&mute, &cluster.findings), mute };
@@ -245,8 +246,8 @@ impl Change for AddMute {
 
     async fn apply(&self, cx: &RequestContext) -> Result<(), ApiError> {
         let now_ms = cx.access().clock().now().0;
-        let (mute, entries) =
-            (self.mute(now_ms)?, cx.access().live_config().findings_mutes.clone());
+        let mute = self.mute(now_ms)?;
+        let entries = cx.access().live_config().findings_mutes.clone();
         let entry = mute.to_string();
         remove(cx, mutes::ended(&entries, now_ms)).await?;
         alter(cx, ConfigOperation::Append(entry.clone())).await?;

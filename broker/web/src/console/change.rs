@@ -169,8 +169,9 @@ mod tests {
 
     #[test]
     fn confirmation_is_rejected_if_its_topic_was_created_again() {
-        let (preview, old, new) =
-            (Preview::default(), [TopicId::from_bits(1)], [TopicId::from_bits(2)]);
+        let preview = Preview::default();
+        let old = [TopicId::from_bits(1)];
+        let new = [TopicId::from_bits(2)];
         let token = preview.token(&old);
         assert_eq!(preview.check_confirmation(&old, &token, None), Ok(()));
         assert!(matches!(

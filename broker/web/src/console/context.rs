@@ -68,7 +68,8 @@ impl FromRequestParts<ConsoleState> for RequestContext {
         let usage = Arc::clone(Usage::of(&parts.extensions));
         usage.keep_turn(collector.access(), Turn::Page).await.map_err(ApiError::OverQuota)?;
         let host = parts.headers.get(header::HOST).and_then(|host| host.to_str().ok());
-        let (host, writer) = (host.unwrap_or_default().to_owned(), state.writer.clone());
+        let host = host.unwrap_or_default().to_owned();
+        let writer = state.writer.clone();
         Ok(Self {
             collector,
             writer,
@@ -183,7 +184,8 @@ impl RequestContext {
 
     /// Builds commands with the host name that the browser uses.
     pub(super) fn commands(&self) -> Commands {
-        let (host, metadata) = (self.host.as_str(), self.access().metadata());
+        let host = self.host.as_str();
+        let metadata = self.access().metadata();
         let own = metadata.brokers().get(&self.access().node_id());
         let bootstrap = own.map_or_else(String::new, |own| {
             let is_wildcard = own.host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());

@@ -117,8 +117,8 @@ impl IntoResponse for ApiError {
             Self::NotFound(error) => (StatusCode::NOT_FOUND, error),
             Self::Conflict(error) => (StatusCode::CONFLICT, error),
             Self::OverQuota(over) => {
-                let (retry, body) =
-                    ([(header::RETRY_AFTER, over.seconds)], json!({ "error": over.to_string() }));
+                let retry = [(header::RETRY_AFTER, over.seconds)];
+                let body = json!({ "error": over.to_string() });
                 return (StatusCode::TOO_MANY_REQUESTS, retry, Json(body)).into_response();
             }
             Self::Unavailable(error) => (StatusCode::SERVICE_UNAVAILABLE, error),
@@ -130,7 +130,8 @@ impl IntoResponse for ApiError {
 /// Gives the rejections of axum's extractors the form of all other errors. They are plain text, and may
 /// quote the request.
 pub(super) async fn rejection_as_json(response: Response) -> Response {
-    let (status, kind) = (response.status(), response.headers().get(header::CONTENT_TYPE));
+    let status = response.status();
+    let kind = response.headers().get(header::CONTENT_TYPE);
     if !status.is_client_error() || !kind.is_some_and(|it| it.as_bytes().starts_with(b"text/plain"))
     {
         return response;

@@ -85,7 +85,8 @@ async fn search(
     let charge = SearchCharge::start(&quota, cx.access().metadata().brokers().len());
     let responses = cx.collector.query_all(search).await;
     charge.end(responses.parts.iter().map(|part| part.took_us));
-    let (missing, mut parts) = (responses.missing(), responses.parts);
+    let missing = responses.missing();
+    let mut parts = responses.parts;
     if parts.iter().any(|part| part.ended == Ended::TooCostly) {
         let error =
             "This text is too costly to search for. Use a shorter one, with fewer repetitions.";

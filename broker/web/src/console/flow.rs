@@ -21,8 +21,10 @@ pub(super) fn routes() -> Router<ConsoleState> {
 /// The data flow map: the busiest topics, with their producers and readers.
 async fn flow(cx: RequestContext) -> Response {
     let (mut topics, (cluster, unresponsive)) = tokio::join!(by_traffic(&cx), cx.cluster());
-    let (mut groups, mut clients) = (cluster.groups(), cluster.clients());
-    let (pipelines, total) = (cluster.pipelines(), topics.len());
+    let mut groups = cluster.groups();
+    let mut clients = cluster.clients();
+    let pipelines = cluster.pipelines();
+    let total = topics.len();
     let mut used: HashSet<&String> = HashSet::new();
     used.extend(groups.iter().flat_map(|group| &group.stats.topics));
     used.extend(clients.iter().flat_map(|client| &client.writes));

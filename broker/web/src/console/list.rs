@@ -47,7 +47,8 @@ impl ListParams {
         ascending: &dyn Fn(&T, &T) -> Ordering,
     ) -> Page<T> {
         rows.sort_unstable_by(|a, b| if self.desc { ascending(b, a) } else { ascending(a, b) });
-        let (total, limit) = (rows.len(), self.limit.unwrap_or(ROWS_DEFAULT).min(ROWS_MAX));
+        let total = rows.len();
+        let limit = self.limit.unwrap_or(ROWS_DEFAULT).min(ROWS_MAX);
         Page { rows: rows.into_iter().skip(self.offset).take(limit).collect(), total, unanswered }
     }
 }

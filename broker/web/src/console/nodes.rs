@@ -73,7 +73,8 @@ pub(super) fn routes() -> Router<ConsoleState> {
 async fn nodes(cx: RequestContext) -> Json<ClusterPage> {
     let ((cluster, unresponsive), processes) =
         tokio::join!(cx.cluster(), cx.collector.query_all(ProcessQuery));
-    let (access, metadata) = (cx.access(), cx.access().metadata());
+    let access = cx.access();
+    let metadata = cx.access().metadata();
     let cluster_id = metadata.cluster_id().to_owned();
     // A page that refreshes would fill the audit log with rejections.
     let may_describe = metadata.may(Operation::Describe, Resource::Cluster);
@@ -88,7 +89,8 @@ async fn nodes(cx: RequestContext) -> Json<ClusterPage> {
     };
     let drained = access.live_config().drained_nodes();
     let rows = controllers.members.iter().map(|member| {
-        let (node, info) = (member.node, metadata.brokers().get(&NodeId(member.node)));
+        let node = member.node;
+        let info = metadata.brokers().get(&NodeId(member.node));
         NodeRow {
             node,
             address: info.map(|info| host_and_port(&info.host, info.port)),
@@ -123,7 +125,8 @@ fn findings(cluster: &Cluster) -> Vec<ShownFinding> {
 
 impl Load {
     fn of(stats: &NodeStats) -> Self {
-        let (has_rates, has_space) = (stats.measured_ms > 0, stats.disk.total_bytes > 0);
+        let has_rates = stats.measured_ms > 0;
+        let has_space = stats.disk.total_bytes > 0;
         Self {
             leads: stats.leads,
             replicas: stats.replicas,

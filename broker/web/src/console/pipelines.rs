@@ -81,7 +81,8 @@ fn workers_of(cluster: &Cluster, pipeline: &PipelineStats) -> Vec<WorkerCalls> {
 
 /// How to pause a pipeline, or to make it run again.
 fn next_step(cx: &RequestContext, pipeline: &PipelineStats) -> Step {
-    let (commands, name) = (cx.commands(), pipeline.name.clone());
+    let commands = cx.commands();
+    let name = pipeline.name.clone();
     let step = |text, what| Step::new(text, commands.about(what, &pipeline.name));
     let mut step = match pipeline.state {
         _ if pipeline.stopped.is_some() => restart_step(pipeline, &commands),

@@ -31,7 +31,8 @@ impl RequestContext {
 
     /// Waits until the user's quota admits the creation or deletion of partitions, and charges them.
     pub(super) async fn admit_mutation(&self, partitions: usize) -> Result<(), ApiError> {
-        let (quota, key) = (quota::of_request(self.access()), QuotaKey::ControllerMutationRate);
+        let quota = quota::of_request(self.access());
+        let key = QuotaKey::ControllerMutationRate;
         quota::admit(&quota, key).await.map_err(ApiError::OverQuota)?;
         quota.charge(key, partitions as f64);
         Ok(())

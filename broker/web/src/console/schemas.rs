@@ -73,7 +73,8 @@ async fn subjects(
     cx: RequestContext,
     Query(params): Query<ListParams>,
 ) -> Result<Json<Subjects>, ApiError> {
-    let (registry, matches) = (cx.access().schemas(), params.filter());
+    let registry = cx.access().schemas();
+    let matches = params.filter();
     let mut listed = registry.subjects(":*:", Deleted::Exclude).await?;
     listed.retain(|it| matches(&it.subject));
     let ascending = |a: &Listed, b: &Listed| {
@@ -100,7 +101,8 @@ async fn subjects(
 
 /// The schemas of a topic that the caller may read; `None` if the registry does not respond.
 pub(super) async fn of_topic(access: &Access, topic: &str) -> Option<Vec<TopicSchema>> {
-    let (registry, mut schemas) = (access.schemas(), Vec::new());
+    let registry = access.schemas();
+    let mut schemas = Vec::new();
     for side in [Side::Value, Side::Key].into_iter().filter(|_| registry.exists()) {
         // The list is filtered by the caller's permissions, so no rejection is logged at each refresh.
         let (subject, deleted) = (side.subject(topic), Deleted::Exclude);

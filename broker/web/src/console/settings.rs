@@ -139,7 +139,8 @@ impl Change for ChangeSetting {
             return Err(ApiError::field("key", "A node has no such setting."));
         }
         self.run(cx, true).await?;
-        let (mut values, source) = (setting.map(|it| it.values).unwrap_or_default(), self.source());
+        let mut values = setting.map(|it| it.values).unwrap_or_default();
+        let source = self.source();
         let mut warnings = Vec::new();
         if source == ConfigSource::Cluster {
             values.retain(|(source, _)| source != ConfigSource::Broker.name());

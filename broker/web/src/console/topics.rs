@@ -134,8 +134,10 @@ async fn rows(
     with_internal: bool,
 ) -> (Vec<TopicRow>, Vec<i32>) {
     let responses = cx.collector.query_all(queries::Topics { filter: params.q.clone() }).await;
-    let (unanswered, totals) = (responses.missing(), topics::merge(responses.parts));
-    let (metadata, matches) = (cx.access().metadata(), params.filter());
+    let unanswered = responses.missing();
+    let totals = topics::merge(responses.parts);
+    let metadata = cx.access().metadata();
+    let matches = params.filter();
     let rows = metadata
         .topics(Operation::Describe)
         .filter(|topic| (with_internal || topic.kind() == TopicKind::Data) && matches(&topic.name))

@@ -91,7 +91,8 @@ async fn transaction(
     Query(params): Query<ListParams>,
 ) -> Result<Json<TransactionPage>, ApiError> {
     let (mut transaction, unanswered) = find(&cx, &id).await?;
-    let (mut places, matches) = (std::mem::take(&mut transaction.partitions), params.filter());
+    let mut places = std::mem::take(&mut transaction.partitions);
+    let matches = params.filter();
     places.retain(|(topic, _)| matches(topic));
     let Page { rows, total, unanswered } = params.page(places, unanswered, &Place::cmp);
     let logs = cx.collector.log_bounds(rows.clone(), None).await;

@@ -123,7 +123,8 @@ mod tests {
 
     #[test]
     fn users_fill_neither_an_address_nor_the_listener() {
-        let (requests, mut held) = (InProgress::new(256), Vec::new());
+        let requests = InProgress::new(256);
+        let mut held = Vec::new();
         for (user, host, expected) in [
             ("ada", 1, 96),
             ("ada", 2, 0),
@@ -132,7 +133,8 @@ mod tests {
             ("eve", 3, 32),
             ("joe", 4, 0),
         ] {
-            let (address, before) = (IpAddr::from([10_u8, 0, 0, host]), held.len());
+            let address = IpAddr::from([10_u8, 0, 0, host]);
+            let before = held.len();
             held.extend(std::iter::from_fn(|| requests.admit(user, address).ok()));
             assert_eq!(held.len() - before, expected, "{user} from {address}");
         }

@@ -332,7 +332,8 @@ mod tests {
 
     #[test]
     fn token_lasts_at_most_twelve_hours() {
-        let (image, hours) = (image(b"secret"), 12 * 3_600_000);
+        let image = image(b"secret");
+        let hours = 12 * 3_600_000;
         for (left_ms, is_valid) in [(-1, false), (0, false), (hours, true), (hours + 1, false)] {
             let end = Timestamp(NOW.0 + left_ms);
             let token = write_token(&image, "ada", &User::default(), end).unwrap();

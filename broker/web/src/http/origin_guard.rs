@@ -74,7 +74,8 @@ pub(super) fn rejection<B>(
     if has_origin && !is_own("origin") {
         return Some(FOREIGN_PAGE);
     }
-    let (is_get, path) = (*request.method() == Method::GET, request.uri().path());
+    let is_get = *request.method() == Method::GET;
+    let path = request.uri().path();
     let is_link_target = is_get && LINK_TARGETS.contains(&path);
     // Browsers send this header only over HTTPS and to loopback, where no page can rebind a name.
     if let Some(site) = headers.get("sec-fetch-site") {

@@ -41,7 +41,8 @@ impl OverQuota {
     pub(super) fn counted(self, access: &Access) -> Self {
         if let Cause::Limit { limit: Exhausted::User(max) | Exhausted::Node(max), .. } = self.cause
         {
-            let (limit, user) = (Limit::HttpRequests, access.sender().user.to_owned());
+            let limit = Limit::HttpRequests;
+            let user = access.sender().user.to_owned();
             access.limits().reject(Exceeded {
                 limit,
                 user,

@@ -64,7 +64,8 @@ impl Requester {
         current: CurrentLogin,
         certified: Option<LoggedIn>,
     ) -> Self {
-        let (active, held) = (OnceLock::new(), OnceLock::new());
+        let active = OnceLock::new();
+        let held = OnceLock::new();
         Self(Arc::new(Inner { slot, active, in_progress, held, current, certified }))
     }
 

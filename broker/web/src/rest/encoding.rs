@@ -122,7 +122,8 @@ impl Choice {
         let is_plain = self.format.is_some_and(|format| format.schema_type().is_none());
         let is_required = self.names_schema() || (self.format.is_some() && !is_plain);
         let is_sealed = self.side == Side::Value && api.sealed.contains_key(topic);
-        let (schemas, side) = (api.access.schemas(), self.side.name());
+        let schemas = api.access.schemas();
+        let side = self.side.name();
         if is_required && is_plain {
             return Err(RestError::invalid_schema("this format cannot have a schema"));
         }
@@ -150,7 +151,8 @@ impl Choice {
             let reason = format!("the schema with the id {} is {actual}, not {wanted}", version.id);
             return Err(RestError::invalid_schema(reason));
         }
-        let (message, is_standard) = (self.message(&schema)?, self.is_standard);
+        let message = self.message(&schema)?;
+        let is_standard = self.is_standard;
         Ok(Encoding::Schema { version: version.into(), schema, message, is_standard })
     }
 
@@ -364,7 +366,8 @@ mod tests {
         let encodings = [Encoding::Plain(Format::Binary), avro(r#""int""#)];
         let records = vec![record(r#""?""#, "1"), record(r#""aw==""#, "1"), record(r#""""#, "[]")];
         let [key, valid, value] = encode_all(&encodings, records).try_into().unwrap();
-        let (valid, value) = (valid.unwrap(), value.unwrap_err());
+        let valid = valid.unwrap();
+        let value = value.unwrap_err();
         assert_eq!((valid.key, valid.value), (Some(vec![b'k']), Some(vec![0, 0, 0, 0, 7, 2])));
         assert_eq!((key.unwrap_err().code, value.code), (42_203, 42_203));
         assert!(value.message.ends_with("(version 2 of orders-value)"), "{value:?}");

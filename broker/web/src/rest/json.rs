@@ -122,7 +122,9 @@ impl<'a> Shown<'a> {
         });
         match decoded {
             Ok((Listed { subject, version, id, schema_type, .. }, json)) => {
-                let (subject, schema_version, schema_id) = (subject.clone(), *version, *id);
+                let subject = subject.clone();
+                let schema_version = *version;
+                let schema_id = *id;
                 let schema = Some(Described::Version {
                     subject,
                     schema_version,

@@ -116,7 +116,8 @@ mod tests {
 
     /// The objects, with `-` for one that is too long, and the error at the end.
     fn find(text: &str, piece: usize) -> Vec<String> {
-        let (mut objects, mut found) = (Objects::new(20), Vec::new());
+        let mut objects = Objects::new(20);
+        let mut found = Vec::new();
         for piece in text.as_bytes().chunks(piece) {
             objects.push(piece);
             loop {

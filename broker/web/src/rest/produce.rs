@@ -74,7 +74,8 @@ pub(super) async fn produce(
     };
     let mut outcomes = Vec::with_capacity(drafts.len());
     let mut rows: BTreeMap<PartitionIndex, PartitionBatches> = BTreeMap::new();
-    let (now, bytes_max) = (api.access.clock().now(), batch_bytes_max(api, topic));
+    let now = api.access.clock().now();
+    let bytes_max = batch_bytes_max(api, topic);
     let keys = api.sealed.get(topic.name.as_str());
     for (position, draft) in drafts.into_iter().enumerate() {
         // Replaced when the outcome is known.

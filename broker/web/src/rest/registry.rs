@@ -98,7 +98,8 @@ struct Routed {
 pub(super) async fn serve(State(api): State<Api>, request: Request) -> Response {
     let accepted = accepted(request.headers());
     let mut response = respond(&api, request, accepted.is_some()).await.into_response();
-    let (status, headers) = (response.status(), response.headers_mut());
+    let status = response.status();
+    let headers = response.headers_mut();
     if status == StatusCode::UNAUTHORIZED {
         headers
             .insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"vltava\""));

@@ -68,8 +68,10 @@ impl RecordWriter {
         let Encoding::Schema { version, schema, message, .. } = &encoding else {
             return Ok((text.into_bytes(), None));
         };
-        let (version, is_record) = (version.clone(), schema.columns(*message).is_some());
-        let (schema, message) = (Arc::clone(schema), *message);
+        let version = version.clone();
+        let is_record = schema.columns(*message).is_some();
+        let schema = Arc::clone(schema);
+        let message = *message;
         // A value that only lacks its tag must not become a string.
         let lacks_tag = move |text: &str| {
             let any = Branches { takes_first: true, ..Branches::default() };

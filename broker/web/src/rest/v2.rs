@@ -93,7 +93,8 @@ pub(super) async fn topic(
     headers: HeaderMap,
 ) -> Result<Response, RestError> {
     let topic = api.topic(Operation::Describe, &name)?;
-    let (metadata, resource) = (api.access.metadata(), Resource::Topic(TopicKey::Name(&name)));
+    let metadata = api.access.metadata();
+    let resource = Resource::Topic(TopicKey::Name(&name));
     let image = metadata.image(Operation::DescribeConfigs, resource);
     // The configuration is omitted if the caller may not see it.
     let layers =

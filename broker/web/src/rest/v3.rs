@@ -105,7 +105,8 @@ pub(super) async fn records(
         has_written: false,
         rejected: None,
     };
-    let (mut ready_lines, mut bytes) = (VecDeque::new(), 0);
+    let mut ready_lines = VecDeque::new();
+    let mut bytes = 0;
     while is_whole && !stream.has_written && bytes < REJECTED_BYTES_MAX {
         let Some(lines) = stream.next().await else { break };
         bytes += lines.len();
@@ -240,7 +241,8 @@ impl Stream {
 
     /// Writes objects, and returns a line for each.
     async fn write(&mut self, objects: Vec<StreamItem>) -> Vec<u8> {
-        let (mut parsed, mut identities) = (Vec::new(), Vec::new());
+        let mut parsed = Vec::new();
+        let mut identities = Vec::new();
         for object in objects {
             parsed.push(match &object {
                 StreamItem::Object(object) => parse(object),
@@ -409,7 +411,8 @@ async fn drafts(
     topic: &str,
     parsed: Vec<Result<Parsed, RestError>>,
 ) -> Vec<(Result<Draft, RestError>, Shape)> {
-    let (mut parsed, mut drafts) = (parsed.into_iter().peekable(), Vec::new());
+    let mut parsed = parsed.into_iter().peekable();
+    let mut drafts = Vec::new();
     let rejected = |error| (Err(error), Shape::default());
     while let Some(first) = parsed.next() {
         let (choices, mut records) = match first {

@@ -168,8 +168,8 @@ impl<'a> Comparison<'a> {
                 if field.default.is_none() {
                     let sentence =
                         "the writer lacks this field, and the reader has no default for it";
-                    let (kind, remedy) =
-                        ("READER_FIELD_MISSING_DEFAULT_VALUE", "give the field a default");
+                    let kind = "READER_FIELD_MISSING_DEFAULT_VALUE";
+                    let remedy = "give the field a default";
                     self.problem(kind, &field.name, sentence.to_owned(), remedy)?;
                 }
                 continue;

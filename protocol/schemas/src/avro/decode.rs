@@ -214,7 +214,8 @@ impl<'a> Decoder<'a> {
     #[inline(never)]
     fn skip_members(&mut self, node: &Node, depth: usize) -> Decoded {
         let depth = deeper(depth)?;
-        let (mut blocks, mut index) = (Blocks::default(), 0);
+        let mut blocks = Blocks::default();
+        let mut index = 0;
         match &node.kind {
             Kind::Record(record) => {
                 self.budget.spend(record.fields.len())?;
@@ -251,7 +252,8 @@ impl<'a> Decoder<'a> {
         if let Kind::Union(branches) = &declared.kind {
             id = *self.pick(branches, "union")?;
         }
-        let (node, length) = (&nodes[id], place.as_ref().map(String::len));
+        let node = &nodes[id];
+        let length = place.as_ref().map(String::len);
         self.budget.spend(1 + length.map_or(0, |it| it + node.full_name().len()) / 8)?;
         if !matches!(node.kind, Kind::Null) {
             let place = place.as_deref().unwrap_or_default();
@@ -267,7 +269,8 @@ impl<'a> Decoder<'a> {
             }
             visited
         };
-        let (mut blocks, mut index) = (Blocks::default(), 0_usize);
+        let mut blocks = Blocks::default();
+        let mut index = 0_usize;
         match &node.kind {
             Kind::Record(record) => {
                 for field in &record.fields {
@@ -322,7 +325,8 @@ impl<'a> Decoder<'a> {
     }
 
     fn members_json(&mut self, node: &Node, depth: usize, out: &mut Vec<u8>) -> Decoded {
-        let (mut blocks, mut index) = (Blocks::default(), 0);
+        let mut blocks = Blocks::default();
+        let mut index = 0;
         match &node.kind {
             Kind::Record(record) => {
                 out.push(b'{');
@@ -505,7 +509,8 @@ impl<'a> Decoder<'a> {
     /// A number of bytes that the rest of the payload has.
     #[inline]
     fn length(&mut self) -> Decoded<usize> {
-        let (len, left) = (self.long()?, self.rest.len());
+        let len = self.long()?;
+        let left = self.rest.len();
         let fitting = usize::try_from(len).ok().filter(|len| *len <= left);
         fitting.ok_or_else(|| {
             DataError::new(format!("a length is {len}, and the payload has {left} left"))

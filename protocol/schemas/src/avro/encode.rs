@@ -58,7 +58,8 @@ impl AvroSchema {
 
     /// The payload of a field that is absent.
     pub(super) fn encode_default(&self, field: &Field, budget: &mut Budget) -> Encoded<Vec<u8>> {
-        let (mut out, known) = (Vec::new(), Branches::default());
+        let mut out = Vec::new();
+        let known = Branches::default();
         let lent = std::mem::replace(budget, Budget::for_payload(0));
         let mut encoder = Encoder::new(&self.nodes, Dialect::Default, &known, lent, &mut out);
         let written = encoder.absent(field, 1);
@@ -97,7 +98,8 @@ impl<'a> Encoder<'a> {
         budget: Budget,
         out: &'a mut Vec<u8>,
     ) -> Self {
-        let (place, rounding) = (String::new(), known.rounding_of(""));
+        let place = String::new();
+        let rounding = known.rounding_of("");
         Self { nodes, dialect, budget, out, known, place, is_ambiguous: false, rounding }
     }
 
@@ -469,7 +471,8 @@ impl<'a> Encoder<'a> {
         if self.dialect == Dialect::Default {
             return Ok(());
         }
-        let (nodes, end) = (self.nodes, self.out.len());
+        let nodes = self.nodes;
+        let end = self.out.len();
         let own = &nodes[branches[chosen.1]];
         let is_lost = self.known.lost.iter().any(|it| Branches::within(&self.place, it).is_some());
         for (position, &id) in branches.iter().enumerate() {

@@ -42,7 +42,9 @@ impl AvroSchema {
         let root = parser.document(text)?;
         let flaw = parser.flaw.take().or_else(|| parser.check_defaults(first_own).err());
         let source_len = text.len() + imports.iter().map(|it| it.text.len()).sum::<usize>();
-        let (nodes, steps, text) = (parser.nodes, parser.budget.spent(), String::new());
+        let nodes = parser.nodes;
+        let steps = parser.budget.spent();
+        let text = String::new();
         let has_unions = nodes.iter().any(|node| node.has_several_branches(&nodes));
         let mut schema =
             Self { nodes, root, first_own, imported, text, source_len, steps, flaw, has_unions };
@@ -131,7 +133,8 @@ impl Parser {
     }
 
     fn union(&mut self, branches: &[Json<'_>], namespace: &str, depth: usize) -> Parsed<NodeId> {
-        let (mut ids, mut seen) = (Vec::new(), HashSet::new());
+        let mut ids = Vec::new();
+        let mut seen = HashSet::new();
         for branch in branches {
             if let Json::Array(_) = branch {
                 return Err(SchemaError::invalid("a union cannot directly contain a union"));
@@ -184,7 +187,8 @@ impl Parser {
     }
 
     fn symbols(&mut self, json: &Json<'_>) -> Parsed<Kind> {
-        let (mut symbols, mut positions) = (Vec::new(), HashMap::new());
+        let mut symbols = Vec::new();
+        let mut positions = HashMap::new();
         for symbol in texts(required(json, "symbols")?, "symbols")? {
             self.check_name(symbol);
             if positions.insert(symbol.to_owned(), symbols.len()).is_some() {
@@ -213,7 +217,8 @@ impl Parser {
             return Err(in_record(SchemaError::invalid("\"fields\" must be an array")));
         };
         let namespace = name.parts().0;
-        let (mut fields, mut positions) = (Vec::new(), HashMap::new());
+        let mut fields = Vec::new();
+        let mut positions = HashMap::new();
         for json in list {
             let name = required_text(json, "name").map_err(in_record)?;
             if positions.insert(name.to_owned(), fields.len()).is_some() {

@@ -33,7 +33,8 @@ impl AvroSchema {
         let by_name: HashMap<_, _> = spare.clone().map(|it| (&it.name, it)).collect();
         let by_alias: HashMap<_, _> =
             spare.flat_map(|it| it.aliases.iter().map(move |alias| (alias, it))).collect();
-        let (mut resolution, mut bytes) = (Resolution::default(), 0);
+        let mut resolution = Resolution::default();
+        let mut bytes = 0;
         let mut budget = Budget::for_payload(self.source_len);
         for field in own.fields.iter().filter(|it| !other.positions.contains_key(&it.name)) {
             let sources = field.aliases.iter().filter_map(|alias| by_name.get(alias));
@@ -59,13 +60,15 @@ impl AvroSchema {
         writer: &Self,
         is_read: &dyn Fn(&str) -> bool,
     ) -> Option<BTreeSet<FieldChange>> {
-        let (mut found, mut seen) = (BTreeSet::new(), HashSet::new());
+        let mut found = BTreeSet::new();
+        let mut seen = HashSet::new();
         // The reader's type, the writer's type, and the writer's name of their field.
         let mut left: Vec<(NodeId, NodeId, FieldName<'_>)> = Vec::new();
         if self.record().is_none() && writer.record().is_none() {
             left.push((self.root, writer.root, ("", "")));
         } else {
-            let (root, renamed) = (self.record()?, self.resolve(writer)?.renamed);
+            let root = self.record()?;
+            let renamed = self.resolve(writer)?.renamed;
             for field in &writer.record()?.fields {
                 let name = renamed.get(&field.name).unwrap_or(&field.name);
                 let Some(&at) = root.positions.get(name).filter(|_| is_read(name)) else {
@@ -183,7 +186,8 @@ impl AvroSchema {
         budget: &mut Budget,
     ) -> Option<(String, BTreeMap<String, String>)> {
         field.default.as_ref()?;
-        let (payload, mut json) = (self.encode_default(field, budget).ok()?, Vec::new());
+        let payload = self.encode_default(field, budget).ok()?;
+        let mut json = Vec::new();
         self.node_to_json(field.node, &payload, &mut json).ok()?;
         let types = self.node_types(field.node, &payload, true);
         Some((String::from_utf8(json).ok()?, types.ok()?))

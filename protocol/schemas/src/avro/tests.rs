@@ -49,7 +49,8 @@ fn decode(schema: &Schema, payload: &[u8]) -> Result<String, DataError> {
 fn doubling(levels: usize) -> String {
     let innermost = "{'type':'record','name':'T0','fields':[]}".to_owned();
     (1..=levels).fold(innermost, |inner, level| {
-        let (first, before) = (format!("{{'name':'a','type':{inner},'default':{{}}}}"), level - 1);
+        let first = format!("{{'name':'a','type':{inner},'default':{{}}}}");
+        let before = level - 1;
         let second = format!("{{'name':'b','type':'T{before}','default':{{}}}}");
         format!("{{'type':'record','name':'T{level}','fields':[{first},{second}]}}")
     })
@@ -152,8 +153,10 @@ fn invalid_name_or_default_is_read_but_not_valid_as_new() {
 fn evolution_follows_the_rules_of_resolution() {
     let colors = |rest: &str| format!("{{'type':'enum','name':'E','symbols':{rest}}}");
     let fixed = |rest: &str| format!("{{'type':'fixed','size':2,'name':{rest}}}");
-    let (int, empty) = (with_field("'int'"), record(""));
-    let (missing, mismatch) = ("READER_FIELD_MISSING_DEFAULT_VALUE", "TYPE_MISMATCH");
+    let int = with_field("'int'");
+    let empty = record("");
+    let missing = "READER_FIELD_MISSING_DEFAULT_VALUE";
+    let mismatch = "TYPE_MISMATCH";
     let cases: &[(&str, &str, &str)] = &[
         ("'int'", "'long'", ""),
         ("'long'", "'float'", ""),
@@ -266,7 +269,8 @@ fn other_spellings_and_extreme_values_are_kept() {
         let schema = parse(text);
         assert_eq!(decode(&schema, &encode(&schema, json).unwrap()).unwrap(), *expected);
     }
-    let (mut payload, known) = (Vec::new(), crate::Branches::default());
+    let mut payload = Vec::new();
+    let known = crate::Branches::default();
     parse(&decimal(4, 2)).encode_standard(FIRST, br#""\u00fb""#, &known, &mut payload).unwrap();
     assert_eq!(payload, [2, 0xfb]);
 }
@@ -380,14 +384,16 @@ fn exponential_types_take_bounded_work() {
 
 #[test]
 fn long_namespace_with_many_aliases_is_rejected() {
-    let (namespace, aliases) = ("n".repeat(100_000), ["'a'"; 1000].join(","));
+    let namespace = "n".repeat(100_000);
+    let aliases = ["'a'"; 1000].join(",");
     let text = format!("{{'type':'fixed','size':1,'name':'{namespace}.F','aliases':[{aliases}]}}");
     assert_eq!(try_parse(&text).unwrap_err(), SchemaError::TooComplex);
 }
 
 #[test]
 fn weight_counts_the_full_names() {
-    let (namespace, aliases) = ("n".repeat(1000), ["'a'"; 100].join(","));
+    let namespace = "n".repeat(1000);
+    let aliases = ["'a'"; 100].join(",");
     let text = format!("{{'type':'fixed','size':1,'name':'{namespace}.F','aliases':[{aliases}]}}");
     assert!(parse(&text).weight() > 10 * text.len());
 }
@@ -426,7 +432,8 @@ fn defined_schema_has_its_columns_and_is_read_without_allocation() {
         Value::Timestamp(1000),
         Value::Json(br#"[{"x":null}]"#),
     ];
-    let (mut buffer, mut visits) = (Vec::with_capacity(1000), 0);
+    let mut buffer = Vec::with_capacity(1000);
+    let mut visits = 0;
     let allocations = allocation_counter::measure(|| {
         schema.check(&payload).unwrap();
         schema.to_json(&payload, &mut buffer).unwrap();

@@ -112,8 +112,8 @@ fn value<'a>(
 
 /// The double that prints as the same number.
 fn double(text: &str, scratch: &mut Vec<u8>) -> Option<f64> {
-    let (number, double) =
-        (Number::new(text), text.parse::<f64>().ok().filter(|it| it.is_finite())?);
+    let number = Number::new(text);
+    let double = text.parse::<f64>().ok().filter(|it| it.is_finite())?;
     if double.is_normal() && number.precision() <= DOUBLE_DIGITS {
         return Some(double);
     }
@@ -151,7 +151,8 @@ impl<'a> Typer<'a> {
     fn subschemas(&mut self, schemas: &[NodeId]) -> Result<Vec<Applied<'a>>, Exhausted> {
         let graph = self.graph;
         let mut stack: Vec<_> = schemas.iter().rev().map(|id| (*id, true)).collect();
-        let (mut found, mut seen) = (Vec::new(), HashSet::new());
+        let mut found = Vec::new();
+        let mut seen = HashSet::new();
         while let Some((id, is_certain)) = stack.pop() {
             if !seen.insert((id, is_certain)) {
                 continue;
@@ -175,7 +176,8 @@ impl<'a> Typer<'a> {
 
     /// A property that only some alternatives declare can have any value.
     fn columns(&mut self, subschemas: &[Applied<'a>]) -> Vec<Column> {
-        let (mut names, mut schemas) = (Vec::new(), HashMap::<&str, Vec<NodeId>>::new());
+        let mut names = Vec::new();
+        let mut schemas = HashMap::<&str, Vec<NodeId>>::new();
         let mut required = HashSet::new();
         for (node, is_certain) in subschemas {
             let Some(rules) = &node.object else { continue };

@@ -108,7 +108,8 @@ impl<'a> Comparison<'a> {
         let id = *self.ids.entry((writer, reader)).or_insert(new);
         if id == new {
             self.budget.spend(PAIR_STEPS)?;
-            let (grade, dependents) = (Grade::Compatible, Vec::new());
+            let grade = Grade::Compatible;
+            let dependents = Vec::new();
             self.pairs.push(Pair { writer, reader, grade, is_queued: true, dependents });
             if self.depth < MAX_RECURSION { self.evaluate(id)? } else { self.queue.push_front(id) }
         }
@@ -120,7 +121,8 @@ impl<'a> Comparison<'a> {
     fn evaluate(&mut self, id: usize) -> Compared {
         self.pairs[id].is_queued = false;
         let outer = (self.current.replace(id), self.worst, self.report.take());
-        (self.worst, self.depth) = (Grade::Compatible, self.depth + 1);
+        self.worst = Grade::Compatible;
+        self.depth += 1;
         self.rules(self.pairs[id].writer, self.pairs[id].reader)?;
         if self.worst > self.pairs[id].grade {
             self.pairs[id].grade = self.worst;
@@ -205,7 +207,8 @@ impl<'a> Comparison<'a> {
         };
         let mut path = shape.node.place.pointer(&shape.graph.sources);
         path.extend(steps.iter().map(|step| format!("/{}", pointer_step(step))));
-        let (sentence, remedy) = (sentence.to_string(), remedy.to_owned());
+        let sentence = sentence.to_string();
+        let remedy = remedy.to_owned();
         report.differences.push(Difference { kind, path, sentence, remedy });
         if report.differences.len() == MAX_DIFFERENCES {
             // No difference has this grade.

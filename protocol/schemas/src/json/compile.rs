@@ -56,7 +56,8 @@ pub(super) fn compile(text: &str, imports: &[Import<'_>]) -> Compiled<(Graph, us
         compiler.at = next;
         nodes.push(compiler.node()?);
     }
-    let (dynamic_anchors, steps) = (compiler.dynamic_anchors, compiler.budget.spent());
+    let dynamic_anchors = compiler.dynamic_anchors;
+    let steps = compiler.budget.spent();
     narrow_types(&mut nodes);
     Ok((Graph { sources, nodes, dynamic_anchors }, steps))
 }
@@ -71,7 +72,8 @@ fn read(name: &str, text: &str) -> Compiled<Source> {
 /// Restricts [`Node::possible`] by the types of references and branches.
 fn narrow_types(nodes: &mut [Node]) {
     for index in std::iter::repeat_n((0..nodes.len()).rev(), TYPE_ROUNDS).flatten() {
-        let (node, of) = (&nodes[index], |id: NodeId| nodes[id.0 as usize].possible);
+        let node = &nodes[index];
+        let of = |id: NodeId| nodes[id.0 as usize].possible;
         let unions = node.unions().map(|ids| ids.iter().fold(Types::NONE, |sum, id| sum | of(*id)));
         let possible = node.conjuncts().map(of).chain(unions).fold(node.possible, |a, b| a & b);
         nodes[index].possible = possible;
@@ -258,7 +260,8 @@ impl<'a> Compiler<'a> {
             rules.additional = self.child("items")?;
         } else {
             rules.items = self.child("items")?;
-            (rules.additional, rules.ignores_additional) = (self.child("additionalItems")?, true);
+            rules.additional = self.child("additionalItems")?;
+            rules.ignores_additional = true;
         }
         Ok(Some(rules.into()))
     }
@@ -306,7 +309,9 @@ impl<'a> Compiler<'a> {
         self.children(list)?;
         let mut schemas: Vec<_> = list.items().collect();
         self.sort(&mut schemas)?;
-        let (mut all, mut repeated, mut work) = (Vec::new(), Vec::new(), 0);
+        let mut all = Vec::new();
+        let mut repeated = Vec::new();
+        let mut work = 0;
         for (position, schema) in schemas.iter().enumerate() {
             let is_new = position == 0 || schemas[position - 1].order(*schema, &mut work).is_ne();
             if is_new { &mut all } else { &mut repeated }.push(self.id(*schema)?);

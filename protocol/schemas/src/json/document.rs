@@ -92,7 +92,9 @@ impl Document {
     }
 
     fn value(&mut self, parser: &mut Parser<'_>, levels: usize) -> Parsed<u32> {
-        let (first, start, index) = (parser.peek(), parser.at, self.tokens.len());
+        let first = parser.peek();
+        let start = parser.at;
+        let index = self.tokens.len();
         if index == MAX_VALUES {
             return Err("too many values");
         }
@@ -287,7 +289,8 @@ impl<'a> Element<'a> {
 
     /// The way from the root. The name of a member has the same way as its value.
     pub(super) fn path(self) -> Vec<Step<'a>> {
-        let (mut steps, mut parent) = (Vec::new(), self.document.root());
+        let mut steps = Vec::new();
+        let mut parent = self.document.root();
         while parent.index < self.index {
             let begin = |child: &Child| child.value - u32::from(parent.kind() == Kind::Object);
             let before =

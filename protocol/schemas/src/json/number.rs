@@ -112,7 +112,8 @@ mod tests {
         let mut numbers = Vec::new();
         for value in [0_i64, 1, 5, 10, 16, 250, 1000, 1001, 8000, 19_990, 100_000, -5, -1000, -1500]
         {
-            let (sign, size) = (if value < 0 { "-" } else { "" }, value.abs());
+            let sign = if value < 0 { "-" } else { "" };
+            let size = value.abs();
             numbers.push((value, format!("{sign}{}.{:03}", size / 1000, size % 1000)));
             numbers.push((value, format!("{value}e-3")));
             numbers.push((value, format!("{sign}0.{size:08}0E+5")));

@@ -132,7 +132,8 @@ impl Program {
                 }
             }
             Expression::Choice(choices) => {
-                let (last, mut jumps) = (choices.len() - 1, Vec::new());
+                let last = choices.len() - 1;
+                let mut jumps = Vec::new();
                 for (position, choice) in choices.into_iter().enumerate() {
                     let fork = (position < last).then(|| self.push(Instruction::Fork(0)));
                     self.emit(choice, backward);
@@ -231,7 +232,8 @@ type State = (usize, usize);
 impl Matcher<'_> {
     /// Where the first match from `at` ends. Recurses once for each level of look-around.
     fn run(&mut self, next: usize, at: usize, backward: bool) -> Result<Option<usize>, Exhausted> {
-        let (floor, mut state) = (self.memory.frames.len(), Some((next, at)));
+        let floor = self.memory.frames.len();
+        let mut state = Some((next, at));
         while let Some((next, at)) = state {
             self.budget.spend(1)?;
             if self.memory.frames.len() > MAX_FRAMES {
@@ -285,7 +287,8 @@ impl Matcher<'_> {
                 Some(at)
             }
             Instruction::Loop { slot, repeat, exit } => {
-                let (count, began) = (self.memory.slots[slot], self.memory.slots[slot + 1]);
+                let count = self.memory.slots[slot];
+                let began = self.memory.slots[slot + 1];
                 return Ok(match count {
                     _ if count < repeat.min => Some((next, at)),
                     // An optional round must not be empty.

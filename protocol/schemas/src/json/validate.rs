@@ -194,7 +194,8 @@ impl<'a> Validator<'a, '_> {
         let object = node.object.as_deref().filter(|_| value.kind() == Kind::Object);
         let unevaluated =
             array.and_then(|it| it.unevaluated).or(object.and_then(|it| it.unevaluated));
-        let (collects, first) = (collects || unevaluated.is_some(), self.stacks.evaluated.len());
+        let collects = collects || unevaluated.is_some();
+        let first = self.stacks.evaluated.len();
         if let Some(rules) = array {
             self.array(rules, value, collects)?;
         }
@@ -302,7 +303,8 @@ impl<'a> Validator<'a, '_> {
     }
 
     fn unique(&mut self, array: Element<'_>) -> Outcome<'a> {
-        let (sorted, mut work) = (&mut self.stacks.sorted, 0);
+        let sorted = &mut self.stacks.sorted;
+        let mut work = 0;
         let mut order =
             |a: u32, b: u32| array.document.at(a).order(array.document.at(b), &mut work);
         sorted.clear();
@@ -438,7 +440,9 @@ impl<'a> Validator<'a, '_> {
         collects: bool,
     ) -> Outcome<'a, usize> {
         self.budget.spend(branches.len() / 8)?;
-        let (types, mut matches, mut reason) = (Types::of(value), 0, None);
+        let types = Types::of(value);
+        let mut matches = 0;
+        let mut reason = None;
         let unknown = Rule::NoBranch(node).at(value);
         for branch in branches {
             if matches < enough && self.graph[*branch].possible.intersects(types) {

@@ -72,7 +72,8 @@ impl ProtobufSchema {
         let same = self.find_message(writer.name(message)?)?;
         // The reader's message, the writer's message, and the writer's name of their field.
         let mut left: Vec<(usize, usize, FieldName<'_>)> = vec![(same.0, message.0, ("", ""))];
-        let (mut found, mut seen) = (BTreeSet::new(), HashSet::new());
+        let mut found = BTreeSet::new();
+        let mut seen = HashSet::new();
         while let Some((own, other, outer)) = left.pop() {
             let (own, other) = (&self.model.messages[own], &writer.model.messages[other]);
             let is_top = outer.1.is_empty();

@@ -262,7 +262,8 @@ impl<'a> Decoder<'a> {
 
     /// In the order of the keys. Of several entries with one key, the last counts.
     fn map(&mut self, entry: usize, run: Run, out: &mut Vec<u8>) -> Done {
-        let (message, (key, value)) = (&self.model.messages[entry], self.model.entry(entry));
+        let message = &self.model.messages[entry];
+        let (key, value) = self.model.entry(entry);
         let Kind::Scalar(key) = key.kind else { unreachable!("the key of a map is a scalar") };
         let start = self.stack.len();
         // For each entry its key, with the entry's position as the index.
@@ -273,7 +274,8 @@ impl<'a> Decoder<'a> {
             self.stack.truncate(members.start);
             self.stack.push(Entry { slot: 0, index: position as u32, item });
         }
-        let (end, payload) = (self.stack.len(), self.payload);
+        let end = self.stack.len();
+        let payload = self.payload;
         let order = |entry: &Entry| match key {
             Scalar::String => (entry.item.bytes(payload), 0),
             _ => (&[][..], key.integer(entry.item.bits)),
@@ -341,7 +343,8 @@ impl<'a> Decoder<'a> {
     where
         'a: 'v,
     {
-        let (model, item) = (self.model, self.last(run.clone()));
+        let model = self.model;
+        let item = self.last(run.clone());
         let message = match field.kind {
             _ if field.is_repeated() => None,
             Kind::Message(index) => Some(&model.messages[index]),

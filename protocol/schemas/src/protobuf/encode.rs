@@ -211,7 +211,8 @@ impl Encoder<'_> {
         enumeration.numbers.get(text).copied().or_else(|| text.parse().ok()).ok_or_else(|| {
             let mut names: Vec<_> = enumeration.numbers.keys().map(String::as_str).collect();
             names.sort_unstable();
-            let (name, hint) = (excerpt(&enumeration.name), suggestion(text, names));
+            let name = excerpt(&enumeration.name);
+            let hint = suggestion(text, names);
             DataError::new(format!("\"{}\" is not a constant of {name}{hint}", excerpt(text)))
         })
     }

@@ -109,7 +109,8 @@ impl Model {
     /// `files` are qualified and expanded. Of two files that define a name, the first counts. Message indexes
     /// refer to the first file.
     pub(super) fn new(files: &[File]) -> Parsed<Self> {
-        let (mut model, mut declared) = (Self::default(), Declared::default());
+        let mut model = Self::default();
+        let mut declared = Declared::default();
         for (i, file) in files.iter().enumerate() {
             let mut types = HashMap::new();
             let roots =
@@ -149,7 +150,8 @@ impl Model {
     ) -> Parsed<Vec<usize>> {
         let mut indexes = Vec::new();
         for message in &scope.messages {
-            let (name, index) = (join(at, &message.name), self.messages.len());
+            let name = join(at, &message.name);
+            let index = self.messages.len();
             if types.insert(name.clone(), Kind::Message(index)).is_some() {
                 return Err(twice("type", &name));
             }
@@ -379,7 +381,8 @@ impl Field {
 
 impl Enum {
     fn new(name: String, source: &syntax::Enum) -> Parsed<Self> {
-        let (mut names, mut numbers) = (HashMap::new(), HashMap::new());
+        let mut names = HashMap::new();
+        let mut numbers = HashMap::new();
         for constant in &source.constants {
             if numbers.insert(constant.name.clone(), constant.number).is_some() {
                 return Err(twice("constant", &join(&name, &constant.name)));

@@ -29,7 +29,8 @@ pub(super) struct Resolver {
 
 impl Resolver {
     pub(super) fn new(files: &[File], missing_import: Option<String>) -> Parsed<Self> {
-        let (types, extensions) = (HashSet::new(), HashSet::new());
+        let types = HashSet::new();
+        let extensions = HashSet::new();
         let mut resolver = Self {
             types,
             extensions,

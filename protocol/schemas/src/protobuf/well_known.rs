@@ -102,7 +102,8 @@ impl Logical {
     pub(super) fn decode<'a>(self, fields: &[Item; 4], payload: &'a [u8]) -> Option<Decoded<'a>> {
         let int = |index: usize| fields[index].bits as i32;
         let small = |index: usize| i8::try_from(int(index)).ok();
-        let (seconds, nanos) = (i128::from(fields[0].bits as i64), i128::from(int(1)));
+        let seconds = i128::from(fields[0].bits as i64);
+        let nanos = i128::from(int(1));
         match self {
             Self::Timestamp if (0..NANOS).contains(&nanos) => {
                 print::civil(seconds * NANOS + nanos).map(Decoded::Timestamp)

@@ -136,7 +136,8 @@ impl<'a> Reader<'a> {
 
     /// Finds the end of a group, without recursion.
     fn group(&mut self, number: u32) -> Result<Item, DataError> {
-        let (start, mut open) = (self.at, 1_usize);
+        let start = self.at;
+        let mut open = 1_usize;
         loop {
             let end = self.at;
             match self.tag()? {

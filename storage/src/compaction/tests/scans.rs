@@ -101,7 +101,8 @@ fn compacted_log_keeps_its_records_and_does_not_count_skipped_offsets() {
             history.log.append(&vec![skip.clone(); billions]).unwrap();
         }
         history.round();
-        let (view, end) = (history.log.log.view().read(), history.end());
+        let view = history.log.log.view().read();
+        let end = history.end();
         assert_eq!(view.record_count(), end.0 % OFFSETS_SKIPPED, "{billions}");
         for (offset, written) in read(&view, Offset::ZERO, end) {
             assert_eq!(history.written[&offset], written, "{billions}");

@@ -70,7 +70,8 @@ fn config() -> WalConfig {
 /// The flush item for a new segment.
 fn created(disk: &dyn Disk, segment: u64) -> FlushItem {
     let id = FileId { replica: REPLICA, segment: SegmentId(segment) };
-    let (path, header) = (segment_path(id), header(id));
+    let path = segment_path(id);
+    let header = header(id);
     disk.create_dir(&replica_dir(REPLICA)).unwrap();
     let file = disk.create(&path, 1 << 20).unwrap();
     file.write_at(0, &[IoSlice::new(&header.encode())]).unwrap();

@@ -22,7 +22,8 @@ fn write_back_is_requested_once_despite_failed_rounds() {
     let mut flusher = Flusher::new(recovered, disk.clone(), queue.clone());
     let file = disk.create(Path::new("segment"), 100).unwrap();
     let file = Arc::new(SegmentFile { id: FileId::default(), path: PathBuf::new(), file });
-    let (replica, state) = (ReplicaId(1), ReplicaState::default());
+    let replica = ReplicaId(1);
+    let state = ReplicaState::default();
     let part = FlushItem::WriteBack { file, range: 10..90 };
     queue.push([part, FlushItem::State { replica, state }]);
     assert_eq!((queue.unwritten_bytes(), queue.queued_bytes()), (80, 0));
@@ -46,7 +47,8 @@ fn a_round_without_descriptors_is_tried_again() {
     let queue = Arc::new(FlushQueue::default());
     let recovered = recover(disk.clone(), WalConfig::default()).unwrap();
     let mut flusher = Flusher::new(recovered, disk.clone(), queue.clone());
-    let (replica, dir) = (ReplicaId(1), replica_dir(ReplicaId(1)));
+    let replica = ReplicaId(1);
+    let dir = replica_dir(ReplicaId(1));
     disk.create_dir(&dir).unwrap();
     let file = disk.create(&dir.join("beside"), 100).unwrap();
     queue.push([FlushItem::Sync { file, dir }, FlushItem::Ticket { replica, ticket: 1 }]);

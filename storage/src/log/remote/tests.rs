@@ -43,7 +43,8 @@ fn ten_records(timestamp: i64) -> Harness {
 /// Installs a snapshot in a new log, and opens that after a power cut. Also returns the transferred bytes.
 fn replicate(leader: &Harness) -> (Harness, usize) {
     let manifest = leader.log.manifest(leader.log.committed()).unwrap().encode();
-    let (mut follower, mut bytes) = (Harness::new(2, small()), manifest.len());
+    let mut follower = Harness::new(2, small());
+    let mut bytes = manifest.len();
     let manifest = SnapshotManifest::decode(&manifest).unwrap();
     let mut install = SnapshotInstall::begin(&follower.log, manifest).unwrap();
     while let Some((base_index, position)) = install.missing() {
@@ -76,7 +77,8 @@ fn overlapping_upload_has_no_effect_after_the_log_start_has_passed_the_index() {
 #[test]
 fn index_survives_faults_and_power_cuts_and_its_file_stays_small() {
     for seed in 0..4 {
-        let (mut rng, mut log) = (Rng::new(seed), Harness::with_wal(seed, small()));
+        let mut rng = Rng::new(seed);
+        let mut log = Harness::with_wal(seed, small());
         for _ in 0..60 {
             log.epoch = LeaderEpoch(log.epoch.0 + rng.below(2) as i32);
             log.produce(&rng.batch()).unwrap();
@@ -223,7 +225,8 @@ fn log_that_is_cut_before_the_end_of_its_index_keeps_the_uploaded_records() {
     log.log.apply_local_retention(NOW, -1, 7500);
     log.flush();
     assert!(log.disk.corrupt(log.log.segments[2].path(), 500));
-    let (disk, replica) = (log.log.disk.clone(), log.log.replica);
+    let disk = log.log.disk.clone();
+    let replica = log.log.replica;
     let mut damaged = DamagedLog {
         disk,
         replica,

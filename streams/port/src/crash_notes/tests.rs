@@ -147,7 +147,8 @@ fn retry_ignores_known_crashes_of_other_nodes_but_not_new_ones() {
         task.must_wait(Offset(7), Offset(7), NEVER, || true);
         task.admit(Offset(7))
     };
-    let (here, other) = (crash(&File::default()), File::default());
+    let here = crash(&File::default());
+    let other = File::default();
     let mut task = notes(&here, 0);
     here.hear(NodeId(2), &crash(&other).own());
     assert!(!is_admitted(&mut task));

@@ -355,7 +355,9 @@ impl<'a> Accumulator<'a> {
 
     fn change(&mut self, value: Value<'a>, sign: i64) -> Result<(), Failure> {
         use Aggregate::{Avg, BoolAnd, BoolOr, Count, First, Last, Max, Min, Sum};
-        let (mut sum, mut squares, mut kept) = (Wide::default(), Wide::default(), Value::Null);
+        let mut sum = Wide::default();
+        let mut squares = Wide::default();
+        let mut kept = Value::Null;
         match (self.aggregate, value) {
             (_, Value::Null) => return Ok(()),
             (Aggregate::Percentile(_), _) => return self.add_histogram(&[(value, 1)]),
@@ -405,7 +407,8 @@ impl<'a> Accumulator<'a> {
             (_, Value::Interval(a), Value::Interval(b)) => operators::interval(a.plus(b))?,
             _ => return Err(Failure::new("cannot add numbers and intervals")),
         };
-        let (mut sum, mut squares) = (self.sum, self.squares);
+        let mut sum = self.sum;
+        let mut squares = self.squares;
         let rounds = self.rounds;
         let plus = |a: Wide, b| if rounds { a.plus_rounded(b) } else { a.plus(b) };
         if self.aggregate.has_sum() {
@@ -422,7 +425,10 @@ impl<'a> Accumulator<'a> {
         } else if rows > 0 && self.aggregate.has_sum() {
             sum.narrowed().ok_or_else(Failure::overflow)?;
         }
-        (self.count, self.sum, self.squares, self.value) = (count, sum, squares, value);
+        self.count = count;
+        self.sum = sum;
+        self.squares = squares;
+        self.value = value;
         if count == 0 {
             *self = Self::new(self.aggregate);
         }

@@ -42,7 +42,8 @@ const TYPES: &[(Type, &[&str])] = &[
 
 impl Type {
     pub(crate) fn named(written: &TypeName) -> Result<Self, SqlError> {
-        let (name, span) = (&*written.name.text, written.name.span);
+        let name = &*written.name.text;
+        let span = written.name.span;
         let Some((found, names)) = TYPES.iter().find(|(_, names)| names.contains(&name)) else {
             let names = TYPES.iter().flat_map(|(_, names)| names.iter().copied());
             let help = closest(name, names).map_or_else(

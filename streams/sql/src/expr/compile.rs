@@ -311,7 +311,8 @@ impl Code {
             value = Some(code.fresh());
             self.append(code, 0)?;
         }
-        let (mut ends, mut otherwise) = (Vec::new(), self.fresh().with_constant(Value::Null));
+        let mut ends = Vec::new();
+        let mut otherwise = self.fresh().with_constant(Value::Null);
         while let Some(mut when) = parts.next() {
             let Some(then) = parts.next() else {
                 otherwise = when;
@@ -449,7 +450,8 @@ fn combine(
                 let run: Run = Arc::new(move |values, arena| to.cast_elements(values[0], arena));
                 return code.unary(run, args.swap_remove(0));
             }
-            let (to, is_try) = (Type::named(to)?, *is_try);
+            let to = Type::named(to)?;
+            let is_try = *is_try;
             let run: Run = Arc::new(move |values, arena| to.cast(values[0], is_try, arena));
             return code.unary(run, args.swap_remove(0));
         }

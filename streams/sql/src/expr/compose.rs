@@ -71,7 +71,8 @@ impl Program {
     /// A text with one character for each byte of a packed value. So no key takes 1.50 for 1.5.
     pub(crate) fn packed(slot: usize) -> Self {
         let run: Run = Arc::new(|values, arena| {
-            let (mut bytes, mut text) = (arena.buffer(), arena.row_writer());
+            let mut bytes = arena.buffer();
+            let mut text = arena.row_writer();
             write_value(values[0], &mut bytes);
             for byte in bytes.as_slice() {
                 text.push(char::from(*byte));

@@ -112,7 +112,8 @@ impl<'a> List<'a> {
 
     /// The result of `string_agg`, whose rows are `[value, separator]`.
     pub(super) fn to_text(&self, arena: &'a Arena) -> Outcome<'a> {
-        let (mut out, mut has_value) = (arena.writer(), false);
+        let mut out = arena.writer();
+        let mut has_value = false;
         for row in self.rows() {
             let mut elements = row.elements(arena)?;
             let mut next = || elements.next().ok_or_else(Failure::damaged)??.to_text(arena);
@@ -138,7 +139,8 @@ mod tests {
         let rows = ["[1]", "[11]", "[[1]]", "[null]", r#"["é\u0000["]"#];
         let mut random = ChaCha8Rng::seed_from_u64(1);
         with_arena(|arena| {
-            let (mut list, mut model) = (List::default(), Vec::new());
+            let mut list = List::default();
+            let mut model = Vec::new();
             for _ in 0..1000 {
                 let row = rows[random.random_range(0..rows.len())];
                 match random.random_range(0..6) {

@@ -158,7 +158,8 @@ fn later<'a>(value: Value<'_>, by: Interval) -> Option<Outcome<'a>> {
 }
 
 fn later_date<'a>(date: Value<'_>, days: Decimal) -> Option<Outcome<'a>> {
-    let (start, days) = (date.micros()?, days.to_i64()?);
+    let start = date.micros()?;
+    let days = days.to_i64()?;
     let micros = days.checked_mul(DAY).and_then(|micros| micros.checked_add(start));
     Some(time::checked(micros).map(Value::date))
 }

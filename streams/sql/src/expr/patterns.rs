@@ -154,7 +154,8 @@ fn build(text: &str, flags: &str, apply: Apply) -> Result<Prepared, ArgumentReje
     if regex.captures_len() > GROUPS_MAX {
         return Err(invalid(&"it has more than 9 groups: start the others with (?:"));
     }
-    let (positions, length_max) = (positions(&hir), hir.properties().maximum_len());
+    let positions = positions(&hir);
+    let length_max = hir.properties().maximum_len();
     let bytes = regex.memory_usage();
     let pattern = Pattern { regex, positions, length_max, is_global: flags.contains('g') };
     let run: Run = Arc::new(move |values, arena| {
@@ -177,7 +178,8 @@ fn positions(hir: &Hir) -> usize {
 
 /// From PostgreSQL's syntax to the library's. Classes are ASCII, so that they compile quickly and stay small.
 fn translate(text: &str, ignores_case: bool) -> Result<String, String> {
-    let (mut out, mut rest) = (String::new(), text.chars());
+    let mut out = String::new();
+    let mut rest = text.chars();
     // Where the content of the open bracket starts.
     let mut bracket = None;
     let too_wide = || Err("a class is too wide to ignore case".to_owned());
@@ -244,7 +246,8 @@ fn translate(text: &str, ignores_case: bool) -> Result<String, String> {
 fn similar_to(args: Constants<'_, '_>) -> Result<Prepared, ArgumentRejection> {
     let escape = constant(args, 2)?.unwrap_or("\\").chars().next();
     let mut symbols = constant(args, 1)?.unwrap_or_default().chars();
-    let (mut regex, mut is_in_bracket) = ("^(?:".to_owned(), false);
+    let mut regex = "^(?:".to_owned();
+    let mut is_in_bracket = false;
     while let Some(symbol) = symbols.next() {
         match symbol {
             _ if Some(symbol) == escape => {
@@ -279,7 +282,8 @@ impl Pattern {
         arena: &Arena,
         each: &mut dyn FnMut(Span, &Groups) -> Result<bool, Failure>,
     ) -> Result<(), Failure> {
-        let (mut start, mut groups) = (0, [None; 2 * GROUPS_MAX]);
+        let mut start = 0;
+        let mut groups = [None; 2 * GROUPS_MAX];
         while let Some(found) = self.find(text, start, &mut groups) {
             if !each(found, &groups)? || (found.is_empty() && found.end == text.len()) {
                 break;
@@ -319,8 +323,9 @@ fn count<'a>(pattern: &Pattern, args: Args<'_, 'a>) -> Outcome<'a> {
 
 /// The groups of the first match, or the whole match if there are none.
 fn groups<'a>(pattern: &Pattern, args: Args<'_, 'a>) -> Outcome<'a> {
-    let (text, mut groups, count) =
-        (args.text(0), [None; 2 * GROUPS_MAX], pattern.regex.captures_len());
+    let text = args.text(0);
+    let mut groups = [None; 2 * GROUPS_MAX];
+    let count = pattern.regex.captures_len();
     if pattern.find(text, 0, &mut groups).is_none() {
         return Ok(Value::Null);
     }
@@ -335,7 +340,9 @@ fn groups<'a>(pattern: &Pattern, args: Args<'_, 'a>) -> Outcome<'a> {
 }
 
 fn replace<'a>(pattern: &Pattern, args: Args<'_, 'a>) -> Outcome<'a> {
-    let (text, mut out, mut copied) = (args.text(0), args.arena.writer(), 0);
+    let text = args.text(0);
+    let mut out = args.arena.writer();
+    let mut copied = 0;
     pattern.each(text, args.arena, &mut |found, groups| {
         out.push_str(&text[copied..found.start]);
         copied = found.end;
@@ -359,7 +366,9 @@ fn replace<'a>(pattern: &Pattern, args: Args<'_, 'a>) -> Outcome<'a> {
 }
 
 fn split<'a>(pattern: &Pattern, args: Args<'_, 'a>) -> Outcome<'a> {
-    let (text, mut out, mut copied) = (args.text(0), args.arena.writer(), 0);
+    let text = args.text(0);
+    let mut out = args.arena.writer();
+    let mut copied = 0;
     out.push('[');
     pattern.each(text, args.arena, &mut |found, _| {
         // An empty match splits nothing at an end of the text, or right behind another match.

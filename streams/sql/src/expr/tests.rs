@@ -337,12 +337,15 @@ fn updates_of_encoded_states_equal_those_of_an_accumulator() {
     ]);
     let all = [Aggregate::Count, Aggregate::Sum, Aggregate::Avg, Aggregate::Min, Aggregate::Max];
     for aggregate in all.repeat(300) {
-        let (mut model, mut state) = (Accumulator::new(aggregate), Vec::new());
+        let mut model = Accumulator::new(aggregate);
+        let mut state = Vec::new();
         for _ in 0..8 {
             let [old, new] = [(); 2].map(|()| *values.choose(&mut random).unwrap());
             let leaves = aggregate.can_subtract() && random.random_bool(0.3);
             let old = if leaves { old } else { Value::Null };
-            let (mut next, mut expected, mut actual) = (model.clone(), Vec::new(), Vec::new());
+            let mut next = model.clone();
+            let mut expected = Vec::new();
+            let mut actual = Vec::new();
             assert_eq!(aggregate.check(new).is_ok(), Accumulator::new(aggregate).add(new).is_ok());
             let is_accepted = (!leaves || next.subtract(old).is_ok()) && next.add(new).is_ok();
             assert_eq!(aggregate.update(&state, old, new, false, &mut actual).is_ok(), is_accepted);
@@ -352,7 +355,8 @@ fn updates_of_encoded_states_equal_those_of_an_accumulator() {
                 let result =
                     with_arena(|arena| format!("{:?}", aggregate.result(&actual, false, arena)));
                 assert_eq!(result, format!("{:?}", next.scalar()));
-                (model, state) = (next, actual);
+                model = next;
+                state = actual;
             }
         }
     }

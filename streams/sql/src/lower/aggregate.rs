@@ -81,7 +81,8 @@ struct State<'a> {
 impl Lowering<'_> {
     pub(super) fn aggregation(&mut self, plan: &Aggregation, needed: &Slots, span: Span) -> Branch {
         let Aggregation { input, window, store, .. } = plan;
-        let (tree, is_over_table) = (self.tree, input.rows.is_some());
+        let tree = self.tree;
+        let is_over_table = input.rows.is_some();
         let keep = tree.options.keep.filter(|_| window.is_none() && !is_over_table);
         let mut used: Vec<_> =
             plan.aggregates.iter().filter(|it| needed.contains(&it.result)).collect();
@@ -91,7 +92,8 @@ impl Lowering<'_> {
             Some(WindowKind::Tumble(windows)) => (true, Some(windows)),
             Some(_) => (false, None),
         };
-        let (mut calls, mut texts) = (Vec::<Call>::new(), Vec::new());
+        let mut calls = Vec::<Call>::new();
+        let mut texts = Vec::new();
         for call in &used {
             let has_set = call.is_distinct && !has_marks;
             let mut text =
@@ -162,7 +164,8 @@ impl Lowering<'_> {
         plan: &Aggregation,
         (aggregates, keep): (&Arc<Aggregates>, Option<Duration>),
     ) -> Records {
-        let (name, own) = (&plan.store.name, aggregates.clone());
+        let name = &plan.store.name;
+        let own = aggregates.clone();
         match plan.window.as_ref().map(|window| &window.kind) {
             None => {
                 let store = keep.map_or_else(|| name.into(), |keep| expiring(name, keep));
@@ -199,7 +202,8 @@ impl Lowering<'_> {
 fn checked_inputs(plan: &Aggregation, format: &RowFormat, calls: &[Call]) -> Encode {
     let functions = calls.iter().map(|call| call.function).zip(format.slots().iter().copied());
     let functions: Vec<_> = functions.filter(|it| it.0 != Aggregate::Count).collect();
-    let (format, keys) = (format.clone(), plan.input.key.slots.clone());
+    let format = format.clone();
+    let keys = plan.input.key.slots.clone();
     let overlap = match plan.window.as_ref().map(|window| &window.kind) {
         Some(WindowKind::Hop(windows)) => windows.windows_at(Timestamp(1 << 42)).count(),
         _ => 1,
@@ -308,8 +312,9 @@ impl Aggregates {
         let (mut one, mut other) = (State::new(one)?, State::new(other)?);
         State::begin(one.rows + other.rows, out);
         for call in &self.calls {
-            let (mut first, mut second, mut part) =
-                (one.part(call.id)?, other.part(call.id)?, arena.buffer());
+            let mut first = one.part(call.id)?;
+            let mut second = other.part(call.id)?;
+            let mut part = arena.buffer();
             if call.has_set {
                 part.extend_from_slice(first);
                 while !second.is_empty() {
@@ -463,7 +468,8 @@ fn next_in_set<'a>(set: &mut &'a [u8]) -> Result<(&'a [u8], i64), Failure> {
 }
 
 fn add_to_set(set: &mut Vec<u8>, key: &[u8], times: i64) -> Result<(), Failure> {
-    let (mut rest, mut count) = (&set[..], 0);
+    let mut rest = &set[..];
+    let mut count = 0;
     while !rest.is_empty() {
         let start = set.len() - rest.len();
         let (own, before) = next_in_set(&mut rest)?;

@@ -134,7 +134,8 @@ impl RowFormat {
             }
             return Ok(self.slots.len());
         }
-        let (own, mut found) = (self.header[3..].as_chunks::<4>().0, self.optional.len());
+        let own = self.header[3..].as_chunks::<4>().0;
+        let mut found = self.optional.len();
         for slot in &self.optional {
             slots[*slot] = Value::Null;
         }

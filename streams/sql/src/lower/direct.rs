@@ -39,7 +39,8 @@ impl Direct {
         if ops.iter().any(|op| matches!(op, Op::Unnest { .. })) {
             return None;
         }
-        let (writer, key) = (Writer::new(tree), tree.output.table.clone()?);
+        let writer = Writer::new(tree);
+        let key = tree.output.table.clone()?;
         let mut needed = writer.needed();
         needed.extend(&key.slots);
         let ops = prune(tree, &ops, &mut needed);
@@ -56,7 +57,8 @@ impl Direct {
         schemas: &Schemas,
         arena: &'a Arena,
     ) -> Result<Vec<DirectRow>, Failure> {
-        let (mut rows, mut projections) = (Vec::<DirectRow>::new(), Projections::default());
+        let mut rows = Vec::<DirectRow>::new();
+        let mut projections = Projections::default();
         let sort_keys = &self.writer.output.order;
         for record in records {
             arena.charge(record.value.unwrap_or_default().len() + record.headers.bytes())?;

@@ -89,7 +89,8 @@ impl Lowering<'_> {
             // The next operator rejects a record without a key.
             let Some(group) = record.key else { return };
             checked(|arena| {
-                let (inputs, mut bytes) = (arena.slots(format.slots().len()), arena.buffer());
+                let inputs = arena.slots(format.slots().len());
+                let mut bytes = arena.buffer();
                 format.read_some(record.value.unwrap_or_default(), inputs)?;
                 let mut repeated = SmallVec::<[[u8; 2]; 16]>::new();
                 for (store, positions) in positions.iter().enumerate() {
@@ -172,7 +173,8 @@ impl Mark<'_> {
     /// Writes a container with the marks, unless it has them. Returns the former bits of the integer, or
     /// `None` if it has no room.
     fn add(&self, low: u16, container: &[u8], out: &mut Buffer) -> Option<u8> {
-        let ([first, second], entries) = (low.to_be_bytes(), container.as_chunks::<3>().0);
+        let [first, second] = low.to_be_bytes();
+        let entries = container.as_chunks::<3>().0;
         let at = entries.partition_point(|it| u16::from_be_bytes([it[0], it[1]]) < low);
         let (before, after) = entries.split_at(at);
         let (known, after) = match after {

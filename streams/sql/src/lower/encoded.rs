@@ -251,7 +251,8 @@ impl Reader {
     }
 
     fn projection(&self, parts: &Parts, schema: &Schema, message: MessageId) -> Option<Projection> {
-        let ((object, fields), columns) = (parts.object.as_ref()?, schema.columns(message)?);
+        let (object, fields) = parts.object.as_ref()?;
+        let columns = schema.columns(message)?;
         let mut slots: Vec<_> = columns.iter().map(|column| fields.slot(&column.name)).collect();
         slots.truncate(slots.iter().rposition(Option::is_some).map_or(0, |last| last + 1));
         let is_early = |(op, _): &&(Op, _)| match op {

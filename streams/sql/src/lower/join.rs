@@ -39,7 +39,8 @@ impl Lowering<'_> {
             JoinMethod::Foreign(reference) => self.foreign(join, &needed, reference, span),
             JoinMethod::Interval(..) | JoinMethod::ByKey => self.by_key(join, &needed, span),
         };
-        let (conditions, keeps_left) = (join.conditions.clone(), join.keeps_left);
+        let conditions = join.conditions.clone();
+        let keeps_left = join.keeps_left;
         let layout = Layout::Joined(Pairs { left, right, right_slots, conditions, keeps_left });
         let is_table = join.method.gives_table();
         Branch { is_table, is_settled: is_table, ..self.branch(records, layout) }
@@ -116,7 +117,8 @@ impl Lowering<'_> {
     /// The topic of the table, if its records can be stored as they are. Then the store does not depend on
     /// the columns that a statement uses, and the runtime can repair it if compaction has removed a deletion.
     fn whole_table<'j>(&self, join: &'j Join, needed: &Slots) -> Option<(&'j str, Parts)> {
-        let (right, mut needed) = (&join.right, needed.clone());
+        let right = &join.right;
+        let mut needed = needed.clone();
         let Source::Scan { topic, reading: Reading::Table { keep: None }, record } =
             &*right.node.source
         else {
@@ -198,7 +200,8 @@ impl Lowering<'_> {
             }
             _ => {}
         }
-        let (name, options) = (&join.store.name, &self.tree.options);
+        let name = &join.store.name;
+        let options = &self.tree.options;
         let most = options.matches_limit.map(|most| u32::try_from(most).unwrap_or(u32::MAX));
         let mut store = join.store.clone();
         let window = self.join_window(join, &mut store.shape).map(|it| it.grace(self.grace()));
@@ -323,7 +326,8 @@ fn has_few_rows(node: &Node, length: Duration) -> bool {
 fn mark_null_keys(records: Records, count: usize) -> Records {
     let marked = records.flat_map((raw(), raw()), move |record, out| {
         checked(|arena| {
-            let (bytes, values) = (record.key.unwrap_or_default(), arena.slots(count));
+            let bytes = record.key.unwrap_or_default();
+            let values = arena.slots(count);
             read_key(bytes, values)?;
             let mut key = arena.buffer();
             key.extend_from_slice(bytes);

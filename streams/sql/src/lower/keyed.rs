@@ -119,7 +119,8 @@ impl Lowering<'_> {
             KeyWriter { key: input.key.clone(), nulls, placed_by: input.placed_by, is_limited };
         let mut all: Option<Records> = None;
         for (at, branch) in branches.into_iter().enumerate() {
-            let (key, encode) = (key.clone(), encode.clone());
+            let key = key.clone();
+            let encode = encode.clone();
             let mut records = match &input.rows {
                 Some(store) => {
                     let rows = self.step(branch, with_reference(key, encode));

@@ -28,7 +28,8 @@ impl Reader {
         else {
             return Ok(None);
         };
-        let (slot, format) = (*slot, target.schema_type());
+        let slot = *slot;
+        let format = target.schema_type();
         if origin.offset != record.offset || origin.source != record.source {
             return Ok(None);
         }

@@ -90,7 +90,8 @@ impl Parts {
     /// Sets the slots of [`Member::Exact`] for nested values. The objects around them still have their JSON.
     pub(super) fn read_nested_exact<'a>(&self, slots: &mut [Value<'a>], arena: &'a Arena) {
         for (path, outer, exact) in &self.nested_exact {
-            let (mut json, mut value) = ("", slots[*outer]);
+            let mut json = "";
+            let mut value = slots[*outer];
             for name in path {
                 (json, value) = find(value, name, arena).unwrap_or(("", Value::Null));
             }
@@ -180,7 +181,8 @@ impl Parts {
         schema: &'s Schema,
         payload: &[u8],
     ) -> Result<Option<&'s str>, DataError> {
-        let (own, message) = (self.message.unwrap_or_default(), schema.message_of(payload)?);
+        let own = self.message.unwrap_or_default();
+        let message = schema.message_of(payload)?;
         let is_declared =
             self.schema.as_ref().is_some_and(|it| it.is_version_of(own, schema, message));
         // The title of a JSON Schema only describes it.

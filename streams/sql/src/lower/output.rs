@@ -79,7 +79,8 @@ impl Lowering<'_> {
         if self.tree.options.emits_latest() && branch.is_table && is_updated {
             branch.records = branch.records.combine(Latest).boxed();
         }
-        let (can_collide, can_drop) = (writer.can_collide, branch.reader.can_drop());
+        let can_collide = writer.can_collide;
+        let can_drop = branch.reader.can_drop();
         let write: Write = Arc::new(move |row, out| writer.write(row, out));
         let Some(key) = self.tree.output.table.as_ref().filter(|_| can_collide || can_drop) else {
             return self.step(branch, write);
@@ -192,7 +193,9 @@ impl Writer {
 
     fn without_record(&self, reader: &Reader) -> Result<Vec<Vec<u8>>, Failure> {
         let source = &TopicPartition::new(TopicName::new("none"), PartitionIndex(0));
-        let (offset, timestamp, headers) = (Offset::ZERO, Timestamp(0), Headers::default());
+        let offset = Offset::ZERO;
+        let timestamp = Timestamp(0);
+        let headers = Headers::default();
         let record = RawRecord { source, offset, timestamp, key: None, value: None, headers };
         let mut rows = Vec::new();
         with_arena(|arena| {

@@ -54,8 +54,10 @@ impl Lowering<'_> {
         let (records, input) =
             self.rows_with_micros(&plan.input, &read, NullKeys::Group, plan.time);
         self.at(span);
-        let (version, output) = (self.keep(store, input.slots()), self.format(needed));
-        let (slot_count, conditions) = (self.tree.columns.len(), plan.conditions.clone());
+        let version = self.keep(store, input.slots());
+        let output = self.format(needed);
+        let slot_count = self.tree.columns.len();
+        let conditions = plan.conditions.clone();
         let matcher = Arc::new(Matcher {
             input,
             slot_count,
@@ -95,7 +97,8 @@ fn steps(part: &Part, matcher: &Arc<Matcher>) -> Pattern<Raw, Raw> {
         None => part.times(min..).consecutive(),
     };
     let taking = |variable: &str| {
-        let (matcher, name) = (matcher.clone(), variable.to_owned());
+        let matcher = matcher.clone();
+        let name = variable.to_owned();
         step(variable).when(move |row| matcher.takes(&name, row))
     };
     match part {
@@ -107,7 +110,8 @@ fn steps(part: &Part, matcher: &Arc<Matcher>) -> Pattern<Raw, Raw> {
         Part::Alternatives(parts) => one_of(parts.iter().map(|part| steps(part, matcher))),
         Part::Repeat { part, min, max } => repeated(steps(part, matcher), *min, *max),
         Part::Trailing { variable, min, max } => {
-            let (matcher, name) = (matcher.clone(), variable.clone());
+            let matcher = matcher.clone();
+            let name = variable.clone();
             repeated(taking(variable), *min, *max)
                 .greedy()
                 .until(move |row| !matcher.takes(&name, row))

@@ -333,7 +333,8 @@ impl Parts {
             _ => None,
         };
         let value = others.iter().find(|it| it.0 == Member::Value).map(|(_, slot)| *slot);
-        let (mut exact, mut nested_exact) = (Vec::new(), Vec::new());
+        let mut exact = Vec::new();
+        let mut nested_exact = Vec::new();
         for (member, slot) in &others {
             let Member::Exact(place) = member else { continue };
             let path: Vec<_> = place.split('/').map(str::to_owned).collect();

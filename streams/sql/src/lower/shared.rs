@@ -102,8 +102,9 @@ pub(crate) fn share(tree: &Tree, mut rest: Vec<Occurrence>) -> Option<Tree> {
         if others.iter().all(|it| it.is_in_repetition) {
             continue;
         }
-        let (mut occurrences, mut slots, mut needed) =
-            (Slots::new(), BTreeMap::new(), Slots::new());
+        let mut occurrences = Slots::new();
+        let mut slots = BTreeMap::new();
+        let mut needed = Slots::new();
         for occurrence in std::iter::once(&first).chain(&others) {
             occurrences.insert(occurrence.slots[0]);
             slots.extend(occurrence.slots.iter().copied().zip(first.slots.iter().copied()));

@@ -106,8 +106,8 @@ impl Lowering<'_> {
         results: &Results,
         span: Span,
     ) -> Branch {
-        let (needed, features) =
-            (features.iter().map(|(_, slot)| *slot).collect(), features.to_vec());
+        let needed = features.iter().map(|(_, slot)| *slot).collect();
+        let features = features.to_vec();
         let extract: Extract = Arc::new(move |slots, _, out| {
             for (name, slot) in &features {
                 let Value::Number(number) = slots[*slot] else {
@@ -191,8 +191,10 @@ impl Lowering<'_> {
     where
         C: Chain<Key = Utf8, Value = JsonFormat>,
     {
-        let (format, slot_count) = (self.format(&results.slots()), self.tree.columns.len());
-        let (own, results) = (format.clone(), results.clone());
+        let format = self.format(&results.slots());
+        let slot_count = self.tree.columns.len();
+        let own = format.clone();
+        let results = results.clone();
         let found = found.version(self.keep(store, &[]));
         let rows = found.map((raw(), raw()), move |record, key, value| {
             key.text(record.key);
@@ -210,7 +212,8 @@ fn write_result(
 ) -> Result<(), Failure> {
     let slots = arena.slots(slot_count);
     slots[results.key] = Value::Text(record.key);
-    let (json, window) = (record.value, record.window());
+    let json = record.value;
+    let window = record.window();
     for (part, slot) in &results.columns {
         slots[*slot] = match *part {
             // The operator writes it only if it is false.

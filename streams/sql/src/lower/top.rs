@@ -33,7 +33,8 @@ impl Lowering<'_> {
         needed.extend(top.order.iter().map(|key| key.slot).chain(top.input.key.slots.clone()));
         let branches = self.node(&top.input.node, needed);
         let is_over_table = top.input.rows.is_some();
-        let (row_format, order) = (format.clone(), top.order.clone());
+        let row_format = format.clone();
+        let order = top.order.clone();
         let encode: Encode = Arc::new(move |slots, row, out| {
             out.push(PAIR);
             write_part_with(out, |columns| row_format.write(slots, columns));
@@ -179,7 +180,8 @@ impl Places {
         arena: &Arena,
         out: &mut Emitter,
     ) -> Result<(), Failure> {
-        let (mut key, place) = (key.unwrap_or_default(), at as u16 + 1);
+        let mut key = key.unwrap_or_default();
+        let place = at as u16 + 1;
         if self.count > 1 {
             let values = arena.slots(self.key_values + 1);
             read_key(key, &mut values[..self.key_values])?;

@@ -50,7 +50,8 @@ impl Table {
 impl Lowering<'_> {
     /// The rows of a weighted node, with values in the needed slots.
     fn table(&mut self, node: &Node, mut needed: Slots) -> Table {
-        let (ops, span) = (prune(self.tree, &node.ops, &mut needed), node.span);
+        let ops = prune(self.tree, &node.ops, &mut needed);
+        let span = node.span;
         let mut table = match &*node.source {
             Source::Weighted(Operator::Source(it)) => self.weighted_source(it, &needed, span),
             Source::Weighted(Operator::Changes(it)) => self.weighted_changes(it, &needed, span),
@@ -69,7 +70,8 @@ impl Lowering<'_> {
     }
 
     fn weighted_union(&mut self, inputs: &[Node], needed: &Slots) -> Table {
-        let (columns, mut parts) = (&self.tree.columns, Vec::new());
+        let columns = &self.tree.columns;
+        let mut parts = Vec::new();
         for (at, input) in inputs.iter().enumerate() {
             let own = |slot: &Slot| columns[*slot].parts[at];
             let copies = needed.iter().map(|slot| (Op::Let(*slot, Program::slot(own(slot))), None));

@@ -42,7 +42,8 @@ impl Lowering<'_> {
         let mut called = Vec::new();
         for branch in self.node(input, needed) {
             self.at(span);
-            let (is_table, has_dropped) = (branch.is_table, branch.reader.can_drop());
+            let is_table = branch.is_table;
+            let has_dropped = branch.reader.can_drop();
             let store = self.own_store(&store.name, store.shape.clone());
             let formats = [kept.clone(), sent.clone()];
             let events =
@@ -75,8 +76,8 @@ impl Lowering<'_> {
     ) -> Branch {
         let row = RowWriter::new(plan.fields.iter().map(|(name, _)| name.as_deref()));
         let fields: Vec<_> = plan.fields.iter().map(|(_, slot)| *slot).collect();
-        let (format, key) =
-            (self.format(&fields.iter().copied().collect()), plan.input.key.slots[0]);
+        let format = self.format(&fields.iter().copied().collect());
+        let key = plan.input.key.slots[0];
         let encode: Encode = Arc::new(move |slots, Row { arena, .. }, out| {
             if slots[key].is_null() {
                 return Err(Failure::new(NULL_KEY));

@@ -65,7 +65,8 @@ pub(crate) fn catalog_relation(
 /// The name of the table or the topic that a query or a change means. Fails if it may mean two, or if it has
 /// a schema of the catalog.
 pub fn without_schema(name: &TableName, catalog: &dyn Catalog) -> Result<Name, SqlError> {
-    let (whole, span) = (name.text.as_str(), name.span);
+    let whole = name.text.as_str();
+    let span = name.span;
     let text = match name.split_schema() {
         Some((SCHEMA, own)) if name.spelling == Spelling::Quoted => own,
         Some((SCHEMA, own)) => match (topic_of(whole, catalog), topic_of(own, catalog)) {

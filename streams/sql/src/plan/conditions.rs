@@ -27,7 +27,8 @@ impl Names<'_, '_> {
         let span = expr.span;
         if let Some((until, includes_equal)) = expiry(expr).filter(|_| self.binder.now.is_none()) {
             self.binder.check_dialect("a comparison with now()", span)?;
-            let (program, text) = (self.program(&until?)?.0, self.describe(expr));
+            let program = self.program(&until?)?.0;
+            let text = self.describe(expr);
             return Ok(Condition { program, text, span, expiry: Some(includes_equal) });
         }
         let (mut program, text) = self.program(expr)?;

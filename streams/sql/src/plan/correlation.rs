@@ -253,7 +253,8 @@ impl Binder<'_> {
         link: &Link,
         kind: TableJoinKind,
     ) -> Result<Parameters, SqlError> {
-        let (mut input, span) = (outer.node, outer.span);
+        let mut input = outer.node;
+        let span = outer.span;
         if !input.is_weighted() {
             return Err(needs_equality(span));
         }
@@ -266,7 +267,8 @@ impl Binder<'_> {
             input = &join.inputs[0];
         }
         let shape = format!("values of {}", self.texts(&key));
-        let (mut input, store) = (self.copy(input, span)?, self.table_store(&shape, &shape));
+        let mut input = self.copy(input, span)?;
+        let store = self.table_store(&shape, &shape);
         let key: Vec<_> =
             key.iter().map(|it| self.compute(&mut input, "packed", Program::packed(*it))).collect();
         // A union of one input hides the slots of the copy, which the outer rows have too.

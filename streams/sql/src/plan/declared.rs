@@ -89,7 +89,8 @@ impl Binder<'_> {
         rows: &mut Rows,
         relation: &mut Relation,
     ) -> Result<(), SqlError> {
-        let (record, span) = (relation.items[0].1, rows.node.span);
+        let record = relation.items[0].1;
+        let span = rows.node.span;
         let mut key = table.primary_key.clone();
         if let Some(decoding) = table.decoding() {
             self.columns[record].decoding = Some(Arc::new(decoding));
@@ -130,7 +131,8 @@ impl Binder<'_> {
     /// Gives a record the columns of its field `after`, with the types that they are converted to.
     fn unwrap_schema(&mut self, record: Slot, span: Span) -> Result<(), SqlError> {
         let record = &mut self.columns[record];
-        let (schema, event) = (record.schema.take(), record.ty.take());
+        let schema = record.schema.take();
+        let event = record.ty.take();
         let Some(schema) = schema.filter(|it| it.schema_type() == SchemaType::Avro) else {
             return Ok(());
         };

@@ -24,8 +24,10 @@ impl Binder<'_> {
         if self.fields.len() == FIELDS_MAX {
             return None;
         }
-        let (mut topics, mut names) = (BTreeSet::new(), BTreeSet::new());
-        let (mut left, mut seen) = (vec![slot], BTreeSet::new());
+        let mut topics = BTreeSet::new();
+        let mut names = BTreeSet::new();
+        let mut left = vec![slot];
+        let mut seen = BTreeSet::new();
         while let Some(slot) = left.pop() {
             let parts = &self.columns[slot].parts;
             if parts.is_empty() {

@@ -28,7 +28,8 @@ impl FromIterator<Self> for Flows {
 
 impl Flows {
     fn bounded(mut flows: impl Iterator<Item = (Option<Slot>, Flow)>) -> Self {
-        let (mut all, mut bytes) = (BTreeSet::new(), 0);
+        let mut all = BTreeSet::new();
+        let mut bytes = 0;
         while bytes <= FLOWS_BYTES_MAX {
             let Some(next) = flows.next() else { return Self(all) };
             let size = bytes_of(&next.1);
@@ -93,7 +94,9 @@ impl Flows {
                 }
                 _ => return drop(flow.to.remove(0)),
             }
-            (flow.only, flow.except, flow.is_edited) = (None, Vec::new(), false);
+            flow.only = None;
+            flow.except = Vec::new();
+            flow.is_edited = false;
         })
     }
 

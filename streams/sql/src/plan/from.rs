@@ -302,7 +302,8 @@ impl<'a> Binder<'a> {
         function: &'a Name,
         all: Vec<(Option<&'a Name>, &'a Expr)>,
     ) -> Result<Joined, SqlError> {
-        let (name, span) = (function.text.to_ascii_lowercase(), function.span);
+        let name = function.text.to_ascii_lowercase();
+        let span = function.span;
         let Some((_, usage)) = FUNCTIONS.into_iter().find(|(known, _)| *known == name) else {
             let names = FUNCTIONS.map(|(name, _)| name);
             let help = match closest(&name, names) {

@@ -40,7 +40,9 @@ impl Names<'_, '_> {
         rows: &Rows,
         span: Span,
     ) -> Result<(), SqlError> {
-        let (mut keys, mut before, mut has_window) = (Vec::new(), Vec::new(), false);
+        let mut keys = Vec::new();
+        let mut before = Vec::new();
+        let mut has_window = false;
         for expr in by {
             self.binder.charge(expr.span, 1)?;
             if let (ExprKind::Path(path), Some(window)) = (&expr.kind, self.window)
@@ -98,7 +100,8 @@ impl Names<'_, '_> {
                 .check_dialect(&format!("{} over a table", call.name.text), call.name.span)?;
         }
         let aliases = std::mem::take(&mut self.aliases);
-        let ((function, program), text) = (function.bind(call, self)?, self.describe(expr));
+        let (function, program) = function.bind(call, self)?;
+        let text = self.describe(expr);
         self.aliases = aliases;
         // The input has a slot of its own, so that a stored row says which aggregate each value is for.
         let (input, result) = (self.binder.column(&text), self.binder.column(&text));
@@ -289,7 +292,8 @@ impl Binder<'_> {
             Source::Aggregation(it) if it.input.key.slots.is_empty() && it.window.is_none() => it,
             _ => return self.add_weights(rows),
         };
-        let (mut calls, mut ops) = (Vec::new(), Vec::new());
+        let mut calls = Vec::new();
+        let mut ops = Vec::new();
         for call in &mut total.aggregates {
             let [own, copy] = [(); 2].map(|()| self.hidden_column(&self.texts(&[call.result])));
             let both = [Program::slot(copy), Program::constant(call.function.of_no_rows())];

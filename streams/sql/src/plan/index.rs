@@ -53,7 +53,8 @@ impl Binder<'_> {
             "its key is not the value of ({}), as the index on {topic} requires",
             names.join(", ")
         );
-        let (record, mut columns) = (*record, Vec::new());
+        let record = *record;
+        let mut columns = Vec::new();
         for name in names {
             let cast = relation.items.iter().find(|(own, _)| own.as_ref() == Some(&name));
             columns.push(cast.map_or_else(|| self.member(record, &Member::Field(name)), |it| it.1));

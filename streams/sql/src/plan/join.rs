@@ -212,7 +212,8 @@ impl Binder<'_> {
         for read in &mut self.reads[joining.reads[1].clone()] {
             read.is_read_first |= is_read_first && read.is_table || self.ends;
         }
-        let (time, window) = (joining.sides[0].rows.time, joining.sides[0].rows.window.clone());
+        let time = joining.sides[0].rows.time;
+        let window = joining.sides[0].rows.window.clone();
         let method = JoinMethod::Lookup { is_read_first };
         let joined = self.finish_join(joining, method, (keys, conditions), "");
         Ok(Joined { rows: Rows { time, window, ..joined.rows }, ..joined })
@@ -221,7 +222,9 @@ impl Binder<'_> {
     fn interval(&mut self, mut joining: Joining<'_>) -> Result<Joined, SqlError> {
         joining.sides[0].check_no_window(joining.span)?;
         let window = joining.sides[0].rows.window.clone().filter(|_| joining.has_equal_windows());
-        let (mut least, mut most, mut micros) = (0, 0, None);
+        let mut least = 0;
+        let mut most = 0;
+        let mut micros = None;
         if window.is_none() {
             let distance = joining.take_distance(self)?;
             (least, most) = (distance.least.unwrap_or(0), distance.most.unwrap_or(0));
@@ -309,7 +312,9 @@ impl Binder<'_> {
         let is_placed =
             !keeps[0] || !matches!(method, JoinMethod::Lookup { .. } | JoinMethod::Interval(..));
         let [keeps_left, keeps_right] = keeps;
-        let (left_window, left, right) = (left.window, left_input, right_input);
+        let left_window = left.window;
+        let left = left_input;
+        let right = right_input;
         let join =
             Join { method, left, right, keeps_left, keeps_right, micros: None, conditions, store };
         let rows = self.after(Node::new(Source::Join(join), span), &origin, filters);
@@ -389,7 +394,8 @@ impl<'e> Joining<'e> {
     /// If the equalities give the key of the right table: makes the others plain conditions, and returns the
     /// form of that key.
     fn use_right_key(&mut self) -> Option<KeyForm> {
-        let (used, all) = (self.right_key()?, std::mem::take(&mut self.equalities));
+        let used = self.right_key()?;
+        let all = std::mem::take(&mut self.equalities);
         let unused = all.iter().enumerate().filter(|(at, _)| !used.contains(at));
         self.others.extend(unused.map(|(_, equality)| equality.condition));
         self.equalities = used.into_iter().map(|at| all[at]).collect();
@@ -420,7 +426,8 @@ impl<'e> Joining<'e> {
         }
         let is_key = |slots: &Vec<Slot>| self.relations.iter().any(|it| *slots == [it.key]);
         let own = if slots.iter().any(is_key) { KeyForm::Topic } else { KeyForm::Typed };
-        let (form, [left, right]) = (form.unwrap_or(own), &mut slots);
+        let form = form.unwrap_or(own);
+        let [left, right] = &mut slots;
         if binder.rules.unifies_times && form == KeyForm::Typed {
             for (left, right) in left.iter_mut().zip(right) {
                 let pair = [*left, *right];

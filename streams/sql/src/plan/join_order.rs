@@ -53,7 +53,8 @@ impl Binder<'_> {
                     self.subqueries.needs(program).is_subset(slots)
                         && !self.subqueries.is_costly(program)
                 });
-                let (due, mut rows): (Vec<_>, _) = (due.collect(), all.inputs.remove(at));
+                let due: Vec<_> = due.collect();
+                let mut rows = all.inputs.remove(at);
                 for condition in due {
                     rows = self.restrict_without_workers(rows, condition)?;
                 }

@@ -19,7 +19,9 @@ pub(super) const TYPE_OF: &str = "type_of";
 impl Binder<'_> {
     /// Makes a scan read only one message of its Protobuf schema. Returns the name of that message.
     pub(super) fn select_message(&mut self, record: Slot, name: &Expr) -> Result<String, SqlError> {
-        let (span, name, column) = (name.span, text(name)?, &mut self.columns[record]);
+        let span = name.span;
+        let name = text(name)?;
+        let column = &mut self.columns[record];
         let schema = column.schema.as_ref().filter(|it| it.schema_type() == SchemaType::Protobuf);
         let Some(schema) = schema else {
             let message = "the subject of this topic has no Protobuf schema";
@@ -171,7 +173,8 @@ impl Binder<'_> {
         message: MessageId,
     ) {
         for column in &mut self.columns {
-            (column.target, column.target_message) = (Some(target.clone()), message);
+            column.target = Some(target.clone());
+            column.target_message = message;
         }
         let mut inputs = self.columns.iter().filter_map(|column| column.schema.as_deref());
         let sources: Arc<[_]> = inputs.clone().flat_map(Schema::union_records).collect();

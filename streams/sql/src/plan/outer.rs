@@ -42,7 +42,8 @@ impl Names<'_, '_> {
         {
             return Ok(());
         }
-        let (mut next, mut are_outer) = (vec![expr], Vec::new());
+        let mut next = vec![expr];
+        let mut are_outer = Vec::new();
         while let Some(expr) = next.pop() {
             next.extend(children(expr));
             if let ExprKind::Path(path) = &expr.kind {

@@ -55,7 +55,9 @@ pub(super) fn window_calls(expr: &Expr) -> Vec<&Expr> {
 impl Names<'_, '_> {
     /// Binds the window functions of a `SELECT`, before the expressions that use their results.
     pub(super) fn bind_windows(&mut self, calls: &[Expr]) -> Result<Windows, SqlError> {
-        let (mut windows, mut known, mut results) = (Windows::default(), Vec::new(), Vec::new());
+        let mut windows = Windows::default();
+        let mut known = Vec::new();
+        let mut results = Vec::new();
         for expr in calls {
             let ExprKind::Call(call) = &expr.kind else { continue };
             let Some(over) = &call.over else { continue };
@@ -90,7 +92,8 @@ impl Names<'_, '_> {
     ) -> Result<Slot, SqlError> {
         let span = call.name.span;
         self.binder.check_size(span, over.partition_by.len() + over.order_by.len())?;
-        let (mut partition, mut order) = (Vec::new(), Vec::new());
+        let mut partition = Vec::new();
+        let mut order = Vec::new();
         for key in &over.partition_by {
             partition.push(self.slot(key, before)?);
         }
@@ -129,7 +132,8 @@ impl Names<'_, '_> {
         text: &str,
         before: &mut Vec<Op>,
     ) -> Result<(OverFunction, Frame, Vec<Slot>), SqlError> {
-        let (name, mut frame) = (call.name.text.as_str(), frame_of(over)?);
+        let name = call.name.text.as_str();
+        let mut frame = frame_of(over)?;
         let is_plain = !call.is_distinct && call.filter.is_none() && call.order_by.is_empty();
         let rank = RANKS.iter().find(|it| it.0 == name).map(|it| it.1);
         let function = match (name, &call.args[..], rank) {
@@ -195,7 +199,8 @@ impl Binder<'_> {
         limit: Option<usize>,
         span: Span,
     ) -> (Rows, Slot) {
-        let (rows, result) = (self.weighted(rows), self.typed_column("place", Type::Long));
+        let rows = self.weighted(rows);
+        let result = self.typed_column("place", Type::Long);
         let mut rows = self.over(rows, vec![Ordered::numbering(partition, order, result, span)]);
         if let Some(places) = limit {
             self.keep_places(&mut rows, places);
@@ -213,7 +218,8 @@ impl Binder<'_> {
 
     fn table_over(&mut self, rows: Rows, window: Ordered, ties: &[Slot]) -> Rows {
         let (words, origin) = self.describe_window(&rows, &window);
-        let (store, first) = (self.table_store(&words, &origin), window.first_rank());
+        let store = self.table_store(&words, &origin);
+        let first = window.first_rank();
         let Ordered { partition, order, calls, span } = window;
         let table = match first {
             Some((0, place)) => {
@@ -238,7 +244,9 @@ impl Binder<'_> {
         });
         let text = format!("time of {}", self.texts(&[order[0].slot]));
         order[0].slot = self.assign(Program::call(run, order[0].slot), &text, &mut rows.node.ops);
-        let (time, window, filters) = (rows.time, rows.window.clone(), rows.filters.clone());
+        let time = rows.time;
+        let window = rows.window.clone();
+        let filters = rows.filters.clone();
         let (input, placed) = self.grouped(rows, partition);
         let rows =
             self.special(Special::Over(StreamOver { input, order, calls }), store, span, &origin);
@@ -247,7 +255,8 @@ impl Binder<'_> {
 
     /// The words for the name of its store, and the origin of its rows.
     fn describe_window(&mut self, rows: &Rows, window: &Ordered) -> (String, String) {
-        let (by, per) = (self.order_text(&window.order), self.texts(&window.partition));
+        let by = self.order_text(&window.order);
+        let per = self.texts(&window.partition);
         let origin = shorten(&format!("({} by {by} per [{per}])", rows.origin), TEXT_BYTES_MAX);
         for call in &window.calls {
             let text = &mut self.columns[call.result].text;

@@ -31,7 +31,8 @@ impl<'a> Binder<'a> {
         let mut shape = Shape { span, symbols: 0, earliest: BTreeMap::new() };
         let (pattern, _) = shape.part(&clause.pattern, 0, true)?;
         let variables = shape.earliest;
-        let (mut items, mut partition) = (Vec::new(), Vec::new());
+        let mut items = Vec::new();
+        let mut partition = Vec::new();
         for expr in &clause.partition_by {
             let slot = Names::new(self, &relations, rows.time).slot(expr, &mut rows.node.ops)?;
             partition.push(slot);
@@ -46,7 +47,8 @@ impl<'a> Binder<'a> {
             scope.names.binder.check_size(expr.span, 0)?;
             Ok::<_, SqlError>(Formula { navigations: scope.navigations, program })
         };
-        let (mut conditions, mut filters) = (BTreeMap::new(), rows.filters.clone());
+        let mut conditions = BTreeMap::new();
+        let mut filters = rows.filters.clone();
         for (name, condition) in &clause.define {
             let variable = variable(name, &variables)?;
             filters.push(format!("{variable} AS {}", canonical(condition)));
@@ -183,7 +185,8 @@ impl Shape {
             }
             Pattern::Sequence(all) => {
                 let needed = all.iter().rposition(|part| !can_be_empty(part)).unwrap_or(0);
-                let (mut parts, mut rows) = (Vec::new(), before);
+                let mut parts = Vec::new();
+                let mut rows = before;
                 for (at, part) in all.iter().enumerate() {
                     let (part, after) = self.part(part, rows, is_last && at >= needed)?;
                     parts.push(part);

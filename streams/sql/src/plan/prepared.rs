@@ -275,7 +275,8 @@ impl Binder<'_> {
         }
         let (spans, inputs) =
             (std::mem::take(&mut selected.spans), std::mem::take(&mut selected.inputs));
-        let (mut stars, mut taken) = (signature.stars.iter(), BTreeSet::new());
+        let mut stars = signature.stars.iter();
+        let mut taken = BTreeSet::new();
         for (((name, slot), span), input) in items.into_iter().zip(spans).zip(&inputs) {
             let mut columns = Vec::new();
             if let Some(name) = name {

@@ -109,7 +109,9 @@ impl Binder<'_> {
             self.charge(*span, bytes / TYPE_BYTES_PER_WORK)?;
         }
         let written = self.written(output, spans);
-        let (mut new, mut message, row_type) = (None, MessageId::FIRST, row_type(&written));
+        let mut new = None;
+        let mut message = MessageId::FIRST;
+        let row_type = row_type(&written);
         match (format, &value) {
             // It was registered when the statement was created, and that id is the one to write.
             (Some(Format::Schema(_)), Some(_)) if self.catalog.is_stored() => {}

@@ -107,7 +107,8 @@ impl<'s, 'a> Names<'s, 'a> {
         column: fn(&Binder<'_>, Slot) -> String,
         field: fn(&str) -> String,
     ) -> String {
-        let (mut texts, mut next) = (BTreeMap::new(), vec![expr]);
+        let mut texts = BTreeMap::new();
+        let mut next = vec![expr];
         while let Some(expr) = next.pop() {
             self.binder.work += 1;
             next.extend(children(expr));
@@ -137,7 +138,8 @@ impl<'s, 'a> Names<'s, 'a> {
     }
 
     pub(super) fn resolve_here(&mut self, path: &[Name]) -> Result<(Slot, usize), SqlError> {
-        let (first, relations) = (&path[0], self.relations);
+        let first = &path[0];
+        let relations = self.relations;
         let by_alias = relations.iter().find(|it| it.alias.as_ref() == Some(&first.text));
         match (by_alias, path.get(1)) {
             (Some(relation), Some(name)) => return Ok((self.column_of(relation, name)?, 2)),

@@ -27,7 +27,8 @@ impl<'a> Binder<'a> {
         for field in fields {
             names.push(field_name(field, &names)?);
         }
-        let (span, secret) = (secret.span, text(secret)?);
+        let span = secret.span;
+        let secret = text(secret)?;
         let keys = self.catalog.keys(&secret).map_err(|reason| unusable(span, &reason))?;
         self.uses.add_secret(&secret);
         // Also for `UNSEAL`: after a repartition, the rows that fail have the plain text.
@@ -154,8 +155,8 @@ fn seal<'a>(
 ) -> Result<Value<'a>, Failure> {
     let Value::Json(object) = object else { return Ok(Value::Json("[null]")) };
     let object = Json::lazy(object.as_bytes()).map_err(Failure::new)?;
-    let (names, mut out): (Vec<_>, _) =
-        (names.iter().map(String::as_str).collect(), Buffer::default());
+    let names: Vec<_> = names.iter().map(String::as_str).collect();
+    let mut out = Buffer::default();
     keys.seal_fields(object, &names, &mut out).map_err(|reject| Failure::new(reject.reason()))?;
     only_element(&String::from_utf8_lossy(out.get().unwrap_or_default()), arena)
 }

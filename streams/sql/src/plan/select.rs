@@ -321,7 +321,9 @@ impl<'a> Binder<'a> {
         let by = self.texts(&on);
         let origin = format!("({} distinct on {by})", rows.origin);
         let store = self.store(&format!("distinct {by}"), origin.clone(), &rows);
-        let (time, window, filters) = (rows.time, rows.window.clone(), rows.filters.clone());
+        let time = rows.time;
+        let window = rows.window.clone();
+        let filters = rows.filters.clone();
         let (input, placed) = self.grouped(rows, on);
         let rows = self.after(Node::new(Source::Dedup { input, store }, span), &origin, filters);
         Ok(Rows { time, window, placed: Some(placed), ..rows })

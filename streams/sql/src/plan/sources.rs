@@ -75,7 +75,8 @@ impl<'a> Binder<'a> {
         if self.rules.rejects_misread_names {
             check_kinds(first, joins)?;
         }
-        let (first_read, mut after_comma) = (self.reads.len(), 0);
+        let first_read = self.reads.len();
+        let mut after_comma = 0;
         let mut all = Sources::from(self.source(first)?);
         for join in joins {
             if join.is_comma {
@@ -148,7 +149,8 @@ impl<'a> Binder<'a> {
         first_read: usize,
         after_comma: usize,
     ) -> Result<Sources, SqlError> {
-        let (middle, span) = (self.reads.len(), join.relation.span);
+        let middle = self.reads.len();
+        let span = join.relation.span;
         let mut right = self.source(&join.relation)?;
         right.check_no_window(span)?;
         right.relations.iter().try_for_each(|it| check_alias(&all.relations, it, span))?;
@@ -311,8 +313,9 @@ impl<'a> Binder<'a> {
         join: &'a ast::Join,
         query: &'a ast::Query,
     ) -> Result<(), SqlError> {
-        let (span, time, is_left) =
-            (join.relation.span, all.first().time, join.kind == JoinKind::Left);
+        let span = join.relation.span;
+        let time = all.first().time;
+        let is_left = join.kind == JoinKind::Left;
         let (mut inner, parameters) = self.enclosed(query, &all.relations, time)?;
         let has_from = inner.rows.table.is_some();
         if matches!(join.kind, JoinKind::Right | JoinKind::Full)

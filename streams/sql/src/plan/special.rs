@@ -41,7 +41,8 @@ const RULE_COLUMNS: [(&str, &str); 12] = [
 impl<'a> Binder<'a> {
     pub(super) fn silence(&mut self, args: &Arguments<'a>) -> Result<Joined, SqlError> {
         let [input, key, time] = args.positional(&[])?;
-        let (mut joined, time) = (self.stream_argument(input)?, length(time)?);
+        let mut joined = self.stream_argument(input)?;
+        let time = length(time)?;
         let rows = &mut joined.rows;
         let key = Names::new(self, &joined.relations, rows.time).slot(key, &mut rows.node.ops)?;
         self.wait_for_order();
@@ -145,7 +146,8 @@ impl<'a> Binder<'a> {
     pub(super) fn association_rules(&mut self, args: &Arguments<'a>) -> Result<Joined, SqlError> {
         let names = ["item", "support", "confidence", "max_len", "sample", "zone"];
         let [input, time, size, items] = args.positional(&names)?;
-        let (size, mut zone) = (length(size)?, "UTC".to_owned());
+        let size = length(size)?;
+        let mut zone = "UTC".to_owned();
         let mut windows = tumbling(size);
         if let Some(written) = args.named("zone") {
             zone = text(written)?;
@@ -214,7 +216,8 @@ impl<'a> Binder<'a> {
 
     fn results(&mut self, origin: &str, parts: Vec<(String, ResultPart)>) -> (Results, Relation) {
         let key = self.column(&format!("{origin}._key"));
-        let (mut columns, mut items) = (Vec::new(), Vec::new());
+        let mut columns = Vec::new();
+        let mut items = Vec::new();
         for (name, part) in parts {
             let slot = self.column(&format!("{origin}.{name}"));
             columns.push((part, slot));

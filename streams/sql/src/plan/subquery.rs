@@ -89,7 +89,8 @@ impl<'a> Subqueries<'a> {
 
     /// The slots that rows need for a program and its subqueries, and the indexes of those subqueries.
     fn trace(&self, program: &Program) -> (Slots, Vec<usize>) {
-        let (mut slots, mut used) = (program.slots().collect::<Slots>(), Vec::new());
+        let mut slots = program.slots().collect::<Slots>();
+        let mut used = Vec::new();
         for (at, pending) in self.pending.iter().enumerate().rev() {
             if slots.remove(&pending.result) {
                 slots.retain(
@@ -136,7 +137,8 @@ impl Pending {
 impl Names<'_, '_> {
     /// The value of an expression that is a subquery.
     pub(super) fn subquery_value(&mut self, expr: &Expr) -> Result<Program, SqlError> {
-        let (span, is_grouped) = (expr.span, self.group.is_some());
+        let span = expr.span;
+        let is_grouped = self.group.is_some();
         let Subqueries { allowed, known, .. } = &self.binder.subqueries;
         if let Some((_, program)) = known.iter().find(|it| it.0 == (span, is_grouped)) {
             return Ok(program.clone());
@@ -158,7 +160,8 @@ impl Names<'_, '_> {
         }
         let (Selected { rows, relation, .. }, parameters) =
             binder.enclosed(&subquery.query, self.relations, self.time)?;
-        let (items, wanted) = (relation.items, operands.len().max(1));
+        let items = relation.items;
+        let wanted = operands.len().max(1);
         if subquery.kind != SubqueryKind::Exists
             && (items.len() != wanted || items.iter().any(|(name, _)| name.is_none()))
         {
@@ -220,9 +223,11 @@ impl<'a> Binder<'a> {
     ) -> Result<(Selected, Parameters), SqlError> {
         self.relations += 1;
         self.check_size(query.selects[0].span, 0)?;
-        let (relations, with) = (relations.into(), self.with.len());
+        let relations = relations.into();
+        let with = self.with.len();
         self.enclosing.push(Enclosing { relations, time, with, parameters: Parameters::new() });
-        let (calls, tests) = (self.calls.suspend(), take(&mut self.type_tests));
+        let calls = self.calls.suspend();
+        let tests = take(&mut self.type_tests);
         let selected = self.query(query, false);
         self.calls.resume(calls);
         self.type_tests = tests;
@@ -292,7 +297,8 @@ impl<'a> Binder<'a> {
 
     /// Prepares the rows around a subquery for their join.
     fn outer_rows(&mut self, rows: Rows, pending: &Pending) -> Result<Rows, SqlError> {
-        let (slots, span) = (rows.node.slots(&self.columns), pending.site.span);
+        let slots = rows.node.slots(&self.columns);
+        let span = pending.site.span;
         let is_missing = |slot: &Slot| !slots.contains(slot) && self.columns[*slot].outer.is_none();
         if let Some(slot) = pending.needs().into_iter().find(is_missing) {
             let message =
@@ -348,8 +354,8 @@ impl<'a> Binder<'a> {
                 let link = self.partition(&outer, &mut inner.node, &mut key)?;
                 let row =
                     self.compute(&mut inner.node, "row", Program::constant(Value::Bool(true)));
-                let (calls, found) =
-                    ([(Aggregate::Min, value), (Aggregate::Count, row)], [result, count]);
+                let calls = [(Aggregate::Min, value), (Aggregate::Count, row)];
+                let found = [result, count];
                 let (groups, slots) = self.table_group(inner, key, &calls, site.span);
                 inner = groups;
                 (
@@ -415,8 +421,8 @@ impl<'a> Binder<'a> {
         let found = self.hidden_column("match");
         let mut rows = self.join_any([rows, inner], comparisons, (parameters, site), found)?;
         let may_match = if let [Comparison { operands: [(own, _), (value, _)], .. }] = comparisons {
-            let (outer, mut key) =
-                (Outer { node: &rows.node, parameters, span: site.span }, Vec::new());
+            let outer = Outer { node: &rows.node, parameters, span: site.span };
+            let mut key = Vec::new();
             let link = self.partition(&outer, &mut copy.node, &mut key)?;
             let is_null = Program::combining(std::slice::from_ref(value), |it| {
                 Ok(Value::Bool(it[0].is_null()))
@@ -473,7 +479,8 @@ impl<'a> Binder<'a> {
         on: Vec<Program>,
         site: &Site,
     ) -> Result<Rows, SqlError> {
-        let (table, time) = (sides[0].table.clone(), sides[0].time);
+        let table = sides[0].table.clone();
+        let time = sides[0].time;
         if table.is_none() {
             return self.look_up_subquery(sides, kind, on, (site.reads.clone(), site.span));
         }

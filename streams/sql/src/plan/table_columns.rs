@@ -63,7 +63,8 @@ pub(crate) fn find(
     if tables.len() > TABLES_MAX {
         return Err(too_many());
     }
-    let (mut found, mut columns_left) = (Vec::new(), COLUMNS_MAX);
+    let mut found = Vec::new();
+    let mut columns_left = COLUMNS_MAX;
     for table in tables {
         let columns = describe(&table.topic, tree, now, catalog).map_err(|error| {
             let message = format!("cannot list the columns of {}: {}", table.name, error.message);

@@ -48,7 +48,8 @@ impl Binder<'_> {
             pairs.extend(found.map(|all| all.map(|at| equality.operands[at].0.as_slot())));
         }
         let equated: Vec<_> = pairs.iter().filter_map(|pair| pair[1]).collect();
-        let (mut slots, mut ops) = ([sides[0].key(), sides[1].key()].concat(), Vec::new());
+        let mut slots = [sides[0].key(), sides[1].key()].concat();
+        let mut ops = Vec::new();
         let is_topic =
             sides.each_ref().map(|it| it.table.iter().any(|key| key.form == KeyForm::Topic));
         let key = match kind {

@@ -40,8 +40,9 @@ impl<'a> Binder<'a> {
             }
             "hop" => {
                 let [input, time, slide, size] = args.positional(&["zone", "offset"])?;
-                let (span, slide, size) =
-                    (slide.span, self.window_length(slide)?, self.window_length(size)?);
+                let span = slide.span;
+                let slide = self.window_length(slide)?;
+                let size = self.window_length(size)?;
                 if slide.is_months != size.is_months {
                     let message = "only one of the slide and the size is in months";
                     return Err(SqlError::new(

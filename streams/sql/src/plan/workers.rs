@@ -68,7 +68,8 @@ impl Names<'_, '_> {
     pub(super) fn worker_result(&mut self, expr: &Expr) -> Result<Option<Slot>, SqlError> {
         let ExprKind::Call(call) = &expr.kind else { return Ok(None) };
         let Some(worker) = call.worker() else { return Ok(None) };
-        let (span, is_grouped) = (call.name.span, self.group.is_some());
+        let span = call.name.span;
+        let is_grouped = self.group.is_some();
         check_call(call, &self.binder.calls)?;
         if self.relations.is_empty() {
             return Err(needs_from(span));
@@ -84,7 +85,8 @@ impl Names<'_, '_> {
         let mut ops = Vec::new();
         let argument = self.binder.assign(program, &text, &mut ops);
         let text = self.describe(expr);
-        let (worker, result) = (self.binder.use_worker(worker, span)?, self.binder.column(&text));
+        let worker = self.binder.use_worker(worker, span)?;
+        let result = self.binder.column(&text);
         self.binder.columns[result].flows = Some(self.flows(expr, &|_| 0));
         let calls = &mut self.binder.calls;
         calls.count += 1;
@@ -121,7 +123,8 @@ impl<'a> Binder<'a> {
             let input = std::mem::replace(&mut rows.node, Node::new(Source::Nothing, span));
             *rows.node.source =
                 Source::Special { special: Special::Function { input, function }, store };
-            (rows.placed, rows.has_state) = (None, true);
+            rows.placed = None;
+            rows.has_state = true;
             if needs_weights {
                 self.convert(rows, Self::weighted);
             }
@@ -144,7 +147,8 @@ impl<'a> Binder<'a> {
         let key = Names::new(self, &relations, rows.time).slot(key, &mut rows.node.ops)?;
         let origin = format!("WORKER({worker}, {}, {})", rows.origin, self.texts(&[key]));
         let store = self.store(&format!("worker {worker}"), origin.clone(), &rows);
-        let (fields, filters) = (relations[0].items.clone(), rows.filters.clone());
+        let fields = relations[0].items.clone();
+        let filters = rows.filters.clone();
         let (input, _) = self.keyed(rows, Key { slots: vec![key], form: KeyForm::Topic });
         let record = self.column(&origin);
         let key = self.member(record, &Member::Key);

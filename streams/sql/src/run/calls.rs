@@ -55,6 +55,7 @@ impl Run {
                 return;
             }
         }
-        (self.calls.waits_for, self.calls.request) = (Some(worker), Some(request));
+        self.calls.waits_for = Some(worker);
+        self.calls.request = Some(request);
     }
 }

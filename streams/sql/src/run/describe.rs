@@ -132,7 +132,8 @@ impl Describer {
 
     /// Examines whole batches, as they are in the log, without the records before `from`.
     pub fn push(&mut self, from: Offset, batches: &Bytes) -> Result<(), RunError> {
-        let (mut scratch, mut json) = (Vec::new(), Vec::new());
+        let mut scratch = Vec::new();
+        let mut json = Vec::new();
         let memory = self.memory.clone();
         each_record(&memory, from, batches, &mut |record| {
             self.description.keyless += u64::from(record.key.is_none());
@@ -156,7 +157,8 @@ impl Describer {
         batches: &Bytes,
         mut each: impl FnMut(&[u8], Option<&[u8]>),
     ) -> Result<(), RunError> {
-        let (mut scratch, mut json) = (Vec::new(), Vec::new());
+        let mut scratch = Vec::new();
+        let mut json = Vec::new();
         each_record(&self.memory, from, batches, &mut |record| {
             let Some(key) = record.key else { return };
             let has_schema = self.decode(record, &mut scratch, &mut json).is_some();
@@ -182,7 +184,8 @@ impl Describer {
         from: Offset,
         batches: &Bytes,
     ) -> Result<BTreeSet<SchemaKey>, RunError> {
-        let (mut wanted, mut scratch) = (BTreeSet::new(), Vec::new());
+        let mut wanted = BTreeSet::new();
+        let mut scratch = Vec::new();
         each_record(&self.memory, from, batches, &mut |record| {
             let key = split_value(record, &mut scratch).map(|(key, _)| key);
             let has_room = self.schemas.len() + wanted.len() < SCHEMAS_MAX;
@@ -306,7 +309,8 @@ impl Describer {
             self.indexes.insert(name, at);
             self.nesting.push((parent, 0));
         }
-        let (field, kind) = (&mut fields[at], value.type_name());
+        let field = &mut fields[at];
+        let kind = value.type_name();
         match field.types.iter_mut().find(|(name, _)| name == kind) {
             Some((_, count)) => *count += 1,
             None if value.is_null() => field.nulls += 1,

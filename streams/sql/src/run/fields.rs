@@ -66,7 +66,8 @@ struct Seen {
 impl FieldCheck {
     /// A check that has seen no record.
     pub fn new(plan: &Plan) -> Self {
-        let (named, mut all) = (plan.named_fields().clone(), BTreeMap::<String, Topic>::new());
+        let named = plan.named_fields().clone();
+        let mut all = BTreeMap::<String, Topic>::new();
         for ((topics, path), field) in &named {
             for topic in topics {
                 let root = &mut all.entry(topic.clone()).or_default().root;
@@ -124,7 +125,8 @@ impl FieldCheck {
         let has_records = topics.iter().all(|topic| self.topics[topic].records > 0);
         let is_missing = |at: &usize| self.seen(topics, &path[..=*at]).iter().all(|it| !it.exists);
         let at = (0..path.len()).find(is_missing).filter(|_| has_records)?;
-        let (name, objects) = (&path[at], self.seen(topics, &path[..at]));
+        let name = &path[at];
+        let objects = self.seen(topics, &path[..at]);
         let existing = objects.iter().flat_map(|object| {
             let named = object.named.iter().filter(|(_, it)| it.exists).map(|(name, _)| name);
             named.chain(&object.others).map(String::as_str)
@@ -175,10 +177,9 @@ impl FieldCheck {
                 && Written::parse(text).is_some_and(|it| it.offset.is_none() || it.offset == offset)
         };
         let (text, _) = field.times.iter().find(|it| !is_alike(it))?;
-        let (path, kind) = (
-            path.join("."),
-            if offset.is_some() { "timestamptz and a time with an offset" } else { "timestamp" },
-        );
+        let path = path.join(".");
+        let kind =
+            if offset.is_some() { "timestamptz and a time with an offset" } else { "timestamp" };
         Some(format!(
             "{path} is a text such as '{example}', so it is compared with '{text}' as a text, not as a \
              time; write {path}::date, or {path}::{kind}"

@@ -83,7 +83,8 @@ impl Inputs {
         is_ordered: bool,
     ) -> Self {
         let counts: Vec<_> = counts.collect();
-        let (mut partitions, mut firsts) = (Vec::new(), vec![0; reads.len()]);
+        let mut partitions = Vec::new();
+        let mut firsts = vec![0; reads.len()];
         for rank in 0..3 {
             let rank_of =
                 |it: &Input| if it.is_read_first { 0 } else { 1 + u8::from(!it.is_table) };
@@ -95,7 +96,8 @@ impl Inputs {
                 partitions.extend((0..counts[source]).map(partition));
             }
         }
-        let (unknown, ready) = ((0..partitions.len()).collect(), BinaryHeap::new());
+        let unknown = (0..partitions.len()).collect();
+        let ready = BinaryHeap::new();
         let reads_tables = reads.iter().any(|it| it.is_read_first);
         Self {
             partitions,
@@ -194,7 +196,8 @@ impl Partition {
                     continue;
                 }
                 *bytes -= payload.len();
-                (self.current, self.inflated_bytes) = (None, 0);
+                self.current = None;
+                self.inflated_bytes = 0;
             }
             let Some((header, from, batch)) = self.batches.pop_front() else { return Ok(None) };
             let codec = header.attributes.codec().ok_or(CompressionError::UnknownCodec);
@@ -210,7 +213,8 @@ impl Partition {
                 payload = buffer.into();
             }
             *bytes = *bytes + payload.len() - batch.len();
-            (self.from, self.current) = (self.from.max(from.0), Some((header, payload)));
+            self.from = self.from.max(from.0);
+            self.current = Some((header, payload));
         }
     }
 
@@ -223,7 +227,8 @@ impl Partition {
     ) -> Result<(Bytes, u64), RunError> {
         let (header, payload) = self.current.as_ref().expect("the partition was ready");
         let mut records = Records::new(payload, header.record_count);
-        let (mut builder, mut rest) = (BatchBuilder::new(Codec::None, None), records.rest());
+        let mut builder = BatchBuilder::new(Codec::None, None);
+        let mut rest = records.rest();
         while builder.record_count() < STEP_RECORDS_MAX
             && let Some(record) = records.next()
         {
@@ -237,7 +242,8 @@ impl Partition {
                 return Err(RunError::batch("its offsets do not ascend"));
             }
             builder.append_record(record.offset_delta, timestamp, &record);
-            (self.from, rest) = (offset + 1, records.rest());
+            self.from = offset + 1;
+            rest = records.rest();
         }
         let count = builder.record_count() as u64;
         let fields = BatchFields { base_offset: header.base_offset, ..BatchFields::default() };

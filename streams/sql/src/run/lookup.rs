@@ -49,8 +49,8 @@ impl Lookup {
         catalog: &dyn Catalog,
         signature: &Signature,
     ) -> Option<Self> {
-        let (options, purpose) =
-            (Options::of_query(QUERY_ERRORS, false), Purpose::Reuse(signature));
+        let options = Options::of_query(QUERY_ERRORS, false);
+        let purpose = Purpose::Reuse(signature);
         let (bound, _) = bind_query(query, options, (Timestamp(0), true), catalog, purpose).ok()?;
         let limit = query.limit.map(|(limit, _)| limit);
         Self::new(&bound.tree, &bound.reads, limit, signature.parameters.len())

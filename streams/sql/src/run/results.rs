@@ -221,7 +221,9 @@ impl Results {
         if self.is_full() {
             return false;
         }
-        let (listed, mut entries, mut bytes) = (self.listed.get_or_insert_default(), Vec::new(), 0);
+        let listed = self.listed.get_or_insert_default();
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for (key, stored) in self.table.after(listed) {
             let mut entry = Entry::decode(stored).expect("`add` has written it");
             entry.row.key = key.strip_prefix(&[1_u8]).map(text);
@@ -247,7 +249,8 @@ impl Results {
         if self.mode == Mode::Try {
             self.columns.add(entry.row.value.as_ref().map(|it| it.get().as_bytes()));
         }
-        (self.count, self.bytes) = (self.count + 1, self.bytes + entry.bytes());
+        self.count += 1;
+        self.bytes += entry.bytes();
         self.entries.push(entry);
         if self.mode != Mode::Changes && self.entries.len() / 2 > self.rows_max {
             self.choose();
@@ -267,8 +270,8 @@ impl Results {
     fn reject(&mut self, record: &OwnedRecord) {
         let shown = |bytes: &[u8]| text(&bytes[..bytes.len().min(SHOWN_BYTES_MAX)]);
         let reason = record.header_text(REASON_HEADER).unwrap_or("it is late").to_owned();
-        let (origin, value) =
-            (record.header_text(ORIGIN_HEADER), record.value.as_deref().map(shown));
+        let origin = record.header_text(ORIGIN_HEADER);
+        let value = record.value.as_deref().map(shown);
         // The header of a user's record must not hide it.
         let topic = origin.and_then(|it| it.split('/').next());
         let weight = record.header_text(WEIGHT_HEADER).and_then(|it| it.parse::<i64>().ok());
@@ -283,7 +286,8 @@ impl Results {
             }
             return;
         }
-        let (origin, key) = (origin.map(str::to_owned), record.key.as_deref().map(shown));
+        let origin = origin.map(str::to_owned);
+        let key = record.key.as_deref().map(shown);
         // A record without a key, or with one that is too large, never becomes a failing row.
         let is_correctable = self.mode == Mode::Answer
             && key.as_ref().is_some_and(|it| it.len() < SHOWN_BYTES_MAX)

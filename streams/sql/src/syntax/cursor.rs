@@ -247,7 +247,8 @@ impl<'a> Cursor<'a> {
     ) -> Parsed<Our> {
         let start = self.parser.index();
         let tree = parse(&mut self.parser).map_err(|it| self.dialect.error(&self.parser, &it))?;
-        let (marks, end) = (self.dialect.marks.take(), self.parser.index());
+        let marks = self.dialect.marks.take();
+        let end = self.parser.index();
         let mut queries = BTreeMap::new();
         for at in self.dialect.queries.take() {
             self.seek(at);
@@ -261,7 +262,8 @@ impl<'a> Cursor<'a> {
     /// Parses something that becomes a part of an expression, and measures it.
     fn measured<T>(&mut self, parse: fn(&mut Self) -> Parsed<T>) -> Parsed<Part<T>> {
         let position = |this: &Self| this.parser.index() + this.dialect.copied.get();
-        let (outer, start) = (self.dialect.deepest.take(), position(self));
+        let outer = self.dialect.deepest.take();
+        let start = position(self);
         let tree = parse(self)?;
         let depth = self.dialect.deepest.replace(outer);
         Ok(Part { tree, depth, tokens: position(self) - start })
@@ -299,7 +301,8 @@ impl<'a> Cursor<'a> {
     /// Returns the indexes of its start and its end.
     pub(super) fn read_windows(&mut self) -> Parsed<Option<(usize, usize)>> {
         self.windows.clear();
-        let (parser, here) = (&self.parser, self.parser.index());
+        let parser = &self.parser;
+        let here = self.parser.index();
         let sees = |at: usize, words| starts_with((at..).map(|at| parser.token_at(at)), words);
         let is_own = |at: &usize| !sees(*at, "select") || sees(at - 1, ".") || sees(at - 1, "as");
         let is_clause = |at: &usize| sees(*at, "window") && sees(at + 2, "as (");

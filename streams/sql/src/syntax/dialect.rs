@@ -149,7 +149,8 @@ impl Vltava {
 
     /// Skips a query, which the cursor parses after the expression. A placeholder has its index.
     fn skip_query(&self, parser: &mut Parser<'_>) -> Result<Expr, ParserError> {
-        let (start, span) = (parser.index(), parser.peek_token_ref().span);
+        let start = parser.index();
+        let span = parser.peek_token_ref().span;
         self.note_new(span_of(span));
         self.queries.borrow_mut().insert(start);
         self.count_operators(parser, 1).transpose()?;

@@ -152,7 +152,8 @@ impl<'a> Converter<'a> {
                         (ExprKind::Field(Box::new(value), name_of(name)), span_of(name.span))
                     }
                     their::AccessExpr::Subscript(their::Subscript::Index { index }) => {
-                        let (span, index) = (value.span, this.boxed(index)?);
+                        let span = value.span;
+                        let index = this.boxed(index)?;
                         (ExprKind::Index(Box::new(value), index), span)
                     }
                     their::AccessExpr::Subscript(their::Subscript::Slice { .. }) => {
@@ -195,14 +196,16 @@ impl<'a> Converter<'a> {
 
     /// Flattens a chain of `AND` or of `OR`, without recursion.
     fn chain(&mut self, left: &Their, op: &their::BinaryOperator, right: &Their) -> Converted {
-        let (mut first, mut rest) = (left, vec![right]);
+        let mut first = left;
+        let mut rest = vec![right];
         while let Their::BinaryOp { left, op: inner, right } = first
             && inner == op
         {
             rest.push(right);
             first = left;
         }
-        let (mut terms, mut span) = (vec![self.expr(first)?], None);
+        let mut terms = vec![self.expr(first)?];
+        let mut span = None;
         for term in rest.into_iter().rev() {
             span.get_or_insert(self.mark());
             terms.push(self.expr(term)?);
@@ -292,11 +295,13 @@ impl<'a> Converter<'a> {
                 value,
                 uses_odbc_syntax: false,
             }) => {
-                let (to, value) = (self.type_name(data_type)?, Box::new(self.literal(value)?));
+                let to = self.type_name(data_type)?;
+                let value = Box::new(self.literal(value)?);
                 Ok(Expr { span: value.span, kind: ExprKind::Cast { value, to, is_try: false } })
             }
             Their::UnaryOp { op, expr } => {
-                let (span, value) = (self.mark(), self.boxed(expr)?);
+                let span = self.mark();
+                let value = self.boxed(expr)?;
                 Ok(match op {
                     their::UnaryOperator::Not => Expr { kind: ExprKind::Not(value), span },
                     their::UnaryOperator::Minus => Expr { kind: ExprKind::Negate(value), span },

@@ -95,7 +95,8 @@ impl Cursor<'_> {
         if self.sees_subquery(0) || !self.eat_new("(") {
             return Ok(Vec::new());
         }
-        let (names, mut seen) = (self.list(Self::name)?, BTreeSet::new());
+        let names = self.list(Self::name)?;
+        let mut seen = BTreeSet::new();
         if let Some(Name { text, span }) = names.iter().find(|it| !seen.insert(&it.text)) {
             return Err(SqlError::new(*span, format!("{text} is listed twice"), "list it once"));
         }

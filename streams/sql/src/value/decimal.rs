@@ -345,7 +345,8 @@ pub(crate) struct Wide {
 
 impl Wide {
     fn digits(self) -> i32 {
-        let (mut rest, mut digits) = (self.coefficient.unsigned_abs(), 0);
+        let mut rest = self.coefficient.unsigned_abs();
+        let mut digits = 0;
         while *rest.high() != 0 {
             (rest, digits) = (rest / U256::new(LIMIT), digits + DIGITS_MAX);
         }

@@ -222,7 +222,8 @@ pub(crate) fn write_integer(integer: i128, out: &mut Vec<u8>) {
     let zigzag = (integer as u32) << 1;
     let halves = (zigzag & 0x3fff) | ((zigzag & 0xfff_c000) << 2);
     let word = (halves & 0x007f_007f) | ((halves & 0x3f80_3f80) << 1);
-    let (last, start) = ((word | 1).ilog2() / 8, out.len());
+    let last = (word | 1).ilog2() / 8;
+    let start = out.len();
     out.extend_from_slice(&(word | (CONTINUES & ((1 << (8 * last)) - 1))).to_le_bytes());
     out.truncate(start + last as usize + 1);
 }

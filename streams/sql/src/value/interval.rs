@@ -145,7 +145,9 @@ impl Interval {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut text = Cursor(text.trim_ascii());
         let is_iso = text.take("P");
-        let (mut sum, mut units, mut is_clock) = (Self::default(), 0_u16, false);
+        let mut sum = Self::default();
+        let mut units = 0_u16;
+        let mut is_clock = false;
         while !text.0.is_empty() {
             is_clock |= is_iso && text.take("T");
             if !is_iso && units != 0 && text.0.eq_ignore_ascii_case("ago") {
@@ -197,10 +199,11 @@ impl Interval {
             [(self.months / 12, "year"), (self.months % 12, "mon"), (self.days, "day")]
         {
             if count != 0 {
-                let (sign, s) =
-                    (if count > 0 { plus } else { "" }, if count == 1 { "" } else { "s" });
+                let sign = if count > 0 { plus } else { "" };
+                let s = if count == 1 { "" } else { "s" };
                 write!(out, "{space}{sign}{count} {unit}{s}");
-                (space, plus) = (" ", if count < 0 { "+" } else { "" });
+                space = " ";
+                plus = if count < 0 { "+" } else { "" };
             }
         }
         if space.is_empty() || self.micros != 0 {

@@ -70,7 +70,8 @@ pub(crate) fn write<'a>(
         return Ok(());
     };
     let (comma, colon) = if style == Style::Text { (", ", ": ") } else { (",", ":") };
-    let (is_object, mut separator) = (text.starts_with('{'), "");
+    let is_object = text.starts_with('{');
+    let mut separator = "";
     out.push_str(&text[..1]);
     for (name, member) in sorted(text, arena)? {
         if is_object && style == Style::WithoutNulls && member.json == "null" {

@@ -52,12 +52,13 @@ impl Fields {
     }
 
     fn expected_from(&self, object: &str) -> Vec<Expected> {
-        let (mut members, mut all) = (scan::Members::of(object), Vec::<Expected>::new());
+        let mut members = scan::Members::of(object);
+        let mut all = Vec::<Expected>::new();
         while all.len() < EXPECTED_MAX {
             let start = members.position();
             let Some(Ok(member)) = members.next() else { break };
-            let (lead, name) =
-                (&object[start..members.position() - member.json.len()], member.written_name);
+            let lead = &object[start..members.position() - member.json.len()];
+            let name = member.written_name;
             let is_repeated = all.iter().any(|it| *it.name == *name);
             if is_repeated || member.is_name_escaped || lead.len() > LEAD_BYTES_MAX {
                 break;

@@ -52,7 +52,8 @@ fn mutated_json_is_accepted_exactly_if_serde_json_accepts_it() {
         r#" [ false , 0.0 , "" , [ [ { "k" : { } } ] ] ] "#,
         r#""a text of more than eight bytes \" \/ \t""#,
     ];
-    let (mut random, mut accepted) = (ChaCha8Rng::seed_from_u64(1), 0);
+    let mut random = ChaCha8Rng::seed_from_u64(1);
+    let mut accepted = 0;
     for _ in 0..20_000 {
         let mut bytes = seeds.choose(&mut random).unwrap().as_bytes().to_vec();
         for _ in 0..random.random_range(1..3) {
@@ -225,7 +226,8 @@ fn packed_values_and_keys_are_read_back() {
     let values = ordered().concat();
     with_arena(|arena| {
         for &value in &values {
-            let (mut packed, mut read) = (Vec::new(), [Value::Null]);
+            let mut packed = Vec::new();
+            let mut read = [Value::Null];
             write_value(value, &mut packed);
             let unpacked = read_value(&mut &packed[..]).unwrap();
             assert_eq!(format!("{unpacked:?}"), format!("{value:?}"), "with its scale");
@@ -246,10 +248,12 @@ fn numbers_of_every_width_are_packed_written_and_parsed() {
         let mut rest = &packed[..];
         assert_eq!(encoding::read_integer::<i128>(&mut rest), Some(integer));
         assert!(rest.is_empty(), "{integer}");
-        let (sign, size) = (if integer < 0 { "-" } else { "" }, integer.unsigned_abs());
+        let sign = if integer < 0 { "-" } else { "" };
+        let size = integer.unsigned_abs();
         let cents = format!("{sign}{}.{:02}", size / 100, size % 100);
         for (scale, text) in [(0, integer.to_string()), (2, cents)] {
-            let (parsed, mut written) = (Decimal::parse(&text).unwrap(), String::new());
+            let parsed = Decimal::parse(&text).unwrap();
+            let mut written = String::new();
             parsed.write(&mut written).unwrap();
             assert_eq!((parsed.coefficient(), parsed.scale(), written), (integer, scale, text));
         }
@@ -260,7 +264,8 @@ fn numbers_of_every_width_are_packed_written_and_parsed() {
 #[test]
 fn keys_have_fixed_bytes() {
     with_arena(|arena| {
-        let (text, object) = (Value::Text("c-17"), Value::Json(r#"{"b": 1.0, "a": [ ]}"#));
+        let text = Value::Text("c-17");
+        let object = Value::Json(r#"{"b": 1.0, "a": [ ]}"#);
         assert_eq!(key(&[text], arena), Ok(&b"c-17"[..]));
         assert_eq!(
             key(&[number("1.50"), Value::Null, text], arena),
@@ -282,8 +287,8 @@ fn keys_have_fixed_bytes() {
 fn calendar_agrees_with_the_library() {
     for days in (time::days(1, 1, 1)..time::days(9999, 12, 29)).step_by(97) {
         let timestamp = jiff::Timestamp::from_second(days * 86_400).unwrap();
-        let (date, civil) =
-            (jiff::tz::Offset::UTC.to_datetime(timestamp).date(), Civil::of(days * DAY));
+        let date = jiff::tz::Offset::UTC.to_datetime(timestamp).date();
+        let civil = Civil::of(days * DAY);
         let week = date.iso_week_date();
         assert_eq!(
             time::midnight(date.year().into(), date.month().into(), date.day().into()),

@@ -23,7 +23,8 @@ pub(super) fn write_date(civil: Civil, out: &mut Writer<'_>) {
 
 /// Writes `10:00:00` or `10:00:00.25`.
 pub(crate) fn write_clock(micros: u64, out: &mut Writer<'_>) {
-    let (seconds, mut fraction) = (micros / SECOND as u64, micros % SECOND as u64);
+    let seconds = micros / SECOND as u64;
+    let mut fraction = micros % SECOND as u64;
     out.push_digits(seconds / 3600, 2);
     out.push(':');
     out.push_digits(seconds / 60 % 60, 2);
@@ -31,7 +32,7 @@ pub(crate) fn write_clock(micros: u64, out: &mut Writer<'_>) {
     out.push_digits(seconds % 60, 2);
     if fraction > 0 {
         let mut width = 6;
-        while fraction % 10 == 0 {
+        while fraction.is_multiple_of(10) {
             (fraction, width) = (fraction / 10, width - 1);
         }
         out.push('.');

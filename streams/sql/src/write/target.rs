@@ -103,7 +103,8 @@ impl Target {
         if fields.len() == key.len() && fields.iter().all(|it| key.contains(&it.name)) {
             key = fields.iter().map(|it| it.name.clone()).collect();
         }
-        let (topic, is_table) = (table.topic, is_declared || info.is_table);
+        let topic = table.topic;
+        let is_table = is_declared || info.is_table;
         let is_plain = is_table && key_encoder.is_none() && key_bytes.is_none();
         let indexed = catalog.index(&topic).filter(|it| is_plain && *it != key).unwrap_or_default();
         let required = key.iter().filter(|_| is_table).cloned().chain(table.not_null).collect();
@@ -171,7 +172,8 @@ impl Target {
         json: &'a [u8],
         arena: &'a Arena,
     ) -> Result<Option<Vec<u8>>, Failure> {
-        let (row, mut values) = (Value::parse_json(json, arena)?, Vec::new());
+        let row = Value::parse_json(json, arena)?;
+        let mut values = Vec::new();
         for name in &self.key {
             let value = row.field(name, arena)?;
             if value.is_null() {

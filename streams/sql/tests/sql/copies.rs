@@ -42,7 +42,8 @@ fn run(cluster: &Cluster, options: &str, query: &str) -> (Vec<Vec<u8>>, Vec<Stri
     let partitions = plan.reads.iter().map(|read| (read.topic.clone(), 1)).collect();
     let program = plan.topology("p", None).build().unwrap();
     let mut stepper = Stepper::new(program, &partitions, 1).unwrap();
-    let (mut values, mut reasons) = (Vec::new(), Vec::new());
+    let mut values = Vec::new();
+    let mut reasons = Vec::new();
     let mut note = |topic: &str, _: bool, record: TestRecord| {
         if topic == "b" {
             let value = record.value.unwrap();
@@ -367,7 +368,8 @@ fn message_is_selected_and_never_becomes_another_one() {
 fn statement_that_would_guess_its_message_is_rejected() {
     let credit = "syntax = 'proto3'; message Credit { int64 id = 1; }";
     let twins = format!("{credit} message Debit {{ int64 id = 1; }}");
-    let (twins, payloads) = (twins.as_str(), [ORDER.to_vec()]);
+    let twins = twins.as_str();
+    let payloads = [ORDER.to_vec()];
     for (target, query, expected) in [
         (twins, "SELECT id FROM a", "the rows fit both Credit and Debit"),
         (twins, "SELECT id FROM MESSAGE(a, 'Debit')", "the rows fit both Credit and Debit"),

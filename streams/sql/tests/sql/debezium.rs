@@ -28,7 +28,8 @@ const ORDERS: &str = "(day date, id numeric(6), total numeric(12, 2), rate numer
     placed timestamp, packed timestamp(3), paid timestamptz, slot time, details jsonb)";
 
 fn answer(format: &str, text: &str) -> Answer {
-    let (mut cluster, mut defined) = (Cluster::default(), Vec::new());
+    let mut cluster = Cluster::default();
+    let mut defined = Vec::new();
     for (table, columns) in [("customers", "(credit numeric(8, 3))"), ("orders", ORDERS)] {
         let columns = if format == "plain" { columns } else { "" };
         let options = format!("topic = '{format}.public.{table}', envelope = 'debezium'");

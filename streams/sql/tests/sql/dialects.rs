@@ -138,7 +138,8 @@ fn run(
 
 #[test]
 fn both_dialects_give_the_same_results() {
-    let (mut sent, mut failed_partials) = ([0, 0], 0);
+    let mut sent = [0, 0];
+    let mut failed_partials = 0;
     for seed in 0..200 {
         let random = &mut ChaCha8Rng::seed_from_u64(seed);
         let (name, shares, query) =
@@ -240,8 +241,8 @@ fn plans_of_each_dialect_match_their_samples() {
     for dialect in [1, 2] {
         for (name, _, query) in QUERIES {
             let plan = plan(&statement(WINDOWS[1], ["sum(n)", "max(n)"], query), 1, dialect == 1);
-            let (name, program) =
-                (format!("{dialect}.{name}"), plan.topology("p", None).build().unwrap());
+            let name = format!("{dialect}.{name}");
+            let program = plan.topology("p", None).build().unwrap();
             let operators: Vec<_> =
                 program.nodes().iter().map(|node| node.operator.name()).collect();
             samples.text(format!("{name}.operators"), operators.join(" "));

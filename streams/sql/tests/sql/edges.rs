@@ -244,7 +244,8 @@ fn row_expires_although_steady_input_keeps_up_a_backlog() {
     let has_expired = [(0, 6), (15_000, 10), (60_000, 300)].map(|(time, steps)| {
         stepper.set_clock(Timestamp(START.0 + time));
         (0..steps).any(|_| {
-            let (batch, mut is_deleted) = (batch(offset, Codec::None, &records), false);
+            let batch = batch(offset, Codec::None, &records);
+            let mut is_deleted = false;
             stepper.feed(&TopicName::new("t"), PartitionIndex(0), batch);
             offset += records.len() as i64;
             stepper.step(&mut |_, _, record| is_deleted |= record.value.is_none()).unwrap();
@@ -270,7 +271,8 @@ fn query_of_one_partition_does_not_keep_the_keys_that_it_filters_out() {
 
 #[test]
 fn copied_column_keeps_its_branch_through_weighted_operators() {
-    let (union, bytes) = (r#"["string","bytes"]"#, b"\x02\x06abc");
+    let union = r#"["string","bytes"]"#;
+    let bytes = b"\x02\x06abc";
     for query in [
         "SELECT * FROM TABLE(a)",
         "SELECT w, 1 AS _key FROM TABLE(a)",
@@ -359,7 +361,8 @@ fn long_key_fails_except_in_a_pipeline_of_the_first_dialect() {
     let mut cluster = Cluster::default();
     cluster.create("t");
     let window = "count(*) AS n FROM TUMBLE(t, _time, INTERVAL '1 s') GROUP BY window_start, _key";
-    let (table, limit) = ("n FROM TABLE(t)", 512 << 10);
+    let table = "n FROM TABLE(t)";
+    let limit = 512 << 10;
     for (select, change, bytes, has_first_dialect, expected) in [
         (window, "a=1", limit + 1, false, 1),
         (window, "a=1", limit + 1, true, 0),

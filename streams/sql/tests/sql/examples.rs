@@ -60,7 +60,9 @@ pub(crate) fn all() -> Vec<Example> {
 }
 
 fn read(page: &str, text: &str) -> Vec<Example> {
-    let (mut examples, mut cluster, mut is_in_table) = (Vec::new(), Cluster::default(), false);
+    let mut examples = Vec::new();
+    let mut cluster = Cluster::default();
+    let mut is_in_table = false;
     let mut lines = (1..).zip(text.lines());
     while let Some((number, line)) = lines.next() {
         let was_in_table = is_in_table;
@@ -191,8 +193,9 @@ fn are_matched<T>(
 
 impl Example {
     fn check(&self) -> Result<(), String> {
-        let (mut cluster, mut all, mut plans) =
-            (self.cluster.clone(), Answer::default(), String::new());
+        let mut cluster = self.cluster.clone();
+        let mut all = Answer::default();
+        let mut plans = String::new();
         let statements = match parse(&self.text) {
             Ok(statements) => statements,
             Err(error) => return self.check_error(&error),
@@ -270,7 +273,8 @@ impl Example {
         let line = self.text.lines().nth(error.span.line as usize - 1).unwrap_or_default();
         let word =
             line.chars().skip(error.span.column as usize - 1).take(error.span.length as usize);
-        let (start, text) = (format!("{}: ", word.collect::<String>()), error.to_string());
+        let start = format!("{}: ", word.collect::<String>());
+        let text = error.to_string();
         let located =
             comments(&self.text, "error at").into_iter().filter_map(|it| it.strip_prefix(&start));
         let is_expected =

@@ -32,7 +32,8 @@ fn each_field_that_is_read_is_counted_once_per_record_also_if_that_fails() {
     ] {
         let program = plan("", query).topology("p", None).build().unwrap();
         let nodes = program.nodes().to_vec();
-        let (mut driver, mut random) = (TestDriver::new(program), ChaCha8Rng::seed_from_u64(1));
+        let mut driver = TestDriver::new(program);
+        let mut random = ChaCha8Rng::seed_from_u64(1);
         let (mut expected, mut counted) = (BTreeMap::new(), BTreeMap::new());
         for round in 0..200 {
             for topic in ["b", "a"].into_iter().filter(|it| *it == "a" || query.contains("(b)")) {

@@ -155,13 +155,16 @@ fn mutated_statements_and_records_get_results_or_errors() {
     on_small_stack(|| {
         let (with_input, others): (Vec<_>, Vec<_>) =
             examples::all().into_iter().partition(|example| example.text.contains("FROM "));
-        let (mut ran, mut failures, cases) = (0, Vec::new(), cases(3000));
+        let mut ran = 0;
+        let mut failures = Vec::new();
+        let cases = cases(3000);
         for seed in 0..cases {
             let random = &mut ChaCha8Rng::seed_from_u64(seed);
             let mut choose =
                 || [&with_input, &others][usize::from(random.random_ratio(1, 3))].choose(random);
             let (example, other) = (choose().unwrap(), choose().unwrap());
-            let (mut text, mut cluster) = (example.text.clone(), example.cluster.clone());
+            let mut text = example.text.clone();
+            let mut cluster = example.cluster.clone();
             if seed % 4 > 0 {
                 text = mutate_text(random, &text, &other.text);
             }

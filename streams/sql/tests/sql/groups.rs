@@ -271,7 +271,8 @@ fn containers_count_integers_as_sets_do() {
     let mut groups = [(); 2].map(|()| (BTreeSet::new(), BTreeSet::new()));
     for at in 1..=8000 {
         let n = middles[random.random_range(..middles.len())] + random.random_range(-150..150);
-        let (group, b) = (random.random_range(..groups.len()), random.random_bool(0.3));
+        let group = random.random_range(..groups.len());
+        let b = random.random_bool(0.3);
         let fraction = if random.random() { ".00" } else { "" };
         let value = format!(r#"{{"n":{n}{fraction},"b":{b}}}"#);
         driver.send("a", TestRecord::new(group.to_string(), value));
@@ -300,7 +301,8 @@ fn dense_integers_share_their_rows() {
 
 #[test]
 fn shared_marks_continue_after_a_replacement_with_the_same_distinct_aggregates() {
-    let (all, some) = ("count(DISTINCT n) AS c", "sum(DISTINCT n) FILTER (WHERE id > 1) AS s");
+    let all = "count(DISTINCT n) AS c";
+    let some = "sum(DISTINCT n) FILTER (WHERE id > 1) AS s";
     let version = |columns: &[&str]| {
         let query = format!("SELECT {} {}", columns.join(", "), STATEMENTS[6].1);
         let plan = plan(STATEMENTS[6].0, &query, false);

@@ -81,7 +81,8 @@ fn hints_in(path: &Path) -> Vec<String> {
 fn every_hint_with_sql_leads_to_a_statement_that_gives_rows() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let cases = std::fs::read_to_string(root.join("tests/sql/hints.txt")).unwrap();
-    let (mut seen, mut failures) = (Vec::new(), Vec::new());
+    let mut seen = Vec::new();
+    let mut failures = Vec::new();
     for line in cases.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         match line.strip_prefix("not run: ") {
             Some(hint) => seen.push(hint.to_owned()),

@@ -44,7 +44,8 @@ fn run(cluster: &Cluster, plan: &Plan) -> (Vec<TestRecord>, usize) {
     let mut stepper = Stepper::new(program, &partitions, 1).unwrap();
     let records: Vec<_> = cluster.records.iter().map(|(_, record)| record.clone()).collect();
     stepper.feed(&TopicName::new("a"), PartitionIndex(0), batch(0, Codec::None, &records));
-    let (mut written, mut failed) = (Vec::new(), 0);
+    let mut written = Vec::new();
+    let mut failed = 0;
     let mut note = |topic: &str, _: bool, record: TestRecord| {
         if topic == "b" {
             written.push(record);
@@ -166,11 +167,14 @@ fn union_that_the_statement_does_not_know_is_kept_or_rejected() {
 
 #[test]
 fn type_of_another_version_is_not_taken_for_that_of_the_statement() {
-    let (credit, debit, string) = (TYPES[5].0, TYPES[6].0, r#""string""#);
+    let credit = TYPES[5].0;
+    let debit = TYPES[6].0;
+    let string = r#""string""#;
     let both = format!("[{credit},{debit}]");
     let nested = |ty: &str| with_field(ty).replace(r#""R""#, r#""Inner""#);
     let (floats, doubles) = (nested(r#""float""#), nested(r#""double""#));
-    let (text, bytes) = (r#"["null","string"]"#, r#"["null","bytes"]"#);
+    let text = r#"["null","string"]"#;
+    let bytes = r#"["null","bytes"]"#;
     let tenth = 0.1_f64.to_le_bytes();
     // The types of the statement, the record and the target; the record; whether it is written.
     let cases: [([&str; 3], &[u8], bool); 8] = [
@@ -213,7 +217,8 @@ fn renamed_nested_field_and_new_member_of_a_oneof_are_not_left_out() {
         let money = format!(r#"["null",{{"type":"record","name":"Money","fields":[{fields}]}}]"#);
         with_field(&money).replacen('[', r#"[{"name":"id","type":"long"},"#, 1)
     };
-    let (cents, field) = ("int64 cents = 1;", r#"{"name":"cents","type":"long","default":0}"#);
+    let cents = "int64 cents = 1;";
+    let field = r#"{"name":"cents","type":"long","default":0}"#;
     let alias = r#"{"name":"amount","type":"long","aliases":["cents"]}"#;
     let added = format!(r#"{field},{{"name":"fee","type":"long"}}"#);
     // The record's version; the record; how many rows fail for `*` and for `w`.
@@ -376,7 +381,8 @@ fn key_of_json_schema_keeps_its_undeclared_fields() {
 #[test]
 fn record_whose_branch_is_lost_does_not_become_the_only_one_of_the_target() {
     let (credit, debit) = (TYPES[5].0, TYPES[6].0);
-    let (optional, fee) = (format!(r#"["null",{credit}]"#), debit.replace(r#""n""#, r#""fee""#));
+    let optional = format!(r#"["null",{credit}]"#);
+    let fee = debit.replace(r#""n""#, r#""fee""#);
     // The other branch of the input; the target; the column; the branch of the record; whether it fails.
     for (other, target, column, branch, fails) in [
         (debit, optional.as_str(), "coalesce(w, w)", 2_u8, true),

@@ -102,7 +102,8 @@ fn lookup_has_the_rows_of_a_scan() {
                     .expect(text);
             let scanned = cluster.run(&plan, Mode::Answer, LIMITS).unwrap();
 
-            let (topic, mut reduced) = (&plan.reads[0].topic, cluster.clone());
+            let topic = &plan.reads[0].topic;
+            let mut reduced = cluster.clone();
             reduced.records.retain(|it| it.0 != *topic);
             for record in look_up(&cluster, topic, &plan.lookup_keys(topic).expect(text).unwrap()) {
                 reduced.send(topic, record);

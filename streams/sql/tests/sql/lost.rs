@@ -220,7 +220,8 @@ fn value_keeps_its_branch_on_every_path_or_is_rejected() {
 
 #[test]
 fn key_keeps_its_branch_and_the_bytes_of_release_1_0_or_is_rejected() {
-    let (query, mut written) = ("SELECT count(*) AS n FROM a GROUP BY w", 0);
+    let query = "SELECT count(*) AS n FROM a GROUP BY w";
+    let mut written = 0;
     each_case("b-key", |cluster, expected, _| {
         if let Ok(key) = result(cluster, query) {
             let old = result(&Cluster { has_first_dialect: true, ..cluster.clone() }, query);
@@ -238,7 +239,8 @@ fn key_keeps_its_branch_and_the_bytes_of_release_1_0_or_is_rejected() {
 
 #[test]
 fn key_that_release_1_0_wrote_as_a_string_needs_a_cast() {
-    let (source, key) = (with_field(LONG), union(&[STRING, LONG]));
+    let source = with_field(LONG);
+    let key = union(&[STRING, LONG]);
     let new = topics(&source, &[10], &[("a-value", &source), ("b-key", &key)]);
     let old = Cluster { has_first_dialect: true, ..new.clone() };
     for query in ["SELECT count(*) AS n FROM a GROUP BY $", "SELECT * FROM WORKER(echo, a, $)"] {
@@ -276,7 +278,8 @@ fn text_for_a_union_in_the_only_field_of_a_key_needs_the_whole_record() {
         };
         for query in ["SELECT count(*) AS n FROM a GROUP BY $", "SELECT w, $ AS _key FROM a"] {
             let whole = query.replace('$', &format!("jsonb_build_object('w', {key})"));
-            let (query, new) = (query.replace('$', key), with_text("5"));
+            let query = query.replace('$', key);
+            let new = with_text("5");
             let reason = result(&new, &query).unwrap_err();
             assert!(reason.ends_with("jsonb_build_object('w', …)"), "{reason}");
             assert_eq!(result(&new, &whole), Ok(b"\x02\x025".to_vec()));
@@ -291,7 +294,8 @@ fn text_for_a_union_in_the_only_field_of_a_key_needs_the_whole_record() {
 
 #[test]
 fn key_inside_another_key_needs_a_cast_if_either_has_a_union() {
-    let (both, query) = (union(&[STRING, LONG]), "SELECT count(*) AS n FROM a GROUP BY _key, x");
+    let both = union(&[STRING, LONG]);
+    let query = "SELECT count(*) AS n FROM a GROUP BY _key, x";
     let pair = |ty: &str| with_field(&format!(r#"{ty}}},{{"name":"x","type":"long""#));
     let (open, text) = (pair(&both), pair(STRING));
     let long = keyed(LONG, &[10], &[("a-key", LONG), ("b-key", &open)]);
@@ -320,7 +324,8 @@ fn key_of_any_version_and_shape_keeps_its_branch_or_is_rejected() {
         "SELECT $ AS w FROM a",
         "SELECT $ AS w FROM (SELECT count(*) AS n FROM a GROUP BY coalesce(_key, 'y'))",
     ];
-    let (mut written, five) = (0, &b"\x025"[..]);
+    let mut written = 0;
+    let five = &b"\x025"[..];
     for (own, value, rival) in
         [(LONG, &[10][..], STRING), (LONG, &[10], INT), (STRING, five, LONG), (BYTES, five, STRING)]
     {
@@ -358,7 +363,8 @@ fn key_of_any_version_and_shape_keeps_its_branch_or_is_rejected() {
 
 #[test]
 fn key_of_another_shape_or_precision_needs_a_cast() {
-    let (both, rounded) = (with_field(&union(&[STRING, LONG])), 2_f64.powi(53).to_le_bytes());
+    let both = with_field(&union(&[STRING, LONG]));
+    let rounded = 2_f64.powi(53).to_le_bytes();
     for (target, key, expected) in [
         (&*both, "jsonb_build_object('w', _key::bigint)", in_branch(1, LARGE)),
         (DOUBLE, "_key::double", rounded.to_vec()),
@@ -444,7 +450,8 @@ fn sealed_text_that_looks_like_nanoseconds_stays_sealed() {
 
 #[test]
 fn remedy_for_max_tags_its_result() {
-    let (five, query) = (5_f64.to_le_bytes(), "SELECT max(w) AS w FROM a GROUP BY _key");
+    let five = 5_f64.to_le_bytes();
+    let query = "SELECT max(w) AS w FROM a GROUP BY _key";
     let cluster = fields(DOUBLE, &five, &union(&[LONG, DOUBLE]));
     let tagged = "jsonb_build_object('double', max(w))";
     assert!(result(&cluster, query).unwrap_err().contains(tagged));
@@ -454,8 +461,8 @@ fn remedy_for_max_tags_its_result() {
 /// No flow describes these values, so only the encoder can reject them.
 #[test]
 fn value_that_a_worker_moves_does_not_become_another_branch_of_its_input() {
-    let (query, texts) =
-        ("SELECT WORKER.split(ARRAY[w]) AS w FROM a", with_field(&union(&[STRING, BYTES])));
+    let query = "SELECT WORKER.split(ARRAY[w]) AS w FROM a";
+    let texts = with_field(&union(&[STRING, BYTES]));
     let reason = result(&fields(&union(&[CREDIT, DEBIT]), &[2, 10], CREDIT), query).unwrap_err();
     assert!(reason.contains("may have had the type Debit"), "{reason}");
     let reason =
@@ -504,8 +511,10 @@ fn record_that_a_worker_moves_must_fit_only_one_branch() {
 
 #[test]
 fn ordinary_statements_are_accepted() {
-    let (wide, half) = (union(&[NULL, LONG, DOUBLE, STRING]), 0.5_f64.to_le_bytes());
-    let (events, large) = (union(&[DEBIT, FEE, STRING]), 1.234_567_8e12_f32.to_le_bytes());
+    let wide = union(&[NULL, LONG, DOUBLE, STRING]);
+    let half = 0.5_f64.to_le_bytes();
+    let events = union(&[DEBIT, FEE, STRING]);
+    let large = 1.234_567_8e12_f32.to_le_bytes();
     let mut plain = Cluster::default();
     plain.register("b-value", SchemaType::Avro, &with_field(&wide));
     plain.send("a", TestRecord::new("k", r#"{"w":5}"#));
@@ -565,7 +574,8 @@ fn concatenation_and_a_default_do_not_hide_a_value() {
     assert!(reason.contains("Debit in the field w"), "{reason}");
     let reason = result(&fields(LONG, &[10], &array(r#""int","long""#)), query).unwrap_err();
     assert!(reason.contains("long in the field w could become int"), "{reason}");
-    let (debits, payload) = (array(DEBIT), [2, 0, 10, 0]);
+    let debits = array(DEBIT);
+    let payload = [2, 0, 10, 0];
     assert_eq!(result(&fields(&debits, &payload, &debits), query), Ok(payload.to_vec()));
     let reason = result(&fields(LONG, LARGE, DOUBLE), "SELECT coalesce(w, 0.0) AS w FROM a");
     assert!(reason.unwrap_err().contains("cannot hold"));
@@ -610,7 +620,8 @@ fn other_remedies_work() {
 fn value_is_rounded_only_by_a_cast_or_in_a_statement_of_release_1_0() {
     let time = |unit: &str| format!(r#"{{"type":"long","logicalType":"timestamp-{unit}"}}"#);
     let array = |ty: &str| format!(r#"{{"type":"array","items":{ty}}}"#);
-    let (third, paths) = ((1.0_f64 / 3.0).to_le_bytes(), &PATHS[..9]);
+    let third = (1.0_f64 / 3.0).to_le_bytes();
+    let paths = &PATHS[..9];
     let mut protobuf = fields(LONG, LARGE, LONG);
     protobuf.register(
         "b-value",

@@ -47,7 +47,8 @@ fn records(
     (count, gap_ms): (i64, i64),
     mut value: impl FnMut(&mut ChaCha8Rng) -> Value,
 ) -> Vec<TestRecord> {
-    let (mut random, mut at) = (ChaCha8Rng::seed_from_u64(seed), START.0);
+    let mut random = ChaCha8Rng::seed_from_u64(seed);
+    let mut at = START.0;
     let record = |id| {
         let (key, mut value) = (["x", "y", "z"][random.random_range(0..3)], value(&mut random));
         (value["id"], at) = (json!(id), at + random.random_range(1..=gap_ms));
@@ -354,8 +355,9 @@ fn database_follows_a_topic_with_the_rows_that_pass() {
     let program = plan.topology("p", None).build().unwrap();
     let sink = program.nodes().iter().find(|node| node.operator == OperatorKind::Sink).unwrap();
     let topic = sink.topic.clone().unwrap();
-    let (mut driver, mut table, mut expected) =
-        (TestDriver::new(program), BTreeMap::new(), BTreeMap::new());
+    let mut driver = TestDriver::new(program);
+    let mut table = BTreeMap::new();
+    let mut expected = BTreeMap::new();
     for record in records(0, (100, 10), |it| json!({ "n": it.random_range(0..4) })) {
         let mut row = value(&record);
         row["name"] = json!(record.key_text());

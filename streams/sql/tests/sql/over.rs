@@ -104,7 +104,9 @@ fn row(id: i64, minute: i64, n: &str) -> TestRecord {
 
 /// A stream, and the history of a table that ends with the same rows.
 fn inputs(random: &mut ChaCha8Rng) -> [Vec<TestRecord>; 2] {
-    let (mut stream, mut history, mut minute) = (Vec::new(), Vec::new(), 0);
+    let mut stream = Vec::new();
+    let mut history = Vec::new();
+    let mut minute = 0;
     for id in 0..14 {
         minute += [0, 0, 1, 1, 4].choose(random).unwrap();
         stream.push(row(
@@ -135,8 +137,8 @@ fn window_functions_of_a_stream_equal_those_of_a_changed_table() {
                     [&functions[..], &FRAMES].map(|it| it.choose(&mut random).unwrap());
                 columns.push(format!("{function} OVER (ORDER BY _time {frame}) AS b"));
             }
-            let (select, [stream, history]) =
-                (format!("SELECT id, {} FROM", columns.join(", ")), inputs(&mut random));
+            let select = format!("SELECT id, {} FROM", columns.join(", "));
+            let [stream, history] = inputs(&mut random);
             let expected = results(&format!("{select} TABLE(t)"), &history);
             assert_eq!(expected.len(), stream.len(), "{select}");
             assert_eq!(results(&format!("{select} t"), &stream), expected, "{select}");

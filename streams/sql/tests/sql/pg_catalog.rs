@@ -70,7 +70,8 @@ fn catalog_lists_many_topics_but_the_columns_of_only_a_few() {
 
 #[test]
 fn long_names_count_as_many_columns() {
-    let (mut cluster, name) = (Cluster::default(), "x".repeat(900_000));
+    let mut cluster = Cluster::default();
+    let name = "x".repeat(900_000);
     let schema =
         format!(r#"{{"type":"record","name":"r","fields":[{{"name":"{name}","type":"int"}}]}}"#);
     for topic in ["a", "b", "c"] {

@@ -112,7 +112,8 @@ fn shapes_of_stores_change_only_if_their_state_would_be_wrong() {
 fn what_dialect_1_stores_of_a_table_depends_on_its_conditions_and_expressions() {
     let groups = |topic| format!("(SELECT k, count(*) AS n FROM {topic} GROUP BY k)");
     let both = format!("FROM {} l JOIN {} r ON l.k = r.k", groups("a"), groups("b"));
-    let (joined, numbers) = ("TABLE(a) a JOIN TABLE(b) b ON a.k = b._key", ["0", "1"]);
+    let joined = "TABLE(a) a JOIN TABLE(b) b ON a.k = b._key";
+    let numbers = ["0", "1"];
     for (query, [old, new], continues) in [
         ("SELECT sum(x) ? FROM TABLE(a) GROUP BY k", ["", ", count(*)"], false),
         ("SELECT sum(x + ?) FROM TABLE(a) GROUP BY k", numbers, false),
@@ -191,7 +192,9 @@ fn rows_with_one_key_in_the_topic_never_replace_each_other() {
     ] {
         let mut random = ChaCha8Rng::seed_from_u64(0);
         let mut driver = TestDriver::new(program_in(1, &query)).partitions("a", 3).crashing();
-        let (mut exists, mut owners, mut result) = ([false; 6], [None; 3], BTreeMap::new());
+        let mut exists = [false; 6];
+        let mut owners = [None; 3];
+        let mut result = BTreeMap::new();
         for _ in 0..100 {
             let at = random.random_range(0..6);
             let row = |at: usize| match at % 2 {
@@ -308,7 +311,8 @@ fn results_over_a_changing_table_equal_plain_loops_after_each_record() {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let mut driver =
             TestDriver::new(program_in(dialect, query)).partitions("a", 3).crashing().on_disk();
-        let (mut rows, mut result) = (Rows::new(), BTreeMap::new());
+        let mut rows = Rows::new();
+        let mut result = BTreeMap::new();
         for _ in 0..300 {
             let key = random.random_range(0..12).to_string();
             let mut record = TestRecord { value: None, ..TestRecord::new(&key, "") };

@@ -184,7 +184,8 @@ fn prepared_query_fails_after_its_columns_have_changed() {
 
 #[test]
 fn short_text_cannot_make_a_large_signature_or_constant() {
-    let (mut cluster, stars) = (cluster(), ["*"; 900].join(","));
+    let mut cluster = cluster();
+    let stars = ["*"; 900].join(",");
     let fields: Vec<_> = (0..100).map(|number| format!(r#""{number:x>250}":1"#)).collect();
     let value = Some(format!("{{{}}}", fields.join(",")).into());
     cluster.send("wide", TestRecord { value, ..TestRecord::default() });

@@ -79,7 +79,8 @@ fn state_beyond_the_limit_is_an_error() {
 
 #[test]
 fn batch_is_not_decompressed_beyond_the_limit() {
-    let (cluster, limits) = (numbers(1), Limits { rows_max: 10, bytes_max: 20_000 });
+    let cluster = numbers(1);
+    let limits = Limits { rows_max: 10, bytes_max: 20_000 };
     let plan = plan(&cluster, "SELECT n FROM t");
     let mut run = Run::new(&plan, &cluster, Mode::Answer, limits).unwrap();
     let record = TestRecord::keyless("x".repeat(limits.bytes_max)).at(START);
@@ -306,7 +307,8 @@ fn small_rows_count_with_their_memory() {
 fn repeated_expressions_exceed_the_work_of_planning_unless_the_statement_is_stored() {
     let mut cluster = numbers(1);
     let large = format!("coalesce({}n)", "n, ".repeat(1000));
-    let (long, aliases) = ("a".repeat(40_000), "x, ".repeat(1100));
+    let long = "a".repeat(40_000);
+    let aliases = "x, ".repeat(1100);
     let texts = [
         format!("SELECT {large} + count(*) AS n FROM t GROUP BY {}n", "n, ".repeat(1100)),
         format!("SELECT n || '{long}' AS x FROM t GROUP BY {aliases}x"),

@@ -60,7 +60,8 @@ const QUERIES: [&str; 12] = [
 /// The same random records in JSON, and with schemas: of two versions, some named by a header.
 fn clusters(seed: u64, (schema_type, text): (SchemaType, &str)) -> [Cluster; 2] {
     let random = &mut ChaCha8Rng::seed_from_u64(seed);
-    let (mut plain, mut encoded) = (Cluster::default(), Cluster::default());
+    let mut plain = Cluster::default();
+    let mut encoded = Cluster::default();
     let old = [&text[..text.find('«').unwrap()], text.split('»').nth(1).unwrap()].concat();
     for version in [old, text.replace(['«', '»'], "")] {
         for topic in ["a", "b"] {
@@ -71,7 +72,10 @@ fn clusters(seed: u64, (schema_type, text): (SchemaType, &str)) -> [Cluster; 2] 
         }
         for topic in ["b", "a", "a"].repeat(5) {
             let mut word = || *["", "ada", "bo", "\"ž\"\n"].choose(random).unwrap();
-            let (key, who, note, tags) = (word(), word(), word(), [word(), word()]);
+            let key = word();
+            let who = word();
+            let note = word();
+            let tags = [word(), word()];
             let mut value = json!({
                 "id": random.random_range(-3..9_i64) << random.random_range(0..40), "who": who,
                 "price": f64::from(random.random_range(0..5)) + 0.25, "paid": random.random::<bool>(),
@@ -216,7 +220,8 @@ fn record_of_a_forbidden_schema_fails_with_that_reason() {
 fn description_has_the_declared_types() {
     let [_, cluster] = clusters(0, SCHEMAS[0]);
     let records: Vec<_> = cluster.records.iter().map(|(_, record)| record.clone()).collect();
-    let (batch, mut describer) = (batch(0, Codec::Lz4, &records), Describer::default());
+    let batch = batch(0, Codec::Lz4, &records);
+    let mut describer = Describer::default();
     for key in describer.wanted_schemas(Offset::ZERO, &batch).unwrap() {
         describer.provide_schema(key, cluster.named(key).ok().map(|it| it.schema));
     }
@@ -238,8 +243,8 @@ fn filter_over_avro_allocates_nothing_for_a_record() {
     let [_, cluster] = clusters(0, SCHEMAS[0]);
     let text =
         "CREATE PIPELINE p AS INSERT INTO out SELECT * FROM a WHERE price > 100 OR who = 'nobody'";
-    let (plan, record) =
-        (plan(&cluster, text), cluster.records.iter().find(|it| it.1.value.is_some()).unwrap());
+    let plan = plan(&cluster, text);
+    let record = cluster.records.iter().find(|it| it.1.value.is_some()).unwrap();
     let allocations = |count: usize| {
         let partitions = [("a".to_owned(), 1)].into();
         let mut stepper =

@@ -60,8 +60,11 @@ fn count<'a>(customers: impl Iterator<Item = &'a Value>) -> Rows {
 fn groups_depend_only_on_the_current_rows_even_if_keys_become_null() {
     let joined = "TABLE(orders) o LEFT JOIN TABLE(customers) c ON o.customer = c._key";
     for (seed, from) in [(0, "TABLE(customers) c"), (1, joined), (2, joined)] {
-        let (mut random, mut driver) = (ChaCha8Rng::seed_from_u64(seed), start(from));
-        let (mut customers, mut orders, mut result) = (Rows::new(), Rows::new(), Rows::new());
+        let mut random = ChaCha8Rng::seed_from_u64(seed);
+        let mut driver = start(from);
+        let mut customers = Rows::new();
+        let mut orders = Rows::new();
+        let mut result = Rows::new();
         for step in 0..100 {
             let (topic, field, rows) = if from == joined && random.random_ratio(1, 2) {
                 ("orders", "customer", &mut orders)

@@ -31,7 +31,8 @@ fn warnings(cluster: &Cluster, text: &str) -> Vec<String> {
 
 #[test]
 fn likely_mistake_with_a_field_gets_one_warning() {
-    let (cluster, near) = (cluster(), "farenheit, so it is NULL; the closest name is fahrenheit");
+    let cluster = cluster();
+    let near = "farenheit, so it is NULL; the closest name is fahrenheit";
     for (text, part) in [
         ("SELECT avg(farenheit), max(farenheit) FROM t", near),
         ("SELECT fahrenheit, \"farenheit\" FROM t", near),
@@ -115,7 +116,8 @@ fn correct_statement_gets_no_warning() {
 
 #[test]
 fn check_needs_no_more_records_once_it_has_seen_all_fields() {
-    let (cluster, statements) = (cluster(), parse("SELECT rare FROM t").unwrap());
+    let cluster = cluster();
+    let statements = parse("SELECT rare FROM t").unwrap();
     let mut check = FieldCheck::new(&cluster.plan(&statements[0]).unwrap().unwrap());
     let records = [r#"{"rare":1}"#, "{}"].map(TestRecord::keyless);
     for (from, is_missing) in [(1, true), (0, false)] {

@@ -140,9 +140,11 @@ fn groups_of_a_table_subtract_the_results_that_they_have_added() {
             });
             json!({ "results": results.collect::<Vec<_>>() })
         });
-        let (mut rows, mut totals) = (BTreeMap::new(), BTreeMap::new());
+        let mut rows = BTreeMap::new();
+        let mut totals = BTreeMap::new();
         for _ in 0..60 {
-            let (key, team) = (random.random_range(0..6).to_string(), random.random_range(0..3));
+            let key = random.random_range(0..6).to_string();
+            let team = random.random_range(0..3);
             let mut record = TestRecord::new(key.clone(), format!(r#"{{"team":{team}}}"#));
             if random.random_ratio(1, 4) {
                 record.value = None;
@@ -235,7 +237,8 @@ fn stores_change_with_the_worker_and_the_columns_that_wait() {
         let text = format!("CREATE PIPELINE p AS INSERT INTO {select}");
         plan(&mut Cluster::default(), &text).stores
     };
-    let (function, keyed) = ("o SELECT a, WORKER.f(b) FROM t", "o SELECT * FROM WORKER(w, t, k)");
+    let function = "o SELECT a, WORKER.f(b) FROM t";
+    let keyed = "o SELECT * FROM WORKER(w, t, k)";
     for (old, new, is_same) in [
         (function, "o SELECT a + 1 AS c, -WORKER.f(x.b) AS d FROM t x WHERE e", true),
         (function, "o SELECT a, c, WORKER.f(b) FROM t", false),

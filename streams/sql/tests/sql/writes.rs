@@ -28,7 +28,8 @@ fn table_has_the_rows_of_a_random_history() {
     let row = r#"{"name":"id","type":"long"},{"name":"n","type":"int"}"#;
     for (options, has_schemas) in [("", false), ("WITH (key_format = 'int32')", false), ("", true)]
     {
-        let (mut cluster, mut model) = (Cluster::default(), BTreeMap::new());
+        let mut cluster = Cluster::default();
+        let mut model = BTreeMap::new();
         cluster.declare(&format!("CREATE TABLE t (id bigint PRIMARY KEY, n int) {options}"));
         if has_schemas {
             cluster.register("t-key", SchemaType::Avro, &avro(key));

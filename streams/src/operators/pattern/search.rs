@@ -120,8 +120,11 @@ impl<'a, K: Format, V: Format> Search<'a, K, V> {
         before: Head,
     ) -> Self {
         let partials = before.partials.clone();
-        let (fresh, kept, outcomes) = (Vec::new(), Vec::new(), Vec::new());
-        let (uses, failure) = (before.releases.clone(), None);
+        let fresh = Vec::new();
+        let kept = Vec::new();
+        let outcomes = Vec::new();
+        let uses = before.releases.clone();
+        let failure = None;
         Self {
             pattern,
             value,
@@ -168,12 +171,15 @@ impl<'a, K: Format, V: Format> Search<'a, K, V> {
         record: Record<'_, K, V>,
         writers: &mut Writers<'_, K, V>,
     ) -> Result<(), FaultCause> {
-        let (pattern, at) = (self.pattern, record.timestamp().0);
+        let pattern = self.pattern;
+        let at = record.timestamp().0;
         let of_all = vec![None; pattern.rules.len()];
         let mut answers = RuleCache { record, of_all, of_one: Vec::new(), failure: None };
-        let (mut complete, mut young) = (Vec::new(), Vec::new());
+        let mut complete = Vec::new();
+        let mut young = Vec::new();
         let mut old = std::mem::take(&mut self.partials);
-        let (begin, transitions) = (self.before.next, pattern.automaton.start.clone());
+        let begin = self.before.next;
+        let transitions = pattern.automaton.start.clone();
         old.push(Partial { begin, began: at, last: NO_NODE, is_found: false, transitions });
         for partial in &mut old {
             answers.of_one.clear();
@@ -191,7 +197,8 @@ impl<'a, K: Format, V: Format> Search<'a, K, V> {
                 let kept = self.keep(branch.rule, record)?;
                 let last = node_id(self.before.next, self.fresh.len());
                 self.fresh.push(Fresh { before: partial.last, name: branch.name, at, kept });
-                let (is_found, transitions) = (branch.is_complete, branch.transitions);
+                let is_found = branch.is_complete;
+                let transitions = branch.transitions;
                 let partial = Partial { last, is_found, transitions, ..*partial };
                 if is_found {
                     complete.push(partial.clone());
@@ -246,7 +253,8 @@ impl<'a, K: Format, V: Format> Search<'a, K, V> {
         last: u64,
         was_used: &'s Cell<bool>,
     ) -> Seen<'s, V> {
-        let (value, names) = (self.value, &self.pattern.automaton.names[..]);
+        let value = self.value;
+        let names = &self.pattern.automaton.names[..];
         Seen { value, names, chain: self.chain(rows, last), was_used }
     }
 
@@ -293,7 +301,8 @@ impl<'a, K: Format, V: Format> Search<'a, K, V> {
             taken.reverse();
             (taken, partial)
         });
-        let (after_match, target) = (&self.pattern.after_match, self.pattern.target);
+        let after_match = &self.pattern.after_match;
+        let target = self.pattern.target;
         let (chosen, from) = after_match.choose(matches.collect(), target);
         for partial in &chosen {
             let written = self.write(rows, partial, ends, writers.found);
@@ -382,7 +391,8 @@ impl<'a, K: Format, V: Format> Search<'a, K, V> {
         write: &mut dyn for<'f> FnMut(Found<'f, K, V>, &mut Buffer),
     ) -> Written {
         let window = Window::of(partial.began.min(ends), partial.began.max(ends));
-        let (mut out, was_used) = (Buffer::default(), Cell::new(false));
+        let mut out = Buffer::default();
+        let was_used = Cell::new(false);
         let seen = self.seen(rows, partial.last, &was_used);
         write(Found { key: K::shorten(self.key), window, seen }, &mut out);
         Written { window, value: out.get().map(<[u8]>::to_vec), failure: take_failure() }

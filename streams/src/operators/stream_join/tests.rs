@@ -38,7 +38,8 @@ fn scanned_chunks_count_as_work_even_without_a_match() {
 #[test]
 fn pieces_end_at_either_limit() {
     let lengths = |count, own_bytes| {
-        let (mut first, row) = (Matches::default(), (&[0; PLACE_BYTES][..], &[0][..]));
+        let mut first = Matches::default();
+        let row = (&[0; PLACE_BYTES][..], &[0][..]);
         let others = first.fill(std::iter::repeat_n(row, count), own_bytes);
         std::iter::once(first.rows.len()).chain(others.iter().map(Vec::len)).collect::<Vec<_>>()
     };

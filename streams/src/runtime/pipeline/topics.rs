@@ -29,7 +29,8 @@ impl Pipeline {
     /// state at the committed offsets. Call this while the pipeline is paused on all nodes. Blocks, so do not
     /// call it on an async worker.
     pub fn reset(&self) -> Result<(), RunError> {
-        let (program, access) = (self.program(), self.access());
+        let program = self.program();
+        let access = self.access();
         let own = |prefix| access.topics(&format!("{prefix}{}.", program.namespace));
         delete(access, [CHANGELOG_PREFIX, REPARTITION_PREFIX].into_iter().flat_map(own).collect())?;
         source_partitions(program, access)?;

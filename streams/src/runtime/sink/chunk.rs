@@ -38,7 +38,8 @@ impl Chunk {
     ) -> Result<Option<Self>, SinkError> {
         let unread = |code| SinkError::Transient(format!("cannot read the log: {code:?}"));
         let leader_epoch = log.view().leader_epoch;
-        let (mut batches, mut copied_bytes) = (Vec::new(), 0_usize);
+        let mut batches = Vec::new();
+        let mut copied_bytes = 0_usize;
         let mut scratch = Vec::new();
         let runs = match log.read(from, bytes_max) {
             Err(DOWNLOADING) => return Ok(None),
@@ -105,7 +106,8 @@ impl Chunk {
         from: Position,
         count: usize,
     ) -> Result<(Vec<RawRecord<'a>>, Position), SinkError> {
-        let (mut records, mut next) = (Vec::new(), from);
+        let mut records = Vec::new();
+        let mut next = from;
         for (header, payload) in &self.batches {
             let leader_epoch = header.leader_epoch;
             // A control batch marks the end of a transaction and contains no user records.
@@ -171,7 +173,8 @@ mod tests {
             builder.append(Timestamp(0), None, Some(value.as_slice()), &[]);
         }
         let batch = builder.build_spanning(&BatchFields::default(), 9).unwrap();
-        let (header, mut buffer) = (BatchHeader::parse(&batch).unwrap(), Vec::new());
+        let header = BatchHeader::parse(&batch).unwrap();
+        let mut buffer = Vec::new();
         let payload = header.payload(&batch, &mut buffer).unwrap();
         for (from, expected, end) in [(0, vec![0_i32, 1], 2), (2, vec![2], 10), (3, vec![], 10)] {
             let (part, bytes) = next_records(&header, payload, Offset(from)).unwrap();

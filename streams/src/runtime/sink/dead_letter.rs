@@ -22,7 +22,8 @@ pub(super) fn identified(
     let first = ProducerId::FIRST_OF_REQUESTS.0;
     header.producer_id =
         ProducerId(first + number.rem_euclid(ProducerId::FIRST_OF_TASKS.0 - first));
-    (header.producer_epoch, header.base_sequence) = (ProducerEpoch(0), Sequence(0));
+    header.producer_epoch = ProducerEpoch(0);
+    header.base_sequence = Sequence(0);
     header.seal(&mut bytes);
     bytes.into()
 }

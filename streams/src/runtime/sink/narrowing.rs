@@ -40,7 +40,8 @@ impl Narrowing {
 
     /// The sink has committed everything before `next`.
     pub(super) fn on_committed(&mut self, next: Offset) {
-        (self.position, self.dead) = (next, None);
+        self.position = next;
+        self.dead = None;
     }
 
     /// The sink has rejected these records, because of the one at `culprit` if it is known. Returns the bad
@@ -75,8 +76,11 @@ mod tests {
     /// Runs against a sink that rejects these records. Returns the committed records, the skipped ones, and
     /// the number of transactions.
     fn run(bad: &[Offset], knows: bool) -> (Vec<Offset>, Vec<Offset>, usize) {
-        let (log, mut position) = (log(), Offset(0));
-        let (mut taken, mut dead, mut transactions) = (Vec::new(), Vec::new(), 0);
+        let log = log();
+        let mut position = Offset(0);
+        let mut taken = Vec::new();
+        let mut dead = Vec::new();
+        let mut transactions = 0;
         let mut narrowing = Narrowing::new(position);
         while position <= *log.last().unwrap() {
             transactions += 1;

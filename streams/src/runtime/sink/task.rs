@@ -246,7 +246,8 @@ impl SinkTask {
     /// record that both still have. Returns the position to continue at, or `None` if it needs a download.
     fn follow_log(&mut self, position: Position) -> Result<Option<Position>, SinkError> {
         let log = self.status.task.access().clone();
-        let (view, from) = (log.view(), position.offset);
+        let view = log.view();
+        let from = position.offset;
         let unreachable = SinkError::Stop(format!(
             "the sink has all records before offset {from}, but the log extends from {} to {}: \
              empty what it has written, delete the position of {:?} there, and it starts from \
@@ -274,7 +275,8 @@ impl SinkTask {
     /// Replaces the chunk. Returns false if its records are being downloaded.
     fn read_chunk(&mut self, from: Offset) -> Result<bool, SinkError> {
         self.download = None;
-        let (log, memory) = (self.status.task.access(), self.pipeline.access().batch_memory());
+        let log = self.status.task.access();
+        let memory = self.pipeline.access().batch_memory();
         let Some(chunk) = Chunk::read(log.as_ref(), from, READ_BYTES, &memory)? else {
             self.download = Some(from);
             return Ok(false);
@@ -303,7 +305,8 @@ impl SinkTask {
         connection: &mut dyn SinkConnection,
         position: Position,
     ) -> Result<(usize, Position), SinkError> {
-        let (begun, task) = (Instant::now(), &self.status.task);
+        let begun = Instant::now();
+        let task = &self.status.task;
         let (records, next) = self.chunk.records(&task.tp, position, self.narrowing.records_max)?;
         self.given.extend(records.iter().map(|record| record.offset));
         let mut changes = BTreeMap::new();
@@ -356,7 +359,8 @@ impl SinkTask {
             }
             _ => error,
         };
-        let (pipeline, source) = (self.pipeline.name(), &self.status.task.tp);
+        let pipeline = self.pipeline.name();
+        let source = &self.status.task.tp;
         let is_stop = matches!(error, SinkError::Stop(_));
         self.errors = if is_stop { 0 } else { self.errors + 1 };
         let pause = if is_stop {
@@ -392,7 +396,8 @@ impl SinkTask {
         if !matches!(error, SinkError::Conflict(_)) {
             return false;
         }
-        let (now, wait) = (Instant::now(), self.sink.conflict_wait());
+        let now = Instant::now();
+        let wait = self.sink.conflict_wait();
         let known = self.conflicts.filter(|(_, last)| now - *last < wait.max(RETRY_MAX * 2));
         let (first, _) = known.unwrap_or((now, now));
         self.conflicts = Some((first, now));
@@ -418,7 +423,8 @@ impl SinkTask {
                 self.usage.written_bytes += bytes;
             }
         }
-        let (sink, source) = (&self.status.sink, &self.status.task.tp);
+        let sink = &self.status.sink;
+        let source = &self.status.task.tp;
         tracing::warn!(pipeline = self.pipeline.name(), sink, %source, %offset, reason, "the sink has rejected a record permanently");
         self.pipeline.state.lock().meters[self.node.0].faults += 1;
         self.narrowing.skip(offset);
@@ -439,8 +445,10 @@ impl SinkTask {
                 "cannot write the dead letter for offset {offset}: {what}"
             ))
         };
-        let (access, name) = (self.pipeline.access(), TopicName::new(topic));
-        let (source, deadline) = (&self.status.task.tp, Instant::now() + DEAD_LETTER_WAIT);
+        let access = self.pipeline.access();
+        let name = TopicName::new(topic);
+        let source = &self.status.task.tp;
+        let deadline = Instant::now() + DEAD_LETTER_WAIT;
         if access.topic(&name).is_none() {
             let created = wait(access.create_topic(&name, None, None).as_mut(), deadline);
             tracing::debug!(topic, ?created, "the dead-letter topic did not exist");

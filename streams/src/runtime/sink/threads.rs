@@ -33,7 +33,8 @@ impl SinkThreads {
         tasks.retain(|task| {
             let is_present = self.pipeline.is_present(&task.task);
             if !is_present && task.task.retire() {
-                let (pipeline, source) = (self.pipeline.name(), &task.task.tp);
+                let pipeline = self.pipeline.name();
+                let source = &task.task.tp;
                 tracing::error!(pipeline, sink = task.sink, %source, "the topic was deleted: its task ends");
                 self.pipeline.wake();
             }
@@ -60,7 +61,8 @@ impl SinkThreads {
         let access = self.pipeline.access().as_ref();
         let Some(status) = TaskStatus::open(access, partition, None) else { return false };
         let status = Arc::new(SinkStatus::new(name, status));
-        let (sinks, task) = (&self.pipeline.sinks, SinkTask::new(&self.pipeline, sink, &status));
+        let sinks = &self.pipeline.sinks;
+        let task = SinkTask::new(&self.pipeline, sink, &status);
         sinks.running.fetch_add(1, Ordering::AcqRel);
         // If the thread cannot start, the task is dropped, which decrements the count.
         if let Err(error) = self.threads.spawn_thread(move || task.run()) {

@@ -106,7 +106,8 @@ impl Calls {
     }
 
     fn on_result(&mut self, cx: &mut Execution, mut call: Call, result: Result<Bytes, CallError>) {
-        let (inboxes, at) = (cx.task.inboxes_mut().0, call.inbox);
+        let inboxes = cx.task.inboxes_mut().0;
+        let at = call.inbox;
         let step = inboxes.all[at].step.clone();
         let result = result.and_then(|body| {
             inboxes.on_response(&mut call, &body).map_err(|invalid| {
@@ -191,7 +192,8 @@ impl Calls {
 
     /// Publishes the state of the inboxes, and lists the workers that the task waits for.
     pub(super) fn report(&self, cx: &Execution, is_active: bool, causes: &mut Vec<Cause>) {
-        let (first, mut all) = (cx.inputs.first(), Vec::new());
+        let first = cx.inputs.first();
+        let mut all = Vec::new();
         for (at, inbox) in cx.task.inboxes().all.iter().enumerate().filter(|_| is_active) {
             let status = self.status_of(cx, at, inbox);
             if let Some((oldest, _)) = inbox.oldest() {
@@ -207,7 +209,8 @@ impl Calls {
     }
 
     fn status_of(&self, cx: &Execution, at: usize, inbox: &Inbox) -> InboxStatus {
-        let ((events, bytes), step) = (inbox.size(), &inbox.step);
+        let (events, bytes) = inbox.size();
+        let step = &inbox.step;
         let (outage, error) = match self.errors.get(&at).cloned() {
             Some(CallError::Outage(reason)) => (Some(reason), None),
             Some(CallError::Declined(reason) | CallError::Failure(reason)) => (None, Some(reason)),

@@ -76,7 +76,8 @@ impl Checkpoints {
     pub(super) fn halt(&mut self, waker: &Waker) -> Poll<Option<Checkpoint>> {
         let Some(writer) = &mut self.writer else { return Poll::Ready(None) };
         self.progress = std::task::ready!(writer.halt(waker));
-        (self.requested, self.new_bytes) = (self.end().unwrap_or_default(), 0);
+        self.requested = self.end().unwrap_or_default();
+        self.new_bytes = 0;
         Poll::Ready(self.progress.saved.clone())
     }
 
@@ -87,7 +88,9 @@ impl Checkpoints {
     }
 
     pub(super) fn on_rows_dropped(&mut self) {
-        (self.committed, self.awaited, self.must_wait) = (None, None, false);
+        self.committed = None;
+        self.awaited = None;
+        self.must_wait = false;
         // The files of a discarded checkpoint are deleted only when nothing refers to its tree.
         self.progress.saved = None;
         self.share.set_used(0);
@@ -199,7 +202,8 @@ impl Checkpoints {
         };
         let former = std::mem::replace(&mut self.progress, progress);
         if self.progress.generation != former.generation {
-            (self.requested, self.new_bytes) = (Offset::ZERO, log.bytes);
+            self.requested = Offset::ZERO;
+            self.new_bytes = log.bytes;
             if !cx.task.state().is_in_memory() {
                 return false;
             }
@@ -220,7 +224,8 @@ impl Checkpoints {
             let outputs_from = log.undelivered.unwrap_or(committed.offset).min(committed.offset);
             let mark = Mark { end: committed, outputs_from, log_bytes: log.bytes };
             writer.request(self.progress.generation, mark, rows.bytes());
-            (self.requested, self.new_bytes) = (committed.offset, 0);
+            self.requested = committed.offset;
+            self.new_bytes = 0;
         }
         cx.inputs.first().set_checkpoint(self.status(committed.offset));
         true

@@ -91,7 +91,8 @@ impl Outbox {
     }
 
     pub(super) fn on_entry(&mut self, now: Instant) {
-        (self.last_entry, self.due) = (Some(now), None);
+        self.last_entry = Some(now);
+        self.due = None;
     }
 
     pub(super) fn on_committed(&mut self, step: Step) {
@@ -118,7 +119,8 @@ impl Outbox {
     /// Requests an entry for the progress if it is due, or if the task will not read on.
     pub(super) fn request_entry_if_due(&mut self, cx: &mut Execution) {
         if self.due.is_some_and(|due| due <= cx.now || cx.is_halted()) {
-            (cx.has_changes, self.due) = (true, None);
+            cx.has_changes = true;
+            self.due = None;
         }
     }
 

@@ -37,7 +37,8 @@ impl PartitionGuard {
         if !self.is_keyed {
             return Ok(());
         }
-        let (access, first) = (cx.pipeline.access(), cx.inputs.first());
+        let access = cx.pipeline.access();
+        let first = cx.inputs.first();
         // Also a repartition topic: a start creates it again with more partitions if it is still empty.
         let mut topics = cx.inputs.statuses().map(|status| &status.tp.topic);
         let log = first.log().and_then(|(log, _)| access.topic(log)).ok_or(Pause::Woken)?;

@@ -35,7 +35,8 @@ impl StatefulExecutor {
     }
 
     fn measure_stores(&self) {
-        let (state, mut all) = (self.cx.task.known(), self.cx.inputs.first().stores.lock());
+        let state = self.cx.task.known();
+        let mut all = self.cx.inputs.first().stores.lock();
         all.iter_mut().for_each(|size| (size.rows, size.bytes) = (0, 0));
         for (name, rows, bytes) in state.sizes_in_memory().filter(|it| !it.0.starts_with(b"\0")) {
             // The runtime's own stores start with a zero, and the second prefix of a store ends with one.

@@ -90,10 +90,12 @@ impl Start {
         cx: &mut Execution,
         waker: &Waker,
     ) -> Result<Vec<StartPosition>, Pause> {
-        let (rows, statuses) = (cx.task.state(), cx.inputs.statuses());
+        let rows = cx.task.state();
+        let statuses = cx.inputs.statuses();
         let known = statuses.map(|it| changelog::position(rows, &it.tp, it.access().topic_id()));
         let known: Vec<_> = known.collect();
-        let (is_new, none) = (known.contains(&None), vec![None; known.len()]);
+        let is_new = known.contains(&None);
+        let none = vec![None; known.len()];
         // During a pause, an operator may have set offsets. This node's first commit would replace them.
         let may_be_reset = self.may_be_reset || cx.pipeline.is_paused();
         if self.reset.is_none() && (may_be_reset || is_new) {
@@ -117,7 +119,8 @@ impl Start {
             let position = position.unwrap_or_else(log_start);
             let is_back = known[at].is_some_and(|known| position.offset < known.offset);
             if let Some(to) = reset.map(|reset| reset.offset) {
-                let (pipeline, source) = (cx.pipeline.name(), &status.tp);
+                let pipeline = cx.pipeline.name();
+                let source = &status.tp;
                 tracing::info!(pipeline, %source, %to, clears_state = is_back, "the offset was reset");
             }
             positions.push(StartPosition { position, is_back, known: known[at] });
@@ -133,7 +136,8 @@ impl Start {
         of_operator: bool,
         waker: &Waker,
     ) -> Result<Vec<Option<Position>>, Pause> {
-        let (access, pipeline) = (cx.pipeline.access(), cx.pipeline.name());
+        let access = cx.pipeline.access();
+        let pipeline = cx.pipeline.name();
         self.needs_coordinator = true;
         let asked = self.asked.get_or_insert_with(|| {
             let partitions: Vec<_> = cx.inputs.statuses().map(|it| it.partition()).collect();
@@ -153,7 +157,8 @@ impl Start {
 
     /// Pauses the task until the operator's offsets are replaced. The reset must be in the changelog.
     pub(super) fn commit_reset(&mut self, cx: &Execution, waker: &Waker) -> Result<(), Pause> {
-        let (access, pipeline) = (cx.pipeline.access(), cx.pipeline.name());
+        let access = cx.pipeline.access();
+        let pipeline = cx.pipeline.name();
         self.needs_coordinator = true;
         let commit = self.commit.get_or_insert_with(|| {
             let positions = cx.inputs.statuses().map(|it| (it.partition(), it.committable()));
@@ -194,7 +199,8 @@ fn must_ignore(cx: &Execution, known: &[Option<Position>], reset: &[Option<Posit
         let is_back = reset.offset < known.offset && !is_weighted(status.tp.topic.as_str());
         let is_harmless = cx.task.has_only_tables(at) && are_all_weighted(cx);
         if is_back && !is_harmless {
-            let (pipeline, source) = (cx.pipeline.name(), &status.tp);
+            let pipeline = cx.pipeline.name();
+            let source = &status.tp;
             tracing::warn!(
                 pipeline,
                 %source,

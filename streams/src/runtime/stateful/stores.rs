@@ -119,7 +119,8 @@ pub(super) fn are_all_weighted(cx: &Execution) -> bool {
 /// Starts to clear the stores of a task that has moved back. Those with weighted rows stay, because later
 /// tasks still have these rows, and need their retractions.
 pub(super) fn begin_reset(cx: &mut Execution) {
-    let (program, rows) = (cx.pipeline.program(), cx.task.state());
+    let program = cx.pipeline.program();
+    let rows = cx.task.state();
     let names = program.stores_of(&cx.inputs.first().tp.topic).into_keys();
     let (kept, cleared): (Vec<_>, Vec<_>) = names
         .partition(|name| program.store(name).is_some_and(|it| it.0.formats == Some(WEIGHTED)));

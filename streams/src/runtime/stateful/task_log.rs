@@ -141,7 +141,8 @@ impl TaskLog {
         assert!(base_offset + i64::from(records) == end.offset, "an entry has another length");
         assert!(cx.task.known().changed_bytes() == 0, "a change is missing from its entry");
         cx.task.resources_mut().usage.written_bytes += entry.len() + output_bytes;
-        let (unfinished, events) = (cx.task.first_unfinished(), cx.task.unfinished_count());
+        let unfinished = cx.task.first_unfinished();
+        let events = cx.task.unfinished_count();
         let reached = Reached { positions, fired_before, events, unfinished };
         let output_memory = cx.task.permits.keep(output_bytes);
         let outputs = if output_memory.is_some() { outputs } else { Vec::new() };
@@ -223,7 +224,8 @@ impl TaskLog {
             }
             Continuity::Behind => return Err(Pause::Retry),
         }
-        let (rows, replay) = (cx.task.state(), self.replaying.as_mut().expect("it is replaying"));
+        let rows = cx.task.state();
+        let replay = self.replaying.as_mut().expect("it is replaying");
         for batches in &found {
             let Some(end) = changelog::replay(batches, rows, &mut replay.outputs) else {
                 return Err(self.on_unreadable(cx, &found));
@@ -272,7 +274,8 @@ impl TaskLog {
         }
         cx.task.state().set_entry(at.offset);
         self.checkpoints.on_committed(at, 0);
-        let (from, outputs) = (at.offset, Vec::new());
+        let from = at.offset;
+        let outputs = Vec::new();
         self.replaying = Some(Replay { at: Some(at), from, outputs_at, outputs });
         pause_if_rows_are_lost(cx)
     }
@@ -338,7 +341,8 @@ impl TaskLog {
 
     /// Drops the replayed outputs that are delivered according to the rows.
     fn drop_delivered(&mut self, cx: &mut Execution) -> Result<(), Pause> {
-        let (rows, replay) = (cx.task.state(), self.replaying.as_mut().expect("it is replaying"));
+        let rows = cx.task.state();
+        let replay = self.replaying.as_mut().expect("it is replaying");
         replay.outputs.retain(|output| {
             output.end() > changelog::number(rows, StoreId::TASK, &output.delivered())
         });

@@ -55,7 +55,8 @@ impl Timekeeper {
         });
         (self.written_time, self.fired_before) = (cx.task.time(), cx.task.fired_before());
         self.writers.update(cx);
-        (self.silence, self.watermarks) = (None, WatermarkSchedule::new());
+        self.silence = None;
+        self.watermarks = WatermarkSchedule::new();
         self.began = cx.pipeline.access().now();
     }
 
@@ -70,7 +71,8 @@ impl Timekeeper {
 
     /// Adds watermarks to the outputs of an entry, and notes its time.
     pub(super) fn on_entry(&mut self, cx: &mut Execution) {
-        let (partitions, progress) = (cx.task.repartitions(), cx.task.progress());
+        let partitions = cx.task.repartitions();
+        let progress = cx.task.progress();
         let time = cx.task.fired_before();
         if cx.task.resources().hold().is_some() {
             // It is not idle while a worker has yet to respond, or pages are left.

@@ -85,7 +85,8 @@ fn upstream_end(sources: &mut [(Source, i64)], read: Option<i64>, cx: &ReadConte
         }
         return None;
     }
-    let (mut sum, mut is_known) = (0_i64, true);
+    let mut sum = 0_i64;
+    let mut is_known = true;
     for (source, paths) in sources {
         let end = source.follow_end(read.is_some(), cx);
         is_known &= end != UNSURE;
@@ -248,7 +249,8 @@ impl Source {
     /// Why the writer cannot count as idle, if this partition is the reason.
     fn cause(&self) -> Option<Cause> {
         let reader = self.reader.as_ref()?;
-        let (view, error) = (reader.view(), reader.response().and_then(Result::err));
+        let view = reader.view();
+        let error = reader.response().and_then(Result::err);
         let error = error.map(|error| Cause::new(error.into(), &self.tp, view.high_watermark.0));
         error.or_else(|| Cause::transaction(&self.tp, &view, view.high_watermark))
     }

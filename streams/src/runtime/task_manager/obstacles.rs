@@ -23,7 +23,8 @@ pub(super) fn of_changelog(
     access: &dyn LogAccess,
     first: &TopicName,
 ) -> Option<String> {
-    let (name, log) = (program.name(), program.changelog_of(first));
+    let name = program.name();
+    let log = program.changelog_of(first);
     let choice = || {
         format!(
             "process the input again with `vltava pipeline reset {name} --to-earliest`, or continue without \
@@ -66,7 +67,8 @@ pub(super) fn of_partitions(
     first: &TopicName,
     has_read: bool,
 ) -> Option<String> {
-    let (name, tasks) = (program.name(), access.topic(&program.changelog_of(first))?.partitions);
+    let name = program.name();
+    let tasks = access.topic(&program.changelog_of(first))?.partitions;
     let known = |topic| Some((topic, access.topic(topic)?.partitions));
     let topics = program.read_with(first).iter().map(known).collect::<Option<Vec<_>>>()?;
     let (topic, partitions) = *topics.iter().find(|(_, partitions)| *partitions != tasks)?;

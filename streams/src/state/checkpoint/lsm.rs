@@ -324,7 +324,8 @@ impl LsmTree {
         // All rows are in files, and the runs of files are ordered from the newest to the oldest.
         let (version, hash) = (self.tree.read().current_version(), Builder::get_hash(key));
         let runs = || version.iter_levels().flat_map(|level| level.iter());
-        let (mut summaries, mut found) = (self.summaries.lock(), None);
+        let mut summaries = self.summaries.lock();
+        let mut found = None;
         let Summaries { indexes, wanted, by_file, by_run, version: known } = &mut *summaries;
         if *known != Some(version.id()) {
             let files: BTreeSet<_> = version.iter_tables().map(Table::id).collect();
@@ -364,7 +365,8 @@ impl LsmTree {
         let tree = self.tree.try_write().ok_or(Uncached)?;
         let mut summaries = self.summaries.try_lock().ok_or(Uncached)?;
         let Summaries { indexes, wanted, by_run, version: known, .. } = &mut *summaries;
-        let (version, hash) = (tree.current_version(), Builder::get_hash(key));
+        let version = tree.current_version();
+        let hash = Builder::get_hash(key);
         if *known != Some(version.id()) || key == MARK || key.len() >= KEY_BYTES_MAX {
             return Err(Uncached);
         }
@@ -481,7 +483,8 @@ impl Tree for LsmTree {
             }
             files.finish()?;
             let current = tree.current_version();
-            let (filter, unmerged) = (Filter::new(&hashes), current.l0().list_ids());
+            let filter = Filter::new(&hashes);
+            let unmerged = current.l0().list_ids();
             // The filter would hide the rows of any other file. A concurrent merge numbers its files 0.
             let written = current
                 .iter_tables()
@@ -496,7 +499,8 @@ impl Tree for LsmTree {
     }
 
     fn merge(&self) -> Result<bool, CheckpointError> {
-        let (before, is_congested) = (self.sequence.get(), self.is_congested());
+        let before = self.sequence.get();
+        let is_congested = self.is_congested();
         if let Some(bytes) = guarded(|| Ok(self.next_merge_bytes()))? {
             // No reader needs an old version of a row.
             self.merge_files(bytes, |tree| tree.compact(Arc::new(Leveled::default()), NOW))?;

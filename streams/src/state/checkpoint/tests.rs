@@ -277,7 +277,8 @@ fn indexes_of_long_keys_are_small_and_count_as_disk_space() {
 
 #[test]
 fn write_or_merge_that_does_not_fit_changes_no_file() {
-    let (directory, free) = (tempfile::tempdir().unwrap(), Arc::new(AtomicU64::new(0)));
+    let directory = tempfile::tempdir().unwrap();
+    let free = Arc::new(AtomicU64::new(0));
     let measured = free.clone();
     let space = Space::new(Box::new(move || Some((measured.load(Relaxed), 16 << 20))));
     let disk = LsmDisk::new(directory.path(), 1 << 20).with_space(space);

@@ -178,7 +178,8 @@ impl Journal {
             let mut slot = maps.slot_by_full_key(&bytes[write.key.clone()]);
             let row = slot.row_mut().expect("the rows of the current step stay in memory");
             row.shrink();
-            (write.value, write.is_stale) = (Some(append(bytes, &row.value)), false);
+            write.value = Some(append(bytes, &row.value));
+            write.is_stale = false;
             count += 1;
         }
         count

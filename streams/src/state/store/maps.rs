@@ -345,7 +345,8 @@ impl Row {
     }
 
     fn overwrite(&mut self, value: &[u8], write: WriteId, entry: Offset) {
-        (self.last_write, self.changed_in) = (write, entry);
+        self.last_write = write;
+        self.changed_in = entry;
         if (value.len()..=value.len() + UNUSED_BYTES_MAX).contains(&self.value.capacity()) {
             self.value.clear();
         } else {

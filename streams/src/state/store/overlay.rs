@@ -50,7 +50,8 @@ impl StateStore {
         self.entry = checkpoint.mark.end.offset;
         self.rely_on(checkpoint.tree.clone(), BTreeMap::new(), self.entry);
         if !planted(Bug::TimersNotRestored) {
-            (self.first_timer, self.is_timer_removed) = (vec![TIMER], true);
+            self.first_timer = vec![TIMER];
+            self.is_timer_removed = true;
         }
         self.end_replay();
     }
@@ -122,7 +123,8 @@ impl StateStore {
 
     /// Reads the rows that the maps lack from this tree.
     fn rely_on(&mut self, tree: Arc<dyn Tree>, removed: BTreeMap<Key, Offset>, since: Offset) {
-        let (size, (last_keys, gaps, loaded, at_hand)) = (self.size(), Default::default());
+        let size = self.size();
+        let (last_keys, gaps, loaded, at_hand) = Default::default();
         let removed_bytes = removed.keys().map(|key| key.len() + ROW_BYTES).sum();
         let overlay =
             Overlay { tree, removed, removed_bytes, since, last_keys, gaps, size, loaded, at_hand };
@@ -208,7 +210,8 @@ impl Overlay {
         (first, last): (Bound<&[u8]>, Bound<&[u8]>),
         failure: &'r OnceCell<CheckpointError>,
     ) -> SavedRows<'r> {
-        let (unread, gaps) = (half_open(first, last), self.gaps.borrow());
+        let unread = half_open(first, last);
+        let gaps = self.gaps.borrow();
         let rows: TreeRange = match unread.as_ref().map(|keys| gaps.trim(keys)) {
             Some(keys) if keys.is_empty() => Box::new(std::iter::empty()),
             Some(keys) => self.tree.range(Bound::Included(keys.start), Bound::Excluded(keys.end)),

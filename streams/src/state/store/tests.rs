@@ -117,7 +117,8 @@ impl World {
     }
 
     fn write(&mut self) {
-        let ((store, prefix), key) = (self.pick(&{ self.stores }), self.key());
+        let (store, prefix) = self.pick(&{ self.stores });
+        let key = self.key();
         let value = vec![self.random.random(); self.random.random_range(0..60)];
         let mut value = self.random.random_ratio(2, 3).then_some(&value[..]);
         let due = Timestamp(self.pick(&[i64::MIN, -1, 0, 0, 255, i64::MAX]));
@@ -142,7 +143,8 @@ impl World {
                 assert_eq!(taken.as_deref(), self.first_timer().filter(|it| due_of(it) <= due));
                 let Some(taken) = taken else { return };
                 assert_eq!(self.rows.timer(&taken).of(store), taken[9..].strip_prefix(prefix));
-                (full_key, value) = (taken.to_vec(), None);
+                full_key = taken.to_vec();
+                value = None;
             }
         }
         set(&mut self.model, &full_key, value);
@@ -152,7 +154,8 @@ impl World {
     }
 
     fn append(&mut self) {
-        let ((store, prefix), key) = (self.pick(&{ self.stores }), self.key());
+        let (store, prefix) = self.pick(&{ self.stores });
+        let key = self.key();
         let bytes = vec![self.random.random(); self.random.random_range(0..30)];
         self.rows.row_mut(store, &key).append(&bytes);
         let value = self.model.entry([prefix, &key].concat()).or_default();
@@ -165,7 +168,8 @@ impl World {
 
     fn read(&mut self) {
         let (store, prefix) = self.pick(&{ self.stores });
-        let (mut keys, mut bounds) = ([self.key(), self.key()], [self.bound(), self.bound()]);
+        let mut keys = [self.key(), self.key()];
+        let mut bounds = [self.bound(), self.bound()];
         keys.sort_unstable();
         bounds.sort_unstable();
         let Self { random, rows, model, .. } = self;
@@ -199,7 +203,8 @@ impl World {
         let size = [bytes_of(&self.model), self.model.len()].map(|it| (it as u64).to_be_bytes());
         set(&mut self.model, SIZE, Some(size.as_flattened()));
         let counted = self.rows.changed_bytes() - self.rows.reused_bytes();
-        let (mut changes, from) = (self.rows.take_changes(), self.bound());
+        let mut changes = self.rows.take_changes();
+        let from = self.bound();
         let logged = changes.rows().map(|(key, value)| key.len() + value.map_or(0, <[u8]>::len));
         assert!(logged.sum::<usize>() <= counted, "the entry exceeds the size of its step");
         let mut rows = self.stores.iter().flat_map(|it| self.rows.maps.rows(it.0).values());
@@ -372,7 +377,8 @@ impl Tree for CountingTree {
 
 #[test]
 fn removed_rows_on_the_disk_are_skipped_only_once() {
-    let (mut rows, tree) = (StateStore::default(), Arc::new(CountingTree::default()));
+    let mut rows = StateStore::default();
+    let tree = Arc::new(CountingTree::default());
     let store = rows.open(PREFIXES[0]);
     for key in 0..=u8::MAX {
         rows.put(store, &[key], Some(b""));
@@ -394,7 +400,8 @@ fn removed_rows_on_the_disk_are_skipped_only_once() {
 
 #[test]
 fn long_removed_keys_count_as_memory_and_are_skipped_only_once() {
-    let (mut rows, tree) = (StateStore::default(), Arc::new(CountingTree::default()));
+    let mut rows = StateStore::default();
+    let tree = Arc::new(CountingTree::default());
     let store = rows.open(PREFIXES[0]);
     for byte in 0..100_u8 {
         rows.put(store, &[byte; 3000], Some(b""));

@@ -78,7 +78,9 @@ impl Request<'_> {
     /// Adds up to `room` events of a lane, and returns them.
     fn add(&mut self, lane: &VecDeque<u64>, room: usize) -> SmallVec<[(u64, bool); 2]> {
         let Self { inboxes, inbox, rows, .. } = *self;
-        let (mut events, mut has_item, mut headers) = (SmallVec::new(), false, Vec::new());
+        let mut events = SmallVec::new();
+        let mut has_item = false;
+        let mut headers = Vec::new();
         for sequence in lane.iter().copied().take(room) {
             // The row is missing only if the disk has failed, and then the task starts over.
             let Some(event) = inbox.event(rows, sequence) else { break };
@@ -89,7 +91,8 @@ impl Request<'_> {
             let is_sent = !event.is(UNSENT | SKIPPED) && !inbox.is_stale(rows, &event);
             if is_sent {
                 let (key, value) = event.sent;
-                let (id, is_timer) = (&inboxes.id(sequence), event.is(TIMER));
+                let id = &inboxes.id(sequence);
+                let is_timer = event.is(TIMER);
                 let headers = event.headers(&mut headers);
                 let sent = CallEvent { id, time: event.timestamp, value, headers, is_timer };
                 if !self.send(key, &sent, has_item) {
@@ -144,7 +147,9 @@ impl Inboxes {
                 (Body::Items(writer), lanes.events_max())
             }
         };
-        let (mut items, mut taken, mut is_repeated) = (VecDeque::new(), 0, false);
+        let mut items = VecDeque::new();
+        let mut taken = 0;
+        let mut is_repeated = false;
         while let Some((_, lane)) = self.all[at].lanes.first() {
             events_max = events_max.min(lane.events_max);
             let mut request =
@@ -300,7 +305,8 @@ impl Inboxes {
     /// Sets the state and the timer of an item whose events are applied. Its lane waits for the next entry.
     pub(crate) fn end_item(&mut self, at: usize, rows: &mut StateStore, item: Item) {
         let (inbox, Item { lane, events, response }) = (&mut self.all[at], item);
-        let (key, is_keyed) = (&lane[1..], inbox.step.usage == Usage::Keyed);
+        let key = &lane[1..];
+        let is_keyed = inbox.step.usage == Usage::Keyed;
         if is_keyed && response.state != Update::Keep {
             rows.put(inbox.states, key, response.state.apply(None).as_deref());
         }

@@ -67,9 +67,11 @@ impl<'r> Event<'r> {
         let rest = &mut row;
         let flags = *rest.split_off_first()?;
         let mut number = || take(rest).map(i64::from_be_bytes);
-        let (offset, timestamp) = (Offset(number()?), Timestamp(number()?));
+        let offset = Offset(number()?);
+        let timestamp = Timestamp(number()?);
         let (task_time, arrived) = (Timestamp(number()?), Timestamp(number()?));
-        let (topic, own) = (part(rest)??, (part(rest)?, part(rest)?));
+        let topic = part(rest)??;
+        let own = (part(rest)?, part(rest)?);
         let asked = (part(rest)?, part(rest)?);
         let sent = if flags & ASKED == 0 { own } else { asked };
         Some(Self { flags, topic, offset, timestamp, task_time, arrived, own, sent, headers: rest })

@@ -229,7 +229,8 @@ impl Lanes {
         for lane in self.all.values_mut() {
             let failing = lane.events.front().and_then(|sequence| self.failing.get(sequence));
             if failing.is_none_or(|failing| failing.failures == 1) {
-                (lane.events_max, lane.suspects) = (CALL_EVENTS_MAX, 0);
+                lane.events_max = CALL_EVENTS_MAX;
+                lane.suspects = 0;
             }
         }
     }
@@ -403,7 +404,8 @@ mod tests {
     /// The lanes of the next call, which has one event of each.
     fn next_call(lanes: &mut Lanes) -> Vec<Key> {
         lanes.choose_next();
-        let (mut call, mut events_max) = (Vec::new(), lanes.events_max());
+        let mut call = Vec::new();
+        let mut events_max = lanes.events_max();
         while let Some((_, lane)) = lanes.first() {
             events_max = events_max.min(lane.events_max);
             if call.len() >= events_max {
@@ -489,7 +491,8 @@ mod tests {
 
     /// Fails each call that has another key than `healthy`, and returns the number of these calls.
     fn failures_before(lanes: &mut Lanes, healthy: &Key) -> u32 {
-        let (now, error) = (Instant::now(), CallError::Failure(String::new()));
+        let now = Instant::now();
+        let error = CallError::Failure(String::new());
         let mut failures = 0;
         loop {
             let call = next_call(lanes);
@@ -519,7 +522,8 @@ mod tests {
 
     #[test]
     fn overloaded_worker_gets_full_calls_again() {
-        let (mut lanes, now) = (after_outage(3), Instant::now());
+        let mut lanes = after_outage(3);
+        let now = Instant::now();
         lanes.choose_next();
         let call = [(); 3].map(|()| lanes.take_first().unwrap());
         lanes.halve(call.into_iter(), 3);
@@ -540,7 +544,8 @@ mod tests {
 
     #[test]
     fn worker_that_declines_all_calls_is_in_an_outage_again() {
-        let (mut lanes, now) = (after_outage(3), Instant::now());
+        let mut lanes = after_outage(3);
+        let now = Instant::now();
         let suspected =
             |lanes: &Lanes| [0, 1, 2].map(|it| lanes.is_suspected(&lanes.all[&key(it)]));
         // Only the first event fails both before and after a success.

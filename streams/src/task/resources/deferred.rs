@@ -125,7 +125,9 @@ impl StreamTask {
         resources.is_rejected = false;
         take_failure();
         let flushed = inputs.iter_mut().try_for_each(|input| {
-            let (source, offset, timestamp) = (&input.source, input.position, resources.time.now);
+            let source = &input.source;
+            let offset = input.position;
+            let timestamp = resources.time.now;
             let headers = Headers::default();
             let origin = RawRecord { source, offset, timestamp, key: None, value: None, headers };
             let mut cx = TaskContext { origin, task: resources };

@@ -136,7 +136,8 @@ impl Outputs {
         TopicName::validate(name).map_err(|_| FaultCause::TopicName)?;
         let id = OutputId(self.topics.len());
         let slots = vec![Slot::new()];
-        let (name_of_topic, batch_bytes_max) = (TopicName::new(name), usize::MAX);
+        let name_of_topic = TopicName::new(name);
+        let batch_bytes_max = usize::MAX;
         self.topics.push(Topic {
             name: name_of_topic,
             slots,
@@ -166,7 +167,8 @@ impl Outputs {
         to_all: bool,
         progress: &Progress,
     ) -> bool {
-        let (progress, mut has_written) = (progress.encode(), false);
+        let progress = progress.encode();
+        let mut has_written = false;
         for topic in self.topics.iter_mut().filter(|it| it.is_known && is_repartition(&it.name)) {
             for slot in &mut topic.slots {
                 if slot.builder.is_empty() {
@@ -229,7 +231,8 @@ impl Outputs {
         if waiting.builder.is_empty() {
             return true;
         }
-        let (mut takes_all, mut places) = (true, Vec::new());
+        let mut takes_all = true;
+        let mut places = Vec::new();
         let (header, batch) = waiting.builder.build_unsealed();
         for record in Records::new(&batch[BATCH_HEADER_BYTES..], header.record_count) {
             let record = record.expect("it was just built");
@@ -415,11 +418,14 @@ mod tests {
 
     #[test]
     fn kept_buffers_do_not_grow_with_the_number_of_partitions() {
-        let (mut outputs, mut trace) = (Outputs::default(), Trace::default());
+        let mut outputs = Outputs::default();
+        let mut trace = Trace::default();
         let id = outputs.open("out");
         outputs.set_topic(&TopicName::new("out"), 100, usize::MAX, &mut trace);
         let bytes = vec![0; BATCH_BYTES];
-        let (key, value, headers) = (None, Some(&bytes[..]), Headers::default());
+        let key = None;
+        let value = Some(&bytes[..]);
+        let headers = Headers::default();
         let record =
             WireRecord { attributes: 0, timestamp_delta: 0, offset_delta: 0, key, value, headers };
         outputs.begin_record();

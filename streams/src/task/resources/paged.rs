@@ -145,7 +145,8 @@ impl Paged {
 impl Resources {
     /// The index of the operator with this name in [`Paged::operators`].
     pub(crate) fn open_paged(&mut self, name: &str) -> usize {
-        let (store, all) = (self.state.open(&times_prefix(name)), &mut self.paged.operators);
+        let store = self.state.open(&times_prefix(name));
+        let all = &mut self.paged.operators;
         all.iter().position(|it| it.store == store).unwrap_or_else(|| {
             all.push(Unfinished {
                 store,
@@ -216,7 +217,8 @@ impl StreamTask {
         if has_unfinished {
             paged.unsettled_since.get_or_insert(paged.now);
         } else if !paged.operators.is_empty() {
-            (paged.settled_time, paged.unsettled_since) = (time.now, None);
+            paged.settled_time = time.now;
+            paged.unsettled_since = None;
             paged.settled_positions.clear();
             paged.settled_positions.extend(self.inputs.iter().map(|input| input.position));
         }
@@ -264,7 +266,8 @@ mod tests {
         for (writer, read, expected) in
             [(0, 1, NEVER), (1, 1, end), (0, 2, Timestamp(1)), (1, 2, end)]
         {
-            let (time, idle) = (Timestamp(read), Some(Idle { due: end, positions: Vec::new() }));
+            let time = Timestamp(read);
+            let idle = Some(Idle { due: end, positions: Vec::new() });
             let progress = Progress { upstream: (time, read), read, idle }.encode();
             store_watermark(&mut task.state, &source, ProducerId(writer), time, &progress);
             assert_eq!(task.complete_before(false), expected);

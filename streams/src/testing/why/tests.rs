@@ -125,7 +125,9 @@ type Moving = (usize, &'static str, u64);
 impl Model {
     /// The effects of a record in its task, followed by those in later tasks.
     fn process(&mut self, record: Moving, at: i64) -> Vec<Seen> {
-        let (before, mut seen, mut passed) = (self.clone(), Vec::new(), Vec::new());
+        let before = self.clone();
+        let mut seen = Vec::new();
+        let mut passed = Vec::new();
         if let Err(node) = self.run(record, at, &mut seen, &mut passed) {
             *self = before;
             let letter = format!("dead {} {}", record.1, record.2);
@@ -243,7 +245,8 @@ fn written(driver: &TestDriver, output: &OutputRecord) -> Option<String> {
 fn check(seed: u64) -> Result<BTreeSet<EffectKind>, String> {
     let mut random = ChaCha8Rng::seed_from_u64(seed);
     let mut model = random_model(&mut random);
-    let (mut driver, mut expected) = (driver_of(&model), Vec::new());
+    let mut driver = driver_of(&model);
+    let mut expected = Vec::new();
     for offset in 0..RECORDS {
         let (key, value) = (KEYS[random.random_range(0..KEYS.len())], random.random_range(1..60));
         // Many records have the same key and timestamp.

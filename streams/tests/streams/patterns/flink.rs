@@ -48,7 +48,8 @@ impl Parser<'_> {
             assert_eq!(self.rest.next(), Some(')'));
             group
         } else {
-            let (letter, name) = (self.rest.next().unwrap(), format!("p{}", self.steps));
+            let letter = self.rest.next().unwrap();
+            let name = format!("p{}", self.steps);
             self.steps += 1;
             step::<Utf8, Utf8>(&name).when(move |record| record.value.contains(letter))
         };
@@ -116,7 +117,8 @@ fn find(pattern: &str, within: u64, records: &str) -> BTreeSet<String> {
 /// left out.
 #[test]
 fn random_patterns_find_what_flink_finds() {
-    let (mut others, mut with_matches) = (Vec::new(), 0);
+    let mut others = Vec::new();
+    let mut with_matches = 0;
     for line in include_str!("flink.txt").lines() {
         let parts: Vec<&str> = line.split('|').map(str::trim).collect();
         let found = find(parts[0], parts[1].parse().unwrap(), parts[2]);

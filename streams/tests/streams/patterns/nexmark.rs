@@ -45,7 +45,8 @@ enum Next {
 
 /// All matches, as the times of their bids: each bid may begin one, and the oldest one is complete first.
 fn plain(bids: &[Bid], next: Next, judge: fn(&[Bid]) -> Fate) -> Vec<String> {
-    let (mut open, mut found) = (Vec::new(), Vec::new());
+    let mut open = Vec::new();
+    let mut found = Vec::new();
     for last in 0..bids.len() {
         let mut may_begin = true;
         for start in std::mem::take(&mut open) {
@@ -95,7 +96,8 @@ fn check(
             )
             .to("out");
         let mut driver = TestDriver::new(t.build().unwrap());
-        let (mut at, mut bids) = (0, BTreeMap::<String, Vec<Bid>>::new());
+        let mut at = 0;
+        let mut bids = BTreeMap::<String, Vec<Bid>>::new();
         for _ in 0..BIDS {
             at += random.random_range(1..600);
             let price = AVERAGE + random.random_range(-60..60);

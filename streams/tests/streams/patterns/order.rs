@@ -26,7 +26,8 @@ fn payments(seed: u64) -> Vec<Payment> {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let mut payments: Vec<_> = (100..160)
         .map(|at| {
-            let (card, partition) = (rng.random_range(0..3).to_string(), rng.random_range(0..2));
+            let card = rng.random_range(0..3).to_string();
+            let partition = rng.random_range(0..2);
             let value = format!("{}{at}", if rng.random() { 'a' } else { 'b' });
             (at + rng.random_range(0..DISORDER_MS), Payment { at, card, value, partition })
         })
@@ -86,7 +87,8 @@ fn timed_pattern_finds_the_matches_of_the_sorted_records() {
 #[test]
 fn untimed_pattern_counts_the_records_that_it_cannot_sort() {
     for seed in 0..20 {
-        let (payments, mut newest) = (payments(seed), BTreeMap::new());
+        let payments = payments(seed);
+        let mut newest = BTreeMap::new();
         let expected = payments.iter().filter(|payment| {
             let newest = newest.entry(&payment.card).or_insert(0);
             *newest = payment.at.max(*newest);

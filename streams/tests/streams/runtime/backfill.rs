@@ -51,7 +51,8 @@ fn add(log: &MemoryLog, times: &[i64]) {
 
 #[test]
 fn finish_closes_the_last_windows_and_survives_a_restart() {
-    let (log, runtime) = (log_with(&[5, 105, 99, 50, 250]), runtime());
+    let log = log_with(&[5, 105, 99, 50, 250]);
+    let runtime = runtime();
     let pipeline = start(counting(Start::Beginning), &log, &runtime);
     let times = || {
         let tasks = pipeline.status().tasks;
@@ -74,7 +75,8 @@ fn finish_closes_the_last_windows_and_survives_a_restart() {
 
 #[test]
 fn finish_waits_for_an_open_transaction_and_rejects_a_deleted_input() {
-    let (log, runtime) = (log_with(&[5]), runtime());
+    let log = log_with(&[5]);
+    let runtime = runtime();
     let pipeline = start(counting(Start::Beginning), &log, &runtime);
     until("the first record", || {
         pipeline.status().nodes.iter().any(|it| it.name == "counts" && it.records == 1)
@@ -91,7 +93,8 @@ fn finish_waits_for_an_open_transaction_and_rejects_a_deleted_input() {
 
 #[test]
 fn finish_closes_the_windows_of_a_writer_before_those_of_its_reader() {
-    let (log, runtime) = (MemoryLog::new(&[("in", 1), ("between", 1), ("out", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1), ("between", 1), ("out", 1)]);
+    let runtime = runtime();
     let t = Topology::new("twice");
     for (from, to, size) in [("between", "out", 1000), ("in", "between", 100)] {
         t.stream(from, (utf8(), utf8()))
@@ -109,8 +112,10 @@ fn finish_closes_the_windows_of_a_writer_before_those_of_its_reader() {
 
 #[test]
 fn finish_ends_although_each_step_is_followed_by_another() {
-    let (log, runtime) = (MemoryLog::new(&[("in", 1), ("out", 1)]), runtime());
-    let (t, producer) = (Topology::new("busy"), log.clone());
+    let log = MemoryLog::new(&[("in", 1), ("out", 1)]);
+    let runtime = runtime();
+    let t = Topology::new("busy");
+    let producer = log.clone();
     let is_busy = Arc::new(AtomicBool::new(true));
     let is_producing = is_busy.clone();
     t.stream("in", (utf8(), utf8()))
@@ -161,7 +166,8 @@ fn finish_waits_for_sinks_and_is_rejected_by_a_stopped_one() {
         (SinkError::Transient("down".into()), Ok(()), 1),
         (SinkError::Stop("no table".into()), Err(FinishError::Rejected(rejection)), 0),
     ] {
-        let (log, runtime) = (log_with(&[5]), runtime());
+        let log = log_with(&[5]);
+        let runtime = runtime();
         let table = Table(Arc::new(Mutex::new((Position::at(Offset::ZERO), vec![error]))));
         let t = counting(Start::Beginning);
         t.sink("table", "out", table.clone());
@@ -179,7 +185,8 @@ fn reset_to_an_offset_marks_the_windows_up_to_the_newest_skipped_record() {
         (2, &["100=1 partial", "200=2"]),
         (4, &["200=1 partial"]),
     ] {
-        let (log, runtime) = (MemoryLog::new(&[("in", 2), ("names", 2), ("out", 1)]), runtime());
+        let log = MemoryLog::new(&[("in", 2), ("names", 2), ("out", 1)]);
+        let runtime = runtime();
         let pipeline = start(counting(Start::Beginning), &log, &runtime);
         until("the tasks", || pipeline.status().tasks.iter().all(|task| !task.standby));
         pipeline.pause();
@@ -200,7 +207,8 @@ fn reset_to_an_offset_marks_the_windows_up_to_the_newest_skipped_record() {
 
 #[test]
 fn start_at_a_time_reads_the_whole_table_and_marks_cut_windows() {
-    let (log, runtime) = (MemoryLog::new(&[("in", 2), ("names", 2), ("out", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 2), ("names", 2), ("out", 1)]);
+    let runtime = runtime();
     let partition = partition_of_key(b"k", 2).0;
     log.append_batch(Timestamp(0), "names", partition, &[(Some("k"), Some("name"))]);
     add(&log, &[5, 110, 150, 160, 250]);
@@ -211,7 +219,8 @@ fn start_at_a_time_reads_the_whole_table_and_marks_cut_windows() {
 
 #[test]
 fn start_at_the_end_applies_only_once() {
-    let (log, runtime) = (MemoryLog::new(&[("in", 1), ("names", 1), ("out", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1), ("names", 1), ("out", 1)]);
+    let runtime = runtime();
     let naming = || {
         let t = Topology::new("naming").start_at(Start::End);
         let names = t.table("names", (utf8(), utf8())).read_first();
@@ -236,7 +245,8 @@ fn start_at_the_end_applies_only_once() {
 #[test]
 fn start_at_the_end_skips_nothing_in_new_partitions() {
     for is_recreated in [false, true] {
-        let (log, runtime) = (MemoryLog::new(&[("in", 1), ("out", 1)]), runtime());
+        let log = MemoryLog::new(&[("in", 1), ("out", 1)]);
+        let runtime = runtime();
         let copying = || {
             let t = Topology::new("copying").start_at(Start::End);
             t.stream("in", (utf8(), utf8())).to("out");
@@ -258,7 +268,8 @@ fn start_at_the_end_skips_nothing_in_new_partitions() {
 
 #[test]
 fn busy_table_does_not_keep_windows_open() {
-    let (log, runtime) = (log_with(&[5]), runtime());
+    let log = log_with(&[5]);
+    let runtime = runtime();
     let t = Topology::new("counting");
     let names = t.table("names", (utf8(), utf8())).read_first();
     t.stream("in", (utf8(), utf8()))

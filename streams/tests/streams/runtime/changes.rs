@@ -25,7 +25,8 @@ fn assert_stopped(pipeline: &Pipeline, words: &str) {
 
 /// Counts the records of `source`, which it may join with a table and merge with another topic.
 fn counts(source: &str, table: Option<&str>, merged: Option<&str>) -> Topology {
-    let (t, text) = (Topology::new("counts"), (utf8(), utf8()));
+    let t = Topology::new("counts");
+    let text = (utf8(), utf8());
     let mut clicks = t.stream(source, text).boxed();
     if let Some(table) = table.map(|topic| t.table(topic, text)) {
         clicks = clicks.left_join(&table, utf8(), |it, _, out| out.text(it.value)).boxed();
@@ -39,7 +40,8 @@ fn counts(source: &str, table: Option<&str>, merged: Option<&str>) -> Topology {
 
 #[test]
 fn joined_or_merged_topic_comes_and_goes_whatever_its_name() {
-    let (log, threads) = (MemoryLog::new(&[("clicks", 1)]), runtime());
+    let log = MemoryLog::new(&[("clicks", 1)]);
+    let threads = runtime();
     let versions = [
         (Some("accounts"), None),
         (None, None),
@@ -58,7 +60,8 @@ fn joined_or_merged_topic_comes_and_goes_whatever_its_name() {
 
 #[test]
 fn state_of_other_topics_stops_the_pipeline_until_a_reset() {
-    let (log, threads) = (MemoryLog::new(&[("clicks", 1), ("views", 1)]), runtime());
+    let log = MemoryLog::new(&[("clicks", 1), ("views", 1)]);
+    let threads = runtime();
     drop(start(counts("clicks", None, None), &log, &threads));
     let pipeline = start(counts("views", None, None), &log, &threads);
     assert_stopped(&pipeline, "__streams.counts.clicks holds the state of another version");
@@ -70,7 +73,8 @@ fn state_of_other_topics_stops_the_pipeline_until_a_reset() {
 
 #[test]
 fn merge_of_topics_with_separate_changelogs_stops_the_pipeline() {
-    let (log, threads) = (MemoryLog::new(&[("clicks", 1), ("views", 1)]), runtime());
+    let log = MemoryLog::new(&[("clicks", 1), ("views", 1)]);
+    let threads = runtime();
     let separate = counts("clicks", None, None);
     separate.stream("views", (utf8(), raw())).count("views").to("out");
     drop(start(separate, &log, &threads));
@@ -80,7 +84,8 @@ fn merge_of_topics_with_separate_changelogs_stops_the_pipeline() {
 
 #[test]
 fn missed_tombstones_are_reported_unless_a_repair_corrects_the_state() {
-    let (log, threads) = (MemoryLog::new(&[("clicks", 1), ("accounts", 1)]), runtime());
+    let log = MemoryLog::new(&[("clicks", 1), ("accounts", 1)]);
+    let threads = runtime();
     let topology = || counts("clicks", Some("accounts"), None);
     let write = || {
         log.set("accounts", "k", Some("account"));
@@ -107,7 +112,8 @@ fn missed_tombstones_are_reported_unless_a_repair_corrects_the_state() {
 
 #[test]
 fn table_with_other_partitions_stops_the_pipeline_until_they_fit() {
-    let (log, threads) = (MemoryLog::new(&[("clicks", 2), ("accounts", 1)]), runtime());
+    let log = MemoryLog::new(&[("clicks", 2), ("accounts", 1)]);
+    let threads = runtime();
     drop(start(counts("clicks", None, None), &log, &threads));
     let pipeline = start(counts("clicks", Some("accounts"), None), &log, &threads);
     assert_stopped(&pipeline, "accounts and clicks are read together, but have 1 and 2 partitions");
@@ -119,7 +125,8 @@ fn table_with_other_partitions_stops_the_pipeline_until_they_fit() {
 
 #[test]
 fn committed_offsets_without_a_changelog_stop_the_pipeline_until_a_reset() {
-    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let threads = runtime();
     let pipeline = start(numbering(), &log, &threads);
     log.set("in", "k", Some("a"));
     until("the first number", || log.values("out") == ["1 a"]);
@@ -137,7 +144,8 @@ fn committed_offsets_without_a_changelog_stop_the_pipeline_until_a_reset() {
 
 #[test]
 fn standby_with_another_version_of_a_store_reports_it() {
-    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let threads = runtime();
     let version = |version: u32| {
         let t = Topology::new("t");
         let counts = t.stream("in", (utf8(), raw())).count("seen").version(version);

@@ -61,7 +61,8 @@ fn await_rows(log: &MemoryLog, rows: &str) {
 
 /// A pipeline has read four records of partition 0 and one of partition 1, and has stopped.
 fn stopped() -> Arc<MemoryLog> {
-    let (log, threads) = (MemoryLog::new(&[("in", 2), ("out", 1), ("copy", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 2), ("out", 1), ("copy", 1)]);
+    let threads = runtime();
     write(&log, 0, "a1 b1 c1 a2");
     write(&log, 1, "z1");
     let _pipeline = start(topology(), &log, &threads);
@@ -71,7 +72,8 @@ fn stopped() -> Arc<MemoryLog> {
 
 #[test]
 fn missed_tombstones_are_repaired_without_repeating_a_stream() {
-    let (log, threads) = (stopped(), runtime());
+    let log = stopped();
+    let threads = runtime();
     write(&log, 0, "b d1");
     log.remove("in", &[1, 4]);
     log.drop_tombstones("in", 5);
@@ -84,7 +86,8 @@ fn missed_tombstones_are_repaired_without_repeating_a_stream() {
 #[test]
 fn reset_offset_skips_no_change() {
     for offset in [1, 6] {
-        let (log, threads) = (stopped(), runtime());
+        let log = stopped();
+        let threads = runtime();
         write(&log, 0, "b c2");
         log.reset_offset("t", "in", offset);
         let _pipeline = start(topology(), &log, &threads);
@@ -94,7 +97,8 @@ fn reset_offset_skips_no_change() {
 
 #[test]
 fn lost_records_are_undone() {
-    let (log, threads) = (stopped(), runtime());
+    let log = stopped();
+    let threads = runtime();
     log.recover_with_loss("in", 2);
     write(&log, 0, "d1");
     let _pipeline = start(topology(), &log, &threads);
@@ -103,7 +107,8 @@ fn lost_records_are_undone() {
 
 #[test]
 fn topic_can_be_recreated_with_fewer_partitions_and_grow_again() {
-    let (log, threads) = (stopped(), runtime());
+    let log = stopped();
+    let threads = runtime();
     let pipeline = start(topology(), &log, &threads);
     log.delete("in");
     log.grow("in", 1);
@@ -123,7 +128,8 @@ fn topic_can_be_recreated_with_fewer_partitions_and_grow_again() {
 
 #[test]
 fn rows_of_a_topic_that_no_remaining_reader_has_seen_are_removed() {
-    let (log, threads) = (stopped(), runtime());
+    let log = stopped();
+    let threads = runtime();
     // The reader of partition 0 does not run any more.
     log.follow("__streams.t.in", true);
     log.delete("in");
@@ -139,7 +145,8 @@ fn rows_of_a_topic_that_no_remaining_reader_has_seen_are_removed() {
 
 #[test]
 fn rows_of_a_topic_that_is_newer_than_the_metadata_are_kept() {
-    let (log, threads) = (stopped(), runtime());
+    let log = stopped();
+    let threads = runtime();
     let pipeline = start(topology(), &log, &threads);
     log.stale.lock().insert("in".to_owned(), (TopicId::from_bits(7), 2));
     pipeline.watch().refresh();
@@ -151,7 +158,8 @@ fn rows_of_a_topic_that_is_newer_than_the_metadata_are_kept() {
 
 #[test]
 fn deleted_shuffle_is_reported() {
-    let (log, threads) = (stopped(), runtime());
+    let log = stopped();
+    let threads = runtime();
     log.delete("__repartition.t.by-key.__rows");
     let pipeline = start(topology(), &log, &threads);
     until("the report", || pipeline.status().tasks.iter().any(|it| it.recreated_ago_ms.is_some()));

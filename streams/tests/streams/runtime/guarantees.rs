@@ -21,7 +21,8 @@ const CHANGELOG: &str = "__streams.shouting.in";
 fn only_at_least_once_repeats_outputs_without_committed_offsets() {
     let at_least_once: fn() -> Topology = || shouting().at_least_once();
     for (topology, expected) in [(at_least_once, &["A", "A", "B"][..]), (shouting, &["A", "B"])] {
-        let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+        let log = MemoryLog::new(&[("in", 1)]);
+        let threads = runtime();
         let pipeline = start(topology(), &log, &threads);
         log.append("in", 0, "a");
         until("the output", || log.values("out") == ["A"]);
@@ -50,7 +51,8 @@ fn topology_that_cannot_have_its_guarantee_is_rejected() {
 
 #[test]
 fn changelog_decides_the_guarantee_until_a_reset() {
-    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let threads = runtime();
     let pipeline = start(shouting().at_least_once(), &log, &threads);
     log.append("in", 0, "a");
     until("the output", || log.values("out") == ["A"]);
@@ -70,7 +72,9 @@ fn changelog_decides_the_guarantee_until_a_reset() {
 
 #[test]
 fn dropped_records_cause_two_entries_per_second_at_most() {
-    let (log, threads, begun) = (MemoryLog::new(&[("in", 1)]), runtime(), Instant::now());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let threads = runtime();
+    let begun = Instant::now();
     let t = Topology::new("t");
     t.stream("in", (raw(), utf8())).filter(|_| false).to("out");
     let pipeline = start(t, &log, &threads);
@@ -85,7 +89,8 @@ fn dropped_records_cause_two_entries_per_second_at_most() {
 
 #[test]
 fn offsets_that_were_reset_while_it_was_stopped_are_applied_once() {
-    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let threads = runtime();
     let mut outputs = 0;
     // Back, which clears the state; no reset; forward, which keeps it.
     for (offset, new) in [(None, "1 a"), (Some(0), "1 a,2 b"), (None, "3 c"), (Some(4), "")] {
@@ -106,7 +111,8 @@ fn offsets_that_were_reset_while_it_was_stopped_are_applied_once() {
 
 #[test]
 fn new_leader_applies_offsets_that_were_reset_during_a_pause() {
-    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let threads = runtime();
     let pipeline = start(numbering(), &log, &threads);
     log.set("in", "k", Some("a"));
     until("the output", || log.values("out") == ["1 a"]);
@@ -134,7 +140,8 @@ fn counting_by_value() -> Topology {
 
 #[test]
 fn offset_before_the_changelog_repeats_no_record_of_a_pipeline_that_repartitions() {
-    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let threads = runtime();
     let pipeline = start(counting_by_value(), &log, &threads);
     log.set("in", "k", Some("a"));
     until("the first count", || log.values("out") == ["1"]);
@@ -149,7 +156,8 @@ fn offset_before_the_changelog_repeats_no_record_of_a_pipeline_that_repartitions
 
 #[test]
 fn failover_during_the_reset_of_a_pipeline_that_repartitions_keeps_the_new_offsets() {
-    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let threads = runtime();
     let pipeline = start(counting_by_value(), &log, &threads);
     log.set("in", "k", Some("a"));
     until("the first count", || log.values("out") == ["1"]);
@@ -171,7 +179,8 @@ fn failover_during_the_reset_of_a_pipeline_that_repartitions_keeps_the_new_offse
 #[test]
 fn pause_completes_after_all_unread_records_were_deleted() {
     for topology in [(|| shouting().at_least_once()) as fn() -> Topology, shouting] {
-        let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+        let log = MemoryLog::new(&[("in", 1)]);
+        let threads = runtime();
         let pipeline = start(topology(), &log, &threads);
         log.append("in", 0, "a");
         until("the output", || log.values("out") == ["A"]);
@@ -187,7 +196,8 @@ fn pause_completes_after_all_unread_records_were_deleted() {
 
 #[test]
 fn pause_does_not_wait_for_an_output_partition_that_is_gone() {
-    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let threads = runtime();
     let pipeline = start(shouting(), &log, &threads);
     log.append("in", 0, "a");
     until("the output", || log.values("out") == ["A"]);
@@ -200,7 +210,8 @@ fn pause_does_not_wait_for_an_output_partition_that_is_gone() {
 
 #[test]
 fn merge_of_unequal_topics_and_a_renamed_source_start() {
-    let (log, threads) = (MemoryLog::new(&[("a", 1), ("b", 2), ("c", 3)]), runtime());
+    let log = MemoryLog::new(&[("a", 1), ("b", 2), ("c", 3)]);
+    let threads = runtime();
     for (sources, outputs) in [(["a", "b"], 2), (["a", "c"], 4)] {
         let t = Topology::new("t");
         let [one, other] = sources.map(|topic| t.stream(topic, (raw(), utf8())));
@@ -239,7 +250,8 @@ impl SinkConnection for Interrupted {
 
 #[test]
 fn dead_letter_of_an_interrupted_sink_is_written_once() {
-    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let threads = runtime();
     log.set("in", "k", Some("a"));
     for _ in 0..2 {
         let t = Topology::new("t").on_fault(OnFault::DeadLetter("dead".into()));

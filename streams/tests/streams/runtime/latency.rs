@@ -24,7 +24,8 @@ fn backlog_is_written_in_steps_of_several_reads_within_the_budget() {
 
 #[test]
 fn outputs_of_an_earlier_run_are_not_measured_again() {
-    let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let runtime = runtime();
     let pipeline = start(counting(), &log, &runtime);
     log.append_at(Timestamp(log.now().0 - 600_000), "in", 0, "old");
     until("the first output", || pipeline.status().latency_us.count == 1);

@@ -17,7 +17,8 @@ fn task_is_throttled_at_the_cpu_limit_of_its_pipeline_and_says_so() {
         while used() < end {}
     });
     busy.to("out");
-    let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let runtime = runtime();
     let pipeline = start(app, &log, &runtime);
     log.append("in", 0, "a");
     until("the first record", || log.values("out") == ["a"]);

@@ -51,7 +51,8 @@ fn task_waits_for_the_registry_and_fails_only_what_does_not_exist() {
 
 #[test]
 fn rejected_schema_of_an_output_ends_the_start() {
-    let (log, t) = (MemoryLog::new(&[("in", 1)]), Topology::new("t"));
+    let log = MemoryLog::new(&[("in", 1)]);
+    let t = Topology::new("t");
     *log.registry.lock() = Some(|_| Err(NoSchema::Rejected("it is incompatible".to_owned())));
     t.stream("in", (raw(), utf8()))
         .to_encoded("out", (Encoding::unchanged(), Encoding::avro(r#""int""#)));

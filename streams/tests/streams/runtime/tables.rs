@@ -48,7 +48,8 @@ fn foreign_key_join_converges_under_faults() {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let log = MemoryLog::new(&[("orders", 3), ("customers", 2), ("out", 2)]);
         log.set_faults(Some(seed));
-        let (mut orders, mut customers) = (BTreeMap::new(), BTreeMap::new());
+        let mut orders = BTreeMap::new();
+        let mut customers = BTreeMap::new();
         let runtime = runtime();
         let pipeline = start(orders_with_customers(), &log, &runtime);
         for number in 0..CHANGES {
@@ -119,7 +120,8 @@ fn table_is_read_first_at_equal_timestamps() {
                 log.append_batch(at, topic, 0, &[(Some(&key), Some(topic))]);
             }
         }
-        let (topology, text) = (Topology::new("t"), (utf8(), utf8()));
+        let topology = Topology::new("t");
+        let text = (utf8(), utf8());
         let table = if is_versioned {
             topology.versioned_table(customers, text, Duration::from_mins(1))
         } else {
@@ -151,7 +153,8 @@ fn table_is_read_first_at_equal_timestamps() {
 fn joined_streams_are_read_in_timestamp_order() {
     const MINUTES: i64 = 40;
     let log = MemoryLog::new(&[("left", 1), ("right", 1), ("out", 1)]);
-    let (mut expected, start_ms) = (Vec::new(), 1_800_000_000_000);
+    let mut expected = Vec::new();
+    let start_ms = 1_800_000_000_000;
     for minute in 0..MINUTES {
         for (topic, records) in [("left", 3), ("right", 4)] {
             for number in 0..records {

@@ -62,7 +62,8 @@ fn topics_get_the_partitions_that_the_program_sets() {
     let log = MemoryLog::new(&[("known", 3)]);
     let t = Topology::new("t");
     let text = (utf8(), utf8());
-    let (orders, customers) = (t.stream("orders", text).partitions(12), t.table("customers", text));
+    let orders = t.stream("orders", text).partitions(12);
+    let customers = t.table("customers", text);
     orders.join(&customers, utf8(), |order, _, out| out.text(order.value)).to("out").partitions(5);
     let others = t.table("others", text);
     t.stream("known", text).join(&others, utf8(), |it, _, out| out.text(it.value)).to("out");
@@ -111,7 +112,8 @@ fn send(log: &MemoryLog, partitions: i32, minute: i64) {
 
 #[test]
 fn new_partition_gets_a_task_without_keyed_state() {
-    let (log, threads) = (MemoryLog::new(&[("items", 2), ("out", 1)]), runtime());
+    let log = MemoryLog::new(&[("items", 2), ("out", 1)]);
+    let threads = runtime();
     let mut pipeline = start(minutes(false), &log, &threads);
     send(&log, 2, 0);
     log.grow("items", 3);
@@ -136,7 +138,8 @@ fn new_partition_gets_a_task_without_keyed_state() {
 
 #[test]
 fn new_partition_stops_all_tasks_with_keyed_state() {
-    let (log, threads) = (MemoryLog::new(&[("items", 2), ("out", 1)]), runtime());
+    let log = MemoryLog::new(&[("items", 2), ("out", 1)]);
+    let threads = runtime();
     let stops = |pipeline: &Pipeline| {
         let stopped =
             || pipeline.status().tasks.into_iter().filter_map(|it| it.stopped).collect::<Vec<_>>();
@@ -165,7 +168,8 @@ fn new_partition_stops_all_tasks_with_keyed_state() {
 
 #[test]
 fn topic_that_is_created_again_with_more_partitions_stops_tasks_with_keyed_state() {
-    let (log, threads) = (MemoryLog::new(&[("in", 2), ("out", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 2), ("out", 1)]);
+    let threads = runtime();
     let pipeline = start(numbering(), &log, &threads);
     log.set("in", "k", Some("a"));
     until("the first number", || log.values("out") == ["1 a"]);
@@ -181,7 +185,8 @@ fn topic_that_is_created_again_with_more_partitions_stops_tasks_with_keyed_state
 
 #[test]
 fn only_the_partition_of_a_stopped_task_may_be_moved_without_a_pause() {
-    let (log, threads) = (MemoryLog::new(&[("in", 2), ("out", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 2), ("out", 1)]);
+    let threads = runtime();
     let t = Topology::new("picky");
     t.stream("in", (raw(), json())).to("out");
     let pipeline = start(t, &log, &threads);
@@ -196,7 +201,8 @@ fn only_the_partition_of_a_stopped_task_may_be_moved_without_a_pause() {
 
 #[test]
 fn node_with_old_metadata_writes_no_result_for_a_moved_key() {
-    let (log, threads) = (MemoryLog::new(&[("in", 2), ("out", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 2), ("out", 1)]);
+    let threads = runtime();
     let place = |key: &str, partitions| partition_of_key(key.as_bytes(), partitions).0;
     let mut keys = (0..100).map(|number: i32| number.to_string());
     let key = keys.find(|key| (place(key, 2), place(key, 3)) == (0, 1)).unwrap();
@@ -215,7 +221,8 @@ fn node_with_old_metadata_writes_no_result_for_a_moved_key() {
 
 #[test]
 fn task_waits_while_an_output_partition_is_gone_and_loses_nothing() {
-    let (log, threads) = (MemoryLog::new(&[("in", 1), ("out", 2)]), runtime());
+    let log = MemoryLog::new(&[("in", 1), ("out", 2)]);
+    let threads = runtime();
     let place = |key: &&str| partition_of_key(key.as_bytes(), 2).0;
     let keys =
         [0, 1].map(|at| ["a", "b", "c", "d", "e"].into_iter().find(|it| place(it) == at).unwrap());
@@ -248,7 +255,8 @@ fn task_waits_while_an_output_partition_is_gone_and_loses_nothing() {
 #[test]
 fn new_partition_stops_no_task_if_none_has_read_a_record() {
     for is_running in [true, false] {
-        let (log, threads) = (MemoryLog::new(&[("items", 2), ("out", 1)]), runtime());
+        let log = MemoryLog::new(&[("items", 2), ("out", 1)]);
+        let threads = runtime();
         let running = Some(start(minutes(true), &log, &threads)).filter(|_| is_running);
         log.grow("items", 3);
         send(&log, 3, 0);
@@ -261,8 +269,10 @@ fn new_partition_stops_no_task_if_none_has_read_a_record() {
 
 #[test]
 fn merged_topics_without_keyed_state_may_grow_one_after_the_other() {
-    let (log, threads) = (MemoryLog::new(&[("orders", 1), ("returns", 1)]), runtime());
-    let (t, text) = (Topology::new("both"), (utf8(), utf8()));
+    let log = MemoryLog::new(&[("orders", 1), ("returns", 1)]);
+    let threads = runtime();
+    let t = Topology::new("both");
+    let text = (utf8(), utf8());
     let both = t.stream("orders", text).merge(t.stream("returns", text));
     both.group_by("by-item", utf8(), |it, key| key.text(it.value)).to("out");
     let pipeline = start(t, &log, &threads);
@@ -315,7 +325,8 @@ fn topic_that_outgrows_its_repartition_topic_stops_the_tasks_until_a_reset() {
 
 #[test]
 fn input_that_is_created_again_is_reported() {
-    let (log, threads) = (MemoryLog::new(&[("in", 1), ("out", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1), ("out", 1)]);
+    let threads = runtime();
     let pipeline = start(numbering(), &log, &threads);
     let is_reported = || pipeline.status().tasks.iter().any(|it| it.recreated_ago_ms.is_some());
     log.set("in", "k", Some("a"));
@@ -329,12 +340,14 @@ fn input_that_is_created_again_is_reported() {
 
 #[test]
 fn keys_from_before_a_topic_has_grown_are_reported_also_after_a_restart() {
-    let (log, threads) = (MemoryLog::new(&[("in", 3), ("out", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 3), ("out", 1)]);
+    let threads = runtime();
     for key in (0..20).map(|number: i32| number.to_string()) {
         log.append_all("in", 0, &[(Some(&key), Some("v"))]);
     }
     for _ in 0..2 {
-        let (t, text) = (Topology::new("t"), (utf8(), utf8()));
+        let t = Topology::new("t");
+        let text = (utf8(), utf8());
         let checked = t.stream("in", text).check_keys();
         let rekeyed = checked.map(text, |it, key, value| {
             write!(key, "{}!", it.key);
@@ -349,8 +362,10 @@ fn keys_from_before_a_topic_has_grown_are_reported_also_after_a_restart() {
 
 #[test]
 fn record_whose_small_outputs_exceed_a_batch_fails_with_that_reason() {
-    let (log, threads) = (MemoryLog::new(&[("in", 1), ("out", 1)]), runtime());
-    let (t, text) = (Topology::new("t"), (utf8(), utf8()));
+    let log = MemoryLog::new(&[("in", 1), ("out", 1)]);
+    let threads = runtime();
+    let t = Topology::new("t");
+    let text = (utf8(), utf8());
     let many = t.stream("in", text).flat_map(text, |_, out| {
         (0..2000).for_each(|_| out.emit(Some(b"k"), Some(&[b'v'; 1000])));
     });

@@ -107,7 +107,8 @@ fn stop_reason(pipeline: &Pipeline) -> String {
 
 #[test]
 fn chained_pages_survive_failovers_and_delay_catching_up() {
-    let (log, threads) = (MemoryLog::new(&[("in", 2)]), runtime());
+    let log = MemoryLog::new(&[("in", 2)]);
+    let threads = runtime();
     let topology = counting(0, |rows| {
         // A step has room for few rows of the first operator, and for fewer of the second.
         let rows = Weighted::operate(vec![rows], "first", "1", Expand(100 << 20));
@@ -131,7 +132,8 @@ fn chained_pages_survive_failovers_and_delay_catching_up() {
 
 #[test]
 fn page_whose_rows_grow_takes_several_steps() {
-    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let threads = runtime();
     let pipeline = start(counting(100 << 10, expand), &log, &threads);
     let changelog = "__streams.t.__repartition.t.keys.__rows";
     assert_eq!(count(&log, &pipeline), "0");
@@ -143,7 +145,8 @@ fn page_whose_rows_grow_takes_several_steps() {
 
 #[test]
 fn failing_rows_are_counted_across_restarts_until_they_are_retracted() {
-    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let threads = runtime();
     let failing =
         |it: &Pipeline| it.status().tasks.iter().find_map(|task| task.failing_rows.get().copied());
     log.set("in", "a", Some("100"));
@@ -158,7 +161,8 @@ fn failing_rows_are_counted_across_restarts_until_they_are_retracted() {
 
 #[test]
 fn timer_that_retracts_an_unknown_row_stops_the_task() {
-    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let threads = runtime();
     let pipeline = start(counting(0, expand), &log, &threads);
     log.set("in", "retract later", Some("0"));
     assert!(stop_reason(&pipeline).contains("REBUILD"));
@@ -166,7 +170,8 @@ fn timer_that_retracts_an_unknown_row_stops_the_task() {
 
 #[test]
 fn state_limit_stops_the_task_without_losing_a_change() {
-    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let threads = runtime();
     let topology = || {
         counting(0, |rows| {
             let rows = expand(rows).map(b"", |_, row, out| {
@@ -184,7 +189,8 @@ fn state_limit_stops_the_task_without_losing_a_change() {
 
 #[test]
 fn pause_and_end_do_not_wait_for_a_full_partition() {
-    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let threads = runtime();
     let pipeline = start(counting(0, expand), &log, &threads);
     assert_eq!(count(&log, &pipeline), "0");
     log.reject(SHUFFLE, Some(AppendError::Full));
@@ -200,7 +206,8 @@ fn pause_and_end_do_not_wait_for_a_full_partition() {
 #[test]
 fn offset_that_is_moved_back_repeats_no_change() {
     for topic in ["in", "__repartition.t.keys.__rows"] {
-        let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+        let log = MemoryLog::new(&[("in", 1)]);
+        let threads = runtime();
         log.set("in", "a", Some("5"));
         assert_eq!(count(&log, &start(counting(0, expand), &log, &threads)), "5");
         log.reset_offset("t", topic, 0);

@@ -49,7 +49,8 @@ fn backlog(log: &Arc<MemoryLog>, pipeline: &Pipeline, values: &[&str]) {
 
 #[test]
 fn records_in_the_inbox_are_not_done() {
-    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let threads = runtime();
     let pipeline = start(numbering(), &log, &threads);
     backlog(&log, &pipeline, &["a", "b"]);
     assert_eq!(pipeline.status().tasks[0].lag, 2);
@@ -72,7 +73,8 @@ fn records_in_the_inbox_are_not_done() {
 
 #[test]
 fn worker_that_responds_at_once_gets_full_calls_after_one_probe() {
-    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let threads = runtime();
     let pipeline = start(numbering(), &log, &threads);
     for key in 0..20 {
         log.set("in", &key.to_string(), Some(""));
@@ -96,7 +98,8 @@ fn worker_that_responds_at_once_gets_full_calls_after_one_probe() {
 
 #[test]
 fn reset_to_earlier_offsets_clears_the_inbox() {
-    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let threads = runtime();
     let pipeline = start(numbering(), &log, &threads);
     backlog(&log, &pipeline, &["a", "b"]);
     drop(pipeline);
@@ -110,7 +113,8 @@ fn reset_to_earlier_offsets_clears_the_inbox() {
 
 #[test]
 fn skip_restarts_a_task_that_has_stopped_at_an_event() {
-    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let log = MemoryLog::new(&[("in", 1)]);
+    let threads = runtime();
     let pipeline = start(numbering(), &log, &threads);
     backlog(&log, &pipeline, &["a", "bad", "b"]);
     start_worker(&log);

@@ -31,11 +31,13 @@ impl Model {
 
     /// The records in `offsets`, without those of open and aborted transactions.
     pub(crate) fn visible_records(&self, offsets: Range<Offset>) -> Vec<Record> {
-        let (mut committing, mut records) = (BTreeSet::new(), Vec::new());
+        let mut committing = BTreeSet::new();
+        let mut records = Vec::new();
         let entries = self.entries.iter().rev().take_while(|it| it.end_offset > offsets.start);
         for entry in entries.filter(|it| !it.is_internal && !it.bytes.is_empty()) {
             let header = BatchHeader::parse(&entry.bytes).expect("the model has checked it");
-            let (attributes, producer) = (header.attributes, header.producer_id);
+            let attributes = header.attributes;
+            let producer = header.producer_id;
             if attributes.is_control() && is_abort(&entry.bytes) {
                 committing.remove(&producer);
             } else if attributes.is_control() {

@@ -104,7 +104,8 @@ impl Application {
     fn set_standby_replicas(&mut self, count: usize) {
         self.standby_replicas = count;
         let config = [("streams.num.standby.replicas".to_owned(), count.to_string())].into();
-        let (kind, name) = (ResourceKind::Group, GROUP.to_owned());
+        let kind = ResourceKind::Group;
+        let name = GROUP.to_owned();
         self.apply(MetadataRecord::ResourceConfig { kind, name, config });
     }
 

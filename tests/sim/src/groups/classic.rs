@@ -161,7 +161,8 @@ impl Client for ClassicConsumer {
             }
             Phase::Reading if turn.now >= self.next_heartbeat => {
                 self.next_heartbeat = Timestamp(turn.now.0 + i64::from(HEARTBEAT_MS));
-                let (member_id, generation) = (self.id.clone(), self.generation);
+                let member_id = self.id.clone();
+                let generation = self.generation;
                 let heartbeat = HeartbeatRequest { member_id, instance_id: None, generation };
                 (Question::Heartbeat, GroupRequest::Heartbeat(heartbeat))
             }

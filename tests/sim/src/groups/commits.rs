@@ -139,7 +139,8 @@ impl Commits {
 /// Commits offsets. A generation of -1 is for those that are not members.
 pub(crate) fn request(offsets: &Offsets, id: &MemberId, generation: i32) -> OffsetCommitRequest {
     let topic = by_topic(offsets.iter().map(|(partition, offset)| {
-        let (offset, leader_epoch) = (Offset(*offset), LeaderEpoch::NONE);
+        let offset = Offset(*offset);
+        let leader_epoch = LeaderEpoch::NONE;
         (
             *partition,
             OffsetToCommit {

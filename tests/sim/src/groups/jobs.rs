@@ -109,7 +109,8 @@ impl Queue {
         let until = (self.partitions[index as usize].len() as i64).min(from + 30);
         let records = (from..until).filter(|offset| self.exists((index, *offset))).map(|offset| {
             let job = self.job((index, offset));
-            let (key, delivery_time) = (Some(job.key), DeliveryTime::At(job.not_before));
+            let key = Some(job.key);
+            let delivery_time = DeliveryTime::At(job.not_before);
             NewRecords { first: Offset(offset), last: Offset(offset), key, delivery_time }
         });
         Candidates { from: Offset(from), until: Offset(until), records: records.collect() }

@@ -37,7 +37,8 @@ impl Owners {
 
     /// Checks that no task is active twice, and that no process has a task twice.
     pub(super) fn check(&self, now: Timestamp) -> Result<(), Violation> {
-        let (mut active, mut in_process) = (BTreeMap::new(), BTreeMap::new());
+        let mut active = BTreeMap::new();
+        let mut in_process = BTreeMap::new();
         for (thread, owner) in self.threads.iter().filter(|(_, it)| now < it.session_end) {
             for (task, role) in &owner.tasks {
                 if *role == Role::Active
@@ -63,7 +64,9 @@ impl Owners {
         }
         expected
             .extend((0..application.partitions(EVENTS)).map(|it| (STATELESS, it, Role::Active)));
-        let (mut found, mut loads, mut epochs) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let mut found = Vec::new();
+        let mut loads = Vec::new();
+        let mut epochs = BTreeSet::new();
         for Owner { epoch, tasks, .. } in self.threads.values() {
             found.extend(tasks.iter().map(|(it, role)| (&*it.subtopology, it.partition.0, *role)));
             loads.push(tasks.iter().filter(|(_, role)| *role == Role::Active).count());

@@ -101,7 +101,8 @@ impl Worker {
         response: &HeartbeatResponse,
         turn: &mut Turn<'_>,
     ) -> Result<(), Violation> {
-        let (queue, now) = (&mut turn.promises.queue, turn.now);
+        let queue = &mut turn.promises.queue;
+        let now = turn.now;
         queue.has_subscriber = true;
         queue.stop_work(|_, until| until <= now);
         self.epoch = response.epoch;

@@ -74,20 +74,23 @@ impl StreamThread {
             if self.is_static && turn.rng.random_ratio(3, 4) { LEAVE_STATIC } else { LEAVE };
         let leave = (self.owner.epoch > 0).then(|| self.heartbeat(epoch, turn));
         let leave = leave.or(self.classic.as_ref().map(ClassicConsumer::leave));
-        let (application, process) = (&turn.promises.application, self.number % PROCESSES);
+        let application = &turn.promises.application;
+        let process = self.number % PROCESSES;
         self.start = application.starts[process];
         // Every second start has a new state directory.
         self.owner.process_id = format!("{process}-{}", self.start / 2);
         self.id = format!("thread-{}-{}", self.number, turn.now.0).into();
         let metadata = Arc::clone(&application.metadata);
         self.classic = is_classic.then(|| ClassicConsumer::new(GROUP, self.number, metadata));
-        (self.asked, self.stops_at) = (Question::Leave, None);
+        self.asked = Question::Leave;
+        self.stops_at = None;
         self.lose(turn);
         leave.filter(|_| turn.rng.random_ratio(7, 8))
     }
 
     fn lose(&mut self, turn: &mut Turn<'_>) {
-        (self.owner.epoch, self.owner.session_end) = (0, turn.now);
+        self.owner.epoch = 0;
+        self.owner.session_end = turn.now;
         self.assigned.clear();
         self.reconcile(turn);
         (self.listed, self.closed) = (None, None);
@@ -132,7 +135,8 @@ impl StreamThread {
             request.warmup_tasks = Some(lists.warmup_tasks);
             self.listed = Some(self.owner.tasks.clone());
         }
-        let (application, lags) = (&turn.promises.application, turn.rng.random_ratio(1, 2));
+        let application = &turn.promises.application;
+        let lags = turn.rng.random_ratio(1, 2);
         let metadata = if lags { &application.older_metadata } else { &application.metadata };
         let heartbeat = StreamsHeartbeat::new(request, Sender::default(), Arc::clone(metadata));
         GroupRequest::StreamsHeartbeat(Box::new(heartbeat.expect("the request is valid")))
@@ -218,7 +222,8 @@ impl Client for StreamThread {
     }
 
     fn speak(&mut self, turn: &mut Turn<'_>) -> Option<GroupRequest> {
-        let (application, is_member) = (&mut turn.promises.application, self.owner.epoch > 0);
+        let application = &mut turn.promises.application;
+        let is_member = self.owner.epoch > 0;
         let is_classic = turn.now < application.classic_until;
         self.asked_at = turn.now;
         self.requests_shutdown = is_member && std::mem::take(&mut application.has_fatal_error);
@@ -241,7 +246,8 @@ impl Client for StreamThread {
             self.reconcile(turn);
         }
         if self.requests_shutdown || turn.now >= self.next_heartbeat {
-            (self.asked, self.next_heartbeat) = (Question::Heartbeat, turn.now);
+            self.asked = Question::Heartbeat;
+            self.next_heartbeat = turn.now;
             return Some(self.heartbeat(self.owner.epoch, turn));
         }
         self.fetch_or_commit(turn)

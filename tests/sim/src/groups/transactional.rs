@@ -46,7 +46,8 @@ pub(super) struct TransactionalProducer {
 
 impl TransactionalProducer {
     pub(super) fn new(partition: i32) -> Self {
-        let (phase, requires_stable) = (Phase::Commit, false);
+        let phase = Phase::Commit;
+        let requires_stable = false;
         Self { partition, transaction: 1, phase, committed: -1, previous: None, requires_stable }
     }
 
@@ -55,7 +56,8 @@ impl TransactionalProducer {
     }
 
     fn marker(&self, transaction: i64, result: TransactionResult) -> GroupRequest {
-        let (producer, started) = (ProducerId(self.partition.into()), Some(Timestamp(transaction)));
+        let producer = ProducerId(self.partition.into());
+        let started = Some(Timestamp(transaction));
         GroupRequest::EndTransaction(EndedTransaction { producer, started, result })
     }
 
@@ -83,7 +85,8 @@ impl Client for TransactionalProducer {
     }
 
     fn speak(&mut self, turn: &mut Turn<'_>) -> Option<GroupRequest> {
-        let (producer, started) = (ProducerId(self.partition.into()), Timestamp(self.transaction));
+        let producer = ProducerId(self.partition.into());
+        let started = Timestamp(self.transaction);
         Some(match self.phase {
             Phase::Commit => {
                 let commit = commits::request(&self.offsets(), &"".into(), -1);
@@ -120,7 +123,8 @@ impl Client for TransactionalProducer {
                 } else {
                     turn.coverage.hit("offset aborted");
                 }
-                (self.previous, self.phase) = (Some(result), Phase::Ended);
+                self.previous = Some(result);
+                self.phase = Phase::Ended;
             }
             (_, GroupResponse::OffsetFetch(_)) if !turn.is_newest => return Ok(false),
             (Phase::Open, GroupResponse::OffsetFetch(topics)) => {
@@ -133,7 +137,8 @@ impl Client for TransactionalProducer {
             }
             (Phase::Ended, GroupResponse::OffsetFetch(topics)) => {
                 self.check(&topics[0].partitions[0].1)?;
-                (self.transaction, self.phase) = (self.transaction + 1, Phase::Commit);
+                self.transaction += 1;
+                self.phase = Phase::Commit;
             }
             (_, GroupResponse::Failed(_)) => return Ok(false),
             (phase, response) => violated!("{phase:?} gets the response {response:?}"),

@@ -34,7 +34,8 @@ pub(super) fn lonely_leader(
     while now < length {
         now += rng.random_range(10 * TICK..40 * TICK);
         for _ in 0..2 {
-            let (seed, down) = (rng.random(), rng.random_range(1..TICK));
+            let seed = rng.random();
+            let down = rng.random_range(1..TICK);
             actions.push((now, Action::PowerCut { node: leader, seed, down }));
             now += down + rng.random_range(1..4 * TICK);
         }
@@ -91,7 +92,8 @@ pub(super) fn failed_writes(
     while now < length {
         now += rng.random_range(20 * TICK..40 * TICK);
         let node: NodeId = rng.random_range(0..setup.nodes);
-        let (delay, lasts) = (rng.random_range(10 * TICK..20 * TICK), 15 * TICK);
+        let delay = rng.random_range(10 * TICK..20 * TICK);
+        let lasts = 15 * TICK;
         actions.push((now, Action::SlowDisk { node, delay, lasts }));
         let failing = now + TICK;
         actions.push((failing, Action::DiskError { node, ops: 0, written: 256, lasts: None }));
@@ -100,7 +102,8 @@ pub(super) fn failed_writes(
             let work = Action::Produce { producer, records: 1, value_bytes: 50 };
             actions.push((failing + more * TICK / 4, work));
         }
-        let (seed, down) = (rng.random(), rng.random_range(1..4 * TICK));
+        let seed = rng.random();
+        let down = rng.random_range(1..4 * TICK);
         let cut = failing + rng.random_range(2 * TICK..8 * TICK);
         actions.push((cut, Action::PowerCut { node, seed, down }));
     }
@@ -123,7 +126,8 @@ pub(super) fn forgetful_voters(
         let other = (node + rng.random_range(1..setup.nodes)) % setup.nodes;
         let third = setup.nodes - node - other;
         let mut cut = |at: Time| {
-            let (seed, down) = (rng.random(), rng.random_range(1..TICK));
+            let seed = rng.random();
+            let down = rng.random_range(1..TICK);
             actions.push((at, Action::PowerCut { node, seed, down }));
             at + down
         };
@@ -151,7 +155,8 @@ pub(super) fn forgotten_snapshots(
     // The first node is the first leader of every group.
     let mut node: NodeId = 0;
     while now < length {
-        let (apart, mute) = (rng.random_range(60 * TICK..80 * TICK), 5 * TICK);
+        let apart = rng.random_range(60 * TICK..80 * TICK);
+        let mute = 5 * TICK;
         // It hears the others before they hear it, because it responds only when the new term is durable.
         for other in (0..setup.nodes).filter(|other| *other != node) {
             actions.push((
@@ -171,7 +176,8 @@ pub(super) fn forgotten_snapshots(
         let lasts = rng.random_range(15 * TICK..30 * TICK);
         actions.push((now, Action::SlowDisk { node, delay: 20 * lasts, lasts }));
         now += lasts;
-        let (seed, down) = (rng.random(), rng.random_range(1..TICK));
+        let seed = rng.random();
+        let down = rng.random_range(1..TICK);
         actions.push((now, Action::PowerCut { node, seed, down }));
         now += rng.random_range(10 * TICK..20 * TICK);
         node = (node + rng.random_range(1..setup.nodes)) % setup.nodes;

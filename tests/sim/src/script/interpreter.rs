@@ -88,8 +88,8 @@ impl Interpreter {
 
     /// Removes all faults, and checks the final invariants.
     pub(super) fn finish(&mut self) -> Result<(), String> {
-        let (was_faulted, is_cut) =
-            (self.was_faulted(), matches!(self.fault, Some((DiskFault::PowerCut, _))));
+        let was_faulted = self.was_faulted();
+        let is_cut = matches!(self.fault, Some((DiskFault::PowerCut, _)));
         let Some(world) = &mut self.world else {
             return Err("a scenario has a cluster".to_owned());
         };
@@ -119,7 +119,8 @@ impl Interpreter {
         let node = |at: usize| node_of(world, command, at);
         match command.name.as_str() {
             name if DiskFault::all_of(name).is_some() => {
-                let (node, seed) = (node(0)?, world.setup.seed);
+                let node = node(0)?;
+                let seed = world.setup.seed;
                 match self.fault {
                     Some((DiskFault::PowerCut, op)) => world.cut_power_at(node, op, seed, DARK),
                     Some((fault, op)) => world.plan_fault(node, fault.plan(op), FULL),
@@ -269,7 +270,8 @@ fn produce(world: &mut World, node: NodeId, command: &Command) -> Answers {
         "1" => Acks::Leader,
         other => return Err(format!("acks={other} is no such value")),
     };
-    let (records, size) = (command.need("records")?, command.option("size", 10)?);
+    let records = command.need("records")?;
+    let size = command.option("size", 10)?;
     let mut answers = Vec::new();
     for _ in 0..command.option("batches", 1)? {
         let answer = match held(world.produce_once(node, acks, records, size))? {

@@ -88,7 +88,8 @@ impl Bucket {
 
     /// Another store of the same cluster, with these objects and without faults.
     pub(super) fn with_objects(&self, objects: BTreeMap<String, Bytes>) -> Self {
-        let (other, keyring) = (Self::new(self.executor.clone(), self.delays), self.keyring());
+        let other = Self::new(self.executor.clone(), self.delays);
+        let keyring = self.keyring();
         other.with(|it| (it.checker.objects, it.checker.keyring) = (objects, keyring));
         other
     }
@@ -146,7 +147,8 @@ impl Bucket {
 
     /// The change takes effect even if its sender is gone by then.
     fn change_after(&self, delay: Time, name: &str, data: Option<Bytes>) {
-        let (bucket, name) = (self.clone(), name.to_owned());
+        let bucket = self.clone();
+        let name = name.to_owned();
         self.executor.spawn(Box::pin(async move {
             bucket.executor.pass(delay).await;
             bucket.with(|it| it.set(bucket.executor.now(), &name, data));

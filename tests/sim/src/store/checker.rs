@@ -175,8 +175,11 @@ impl Checker {
             &self.keyring,
             Required(self.requires_key.then_some(0)),
         )?;
-        let (state, packs) = (manifest.state()?, manifest.packs()?);
-        let (mut needs, mut metadata, mut before) = (Vec::new(), Vec::new(), Logs::new());
+        let state = manifest.state()?;
+        let packs = manifest.packs()?;
+        let mut needs = Vec::new();
+        let mut metadata = Vec::new();
+        let mut before = Logs::new();
         if let Some(predecessor) = manifest.header.predecessor {
             let Some(known) = self.points.get(&predecessor.object()) else {
                 violated!("its predecessor was never written");
@@ -323,13 +326,15 @@ fn logs_at(
     let mut logs = Logs::new();
     for topic in step.image.topics().filter(|topic| !topic.config.contains_key(BACKUP_ENABLE)) {
         let group = group_of(topic.id);
-        let (key, model) = (key_of(group), &step.groups[group].1);
+        let key = key_of(group);
+        let model = &step.groups[group].1;
         if state.stale.contains(&key) {
             logs.extend(before.get(&key).map(|earlier| (key, earlier.clone())));
             continue;
         }
         let Some(position) = state.positions.get(&key) else { violated!("it lacks group {group}") };
-        let (index, end) = (model.last_index(), model.end_offset());
+        let index = model.last_index();
+        let end = model.end_offset();
         // An entry that deletes all local records is gone before the model sees it.
         let is_uploaded = || model.uploads().any(|segment| segment.end_offset == end);
         let is_unseen = position.index > index && (position.log_start == end || is_uploaded());

@@ -24,12 +24,14 @@ const CHANGES: usize = 30;
 /// A user changes the settings and requests points, while clocks jump and the coordinator moves. Afterwards,
 /// all points must still expire.
 pub(super) async fn change_settings(site: &Site) -> Result<(), Violation> {
-    let (executor, own) = (&site.executor, site.config.settings);
+    let executor = &site.executor;
+    let own = site.config.settings;
     site.with(|it| it.metadata.is_finalized = executor.one_in(2));
     for _ in 0..CHANGES {
         match executor.below(12) {
             0..4 => {
-                let (retention_ms, interval_ms) = (own.retention_ms, own.interval_ms);
+                let retention_ms = own.retention_ms;
+                let interval_ms = own.interval_ms;
                 let retention_ms = executor.one_of(&[7, 7, retention_ms / 2, retention_ms * 2]);
                 let interval_ms = executor.one_of(&[0, interval_ms / 4, interval_ms * 100]);
                 alter(site, Settings { retention_ms, interval_ms, ..own });

@@ -70,14 +70,16 @@ pub(super) fn some_nodes(executor: &Executor) -> Vec<NodeId> {
 pub(super) async fn inject(site: &Site, scenario: &mut Vec<(Time, Action)>) {
     let executor = &*site.executor;
     site.bucket.with(|it| it.fault_permille = executor.one_of(&[0, 4, 15]));
-    let (ticks_per_fault, is_compacted) = (executor.one_of(&[12, 25, 60]), executor.one_in(3));
+    let ticks_per_fault = executor.one_of(&[12, 25, 60]);
+    let is_compacted = executor.one_in(3);
     while executor.now() < LENGTH {
         executor.pass(executor.within(1..2 * TICK)).await;
         site.with(|state| {
             if executor.one_in(40) {
                 disturb_backups(site, state);
             }
-            let (world, table) = (state.workload.world(), state.metadata.group - 2);
+            let world = state.workload.world();
+            let table = state.metadata.group - 2;
             let mut actions = Vec::new();
             actions.extend(work(executor, world, table, is_compacted));
             if executor.one_in(ticks_per_fault) {
@@ -95,7 +97,8 @@ fn work(executor: &Executor, world: &World, table: GroupId, is_compacted: bool) 
     Some(match executor.below(50) {
         0 => Action::DeleteRecords { group: table, permille: executor.one_of(&[200, 600, 1000]) },
         1..7 if is_compacted => {
-            let (pick, age_ms) = (executor.below(REPLICAS), executor.one_of(&[0, 600_000]));
+            let pick = executor.below(REPLICAS);
+            let age_ms = executor.one_of(&[0, 600_000]);
             Action::Compact { group: table, pick, keys_max: 20, age_ms }
         }
         30.. => Action::Produce {
@@ -111,7 +114,8 @@ fn work(executor: &Executor, world: &World, table: GroupId, is_compacted: bool) 
 pub(super) fn fault(executor: &Executor, world: &World, moving: Range<GroupId>) -> Vec<Action> {
     let (group, pick) = (executor.below(world.cluster.groups.len()), executor.below(NODES));
     let node = world.leader(group).map_or(pick, |(node, ..)| node);
-    let (seed, down) = (executor.random(), executor.within(1..20) * TICK);
+    let seed = executor.random();
+    let down = executor.within(1..20) * TICK;
     let lasts = executor.within(10..50) * TICK;
     let action = match executor.below(16) {
         0 => Action::Crash { node, down },

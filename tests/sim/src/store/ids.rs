@@ -39,7 +39,8 @@ pub(super) fn check(bucket: &Bucket, selected: &Selected) -> Result<(), Violatio
 }
 
 fn check_above(image: &MetadataImage, point: &KnownPoint) -> Result<(), Violation> {
-    let (source, name) = (&point.step.image, point.id.object());
+    let source = &point.step.image;
+    let name = point.id.object();
     if image.next_producer_id < source.next_producer_id + IDS_AHEAD {
         violated!("producer id {} is too close to those of {name}", image.next_producer_id);
     }
@@ -50,7 +51,8 @@ fn check_above(image: &MetadataImage, point: &KnownPoint) -> Result<(), Violatio
         let Some(topic) = image.topic_by_id(key.topic) else { continue };
         let added = &topic.partitions[1];
         let founder = added.founders[0];
-        let (offset, term) = (added.first_offset(founder), added.first_state(founder).vote.term);
+        let offset = added.first_offset(founder);
+        let term = added.first_state(founder).vote.term;
         if offset < used.end_offset + OFFSETS_AHEAD || term < used.epoch.0 as u64 + EPOCHS_AHEAD {
             violated!(
                 "an added partition begins at {offset} in epoch {term}, too close to {used:?}"

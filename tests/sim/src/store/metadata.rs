@@ -71,7 +71,8 @@ impl Metadata {
             MetadataRecord::Controllers { members: members.collect(), voters: target.clone() },
         ];
         let empty = Self { group, saves_scratch: true, is_scratch_tiered, ..Self::default() };
-        let (mut image, mut founding) = (MetadataImage::default(), founding.into_iter());
+        let mut image = MetadataImage::default();
+        let mut founding = founding.into_iter();
         while let Some(record) = founding.next().or_else(|| empty.next_change(world, &image)) {
             image.apply(image.applied, record).expect("a change fits its image");
         }
@@ -111,7 +112,8 @@ impl Metadata {
             return Some(MetadataRecord::TopicDeleted { id: old.id });
         }
         (0..self.group).chain([scratch]).find_map(|group| {
-            let (id, mut config) = (key_of(group).topic, BTreeMap::new());
+            let id = key_of(group).topic;
+            let mut config = BTreeMap::new();
             if group == scratch && !self.saves_scratch {
                 config.insert(BACKUP_ENABLE.to_owned(), "false".to_owned());
             }

@@ -47,7 +47,8 @@ pub(super) async fn serve(site: Arc<Site>) {
     if site.config.tiering.is_some() {
         site.executor.spawn(Box::pin(tiers::serve(site.clone())));
     }
-    let (agents, mut newest) = (Agents::default(), LeaderEpoch::NONE);
+    let agents = Agents::default();
+    let mut newest = LeaderEpoch::NONE;
     while !site.with(|it| it.is_stopped) {
         site.executor.pass(SLICE).await;
         site.executor.check(site.with(|it| if it.is_idle { Ok(()) } else { it.workload.act() }));
@@ -176,7 +177,8 @@ impl Leader {
 
     /// Keeps the metadata current, and returns some time after the end of the epoch.
     async fn control(&self, handle: &Handle) {
-        let (site, executor) = (&self.site, &self.site.executor);
+        let site = &self.site;
+        let executor = &self.site.executor;
         while let Ok(turn) = self.turn().await {
             let change = site.with(|it| it.metadata.next_change(it.workload.world(), &turn.image));
             if let Some(record) = change

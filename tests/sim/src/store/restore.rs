@@ -22,7 +22,8 @@ use crate::network::NodeId;
 use crate::world::World;
 
 pub(super) async fn run(bucket: &Bucket, selected: &Selected) -> Result<(), Violation> {
-    let (executor, known) = (&bucket.executor, &selected.known);
+    let executor = &bucket.executor;
+    let known = &selected.known;
     ids::check(bucket, selected)?;
     let nodes: usize = executor.one_of(&[1, 2, 3, 5]);
     let Some(world) = load_cluster(bucket, selected, nodes).await? else { return Ok(()) };
@@ -44,7 +45,8 @@ pub(super) async fn load_cluster(
     selected: &Selected,
     nodes: usize,
 ) -> Result<Option<World>, Violation> {
-    let (executor, known) = (&bucket.executor, &selected.known);
+    let executor = &bucket.executor;
+    let known = &selected.known;
     let mut world = empty_world(executor, nodes);
     world.continue_from(known.step.at);
     let mut founded = vec![Vec::<GroupId>::new(); nodes];
@@ -86,17 +88,20 @@ async fn load(
     groups: &[GroupId],
     ops_max: Option<u64>,
 ) -> Result<bool, Violation> {
-    let (executor, point) = (&*bucket.executor, &selected.point);
+    let executor = &*bucket.executor;
+    let point = &selected.point;
     let OpenedLogDir { log_dir, mut flusher } = world.open_log_dir(node)?;
     let mut targets = Vec::new();
     for group in groups {
-        let (key, log) = (key_of(*group), world.open_unfounded(&log_dir, *group)?);
+        let key = key_of(*group);
+        let log = world.open_unfounded(&log_dir, *group)?;
         let highest = selected.highest.partitions.get(&key).copied();
         let (highest_offset, highest_epoch) = highest.unwrap_or((Offset::ZERO, LeaderEpoch(0)));
         let position = point.state.positions.get(&key).copied();
         targets.push(Target { key, log, position, highest_offset, highest_epoch });
     }
-    let (disk, loses_power) = (world.machines[node].disk.clone(), executor.one_in(2));
+    let disk = world.machines[node].disk.clone();
+    let loses_power = executor.one_in(2);
     let last_op = ops_max.map_or(u64::MAX, |ops| disk.op_count() + ops);
     if loses_power && ops_max.is_some() {
         disk.fail(FaultPlan::from(last_op, Fault::Io));
@@ -155,7 +160,8 @@ fn check_log(
     log: &PartitionLog,
     model: &Model,
 ) -> Result<(), Violation> {
-    let (view, term) = (log.view().read(), log.state().vote.term);
+    let view = log.view().read();
+    let term = log.state().vote.term;
     let saved_start = selected.known.logs.get(&key).map(|(position, _)| position.log_start);
     let (start, end) = (model.log_start().max(saved_start.unwrap_or_default()), model.end_offset());
     if view.log_start_offset != start {

@@ -131,7 +131,8 @@ fn damage(bucket: &Bucket, point: &KnownPoint) {
     // A pack may have bytes that no point uses.
     let piece = pack.map(|pack| executor.one_of(&pack.pieces));
     let used = piece.map_or(0..data.len() as u64, |it| it.start..it.start + it.bytes);
-    let (mut data, position) = (data.to_vec(), executor.within(used) as usize);
+    let mut data = data.to_vec();
+    let position = executor.within(used) as usize;
     match executor.below(4) {
         0 => return executor.hit("object removed"),
         1 => data.truncate(position),

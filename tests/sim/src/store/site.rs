@@ -43,8 +43,8 @@ pub(super) struct Config {
 
 impl Config {
     pub(super) fn random(executor: &Executor, seed: u64, paces: &[i64], delays: Delays) -> Self {
-        let (interval, retention) =
-            (executor.within(10..16) * TICK, executor.within(25..50) * TICK);
+        let interval = executor.within(10..16) * TICK;
+        let retention = executor.within(25..50) * TICK;
         let pace = executor.one_of(paces);
         let settings = Settings {
             interval_ms: interval as i64 * pace,
@@ -160,7 +160,8 @@ impl Site {
     pub(super) fn record_step(&self, node: NodeId) {
         let time = self.wall_clock(node);
         let step = self.with(|state| {
-            let (continuation, image) = (state.workload.continuation(), state.committed_image());
+            let continuation = state.workload.continuation();
+            let image = state.committed_image();
             let clock_error_ms = state.clock_errors_ms[node];
             let retention = if image.version >= ClusterVersion::V7 {
                 (state.settings.retention_ms / self.config.pace) as Time

@@ -52,7 +52,8 @@ pub fn run(seed: u64) -> Outcome {
     let durability = if executor.one_in(3) { Durability::PageCache } else { Durability::Fsync };
     let scratch = world.add_group(&nodes, durability);
     world.add_producer(scratch, Acks::Leader);
-    let (config, metadata) = (config_of(&executor, seed), Metadata::new(&world, group, true));
+    let config = config_of(&executor, seed);
+    let metadata = Metadata::new(&world, group, true);
     let site = Site::new(Bucket::new(executor, DELAYS), config, Box::new(world), metadata);
     keys::plan(&site, seed, LENGTH / 2);
     outcome_of(&site, run_history)
@@ -99,7 +100,8 @@ async fn inject(site: &Arc<Site>, scenario: &mut Vec<(Time, Action)>) -> Result<
     let executor = &*site.executor;
     site.bucket.with(|it| it.fault_permille = executor.one_of(&[0, 10, 30]));
     let ticks_per_fault = executor.one_of(&[10, 20, 50]);
-    let (mut pick, mut position) = (0, Offset::ZERO);
+    let mut pick = 0;
+    let mut position = Offset::ZERO;
     while executor.now() < LENGTH {
         executor.pass(executor.within(TICK / 2..3 * TICK / 2)).await;
         let (group, replicas) = site.with(|state| {
@@ -132,7 +134,8 @@ async fn inject(site: &Arc<Site>, scenario: &mut Vec<(Time, Action)>) -> Result<
 fn any_fault(executor: &Executor, world: &World) -> Vec<Action> {
     let group = scratch(world);
     if executor.one_in(6) {
-        let (spare, lasts) = (executor.within(0..3_000), executor.within(5..30) * TICK);
+        let spare = executor.within(0..3_000);
+        let lasts = executor.within(5..30) * TICK;
         return vec![Action::DiskFull { node: executor.below(NODES), spare, lasts }];
     }
     fault(executor, world, group..group + 1)
@@ -164,7 +167,8 @@ fn work(site: &Site, leader: Local) -> Result<(), Violation> {
 
 /// An object is removed or corrupted, or the operator tries to accept its loss, although it may be intact.
 fn disturb_object(site: &Site, leader: Local) {
-    let (executor, index) = (&site.executor, leader.view().remote);
+    let executor = &site.executor;
+    let index = leader.view().remote;
     let chosen = index.iter_from(Offset::ZERO).nth(executor.below(index.len().max(1)));
     let Some(segment) = chosen else { return };
     if executor.one_in(2) {
@@ -180,7 +184,8 @@ fn disturb_object(site: &Site, leader: Local) {
 
 /// Removes or corrupts an object. The cluster does not know that yet.
 fn damage_object(site: &Site, replica: &Local, segment: RemoteSegment) {
-    let (executor, name) = (&site.executor, names::segment(replica.key(), &segment));
+    let executor = &site.executor;
+    let name = names::segment(replica.key(), &segment);
     if is_intact(site, &name) {
         site.with(|it| it.tiers.reports.names.remove(&name));
     }

@@ -93,12 +93,14 @@ pub(super) async fn serve(site: Arc<Site>) {
 fn announce(site: &Site, state: &mut State) -> Option<GroupId> {
     let image = state.committed_image();
     site.bucket.with(|it| it.checker.segments.image = image.clone());
-    let (group, world) = (group_of(image.topic("scratch")?.id), state.workload.world());
+    let group = group_of(image.topic("scratch")?.id);
+    let world = state.workload.world();
     if let Some((_, id, epoch)) = world.leader(group)
         && let Some(live) = world.live(id).filter(|it| settled_epoch(&it.replica).is_some())
         && world.models[group].is_newest(epoch)
     {
-        let (key, log_start) = (key_of(group), live.replica.view().read().log_start_offset);
+        let key = key_of(group);
+        let log_start = live.replica.view().read().log_start_offset;
         state.tiers.bounds.insert(key, Bound { log_start, epoch });
         site.bucket.with(|it| it.checker.segments.starts.insert((key, epoch), log_start));
     }
@@ -163,7 +165,8 @@ impl Local {
         let disk = &state.workload.world().machines[process.node].disk;
         let cache = state.tiers.caches.entry((process.node, process.boot)).or_insert_with(|| {
             let cache = Arc::new(Cache::new(Arc::new(disk.clone())));
-            let (running, host) = (cache.clone(), CacheHost(process.site.clone()));
+            let running = cache.clone();
+            let host = CacheHost(process.site.clone());
             process.spawn(Box::pin(async move { running.run(&host).await }));
             cache
         });
@@ -172,7 +175,8 @@ impl Local {
 
     /// Checks that the remote segments lead from the log start to the local ones, without an overlap.
     fn check_index(&self) -> Result<(), Violation> {
-        let (id, view) = (self.id, self.view());
+        let id = self.id;
+        let view = self.view();
         let mut next = view.log_start_offset;
         for (at, segment) in view.remote.iter_from(Offset::ZERO).enumerate() {
             if segment.base_offset > next || (at > 0 && segment.base_offset < next) {
@@ -188,7 +192,8 @@ impl Local {
 
     /// `None` unless this replica leads.
     fn conditions(&self) -> Option<Conditions> {
-        let (site, now) = (&self.process.site, self.now());
+        let site = &self.process.site;
+        let now = self.now();
         let Tiering { object_bytes, segment_ms, local_ms, local_bytes, .. } = site.tiering();
         site.world(|world| {
             let replica = &world.live(self.id)?.replica;
@@ -271,7 +276,8 @@ impl Leader for Local {
     fn charge(&self, _: u64) {}
 
     async fn commit(&self, segment: RemoteSegment) -> Result<(), String> {
-        let (site, name) = (&self.process.site, names::segment(self.key(), &segment));
+        let site = &self.process.site;
+        let name = names::segment(self.key(), &segment);
         let executor = &site.executor;
         if segment.is_lost {
             executor.check(site.bucket.with(|it| it.checker.segments.check_loss(&name)));

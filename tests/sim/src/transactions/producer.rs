@@ -271,7 +271,8 @@ impl Producer {
         let open = world.live(id)?.replica.log()?.open_transaction(producer.id);
         let is_open = open.is_some_and(|(epoch, _)| epoch == producer.epoch);
         if !self.has_epochs && !self.added.contains(&group) {
-            let (partitions, connection) = ([partition(group)].into(), self.connection.0);
+            let partitions = [partition(group)].into();
+            let connection = self.connection.0;
             return Some(TransactionRequest::AddPartitions { producer, partitions, connection });
         }
         if !is_open && writing.verified.is_none() {
@@ -292,14 +293,16 @@ impl Producer {
 
     /// Gives the transaction up. What becomes of it is up to the coordinator.
     fn start_again(&mut self) {
-        (self.identity, self.is_in_doubt) = (None, false);
+        self.identity = None;
+        self.is_in_doubt = false;
         self.step = Step::Start;
     }
 
     /// Aborts the transaction, because its batch takes too long.
     fn give_up_batch(&mut self) {
         if let Step::Write(writing) = std::mem::replace(&mut self.step, Step::End) {
-            (self.held_up, self.is_in_doubt) = (writing, true);
+            self.held_up = writing;
+            self.is_in_doubt = true;
             self.result = TransactionResult::Abort;
         }
     }

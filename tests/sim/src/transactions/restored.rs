@@ -33,7 +33,8 @@ impl Workload for Transactions {
 impl Transactions {
     fn continue_restored(&mut self) -> Result<&'static str, Violation> {
         let producers = std::mem::take(&mut self.producers);
-        let (deadline, decided) = (self.world.now() + SETTLE, self.history.decided_count());
+        let deadline = self.world.now() + SETTLE;
+        let decided = self.history.decided_count();
         while !self.settle()? {
             if self.world.now() > deadline {
                 violated!("the restored transactions do not end");

@@ -19,7 +19,8 @@ const KEPT_MAX: usize = 64;
 
 /// The state that a rejected batch must not change: the term, the role, and both ends of the log.
 fn standing(live: &Live) -> Option<(u64, Role, LogIndex, Offset)> {
-    let (group, log) = (live.replica.group()?, live.replica.log()?);
+    let group = live.replica.group()?;
+    let log = live.replica.log()?;
     Some((group.term(), group.role(), log.last_index(), log.end_offset()))
 }
 
@@ -133,7 +134,8 @@ impl World {
         self.coverage.hit("gap reported to a producer");
         let first = self.producers[producer].waiting[0].sequence;
         self.check(|world| world.models[group].on_gap_told(id, first));
-        let (id, now) = (self.new_producer_id(), self.now);
+        let id = self.new_producer_id();
+        let now = self.now;
         self.producers[producer].begin_again(id, now);
     }
 

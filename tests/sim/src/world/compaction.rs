@@ -61,7 +61,8 @@ impl World {
     ) {
         if self.tables.iter().all(|reader| reader.group != group) {
             self.models[group].allow_compaction();
-            let (next, begun) = (Offset::ZERO, self.now);
+            let next = Offset::ZERO;
+            let begun = self.now;
             let reader = |_| TableReader { group, next, begun, table: Table::new() };
             self.tables.extend((0..READERS).map(reader));
         }
@@ -77,7 +78,8 @@ impl World {
         let log = self.live(replica).and_then(|live| live.replica.log());
         let begun = log.and_then(|log| log.begin_compaction(now, 0));
         if let (Some(run), Some(broker)) = (begun, &self.machines[node].broker) {
-            let (boot, run) = (broker.boot, Box::new(run));
+            let boot = broker.boot;
+            let run = Box::new(run);
             let at = self.now + self.rng.random_range(0..10 * TICK);
             self.schedule(at, Event::Compact { node, boot, replica, run, keys_max });
         }
@@ -185,7 +187,8 @@ impl World {
         let Some((node, id, _)) = self.leader(group) else { return };
         let Some((epoch, leader)) = self.leading(group) else { return };
         let Some(log) = leader.replica.log() else { return };
-        let (state, dropped) = (log.compaction_state(now, 0), log.view().read().tombstones_dropped);
+        let state = log.compaction_state(now, 0);
+        let dropped = log.view().read().tombstones_dropped;
         leader.compacted.note(epoch, id, state.end);
         let offset =
             leader.compacted.removable(epoch, all, &state, dropped, DELETE_RETENTION_MS, steady);
@@ -230,7 +233,8 @@ impl World {
             let now = self.now;
             return self.tables[at].begin_again(now);
         }
-        let (pick, max_bytes) = (self.rng.random::<u32>(), self.rng.random_range(1..3000));
+        let pick = self.rng.random::<u32>();
+        let max_bytes = self.rng.random_range(1..3000);
         let lives = self.lives(group);
         let intact = lives.iter().filter(|(node, ..)| !self.machines[*node].is_damaged);
         let logs: Vec<_> =

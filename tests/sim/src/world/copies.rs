@@ -27,7 +27,8 @@ impl World {
             ..Self::new(Setup { groups: Vec::new(), ..self.setup.clone() })
         };
         for (machine, original) in copy.machines.iter_mut().zip(&self.machines) {
-            (machine.disk, machine.kernel) = (original.disk.fork(), original.kernel);
+            machine.disk = original.disk.fork();
+            machine.kernel = original.kernel;
             machine.followed = self.cluster.revision();
         }
         copy
@@ -35,7 +36,8 @@ impl World {
 
     /// Makes a world that has not started yet the successor of one that was saved at `time`.
     pub(crate) fn continue_from(&mut self, time: Time) {
-        (self.now, self.next_producer_id) = (time + TICK, PRODUCER_IDS_SKIPPED);
+        self.now = time + TICK;
+        self.next_producer_id = PRODUCER_IDS_SKIPPED;
     }
 
     /// Opens the log of a group's only founder for a restore. A new one has no members.

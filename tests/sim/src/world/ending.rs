@@ -116,7 +116,8 @@ impl World {
         let Group { assignment, dead, .. } = self.cluster.groups[group].clone();
         let is_gone = |id: ReplicaId| !assignment.contains_key(&id) || dead.contains(&id);
         if let Some(log) = self.live(id).and_then(|live| live.replica.log()) {
-            let (committed, end) = (log.committed(), log.last_index());
+            let committed = log.committed();
+            let end = log.last_index();
             let tail = log.batches(committed.next()..end.next(), u64::MAX).unwrap_or_default();
             let model = &self.models[group];
             let same = tail.iter().take_while(|(index, _, batch)| model.has(*index, batch));

@@ -81,7 +81,8 @@ impl World {
     pub(super) fn hear_leaders(&mut self, node: NodeId, leaders: Vec<Leader>) {
         for leader in leaders {
             let Some(broker) = &self.machines[node].broker else { return };
-            let (table, partition) = (&broker.leaders.table, leader.partition);
+            let table = &broker.leaders.table;
+            let partition = leader.partition;
             let before = table.get(leader.topic, partition);
             if !table.hear(leader) {
                 self.coverage.hit("leader announced late");
@@ -100,7 +101,8 @@ impl World {
         let Some(broker) = self.machines[node].broker.as_mut().filter(|_| !self.is_scripted) else {
             return;
         };
-        let (neighbours, image) = (&broker.neighbours, &broker.image);
+        let neighbours = &broker.neighbours;
+        let image = &broker.image;
         let is_alive =
             |host: ids::NodeId| host.0 as usize == node || neighbours.hears(host.0 as usize);
         let mut promises = Vec::new();
@@ -112,7 +114,8 @@ impl World {
                 continue;
             };
             let assignment = image.groups[live.group].image().replicas;
-            let (voters, committed) = (&group.membership().voters, group.log().committed());
+            let voters = &group.membership().voters;
+            let committed = group.log().committed();
             let is_news = match &mut live.led {
                 Some(led) if led.in_sync.epoch == epoch => {
                     led.in_sync.tick(&assignment, &RaftProgress::of(group), is_alive)

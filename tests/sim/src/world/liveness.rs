@@ -52,7 +52,8 @@ impl World {
         };
         let Neighbours { ticks, heard } = &mut broker.neighbours;
         *ticks += 1;
-        let (now, is_due) = (*ticks, ticks.is_multiple_of(PING_TICKS));
+        let now = *ticks;
+        let is_due = ticks.is_multiple_of(PING_TICKS);
         let gone: Vec<_> = heard.extract_if(.., |_, at| now - *at >= SILENT_TICKS).collect();
         for (other, _) in gone {
             self.coverage.hit("node taken for gone");

@@ -120,7 +120,8 @@ impl World {
             _ => Down::Damaged(error.to_string()),
         })?;
         opened.log_dir.save_cluster(CLUSTER, Vec::new(), true);
-        let (image, boot) = (self.first_image(node, &opened.log_dir), self.machines[node].boots);
+        let image = self.first_image(node, &opened.log_dir);
+        let boot = self.machines[node].boots;
         Ok(Broker {
             boot,
             log_dir: opened.log_dir,
@@ -248,8 +249,11 @@ impl World {
             // It may be suspended since an earlier start, because the end of the suspension was not durable.
             self.lossy.insert(id);
         }
-        let (verified, reads) = (LogIndex(0), Vec::new());
-        let (is_opening, failures, led) = (true, 0, None);
+        let verified = LogIndex(0);
+        let reads = Vec::new();
+        let is_opening = true;
+        let failures = 0;
+        let led = None;
         let compacted = CompactedReplicas::default();
         let live = Live { group, replica, verified, is_opening, failures, reads, led, compacted };
         broker.slots.insert(id, Slot::Open(Box::new(live)));

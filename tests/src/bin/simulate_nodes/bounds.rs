@@ -28,7 +28,8 @@ pub(crate) async fn watch(node: Arc<Node>) {
         sleep(INTERVAL).await;
         let mut reserved = 0;
         for (of, name) in Use::all() {
-            let (used, total) = (node.resources.pool(of).used(), node.resources.pool(of).total());
+            let used = node.resources.pool(of).used();
+            let total = node.resources.pool(of).total();
             if used > total {
                 ledger::violate(format!("node {id} uses {used} of the {total} bytes of {name}"));
             }

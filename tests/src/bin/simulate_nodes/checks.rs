@@ -140,8 +140,10 @@ pub(crate) fn all_agree(world: &mut World) -> Result<(), String> {
 
 /// The committed records of a replica, from its disk.
 fn committed(replica: &Partition) -> Result<Vec<ConsumedRecord>, Box<dyn std::error::Error>> {
-    let (view, partition) = (replica.view(), replica.tp().partition);
-    let (mut position, mut records) = (view.log_start_offset, Vec::new());
+    let view = replica.view();
+    let partition = replica.tp().partition;
+    let mut position = view.log_start_offset;
+    let mut records = Vec::new();
     while position < view.high_watermark {
         let before = position;
         for slice in view.read(position, view.high_watermark, 1 << 20, true)? {

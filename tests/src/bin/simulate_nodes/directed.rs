@@ -31,7 +31,8 @@ pub(crate) fn lost_responses(world: &mut World) -> Result<(), String> {
     let machine = (leader(world, TOPIC)? + 1) % world.machines.len();
     let access = Access::new(serving(world, machine)?, Caller::system("simulator"));
     let append = |world: &mut World| {
-        let (mut workload, access) = (world.workload(), access.clone());
+        let mut workload = world.workload();
+        let access = access.clone();
         let running = world.machines[machine].running.as_ref().expect("it serves");
         running.process.spawn(async move {
             workload.append_once(&access, FIRST, true, Instant::now() + TIMEOUT).await;
@@ -63,7 +64,8 @@ pub(crate) fn stalled_leader(world: &mut World) -> Result<(), String> {
 
 /// The clients cannot reach a leader, which no node can know. So the check of honesty must fail.
 pub(crate) fn hidden_stall(world: &mut World) -> Result<(), String> {
-    let (clients, leader) = (world.clients.machine(), ip(leader(world, TOPIC)?));
+    let clients = world.clients.machine();
+    let leader = ip(leader(world, TOPIC)?);
     world.network.set_fault(clients, leader, Some(LinkFault::Silent));
     world.run_for(2 * RECOVERY_MAX)
 }
@@ -97,7 +99,8 @@ pub(crate) fn backlog(world: &mut World) -> Result<(), String> {
         writing.await;
     })?;
     let machine = leader(world, BACKLOG)?;
-    let (node, slow) = (serving(world, machine)?, LinkFault::Slow(Duration::from_millis(20)));
+    let node = serving(world, machine)?;
+    let slow = LinkFault::Slow(Duration::from_millis(20));
     world.network.set_fault(ip(machine), ip(follower), Some(slow));
     Fault::Crash.end(world, follower);
     let end_on = |node: &Node| Some(node.partitions.get(BACKLOG, FIRST)?.view().high_watermark);

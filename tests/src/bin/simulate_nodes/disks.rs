@@ -54,7 +54,8 @@ fn with_faults(world: &mut World, random: &mut Random) -> Result<(), String> {
     use DiskFault::{BitInBatch, BitInFile, Exhausted, Fails, FailsOnce, Full, Lost, OldCopy};
     let all = [Lost, OldCopy, Full, Exhausted, FailsOnce, Fails, BitInBatch, BitInFile, BitInFile];
     for _ in 0..ROUNDS {
-        let (fault, machine) = (all[random.index(all.len())], some_members(world, random, 1)[0]);
+        let fault = all[random.index(all.len())];
+        let machine = some_members(world, random, 1)[0];
         let context = |error| format!("with {fault:?} on node {}: {error}", node_id(machine));
         fault.run(world, random, machine).map_err(context)?;
     }
@@ -170,7 +171,8 @@ impl Batch {
 
 /// The batches in all segments of a disk, in use or not. No code of the broker's storage finds them.
 pub(crate) fn batches_on(world: &World, disk: &SimDisk) -> Vec<Batch> {
-    let (ledger, mut batches) = (world.ledger.borrow(), Vec::new());
+    let ledger = world.ledger.borrow();
+    let mut batches = Vec::new();
     let is_segment = |path: &Path| path.extension().is_some_and(|it| it == "log");
     for (path, content) in disk.tree().into_iter().filter(|(path, _)| is_segment(path)) {
         let mut start = 0;
@@ -182,8 +184,9 @@ pub(crate) fn batches_on(world: &World, disk: &SimDisk) -> Vec<Batch> {
                 start += 1;
                 continue;
             };
-            let (end, mut position, mut records) =
-                (start + header.size(), header.base_offset, Vec::new());
+            let end = start + header.size();
+            let mut position = header.base_offset;
+            let mut records = Vec::new();
             let bytes = content.slice(start..end);
             let read = vltava_client::read(
                 PartitionIndex(0),

@@ -114,7 +114,8 @@ pub(crate) fn inject(world: &mut World, random: &mut Random, time: Duration) -> 
     let mut events = Vec::new();
     let mut at = Duration::ZERO;
     while at < time {
-        let (fault, nodes) = (Fault::random(random), world.machines.len());
+        let fault = Fault::random(random);
+        let nodes = world.machines.len();
         let is_everywhere = random.index(12) == 0;
         let one = random.index(nodes);
         for machine in if is_everywhere { 0..nodes } else { one..one + 1 } {

@@ -36,7 +36,8 @@ pub(crate) async fn commit_offsets(mut workload: Workload) {
         session_timeout: SESSION_TIMEOUT,
         rebalance_timeout: SESSION_TIMEOUT,
     };
-    let (commits, kept) = (Commits::default(), RefCell::new(None));
+    let commits = Commits::default();
+    let kept = RefCell::new(None);
     workload
         .retry::<Infallible>(async |workload, client| {
             let mut member = kept.take().unwrap_or_else(|| Member::new(options.clone()));

@@ -44,7 +44,8 @@ impl Identifiers {
     /// Asks the nodes on `machines` for an identifier of each kind. None may have been assigned before.
     pub(crate) fn assign(&mut self, world: &mut World, machines: &[usize]) -> Result<(), String> {
         self.rounds += 1;
-        let (mut client, round) = (world.workload(), self.rounds);
+        let mut client = world.workload();
+        let round = self.rounds;
         let brokers: Vec<_> = machines.iter().copied().map(broker).collect();
         let asking = async move {
             let mut found = Vec::new();
@@ -151,7 +152,8 @@ async fn register_schema(client: &mut Client, round: usize) -> Result<String, Cl
 async fn add_partition(_: &mut Workload, client: &mut Client) -> Result<[String; 2], ClientError> {
     let count = client.topic(GROWING_TOPIC, false).await?.partitions.len();
     client.create_partitions(GROWING_TOPIC, count as i32 + 1, false).await?;
-    let (partition, timestamp) = (PartitionIndex(count as i32), Clock::default().now());
+    let partition = PartitionIndex(count as i32);
+    let timestamp = Clock::default().now();
     let mut producer = Producer::start(client, GROWING_TOPIC, ProducerOptions::default()).await?;
     let record = Outgoing { partition, key: None, value: None, headers: Vec::new(), timestamp };
     let offset = producer.send(&[record]).await?[0].base_offset.expect("acks=all has a response");

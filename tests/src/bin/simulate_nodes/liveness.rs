@@ -70,9 +70,11 @@ fn begin(world: &mut World, faults: &[(Fault, usize)]) -> Result<bool, String> {
         fault.begin(world, *machine);
     }
     world.run_for(DETECTION)?;
-    let (since, mut has_outage) = (system::now(), false);
+    let since = system::now();
+    let mut has_outage = false;
     let committed = world.run_until(FAILOVER_MAX.saturating_sub(DETECTION), |world| {
-        let (image, ledger) = (witness.metadata.image(), world.ledger.borrow());
+        let image = witness.metadata.image();
+        let ledger = world.ledger.borrow();
         let topic = image.topic(TOPIC).ok_or("the topic is lost")?;
         for (partition, assigned) in PARTITIONS.into_iter().zip(&topic.partitions) {
             let has_committed = |writer| ledger.has_committed_since(writer, partition, since);

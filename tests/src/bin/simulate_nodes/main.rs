@@ -112,7 +112,8 @@ fn run_one(arguments: &Arguments, seed: u64) -> bool {
     if let Err(error) = std::fs::remove_dir_all(&directory) {
         eprintln!("cannot remove {}: {error}", directory.display());
     }
-    let (time, hash) = (system::now(), history::hash());
+    let time = system::now();
+    let hash = history::hash();
     match &result {
         Ok(summary) => println!("seed {seed} passes: {summary}, {time:.0?}, history {hash:016x}"),
         Err(violation) => println!("seed {seed} fails at {time:.3?}: {violation}"),

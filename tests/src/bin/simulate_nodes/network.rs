@@ -308,7 +308,8 @@ impl SimulatedListener for Listener {
     }
 
     fn accept(&self) -> Opening {
-        let (network, address) = (self.network.clone(), self.address);
+        let network = self.network.clone();
+        let address = self.address;
         Box::pin(poll_fn(move |cx| {
             let mut state = network.0.lock();
             let backlog = state.listeners.get_mut(&address).expect("the listener exists");

@@ -89,7 +89,8 @@ pub(crate) fn stop_when_in_sync(world: &mut World, random: &mut Random) -> Resul
     // A slow link prolongs each step of the change of the membership.
     let (slow, behind) = (Fault::Slow(random.millis(1..200)), target[random.index(REPLICAS)]);
     slow.begin(world, behind);
-    let (mut operator, nodes) = (world.workload(), target.clone());
+    let mut operator = world.workload();
+    let nodes = target.clone();
     operator.brokers = vec![broker(target[random.index(REPLICAS)])];
     let growing = world.clients.spawn(async move {
         request_move(&mut operator, partition, &nodes).await;
@@ -173,7 +174,8 @@ pub(crate) fn reassign(
     partition: PartitionIndex,
     machines: &[usize],
 ) -> Result<(), String> {
-    let (mut operator, target) = (world.workload(), machines.to_vec());
+    let mut operator = world.workload();
+    let target = machines.to_vec();
     let moving = world.clients.spawn(async move {
         request_move(&mut operator, partition, &target).await;
         await_move(&mut operator, partition, &target).await;
@@ -239,7 +241,8 @@ async fn describe(
 
 /// Does what `vltava cluster drain` and `vltava cluster remove` do.
 pub(crate) fn begin_removal(world: &mut World, machine: usize) -> JoinHandle<()> {
-    let (mut operator, node) = (world.workload(), node_id(machine));
+    let mut operator = world.workload();
+    let node = node_id(machine);
     operator.brokers.retain(|it| *it != broker(machine));
     // It may be started again after its removal.
     world.machines[machine].may_fail = true;

@@ -106,7 +106,8 @@ impl Process {
 
     /// Gives the process its next turn now, because a packet has arrived.
     pub(crate) fn wake(&mut self) {
-        (self.next_turn, self.has_input) = (system::now(), true);
+        self.next_turn = system::now();
+        self.has_input = true;
     }
 
     /// Runs the process if its turn is due. That takes no simulated time.

@@ -228,7 +228,8 @@ impl Disaster {
 
 /// The offsets are far beyond what a recovery skips without their bound in the metadata.
 fn single_replica(world: &mut World, _: &mut Random) -> Result<(), String> {
-    let (partition, machine) = (PARTITIONS[0], 1);
+    let partition = PARTITIONS[0];
+    let machine = 1;
     let mut identifiers = Identifiers::new(world)?;
     reassign(world, partition, &[machine])?;
     for billions in [2, 4] {
@@ -375,7 +376,8 @@ impl Recovery {
     /// recovered.
     fn recover_partitions(&mut self, world: &mut World, absent: &[usize]) -> Result<(), String> {
         let present = || ALL.into_iter().filter(|it| !absent.contains(it));
-        let (end, mut plan) = (system::now() + RECOVERY_MAX, None);
+        let end = system::now() + RECOVERY_MAX;
+        let mut plan = None;
         while system::now() < end {
             present().for_each(|machine| world.start(machine));
             world.run_for(PLAN_INTERVAL)?;

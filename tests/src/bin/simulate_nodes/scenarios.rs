@@ -156,7 +156,8 @@ impl Scenario {
 fn with_faults(world: &mut World, random: &mut Random) -> Result<(), String> {
     let nodes = world.machines.len();
     let drain = (nodes > 3).then(|| {
-        let (node, delay) = (node_id(random.index(nodes)), random.millis(0..20_000));
+        let node = node_id(random.index(nodes));
+        let delay = random.millis(0..20_000);
         let draining = world.workload().drain(node, random.millis(1_000..20_000));
         world.clients.spawn(async move {
             tokio::time::sleep(delay).await;

@@ -183,7 +183,8 @@ impl Workload {
         let mut fields = BatchFields::default();
         if has_key {
             fields.producer_id = ProducerId(ProducerId::FIRST_OF_REQUESTS.0 + id as i64);
-            (fields.producer_epoch, fields.base_sequence) = (ProducerEpoch(0), Sequence(0));
+            fields.producer_epoch = ProducerEpoch(0);
+            fields.base_sequence = Sequence(0);
         }
         let mut builder = BatchBuilder::new(Codec::None, None);
         builder.append(record.timestamp, None, record.value.as_deref(), &[]);

@@ -175,7 +175,8 @@ impl World {
         if let Some(failure) = self.machines[index].failure.take() {
             self.follow_advice(index, &failure);
         }
-        let (config, workload) = (self.config(index), self.workload());
+        let config = self.config(index);
+        let workload = self.workload();
         let machine = &mut self.machines[index];
         let faults = Faults {
             boot_id: Some(format!("boot-{}", machine.boots)),
@@ -184,7 +185,8 @@ impl World {
             ..Faults::default()
         };
         let process = Process::new(ip(index), &self.network, self.random.fork());
-        let (node, stop) = (Rc::default(), Rc::default());
+        let node = Rc::default();
+        let stop = Rc::default();
         let serving = serve(config, faults, workload, Rc::clone(&node), Rc::clone(&stop));
         let failure = machine.failure.clone();
         let main = process.spawn(async move { drop(failure.replace(serving.await.err())) });

@@ -30,7 +30,8 @@ pub(super) fn inject(fault: Fault, nodes: &mut Nodes, ledger: &mut Ledger) -> Te
         }
         Fault::LoseDisk { node } => {
             nodes.cluster.node(node).kill9()?;
-            let (data, before) = (nodes.data_dir(node), ledger.count_copies(nodes));
+            let data = nodes.data_dir(node);
+            let before = ledger.count_copies(nodes);
             if data.exists() {
                 std::fs::remove_dir_all(data)?;
             }
@@ -109,7 +110,8 @@ fn flip(
         return Ok(());
     }
     let (path, bytes) = &candidates[(choice >> 32) as usize % candidates.len()];
-    let (place, bit) = ((choice >> 3) as usize, choice % 8);
+    let place = (choice >> 3) as usize;
+    let bit = choice % 8;
     let at = if target == Target::Value {
         let positions = values(bytes);
         positions[place % positions.len()]

@@ -143,7 +143,8 @@ pub(super) struct Ledger {
 impl Ledger {
     /// Creates the topics, and writes the first records and offsets.
     pub(super) fn fill(nodes: &mut Nodes, replicas_min: usize) -> Tested<Self> {
-        let (mut ledger, bootstrap) = (Self::default(), nodes.bootstrap()?);
+        let mut ledger = Self::default();
+        let bootstrap = nodes.bootstrap()?;
         for count in replicas_min..=NODES {
             let topic = TOPICS[count - 1];
             let options = format!("--partitions {count} --replication-factor {count}");
@@ -265,7 +266,8 @@ impl Ledger {
 
     /// Notes a flip at `at` in a segment that had these `bytes`, if it has made a [`Barrier`].
     pub(super) fn note_flipped_header(&mut self, segment: &Path, bytes: &[u8], at: usize) {
-        let (mut start, mut entry) = (FIRST_BATCH_AT, FIRST_BATCH_AT);
+        let mut start = FIRST_BATCH_AT;
+        let mut entry = FIRST_BATCH_AT;
         while start <= at
             && let Some(length) = bytes.get(start + 8..).and_then(<[u8]>::first_chunk::<4>)
         {

@@ -45,7 +45,8 @@ pub fn run(binary: &str, schedule: &Schedule) -> Tested {
             Ok(path) => path.display().to_string(),
             Err(failed) => format!("not saved: {}", message(&failed)),
         };
-        let (failure, history) = (message(&failed), nodes.history());
+        let failure = message(&failed);
+        let history = nodes.history();
         Failed::from(format!("seed {seed}: {failure}\nlogs: {logs}\nhistory:\n{history}"))
     })
 }

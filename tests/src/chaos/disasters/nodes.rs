@@ -74,7 +74,8 @@ impl Nodes {
             ..Machine::default()
         };
         let machines = (1..=NODES).map(machine).collect();
-        let (binary, begun) = (binary.to_owned(), Instant::now());
+        let binary = binary.to_owned();
+        let begun = Instant::now();
         Ok(Self {
             cluster,
             machines,
@@ -171,7 +172,8 @@ impl Nodes {
         self.stop(node)?;
         let log_start = self.cluster.node(node).stderr_path().metadata()?.len() as usize;
         let machine = self.machine(node);
-        (machine.log_start, machine.has_stopped_cleanly) = (log_start, false);
+        machine.log_start = log_start;
+        machine.has_stopped_cleanly = false;
         self.cluster.node(node).begin_restart()
     }
 

@@ -96,7 +96,8 @@ impl Workload for Audited {
     }
 
     fn audit(&self, site: &Site) -> Tested {
-        let (name, acknowledged) = (&self.name, self.ledger.lock().acknowledged.clone());
+        let name = &self.name;
+        let acknowledged = self.ledger.lock().acknowledged.clone();
         let rule = format!("Allow User:{name} AlterConfigs on Topic {name}");
         let command = format!("audit --json --action topic.configure --result ok --user {name}");
         let number = |event: &Event| -> Tested<u64> {

@@ -57,7 +57,8 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
     let seen = Arc::<Mutex<Seen>>::default();
     for (worker, handler) in [("called_chain", Seen::chain as Handler), ("called_push", Seen::push)]
     {
-        let (url, admin) = (serve(Arc::downgrade(&seen), handler)?, site.admin()?);
+        let url = serve(Arc::downgrade(&seen), handler)?;
+        let admin = site.admin()?;
         site.run(&format!(
             "worker create {worker} --url {url} --users User:{name} --admin {admin}"
         ))?;
@@ -68,7 +69,9 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
     let config = user.config(|bootstrap| reader_config(bootstrap, "called-reader"));
     let links = Reader::start(&config, "called_links", Arc::new(PARTITIONS.into()));
     let written = Arc::<Mutex<Written>>::default();
-    let (config, input, counts) = (user.config(producer_config), topic.clone(), written.clone());
+    let config = user.config(producer_config);
+    let input = topic.clone();
+    let counts = written.clone();
     let writer = Clients::spawn(move |stop| write(&config, &input, &counts, stop));
     Ok(Box::new(Called { topic, written, writer, links, seen }))
 }
@@ -78,7 +81,8 @@ fn serve(seen: Weak<Mutex<Seen>>, handler: Handler) -> Tested<String> {
     let mut random = ChaCha8Rng::seed_from_u64(0);
     http::serve(move |(_, body)| {
         let seen = seen.upgrade()?;
-        let (mut seen, request) = (seen.lock(), serde_json::from_slice(&body).unwrap_or_default());
+        let mut seen = seen.lock();
+        let request = serde_json::from_slice(&body).unwrap_or_default();
         seen.calls_ms.push(now_ms());
         let response = handler(&mut seen, &request).unwrap_or_else(|failed| {
             seen.violation.get_or_insert(format!("{}: {request}", crate::chaos::message(&failed)));
@@ -96,7 +100,8 @@ impl Seen {
     fn chain(&mut self, call: &Value) -> Tested<Value> {
         let mut items = Vec::new();
         for item in call["items"].as_array().ok_or("a call has no items")? {
-            let (mut token, mut results) = (item["state"].clone(), Vec::new());
+            let mut token = item["state"].clone();
+            let mut results = Vec::new();
             for event in item["events"].as_array().ok_or("an item has no events")? {
                 self.events += 1;
                 let (part, number) = (&event["value"]["part"], &event["value"]["number"]);

@@ -96,7 +96,8 @@ impl Table {
     fn read(&self) -> Tested {
         let (written, mut records) =
             until("a read is faster than the removal of tombstones", || {
-                let (begun, written) = (Instant::now(), self.ledger.lock().written.counts());
+                let begun = Instant::now();
+                let written = self.ledger.lock().written.counts();
                 let records =
                     reader::read_topic(&self.bootstrap, &self.topic.name, self.topic.partitions())?;
                 Ok((begun.elapsed() < READ_TIME_MAX).then_some((written, records)))
@@ -116,7 +117,8 @@ impl Table {
 impl Workload for Compacted {
     fn progress(&self) -> Tested<Counters> {
         self.clients.check()?;
-        let (ledger, partitions) = (self.table.ledger.lock(), self.table.topic.partitions());
+        let ledger = self.table.ledger.lock();
+        let partitions = self.table.topic.partitions();
         let removed = by_partition("compaction", partitions, &ledger.removed);
         Ok([by_partition("writes", partitions, &ledger.written.counts()), removed].concat())
     }
@@ -148,7 +150,8 @@ impl Workload for Compacted {
 /// and at least those that were acknowledged before the read.
 fn check(written: &BTreeMap<i32, u64>, records: &Records) -> Tested {
     for (partition, records) in (0..).zip(records) {
-        let (mut found, mut end) = (BTreeMap::new(), 0);
+        let mut found = BTreeMap::new();
+        let mut end = 0;
         for record in records {
             let (key, is_tombstone) = record_at(record.offset);
             let value = (!is_tombstone).then(|| record.offset.to_string().into_bytes());

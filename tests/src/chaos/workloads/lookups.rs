@@ -302,7 +302,8 @@ fn is_rejection(error: &postgres::Error) -> bool {
 
 /// Aborts transactions. After an error, a new producer ends the open one.
 fn run_producer(user: &User, history: &Mutex<History>, stop: &AtomicBool) -> Tested {
-    let (mut config, timeout_ms) = (user.config(producer_config), TIMEOUT.as_millis().to_string());
+    let mut config = user.config(producer_config);
+    let timeout_ms = TIMEOUT.as_millis().to_string();
     config.set("transactional.id", NAME).set("partitioner", "murmur2");
     config.set("transaction.timeout.ms", &timeout_ms).set("message.timeout.ms", timeout_ms);
     while !stop.load(Ordering::Relaxed) {

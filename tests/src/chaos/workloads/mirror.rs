@@ -80,12 +80,15 @@ fn start(
     config.set("topic.metadata.refresh.interval.ms", "1000").set("metadata.max.age.ms", "900000");
     let copy = Reader::start(&config, &topic.name, Arc::clone(&topic.partitions));
     let input = Producers::start(producer, topic, source.plain.clone())?;
-    let (copied, is_inbound) = (Mutex::default(), target.plain == site.plain());
+    let copied = Mutex::default();
+    let is_inbound = target.plain == site.plain();
     Ok(Box::new(Mirror { input, copy, copied, is_inbound, source, target, process, _other: other }))
 }
 
 fn command(site: &Site, topic: &Topic, source: &End, target: &End) -> Command {
-    let (topic, from, to) = (&topic.name, &source.tls, &target.tls);
+    let topic = &topic.name;
+    let from = &source.tls;
+    let to = &target.tls;
     let mut command = site.command(&format!(
         "mirror --topics {topic} --except _schemas --from {from} --bootstrap {to}"
     ));
@@ -101,7 +104,8 @@ fn spawn(mut command: Command, output: &Path) -> Tested<Child> {
 impl Mirror {
     /// Checks that the copy has what was read from it before an instant, and nothing that was sent later.
     fn check_restored_copy(&self, instant_ms: i64) -> Tested {
-        let (name, partitions) = (&self.input.topic.name, self.input.topic.partitions());
+        let name = &self.input.topic.name;
+        let partitions = self.input.topic.partitions();
         let copy = read_topic(&self.target.plain, name, partitions)?;
         let mut original = load::read_all(&self.source.plain, slice::from_ref(name), partitions)?;
         for record in self.input.acknowledged().iter().filter(|it| it.span().is_after(instant_ms)) {

@@ -235,7 +235,8 @@ fn side_by_side<A: Send, B: Send>(
 fn all<T>(
     results: impl Iterator<Item = (&'static Kind, Tested<T>)>,
 ) -> Tested<Vec<(&'static Kind, T)>> {
-    let (mut outputs, mut errors) = (Vec::new(), Vec::new());
+    let mut outputs = Vec::new();
+    let mut errors = Vec::new();
     for (kind, result) in results {
         match result {
             Ok(output) => outputs.push((kind, output)),

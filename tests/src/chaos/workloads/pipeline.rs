@@ -129,7 +129,8 @@ impl Workload for Pipelines {
     }
 
     fn finish(self: Box<Self>, site: &Site) -> Tested<String> {
-        let (bootstrap, growing) = (site.plain(), self.growing.topic.partitions());
+        let bootstrap = site.plain();
+        let growing = self.growing.topic.partitions();
         let (records, ..) = (self.numbers.stop()?, self.others.stop()?, self.growing.stop()?);
         audit::await_counts(&bootstrap)?;
         let even = parts::await_complete(&bootstrap, EVEN, growing)?;
@@ -141,7 +142,8 @@ impl Workload for Pipelines {
         audit::await_windows(&bootstrap)?;
         let late = audit::read_late(&bootstrap)?;
         check_late(&late, &records)?;
-        let (records, windows) = (records.len(), self.windows.counts()?.values().sum::<u64>());
+        let records = records.len();
+        let windows = self.windows.counts()?.values().sum::<u64>();
         let late = late.len();
         Ok(format!(
             "{records} counted, {even} filtered from {growing} partitions, {pairs} joined, {windows} \

@@ -51,7 +51,8 @@ struct Recreated {
 pub(super) fn start(site: &Site, name: &str) -> Started {
     let user = site.add_user(name)?;
     let topic = site.create_topic(name, &[], Change::Recreate)?;
-    let (mut config, ledger) = (user.config(producer_config), Arc::<Mutex<Ledger>>::default());
+    let mut config = user.config(producer_config);
+    let ledger = Arc::<Mutex<Ledger>>::default();
     config.set("allow.auto.create.topics", "false");
     let shared = (topic.clone(), Arc::clone(&ledger));
     let writer = Clients::spawn(move |stop| write(&config, &shared.0, &shared.1, stop));
@@ -74,13 +75,15 @@ fn write(
     let first = ledger.lock().next;
     for number in (first..).take_while(|_| !stop.load(Ordering::Relaxed)) {
         ledger.lock().next = number + 1;
-        let (sent_in, partition) =
-            (topic.generation(), (number % topic.partitions() as u64) as i32);
+        let sent_in = topic.generation();
+        let partition = (number % topic.partitions() as u64) as i32;
         // librdkafka ignores the leaders of a new topic whose epochs are lower (librdkafka#4898).
         let is_stuck = || topic.generation() != created_in;
-        let (value, span) = (format!("0 {number}"), Span::begin());
+        let value = format!("0 {number}");
+        let span = Span::begin();
         let sent = sender.send_unless(&topic.name, partition, "", Some(value.as_bytes()), is_stuck);
-        let (now, span) = (topic.generation(), span.end());
+        let now = topic.generation();
+        let span = span.end();
         match sent {
             Ok(()) => {
                 worked_in[partition as usize] = sent_in;
@@ -137,7 +140,8 @@ impl Workload for Recreated {
     }
 
     fn audit(&self, site: &Site) -> Tested {
-        let (name, generation) = (&self.topic.name, self.topic.generation());
+        let name = &self.topic.name;
+        let generation = self.topic.generation();
         let written = self.ledger.lock().written.clone();
         check(&written, generation, &self.read(site)?)?;
         let is_new = *self.ledger.lock().committed_in.last() != Some(generation);
@@ -155,8 +159,10 @@ impl Workload for Recreated {
     }
 
     fn rewind(&mut self, site: &Site, restore: &Restore) -> Tested {
-        let (name, generation) = (&self.topic.name, self.topic.generation());
-        let (found, instant_ms) = (self.read(site)?, restore.instant_ms);
+        let name = &self.topic.name;
+        let generation = self.topic.generation();
+        let found = self.read(site)?;
+        let instant_ms = restore.instant_ms;
         let mut ledger = self.ledger.lock();
         for record in ledger.written.iter().filter(|it| found.contains(&it.number)) {
             record.span.check(instant_ms, true, record)?;
@@ -174,8 +180,10 @@ impl Workload for Recreated {
     fn finish(self: Box<Self>, site: &Site) -> Tested<String> {
         self.audit(site)?;
         self.writer.finish()?;
-        let (ledger, times) = (self.ledger.lock(), self.topic.generation() / 2);
-        let (records, errors) = (ledger.written.len(), &ledger.errors);
+        let ledger = self.ledger.lock();
+        let times = self.topic.generation() / 2;
+        let records = ledger.written.len();
+        let errors = &ledger.errors;
         Ok(format!("{records} records, {times} deletions, errors: {errors:?}"))
     }
 }

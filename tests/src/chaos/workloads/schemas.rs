@@ -90,7 +90,9 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
     });
     let ledger = Arc::<Mutex<Ledger>>::default();
     let shared = || (topic.clone(), Arc::clone(&registry), Arc::clone(&ledger));
-    let (one, other, config) = (shared(), shared(), user.config(producer_config));
+    let one = shared();
+    let other = shared();
+    let config = user.config(producer_config);
     let mut clients =
         Clients::spawn(move |stop| register_and_delete(&one.0.name, &one.1, &one.2, stop));
     clients.push(move |stop| write(&config, &other.0, &other.1, &other.2, stop));
@@ -107,7 +109,8 @@ struct Registry {
 impl Registry {
     /// Repeats a request until a node responds to it. Returns the body, or `None` for 404.
     fn request(&self, line: &str, body: &str) -> Tested<Option<Value>> {
-        let (first, mut attempts) = (self.next.fetch_add(1, Ordering::Relaxed), 0);
+        let first = self.next.fetch_add(1, Ordering::Relaxed);
+        let mut attempts = 0;
         let response = until(line, || {
             let address = &self.addresses[(first + attempts) % self.addresses.len()];
             let timeout = REQUEST_MAX * (1 + attempts / self.addresses.len()).min(3) as u32;
@@ -309,7 +312,8 @@ impl Workload for Schemas {
         let registrations = self.ledger.lock().registrations();
         registrations.iter().try_for_each(|it| self.registry.verify(it))?;
         let ledger = self.ledger.lock();
-        let (ids, rejected) = (registrations.len(), ledger.rejected);
+        let ids = registrations.len();
+        let rejected = ledger.rejected;
         let deleted = ledger.single.iter().filter(|it| it.deleted.is_some()).count();
         let records: u64 = ledger.written.counts().values().sum();
         Ok(format!("{ids} ids, {deleted} deleted; {records} records accepted, {rejected} rejected"))
@@ -378,7 +382,8 @@ mod tests {
     #[test]
     fn schema_must_be_restored_only_between_its_registration_and_its_deletion() {
         let passes = |instant_ms, is_restored| {
-            let (registered, deleted) = (sent_at(10), Some(sent_at(30)));
+            let registered = sent_at(10);
+            let deleted = Some(sent_at(30));
             let mut schema = Registration { id: 1, name: String::new(), registered, deleted };
             schema.rewind(instant_ms, is_restored).is_ok()
         };

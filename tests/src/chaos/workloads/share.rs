@@ -205,7 +205,8 @@ impl Workload for Queue {
     }
 
     fn finish(self: Box<Self>, _: &Site) -> Tested<String> {
-        let (records, mut open) = (self.input.stop()?, None);
+        let records = self.input.stop()?;
+        let mut open = None;
         let done = eventually("all records are accepted", || {
             open = self.ledger.lock().check(&records)?;
             Ok(open.is_none())
@@ -214,7 +215,9 @@ impl Workload for Queue {
         self.members.finish()?;
         let ledger = self.ledger.lock();
         ledger.check(&records)?;
-        let (records, deliveries, accepted) = (records.len(), ledger.deliveries, ledger.now());
+        let records = records.len();
+        let deliveries = ledger.deliveries;
+        let accepted = ledger.now();
         Ok(format!("{records} records, {deliveries} deliveries, {accepted} confirmed acceptances"))
     }
 }
@@ -284,7 +287,8 @@ mod tests {
         {
             let mut ledger = accepted();
             let job = ledger.jobs.get_mut(&PLACE).unwrap();
-            (job.delivered_ms, job.acceptance) = (10, Some(sent_at(20)));
+            job.delivered_ms = 10;
+            job.acceptance = Some(sent_at(20));
             ledger.rewind(instant_ms, &Found::from([((0, 0, 3), (1, 2))])).unwrap();
             assert_eq!(ledger.check(&[RECORD]).unwrap().is_some(), must_return, "{instant_ms}");
             ledger.deliver(PLACE, (1, 2), ledger.now());

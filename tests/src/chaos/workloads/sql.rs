@@ -65,7 +65,9 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
     let read = |name| Reader::start(&config, name, Arc::new(PARTITIONS.into()));
     let (copies, sums) = (read("sql_copies"), read("sql_sums"));
     let written = Arc::<Mutex<Written>>::default();
-    let (config, input, counts) = (user.config(producer_config), topic.clone(), written.clone());
+    let config = user.config(producer_config);
+    let input = topic.clone();
+    let counts = written.clone();
     let writer = Clients::spawn(move |stop| write(&config, &input, &counts, stop));
     Ok(Box::new(Statements {
         topic,
@@ -152,7 +154,8 @@ impl Workload for Statements {
 
     fn audit(&self, site: &Site) -> Tested {
         let number = self.rebuilds.fetch_add(1, Ordering::Relaxed) + 1;
-        let (sql, text) = (any_node(site, "sql")?, sums(site, number));
+        let sql = any_node(site, "sql")?;
+        let text = sums(site, number);
         let span = Span::begin();
         sql.run(&text)?;
         self.texts.lock().push(span.end(), text.clone());
@@ -189,7 +192,8 @@ impl Workload for Statements {
             "all records are summed",
             || Ok(check_sums(&*self.sums.records()?)? == written),
         )?;
-        let (records, rebuilds) = (written.values().sum::<u64>(), self.rebuilds.into_inner());
+        let records = written.values().sum::<u64>();
+        let rebuilds = self.rebuilds.into_inner();
         Ok(format!("{records} records copied and summed, {rebuilds} rebuilds"))
     }
 }

@@ -121,7 +121,8 @@ fn run(
         member.reset(0);
         (member, Instant::now())
     });
-    let (mut turn, mut coordinator) = (1_usize, None);
+    let mut turn = 1_usize;
+    let mut coordinator = None;
     while !stop.load(Ordering::Relaxed) {
         let (member, lease_end) = &mut members[turn % MEMBERS.len()];
         let connected = coordinator.take().map_or_else(|| connect(user, ledger), Ok);
@@ -133,7 +134,8 @@ fn run(
                 if turn.is_multiple_of(LEAVE_EVERY) {
                     member.reset(-1);
                 }
-                (turn, coordinator) = (turn + 1, Some(client));
+                turn += 1;
+                coordinator = Some(client);
             }
             Err(failed) => ledger.lock().events.note(format!("{member:?}: {}", message(&failed))),
         }
@@ -156,7 +158,9 @@ fn take_turn(
     lease_end: &mut Instant,
     ledger: &Mutex<Ledger>,
 ) -> Tested {
-    let (sent, epoch, before) = (Instant::now(), member.epoch, member.held());
+    let sent = Instant::now();
+    let epoch = member.epoch;
+    let before = member.held();
     let response = member.heartbeat(client);
     if response.is_err() && epoch <= 0 {
         // This join or leave may still arrive, and would release the tasks that its id has by then.
@@ -184,7 +188,8 @@ fn take_turn(
         }
     }
     for task in held.active {
-        let (span, number) = (Span::begin(), ledger.lock().number + 1);
+        let span = Span::begin();
+        let number = ledger.lock().number + 1;
         let code = commit(client, member, member.epoch, &task, number);
         let mut ledger = ledger.lock();
         ledger.number = number;
@@ -250,7 +255,8 @@ fn check_stored(ledger: &Mutex<Ledger>, coordinator: &mut RawClient) -> Tested {
 }
 
 fn check_owners(members: &[&StreamsMember]) -> Tested {
-    let (mut active, mut in_process) = (BTreeSet::new(), BTreeSet::new());
+    let mut active = BTreeSet::new();
+    let mut in_process = BTreeSet::new();
     for member in members {
         let held = member.held();
         for task in held.active.union(&held.standby) {

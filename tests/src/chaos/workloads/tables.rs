@@ -59,7 +59,9 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
     let config = user.config(|bootstrap| reader_config(bootstrap, "tables-reader"));
     let totals = Reader::start(&config, "tables_totals", Arc::new(PARTITIONS.into()));
     let written = Arc::<Mutex<Written>>::default();
-    let (config, input, counts) = (user.config(producer_config), topic.clone(), written.clone());
+    let config = user.config(producer_config);
+    let input = topic.clone();
+    let counts = written.clone();
     let writer = Clients::spawn(move |stop| write(&config, &input, &counts, stop));
     Ok(Box::new(Tables { topic, written, writer, totals }))
 }
@@ -79,7 +81,8 @@ fn write(
     while !stop.load(Ordering::Relaxed) {
         for part in 0..topic.partitions() {
             let mut written = written.lock();
-            let (number, span) = (written.count(part), Span::begin());
+            let number = written.count(part);
+            let span = Span::begin();
             let key = format!("{part}-{}", number % KEYS);
             let value = row(part, number).as_ref().map(serde_json::to_string).transpose()?;
             match producer.send(&topic.name, part, &key, value.as_deref()) {

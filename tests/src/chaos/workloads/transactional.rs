@@ -110,7 +110,8 @@ impl Writer {
     }
 
     fn transact(&self, client: &Client, group: &BaseConsumer) -> KafkaResult<()> {
-        let (name, partitions) = (&self.topic.name, self.topic.partitions());
+        let name = &self.topic.name;
+        let partitions = self.topic.partitions();
         let number = self.history.lock().transactions.len();
         self.history.lock().transactions.push(Transaction {
             partitions,
@@ -183,7 +184,8 @@ impl Workload for Transactions {
 
     fn finish(self: Box<Self>, site: &Site) -> Tested<String> {
         self.writer.finish()?;
-        let (history, name) = (self.history.lock(), &self.topic.name);
+        let history = self.history.lock();
+        let name = &self.topic.name;
         let mut offset = -1;
         eventually("the consumer and the group have all committed transactions", || {
             offset = members::committed_offset(&site.plain(), name, name)?;

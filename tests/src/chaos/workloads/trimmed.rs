@@ -32,7 +32,8 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
     let config = site.add_user(name)?.config(producer_config);
     let topic = site.create_topic(name, &[], Change::AddPartitions)?;
     let written = Arc::<Mutex<Written>>::default();
-    let (input, counts) = (topic.clone(), Arc::clone(&written));
+    let input = topic.clone();
+    let counts = Arc::clone(&written);
     let writer = Clients::spawn(move |stop| write(&config, &input, &counts, stop));
     Ok(Box::new(Trimmed { topic, written, writer, starts: Mutex::default() }))
 }

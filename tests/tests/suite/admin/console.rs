@@ -200,7 +200,8 @@ pub(super) fn uneven_partitions_are_reported() -> Tested {
 
 fn search_finds_records_in_all_topics(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
-    let (word, now) = (requests::unique("needle"), now_ms());
+    let word = requests::unique("needle");
+    let now = now_ms();
     let mut topics = Vec::new();
     for age_ms in [60_000, 30_000] {
         let topic = requests::create_topic(&mut client, "haystack", 2, &[])?;

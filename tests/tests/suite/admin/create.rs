@@ -68,7 +68,8 @@ fn assert_missing(client: &mut RawClient, name: &str) -> Tested {
 fn invalid_or_existing_name_is_rejected(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let there = requests::create_topic(&mut client, "there.is", 1, &[])?;
-    let (long, colliding) = ("x".repeat(250), there.replace('.', "_"));
+    let long = "x".repeat(250);
+    let colliding = there.replace('.', "_");
     let one = |name: &str| counts(name, 1, 1, &[]);
     let characters = |name: &str| {
         format!(

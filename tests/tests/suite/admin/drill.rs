@@ -10,7 +10,8 @@ use crate::suite::BINARY;
 const DEADLINE: Duration = Duration::from_mins(3);
 
 pub(super) fn drill_gets_one_alert_for_each_incident() -> Tested {
-    let (python, drill) = (toolchain::python()?, paths::tests_crate().join("clients/drill"));
+    let python = toolchain::python()?;
+    let drill = paths::tests_crate().join("clients/drill");
     let mut judge = Command::new(&python);
     process::succeed(judge.args(["-m", "unittest", "discover"]).arg(&drill), b"", DEADLINE)?;
     let directory = paths::fresh("drill")?;

@@ -41,7 +41,8 @@ pub(super) fn only_the_own_directory_is_accepted(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "dirs", 1, &[])?;
     let own = own_path(&mut client)?.ok_or("no directory")?;
-    let (topic, own) = (topic.as_str(), own.as_str());
+    let topic = topic.as_str();
+    let own = own.as_str();
     for (paths, topic, index, expected) in [
         (vec![own], topic, 0, ErrorCode::None),
         (vec![own], topic, 1, ErrorCode::UnknownTopicOrPartition),

@@ -30,7 +30,8 @@ pub(super) fn add(suite: &mut Suite) {
 fn two_points(source: &Cli, store: &Path) -> Tested<([String; 2], PathBuf)> {
     source.run("topic create orders")?;
     source.run("produce orders --value first")?;
-    let (older, packs) = (source.back_up()?, objects(store, "packs")?);
+    let older = source.back_up()?;
+    let packs = objects(store, "packs")?;
     source.run("produce orders --value second")?;
     let newer = source.back_up()?;
     source.run("backup verify --from URL")?;
@@ -42,7 +43,8 @@ fn corrupt_pack_is_named_and_stops_a_restore_until_it_is_repaired() -> Tested {
     let (store, url) = directory()?;
     let (_source_nodes, source) = start(1, &url)?;
     let (_, pack) = two_points(&source, store.path())?;
-    let (name, intact) = (file_name(&pack)?, std::fs::read(&pack)?);
+    let name = file_name(&pack)?;
+    let intact = std::fs::read(&pack)?;
     let mut corrupt = intact.clone();
     corrupt[memchr::memmem::find(&intact, b"second").ok_or("the pack lacks the record")?] ^= 1;
     std::fs::write(&pack, corrupt)?;
@@ -162,11 +164,13 @@ fn incomplete_point_is_restored_only_on_request() -> Tested {
 
 fn copied_data_directory_stops_backups_until_the_store_is_adopted() -> Tested {
     const REMEDY: &str = "vltava store adopt";
-    let ((store, url), scratch) = (directory()?, paths::fresh("copy")?);
+    let (store, url) = directory()?;
+    let scratch = paths::fresh("copy")?;
     let (mut original_nodes, original) = start(1, &url)?;
     original.run("topic create orders")?;
     original.back_up()?;
-    let (node, copied) = (original_nodes.node(1), scratch.path().join("data"));
+    let node = original_nodes.node(1);
+    let copied = scratch.path().join("data");
     node.terminate()?;
     let mut cp = Command::new("cp");
     process::succeed(cp.arg("-Rp").arg(node.data_dir()).arg(&copied), b"", COMMAND_DEADLINE)?;

@@ -28,7 +28,8 @@ fn added_partition_repeats_no_offset_and_no_event_id() -> Tested {
     cli.run(&format!("worker create bank --url {worker}"))?;
     let sql = Sql::at(nodes.node(1).admin());
     sql.run("CREATE PIPELINE notify AS INSERT INTO WORKER bank SELECT n FROM payments")?;
-    let (mut offsets, mut ids) = (Vec::new(), Vec::new());
+    let mut offsets = Vec::new();
+    let mut ids = Vec::new();
     for round in 0..3 {
         if round > 0 {
             let mut client = RawClient::connect(&cli.bootstrap)?;

@@ -148,7 +148,8 @@ pub(super) fn directory() -> Tested<(TempDir, String)> {
 
 /// The contents of the files in a store whose paths have this component, such as `packs`.
 pub(super) fn objects(dir: &Path, component: &str) -> Tested<BTreeMap<PathBuf, Vec<u8>>> {
-    let (mut found, mut pending) = (BTreeMap::new(), vec![dir.to_owned()]);
+    let mut found = BTreeMap::new();
+    let mut pending = vec![dir.to_owned()];
     while let Some(path) = pending.pop() {
         if path.is_dir() {
             for entry in std::fs::read_dir(&path)? {

@@ -90,7 +90,8 @@ fn older_point_assigns_no_offset_twice() -> Tested {
     let older = source.back_up()?;
     // A mirror may leave gaps. So a single batch uses more offsets than a restore skips anyway.
     let mut batch = RawBatch::of(1, now_ms());
-    (batch.base_offset, batch.last_offset_delta) = (1, Some(i32::MAX - 1));
+    batch.base_offset = 1;
+    batch.last_offset_delta = Some(i32::MAX - 1);
     for topic in ["saved", "unsaved"] {
         let request = requests::produce_request(topic, 0, -1, batch.encode())
             .with_transactional_id(Some(TransactionalId(MIRROR.into())));
@@ -172,7 +173,8 @@ fn deleted_topic_is_copied_back_into_the_running_cluster() -> Tested {
         live.run(&format!("produce orders --value {value}"))?;
     }
     assert_eq!(live.run(CONSUME)?, "1\n2\n");
-    let (records, printed) = (read_topic(&live.bootstrap, "orders", 1)?, live.run("backup now")?);
+    let records = read_topic(&live.bootstrap, "orders", 1)?;
+    let printed = live.run("backup now")?;
     let time = printed.split(' ').find(|word| word.ends_with('Z')).ok_or("no time is printed")?;
     live.run("topic delete orders")?;
     live.back_up()?;

@@ -19,7 +19,8 @@ mod conformance;
 const NOWHERE: &str = "http://127.0.0.1:1";
 
 pub(super) fn add(suite: &mut Suite) {
-    let (server, needs) = (Shared::new(4, Server::start), Need::s3());
+    let server = Shared::new(4, Server::start);
+    let needs = Need::s3();
     suite.add_with(&server, bucket_behaves_like_every_store).needs(needs);
     suite.add_with(&server, outage_delays_no_record_and_is_a_finding).needs(needs).takes(25, 70);
     suite.add_with(&server, idle_cluster_costs_one_put_per_point).needs(needs).takes(4, 30);
@@ -46,7 +47,8 @@ fn bucket_behaves_like_every_store(server: &Server) -> Tested {
 }
 
 fn outage_delays_no_record_and_is_a_finding(server: &Server) -> Tested {
-    let (url, proxy) = (server.create_store()?, Proxy::start(server)?);
+    let url = server.create_store()?;
+    let proxy = Proxy::start(server)?;
     let set = |options: BrokerOptions| options.set("store.endpoint", &proxy.endpoint);
     let await_point = || {
         eventually("a periodic backup is complete", || {
@@ -93,7 +95,8 @@ fn outage_delays_no_record_and_is_a_finding(server: &Server) -> Tested {
 }
 
 fn idle_cluster_costs_one_put_per_point(server: &Server) -> Tested {
-    let (url, proxy) = (server.create_store()?, Proxy::start(server)?);
+    let url = server.create_store()?;
+    let proxy = Proxy::start(server)?;
     let (_nodes, cli) = start_with(1, &url, |it| it.set("store.endpoint", &proxy.endpoint))?;
     cli.run("topic create orders --partitions 3")?;
     cli.run("produce orders --value first")?;
@@ -101,7 +104,8 @@ fn idle_cluster_costs_one_put_per_point(server: &Server) -> Tested {
     cli.back_up()?;
     assert_eq!(proxy.take_puts().iter().filter(|line| line.contains("/packs/")).count(), 1);
     for _ in 0..3 {
-        let (point, puts) = (cli.back_up()?, proxy.take_puts());
+        let point = cli.back_up()?;
+        let puts = proxy.take_puts();
         assert!(puts.len() == 1 && puts[0].contains(&format!("/points/{point}")), "{puts:?}");
     }
     Ok(())
@@ -109,7 +113,8 @@ fn idle_cluster_costs_one_put_per_point(server: &Server) -> Tested {
 
 fn wrong_url_or_credentials_are_named(server: &Server) -> Tested {
     const INVALID: &str = "the credentials are invalid";
-    let (url, endpoint) = (server.create_store()?, server.endpoint());
+    let url = server.create_store()?;
+    let endpoint = server.endpoint();
     let wrong_key = format!("{SECRET_KEY}-mistyped");
     let (nodes, cli) = start_with(1, &url, |options| {
         options

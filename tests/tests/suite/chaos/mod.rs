@@ -39,7 +39,8 @@ fn tiered_topics_survive_an_outage_and_a_restore_on_fewer_nodes() -> Tested {
     let selects = |name: &str| {
         ["transactional", "sql", "called", "audited", "trimmed", "streams"].contains(&name)
     };
-    let (layout, release) = (Layout::Fixed(3), Release::Current);
+    let layout = Layout::Fixed(3);
+    let release = Release::Current;
     let schedule = Schedule { seed: 0, layout, release, steps, is_tiered: true };
     chaos::run(binaries, &schedule, &selects)
 }
@@ -55,7 +56,8 @@ fn short_round(pipelines: Option<&str>, selects: &dyn Fn(&str) -> bool) -> Teste
             Some(Fault::Terminate { node: 1, ms: 2590 }),
         ),
     ];
-    let (layout, release) = (Layout::FromThree, Release::Current);
+    let layout = Layout::FromThree;
+    let release = Release::Current;
     let schedule = Schedule { seed: 0, layout, release, steps, is_tiered: false };
     chaos::run(binaries, &schedule, selects)
 }

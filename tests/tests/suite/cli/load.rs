@@ -49,7 +49,8 @@ fn assert_loaded(bootstrap: &str, topic: &str, partitions: i32, count: usize) ->
 
 fn load_stops_at_a_bad_row_and_continues_there() -> Tested {
     let broker = Broker::start(BrokerOptions::new(BINARY))?;
-    let (topic, scratch) = (requests::unique("rows"), paths::fresh("rows")?);
+    let topic = requests::unique("rows");
+    let scratch = paths::fresh("rows")?;
     let path = scratch.path().join("rows.csv");
     write(&path, "id,at\n007,2013-01-01T10:00:00Z\n8,soon\n9,1357034400001\n")?;
     let path = path.to_str().ok_or("paths are UTF-8 here")?;
@@ -111,10 +112,12 @@ fn batch_is_written_once_if_its_acknowledgement_is_lost() -> Tested {
     let options = BrokerOptions::new(BINARY).argument("--advertise").argument(&advertised);
     let broker = Broker::start(options)?;
     let produced = Arc::new(AtomicUsize::new(0));
-    let (address, counter) = (broker.bootstrap().to_owned(), produced.clone());
+    let address = broker.bootstrap().to_owned();
+    let counter = produced.clone();
     thread::spawn(move || {
         for client in proxy.incoming().map_while(Result::ok) {
-            let (address, counter) = (address.clone(), counter.clone());
+            let address = address.clone();
+            let counter = counter.clone();
             thread::spawn(move || relay(client, &address, &counter));
         }
     });

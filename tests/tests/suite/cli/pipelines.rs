@@ -175,7 +175,8 @@ fn why_names_the_operator_and_only_the_own_outputs() -> Tested {
 fn late_records_are_called_late() -> Tested {
     let broker = Broker::start(BrokerOptions::new(PIPELINES_BINARY).argument("--counts"))?;
     let mut leader = requests::leader(broker.bootstrap(), NUMBERS, 0)?;
-    let (now, mut sent) = (now_ms(), 0);
+    let now = now_ms();
+    let mut sent = 0;
     // A rate needs records between two samples, and time advances only with the next watermark.
     eventually("doctor and why report a late record", || {
         for timestamp in [now, now - 3_600_000] {

@@ -66,8 +66,8 @@ fn record(field: &str, kind: &str) -> String {
 
 fn subject_is_registered_changed_and_deleted() -> Tested {
     let broker = &Broker::start(BrokerOptions::new(BINARY))?;
-    let (register, check) =
-        ("schema register t-value - --type avro", "schema check t-value - --type avro");
+    let register = "schema register t-value - --type avro";
+    let check = "schema check t-value - --type avro";
     let (first, incompatible) = (record("a", "int"), record("price", "int"));
     assert!(ok(broker, check, &first)?.contains("t-value has no version"));
     assert_eq!(ok(broker, register, &first)?, "t-value v1 has the schema, with id 1\n");

@@ -314,7 +314,8 @@ fn pipeline_is_created_queried_replaced_and_dropped() -> Tested {
 }
 
 fn dry_run_chains_pipelines_and_changes_nothing() -> Tested {
-    let (broker, scratch) = (broker_with_orders()?, paths::fresh("sql")?);
+    let broker = broker_with_orders()?;
+    let scratch = paths::fresh("sql")?;
     let (script, expected) = (scratch.path().join("a.sql"), scratch.path().join("a.jsonl"));
     let busy =
         "CREATE PIPELINE busy AS INSERT INTO busy SELECT * FROM TABLE(totals) WHERE orders > 1";
@@ -411,7 +412,8 @@ pub(super) fn query_reads_all_nodes_or_fails() -> Tested {
     let create = ["topic", "create", "t", "--partitions", "3", "--replication-factor", "1"];
     let created = run(&[&create[..], &["--bootstrap", &cluster.bootstrap()]].concat(), "")?;
     assert!(created.status.success(), "{}", created.stderr);
-    let (mut lines, mut sums) = (Vec::new(), BTreeMap::<u32, u32>::new());
+    let mut lines = Vec::new();
+    let mut sums = BTreeMap::<u32, u32>::new();
     for number in 0..6_000 {
         lines.push(
             json!({ "kind": number % 7, "n": number, "text": "x".repeat(1_000) }).to_string(),
@@ -451,7 +453,8 @@ pub(super) fn query_reads_all_nodes_or_fails() -> Tested {
 
 /// `script` from util-linux runs a command in a pseudoterminal.
 pub(super) fn prompt_completes_names_and_keeps_history() -> Tested {
-    let (broker, scratch) = (broker_with_orders()?, paths::fresh("prompt")?);
+    let broker = broker_with_orders()?;
+    let scratch = paths::fresh("prompt")?;
     let (history, screen) = (scratch.path().join("history"), scratch.path().join("screen"));
     let command = format!("{BINARY} sql --admin {} --history {}", broker.admin(), text(&history)?);
     let mut script = process::isolated("script");

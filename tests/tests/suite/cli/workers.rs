@@ -22,7 +22,8 @@ fn spent(body: &[u8]) -> (u16, String) {
     let call: Value = serde_json::from_slice(body).unwrap_or_default();
     let mut items = Vec::new();
     for item in call["items"].as_array().into_iter().flatten() {
-        let (mut sum, mut results) = (item["state"].as_u64().unwrap_or(0), Vec::new());
+        let mut sum = item["state"].as_u64().unwrap_or(0);
+        let mut results = Vec::new();
         for event in item["events"].as_array().into_iter().flatten() {
             let Some(total) = event["value"]["total"].as_u64() else {
                 return (500, "negative total".to_owned());
@@ -146,7 +147,8 @@ fn try_carries_state_checks_responses_and_writes_nothing() -> Tested {
     let topics = || -> Tested<String> {
         Ok(run(&["topic", "list", "--bootstrap", shop.0.bootstrap()], "")?.stdout)
     };
-    let (before, line) = (topics()?, format!("worker try {url} --topic orders"));
+    let before = topics()?;
+    let line = format!("worker try {url} --topic orders");
     for (options, expected) in [
         ("--key-field customer --last 2", r#"{"value":{"spent":12}}"#),
         ("--key-field customer --last 2 --batch 9", "2 records gave 2 outputs in 1 call,"),

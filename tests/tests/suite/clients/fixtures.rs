@@ -77,7 +77,8 @@ fn fixture_injects_faults_and_reports_failures(language: &str, install: Install)
 }
 
 fn python(project: &Path, archive: &Path) -> Tested<Runner> {
-    let (python, packages) = (toolchain::python()?, project.join("packages"));
+    let python = toolchain::python()?;
+    let packages = project.join("packages");
     let mut pip = Command::new(&python);
     pip.args(["-m", "pip", "install", "--no-index", "--no-deps", "--no-build-isolation"]);
     succeed(pip.args(["--no-cache-dir", "--target"]).arg(&packages).arg(archive))?;
@@ -92,7 +93,8 @@ fn python(project: &Path, archive: &Path) -> Tested<Runner> {
 }
 
 fn java(project: &Path, archive: &Path) -> Tested<Runner> {
-    let (java, fixture) = (toolchain::java()?, project.join("vltava-testing-java"));
+    let java = toolchain::java()?;
+    let fixture = project.join("vltava-testing-java");
     unpack(project, archive)?;
     succeed(toolchain::maven_command().arg("compiler:compile").current_dir(&fixture))?;
     let classes = fixture.join("target/classes");

@@ -120,7 +120,8 @@ impl<'a> GroupTest<'a> {
         let mut client = RawClient::connect(broker.bootstrap())?;
         let topic = requests::create_topic(&mut client, name, PARTITIONS, &[])?;
         let group = format!("{topic}-group");
-        let (start_ms, processes) = (now_ms(), Processes::new()?);
+        let start_ms = now_ms();
+        let processes = Processes::new()?;
         Ok(GroupTest { broker, client, options, topic, group, start_ms, written: 0, processes })
     }
 

@@ -134,7 +134,8 @@ impl Processes {
     pub(crate) fn failed(&self, what: &str) -> Failed {
         let mut message = what.to_owned();
         for (number, output) in self.outputs.all.lock().iter().enumerate() {
-            let (owned, reads) = (&output.owned, output.reads.len());
+            let owned = &output.owned;
+            let reads = output.reads.len();
             let stderr = std::fs::read_to_string(self.stderr_path(number)).unwrap_or_default();
             let problem = output.problem.as_deref().unwrap_or("none");
             let head = format!("owns {owned:?}, read {reads}, problem: {problem}");

@@ -183,7 +183,8 @@ pub(crate) fn three_libraries_move_from_apache_kafka_and_back(broker: &Broker) -
     }
     let mut client = RawClient::connect(kafka.bootstrap())?;
     let topic = requests::create_topic(&mut client, "moving", PARTITIONS, &[])?;
-    let (processes, members) = (Processes::new()?, Vec::new());
+    let processes = Processes::new()?;
+    let members = Vec::new();
     let mut consumers = Consumers { topic: topic.clone(), programs, processes, members };
 
     add_user(&mut client, &topic)?;
@@ -264,7 +265,8 @@ impl Drop for Background {
 
 /// `MirrorMaker` copies a topic of Apache Kafka to this broker, and another one back.
 pub(crate) fn mirror_maker_copies_both_ways(broker: &Broker) -> Tested {
-    let (kafka, java) = (ApacheKafka::start()?, toolchain::maven("connect")?);
+    let kafka = ApacheKafka::start()?;
+    let java = toolchain::maven("connect")?;
     let create = |bootstrap: &str| {
         requests::create_topic(&mut RawClient::connect(bootstrap)?, "both-ways", PARTITIONS, &[])
     };

@@ -104,7 +104,8 @@ fn add_library(suite: &mut Suite, broker: &Shared<Broker>, library: Library) {
         ("consumer_protocol_", library.consumer_protocol, "consumer", "new"),
     ] {
         if is_supported {
-            let (case, options) = (format!("{prefix}{name}"), GroupOptions { strategy, versions });
+            let case = format!("{prefix}{name}");
+            let options = GroupOptions { strategy, versions };
             // Most of the time, it waits for the session timeout of a killed member.
             suite
                 .add_case_with(broker, group::lifecycle, &case, move |test, broker| {

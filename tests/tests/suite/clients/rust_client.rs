@@ -268,7 +268,8 @@ fn member(bootstrap: &str, group: &str, topic: &str, strategy: &str, old: bool) 
         let mut uncommitted = false;
         while let Some(message) = consumer.poll(wait) {
             print_record(&message?)?;
-            (wait, uncommitted) = (Duration::ZERO, true);
+            wait = Duration::ZERO;
+            uncommitted = true;
         }
         if uncommitted {
             consumer.commit_consumer_state(CommitMode::Sync)?;

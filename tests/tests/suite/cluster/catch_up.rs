@@ -31,11 +31,12 @@ pub(super) fn leaders_catch_up_a_follower_with_little_memory_and_read_once() -> 
     cluster.node(3).terminate()?;
     let backlog = Backlog::write(&cluster, &topic, PARTITIONS, bytes)?;
 
-    let (read_before, begun) = (read_by_leaders(&cluster)?, Instant::now());
+    let read_before = read_by_leaders(&cluster)?;
+    let begun = Instant::now();
     cluster.node(3).restart()?;
     backlog.await_on(cluster.node(3).bootstrap())?;
-    let (read, needed) =
-        (read_by_leaders(&cluster)? - read_before, bytes as u64 * PARTITIONS as u64);
+    let read = read_by_leaders(&cluster)? - read_before;
+    let needed = bytes as u64 * PARTITIONS as u64;
     let peaks_mib = peaks.each_ref().map(|peak| peak.bytes() >> 20);
     let seconds = begun.elapsed().as_secs_f64();
     println!(

@@ -108,7 +108,8 @@ fn retention_is_resumed(bootstrap: &str, topics: &[&str]) -> Tested {
 /// The only task stops again at its state limit, on another node than the one that gets the request.
 pub(crate) fn resume_reports_a_stop_on_another_node() -> Tested {
     let mut cluster = Cluster::start(BINARY, NODES)?;
-    let (bootstrap, admin) = (cluster.bootstrap(), cluster.node(1).admin().to_owned());
+    let bootstrap = cluster.bootstrap();
+    let admin = cluster.node(1).admin().to_owned();
     succeed(&bootstrap, &["topic", "create", "notes", "--partitions", "1"])?;
     let note = format!("k:{{\"note\":\"{}\"}}\n", "x".repeat(100_000));
     let produce = ["produce", "notes", "--key-separator", ":", "--bootstrap", &bootstrap];

@@ -13,7 +13,8 @@ const NEWER: &str = "was written by a newer version of Vltava";
 /// The file `version` normally stops an older build first. Here an operator has restored an older one.
 pub(super) fn log_of_a_newer_version_is_not_repaired() -> Tested {
     let mut broker = Broker::start(BrokerOptions::new(BINARY).stable_port()?)?;
-    let (bootstrap, dir) = (broker.bootstrap().to_owned(), broker.data_dir().to_owned());
+    let bootstrap = broker.bootstrap().to_owned();
+    let dir = broker.data_dir().to_owned();
     let run = |arguments: &str, input: &[u8]| {
         let mut command = vltava();
         command.args(arguments.split(' ')).args(["--bootstrap", &bootstrap]);
@@ -39,7 +40,8 @@ pub(super) fn log_of_a_newer_version_is_not_repaired() -> Tested {
     assert!(!dumped.stdout.contains("DAMAGED"), "{dumped:?}");
     #[allow(clippy::disallowed_methods)] // An operator edits the directory.
     std::fs::write(dir.join("version"), old_version)?;
-    let (before, mut repair) = (segments(&dir)?, vltava());
+    let before = segments(&dir)?;
+    let mut repair = vltava();
     repair.args(["log", "repair", "--execute", "--data-dir"]).arg(&dir);
     let repaired = process::run(&mut repair, b"", TIMEOUT)?;
     assert!(!repaired.status.success() && repaired.stderr.contains(NEWER), "{repaired:?}");

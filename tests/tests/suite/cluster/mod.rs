@@ -343,7 +343,8 @@ fn replica_with_a_flipped_bit_is_repaired() -> Tested {
     let often = |options: BrokerOptions, _| options.set("log.scrub.interval.ms", "1000");
     heal(Cluster::start_with(BINARY, NODES, often)?, "batches_repaired", |segment| {
         let file = File::options().read(true).write(true).open(segment)?;
-        let (middle, mut byte) = (file.metadata()?.len() / 2, [0]);
+        let middle = file.metadata()?.len() / 2;
+        let mut byte = [0];
         file.read_exact_at(&mut byte, middle)?;
         file.write_all_at(&[byte[0] ^ 1], middle)
     })

@@ -19,7 +19,8 @@ pub(super) fn recreated_topic_has_no_offsets_if_the_coordinator_was_down() -> Te
             .set("offsets.topic.num.partitions", "1")
             .set("offsets.topic.replication.factor", "1")
     })?;
-    let (bootstrap, group) = (cluster.bootstrap(), GroupId(GROUP.into()));
+    let bootstrap = cluster.bootstrap();
+    let group = GroupId(GROUP.into());
     let topic = requests::create_topic(&mut RawClient::connect(&bootstrap)?, "orders", 1, &[])?;
     let offsets = OffsetCommitRequestTopic::default()
         .with_name(requests::topic_name(&topic))

@@ -42,7 +42,8 @@ fn register_through_failover(cluster: &mut Cluster) -> Tested<BTreeMap<u64, usiz
     let leader = cluster.leader(TOPIC, 0)?;
     let others = [leader % 3 + 1, (leader + 1) % 3 + 1];
     let [first, second] = others.map(|node| cluster.node(node).http().map(str::to_owned));
-    let (addresses, next) = ([first?, second?], AtomicUsize::new(1));
+    let addresses = [first?, second?];
+    let next = AtomicUsize::new(1);
     let client = |address: &str, until: usize| {
         let numbers = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
         let mut given = Vec::new();
@@ -91,7 +92,8 @@ pub(super) fn schema_id_is_never_assigned_twice() -> Tested {
     assert_eq!(ids.insert(1, 0), None);
     cluster.await_in_sync(TOPIC, 3)?;
 
-    let (address, newest) = (cluster.node(1).http()?.to_owned(), REGISTRATIONS + 1);
+    let address = cluster.node(1).http()?.to_owned();
+    let newest = REGISTRATIONS + 1;
     let deleted_id = register(&address, newest)?;
     for (query, repeated) in [("", 40404), ("?permanent=true", 40401)] {
         let (_, response) =

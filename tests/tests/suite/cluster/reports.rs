@@ -150,7 +150,8 @@ pub(super) fn reports_name_killed_nodes_and_what_commands_wait_for() -> Tested {
         ["group list", "group describe A", "txn list", "produce triple", "consume triple"];
     thread::scope(|scope| {
         let running = commands.map(|words| {
-            let (words, first) = (format!("{words} --request-timeout 6000"), &first);
+            let words = format!("{words} --request-timeout 6000");
+            let first = &first;
             scope.spawn(move || run(&words, "--bootstrap", first))
         });
         for (words, running) in commands.into_iter().zip(running) {

@@ -66,7 +66,8 @@ fn admin_port_names_the_missing_founders() -> Tested {
     // As in a pod, the node has an address of its own, and the default admin port.
     let [high, low] = unused.to_be_bytes();
     let host = format!("127.{high}.{low}.1");
-    let (admin, peers) = (format!("{host}:9644"), format!("0=127.0.0.1:{one},1=127.0.0.1:{two}"));
+    let admin = format!("{host}:9644");
+    let peers = format!("0=127.0.0.1:{one},1=127.0.0.1:{two}");
     let options = |node| {
         let options = BrokerOptions::new(BINARY).environment("VLTAVA_PEERS", &peers);
         options.environment("VLTAVA_NODE_ID", node)

@@ -36,7 +36,8 @@ pub(crate) fn leader_on_a_frozen_disk_is_replaced_and_reported() -> Tested {
     };
     assert!(leads(&busy.cluster)?, "each node leads its share");
 
-    let (frozen, begun) = (device.freeze()?, Instant::now());
+    let frozen = device.freeze()?;
+    let begun = Instant::now();
     busy.cluster.await_that(|cluster| Ok((!leads(cluster)?).then_some(())))?;
     busy.await_progress_in_each_partition()?;
     assert!(begun.elapsed() < FAILOVER_MAX, "{:?}", begun.elapsed());

@@ -58,7 +58,9 @@ pub(super) fn add_under_load(suite: &mut Suite) {
 fn upgrade_and_rollback_lose_nothing(old: Release, new: Release) -> Tested {
     let cluster = Cluster::start_with(BINARY, NODES, |options, _| old.options(options))?;
     let mut busy = LoadedCluster::start(cluster)?;
-    let (bootstrap, from, to) = (busy.cluster.bootstrap(), old.version(), new.version());
+    let bootstrap = busy.cluster.bootstrap();
+    let from = old.version();
+    let to = new.version();
     for node in 1..=NODES {
         upgrade(&mut busy, node, new)?;
         if node == 2 {
@@ -111,7 +113,8 @@ fn upgrade(busy: &mut LoadedCluster, node: usize, new: Release) -> Tested {
 
 /// The message with which `old` rejects a directory that `new` has finalized.
 fn too_new(old: Release, new: Release) -> String {
-    let (supported, version) = (old.version(), ClusterVersion(new.version()));
+    let supported = old.version();
+    let version = ClusterVersion(new.version());
     format!(
         "has cluster version {version}, and this build supports up to {supported}: use Vltava {} \
          or later",
@@ -209,7 +212,8 @@ pub(super) fn streams_group_is_served_only_after_finalizing() -> Tested {
     let group = streams_group::describe(&bootstrap, "app")?;
     assert_eq!(group.error_code, ErrorCode::GroupIdNotFound.code(), "{group:?}");
     expect(&bootstrap, alter, "")?;
-    let (mut member, all) = (StreamsMember::new("app", 2, 1), streams_group::tasks("app", 1));
+    let mut member = StreamsMember::new("app", 2, 1);
+    let all = streams_group::tasks("app", 1);
     eventually("the member has all tasks", || {
         assert_eq!(heartbeat(&mut member)?, ErrorCode::None);
         Ok(member.assigned.active == all)
@@ -397,7 +401,8 @@ pub(super) fn upgrade_decides_who_may_found_and_join() -> Tested {
     let rejected = rejected.err().ok_or("an old node has joined")?;
     let reason = "the cluster has version 7, and node 3 supports up to 5";
     assert!(rejected.message().is_some_and(|it| it.contains(reason)), "{rejected:?}");
-    let (joined, reason) = (cluster.join()?, too_new(Release::First, Release::Current));
+    let joined = cluster.join()?;
+    let reason = too_new(Release::First, Release::Current);
     Release::First.check_rejects(cluster.node(joined), &reason)?;
 
     let mut new = Broker::start(BrokerOptions::new(BINARY))?;

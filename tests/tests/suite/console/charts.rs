@@ -31,7 +31,8 @@ fn greatest(visitor: &Visitor, subject: &str, metric: &str) -> Tested<Option<f64
 }
 
 fn charts_show_what_the_user_may_describe(console: &Console) -> Tested {
-    let (admin, mut client) = (console.admin()?, RawClient::connect(console.broker.bootstrap())?);
+    let admin = console.admin()?;
+    let mut client = RawClient::connect(console.broker.bootstrap())?;
     let mut create = |prefix| requests::create_topic(&mut client, prefix, 1, &[]);
     let (busy, still, output) = (create("busy")?, create("still")?, create("output")?);
     let (group, pipeline) = (requests::unique("late"), requests::unique("copy"));
@@ -92,7 +93,8 @@ fn charts_show_what_the_user_may_describe(console: &Console) -> Tested {
 }
 
 fn nodes_and_clients_need_the_permission_on_the_cluster(console: &Console) -> Tested {
-    let (admin, mut client) = (console.admin()?, RawClient::connect(console.broker.bootstrap())?);
+    let admin = console.admin()?;
+    let mut client = RawClient::connect(console.broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "written", 1, &[])?;
     let cluster = admin.get("cluster")?;
     assert_eq!(cluster["nodes"][0]["process"]["version"], env!("CARGO_PKG_VERSION"), "{cluster}");
@@ -134,7 +136,8 @@ fn charts_survive_a_failover_and_a_restart() -> Tested {
     };
     let leader = cluster.leader(&topic, 0)?;
     let survivor = cluster.node(leader % 3 + 1);
-    let (admin, bootstrap) = (survivor.admin().to_owned(), survivor.bootstrap().to_owned());
+    let admin = survivor.admin().to_owned();
+    let bootstrap = survivor.bootstrap().to_owned();
     eventually("the first, short interval is over", || {
         Ok(rates(&admin)?.iter().flatten().count() > 1)
     })?;

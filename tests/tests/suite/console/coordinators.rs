@@ -48,7 +48,8 @@ fn abort_of(visitor: &Visitor, id: &str) -> Tested<Value> {
 }
 
 fn abort_ends_only_the_previewed_transaction(console: &Console) -> Tested {
-    let (bootstrap, admin) = (console.broker.bootstrap(), console.admin()?);
+    let bootstrap = console.broker.bootstrap();
+    let admin = console.admin()?;
     let topic = requests::create_topic(&mut RawClient::connect(bootstrap)?, "payments", 1, &[])?;
     let (id, twin_id) = (requests::unique("payer"), requests::unique("payer"));
     let (own, twin) = (producer(bootstrap, &id, &topic)?, producer(bootstrap, &twin_id, &topic)?);
@@ -111,7 +112,8 @@ fn groups_and_transactions_are_changed_through_any_node() -> Tested {
     }
     // Without a majority, no coordinator is left.
     let coordinator = cluster.leader("__consumer_offsets", 0)?;
-    let (other, survivor) = (coordinator % NODES + 1, (coordinator + 1) % NODES + 1);
+    let other = coordinator % NODES + 1;
+    let survivor = (coordinator + 1) % NODES + 1;
     cluster.node(other).kill9()?;
     cluster.node(coordinator).kill9()?;
     eventually("the list says what it lacks", || {

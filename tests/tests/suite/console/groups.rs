@@ -49,7 +49,8 @@ fn plan(visitor: &Visitor, group: &str, form: &str) -> Tested<Value> {
 }
 
 fn reset_equals_its_command_for_each_target(console: &Console) -> Tested {
-    let (admin, topic) = (console.admin()?, topic(console)?);
+    let admin = console.admin()?;
+    let topic = topic(console)?;
     for (form, expected, effect) in [
         ("to=earliest", [0, 0], "0 (4 records read again)"),
         ("to=latest&topic=TOPIC&partitions=1", [4, 10], "10 (6 records skipped)"),
@@ -74,7 +75,8 @@ fn reset_equals_its_command_for_each_target(console: &Console) -> Tested {
 
 /// After the preview, a producer writes and a member commits.
 fn reset_applies_its_plan_while_clients_work(console: &Console) -> Tested {
-    let (bootstrap, topic) = (console.broker.bootstrap(), topic(console)?);
+    let bootstrap = console.broker.bootstrap();
+    let topic = topic(console)?;
     let group = group(console, &topic)?;
     let user =
         console.guest(&[&format!("read --group {group}"), &format!("read --topic {topic}")])?;
@@ -102,7 +104,8 @@ fn reset_applies_its_plan_while_clients_work(console: &Console) -> Tested {
 }
 
 fn reset_is_rejected_if_invalid_or_outdated(console: &Console) -> Tested {
-    let (admin, topic) = (console.admin()?, topic(console)?);
+    let admin = console.admin()?;
+    let topic = topic(console)?;
     let group = group(console, &topic)?;
     for (form, field) in [
         ("to=never", "to"),
@@ -138,7 +141,8 @@ fn reset_is_rejected_if_invalid_or_outdated(console: &Console) -> Tested {
 }
 
 fn group_is_listed_until_it_is_deleted(console: &Console) -> Tested {
-    let (admin, topic) = (console.admin()?, topic(console)?);
+    let admin = console.admin()?;
+    let topic = topic(console)?;
     let (own, twin) = (group(console, &topic)?, group(console, &topic)?);
     let row = &admin.get(&format!("groups?q={own}"))?["rows"][0];
     let facts = ["name", "type", "state", "members", "lag_records"].map(|key| row[key].clone());

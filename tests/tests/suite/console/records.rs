@@ -53,7 +53,8 @@ fn create(console: &Console) -> Tested<(RawClient, String)> {
 }
 
 fn following_shows_or_reports_every_offset(console: &Console) -> Tested {
-    let ((mut client, topic), admin) = (create(console)?, console.admin()?);
+    let (mut client, topic) = create(console)?;
+    let admin = console.admin()?;
     let mut page = admin.get(&format!("topics/{topic}/records"))?;
     let mut follow = || {
         page = admin.get(&next(&topic, &page, "follow"))?;
@@ -81,7 +82,8 @@ fn following_shows_or_reports_every_offset(console: &Console) -> Tested {
 fn cursor_ends_with_its_topic_and_its_permission(console: &Console) -> Tested {
     let (mut client, topic) = create(console)?;
     write(&mut client, &topic, 0, &RawBatch::of(1, now_ms()))?;
-    let (permission, path) = (format!("read --topic {topic}"), format!("topics/{topic}/records"));
+    let permission = format!("read --topic {topic}");
+    let path = format!("topics/{topic}/records");
     let guest = console.guest(&[&permission])?;
     let follow = next(&topic, &guest.get(&path)?, "follow");
     for (query, field) in
@@ -104,8 +106,10 @@ fn cursor_ends_with_its_topic_and_its_permission(console: &Console) -> Tested {
 
 fn huge_and_binary_records_get_small_pages(console: &Console) -> Tested {
     const MANY: i32 = 20_000;
-    let ((mut client, topic), admin) = (create(console)?, console.admin()?);
-    let (mut batch, path) = (RawBatch::of(2, now_ms()), format!("topics/{topic}/records"));
+    let (mut client, topic) = create(console)?;
+    let admin = console.admin()?;
+    let mut batch = RawBatch::of(2, now_ms());
+    let path = format!("topics/{topic}/records");
     let record = &mut batch.records[0];
     (record.key, record.value) = (Some(vec![0, 0, 0, 7]), Some(vec![0xff; 900_000]));
     record.headers = vec![("null".to_owned(), None); 1_000];

@@ -25,7 +25,8 @@ fn page(visitor: &Visitor, subject: &str, more: &str) -> Tested<Value> {
 
 fn schema_changes_equal_their_commands(console: &Console) -> Tested {
     let [own, twin] = ["own", "twin"].map(|name| requests::unique(&format!("-<{name}>/'")));
-    let (admin, guest) = (console.admin()?, console.guest(&["read --subject '*'"])?);
+    let admin = console.admin()?;
+    let guest = console.guest(&["read --subject '*'"])?;
     let state = |subject: &str| {
         let page = page(&guest, subject, "")?;
         let versions = page["versions"].as_array().into_iter().flatten();
@@ -61,7 +62,8 @@ fn schema_changes_equal_their_commands(console: &Console) -> Tested {
 }
 
 fn any_two_versions_are_compared(console: &Console) -> Tested {
-    let (admin, subject) = (console.admin()?, requests::unique("orders") + "-value");
+    let admin = console.admin()?;
+    let subject = requests::unique("orders") + "-value";
     for fields in [&["a", "b", "c"][..], &["a", "b"], &["a"]] {
         admin.apply("register-schema", &registration(&subject, fields))?;
     }
@@ -84,7 +86,8 @@ fn any_two_versions_are_compared(console: &Console) -> Tested {
     assert_eq!((problems("reads"), problems("is_read")), (Some(2), Some(0)), "{comparison}");
     assert_eq!(admin.request(&format!("schema?subject={subject}&against=4"))?.status, 404);
 
-    let (outsider, list) = (console.guest(&[])?, format!("schemas?q={subject}"));
+    let outsider = console.guest(&[])?;
+    let list = format!("schemas?q={subject}");
     assert_eq!(admin.get(&list)?["rows"][0]["version"], 3);
     assert_eq!(outsider.get(&list)?["total"], 0);
     assert_eq!(outsider.request(&format!("schema?subject={subject}"))?.status, 403);

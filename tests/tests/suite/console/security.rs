@@ -62,9 +62,11 @@ fn can_log_in(console: &Console, user: &str, password: &str) -> Tested<bool> {
 
 fn user_changes_equal_their_commands(console: &Console) -> Tested {
     const SECRET: &str = "hunter2";
-    let (admin, id) = (console.admin()?, requests::unique("ada"));
+    let admin = console.admin()?;
+    let id = requests::unique("ada");
     let name = format!("{HOSTILE}{id}");
-    let (secret, delete) = (json!({ "name": name, "password": SECRET }), json!({ "name": name }));
+    let secret = json!({ "name": name, "password": SECRET });
+    let delete = json!({ "name": name });
     let created = admin.apply("create-user", &secret)?;
     assert!(can_log_in(console, &name, SECRET)?);
     let listed = rows(&admin, "users", &id)?;
@@ -94,7 +96,8 @@ fn user_changes_equal_their_commands(console: &Console) -> Tested {
 
 fn user_created_twice_at_once_keeps_the_first_password(console: &Console) -> Tested {
     const PASSWORDS: [&str; 2] = ["first", "second"];
-    let (admin, name) = (console.admin()?, requests::unique("ada"));
+    let admin = console.admin()?;
+    let name = requests::unique("ada");
     let change = |password: &str| json!({ "name": name, "password": password });
     let preview = admin.preview("create-user", &change("any"))?;
     let create = |password: &str| {
@@ -113,7 +116,8 @@ fn user_created_twice_at_once_keeps_the_first_password(console: &Console) -> Tes
 }
 
 fn acl_changes_equal_their_commands(console: &Console) -> Tested {
-    let (admin, guest) = (console.admin()?, console.guest(&[])?);
+    let admin = console.admin()?;
+    let guest = console.guest(&[])?;
     let topic = allow(&guest.name, &["read"], "topic", HOSTILE);
     let prefixed = with(&topic, "pattern", "prefixed");
     for change in [
@@ -142,7 +146,8 @@ fn acl_changes_equal_their_commands(console: &Console) -> Tested {
 }
 
 fn command_removes_only_the_shown_acl(console: &Console) -> Tested {
-    let (admin, guest) = (console.admin()?, console.guest(&["read --topic 'a*'"])?);
+    let admin = console.admin()?;
+    let guest = console.guest(&["read --topic 'a*'"])?;
     let user = &guest.name;
     Rules::of(&console.broker, user)?.allow_on(TOPIC, "a*", READ)?;
     console.vltava(&format!("acl deny User:{user} read --topic 'a*'"))?;
@@ -170,8 +175,10 @@ fn command_removes_only_the_shown_acl(console: &Console) -> Tested {
 }
 
 fn quota_changes_equal_their_commands(console: &Console) -> Tested {
-    let (admin, guest) = (console.admin()?, console.guest(&[])?);
-    let (key, user) = ("producer_byte_rate", json!({ "exact": guest.name }));
+    let admin = console.admin()?;
+    let guest = console.guest(&[])?;
+    let key = "producer_byte_rate";
+    let user = json!({ "exact": guest.name });
     for entity in [
         json!({ "user": user, "client_id": { "exact": HOSTILE } }),
         json!({ "user": user, "client_id": "default" }),
@@ -321,7 +328,8 @@ fn user_is_warned_before_a_lockout(console: &Console) -> Tested {
 }
 
 fn warning_names_the_pipelines_and_dead_letters_that_stop(console: &Console) -> Tested {
-    let (admin, name) = (console.admin()?, requests::unique("copier").replace('-', "_"));
+    let admin = console.admin()?;
+    let name = requests::unique("copier").replace('-', "_");
     let owner =
         console.guest(&[&format!("all --topic '{name}*'"), &format!("all --group '{name}*'")])?;
     console.vltava(&format!("topic create {name}_in"))?;
@@ -329,7 +337,8 @@ fn warning_names_the_pipelines_and_dead_letters_that_stop(console: &Console) -> 
     owner.sql.run(&format!("CREATE PIPELINE {name} AS INSERT INTO {name}_out {select}"))?;
     let mut client = RawClient::connect(console.broker.listener("SASL_PLAINTEXT")?)?;
     client.log_in(&owner.name, PASSWORD)?;
-    let (queue, dead) = (format!("{name}_queue"), format!("dlq.{name}"));
+    let queue = format!("{name}_queue");
+    let dead = format!("dlq.{name}");
     console.vltava(&format!("acl allow User:{} write --topic {dead}", owner.name))?;
     let key = "errors.deadletterqueue.topic.name";
     assert_eq!(set_config(&mut client, (GROUP_CONFIG, &queue), key, &dead)?, 0);
@@ -353,7 +362,8 @@ fn warning_names_the_pipelines_and_dead_letters_that_stop(console: &Console) -> 
 
 fn warning_names_the_topics_that_an_acl_closes_or_opens() -> Tested {
     let console = Console::start_with(|it| it.set("allow.everyone.if.no.acl.found", "true"))?;
-    let (admin, guest) = (console.admin()?, console.guest(&["alter --cluster"])?);
+    let admin = console.admin()?;
+    let guest = console.guest(&["alter --cluster"])?;
     console.guest(&["read --topic orders-old"])?;
     for topic in ["orders-new", "orders-old", "other"] {
         console.vltava(&format!("topic create {topic}"))?;

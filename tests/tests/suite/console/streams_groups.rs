@@ -47,7 +47,8 @@ impl Thread {
     /// Accepts the tasks in the response, and returns its error code.
     fn heartbeat(&mut self, client: &mut RawClient) -> Tested<i16> {
         let response = client.call(1, &self.0)?;
-        (self.0.member_epoch, self.0.topology) = (response.member_epoch, None);
+        self.0.member_epoch = response.member_epoch;
+        self.0.topology = None;
         self.0.active_tasks = response.active_tasks;
         self.0.standby_tasks = response.standby_tasks;
         Ok(response.error_code)
@@ -129,7 +130,8 @@ fn streams_group_is_shown_mirrored_reset_and_deleted() -> Tested {
 fn missing_source_is_reported_after_the_application_exits() -> Tested {
     const DETAIL: &str = "Source topics rates are missing.";
     let (console, mut client) = start()?;
-    let (admin, mut thread) = (console.admin()?, Thread::new("a", 1));
+    let admin = console.admin()?;
+    let mut thread = Thread::new("a", 1);
     assert_eq!(thread.heartbeat(&mut client)?, 0);
     prints(&console, "group describe shop", "topics are missing")?;
     eventually("the group's state in the metrics", || {

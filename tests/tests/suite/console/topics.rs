@@ -25,7 +25,8 @@ fn state(admin: &Visitor, topic: &str) -> Tested<Value> {
 }
 
 fn topic_changes_equal_their_commands(console: &Console) -> Tested {
-    let (admin, guest) = (console.admin()?, console.guest(&[])?);
+    let admin = console.admin()?;
+    let guest = console.guest(&[])?;
     let (topic, twin) = (requests::unique("paged"), requests::unique("-typed"));
     let setting = |key: &str, value: Value| json!({ "kind": "topic", "name": "?", "key": key, "value": value });
     let settings = json!({ "retention.ms": "5000", "cleanup.policy": "compact, delete" });
@@ -52,7 +53,8 @@ fn topic_changes_equal_their_commands(console: &Console) -> Tested {
 }
 
 fn topic_changes_name_the_wrong_field(console: &Console) -> Tested {
-    let (admin, topic) = (console.admin()?, requests::unique("fields"));
+    let admin = console.admin()?;
+    let topic = requests::unique("fields");
     admin.apply("create-topic", &json!({ "name": topic, "partitions": 2 }))?;
     let setting = |kind, name: &str, key, value| json!({ "kind": kind, "name": name, "key": key, "value": value });
     for (kind, change, field) in [
@@ -75,7 +77,8 @@ fn topic_changes_name_the_wrong_field(console: &Console) -> Tested {
 }
 
 fn topic_is_deleted_only_as_it_was_confirmed(console: &Console) -> Tested {
-    let (admin, topic) = (console.admin()?, requests::unique("deleted"));
+    let admin = console.admin()?;
+    let topic = requests::unique("deleted");
     let (create, change) = (json!({ "name": topic }), json!({ "topic": topic }));
     admin.apply("create-topic", &create)?;
     let token = admin.preview("delete-topic", &change)?["token"].take();
@@ -92,7 +95,8 @@ fn topic_is_deleted_only_as_it_was_confirmed(console: &Console) -> Tested {
 }
 
 fn topic_list_is_sorted_and_paged_by_the_server(console: &Console) -> Tested {
-    let (admin, prefix) = (console.admin()?, requests::unique("listed"));
+    let admin = console.admin()?;
+    let prefix = requests::unique("listed");
     for (name, partitions) in [("a", 2), ("b", 3), ("c", 1)] {
         let name = format!("{prefix}-{name}");
         admin.apply("create-topic", &json!({ "name": name, "partitions": partitions }))?;

@@ -34,7 +34,8 @@ impl<'a> Case<'a> {
         static DATABASES: AtomicUsize = AtomicUsize::new(0);
         let database = format!("test_{}", DATABASES.fetch_add(1, Ordering::Relaxed));
         let config = RuntimeConfig { threads: 2, ..RuntimeConfig::default() };
-        let (log, runtime) = (MemoryLog::new(&[("people", 1)]), Runtime::start(config).unwrap());
+        let log = MemoryLog::new(&[("people", 1)]);
+        let runtime = Runtime::start(config).unwrap();
         server.run("", &format!("CREATE DATABASE {database}"));
         Self { server, database, log, runtime }
     }
@@ -180,7 +181,8 @@ pub(crate) fn table_is_exact_with_three_writers_and_lost_connections(case: &Case
         .iter()
         .map(|faults| case.start(Faulty { sink: case.table(), faults: faults.clone() }))
         .collect();
-    let (mut model, mut killed) = (Model::new(1), 0);
+    let mut model = Model::new(1);
+    let mut killed = 0;
     while killed < 60 {
         model.change(case);
         killed += usize::from(case.server.kill_connection(&case.database));

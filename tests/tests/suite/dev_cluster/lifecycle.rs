@@ -263,7 +263,8 @@ fn serve_takes_no_faults() -> Tested {
         json!(" ".repeat(1 << 20)),
     ];
     lines.iter().try_for_each(|line| writeln!(input, "{line}"))?;
-    let (mut output, mut ready) = (BufReader::new(output), String::new());
+    let mut output = BufReader::new(output);
+    let mut ready = String::new();
     output.read_line(&mut ready)?;
     let address = ready.split(' ').find_map(|word| word.strip_prefix("kafka="));
     good_client::check(address.ok_or("no ready line")?)?;

@@ -55,7 +55,8 @@ fn delayed_response_follows_the_complete_request() -> Tested {
             json!({"op": "fault", "api": "Produce", "do": "delay_response", "delay_ms": delay_ms}),
         )?;
     }
-    let (mut client, begun) = (cluster.connect(1)?, Instant::now());
+    let mut client = cluster.connect(1)?;
+    let begun = Instant::now();
     assert_eq!(produce(&mut client, "late")?, ErrorCode::None);
     assert!(begun.elapsed() >= Duration::from_millis(200));
 

@@ -47,7 +47,8 @@ pub(super) fn begin(site: &Site) -> Tested<Members> {
         end_transaction(site, name, begin_transaction(site, name)?, is_committed)?;
     }
     let open_transaction = begin_transaction(site, "open")?;
-    let (classic, consumer) = (join_classic(site)?, join_consumer(site)?);
+    let classic = join_classic(site)?;
+    let consumer = join_consumer(site)?;
     commit(site, "classic", &classic, 1)?;
     commit(site, "consumer", &consumer, 2)?;
 

@@ -117,8 +117,9 @@ fn access(client: &mut RawClient) -> Tested<Vec<String>> {
         .with_operation(ANY)
         .with_permission_type(ANY);
     for resource in client.call(3, &request)?.resources {
-        let (kind, pattern, name) =
-            (resource.resource_type, resource.pattern_type, resource.resource_name);
+        let kind = resource.resource_type;
+        let pattern = resource.pattern_type;
+        let name = resource.resource_name;
         lines.extend(resource.acls.iter().map(|acl| {
             let rule = (&*acl.principal, &*acl.host, acl.operation, acl.permission_type);
             format!("acl {kind} {pattern} {name}: {rule:?}")
@@ -164,7 +165,8 @@ fn coordinators(site: &Site) -> Tested<Vec<String>> {
         check(response.error_code)?;
         for topic in response.topics {
             let partition = &topic.partitions[0];
-            let (offset, text) = (partition.committed_offset, partition.metadata.as_deref());
+            let offset = partition.committed_offset;
+            let text = partition.metadata.as_deref();
             lines.push(format!(
                 "group {group}: {} {offset} {:?}",
                 &**topic.name,
@@ -191,7 +193,8 @@ pub(super) fn records(site: &Site, topic: &str) -> Tested<Vec<(i64, String, Stri
     let mut leader = requests::leader(&site.bootstrap, topic, 0)?;
     let start = requests::list_offsets(&mut leader, requests::LIST_OFFSETS_VERSION, topic, -2)?;
     check(start.error_code)?;
-    let (mut offset, mut found) = (start.offset, Vec::new());
+    let mut offset = start.offset;
+    let mut found = Vec::new();
     loop {
         let request = requests::fetch_request(topic, offset).with_isolation_level(1);
         let fetched = requests::fetch_with(&mut leader, &request)?;

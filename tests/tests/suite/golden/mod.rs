@@ -138,7 +138,8 @@ fn data_of_a_release_is_continued(
 
 fn unpack(archive: &Path) -> Tested<(TempDir, Clients)> {
     let packed = std::fs::read(archive).map_err(|it| format!("{}: {it}", archive.display()))?;
-    let (dir, tar) = (paths::fresh("golden")?, zstd::decode_all(&*packed)?);
+    let dir = paths::fresh("golden")?;
+    let tar = zstd::decode_all(&*packed)?;
     process::succeed(Command::new("tar").arg("-xC").arg(dir.path()), &tar, TIMEOUT)?;
     let clients = serde_json::from_slice(&std::fs::read(dir.path().join("clients.json"))?)?;
     Ok((dir, clients))
@@ -216,7 +217,8 @@ fn pack(binary: &str, archive: Archive, written: &str) -> Tested<Vec<u8>> {
 fn compress(dir: &Path, clients: &Clients) -> Tested<Vec<u8>> {
     std::fs::write(dir.join("clients.json"), serde_json::to_vec(clients)?)?;
     let out = paths::fresh("archive")?;
-    let (mut tar, file) = (Command::new("tar"), out.path().join("tar"));
+    let mut tar = Command::new("tar");
+    let file = out.path().join("tar");
     tar.args(["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "--exclude=reserve"]);
     process::succeed(tar.arg("-cf").arg(&file).arg("-C").arg(dir).arg("."), b"", TIMEOUT)?;
     let mut encoder = zstd::Encoder::new(Vec::new(), 19)?;

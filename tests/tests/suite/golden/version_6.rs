@@ -51,8 +51,8 @@ pub(super) fn begin(site: &Site) -> Tested<i32> {
     offload(site, "first")?;
 
     site.run(&format!("topic create {APPLICATION}"))?;
-    let (mut member, all) =
-        (StreamsMember::new(APPLICATION, 0, 0), streams_group::tasks(APPLICATION, 1));
+    let mut member = StreamsMember::new(APPLICATION, 0, 0);
+    let all = streams_group::tasks(APPLICATION, 1);
     retry("the member has all tasks", || {
         heartbeat(site, &mut member)?;
         (member.reported.active == all).then_some(member.epoch).ok_or(format!("{member:?}").into())
@@ -89,12 +89,14 @@ pub(super) fn list_group(site: &Site) -> Tested<Vec<String>> {
     for part in group.topology.and_then(|it| it.subtopologies).unwrap_or_default() {
         let internal = part.repartition_source_topics.iter().chain(&part.state_changelog_topics);
         let internal: Vec<_> = internal.map(|it| (&it.name, it.partitions)).collect();
-        let (id, sources) = (&part.subtopology_id, &part.source_topics);
+        let id = &part.subtopology_id;
+        let sources = &part.source_topics;
         lines.push(format!("subtopology {id}: {sources:?} {internal:?}"));
     }
     for member in &group.members {
         for tasks in &member.assignment.active_tasks {
-            let (id, partitions) = (&tasks.subtopology_id, &tasks.partitions);
+            let id = &tasks.subtopology_id;
+            let partitions = &tasks.partitions;
             lines.push(format!("tasks of {}: {id} {partitions:?}", member.member_id));
         }
     }

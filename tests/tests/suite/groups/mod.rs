@@ -96,7 +96,8 @@ fn groups_restart_when_the_offsets_topic_is_deleted() -> Tested {
     let topic = requests::create_topic(&mut client, "kept", PARTITIONS, &[])?;
     fill(&mut client, &topic)?;
     let group = requests::unique("group");
-    let (stop, read) = (Arc::default(), Read::default());
+    let stop = Arc::default();
+    let read = Read::default();
     let member = member(bootstrap, &group, &topic, &stop, &read);
     eventually("the first commit", || {
         Ok(committed(&mut client, &group, &topic)? == i64::from(RECORDS))
@@ -161,7 +162,9 @@ fn member(
         .set("heartbeat.interval.ms", "200")
         .set("enable.auto.commit", "false")
         .set("auto.offset.reset", "earliest");
-    let (topic, stop, read) = (topic.to_owned(), Arc::clone(stop), Arc::clone(read));
+    let topic = topic.to_owned();
+    let stop = Arc::clone(stop);
+    let read = Arc::clone(read);
     std::thread::spawn(move || {
         let consumer: BaseConsumer = config.create()?;
         consumer.subscribe(&[&topic])?;

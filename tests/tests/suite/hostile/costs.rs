@@ -191,7 +191,8 @@ fn too_large_response_closes_the_connection(broker: &Broker) -> Tested {
 /// Only a few long requests run at a time, so those that wait would block all others.
 fn long_share_fetch_does_not_wait(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
-    let (topic, group) = (create_state(&mut client)?, GroupId(text(&requests::unique("long"))));
+    let topic = create_state(&mut client)?;
+    let group = GroupId(text(&requests::unique("long")));
     let heartbeat = ShareGroupHeartbeatRequest::default()
         .with_group_id(group.clone())
         .with_member_id(text("member"))

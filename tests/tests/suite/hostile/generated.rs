@@ -87,7 +87,8 @@ fn attack_all(super_users: &str) -> Tested {
             "API {key} needs a row in served.rs"
         );
     }
-    let (mut failures, mut random) = (Vec::new(), ChaCha8Rng::seed_from_u64(harness::seed()));
+    let mut failures = Vec::new();
+    let mut random = ChaCha8Rng::seed_from_u64(harness::seed());
     let share = harness::rounds(1).min(SAMPLE);
     for schema in SCHEMAS {
         for (at, example) in examples(&mut admin, schema, &advertised)?.iter().enumerate() {
@@ -97,7 +98,8 @@ fn attack_all(super_users: &str) -> Tested {
                     continue;
                 }
                 if let Err(failed) = attack(&broker, example, &variant) {
-                    let (name, reason) = (schema.api().name, failed.message().unwrap_or_default());
+                    let name = schema.api().name;
+                    let reason = failed.message().unwrap_or_default();
                     failures
                         .push(format!("{name} v{}, {}: {reason}", example.version, variant.label));
                     assert!(broker.is_running()?, "the broker has exited: {failures:#?}");
@@ -148,7 +150,8 @@ fn examples(
         let mut body = Bytes::from(last).split_off(FRAME_LENGTH_BYTES);
         let head = parse_head(&mut body)?;
         assert_eq!(head.api_key, schema.key, "a call ends with a request of its API");
-        let (version, mut rest) = (head.api_version, &body[..]);
+        let version = head.api_version;
+        let mut rest = &body[..];
         let values = mutations::parse(&schema.fields(version), &mut rest, &names);
         assert!(rest.is_empty(), "the schema of {} v{version} is incomplete", schema.api().name);
         examples.push(Example { before, version, values });
@@ -181,7 +184,8 @@ fn requests_of(schema: &Schema, example: &Example) -> Vec<Variant> {
         let client_id = Value::Text(Length::Short, Some(client_id.into())).encode();
         let tags: &[u8] =
             if schema.api().request_header_version(example.version) >= 2 { &[0] } else { &[] };
-        let (key, version) = (schema.key.to_be_bytes(), example.version.to_be_bytes());
+        let key = schema.key.to_be_bytes();
+        let version = example.version.to_be_bytes();
         [&key[..], &version, &[0; 4], &client_id, tags, body].concat()
     };
     let valid = encode(&example.values);
@@ -224,8 +228,10 @@ fn check_bounds(
     send: impl FnOnce() -> Tested<usize>,
 ) -> Tested {
     broker.take_peak_bytes()?;
-    let (resident, time) = (broker.resident_bytes()?, broker.cpu_time()?);
-    let (asked, received) = (request.bytes.len(), send()?);
+    let resident = broker.resident_bytes()?;
+    let time = broker.cpu_time()?;
+    let asked = request.bytes.len();
+    let received = send()?;
     let time = broker.cpu_time()?.saturating_sub(time);
     let memory = broker.take_peak_bytes()?.unwrap_or(0).saturating_sub(resident.unwrap_or(0));
     let is_amplified =

@@ -120,7 +120,8 @@ fn rejected_by(client: &mut RawClient, topic: &str, codes: &[i16], records: Byte
 /// One real record and a count of two billion: no memory may be allocated for them.
 fn giant_count_is_invalid_record(broker: &Broker) -> Tested {
     let mut batch = RawBatch::of(1, now_ms());
-    (batch.record_count, batch.last_offset_delta) = (Some(i32::MAX), Some(i32::MAX - 1));
+    batch.record_count = Some(i32::MAX);
+    batch.last_offset_delta = Some(i32::MAX - 1);
     rejected_bytes(broker, &[87], batch.encode())
 }
 
@@ -196,7 +197,8 @@ fn write_bomb(mut stream: impl Write) -> Tested {
 fn bomb_is_bounded(broker: &Broker, attributes: i16, payload: Vec<u8>) -> Tested {
     assert!(payload.len() < 1 << 20, "the bomb itself passes max.message.bytes");
     let mut batch = RawBatch::of(1, now_ms());
-    (batch.attributes, batch.payload) = (attributes, Some(payload));
+    batch.attributes = attributes;
+    batch.payload = Some(payload);
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "bomb", 1, &[])?;
     broker.take_peak_bytes()?;

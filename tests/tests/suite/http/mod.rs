@@ -221,7 +221,8 @@ fn each_record_gets_a_result(broker: &Broker) -> Tested {
 fn status_is_422_if_nothing_was_written(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "http", 1, &[("cleanup.policy", "compact")])?;
-    let (key, cluster) = (("idempotency-key", "order-17"), cluster(broker)?);
+    let key = ("idempotency-key", "order-17");
+    let cluster = cluster(broker)?;
     let records = r#"{"records":[{"value":"MQ=="},{"value":"Mg=="}]}"#;
     let v2 = format!("/topics/{topic}");
     let v3 = format!("/v3/clusters/{cluster}{v2}/records");
@@ -355,7 +356,8 @@ fn orders(value: i32) -> Value {
 
 fn same_request_writes_once(broker: &Broker) -> Tested {
     let topic = topic(broker.bootstrap(), PARTITIONS)?;
-    let (path, key) = (format!("/topics/{topic}"), ("idempotency-key", "order-17"));
+    let path = format!("/topics/{topic}");
+    let key = ("idempotency-key", "order-17");
     let first = offsets(&post(broker, &path, &[JSON, key], &orders(100))?)?;
     assert_eq!(offsets(&post(broker, &path, &[JSON, key], &orders(100))?)?, first);
     let rejected = post(broker, &path, &[JSON, key], &orders(200))?;
@@ -378,7 +380,8 @@ fn same_request_writes_once(broker: &Broker) -> Tested {
 fn same_request_writes_once_after_sigkill() -> Tested {
     let mut broker = Broker::start(listening(BrokerOptions::new(BINARY)))?;
     let topic = topic(broker.bootstrap(), PARTITIONS)?;
-    let (path, key) = (format!("/topics/{topic}"), ("idempotency-key", "order-17"));
+    let path = format!("/topics/{topic}");
+    let key = ("idempotency-key", "order-17");
     let first = offsets(&post(&broker, &path, &[JSON, key], &orders(100))?)?;
     broker.kill9()?;
     broker.restart()?;
@@ -390,7 +393,8 @@ fn same_request_writes_once_after_sigkill() -> Tested {
 fn same_request_writes_once_on_any_node() -> Tested {
     let mut cluster = Cluster::start_with(BINARY, 3, |options, _| listening(options))?;
     let topic = topic(&cluster.bootstrap(), PARTITIONS)?;
-    let (path, key) = (format!("/topics/{topic}"), ("idempotency-key", "order-17"));
+    let path = format!("/topics/{topic}");
+    let key = ("idempotency-key", "order-17");
     let first = offsets(&post(cluster.node(1), &path, &[JSON, key], &orders(100))?)?;
     for node in [2, 3] {
         assert_eq!(offsets(&post(cluster.node(node), &path, &[JSON, key], &orders(100))?)?, first);
@@ -422,7 +426,8 @@ fn same_request_writes_once_on_any_node() -> Tested {
 
 fn foreign_hosts_and_origins_are_rejected(broker: &Broker) -> Tested {
     let topic = topic(broker.bootstrap(), 1)?;
-    let (line, body) = (format!("POST /topics/{topic}"), orders(1).to_string());
+    let line = format!("POST /topics/{topic}");
+    let body = orders(1).to_string();
     let own = format!("http://{}", broker.http()?);
     for (headers, status) in [
         (&[JSON, ("origin", "http://evil.example")][..], 403),
@@ -448,7 +453,8 @@ fn foreign_hosts_and_origins_are_rejected(broker: &Broker) -> Tested {
 
 fn malformed_requests_are_rejected(broker: &Broker) -> Tested {
     let topic = topic(broker.bootstrap(), 1)?;
-    let (path, http) = (format!("/topics/{topic}"), broker.http()?);
+    let path = format!("/topics/{topic}");
+    let http = broker.http()?;
     let deep = format!(r#"{{"records":[{{"value":{}"#, "[".repeat(1_000_000));
     let many = format!(r#"{{"records":[{}{{}}]}}"#, "{},".repeat(200_000));
     for (path, body, status, code) in [

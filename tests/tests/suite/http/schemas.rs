@@ -78,7 +78,8 @@ pub(super) fn registry_returns_the_responses_of_confluents() -> Tested {
 pub(super) fn records_are_encoded_and_decoded_with_schemas() -> Tested {
     let broker = Broker::start(listening(BrokerOptions::new(BINARY)))?;
     let topic = topic(broker.bootstrap(), 1)?;
-    let (path, subject) = (format!("/topics/{topic}"), format!("{topic}-value"));
+    let path = format!("/topics/{topic}");
+    let subject = format!("{topic}-value");
     let avro = ("content-type", "application/vnd.kafka.avro.v2+json");
     let text = record(&json!([{ "name": "n", "type": ["null", "int"] }]));
     let one = |value: Value| json!({ "records": [{ "value": value }] });

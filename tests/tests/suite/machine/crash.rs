@@ -64,7 +64,8 @@ fn one_crash(
 ) -> Tested {
     load.await_more(random.random_range(50..1_500), RECOVERY_DEADLINE)?;
     broker.kill9()?;
-    let (acknowledged, committed) = (load.acknowledged(), members.committed());
+    let acknowledged = load.acknowledged();
+    let committed = members.committed();
     broker.restart()?;
     if random.random_range(0..3) == 0 {
         // A second crash right away, to interrupt the recovery.

@@ -42,7 +42,8 @@ pub(crate) fn acknowledged_records_survive_write_errors() -> Tested {
         }
         batch.encode()
     };
-    let (mut acknowledged, mut is_full) = (0, false);
+    let mut acknowledged = 0;
+    let mut is_full = false;
     for number in 0..90 {
         let response = requests::produce(&mut client, &topic, batch(number));
         match response {

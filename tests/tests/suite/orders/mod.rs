@@ -35,7 +35,8 @@ pub(super) fn add(suite: &mut Suite) {
 }
 
 fn shop_counts_each_order_once_through_sigkill() -> Tested {
-    let (directory, begun) = (paths::fresh("shop")?, Instant::now());
+    let directory = paths::fresh("shop")?;
+    let begun = Instant::now();
     let shop = Shop::open(None, directory.path(), A_DAY_S)?;
     eventually("orders on the page", || Ok(shop.orders().is_ok_and(|orders| orders > RATE)))?;
     drop(shop);
@@ -48,7 +49,8 @@ fn shop_writes_each_order_once_through_sigkill_of_its_database() -> Tested {
     // The sink for this table writes only after a minute. The other tables are created when their sinks ask
     // for them.
     server.run("shop", REVENUE);
-    let (directory, begun) = (paths::fresh("shop")?, Instant::now());
+    let directory = paths::fresh("shop")?;
+    let begun = Instant::now();
     let shop = Shop::open(Some(&server), directory.path(), A_DAY_S)?;
     shop.make_tables(&server)?;
 
@@ -84,7 +86,8 @@ fn cards_in(directory: &Path) -> Tested<usize> {
             found += cards_in(&path)?;
             continue;
         }
-        let (bytes, name) = (std::fs::read(path)?, br#""card":""#);
+        let bytes = std::fs::read(path)?;
+        let name = br#""card":""#;
         let is_card = |window: &[u8]| {
             window.starts_with(name) && window[name.len()..].iter().all(u8::is_ascii_digit)
         };

@@ -164,7 +164,8 @@ fn audit(bootstrap: &str) -> Tested<Option<Found>> {
         audit_order(&mut client, topic, at, &mut found)?;
     }
     assert_eq!(found.difference(&expected).next(), None, "a part was invented");
-    let (parts, rejected) = (found.len(), audit_letters(&mut client, &letters)?);
+    let parts = found.len();
+    let rejected = audit_letters(&mut client, &letters)?;
     let is_complete = (parts, rejected) == (expected.len(), letters.len());
     Ok(is_complete.then_some(Found { inputs, parts, rejected }))
 }

@@ -20,7 +20,8 @@ const DEADLINE: Duration = Duration::from_mins(1);
 
 /// New results are appended after the old ones, exactly once.
 pub(crate) fn own_outputs_are_read_once_after_a_reset() -> Tested {
-    let (data, anywhere) = (tempfile::tempdir()?, SocketAddr::from(([127, 0, 0, 1], 0)));
+    let data = tempfile::tempdir()?;
+    let anywhere = SocketAddr::from(([127, 0, 0, 1], 0));
     let broker =
         Broker::start(Config::new().data_dir(data.path()).listen(anywhere).admin(anywhere))?;
     let mut client = RawClient::connect(&broker.bootstrap())?;
@@ -46,7 +47,8 @@ pub(crate) fn own_outputs_are_read_once_after_a_reset() -> Tested {
 pub(crate) fn only_a_reset_deletes_the_changelog_that_a_pipeline_has_created() -> Tested {
     const OWN: &str = "__streams.merged.clicks";
     const STRAY: &str = "__streams.merged.views";
-    let (data, anywhere) = (tempfile::tempdir()?, SocketAddr::from(([127, 0, 0, 1], 0)));
+    let data = tempfile::tempdir()?;
+    let anywhere = SocketAddr::from(([127, 0, 0, 1], 0));
     let broker =
         Broker::start(Config::new().data_dir(data.path()).listen(anywhere).admin(anywhere))?;
     let topology = Topology::new("merged");

@@ -53,7 +53,8 @@ fn clear_password_can_be_a_token() -> Tested {
     let issuer = Issuer::start(Duration::from_hours(1))?;
     let options = secured().set("postgres.authentication", "password");
     let broker = Broker::start(issuer.trusted_by(options))?;
-    let (user, token) = (new_user(&broker)?, issuer.token("alice"));
+    let user = new_user(&broker)?;
+    let token = issuer.token("alice");
     let login = Login::at(&broker, &user, PASSWORD)?;
     assert_acts_as(&broker, &login, &user)?;
     assert_acts_as(&broker, &Login::at(&broker, "alice", &token)?, "alice")?;

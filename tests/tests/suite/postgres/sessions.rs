@@ -48,7 +48,8 @@ fn connect(broker: &Broker, user: &str) -> Tested<Client> {
 
 fn connect_with_notices(broker: &Broker, user: &str) -> Tested<(Client, mpsc::Receiver<String>)> {
     let url = format!("postgres://{user}:{PASSWORD}@{}/vltava", broker.postgres()?);
-    let (mut config, (sender, notices)) = (url.parse::<Config>()?, mpsc::channel());
+    let mut config = url.parse::<Config>()?;
+    let (sender, notices) = mpsc::channel();
     config.notice_callback(move |notice| drop(sender.send(notice.message().to_owned())));
     Ok((config.connect(NoTls)?, notices))
 }
@@ -232,10 +233,12 @@ fn hold_row(broker: &Broker, topic: &str, partition: i32) -> Tested<BaseProducer
 }
 
 fn tombstone_follows_a_row_that_is_held_back(broker: &Broker) -> Tested {
-    let ((user, mut client), mut kafka) =
-        (log_in(broker)?, RawClient::connect(broker.bootstrap())?);
+    let (user, mut client) = log_in(broker)?;
+    let mut kafka = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut kafka, "held", 2, &[])?;
-    let (table, key, row) = (format!("\"{topic}\""), "21", r#"{"id":21}"#);
+    let table = format!("\"{topic}\"");
+    let key = "21";
+    let row = r#"{"id":21}"#;
     create_table(&mut client, &table)?;
     let mut append = |partition| -> Tested<i64> {
         let mut batch = RawBatch::of(1, now_ms());
@@ -285,8 +288,8 @@ fn keys_with_other_bytes_are_reported() -> Tested {
 
     let register = |ty: &str| {
         let body = format!(r#"{{"schema":"\"{ty}\""}}"#);
-        let (line, headers) =
-            ("POST /subjects/k-key/versions", [("content-type", "application/json")]);
+        let line = "POST /subjects/k-key/versions";
+        let headers = [("content-type", "application/json")];
         eventually("the schema is registered", || {
             Ok(http::request(broker.http()?, line, &headers, &body)?.status == 200)
         })

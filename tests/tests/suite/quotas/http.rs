@@ -36,8 +36,8 @@ pub(super) fn user_is_throttled_on_every_port_and_named_by_doctor() -> Tested {
     let login = ("authorization", basic.as_str());
     let rest = |line: &str| http::request(broker.http()?, line, &[login], "");
     let console = |line: &str| http::request(broker.admin(), line, &[login], "");
-    let (read, search) =
-        ("GET /topics/orders/partitions/0/records", "GET /console/api/search?text=xxx");
+    let read = "GET /topics/orders/partitions/0/records";
+    let search = "GET /console/api/search?text=xxx";
 
     quota(&broker, "set --user ada producer_byte_rate=10 consumer_byte_rate=10")?;
     let body = json!({ "records": [{ "value": { "text": "x".repeat(3_000) } }] }).to_string();

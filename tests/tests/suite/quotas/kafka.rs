@@ -38,7 +38,8 @@ pub(super) fn producer_waits_even_if_it_ignores_the_throttle_time() -> Tested {
 
     // Without acks, and gone at once: one window is free, and the third request waits for the second.
     quota(&broker, "set --default-user producer_byte_rate=100000")?;
-    let (started, mut client) = (Instant::now(), connect()?);
+    let started = Instant::now();
+    let mut client = connect()?;
     for bytes in [100_000, 30_000, 100] {
         client.send(3, &request(0, bytes))?;
     }

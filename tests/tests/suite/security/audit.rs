@@ -114,13 +114,15 @@ fn audit_log_has_the_changes_over_http_without_secrets(broker: &Broker) -> Teste
     let login = basic(&user, PASSWORD);
     let register = || {
         let headers = [("authorization", &*login), ("content-type", "application/json")];
-        let (line, body) = (format!("POST /subjects/{user}/versions"), r#"{"schema":"\"int\""}"#);
+        let line = format!("POST /subjects/{user}/versions");
+        let body = r#"{"schema":"\"int\""}"#;
         Tested::Ok(http::request(broker.http()?, &line, &headers, body)?.status)
     };
     assert_eq!(register()?, 403);
     [TOPIC, GROUP, CLUSTER].into_iter().try_for_each(|resource| rules.allow(resource, ALL))?;
     assert_eq!(register()?, 200);
-    let (sql, name) = (Sql::at(broker.admin()).logged_in(&user, PASSWORD), user.replace('-', "_"));
+    let sql = Sql::at(broker.admin()).logged_in(&user, PASSWORD);
+    let name = user.replace('-', "_");
     let worker = json!({ "url": format!("http://127.0.0.1:9/{SECRET}?key={SECRET}") }).to_string();
     assert_eq!(sql.request(&format!("POST /workers/{name}"), &worker)?.status, 200);
     sql.request(&format!("POST /workers/{name}/delete"), "{}")?;
@@ -225,7 +227,8 @@ fn audit_log_cannot_be_changed_by_a_super_user(broker: &Broker) -> Tested {
 fn audit_log_is_read_only_with_a_rule_that_names_it(broker: &Broker) -> Tested {
     await_events(broker, "--kind login", |events| !events.is_empty())?;
     let user = new_user(broker)?;
-    let (mut rules, mut client) = (Rules::of(broker, &user)?, connect_as(broker, &user)?);
+    let mut rules = Rules::of(broker, &user)?;
+    let mut client = connect_as(broker, &user)?;
     rules.allow(TOPIC, ALL)?;
     rules.allow(CLUSTER, ALTER)?;
     run_as_admin(broker, &format!("acl allow User:{user} read --topic __*"))?;
@@ -246,13 +249,14 @@ fn audit_log_is_read_only_with_a_rule_that_names_it(broker: &Broker) -> Tested {
 /// Otherwise a user with a rule for all groups could have a mirror remove any ACL or quota.
 fn ledger_of_a_mirror_is_changed_only_with_a_permission_on_the_cluster(broker: &Broker) -> Tested {
     let user = new_user(broker)?;
-    let (mut rules, mut client) = (Rules::of(broker, &user)?, connect_as(broker, &user)?);
+    let mut rules = Rules::of(broker, &user)?;
+    let mut client = connect_as(broker, &user)?;
     rules.allow(GROUP, ALL)?;
     let mut rejections = || {
         let groups = [MIRRORED_ACLS, MIRRORED_QUOTAS].map(|it| GroupId(format!("{it}id/0").into()));
         let request = DeleteGroupsRequest::default().with_groups_names(groups.into());
-        let (results, denied) =
-            (client.call(2, &request)?.results, ErrorCode::ClusterAuthorizationFailed);
+        let results = client.call(2, &request)?.results;
+        let denied = ErrorCode::ClusterAuthorizationFailed;
         Tested::Ok(results.iter().filter(|it| it.error_code == denied.code()).count())
     };
     assert_eq!(rejections()?, 2);
@@ -304,7 +308,8 @@ fn guessing_is_slowed_by_address_and_audited() -> Tested {
 
     // Not even the right password is checked now.
     let mut waiting = RawClient::connect(&port)?;
-    let (socket, name) = (waiting.stream().try_clone()?, user.clone());
+    let socket = waiting.stream().try_clone()?;
+    let name = user.clone();
     let waiting = std::thread::spawn(move || waiting.log_in(&name, PASSWORD).is_ok());
     let login = basic(&known, PASSWORD);
     Rules::of(&broker, &known)?.allow(CLUSTER, ALL)?;

@@ -31,7 +31,8 @@ const FILES: &str = "
     openssl crl2pkcs7 -nocrl -certfile tls.crt -outform DER -out binary.p7b";
 
 pub(super) fn suggested_commands_convert_certificate_files() -> Tested {
-    let (scratch, runtime) = (paths::fresh("formats")?, tokio::runtime::Runtime::new()?);
+    let scratch = paths::fresh("formats")?;
+    let runtime = tokio::runtime::Runtime::new()?;
     let (dir, _entered) = (scratch.path(), runtime.enter());
     shell(dir, FILES)?;
     // The keystore, then the truststore. The star marks the file to convert.

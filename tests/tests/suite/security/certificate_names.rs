@@ -71,7 +71,8 @@ const REPEATS: &[&str] = &["", "*", "*", "*?", "+", "+?", "?", "{2}", "{1,3}"];
 
 pub(super) fn names_from_certificates_equal_kafkas() -> Tested {
     let mut random = ChaCha8Rng::seed_from_u64(seed());
-    let (mut input, mut expected) = (String::new(), Vec::new());
+    let mut input = String::new();
+    let mut expected = Vec::new();
     for _ in 0..rounds(300) {
         let text = rules(&mut random);
         let rules: MappingRules = text.parse()?;
@@ -93,7 +94,8 @@ pub(super) fn names_from_certificates_equal_kafkas() -> Tested {
     }
     let replaced =
         expected.iter().filter(|(_, name, subject)| name.as_ref().is_some_and(|it| it != subject));
-    let (replaced, all) = (replaced.count(), expected.len());
+    let replaced = replaced.count();
+    let all = expected.len();
     assert!(replaced > all / 10 && replaced < all * 9 / 10, "rules replaced {replaced} of {all}");
     Ok(())
 }

@@ -43,7 +43,8 @@ type Connection = StreamOwned<ClientConnection, TcpStream>;
 impl Site {
     /// The broker's certificate is valid between these seconds from now.
     fn start(from_s: i64, until_s: i64) -> Tested<Self> {
-        let (authority, files) = (Authority::new("Acme")?, paths::fresh("certificates")?);
+        let authority = Authority::new("Acme")?;
+        let files = paths::fresh("certificates")?;
         let own = authority.issue(&Profile::server(&["127.0.0.1"])?.valid(from_s, until_s))?;
         let [keystore, truststore] = ["broker.pem", "clients.pem"].map(|it| files.path().join(it));
         std::fs::copy(&own.keystore, &keystore)?;
@@ -186,7 +187,8 @@ fn certificate_names_the_user_on_every_port() -> Tested {
         );
     }
 
-    let (pages, rest) = (site.broker.admin(), site.broker.http()?);
+    let pages = site.broker.admin();
+    let rest = site.broker.http()?;
     let wrong_password = "Authorization: Basic YWRtaW46eA==\r\n";
     for (address, client, path, headers, status) in [
         (pages, Some(&admin), "/metrics", "", 200),
@@ -237,7 +239,8 @@ fn removed_ca_and_expiry_close_connections() -> Tested {
         }
     };
     let partner = Authority::new("Partner")?;
-    let (ada, bob) = (site.issue("ada")?, partner.issue(&Profile::client("CN=admin,O=Acme")?)?);
+    let ada = site.issue("ada")?;
+    let bob = partner.issue(&Profile::client("CN=admin,O=Acme")?)?;
     site.write("clients.pem", &[site.authority.pem(), partner.pem()].concat())?;
     site.await_log("reloaded the certificates")?;
     let mut stays = site.kafka("SSL", Some(&ada))?.ok_or("ada is rejected")?;
@@ -300,7 +303,8 @@ fn expiring_and_rejected_certificates_are_reported() -> Tested {
 /// Each library deletes a group and a topic, as a user who is a super user by the mapping rule alone.
 pub(super) fn java_librdkafka_and_franz_go_log_in_with_certificates() -> Tested {
     let site = Site::start(-DAY_S, 365 * DAY_S)?;
-    let (admin, truststore) = (site.issue("Admin")?, site.authority.truststore());
+    let admin = site.issue("Admin")?;
+    let truststore = site.authority.truststore();
     let login = format!("SSL admin {} {}", admin.keystore.display(), truststore.display());
     for name in LIBRARIES {
         for arguments in [

@@ -31,7 +31,8 @@ impl Flood {
         body: &str,
         count: usize,
     ) -> Tested<Self> {
-        let (credentials, length) = (basic(user, PASSWORD), body.len().to_string());
+        let credentials = basic(user, PASSWORD);
+        let length = body.len().to_string();
         let headers = [
             ("authorization", credentials.as_str()),
             ("content-type", "application/json"),
@@ -51,7 +52,8 @@ impl Flood {
     /// Waits until at least `count` requests have a status or were disconnected, and closes those. Returns
     /// the statuses.
     pub(super) fn await_responses(&mut self, count: usize) -> Tested<Vec<u16>> {
-        let (left, mut statuses) = (self.0.len().saturating_sub(count), Vec::new());
+        let left = self.0.len().saturating_sub(count);
+        let mut statuses = Vec::new();
         eventually("the requests of a flood get responses", || {
             self.0.retain(|socket| {
                 let mut start = *b"HTTP/1.1 ???";
@@ -107,7 +109,9 @@ pub(super) fn store_bombs(broker: &Broker, topic: &str) -> Tested {
 
 /// Checks that a reader of `topic` and a super user are served on all HTTP ports, without a retry.
 pub(super) fn check_served(broker: &Broker, user: &str, topic: &str, during: &str) -> Tested {
-    let (admin, rest, registry) = (broker.admin(), broker.http()?, broker.listener("registry")?);
+    let admin = broker.admin();
+    let rest = broker.http()?;
+    let registry = broker.listener("registry")?;
     let search = format!("GET /console/api/search?topic={topic}&text=value&limit=1");
     let read = format!("GET /topics/{topic}/partitions/0/records?limit=1");
     for (address, line, body, expected) in [

@@ -402,8 +402,10 @@ impl Scene {
 fn hostile_http_requests_get_small_responses_without_secrets() -> Tested {
     let scene = Scene::new()?;
     let Scene { broker, topic, group, .. } = &scene;
-    let (user, cluster) = (new_user(broker)?, "kafka-cluster".to_owned());
-    let (mut rules, credentials) = (Rules::of(broker, &user)?, basic(&user, PASSWORD));
+    let user = new_user(broker)?;
+    let cluster = "kafka-cluster".to_owned();
+    let mut rules = Rules::of(broker, &user)?;
+    let credentials = basic(&user, PASSWORD);
     let headers = [("authorization", credentials.as_str()), ("content-type", "application/json")];
     let requests = |routes: &[Route]| -> Vec<_> {
         routes.iter().map(|route| (route.0, scene.requests(route))).collect()
@@ -504,7 +506,8 @@ fn harmless_response(
     body: &str,
 ) -> Tested<String> {
     let response = request(address, line, headers, body)?;
-    let (status, text) = (response.status, response.body);
+    let status = response.status;
+    let text = response.body;
     let what = format!("{line:.200} {body:.80}: {status} {text:.2000}");
     assert!(status < 500 && !text.contains(['\u{1b}', '\0']), "{what}");
     let is_small = text.len() <= line.len() + body.len() + RESPONSE_BYTES_MAX;

@@ -62,7 +62,8 @@ fn produce_as(client: &mut RawClient, client_id: &str, topic: &str) -> Tested<i1
 /// Starts a pipeline whose input has a dot in its name. Returns the session of its owner, and its changelog.
 fn start_pipeline(broker: &Broker, name: &str) -> Tested<(Sql, String)> {
     let admin = &mut RawClient::connect(broker.bootstrap())?;
-    let (input, owner) = (requests::create_topic(admin, "orders.v1", 1, &[])?, new_user(broker)?);
+    let input = requests::create_topic(admin, "orders.v1", 1, &[])?;
+    let owner = new_user(broker)?;
     let mut rules = Rules::of(broker, &owner)?;
     rules.allow(TOPIC, ALL)?;
     rules.allow(GROUP, ALL)?;
@@ -142,7 +143,8 @@ fn dead_letters_are_copied_with_the_permissions_of_their_owner(broker: &Broker) 
     let admin = &mut RawClient::connect(broker.bootstrap())?;
     let source = requests::create_topic(admin, "jobs", 1, &[])?;
     let target = requests::create_topic(admin, "dlq.loot", 1, &[(DEAD_LETTERS_ENABLED, "true")])?;
-    let (group, user) = ((GROUP_CONFIG, source.as_str()), new_user(broker)?);
+    let group = (GROUP_CONFIG, source.as_str());
+    let user = new_user(broker)?;
     let mut rules = Rules::of(broker, &user)?;
     rules.allow_on(GROUP, &source, ALTER_CONFIGS)?;
     rules.allow_on(TOPIC, &target, ALL)?;
@@ -204,7 +206,8 @@ fn reset_of_a_similar_name_keeps_the_state_of_a_pipeline(broker: &Broker) -> Tes
 
 fn denied_write_is_reported_without_text_of_the_client(broker: &Broker) -> Tested {
     let admin = &mut RawClient::connect(broker.bootstrap())?;
-    let (topic, user) = (requests::create_topic(admin, "denied", 1, &[])?, new_user(broker)?);
+    let topic = requests::create_topic(admin, "denied", 1, &[])?;
+    let user = new_user(broker)?;
     let client = &mut connect_as(broker, &user)?;
     for name in [topic.as_str(), "<!channel> log in again", "log-in-at-evil.example"] {
         assert_eq!(produce_as(client, "billing", name)?, 29);
@@ -223,7 +226,8 @@ fn denied_write_is_reported_without_text_of_the_client(broker: &Broker) -> Teste
 /// Monitoring tools rely on it.
 fn permission_to_describe_the_cluster_lists_all_logs(broker: &Broker) -> Tested {
     let admin = &mut RawClient::connect(broker.bootstrap())?;
-    let (topic, user) = (requests::create_topic(admin, "sized", 1, &[])?, new_user(broker)?);
+    let topic = requests::create_topic(admin, "sized", 1, &[])?;
+    let user = new_user(broker)?;
     Rules::of(broker, &user)?.allow(CLUSTER, DESCRIBE)?;
     let named = DescribableLogDirTopic::default().with_topic(requests::topic_name(&topic));
     for topics in [None, Some(vec![named.with_partitions(vec![0])])] {
@@ -247,7 +251,8 @@ fn denied_name_with_a_star_is_logged_without_a_wildcard_grant(broker: &Broker) -
 }
 
 fn console_shows_retention_only_with_describe_configs(broker: &Broker) -> Tested {
-    let (admin, user) = (&mut RawClient::connect(broker.bootstrap())?, new_user(broker)?);
+    let admin = &mut RawClient::connect(broker.bootstrap())?;
+    let user = new_user(broker)?;
     let topic = requests::create_topic(admin, "kept", 1, &[("retention.ms", "1555200000")])?;
     let mut rules = Rules::of(broker, &user)?;
     for (operation, is_shown) in [(DESCRIBE, false), (DESCRIBE_CONFIGS, true)] {

@@ -118,7 +118,8 @@ fn run_sequence(address: &str, user: &str, steps: &[Step]) -> Tested {
 }
 
 pub(crate) fn login_must_come_first_in_every_order_of_requests(broker: &Broker) -> Tested {
-    let (user, address) = (&*new_user(broker)?, broker.listener("SASL_PLAINTEXT")?);
+    let user = &*new_user(broker)?;
+    let address = broker.listener("SASL_PLAINTEXT")?;
     let sequence = |number: usize| -> Vec<Step> {
         (0..STEPS).map(|step| ALL[number / ALL.len().pow(step) % ALL.len()]).collect()
     };

@@ -113,7 +113,8 @@ fn produce_stream(broker: &Broker, token: &str) -> Tested<Stream> {
 fn saved_metadata(store: &Path) -> Tested<Vec<Value>> {
     let mut records = Vec::new();
     for manifest in objects(store, "points")?.into_values() {
-        let (mut rest, mut section) = (&manifest[..], &manifest[..0]);
+        let mut rest = &manifest[..];
+        let mut section = &manifest[..0];
         for _ in 0..4 {
             let length = u32::from_be_bytes(*rest.first_chunk().ok_or("a section is missing")?);
             (section, rest) = rest[8..].split_at(length as usize);

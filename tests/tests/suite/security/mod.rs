@@ -160,8 +160,10 @@ fn text(text: &str) -> StrBytes {
 
 /// Creates a user with a unique name, and [`PASSWORD`].
 pub(super) fn new_user(broker: &Broker) -> Tested<String> {
-    let (name, mechanism) = (requests::unique("user"), ScramMechanism::Sha256);
-    let (salt, iterations) = (b"salt", 4096);
+    let name = requests::unique("user");
+    let mechanism = ScramMechanism::Sha256;
+    let salt = b"salt";
+    let iterations = 4096;
     let salted = mechanism.salted_password(PASSWORD, salt, iterations);
     let upsertion = ScramCredentialUpsertion::default()
         .with_name(text(&name))

@@ -68,7 +68,8 @@ fn with_tokens(url: &str, user: &str) -> String {
 fn commands_and_mirror_log_in_with_tokens() -> Tested {
     let issuer = Issuer::start(Duration::from_hours(1))?;
     let broker = Broker::start(issuer.trusted_by(BrokerOptions::new(BINARY).secured()))?;
-    let (plain, login) = (broker.bootstrap(), broker.listener("SASL_PLAINTEXT")?);
+    let plain = broker.bootstrap();
+    let login = broker.listener("SASL_PLAINTEXT")?;
     succeed("", &format!("acl allow User:ada all --topic t --bootstrap {plain}"), "")?;
     let ada = with_tokens(&issuer.token_url(), "ada");
     succeed(&ada, &format!("topic create t --bootstrap {login}"), "")?;
@@ -110,7 +111,8 @@ fn commands_log_in_with_a_certificate_and_read_its_renewal() -> Tested {
         .set("http.ssl.client.auth", "requested")
         .set("ssl.truststore.location", &authority.truststore().display().to_string());
     let broker = Broker::start(options)?;
-    let (plain, tls) = (broker.bootstrap(), broker.listener("SSL")?);
+    let plain = broker.bootstrap();
+    let tls = broker.listener("SSL")?;
     succeed("", &format!("acl allow User:CN=ada all --topic t --bootstrap {plain}"), "")?;
     let trusted = broker.client_settings().with_file_name("ca.pem");
     let settings = |profile: Profile| -> Tested<_> {

@@ -246,8 +246,8 @@ pub(crate) fn forbidden_resource_looks_like_a_missing_one(broker: &Broker) -> Te
     new_group(broker.bootstrap(), &name)?;
     let mut client = connect_as(broker, &user)?;
     for row in calls::ROWS {
-        let (there, missing) =
-            ((row.call)(&mut client, &name)?, (row.call)(&mut client, "no-such-thing")?);
+        let there = (row.call)(&mut client, &name)?;
+        let missing = (row.call)(&mut client, "no-such-thing")?;
         assert_eq!(there, missing, "api key {}", row.key);
     }
     Ok(())

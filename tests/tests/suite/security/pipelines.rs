@@ -13,13 +13,15 @@ use super::{PASSWORD, new_user};
 use crate::suite::PIPELINES_BINARY;
 
 pub(super) fn user_sees_and_queries_only_own_pipelines() -> Tested {
-    let (addresses, keys) = (Addresses::choose()?, tempfile::tempdir()?);
+    let addresses = Addresses::choose()?;
+    let keys = tempfile::tempdir()?;
     let options = BrokerOptions::new(PIPELINES_BINARY).secured_at(&addresses, keys.path());
     let broker = Broker::start(options.argument("--counts"))?;
     let batch = RawBatch::of_value("5 0", now_ms()).encode();
     requests::produce(&mut requests::leader(broker.bootstrap(), NUMBERS, 0)?, NUMBERS, batch)?;
     let user = new_user(&broker)?;
-    let (mut rules, credentials) = (Rules::of(&broker, &user)?, basic(&user, PASSWORD));
+    let mut rules = Rules::of(&broker, &user)?;
+    let credentials = basic(&user, PASSWORD);
     let get =
         |path: &str| request_as(&broker, Listener::Admin, &format!("GET {path}"), &credentials);
     let names = |list: Value| -> Vec<Value> {

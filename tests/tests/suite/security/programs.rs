@@ -122,7 +122,8 @@ pub(crate) fn kafka_streams_needs_its_permissions(broker: &Broker, protocol: &st
 pub(crate) fn kafka_connect_needs_its_permissions(broker: &Broker) -> Tested {
     let java = toolchain::maven("connect")?;
     let topic = requests::create_topic(&mut RawClient::connect(broker.bootstrap())?, "t", 1, &[])?;
-    let (scratch, sink) = (paths::fresh("connect")?, requests::unique("sink"));
+    let scratch = paths::fresh("connect")?;
+    let sink = requests::unique("sink");
     let file = |name: &str| scratch.path().join(name);
     write(&file("from"), "one line\n")?;
     let connector = |name: &str, class: &str, path: &str, topics: &str| {

@@ -32,7 +32,8 @@ const WAIT_MS: i32 = 30_000;
 
 fn http_stream_ends_when_its_user_is_deleted(broker: &Broker) -> Tested {
     let admin = &mut RawClient::connect(broker.bootstrap())?;
-    let (topic, user) = (requests::create_topic(admin, "streamed", 1, &[])?, new_user(broker)?);
+    let topic = requests::create_topic(admin, "streamed", 1, &[])?;
+    let user = new_user(broker)?;
     Rules::of(broker, &user)?.allow(TOPIC, WRITE)?;
     let credentials = basic(&user, PASSWORD);
     let clusters = request_as(broker, Listener::Rest, "GET /v3/clusters", &credentials)?.json()?;
@@ -57,7 +58,8 @@ fn http_stream_ends_when_its_user_is_deleted(broker: &Broker) -> Tested {
 
 fn waiting_http_read_gets_nothing_after_its_permission_is_revoked(broker: &Broker) -> Tested {
     let admin = &mut RawClient::connect(broker.bootstrap())?;
-    let (topic, user) = (requests::create_topic(admin, "awaited", 1, &[])?, new_user(broker)?);
+    let topic = requests::create_topic(admin, "awaited", 1, &[])?;
+    let user = new_user(broker)?;
     let mut rules = Rules::of(broker, &user)?;
     rules.allow(TOPIC, READ)?;
     let credentials = basic(&user, PASSWORD);
@@ -113,9 +115,10 @@ fn waiting_share_fetch_gets_nothing_after_its_permission_is_revoked(broker: &Bro
 
 fn waiting_join_gets_no_members_after_its_permission_is_revoked(broker: &Broker) -> Tested {
     const REBALANCE_IN_PROGRESS: i16 = 27;
-    let (user, name) = (new_user(broker)?, requests::unique("joined"));
-    let (first, group) =
-        (&mut requests::coordinator(broker.bootstrap(), &name)?, GroupId(text(&name)));
+    let user = new_user(broker)?;
+    let name = requests::unique("joined");
+    let first = &mut requests::coordinator(broker.bootstrap(), &name)?;
+    let group = GroupId(text(&name));
     let mut rules = Rules::of(broker, &user)?;
     rules.allow(GROUP, READ)?;
     let join = JoinGroupRequest::default()

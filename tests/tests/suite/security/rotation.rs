@@ -71,7 +71,8 @@ fn secret_and_ca_change_under_load() -> Tested {
     };
     let mut busy = LoadedCluster::start(Cluster::start_with(BINARY, NODES, secured)?)?;
     busy.await_in_sync()?;
-    let (before, tls) = (busy.count(), &addresses[0].tls);
+    let before = busy.count();
+    let tls = &addresses[0].tls;
     let operate = |arguments| succeed(&operator, tls, arguments);
     assert!(!operate("cluster status")?.contains("in use"));
 

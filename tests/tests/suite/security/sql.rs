@@ -20,8 +20,10 @@ pub(super) fn add(suite: &mut Suite, broker: &Shared<Broker>) {
 
 fn sql_query_needs_its_permission_and_ends_with_it(broker: &Broker) -> Tested {
     let admin = &mut RawClient::connect(broker.bootstrap())?;
-    let (topic, user) = (requests::create_topic(admin, "queried", 1, &[])?, new_user(broker)?);
-    let (mut rules, credentials) = (Rules::of(broker, &user)?, basic(&user, PASSWORD));
+    let topic = requests::create_topic(admin, "queried", 1, &[])?;
+    let user = new_user(broker)?;
+    let mut rules = Rules::of(broker, &user)?;
+    let credentials = basic(&user, PASSWORD);
     let send = |sql: &str| Lines::post(broker.admin(), &[("authorization", &credentials)], sql);
     let mut produce =
         |value| requests::produce(admin, &topic, RawBatch::of_value(value, now_ms()).encode());
@@ -99,8 +101,8 @@ fn declarations_and_samples_need_permissions(broker: &Broker) -> Tested {
 
 fn sql_is_rejected_with_a_wrong_login_and_from_other_pages(broker: &Broker) -> Tested {
     let credentials = basic(&new_user(broker)?, PASSWORD);
-    let (login, json) =
-        (("authorization", credentials.as_str()), ("content-type", "application/json"));
+    let login = ("authorization", credentials.as_str());
+    let json = ("content-type", "application/json");
     let valid = r#"{"sql":"SHOW TOPICS"}"#;
     for (headers, body, status) in [
         (&[login, json][..], valid, 200),

@@ -132,8 +132,8 @@ pub(super) fn statement_needs_permissions_on_its_routes_and_secrets() -> Tested 
         BrokerOptions::new(BINARY).set("secrets.dir", &secrets.path().display().to_string());
     let broker = Broker::start(options.secured())?;
     let (input, user) = (Copier::new(&broker)?.input, new_user(&broker)?);
-    let (mut rules, sql) =
-        (Rules::of(&broker, &user)?, Sql::at(broker.admin()).logged_in(&user, PASSWORD));
+    let mut rules = Rules::of(&broker, &user)?;
+    let sql = Sql::at(broker.admin()).logged_in(&user, PASSWORD);
     for (resource, operation) in
         [(GROUP, READ), (GROUP, ALTER_CONFIGS), (TOPIC, READ), (TOPIC, CREATE)]
     {

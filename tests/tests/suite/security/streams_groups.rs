@@ -166,7 +166,8 @@ fn every_topic_of_a_topology_needs_the_describe_permission() -> Tested {
 
 fn hostile_topology_is_rejected_and_leaves_no_group() -> Tested {
     let (_broker, _, mut client) = start()?;
-    let (invalid, full) = (ErrorCode::StreamsInvalidTopology, ErrorCode::GroupMaxSizeReached);
+    let invalid = ErrorCode::StreamsInvalidTopology;
+    let full = ErrorCode::GroupMaxSizeReached;
     let negative_index: Edit = |part| {
         let group = CopartitionGroup { source_topics: vec![-1], ..CopartitionGroup::default() };
         part.copartition_groups.push(group);

@@ -172,7 +172,8 @@ fn attack(
     let clients = clients.collect::<Tested<Vec<_>>>()?;
     let rejected: Vec<_> = (0..=ATTACKS.len()).map(|_| AtomicBool::new(false)).collect();
     let is_over = AtomicBool::new(false);
-    let (begun, has_ended) = (Instant::now(), || is_over.load(Ordering::Relaxed));
+    let begun = Instant::now();
+    let has_ended = || is_over.load(Ordering::Relaxed);
     // On a slow machine, the first attacks could take the whole measurement.
     let head_start = duration.map_or(Duration::MAX, |duration| duration.min(DEADLINE) / 2);
     thread::scope(|scope| {
@@ -232,8 +233,11 @@ fn attack(
 /// Floods the ports for HTTP and TLS in rounds, and checks in each that others are served. It continues after
 /// a failed round, so that the measurement is complete, and then returns the first failure.
 fn flood(broker: &Broker, over_http: &HttpAttacks<'_>, duration: Duration) -> Tested {
-    let (begun, mut slowest, mut round) = (Instant::now(), Duration::ZERO, 0_usize);
-    let (mut outcome, mut mib): (Tested, Vec<u64>) = (Ok(()), Vec::new());
+    let begun = Instant::now();
+    let mut slowest = Duration::ZERO;
+    let mut round = 0_usize;
+    let mut outcome: Tested = Ok(());
+    let mut mib: Vec<u64> = Vec::new();
     let mut slowest_http = Duration::ZERO;
     while begun.elapsed() < duration {
         round += 1;
@@ -356,7 +360,10 @@ impl Written {
 impl std::fmt::Display for Written {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let at = |percent: usize| self.latencies[(self.latencies.len() - 1) * percent / 100];
-        let (per_s, p50, p99, max) = (self.per_s(), at(50), at(99), at(100));
+        let per_s = self.per_s();
+        let p50 = at(50);
+        let p99 = at(99);
+        let max = at(100);
         write!(f, "{per_s:.0} records/s, p50 {p50:.1?}, p99 {p99:.1?}, max {max:.1?}; ")?;
         write!(f, "p99 over time {:.1?}", self.p99s)
     }
@@ -369,7 +376,8 @@ fn write_steadily(
     has_ended: impl Fn() -> bool,
 ) -> Tested<Written> {
     let mut client = connect_as(broker, &tenant.user)?;
-    let (begun, mut latencies) = (Instant::now(), Vec::new());
+    let begun = Instant::now();
+    let mut latencies = Vec::new();
     let due = |record: usize| begun + Duration::from_secs(record as u64) / RECORDS_PER_S;
     while latencies.is_empty() || !has_ended() {
         let first = latencies.len();
@@ -405,7 +413,8 @@ fn check_reports(broker: &Broker, user: &str) -> Tested {
 
 /// What is stored still counts, until the user gets higher limits.
 fn check_after_restart(broker: &Broker, tenant: &Tenant) -> Tested {
-    let (mut client, user) = (connect_as(broker, &tenant.user)?, &tenant.user);
+    let mut client = connect_as(broker, &tenant.user)?;
+    let user = &tenant.user;
     let stored = ["user.max.config.bytes", "user.max.partitions", "user.max.transactional.ids"];
     let attacks = ATTACKS
         .iter()

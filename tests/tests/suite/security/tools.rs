@@ -14,8 +14,8 @@ pub(crate) fn kafka_tools_manage_users_and_acls(broker: &Broker) -> Tested {
 
     let mut says = |command: &str, expected: &str| -> Tested {
         let printed = tools.run(&command.replace("BOB", &user))?;
-        let (all, expected) =
-            (format!("{}{}", printed.out, printed.err), expected.replace("BOB", &user));
+        let all = format!("{}{}", printed.out, printed.err);
+        let expected = expected.replace("BOB", &user);
         let is_right = if expected.is_empty() {
             printed.out.trim().is_empty()
         } else {

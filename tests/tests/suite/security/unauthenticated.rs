@@ -66,11 +66,13 @@ pub(crate) fn unauthenticated_flood_blocks_no_client() -> Tested {
     // Otherwise the flood would wait for its wrong passwords.
     let options = BrokerOptions::new(BINARY).set("connection.failed.authentication.window.ms", "0");
     let broker = Broker::start(options.secured())?;
-    let (user, count) = (new_user(&broker)?, rounds(CONNECTIONS) as usize);
+    let user = new_user(&broker)?;
+    let count = rounds(CONNECTIONS) as usize;
     Rules::of(&broker, &user)?.allow(TOPIC, WRITE)?;
     let topic = requests::create_topic(&mut RawClient::connect(broker.bootstrap())?, "t", 1, &[])?;
     let mut producer = connect_as(&broker, &user)?;
-    let (came, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let came = AtomicUsize::new(0);
+    let stop = AtomicBool::new(false);
     let slowest = std::thread::scope(|scope| {
         for _ in 0..THREADS {
             scope.spawn(|| flood(&broker, count / THREADS, &came, &stop));

@@ -17,7 +17,8 @@ const DEADLINE: Duration = Duration::from_mins(1);
 
 pub(super) fn worker_needs_an_allowed_url_and_is_called_only_for_its_users() -> Tested {
     let options = BrokerOptions::new(BINARY).secured().set("workers.allow", "http://127.0.0.1:*");
-    let (broker, (url, pushes)) = (Broker::start(options)?, http::server()?);
+    let broker = Broker::start(options)?;
+    let (url, pushes) = http::server()?;
     let (operator, ada) = (new_user(&broker)?, new_user(&broker)?);
     Rules::of(&broker, &operator)?.allow(CLUSTER, ALTER)?;
     let mut rules = Rules::of(&broker, &ada)?;

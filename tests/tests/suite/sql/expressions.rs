@@ -17,7 +17,8 @@ const SESSION: &str = "SET timezone = 'UTC'; SET intervalstyle = 'postgres'; SET
 /// Compares `count` expressions. `query` runs statements in an empty database, and returns the first column
 /// of their rows.
 pub(super) fn compare(count: usize, seed: u64, query: &dyn Fn(&str) -> Vec<String>) {
-    let (grammar, mut random) = (Grammar::load(), ChaCha8Rng::seed_from_u64(seed));
+    let grammar = Grammar::load();
+    let mut random = ChaCha8Rng::seed_from_u64(seed);
     let records: Vec<_> =
         (0..RECORDS).map(|_| grammar.expand("record", 0, &mut random).0).collect();
     query(include_str!("expressions.sql"));
@@ -27,7 +28,10 @@ pub(super) fn compare(count: usize, seed: u64, query: &dyn Fn(&str) -> Vec<Strin
          FROM jsonb_array_elements($json$[{}]$json$) WITH ORDINALITY AS rows (record, id)",
         records.join(",")
     ));
-    let (mut values, mut errors, mut skipped, mut differences) = (0, 0, 0, Vec::new());
+    let mut values = 0;
+    let mut errors = 0;
+    let mut skipped = 0;
+    let mut differences = Vec::new();
     for first in (0..count).step_by(BATCH_CASES) {
         let cases: Vec<_> = (first..count.min(first + BATCH_CASES))
             .map(|_| {
@@ -87,7 +91,8 @@ struct Grammar(HashMap<&'static str, Vec<&'static str>>);
 
 impl Grammar {
     fn load() -> Self {
-        let (mut sections, mut name) = (HashMap::<_, Vec<_>>::new(), "");
+        let mut sections = HashMap::<_, Vec<_>>::new();
+        let mut name = "";
         for paragraph in include_str!("expressions.grammar").split("\n\n").skip(1) {
             for (index, line) in paragraph.lines().enumerate() {
                 if index == 0 {

@@ -16,7 +16,8 @@ pub(super) fn pipelines_equal_postgresql() -> Tested {
     let server = Server::start(Kind::Postgres)?;
     let mut client = Client::connect(&server.address("postgres"), NoTls).unwrap();
     client.batch_execute(SCHEMA).unwrap();
-    let (mut failures, mut with_rows) = (Vec::new(), 0);
+    let mut failures = Vec::new();
+    let mut with_rows = 0;
     for seed in 0..cases {
         let case = Case::new(seed);
         let rows =

@@ -31,7 +31,8 @@ struct Setup {
 impl Setup {
     #[allow(clippy::disallowed_methods, reason = "it acts as the operator")]
     fn start(tables: &str) -> Tested<Self> {
-        let (server, secrets) = (Server::start(Kind::Postgres)?, tempfile::tempdir()?);
+        let server = Server::start(Kind::Postgres)?;
+        let secrets = tempfile::tempdir()?;
         server.run("", &format!("{POSITIONS}; {tables}"));
         std::fs::write(secrets.path().join("crm"), server.address("postgres"))?;
         std::fs::write(secrets.path().join("keys"), KEYS)?;
@@ -47,7 +48,8 @@ impl Setup {
 
     /// Writes or deletes an account. Doing that twice has the same result.
     fn set(&self, id: i32, account: Option<Value>) -> Tested {
-        let (mut written, partition) = (RawBatch::of(1, now_ms()), id % PARTITIONS);
+        let mut written = RawBatch::of(1, now_ms());
+        let partition = id % PARTITIONS;
         written.records[0].key = Some(id.to_string().into_bytes());
         written.records[0].value = account.map(|it| it.to_string().into_bytes());
         let request = requests::produce_request("accounts", partition, -1, written.encode());
@@ -80,7 +82,8 @@ pub(super) fn postgresql_table_equals_a_loop_through_sigkill() -> Tested {
         "CREATE PIPELINE branches AS INSERT INTO DATABASE crm.branches \
          SELECT branch, sum(balance) AS balance FROM TABLE(accounts) GROUP BY branch",
     )?;
-    let (mut random, mut accounts) = (ChaCha8Rng::seed_from_u64(1), BTreeMap::new());
+    let mut random = ChaCha8Rng::seed_from_u64(1);
+    let mut accounts = BTreeMap::new();
     for is_killed in [false, true] {
         for change in 0..150 {
             if is_killed && change == 100 {
@@ -92,7 +95,8 @@ pub(super) fn postgresql_table_equals_a_loop_through_sigkill() -> Tested {
             setup.set(id, exists.then(|| json!({ "branch": branch, "balance": balance })))?;
             accounts.insert(id, exists.then_some((branch, balance)));
         }
-        let (mut rich, mut branches) = (Vec::new(), BTreeMap::<i32, i32>::new());
+        let mut rich = Vec::new();
+        let mut branches = BTreeMap::<i32, i32>::new();
         for (id, account) in &accounts {
             let Some((branch, balance)) = *account else { continue };
             *branches.entry(branch).or_default() += balance;

@@ -30,7 +30,8 @@ fn from(prefix: &str) -> String {
 
 #[allow(clippy::disallowed_methods, reason = "it acts as the operator")]
 pub(super) fn joined_table_equals_its_query_in_postgresql() -> Tested {
-    let (server, scratch) = (Server::start(Kind::Postgres)?, tempfile::tempdir()?);
+    let server = Server::start(Kind::Postgres)?;
+    let scratch = tempfile::tempdir()?;
     let write = |name: &str, text: &str| {
         let path = scratch.path().join(name);
         std::fs::write(&path, text).map(|()| path)
@@ -68,7 +69,8 @@ pub(super) fn joined_table_equals_its_query_in_postgresql() -> Tested {
     let connector =
         GUIDE.split("```").find_map(|it| it.strip_prefix("properties")).ok_or("no connector")?;
     for (format, converters) in &formats {
-        let (connector, port) = (connector.replace("shop", format), server.port);
+        let connector = connector.replace("shop", format);
+        let port = server.port;
         let text =
             format!("{connector}database.port={port}\ndatabase.dbname=postgres\n{converters}");
         command.arg(write(format, &text)?);

@@ -81,7 +81,8 @@ pub(super) fn kafka_client_cannot_make_a_pipeline_count_twice() -> Tested {
     await_sums(bootstrap, str::to_owned)?;
     assert_eq!(output(&broker, "pipeline pause sums")?, "sums is paused\n");
 
-    let (mut client, group) = (requests::coordinator(bootstrap, "sums")?, GroupId("sums".into()));
+    let mut client = requests::coordinator(bootstrap, "sums")?;
+    let group = GroupId("sums".into());
     let first = OffsetCommitRequestPartition::default().with_committed_offset(0);
     let topic = OffsetCommitRequestTopic::default()
         .with_name(requests::topic_name("orders"))

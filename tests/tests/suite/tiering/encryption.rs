@@ -78,7 +78,8 @@ fn plan_for_a_lost_key_names_the_follower_that_has_the_records() -> Tested {
     assert!(topic.offset(EARLIEST_LOCAL)? > BOUNDARY / 2);
     eventually("the key is reported", || site.cli.has_finding("segments need the key"))?;
 
-    let (plan, stored) = (site.cli.run("store accept-loss orders 0")?, "still in the store");
+    let plan = site.cli.run("store accept-loss orders 0")?;
+    let stored = "still in the store";
     assert!(plan.contains(stored), "{plan}");
     site.cli.fail("store accept-loss orders 0 --accept-loss", "moved it out of the store")?;
     for (path, _) in objects(site.store.path(), "data")? {
@@ -136,7 +137,8 @@ fn encrypted_store_reveals_nothing_and_is_restored_only_with_its_key() -> Tested
     let newest = listed["points"].as_array().and_then(|it| it.last()).ok_or("no point")?;
     assert_eq!(newest["complete"], true, "{listed}");
 
-    let (url, start) = (&*source.cli.url, format!("restore start --from {}", source.cli.url));
+    let url = &*source.cli.url;
+    let start = format!("restore start --from {}", source.cli.url);
     let without_key = Site::start(1, &[("store.restore.urls", url), ("store.key.file", &wrong)])?;
     without_key.cli.fail(&format!("{start} --at {point}"), "is missing from store.key.file")?;
     let target = Site::start(1, &[("store.restore.urls", url), ("store.key.file", &key)])?;
@@ -157,7 +159,8 @@ fn encrypted_store_reveals_nothing_and_is_restored_only_with_its_key() -> Tested
 }
 
 fn keys_are_added_rotated_and_missed_without_a_loss() -> Tested {
-    let (files, mut site) = (KeyFiles::new()?, Site::start(1, &[])?);
+    let files = KeyFiles::new()?;
+    let mut site = Site::start(1, &[])?;
     Topic::filled(&site.cli, "orders")?;
     site.cli.back_up()?;
     let unencrypted = readable(site.store.path())?;

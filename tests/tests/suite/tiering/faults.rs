@@ -21,7 +21,8 @@ use crate::suite::cli::COMMAND_DEADLINE;
 const UNREADABLE: &str = "RemoteObjectUnreadable";
 
 pub(super) fn add(suite: &mut Suite) {
-    let (server, needs) = (Shared::new(2, Server::start), Need::s3());
+    let server = Shared::new(2, Server::start);
+    let needs = Need::s3();
     suite.add_with(&server, records_wait_on_the_disk_during_an_outage).needs(needs).takes(20, 15);
     suite.add_with(&server, statistics_and_scrubbing_download_nothing).needs(needs).takes(7, 25);
     suite.add_with(&server, records_stay_until_an_object_is_read_back).needs(needs).takes(8, 15);
@@ -134,8 +135,10 @@ fn local_retention_pauses_while_the_store_is_lost() -> Tested {
 }
 
 fn outage_stops_writes_before_a_follower_is_full() -> Tested {
-    let (volume, (store, url)) = (Volume::tmpfs(128 << 20)?, directory()?);
-    let (data, is_first) = (volume.path().join("data"), Cell::new(true));
+    let volume = Volume::tmpfs(128 << 20)?;
+    let (store, url) = directory()?;
+    let data = volume.path().join("data");
+    let is_first = Cell::new(true);
     let (cluster, cli) = start_with(3, &url, |options| {
         let options = configure(options, &[("log.retention.check.interval.ms", "500")]);
         if is_first.replace(false) { options.data_dir(&data) } else { options }
@@ -235,7 +238,8 @@ fn advice_for_a_lost_remote_index_keeps_the_objects() -> Tested {
 fn expect_stop(site: &Site, topic: Topic<'_>, offset: i64) -> Tested<Reader> {
     let reader = follow(topic);
     topic.expect_storage_error(offset)?;
-    let (mut leader, name) = (topic.leader()?, topic.name);
+    let mut leader = topic.leader()?;
+    let name = topic.name;
     let listed =
         requests::list_offsets(&mut leader, LIST_OFFSETS_VERSION, name, START_MS + offset)?;
     assert_eq!(listed.error_code, ErrorCode::KafkaStorageError.code());
@@ -250,7 +254,8 @@ fn expect_stop(site: &Site, topic: Topic<'_>, offset: i64) -> Tested<Reader> {
 
 /// Starts a node that reaches a new bucket through a proxy, with 100 ms for the setting `interval`.
 fn start_behind(server: &Server, interval: &str) -> Tested<(Cluster, Cli, Proxy)> {
-    let (url, proxy) = (server.create_store()?, Proxy::start(server)?);
+    let url = server.create_store()?;
+    let proxy = Proxy::start(server)?;
     let settings = [("store.endpoint", proxy.endpoint.as_str()), (interval, "100")];
     let (cluster, cli) = start_with(1, &url, |options| configure(options, &settings))?;
     Ok((cluster, cli, proxy))

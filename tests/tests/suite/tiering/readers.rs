@@ -42,7 +42,8 @@ fn client_reads_both_tiers(site: &Site, library: Library) -> Tested {
     topic.accept_loss()?;
     expected.retain(|offset| !lost.contains(offset));
 
-    let (mut command, mut members) = ((library.command)()?, Processes::new()?);
+    let mut command = (library.command)()?;
+    let mut members = Processes::new()?;
     command.args(["member", &site.cli.bootstrap, topic.name, topic.name, "default", "new"]);
     members.start(command)?;
     members.wait("the last record", |all| all[0].reads.iter().any(|it| it.offset == END - 1))?;
@@ -65,8 +66,8 @@ fn fetch_passes_an_aborted_transaction_in_one_response(site: &Site) -> Tested {
 fn share_group_gets_each_record_once(site: &Site) -> Tested {
     let (topic, expected) = Topic::with_transactions(&site.cli, "jobs")?;
     site.cli.run("config alter group jobs --set share.auto.offset.reset=earliest")?;
-    let (mut consumer, mut offsets) =
-        (Consumer::join(&site.cli.bootstrap, topic.name)?, Vec::new());
+    let mut consumer = Consumer::join(&site.cli.bootstrap, topic.name)?;
+    let mut offsets = Vec::new();
     while offsets.len() < expected.len() {
         for (offset, deliveries) in consumer.take()? {
             assert_eq!(deliveries, 1, "the wait for the download of {offset} is no delivery");
@@ -80,7 +81,8 @@ fn share_group_gets_each_record_once(site: &Site) -> Tested {
 
 fn http_reads_both_tiers(site: &Site) -> Tested {
     let (_, expected) = Topic::with_transactions(&site.cli, "http")?;
-    let (mut next, mut offsets) = (0, Vec::new());
+    let mut next = 0;
+    let mut offsets = Vec::new();
     eventually("the end of the topic", || {
         let path = format!("/topics/http/partitions/0/records?offset={next}");
         let page = get(site.broker().http()?, &path)?;
@@ -95,7 +97,8 @@ fn http_reads_both_tiers(site: &Site) -> Tested {
 fn console_pages_through_both_tiers(site: &Site) -> Tested {
     for (direction, is_forward) in [("newer", true), ("older", false)] {
         let (topic, expected) = Topic::with_transactions(&site.cli, direction)?;
-        let (mut position, mut offsets) = (format!("oldest={is_forward}"), Vec::new());
+        let mut position = format!("oldest={is_forward}");
+        let mut offsets = Vec::new();
         eventually("the last page", || {
             let path = format!("/console/api/topics/{}/records?limit=20&{position}", topic.name);
             let page = get(site.broker().admin(), &path)?;
@@ -132,7 +135,8 @@ fn query_and_backfill_read_both_tiers(site: &Site) -> Tested {
 
 fn mirror_copies_both_tiers(site: &Site) -> Tested {
     let (topic, expected) = Topic::with_transactions(&site.cli, "mirrored")?;
-    let (target, from) = (Site::start(1, &[])?, &site.cli.bootstrap);
+    let target = Site::start(1, &[])?;
+    let from = &site.cli.bootstrap;
     target.cli.run(&format!("mirror --from {from} --topics mirrored --until-in-sync"))?;
     assert!(target.cli.run("topic describe mirrored")?.contains("remote.storage.enable=true"));
     Topic { cli: &target.cli, ..topic }.expect_records(expected)
@@ -149,7 +153,8 @@ fn http_and_mirror_report_an_accepted_loss(site: &Site) -> Tested {
     };
     assert_eq!(read(0)?["next_offset"], first);
     assert_eq!(read(first)?["lost_offsets"], json!({ "first": first, "last": last }));
-    let (target, from) = (Site::start(1, &[])?, &site.cli.bootstrap);
+    let target = Site::start(1, &[])?;
+    let from = &site.cli.bootstrap;
     let line = format!("mirror --from {from} --topics lossy --until-in-sync");
     let mirror = process::succeed(&mut target.cli.command(&line), b"", COMMAND_DEADLINE)?;
     let warning = format!("offsets {first} to {last} of lossy-0 were lost");

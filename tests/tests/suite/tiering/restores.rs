@@ -19,7 +19,8 @@ fn missing_object_makes_a_point_incomplete_only_for_its_topic() -> Tested {
     let (_, path) = source.second_object(Topic::filled(&source.cli, "clicks")?)?;
     source.cli.run("produce payments --value second")?;
     source.cli.back_up()?;
-    let (name, intact) = (file_name(&path)?, std::fs::read(&path)?);
+    let name = file_name(&path)?;
+    let intact = std::fs::read(&path)?;
     std::fs::remove_file(&path)?;
 
     source.cli.fail("backup now", &name)?;

@@ -112,8 +112,10 @@ fn corrupt_object_is_replaced_by_a_follower_after_a_restart() -> Tested {
 
 /// Only the follower has the records, and the store rejects their upload.
 fn full_follower_keeps_the_last_copy_and_stops_writes() -> Tested {
-    let (volume, (store, url)) = (Volume::tmpfs(128 << 20)?, directory()?);
-    let (data, is_first) = (volume.path().join("data"), Cell::new(true));
+    let volume = Volume::tmpfs(128 << 20)?;
+    let (store, url) = directory()?;
+    let data = volume.path().join("data");
+    let is_first = Cell::new(true);
     let (cluster, cli) = start_with(2, &url, |options| {
         let options = configure(options, &[QUICK_PROBES]);
         if is_first.replace(false) { options.data_dir(&data) } else { options }

@@ -59,7 +59,8 @@ impl<'a> Topic<'a> {
     /// Like [`Self::filled`], and also returns the offsets of the committed records. One aborted transaction
     /// spans several objects, and the marker of another one is the last remote offset.
     pub(super) fn with_transactions(cli: &'a Cli, name: &'a str) -> Tested<(Self, Vec<i64>)> {
-        let (topic, mut committed) = (Self::create(cli, name, 1)?, Vec::new());
+        let topic = Self::create(cli, name, 1)?;
+        let mut committed = Vec::new();
         let producer: ThreadedProducer<DefaultProducerContext> = ClientConfig::new()
             .set("bootstrap.servers", &cli.bootstrap)
             .set("transactional.id", name)
@@ -129,10 +130,8 @@ impl<'a> Topic<'a> {
         self.start_uploads()?;
         let metadata = self.leader()?.call(12, &requests::metadata_request(&[self.name]))?;
         let partitions = 0..metadata.topics[0].partitions.len() as i32;
-        let (end, request) = (
-            self.offset(LATEST)?,
-            requests::list_offsets_request(self.name, partitions, EARLIEST_LOCAL),
-        );
+        let end = self.offset(LATEST)?;
+        let request = requests::list_offsets_request(self.name, partitions, EARLIEST_LOCAL);
         eventually("all records are only remote", || {
             let response = self.leader()?.call(requests::LIST_OFFSETS_VERSION, &request)?;
             Ok(response.topics[0].partitions.iter().all(|it| it.offset == end))
@@ -147,7 +146,8 @@ impl<'a> Topic<'a> {
     /// Sends ListOffsets in version 11, which `kafka-protocol` lacks. It has the body of version 10.
     pub(super) fn offset_and_epoch(self, timestamp: i64) -> Tested<(i64, i32)> {
         let request = requests::list_offsets_request(self.name, 0..1, timestamp);
-        let (mut leader, mut frame) = (self.leader()?, raw::encode(10, 0, &request)?);
+        let mut leader = self.leader()?;
+        let mut frame = raw::encode(10, 0, &request)?;
         frame[6..8].copy_from_slice(&11_i16.to_be_bytes());
         leader.send_bytes(&frame)?;
         let response = leader.receive::<ListOffsetsRequest>(10, 0)?;

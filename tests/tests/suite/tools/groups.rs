@@ -161,7 +161,8 @@ pub(crate) fn kafka_consumer_groups_describes_a_live_group(broker: &Broker) -> T
         (Tools::open(broker, "live-group")?, Tools::open(broker, "member")?);
     prepare(&mut tools)?;
     let (first, second) = ends(&mut tools)?;
-    let (topic, group) = (&tools.topic, &tools.group);
+    let topic = &tools.topic;
+    let group = &tools.group;
     let session = "--command-property session.timeout.ms=6000";
     member.start(&format!("console-consumer --topic {topic} --group {group} {session}"), "")?;
     let tools = &mut tools;

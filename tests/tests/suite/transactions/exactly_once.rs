@@ -325,7 +325,8 @@ pub(crate) fn read_committed(bootstrap: &str, topic: &str) -> Tested<BTreeMap<St
         partitions.add_partition_offset(topic, partition, Offset::Beginning)?;
     }
     consumer.assign(&partitions)?;
-    let (mut found, mut ended) = (BTreeMap::new(), 0);
+    let mut found = BTreeMap::new();
+    let mut ended = 0;
     let end = Instant::now() + DEADLINE;
     while ended < PARTITIONS && Instant::now() < end {
         match consumer.poll(Duration::from_secs(1)) {

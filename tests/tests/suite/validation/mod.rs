@@ -268,7 +268,8 @@ fn every_write_path_is_checked_on_any_node() -> Tested {
 /// The sentence reaches the client, whichever node leads the partition.
 fn over_http(broker: &Broker, topic: &str) -> Tested {
     let headers = [("content-type", "application/vnd.kafka.binary.v2+json")];
-    let (line, body) = (format!("POST /topics/{topic}"), r#"{"records":[{"value":"e30="}]}"#);
+    let line = format!("POST /topics/{topic}");
+    let body = r#"{"records":[{"value":"e30="}]}"#;
     let response = until("the node knows the leader", || {
         let response = http::request(broker.http()?, &line, &headers, body)?;
         Ok(Some(response).filter(|it| ![404, 503].contains(&it.status)))
@@ -316,7 +317,8 @@ fn from_a_pipeline(cluster: &mut Cluster) -> Tested {
     let typed = Topic::create(cluster.node(1), &[(VALUES, "full")])?;
     let untyped = Topic::create(cluster.node(1), &[(VALUES, "true")])?;
     let id = register_avro(cluster.node(1), &typed.subject(), "output")?;
-    let (sql, input) = (Sql::at(cluster.node(1).admin()), &input.name);
+    let sql = Sql::at(cluster.node(1).admin());
+    let input = &input.name;
     for (pipeline, Topic { name, .. }) in [("typed", &typed), ("untyped", &untyped)] {
         sql.run(&format!(
             r#"CREATE PIPELINE {pipeline} AS INSERT INTO "{name}" SELECT id FROM "{input}""#

@@ -44,7 +44,8 @@ impl Outputs {
             })?;
             Ok(Reader::start(&config, topic, Arc::new(partitions.into())))
         };
-        let (totals, errors) = (format!("{name}_totals"), format!("{name}.errors"));
+        let totals = format!("{name}_totals");
+        let errors = format!("{name}.errors");
         Ok(Self { name, totals: read(&totals, PARTITIONS)?, errors: read(&errors, 1)? })
     }
 }
@@ -67,7 +68,8 @@ pub(super) fn examples_count_each_order_once_through_sigkill() -> Tested {
         requests::create_topic(&mut RawClient::connect(&bootstrap)?, "orders", PARTITIONS, &[])?;
     cluster.await_in_sync(&input, NODES)?;
     cluster.await_coordinators()?;
-    let (sql, mut outputs) = (Sql::at(cluster.node(1).admin()), Vec::new());
+    let sql = Sql::at(cluster.node(1).admin());
+    let mut outputs = Vec::new();
     for example in &examples {
         let name = example.language;
         create_worker(&sql, name, &format!("http://{}", example.address()))?;
@@ -130,7 +132,8 @@ fn order(bootstrap: &str, topic: &str) -> Tested {
 
 /// Waits until each worker has an open call. Returns a node that has made one.
 fn await_open_calls(cluster: &mut Cluster) -> Tested<usize> {
-    let (sql, mut node) = (Sql::at(cluster.node(1).admin()), 0);
+    let sql = Sql::at(cluster.node(1).admin());
+    let mut node = 0;
     for name in LANGUAGES {
         node = cluster.await_that(|_| {
             let report = sql.report(name)?;
@@ -144,7 +147,8 @@ fn await_open_calls(cluster: &mut Cluster) -> Tested<usize> {
 
 /// Waits until each pipeline has written what a plain loop computes, including the dead letters.
 fn await_results(bootstrap: &str, input: &str, outputs: &[Outputs]) -> Tested {
-    let (mut sums, mut invalid) = (ByKey::new(), ByKey::new());
+    let mut sums = ByKey::new();
+    let mut invalid = ByKey::new();
     for (customer, orders) in by_customer(&read_topic(bootstrap, input, PARTITIONS)?)? {
         let mut spent = 0;
         for order in orders {

@@ -56,7 +56,8 @@ impl Example {
     }
 
     fn spawn(language: &'static str, key_file: Option<&Path>) -> Tested<Self> {
-        let (port, scratch) = (stable_port()?, paths::fresh("worker")?);
+        let port = stable_port()?;
+        let scratch = paths::fresh("worker")?;
         let script = |program: &str, arguments: &[&str]| {
             let mut command = Command::new(program);
             command.args(arguments);

@@ -50,7 +50,8 @@ impl Logs {
     /// Creates the files, and starts the thread for their write-back.
     pub(super) fn create(dir: &Path, partitions: usize) -> io::Result<Self> {
         let disk = MappedDisk::open(dir)?;
-        let (mut files, mut handles) = (Vec::new(), Vec::new());
+        let mut files = Vec::new();
+        let mut handles = Vec::new();
         for name in (0..partitions).map(log_name) {
             files.push((File::create_new(dir.join(&name))?, 0..0));
             // Only this handle offers `sync_file_range` without unsafe code.
@@ -159,7 +160,8 @@ impl Shared {
     }
 
     fn flush(&self, file: &File) -> io::Result<()> {
-        let (mut round, mut position) = (Vec::new(), 0);
+        let mut round = Vec::new();
+        let mut position = 0;
         loop {
             let counts = {
                 let mut queue = self.lock();

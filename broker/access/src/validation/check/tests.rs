@@ -64,7 +64,8 @@ fn random_data(random: &mut ChaCha8Rng, usual: usize) -> Data {
     let (id, bytes, indexes, ..) = PAYLOADS[payload];
     let prefixed = Some([&wire::prefix(id), bytes].concat());
     let header = |name: &[u8]| Some([name, &bytes[..indexes]].concat());
-    let (payload, rest) = (Some(payload), Some(bytes[indexes..].to_vec()));
+    let payload = Some(payload);
+    let rest = Some(bytes[indexes..].to_vec());
     match below(random, 24) {
         0 => Data { bytes: Some(b"{}".to_vec()), ..Data::default() },
         // The header wins over a prefix that earlier records have made known.
@@ -106,12 +107,16 @@ fn resolve(schemas: &[Arc<Schema>], registry: &Registry, key: SchemaKey) -> Opti
         SchemaKey::Id(id) => id,
         SchemaKey::Guid(guid) => guid.as_u128() as u32,
     };
-    let (schema_type, version, is_deleted, timestamp) = (SchemaType::Avro, 1, false, None);
+    let schema_type = SchemaType::Avro;
+    let version = 1;
+    let is_deleted = false;
+    let timestamp = None;
     let subjects = registry.iter().filter(|it| it.0 == id).map(|it| it.1.to_owned());
     let listed = |subject| Listed { subject, version, id, schema_type, is_deleted, timestamp };
     let mut usages: Vec<_> = subjects.map(listed).collect();
     usages.sort_unstable_by(|a, b| a.subject.cmp(&b.subject));
-    let (subject, definition) = (usages.first()?.subject.clone(), Arc::<Definition>::default());
+    let subject = usages.first()?.subject.clone();
+    let definition = Arc::<Definition>::default();
     let version =
         SubjectVersion { subject, version, id, guid: guid(id), is_deleted, timestamp, definition };
     let schema = Ok(Arc::clone(&schemas[id as usize - 1]));
@@ -159,7 +164,9 @@ fn random_batches_get_the_verdict_of_a_plain_loop_whatever_is_cached() {
             is_valid(k, Side::Key, key, &registry) && is_valid(v, Side::Value, value, &registry)
         };
         let cache = |key, _: &str| resolve(&schemas, &stale, key);
-        let (rules, mut responses, mut rounds) = (SchemaRules { key, value }, Responses::new(), 0);
+        let rules = SchemaRules { key, value };
+        let mut responses = Responses::new();
+        let mut rounds = 0;
         let rejected = loop {
             let check = SchemaCheck::new("t", rules, (&cache, &responses), Duration::from_hours(1));
             match pass(check, &records) {
@@ -189,7 +196,8 @@ fn work_for_a_hostile_batch_is_bounded() {
     let schemas = [Arc::new(Schema::parse(SCHEMAS[0].0, SCHEMAS[0].1, &[]).unwrap())];
     let cache = |key, _: &str| resolve(&schemas, &vec![(1, "t-value")], key);
     let value = (SchemaValidation::Full, SubjectNameStrategy::Topic);
-    let (rules, responses) = (SchemaRules { value, ..SchemaRules::default() }, Responses::new());
+    let rules = SchemaRules { value, ..SchemaRules::default() };
+    let responses = Responses::new();
     let judge = |ids: &mut dyn Iterator<Item = u32>, decoding_max| {
         let bytes = ids.map(|id| Some([&wire::prefix(id)[..], b"\x02"].concat()));
         let records: Vec<_> =

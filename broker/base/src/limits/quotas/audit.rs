@@ -28,7 +28,8 @@ impl AuditQuota {
 
     /// Charges bytes of events. A negative amount is a refund.
     pub fn charge(&self, user: &str, bytes: f64) {
-        let (now, interval) = (self.started.elapsed(), self.interval);
+        let now = self.started.elapsed();
+        let interval = self.interval;
         let shape = Shape { initial: interval, capacity: interval, debt_max: Duration::MAX };
         let full = || Bucket::new(BYTES_PER_INTERVAL / interval.as_secs_f64(), shape, now);
         self.buckets.lock().entry(user.to_owned()).or_insert_with(full).charge(bytes, now);

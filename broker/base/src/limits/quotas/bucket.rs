@@ -98,8 +98,8 @@ impl Bucket {
     /// Takes an amount, whatever the balance is. A negative amount is a refund.
     pub(super) fn charge(&self, amount: f64, now: Duration) {
         let cost = ((amount / self.rate() * 1e9) as i64).clamp(-NANOS_MAX, NANOS_MAX);
-        let (full, latest) =
-            (nanos(now) - nanos(self.shape.capacity), nanos(now) + nanos(self.shape.debt_max));
+        let full = nanos(now) - nanos(self.shape.capacity);
+        let latest = nanos(now) + nanos(self.shape.debt_max);
         self.update(|zero_at| (zero_at.max(full) + cost).min(latest));
     }
 
@@ -133,16 +133,19 @@ impl Bucket {
         now: Duration,
         name: impl FnOnce() -> ThrottledName,
     ) -> Option<ThrottledName> {
-        let (name, end) = (name(), now + delay);
+        let name = name();
+        let end = now + delay;
         match &mut *self.period.lock() {
             Some(period) if now < period.end + REPORTED => {
                 period.pauses += now.saturating_sub(period.end);
-                (period.name, period.end) = (name, period.end.max(end));
+                period.name = name;
+                period.end = period.end.max(end);
                 period.times += 1;
                 None
             }
             ended => {
-                let (start, pauses) = (now, Duration::ZERO);
+                let start = now;
+                let pauses = Duration::ZERO;
                 *ended = Some(Period { name: name.clone(), start, end, times: 1, pauses });
                 Some(name)
             }

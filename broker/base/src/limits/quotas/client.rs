@@ -59,7 +59,8 @@ impl KeyState {
 
 impl ClientQuota {
     pub fn new(quotas: Arc<ClientQuotas>, user: &str, client_id: &str) -> Self {
-        let (user, client_id) = (user.into(), shortened(client_id).into());
+        let user = user.into();
+        let client_id = shortened(client_id).into();
         Self { quotas, user, client_id, work: WorkTime::default(), state: Mutex::default() }
     }
 

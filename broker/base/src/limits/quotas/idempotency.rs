@@ -23,7 +23,8 @@ impl ClientQuotas {
     ) -> Result<(), Duration> {
         let limit = Limit::IdempotencyKeys;
         let max = limits.max(limit, user);
-        let (mut buckets, now) = (self.idempotency_keys.lock(), self.now());
+        let mut buckets = self.idempotency_keys.lock();
+        let now = self.now();
         if !buckets.contains_key(user) {
             buckets.retain(|_, bucket| bucket.is_needed(now));
         }

@@ -46,13 +46,16 @@ async fn greedy_clients_get_their_rate_in_random_histories() {
     const RUN: Duration = Duration::from_mins(5);
     for seed in 0..40 {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
-        let (rate, clients) = (1_000 + random.next_u64() % 1_000_000, 1 + random.next_u64() % 5);
+        let rate = 1_000 + random.next_u64() % 1_000_000;
+        let clients = 1 + random.next_u64() % 5;
         let total = ("ada", "", rate as f64);
         let node = node(&[total, ("ada", "*", rate as f64)][..=(seed % 2) as usize]);
-        let (start, log) = (Instant::now(), Arc::new(Mutex::new(Vec::new())));
+        let start = Instant::now();
+        let log = Arc::new(Mutex::new(Vec::new()));
         let mut running = tokio::task::JoinSet::new();
         for client in 0..clients {
-            let (node, log) = (node.clone(), log.clone());
+            let node = node.clone();
+            let log = log.clone();
             let mut random = ChaCha8Rng::seed_from_u64(random.next_u64());
             running.spawn(async move {
                 let mut quota = ClientQuota::new(node.clone(), "ada", "first");
@@ -72,7 +75,9 @@ async fn greedy_clients_get_their_rate_in_random_histories() {
             });
         }
         running.join_all().await;
-        let (log, rate, clients) = (log.lock(), rate as f64, clients as f64);
+        let log = log.lock();
+        let rate = rate as f64;
+        let clients = clients as f64;
         // In no interval more than the rate, the first window, and two requests of each client.
         let (mut excess, mut before) = (0.0_f64, 0.0);
         for (at, _, bytes) in log.iter() {
@@ -192,7 +197,8 @@ async fn connections_over_the_rate_of_an_address_wait_and_then_are_rejected() {
 
 #[tokio::test(start_paused = true)]
 async fn node_accepts_connections_at_its_rate() {
-    let (node, start) = (node(&[]), Instant::now());
+    let node = node(&[]);
+    let start = Instant::now();
     node.limit_connections(10);
     for _ in 0..110 + 50 {
         sleep(node.admit_connection()).await;
@@ -273,7 +279,8 @@ async fn tasks_of_one_owner_take_turns_within_each_quota() {
 
 #[tokio::test(start_paused = true)]
 async fn downloads_get_the_rate_of_all_clients_of_their_user() {
-    let (node, key) = (node(&[]), QuotaKey::ConsumerByteRate);
+    let node = node(&[]);
+    let key = QuotaKey::ConsumerByteRate;
     set(&node, key, &[("*", "", 100.0), ("ada", "backfill", 400.0), ("eve", "*", 100.0)]);
     let admitted = |bytes| ["ada", "bob", "eve"].map(|user| node.charge_download(user, bytes));
     assert_eq!(admitted(900), [false, false, true]);

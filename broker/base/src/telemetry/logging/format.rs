@@ -41,7 +41,8 @@ where
         mut writer: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
-        let (level, callsite) = (*event.metadata().level(), event.metadata().callsite());
+        let level = *event.metadata().level();
+        let callsite = event.metadata().callsite();
         // The client of the store logs each retry at this level.
         let is_retry =
             level == Level::INFO && event.metadata().target().starts_with("object_store");

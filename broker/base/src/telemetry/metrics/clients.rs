@@ -113,7 +113,8 @@ impl ClientTraffic {
     pub fn wrote(&self, batch: WrittenBatch<'_>, now: Timestamp) {
         let new = u64::from(batch.records.unsigned_abs());
         let records = self.records.fetch_add(new, Ordering::Relaxed) + new;
-        let (topic, interval) = (&batch.tp.topic, now.0 / EVERY_MS);
+        let topic = &batch.tp.topic;
+        let interval = now.0 / EVERY_MS;
         // The address of the name stands for the topic, because hashing the name would cost more.
         let fingerprint = (topic.as_ptr() as u64).rotate_left(16) ^ interval.unsigned_abs();
         if self.last_fingerprint.load(Ordering::Relaxed) == fingerprint {
@@ -161,7 +162,8 @@ impl ClientTraffic {
     /// Records the software and the address of a connection.
     pub fn introduced(&self, software: String, address: String) {
         let mut profile = self.profile.lock();
-        (profile.software, profile.address) = (software, address);
+        profile.software = software;
+        profile.address = address;
     }
 
     pub fn profile(&self) -> ClientProfile {

@@ -141,7 +141,8 @@ impl ClientTelemetry {
             }
         }
         let pushed = clients.entry(sender.instance).or_default();
-        (pushed.last, pushed.until) = (now, sender.until);
+        pushed.last = now;
+        pushed.until = sender.until;
         sender.user.clone_into(&mut pushed.user);
         let scopes = data.resources.iter().flat_map(|resource| &resource.scopes);
         for metric in scopes.flat_map(|scope| &scope.metrics) {
@@ -245,8 +246,8 @@ mod tests {
     fn pushed_metrics_are_exposed_until_they_expire() {
         let telemetry = Arc::new(ClientTelemetry::default());
         let push = |instance: u128, data: &[u8], now: i64| {
-            let (user, instance) =
-                (if instance == 2 { "b" } else { "a" }, Uuid::from_u128(instance));
+            let user = if instance == 2 { "b" } else { "a" };
+            let instance = Uuid::from_u128(instance);
             let sender = Sender { instance, user, client_id: "shop", until: Timestamp(now + 10) };
             telemetry.push(sender, data, Timestamp(now))
         };

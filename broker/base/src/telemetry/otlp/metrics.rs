@@ -67,7 +67,8 @@ fn metric(family: &str, (start, now): (u64, u64)) -> Option<Metric> {
             (sample_name, Data::Gauge(Gauge { data_points }))
         }
     };
-    let (name, description) = (name.to_owned(), description.to_owned());
+    let name = name.to_owned();
+    let description = description.to_owned();
     Some(Metric { name, description, data: Some(data), ..Metric::default() })
 }
 
@@ -122,7 +123,8 @@ impl<'a> Sample<'a> {
 
 /// Reads a label's value up to its closing quote, and returns it with the text after the quote.
 fn unquote(quoted: &str) -> Option<(String, &str)> {
-    let (mut value, mut characters) = (String::new(), quoted.chars());
+    let mut value = String::new();
+    let mut characters = quoted.chars();
     loop {
         value.push(match characters.next()? {
             '"' => return Some((value, characters.as_str())),
@@ -189,7 +191,8 @@ mod tests {
             let labels = [("group", draw()), ("topic", draw())];
             let family = Family::<_, gauge::Gauge>::default();
             family.get_or_create(&labels).set(-2);
-            let (mut registry, mut page) = (Registry::default(), String::new());
+            let mut registry = Registry::default();
+            let mut page = String::new();
             registry.register("lag", "The lag", family);
             prometheus_client::encoding::text::encode(&mut page, &registry).unwrap();
             let read = metric(page.strip_prefix("# HELP ").unwrap(), (5, 7)).unwrap();

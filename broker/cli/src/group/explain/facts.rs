@@ -144,7 +144,8 @@ fn why_waiting(shared: &SharedReport, commands: &Commands) -> impl Iterator<Item
     let full = "too many records are open, so no new ones are delivered";
     let behind = shared.longest_backlog.map(|BacklogReport { offset, records }| {
         let consume = format!("consume --partition {partition} --offset {offset} --max 1");
-        let (records, command) = (plural(records, "record"), commands.about(&consume, topic));
+        let records = plural(records, "record");
+        let command = commands.about(&consume, topic);
         format!("offset {offset} blocks {records} with the same key: {command}")
     });
     let delayed = shared.next_due_in_ms.map(|ms| {

@@ -104,7 +104,8 @@ impl Segment {
     pub(super) fn batches(&self) -> Result<Batches, CommandError> {
         let content = Bytes::from(std::fs::read(&self.path).map_err(io_error(&self.path))?);
         let written = content.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-        let (position, offset) = (SEGMENT_HEADER_BYTES as usize, self.header.base_offset);
+        let position = SEGMENT_HEADER_BYTES as usize;
+        let offset = self.header.base_offset;
         Ok(Batches { content, written, position, offset })
     }
 }

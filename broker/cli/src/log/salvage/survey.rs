@@ -91,7 +91,8 @@ impl Survey {
         if segment.is_replaced(batch.end_offset()) {
             return Some(Omission::Replaced);
         }
-        let (producer, offset) = (batch.producer_id, batch.base_offset);
+        let producer = batch.producer_id;
+        let offset = batch.base_offset;
         let mut earlier = self.uncommitted.range((producer, Offset::ZERO)..=(producer, offset));
         let (_, &(end, omission)) = earlier.next_back()?;
         (batch.attributes.is_transactional() && offset < end).then_some(omission)

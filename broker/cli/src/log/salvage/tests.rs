@@ -89,7 +89,8 @@ async fn salvaged(script: &str) -> (Vec<i64>, String) {
     let survey = Survey::of(&segments).unwrap();
     let Report { records, omitted, unreadable, torn_at, .. } =
         copy(&segments, &survey, Offset::ZERO, None).await.unwrap();
-    let (mut offsets, mut from) = (Vec::new(), Offset::ZERO);
+    let mut offsets = Vec::new();
+    let mut from = Offset::ZERO;
     while let Some(offset) = copy(&segments, &survey, from, None).await.unwrap().first_offset {
         offsets.push(offset.0);
         from = offset.next();

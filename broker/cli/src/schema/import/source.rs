@@ -124,7 +124,8 @@ impl Source {
     }
 
     async fn request(&self, path: &str) -> Result<HttpResponse, CommandError> {
-        let (url, mut wait) = (format!("{}{path}", self.url), Wait::begin());
+        let url = format!("{}{path}", self.url);
+        let mut wait = Wait::begin();
         loop {
             let response = http::get_url(&url, self.timeout, &self.security).await?;
             let reason = format!("{url} responds with the status {}", response.status);

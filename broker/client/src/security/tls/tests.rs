@@ -149,8 +149,8 @@ fn broker_without_the_key_of_its_certificate_is_rejected() {
 
 #[test]
 fn client_certificate_is_sent() {
-    let (trust, broker) =
-        (trusting("authority"), Broker { requires_certificate: true, ..broker("modern") });
+    let trust = trusting("authority");
+    let broker = Broker { requires_certificate: true, ..broker("modern") };
     check(&trust, broker, Err("requires a client certificate"));
     check(&format!("{trust}ssl.keystore.location={TESTDATA}/keystore.pem"), broker, Ok(()));
     let values =

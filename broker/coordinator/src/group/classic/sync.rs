@@ -115,7 +115,8 @@ impl ClassicGroup {
         let assignments: BTreeMap<MemberId, Bytes> =
             assignments.into_iter().filter(known).collect();
         let record = GroupRecord::Group(self.id.clone(), Some(self.store(&assignments)));
-        let (group_id, generation) = (self.id.clone(), self.generation);
+        let group_id = self.id.clone();
+        let generation = self.generation;
         let after = AfterCommit::Assigned { group_id, generation, assignments };
         cx.append(vec![record], Some(after));
     }
@@ -152,7 +153,8 @@ impl ClassicGroup {
     }
 
     fn assignment_response(&self, assignment: Bytes) -> GroupResponse {
-        let (protocol_type, protocol) = (self.protocol_type.clone(), self.protocol.clone());
+        let protocol_type = self.protocol_type.clone();
+        let protocol = self.protocol.clone();
         GroupResponse::Sync(SyncResponse { protocol_type, protocol, assignment })
     }
 

@@ -72,7 +72,8 @@ impl GroupShard {
                 self.fence(group_id, member_id, Cause::MemberLeft(reason.clone()), now, out);
             }
             let error = found.err().unwrap_or(ErrorCode::None);
-            let (member_id, instance_id) = (member_id.clone(), instance_id.clone());
+            let member_id = member_id.clone();
+            let instance_id = instance_id.clone();
             results.push(LeftMember { member_id, instance_id, error });
         }
         results
@@ -130,7 +131,8 @@ impl ModernGroup {
         let protocol = &request.protocols[0];
         let subscription = ConsumerSubscription::read(&protocol.metadata);
         let subscription = subscription.map_err(|_| ErrorCode::InconsistentGroupProtocol)?;
-        let (has_no_id, instance_id) = (request.member_id.is_empty(), request.instance_id.as_ref());
+        let has_no_id = request.member_id.is_empty();
+        let instance_id = request.instance_id.as_ref();
         let present = instance_id.and_then(|instance_id| self.roster.static_member(instance_id));
         let membership = match present {
             Some(present) if has_no_id => Membership::Replaces(present.clone()),
@@ -195,8 +197,8 @@ impl ModernGroup {
         cx: &mut GroupContext<'_>,
     ) -> Outcome {
         let member_id = self.find_classic(&request.member_id, request.instance_id.as_ref())?;
-        let (member, current) =
-            (Arc::clone(&self.roster.members()[&member_id]), self.roster.current(&member_id));
+        let member = Arc::clone(&self.roster.members()[&member_id]);
+        let current = self.roster.current(&member_id);
         let classic = member.classic.as_ref().expect("just checked");
         if request.generation != current.epoch {
             return Err(ErrorCode::IllegalGeneration);

@@ -182,7 +182,8 @@ impl GroupShard {
         now: Timestamp,
         out: &mut Vec<Effect>,
     ) -> Result<Vec<GroupRecord>, Rejection> {
-        let (kind, joins) = (request.kind, request.epoch == 0);
+        let kind = request.kind;
+        let joins = request.epoch == 0;
         let unknown = |message| Err(reject(ErrorCode::GroupIdNotFound, message));
         match self.groups.get(group_id) {
             Some(group) if joins && group.is_idle() && self.is_of_pipeline(group_id) => {
@@ -245,7 +246,8 @@ impl ModernGroup {
         records: &mut Vec<GroupRecord>,
         cx: &mut GroupContext<'_>,
     ) -> Result<HeartbeatResponse, Rejection> {
-        let (instance_id, owned) = (request.instance_id.as_ref(), request.owned.as_ref());
+        let instance_id = request.instance_id.as_ref();
+        let owned = request.owned.as_ref();
         let membership = self.roster.membership(
             &request.member_id,
             instance_id,

@@ -71,7 +71,8 @@ impl GroupShard {
             let members = roster.members();
             let is_member = |member_id: &MemberId| members.contains_key(member_id);
             for holder in share.expire_locks(members.len(), &is_member, now) {
-                let (member_id, session_generation) = (&holder.member_id, holder.session_generation);
+                let member_id = &holder.member_id;
+                let session_generation = holder.session_generation;
                 tracing::debug!(group = %group_id, %member_id, session_generation, "record locks expired");
             }
             if let Some(next) = share.next_expiry() {
@@ -308,8 +309,8 @@ impl ModernGroup {
         records: &mut Vec<GroupRecord>,
         cx: &mut GroupContext<'_>,
     ) -> Result<ShareResponse, ErrorCode> {
-        let (id, target) =
-            (self.roster.id.clone(), self.roster.targets().get(&request.member_id).cloned());
+        let id = self.roster.id.clone();
+        let target = self.roster.targets().get(&request.member_id).cloned();
         let known = self.share_mut().partitions();
         let added = request.partitions.iter().filter(|it| !known.contains_key(&it.id)).count();
         // Only a member adds partitions to the state. One without room for them can still acknowledge.

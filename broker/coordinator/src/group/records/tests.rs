@@ -82,7 +82,8 @@ fn classic_records() -> Vec<GroupRecord> {
 }
 
 fn modern_parts(kind: Kind) -> Vec<(Part, ModernValue)> {
-    let (topic, is_consumer) = (TopicId::from_bits(7), kind == Kind::Consumer);
+    let topic = TopicId::from_bits(7);
+    let is_consumer = kind == Kind::Consumer;
     // A share group stores no epochs of assignments.
     let partitions = |indexes: &[i32]| -> Assigned {
         let epoch = i32::from(is_consumer);
@@ -192,7 +193,8 @@ fn records() -> Vec<GroupRecord> {
 
 #[test]
 fn each_type_of_record_has_a_sample_or_is_newer() {
-    let (mut samples, mut types) = (Samples::new("group-records"), BTreeSet::new());
+    let mut samples = Samples::new("group-records");
+    let mut types = BTreeSet::new();
     let mut keys = Vec::new();
     for record in records() {
         let (key, value) = record.encode();
@@ -270,7 +272,9 @@ fn unknown_version_or_tag_stops_the_replay() {
     let known = known.unwrap();
     let replay = |value: &[u8]| {
         let mut shard = GroupShard::new(GroupConfig::default(), 0);
-        let (producer, key, value) = (ProducerId::NONE, Some(&key[..]), Some(value));
+        let producer = ProducerId::NONE;
+        let key = Some(&key[..]);
+        let value = Some(value);
         shard.replay(Replayed::Record { producer, key, value }).map_err(|it| it.to_string())
     };
     assert_eq!(replay(&known), Ok(()));

@@ -125,7 +125,8 @@ impl SharePartition {
             }),
             AcknowledgeType::Renew => self.open.update(first, |run| run.renew(by.lock_deadline())),
             AcknowledgeType::Unsent => self.open.update(first, |run| {
-                (run.deliveries, run.state) = (run.deliveries.saturating_sub(1), RunState::READY);
+                run.deliveries = run.deliveries.saturating_sub(1);
+                run.state = RunState::READY;
             }),
         }
     }
@@ -152,7 +153,8 @@ impl SharePartition {
     /// Drops the oldest set-aside records if there are too many: first those that the dead letter topic has,
     /// and never those that must still be copied.
     pub(super) fn limit_set_aside(&mut self, settings: &ShareSettings, now: Timestamp) {
-        let (copied, uncopied) = (self.open.copied(), self.open.uncopied());
+        let copied = self.open.copied();
+        let uncopied = self.open.uncopied();
         let droppable = if settings.dead_letter_topic.is_some() { 0 } else { uncopied.len() };
         let excess = (copied.len() + droppable).saturating_sub(SET_ASIDE_MAX);
         let dropped = copied.chain(uncopied).take(excess).map(|(first, _)| first);

@@ -67,7 +67,8 @@ impl ShareState {
             let state = self.partitions.entry(partition).or_default();
             for (first, run) in state.open.held() {
                 if let RunState::Held { by, until, .. } = &run.state {
-                    let (member_id, until) = (by.member_id.clone(), *until);
+                    let member_id = by.member_id.clone();
+                    let until = *until;
                     let offsets = (first.0..=run.last.0).map(Offset).collect();
                     self.voided.push(Voided { partition, member_id, offsets, until });
                 }

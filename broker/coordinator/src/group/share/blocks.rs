@@ -189,7 +189,8 @@ mod tests {
     #[test]
     fn random_changes_give_the_same_results_as_a_tree() {
         let mut rng = ChaCha8Rng::seed_from_u64(0);
-        let (mut blocks, mut tree) = (Blocks::default(), BTreeMap::<Offset, Run>::new());
+        let mut blocks = Blocks::default();
+        let mut tree = BTreeMap::<Offset, Run>::new();
         for step in 0..12_000 {
             let offset = Offset(rng.random_range(0..2 * BLOCK_OFFSETS));
             let containing =

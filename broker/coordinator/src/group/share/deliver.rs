@@ -89,7 +89,8 @@ impl ShareState {
 
         // 5. Now it is known what the member holds, and so what it may acquire.
         let (isolation, remaining) = self.isolate(by, request.records_max);
-        let (is_retry, group_runs) = (request.is_retry, self.run_count());
+        let is_retry = request.is_retry;
+        let group_runs = self.run_count();
         let mut acquisition = Acquisition {
             by,
             is_retry,
@@ -249,7 +250,9 @@ impl SharePartition {
 
     /// Opens the candidates from the end on. Another request may have moved it since the leader read them.
     fn open_new(&mut self, candidates: &Candidates, acquisition: &mut Acquisition<'_>) {
-        let (by, end, runs_before) = (acquisition.by, self.end(), self.open.len());
+        let by = acquisition.by;
+        let end = self.end();
+        let runs_before = self.open.len();
         if !(candidates.from..candidates.until).contains(&end) {
             return;
         }

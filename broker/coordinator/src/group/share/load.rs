@@ -62,7 +62,8 @@ impl ShareState {
 
     /// Takes the partitions and sessions from the state before the group was loaded again.
     pub(in crate::group) fn keep_deliveries_of(&mut self, before: Self) {
-        let (topics, settings) = (std::mem::take(&mut self.topics), self.settings.clone());
+        let topics = std::mem::take(&mut self.topics);
+        let settings = self.settings.clone();
         *self = Self { topics, settings, ..before };
     }
 

@@ -213,7 +213,8 @@ impl OpenRuns {
         is_wanted: impl Fn(&Run) -> bool,
     ) -> Vec<Offset> {
         let (first, last) = (*offsets.start(), *offsets.end());
-        let (mut wanted, mut exceeds) = (Vec::new(), false);
+        let mut wanted = Vec::new();
+        let mut exceeds = false;
         for (from, run) in self.overlapping(offsets).filter(|(_, run)| is_wanted(run)) {
             wanted.push(from);
             exceeds = run.last > last;

@@ -63,7 +63,8 @@ impl SharePartition {
     }
 
     pub(super) fn set_end(&mut self, end: Offset) {
-        (self.progress.end, self.progress.has_moved) = (end, true);
+        self.progress.end = end;
+        self.progress.has_moved = true;
     }
 
     /// Drops the runs of a request whose last batch the log does not have. Their records are new again.
@@ -96,7 +97,8 @@ impl SharePartition {
 
     /// Drops records that are not done. They are a loss, unless the dead letter topic has them.
     pub(super) fn drop_run(&mut self, first: Offset, now: Timestamp) {
-        let (run, losses) = (self.open.remove(first), &mut self.progress.losses);
+        let run = self.open.remove(first);
+        let losses = &mut self.progress.losses;
         match run.state {
             RunState::SetAside { is_copied: true, .. } => {}
             RunState::SetAside { .. } => losses.dropped.add(run.count(first), now),
@@ -150,7 +152,8 @@ impl SharePartition {
         is_wanted: impl Fn(i64) -> bool,
     ) {
         if let ShareValue::Progress(progress) = *value {
-            (self.progress, self.written) = (progress, Some(progress));
+            self.progress = progress;
+            self.written = Some(progress);
             self.logged.get_or_insert((progress.losses, Timestamp(0)));
         }
         if matches!(part, SharePart::Block(number) if !is_wanted(number)) {

@@ -112,7 +112,8 @@ impl ShareKey {
             decode_changes(encoded, |_, _, _| {})?;
             return Ok(ShareValue::Changes(Bytes::copy_from_slice(encoded)));
         }
-        let (end, has_moved) = (Offset(value.i64()?), value.i8()? != 0);
+        let end = Offset(value.i64()?);
+        let has_moved = value.i8()? != 0;
         let mut loss = || Ok(Loss { records: value.i64()? as u64, at: Timestamp(value.i64()?) });
         let losses = Losses { deleted: loss()?, dropped: loss()? };
         Ok(ShareValue::Progress(Progress { end, has_moved, losses }))
@@ -187,7 +188,9 @@ fn encode_changes<'a>(
     to: &mut BytesMut,
 ) {
     let initial = before_first();
-    let (mut before, mut block, mut holders) = (&initial, 0, Vec::new());
+    let mut before = &initial;
+    let mut block = 0;
+    let mut holders = Vec::new();
     for (first, last, run) in changes {
         let mut flags = run.map_or(NOT_OPEN, |run| differences(before, run));
         if block == block_number(first) {
@@ -266,7 +269,9 @@ fn decode_changes(
     encoded: &[u8],
     mut visit: impl FnMut(Offset, Offset, Option<&Run>),
 ) -> Result<(), DecodeError> {
-    let (mut from, mut run, mut holders) = (Reader::new(encoded), before_first(), Vec::new());
+    let mut from = Reader::new(encoded);
+    let mut run = before_first();
+    let mut holders = Vec::new();
     let mut block = 0;
     while !from.is_empty() {
         let flags = from.i8()?;

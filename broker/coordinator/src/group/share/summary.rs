@@ -44,7 +44,8 @@ impl SharePartition {
     /// Reads an index entry for each key and each delayed run, so it is only for the report on one group.
     pub fn summary(&self, now: Timestamp) -> ShareSummary {
         let open = &self.open;
-        let (mut behind_key, mut longest) = (0, None);
+        let mut behind_key = 0;
+        let mut longest = None;
         for (key, unblocked, waiting) in open.keys().backlogs() {
             behind_key += waiting;
             longest = longest.max(Some((waiting, key, unblocked)));

@@ -42,7 +42,8 @@ impl ShareState {
     /// Returns the isolation of a member, and how many of `records_max` records it may acquire: none while it
     /// holds a suspect. Ends its draining if that has expired or no suspect is due.
     pub(super) fn isolate(&mut self, by: Requester<'_>, records_max: u64) -> (Isolation, u64) {
-        let (member_id, now) = (&by.holder.member_id, by.now);
+        let member_id = &by.holder.member_id;
+        let now = by.now;
         let held = self.partitions.values().find_map(|it| it.open.held_by(member_id).next());
         let records_max =
             if held.is_some_and(|(_, run)| run.is_suspect()) { 0 } else { records_max };

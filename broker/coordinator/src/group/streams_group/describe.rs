@@ -115,7 +115,8 @@ impl StreamsGroup {
     }
 
     fn describe_member(&self, member_id: &MemberId, member: &StreamsMember) -> DescribedMember {
-        let (current, target) = (self.roster.current(member_id), self.roster.target(member_id));
+        let current = self.roster.current(member_id);
+        let target = self.roster.target(member_id);
         let report = self.local.reports.get(member_id).map(|it| it.each_ref().map(list_offsets));
         let [task_offsets, task_end_offsets] = report.unwrap_or_default();
         DescribedMember {

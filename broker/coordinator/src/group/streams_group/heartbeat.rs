@@ -128,7 +128,8 @@ impl StreamsGroup {
             let targets = self.assign();
             self.roster.retarget(targets, records, cx);
         }
-        let (before, next) = (self.roster.current(member_id), self.step(heartbeat));
+        let before = self.roster.current(member_id);
+        let next = self.step(heartbeat);
         let current = self.roster.advance(member_id, next, records, cx);
         self.roster.extend_session(member_id, settings.session_timeout_ms, cx);
         let has_other_tasks = before.assigned.keys().ne(current.assigned.keys());
@@ -194,7 +195,8 @@ impl StreamsGroup {
             _ => {}
         }
         let StreamsHeartbeat { member_id, instance_id, request, .. } = heartbeat;
-        let (epoch, owned) = (request.member_epoch, self.owned_by(heartbeat));
+        let epoch = request.member_epoch;
+        let owned = self.owned_by(heartbeat);
         self.roster.membership(member_id, instance_id.as_ref(), epoch, owned.as_ref(), cx.config)
     }
 

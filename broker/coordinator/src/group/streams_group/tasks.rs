@@ -43,11 +43,15 @@ impl StreamsGroup {
             Cause::StandbysChanged
         };
         if layout.missing.is_empty() {
-            (local.creation_due, local.creation_failure) = (cx.now, None);
+            local.creation_due = cx.now;
+            local.creation_failure = None;
         }
-        let (is_ready, metadata_offset) = (layout.not_ready.is_none(), cx.metadata.applied);
-        (local.layout, local.standby_replicas) = (layout, standby_replicas);
-        (local.is_checked, local.endpoints) = (true, None);
+        let is_ready = layout.not_ready.is_none();
+        let metadata_offset = cx.metadata.applied;
+        local.layout = layout;
+        local.standby_replicas = standby_replicas;
+        local.is_checked = true;
+        local.endpoints = None;
 
         if self.roster.epoch == self.roster.target_epoch && !self.is_target_valid() {
             self.roster.next_epoch(cause, None, records, cx);
@@ -70,7 +74,9 @@ impl StreamsGroup {
 
     /// Computes the target assignment.
     pub(super) fn assign(&self) -> BTreeMap<MemberId, Tasks> {
-        let (no_tasks, no_offsets, local) = (Tasks::new(), TaskOffsets::new(), &self.local);
+        let no_tasks = Tasks::new();
+        let no_offsets = TaskOffsets::new();
+        let local = &self.local;
         let candidates = self.roster.members().iter().map(|(member_id, member)| Candidate {
             process_id: &member.process_id,
             had: self.roster.targets().get(member_id).map_or(&no_tasks, |had| &**had),
@@ -84,10 +90,14 @@ impl StreamsGroup {
     /// Keeps the offsets that a member reports for existing tasks. They are only hints for the assignor, so a
     /// report that exceeds a limit is dropped: a rejection would stop the application.
     pub(super) fn keep_report(&mut self, heartbeat: &StreamsHeartbeat, cx: &GroupContext<'_>) {
-        let (local, request, group) = (&mut *self.local, &heartbeat.request, &self.roster.id);
-        let (counts, topology) = (&local.layout.tasks, self.topology.as_deref());
+        let local = &mut *self.local;
+        let request = &heartbeat.request;
+        let group = &self.roster.id;
+        let counts = &local.layout.tasks;
+        let topology = self.topology.as_deref();
         let existing = |reported: &TaskOffset| {
-            let (id, topology) = (reported.subtopology_id.as_str(), topology?);
+            let id = reported.subtopology_id.as_str();
+            let topology = topology?;
             let input = topology.inputs_of(id).next()?;
             let task = topology.task_of(input, PartitionIndex(reported.partition))?;
             // There are no counts until the group is ready, and a client does not repeat its report.

@@ -78,7 +78,9 @@ impl Replica {
         &mut self,
         act: impl FnOnce(&mut GroupShard, Timestamp, &mut Vec<Effect>),
     ) -> Option<ErrorCode> {
-        let (mut out, mut rejected, mut rejection) = (Vec::new(), None, None);
+        let mut out = Vec::new();
+        let mut rejected = None;
+        let mut rejection = None;
         act(&mut self.shard, self.now, &mut out);
         for effect in out {
             match effect {
@@ -130,7 +132,8 @@ impl Replica {
     fn recount(&self, usage: &mut BTreeMap<(Limit, String), usize>) {
         let mut log = self.log.clone();
         self.appended.iter().for_each(|(_, records)| write(&mut log, records));
-        let (mut owners, mut stored) = (Vec::new(), BTreeMap::<GroupId, usize>::new());
+        let mut owners = Vec::new();
+        let mut stored = BTreeMap::<GroupId, usize>::new();
         for (key, value) in &log {
             let record = GroupRecord::decode(key, Some(value)).unwrap();
             *stored.entry(record.group_id().clone()).or_default() += match record.clone() {
@@ -178,7 +181,9 @@ fn owner_of_a_streams_group_is_stored_before_its_topology() {
 
 fn image() -> Arc<MetadataImage> {
     let (mut image, partitions) = (MetadataImage::default(), vec![vec![(1, 1)]; 4]);
-    let (name, id, config) = ("t".to_owned(), TopicId::from_bits(1), BTreeMap::new());
+    let name = "t".to_owned();
+    let id = TopicId::from_bits(1);
+    let config = BTreeMap::new();
     image.apply(image.applied, MetadataRecord::Topic { name, id, partitions, config }).unwrap();
     image.version = ClusterVersion::V6;
     Arc::new(image)
@@ -242,13 +247,14 @@ pub(super) fn offset(partition: i32, bytes: usize) -> OffsetCommitRequest {
 }
 
 fn end_transaction(result: TransactionResult) -> GroupRequest {
-    let (producer, started) = (ProducerId(1), None);
+    let producer = ProducerId(1);
+    let started = None;
     GroupRequest::EndTransaction(EndedTransaction { producer, started, result })
 }
 
 fn random_request(rng: &mut ChaCha8Rng, replica: &Replica, group: &str) -> GroupRequest {
-    let ((member_id, generation), bytes) =
-        (replica.member_of(group, rng), rng.random_range(0..4000));
+    let (member_id, generation) = replica.member_of(group, rng);
+    let bytes = rng.random_range(0..4000);
     match rng.random_range(0..13) {
         0..3 => GroupRequest::Join(JoinRequest {
             instance_id: (rng.random_range(0..4) == 0).then(|| "static".into()),
@@ -269,7 +275,8 @@ fn random_request(rng: &mut ChaCha8Rng, replica: &Replica, group: &str) -> Group
         5 if bytes % 3 > 0 => {
             let mut request = super::streams::join(["m", "n"][bytes % 2], "t");
             if bytes % 5 == 0 {
-                (request.member_epoch, request.topology) = (LEAVE, None);
+                request.member_epoch = LEAVE;
+                request.topology = None;
             }
             let heartbeat = StreamsHeartbeat::new(request, Client::default(), image()).unwrap();
             GroupRequest::StreamsHeartbeat(Box::new(heartbeat))
@@ -280,7 +287,8 @@ fn random_request(rng: &mut ChaCha8Rng, replica: &Replica, group: &str) -> Group
         }
         7 | 8 => GroupRequest::OffsetCommit(offset(rng.random_range(0..4), bytes)),
         9 => {
-            let (producer, commit) = (ProducerId(1), offset(rng.random_range(0..4), bytes));
+            let producer = ProducerId(1);
+            let commit = offset(rng.random_range(0..4), bytes);
             let started = Timestamp(1);
             GroupRequest::CommitInTransaction(TransactionalCommit { producer, started, commit })
         }

@@ -382,7 +382,8 @@ impl History {
 
     /// A member with an eager assignor: it revokes all partitions before it joins.
     fn speak_classic(&mut self, at: usize, phase: Phase) {
-        let (member_id, generation) = (self.clients[at].id.clone(), self.clients[at].epoch);
+        let member_id = self.clients[at].id.clone();
+        let generation = self.clients[at].epoch;
         let request = match phase {
             Phase::Join => {
                 self.clients[at].reads.clear();

@@ -24,7 +24,9 @@ const REJECTED: Option<ErrorCode> = Some(PROTECTED_ERROR);
 fn shard(topic: &str, metadata: &str) -> GroupShard {
     let mut shard = GroupShard::new(GroupConfig::default(), 1);
     let (mut image, partitions) = (MetadataImage::default(), vec![vec![(1, 1)]]);
-    let (name, id, config) = (topic.to_owned(), TopicId::from_bits(1), BTreeMap::new());
+    let name = topic.to_owned();
+    let id = TopicId::from_bits(1);
+    let config = BTreeMap::new();
     image.apply(image.applied, MetadataRecord::Topic { name, id, partitions, config }).unwrap();
     shard.metadata = Arc::new(image);
     shard.on_elected(Timestamp(0), &mut Vec::new());
@@ -39,7 +41,8 @@ fn offset(topic: &str, offset: i64, metadata: &str) -> OffsetCommitRequest {
     request.topics[0].name = TopicName::new(topic);
     request.topics[0].topic_id = TopicId::from_bits(if topic == "orders" { 2 } else { 1 });
     let (_, to_commit) = &mut request.topics[0].partitions[0];
-    (to_commit.offset, to_commit.metadata) = (Offset(offset), metadata.into());
+    to_commit.offset = Offset(offset);
+    to_commit.metadata = metadata.into();
     request
 }
 
@@ -50,7 +53,8 @@ fn commit(topic: &str, at: i64, metadata: &str) -> GroupRequest {
 /// The error of a request that fails at once.
 fn ask(shard: &mut GroupShard, sender: Sender<'_>, request: GroupRequest) -> Option<ErrorCode> {
     static TOKENS: AtomicU64 = AtomicU64::new(0);
-    let (token, mut out) = (Token(TOKENS.fetch_add(1, Ordering::Relaxed)), Vec::new());
+    let token = Token(TOKENS.fetch_add(1, Ordering::Relaxed));
+    let mut out = Vec::new();
     shard.handle_for(sender, token, ("shop".into(), request), Timestamp(1), &mut out);
     out.into_iter().find_map(|effect| match effect {
         Effect::Reply { response: GroupResponse::Failed(code), .. } => Some(code),

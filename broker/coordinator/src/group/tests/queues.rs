@@ -79,7 +79,8 @@ impl Queue {
 
     fn create_topic(&mut self, number: u128, partitions: usize) {
         let id = TopicId(uuid::Uuid::from_u128(number));
-        let (name, partitions) = (TOPIC.to_owned(), vec![vec![(1, 1)]; partitions]);
+        let name = TOPIC.to_owned();
+        let partitions = vec![vec![(1, 1)]; partitions];
         self.change_metadata(MetadataRecord::Topic {
             name,
             id,
@@ -196,7 +197,8 @@ impl Queue {
         records_max: u64,
         partition: PartitionRequest,
     ) -> Result<ShareResponse, ErrorCode> {
-        let (log_start, initial_offset) = (Some(self.log_start), Some(self.end()));
+        let log_start = Some(self.log_start);
+        let initial_offset = Some(self.end());
         let request = ShareRequest::Member(MemberRequest {
             member_id: member.into(),
             session_generation: self.generations.remove(member),

@@ -76,7 +76,8 @@ impl History {
             config: BTreeMap::new(),
         };
         image.apply(Offset(1), topic).unwrap();
-        let (kind, name) = (ResourceKind::Group, GROUP.to_owned());
+        let kind = ResourceKind::Group;
+        let name = GROUP.to_owned();
         image.apply(Offset(2), MetadataRecord::ResourceConfig { kind, name, config }).unwrap();
         let settings = ShareSettings::of(&image, GROUP, ShareSettings::default());
         let consumers = (0..rng.random_range(1..5))
@@ -102,7 +103,8 @@ impl History {
     fn execute(&mut self, mut out: Vec<Effect>) -> Option<GroupResponse> {
         let mut reply = None;
         while !out.is_empty() {
-            let (mut next, mut is_rejected) = (Vec::new(), false);
+            let mut next = Vec::new();
+            let mut is_rejected = false;
             for effect in std::mem::take(&mut out) {
                 match effect {
                     Effect::Append { .. } if is_rejected => {}
@@ -435,7 +437,8 @@ impl History {
 fn prefetched_records_stay_locked_while_earlier_ones_are_worked_on() {
     let mut history = History::new(0);
     history.settings = ShareSettings { is_ordered: true, locks_max: 10, ..history.settings };
-    (history.is_last, history.keys) = (true, (0..4).collect());
+    history.is_last = true;
+    history.keys = (0..4).collect();
     history.heartbeat(0, 0);
     // The member never receives this one.
     history.take(0);

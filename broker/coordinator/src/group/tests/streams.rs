@@ -117,8 +117,8 @@ impl App {
     }
 
     fn create(&mut self, name: &str, count: usize) {
-        let (id, partitions) =
-            (TopicId::from_bits(name.as_bytes()[0].into()), vec![vec![(1, 1)]; count]);
+        let id = TopicId::from_bits(name.as_bytes()[0].into());
+        let partitions = vec![vec![(1, 1)]; count];
         let topic =
             MetadataRecord::Topic { name: name.into(), id, partitions, config: BTreeMap::new() };
         let image = self.image();
@@ -138,7 +138,9 @@ impl App {
         &mut self,
         act: impl FnOnce(&mut GroupShard, Timestamp, &mut Vec<Effect>),
     ) -> Option<GroupResponse> {
-        let (mut out, mut reply, mut is_rejected) = (Vec::new(), None, false);
+        let mut out = Vec::new();
+        let mut reply = None;
+        let mut is_rejected = false;
         act(&mut self.shard, self.now, &mut out);
         while !out.is_empty() {
             match out.remove(0) {
@@ -225,7 +227,8 @@ impl App {
 
     /// No task is active twice, or twice in a process.
     fn check(&self) {
-        let (mut active, mut opened) = (BTreeSet::new(), BTreeSet::new());
+        let mut active = BTreeSet::new();
+        let mut opened = BTreeSet::new();
         for (member, thread) in &self.threads {
             for (task, role) in &thread.tasks {
                 assert!(*role == Role::Standby || active.insert(task), "{:?}", self.threads);
@@ -622,7 +625,8 @@ fn group_recovers_from_every_prefix_of_its_log() {
     app.ask(&GroupRequest::Delete).unwrap();
     let log = app.log.clone();
     for end in 0..=log.len() {
-        (app.log, app.threads) = (log[..end].to_vec(), BTreeMap::new());
+        app.log = log[..end].to_vec();
+        app.threads = BTreeMap::new();
         app.fail_over();
         for _ in 0..2 {
             app.beat("a1").unwrap();

@@ -32,7 +32,8 @@ impl Scene {
 
     fn ask(&mut self, group: &str, request: GroupRequest) -> GroupResponse {
         self.tokens += 1;
-        let (token, now) = (Token(self.tokens), Timestamp(self.tokens as i64));
+        let token = Token(self.tokens);
+        let now = Timestamp(self.tokens as i64);
         let mut out = Vec::new();
         self.shard.handle(token, (group.into(), request), now, &mut out);
         let mut response = None;
@@ -82,7 +83,8 @@ impl Scene {
     }
 
     fn end(&mut self, producer: i64, started: i64, result: TransactionResult) {
-        let (producer, started) = (ProducerId(producer), Some(Timestamp(started)));
+        let producer = ProducerId(producer);
+        let started = Some(Timestamp(started));
         let ended = EndedTransaction { producer, started, result };
         let response = self.ask("", GroupRequest::EndTransaction(ended));
         assert_eq!(response, GroupResponse::TransactionEnded);
@@ -113,7 +115,8 @@ fn commit(offset: i64) -> OffsetCommitRequest {
 }
 
 fn commit_with_log_start(offset: i64, log_start_offset: Offset) -> OffsetCommitRequest {
-    let (leader_epoch, metadata) = (LeaderEpoch::NONE, "".into());
+    let leader_epoch = LeaderEpoch::NONE;
+    let metadata = "".into();
     let offset =
         OffsetToCommit { offset: Offset(offset), leader_epoch, metadata, log_start_offset };
     OffsetCommitRequest {
@@ -236,9 +239,11 @@ fn stale_epoch_and_missing_group_are_an_illegal_generation_for_old_producers() {
 
 #[test]
 fn a_decision_that_finds_nothing_is_confirmed_only_after_a_commit() {
-    let (producer, started) = (ProducerId(7), Some(Timestamp(10)));
+    let producer = ProducerId(7);
+    let started = Some(Timestamp(10));
     let ended = EndedTransaction { producer, started, result: COMMIT };
-    let (request, mut out) = (("".into(), GroupRequest::EndTransaction(ended)), Vec::new());
+    let request = ("".into(), GroupRequest::EndTransaction(ended));
+    let mut out = Vec::new();
     Scene::new().shard.handle(Token(1), request, Timestamp(0), &mut out);
     assert!(matches!(out[..], [Effect::Append { .. }]), "a deposed coordinator cannot commit");
 }

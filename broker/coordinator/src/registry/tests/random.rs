@@ -83,7 +83,8 @@ fn random_histories_equal_the_model_and_give_no_id_twice() {
     let mut removed_newest = 0;
     for seed in 0..20 {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
-        let (mut scene, mut model) = (Scene::default(), Model::default());
+        let mut scene = Scene::default();
+        let mut model = Model::default();
         scene.set_level(Some(names::GLOBAL), Level::None);
         for step in 0..150 {
             let subject = SUBJECTS[random.random_range(0..SUBJECTS.len())];
@@ -101,10 +102,8 @@ fn random_histories_equal_the_model_and_give_no_id_twice() {
                     );
                 }
                 3..9 => {
-                    let (version, is_permanent) = (
-                        random.random::<bool>().then(|| random.random_range(1..4)),
-                        random.random(),
-                    );
+                    let version = random.random::<bool>().then(|| random.random_range(1..4));
+                    let is_permanent = random.random();
                     let expected = model.delete(subject, version, is_permanent);
                     assert_eq!(
                         scene.delete(subject, version, is_permanent),

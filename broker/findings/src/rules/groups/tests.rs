@@ -11,7 +11,8 @@ const MINUTE: i64 = 60 * SECOND;
 const HOUR: i64 = 60 * MINUTE;
 
 fn reading(lag_ms: i64, diagnosis: Diagnosis) -> GroupStats {
-    let (name, idle_ms) = ("mailer".to_owned(), 2 * SECOND);
+    let name = "mailer".to_owned();
+    let idle_ms = 2 * SECOND;
     GroupStats { name, members: 2, lag_ms, idle_ms, diagnosis, ..GroupStats::default() }
 }
 

@@ -70,10 +70,12 @@ pub(super) enum State {
 impl World {
     pub(super) fn start(&mut self, client_id: &str) {
         self.last_id += 1;
-        let (id, client_id) = (self.last_id, client_id.to_owned());
+        let id = self.last_id;
+        let client_id = client_id.to_owned();
         let member = Member { id, client_id, has_partitions: true, is_awaited: false };
         self.rebalance(&member);
-        let (state, now) = (State::Running, self.now);
+        let state = State::Running;
+        let now = self.now;
         self.processes.push(Process {
             member,
             state,
@@ -159,12 +161,14 @@ impl World {
         }
         let mut owners = self.processes.iter().map(|it| it.member.id).cycle();
         for log in &mut self.logs {
-            (log.owner, log.read) = (owners.next(), log.committed as f64);
+            log.owner = owners.next();
+            log.read = log.committed as f64;
         }
     }
 
     fn work(&mut self, at: usize) {
-        let (process, mut left) = (&mut self.processes[at], self.speed);
+        let process = &mut self.processes[at];
+        let mut left = self.speed;
         if process.state != State::Running {
             return;
         }

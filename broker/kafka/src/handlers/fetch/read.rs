@@ -245,7 +245,8 @@ pub(super) fn read(
         return read;
     }
     let (most, at_least_one) = budget.grant(fetch.max_bytes);
-    let (from, limit) = (fetch.fetch_offset, isolation.limit(&view));
+    let from = fetch.fetch_offset;
+    let limit = isolation.limit(&view);
     let is_in_empty_object = read.tier == Tier::Remote
         && view.remote.find(from).is_some_and(|segment| segment.max_timestamp.0 < 0);
     let slices = match reader.empty_batches {

@@ -134,7 +134,8 @@ fn unverified(
             continue;
         };
         if !partition.is_in_transaction(&header) {
-            let (id, tp) = (partition.topic_id(), partition.tp().clone());
+            let id = partition.topic_id();
+            let tp = partition.tp().clone();
             let partition = TransactionPartition { topic: tp.topic, id, partition: tp.partition };
             unverified.push((producer_of(&header), partition));
         }

@@ -195,7 +195,8 @@ fn append_trimmed(
     }
     let start = to.len();
     to.extend_from_slice(&batch[..BATCH_HEADER_BYTES]);
-    let (mut rest, mut offset) = (&batch[BATCH_HEADER_BYTES..], header.base_offset.previous());
+    let mut rest = &batch[BATCH_HEADER_BYTES..];
+    let mut offset = header.base_offset.previous();
     for range in sent {
         while offset < range.last {
             let record = split_record(&mut rest)?;
@@ -292,7 +293,8 @@ mod tests {
         assert_eq!(read(&log, &[(0, 500)]).records, log[0]);
         let trimmed = read(&log, &[(7, 8), (500, 500)]).records;
         assert!(trimmed.len() < 500 && verify_crc(&trimmed));
-        let (header, mut records) = (BatchHeader::parse(&trimmed).unwrap(), Vec::new());
+        let header = BatchHeader::parse(&trimmed).unwrap();
+        let mut records = Vec::new();
         for_each_record(&header, &trimmed, &BatchMemory::default(), |offset, record| {
             records.push((offset.0, header.timestamp_of(record.timestamp_delta).0));
             true

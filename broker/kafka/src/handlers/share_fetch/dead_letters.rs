@@ -155,7 +155,8 @@ impl Copier {
         owner: &Access,
         aside: SetAside,
     ) -> Result<Option<Bytes>, ErrorCode> {
-        let (view, offset) = (self.from.view(), aside.offset);
+        let view = self.from.view();
+        let offset = aside.offset;
         if offset < view.log_start_offset {
             return Ok(None);
         }
@@ -169,7 +170,8 @@ impl Copier {
         let read = move |view: &ReadView| Isolation::ReadUncommitted.read(&from, view, offset, 1);
         let slices = topic.read_tiers(&self.from, &view, read).await;
         let slices = slices.map_err(|error| failed(error.into()))?;
-        let (copier, memory) = (Arc::clone(self), owner.admit_reader().await);
+        let copier = Arc::clone(self);
+        let memory = owner.admit_reader().await;
         blocking(move || copier.find(&slices, &aside, &memory)).await.map_err(failed)
     }
 

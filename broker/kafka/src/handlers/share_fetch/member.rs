@@ -180,7 +180,9 @@ impl<'a> ShareMember<'a> {
                     (Some(Ok(acks)), Ok(_) | Err(ErrorCode::NotLeaderOrFollower)) => (acks, None),
                     (Some(Ok(_)), Err(code)) => (Vec::new(), Some(*code)),
                 };
-            let (gaps, acquired, records) = (Vec::new(), Vec::new(), Bytes::new());
+            let gaps = Vec::new();
+            let acquired = Vec::new();
+            let records = Bytes::new();
             Target {
                 id,
                 partition,
@@ -202,7 +204,8 @@ impl<'a> ShareMember<'a> {
         let mut is_authorized = targets.iter().all(|it| it.partition.is_ok());
         for target in targets {
             if let Err(code) = self.cx.topic(Operation::Read, target.id.0) {
-                (target.partition, is_authorized) = (Err(code), false);
+                target.partition = Err(code);
+                is_authorized = false;
             }
         }
         Ok(is_authorized)
@@ -295,11 +298,13 @@ impl<'a> ShareMember<'a> {
         ranges_max: usize,
     ) -> Result<PartitionRequest, ErrorCode> {
         let acknowledgements = std::mem::take(&mut target.acknowledgements);
-        let (id, gaps) = (target.id, std::mem::take(&mut target.gaps));
+        let id = target.id;
+        let gaps = std::mem::take(&mut target.gaps);
         let mut request =
             PartitionRequest { id, acknowledgements, gaps, ..PartitionRequest::default() };
         let Ok(partition) = &target.partition else { return Ok(request) };
-        let (view, isolation) = (partition.view(), self.isolation);
+        let view = partition.view();
+        let isolation = self.isolation;
         request.log_start = Some(view.log_start_offset);
         let may_read =
             records_max > 0 && ranges_max > 0 && known.is_some_and(|it| it.wants_candidates);
@@ -310,7 +315,8 @@ impl<'a> ShareMember<'a> {
                 Err(_) => return Err(ErrorCode::KafkaStorageError),
             },
             Some(end) if may_read && end < isolation.limit(&view) => {
-                let (source, settings) = (Arc::clone(partition), self.settings.clone());
+                let source = Arc::clone(partition);
+                let settings = self.settings.clone();
                 let memory = self.cx.access.admit_reader().await;
                 let read = move || {
                     read::candidates(

@@ -37,7 +37,8 @@ pub(super) fn candidates(
     let wanted = records_max.max(if settings.needs_records() { LOOK_AHEAD_RECORDS } else { 0 });
     let view = partition.view();
     let from = from.max(view.log_start_offset);
-    let (mut records, mut count) = (Vec::new(), 0);
+    let mut records = Vec::new();
+    let mut count = 0;
     let mut until = from;
     // These records are read again once they are acquired.
     for slice in isolation.read(partition, &view.keeping_from(from), from, READ_BYTES)? {

@@ -201,7 +201,8 @@ fn duplicate_partition_uses_its_last_entry() {
 fn the_partitions_of_all_sessions_together_are_bounded() {
     let most = 10;
     let sessions = FetchSessions::new(10, 10, 1);
-    let (half, late) = (most / 2, Timestamp(NOW.0 + EVICTION_MS + 1));
+    let half = most / 2;
+    let late = Timestamp(NOW.0 + EVICTION_MS + 1);
     let first = create(&sessions, NOW, half);
     let second = create(&sessions, NOW, half);
     assert!(first != 0 && second != 0);
@@ -253,7 +254,8 @@ fn full_cache_is_shared_equally_between_users() {
     for (partitions, each) in [(1, 5), (10, 3)] {
         let sessions = FetchSessions::new(10, 60, 1);
         let granted = |user: &str| {
-            let (owner, outcomes) = (Principal::User(user.into()), vec![quiet(0); partitions]);
+            let owner = Principal::User(user.into());
+            let outcomes = vec![quiet(0); partitions];
             let asks = (0..20).map(|_| {
                 let named = fetches(0..partitions as i32);
                 let context = sessions.open(NOW, &owner, (0, 0), true, named, &[]).unwrap();

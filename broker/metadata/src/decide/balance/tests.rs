@@ -35,7 +35,9 @@ impl Scene {
 
     fn join(&mut self, node: i32, racks: i32) {
         let rack = (racks > 0).then(|| format!("r{}", node % racks.max(1)));
-        let (host, port, version) = ("h".to_owned(), 1, ClusterVersion::FIRST);
+        let host = "h".to_owned();
+        let port = 1;
+        let version = ClusterVersion::FIRST;
         self.apply(MetadataRecord::Broker {
             node,
             host,
@@ -51,7 +53,8 @@ impl Scene {
         let start = self.image.next_replica_id;
         let placed = placement::place(&self.image.brokers, partitions, factor, start).unwrap();
         let id = vltava_protocol::ids::TopicId(uuid::Uuid::from_u128(u128::from(start)));
-        let (partitions, name) = (super::super::with_ids(&self.image, placed), name.to_owned());
+        let partitions = super::super::with_ids(&self.image, placed);
+        let name = name.to_owned();
         self.apply(MetadataRecord::Topic { name, id, partitions, config: BTreeMap::default() });
     }
 
@@ -97,7 +100,8 @@ impl Scene {
 
     /// Begins the next moves, and checks that they keep the limits. Returns whether there were any.
     fn rebalance(&mut self) -> bool {
-        let (before, balance) = (self.image.clone(), self.balance());
+        let before = self.image.clone();
+        let balance = self.balance();
         let decisions = rebalance(&before, &balance);
         let is_changed = !decisions.is_empty();
         for decided in decisions {

@@ -217,12 +217,14 @@ fn setting_the_content_of_dead_letters_changes_their_owner() {
 #[test]
 fn loss_of_metadata_pauses_cleanup_until_the_settings_are_confirmed() {
     let limits = |image: &MetadataImage| {
-        let (topic, settings) = (image.topic("t").unwrap(), Settings::default());
+        let topic = image.topic("t").unwrap();
+        let settings = Settings::default();
         let effective = TopicConfig::effective(&topic.config, &image.layers(NodeId(1), &settings));
         let config = topic.config_in_force(effective);
         (config.retention_ms, config.min_compaction_lag_ms)
     };
-    let (running, paused) = ((5, 0), (-1, i64::MAX));
+    let running = (5, 0);
+    let paused = (-1, i64::MAX);
     for (version, expected) in [(ClusterVersion::FIRST, running), (ClusterVersion::V6, paused)] {
         let mut image = image();
         image.version = version;

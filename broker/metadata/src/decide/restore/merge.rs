@@ -60,7 +60,9 @@ pub(super) fn merge(
     if founders.is_empty() {
         return Err(rejection("no node can take partitions: all are down, drained or full"));
     }
-    let (target, records, notes) = (image.clone(), Vec::new(), BTreeMap::new());
+    let target = image.clone();
+    let records = Vec::new();
+    let notes = BTreeMap::new();
     let mut merger = Merger { source, restore, target, founders, records, notes };
     merger.push(in_phase(restore, Phase::Importing))?;
     for own in image.topics().filter(|topic| source.topic_by_id(topic.id).is_none()) {
@@ -302,7 +304,8 @@ impl Merger<'_> {
             if at.is_multiple_of(EVENTS_PER_BATCH_MAX) {
                 self.push(in_phase(self.restore, Phase::Importing))?;
             }
-            let (number, event) = (self.target.audit.next_number(), Box::new(event.clone()));
+            let number = self.target.audit.next_number();
+            let event = Box::new(event.clone());
             self.push(MetadataRecord::Audit { number, event })?;
         }
         Ok(())
@@ -324,8 +327,8 @@ impl Merger<'_> {
 
 /// The settings of this node by which topics delete records. A backup does not have those of its nodes.
 fn retention_of_node(image: &MetadataImage, config: &BrokerConfig) -> BTreeSet<String> {
-    let (layers, mut settings) =
-        (image.layers(config.flags.node_id, &config.settings), BTreeSet::new());
+    let layers = image.layers(config.flags.node_id, &config.settings);
+    let mut settings = BTreeSet::new();
     for key in
         ["cleanup.policy", "retention.bytes", "retention.ms"].into_iter().filter_map(topic_key)
     {

@@ -183,7 +183,9 @@ fn restored(
     only: Option<&str>,
     rng: &mut ChaCha8Rng,
 ) -> MetadataImage {
-    let (source, config, balance) = (source_of(source), config(&[]), balance(&image));
+    let source = source_of(source);
+    let config = config(&[]);
+    let balance = balance(&image);
     commit(&mut image, |it| vec![start(it, request(only), &source, &config, &balance)]);
     while image.is_restoring_before(Phase::Loading) {
         let decisions = import(&image, &source, &config, &balance);
@@ -293,7 +295,8 @@ fn restore_of_one_topic_omits_the_others_and_all_pipelines() {
 #[test]
 fn founders_are_spread_evenly_and_differences_are_noted() {
     let of = |node, pairs: &[(&str, &str)]| Record::BrokerConfig { node, config: settings(pairs) };
-    let (retention, mutes) = ("log.retention.ms", "findings.mutes");
+    let retention = "log.retention.ms";
+    let mutes = "findings.mutes";
     let records = [
         of(None, &[("cluster.drain.nodes", "1"), (retention, "5"), (mutes, "group=g,node=1")]),
         of(Some(2), &[(retention, "6")]),
@@ -302,7 +305,8 @@ fn founders_are_spread_evenly_and_differences_are_noted() {
     ];
     let source = source_of(&with(cluster("source", 3), records));
     let mut image = with(cluster("target", 2), [of(None, &[(retention, "7")])]);
-    let (config, balance) = (config(&[]), balance(&image));
+    let config = config(&[]);
+    let balance = balance(&image);
     commit(&mut image, |it| vec![start(it, request(None), &source, &config, &balance)]);
     commit(&mut image, |it| import(it, &source, &config, &balance));
     let partitions = image.topics().flat_map(|topic| &topic.partitions);

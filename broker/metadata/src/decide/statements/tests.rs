@@ -15,7 +15,9 @@ fn new(name: &str, reads: &[&str], writes: &str) -> NewStatement {
     let table = prefix.is_none().then(|| writes.to_owned());
     let writes = table.iter().cloned().collect();
     let uses = Uses { reads, writes, table, prefix, ..Uses::default() };
-    let (name, text, owner) = (name.to_owned(), "text".to_owned(), "User:ada ::1".to_owned());
+    let name = name.to_owned();
+    let text = "text".to_owned();
+    let owner = "User:ada ::1".to_owned();
     NewStatement { name, text, dialect: 1, owner, uses, mode: Mode::Create }
 }
 
@@ -135,7 +137,8 @@ fn statement_is_rejected_exactly_if_it_closes_a_cycle() {
     const TOPICS: [&str; 8] = ["a0", "a1", "b0", "b1", "c0", "c1", "d0", "d1"];
     let mut rejected = 0;
     for seed in 0..200 {
-        let (mut random, mut image) = (ChaCha8Rng::seed_from_u64(seed), MetadataImage::default());
+        let mut random = ChaCha8Rng::seed_from_u64(seed);
+        let mut image = MetadataImage::default();
         let mut leads = [[false; 8]; 8];
         for number in 0..10 {
             let [one, other, to] = [(); 3].map(|()| random.random_range(0..8_usize));

@@ -52,7 +52,8 @@ fn subject_needs_a_rule_for_subjects_for_all_topics_or_for_its_topic() {
         (&["t"], "t-value", Operation::Describe, false),
         (&["t", "!subject:t*"], "t-value", Operation::Read, false),
     ] {
-        let (rules, name) = (reading(names), format!("{SUBJECT_PREFIX}{subject}"));
+        let rules = reading(names);
+        let name = format!("{SUBJECT_PREFIX}{subject}");
         let verdict = rules.decide(&user("ada", "::1"), operation, ResourceType::Topic, &name);
         assert_eq!(matches!(verdict, Authorization::Allowed(_)), expected, "{names:?}");
     }
@@ -245,8 +246,10 @@ fn range_matches_the_addresses_with_its_prefix() {
     for _ in 0..500 {
         let digits = format!("{:0128b}", rng.random::<u128>());
         let (width, other_width) = if rng.random_bool(0.5) { (32_usize, 128) } else { (128, 32) };
-        let (base, bits) = (&digits[..width], rng.random_range(0..=width));
-        let (prefix, host) = (&base[..bits], format!("{}/{bits}", address(base)));
+        let base = &digits[..width];
+        let bits = rng.random_range(0..=width);
+        let prefix = &base[..bits];
+        let host = format!("{}/{bits}", address(base));
         let binding =
             AclBinding { host, ..rule(Permission::Allow, "User:a", Operation::Read, "t") };
         let mut acls = AclRules::default();
@@ -262,7 +265,8 @@ fn range_matches_the_addresses_with_its_prefix() {
         for at in 0..width {
             let mut client = base.to_owned();
             client.replace_range(at..=at, if rng.random_bool(0.5) { "0" } else { "1" });
-            let (host, expected) = (address(&client), client.starts_with(prefix));
+            let host = address(&client);
+            let expected = client.starts_with(prefix);
             assert_eq!(allows(host), expected, "{binding}: {host}");
             if let IpAddr::V4(host) = host {
                 assert_eq!(allows(host.to_ipv6_mapped().into()), expected, "{binding}: {host}");

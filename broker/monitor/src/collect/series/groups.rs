@@ -113,7 +113,8 @@ fn greatest_lags(node: &Node, groups: &[GroupProgress]) -> Vec<(Key, Option<i64>
         partitions.iter().map(|it| Some((it.lag?.records - it.done_ahead).max(0))).sum()
     };
     let greater = |a: Option<i64>, b: Option<i64>| Some(a?.max(b?));
-    let (mut topics, mut cluster) = (HashMap::new(), Some(0));
+    let mut topics = HashMap::new();
+    let mut cluster = Some(0);
     for group in groups {
         cluster = greater(cluster, sum(&group.partitions));
         for partitions in group.partitions.chunk_by(|a, b| a.tp.topic == b.tp.topic) {

@@ -65,7 +65,8 @@ impl Merger {
 
         let mut idle = if has_traffic { Sum::default().values() } else { Values::UNKNOWN };
         idle.set(Metric::LagRecords, has_lags.then_some(0.0));
-        let (sums, lags) = (sums(&round.readings), greatest_lags(&round.readings));
+        let sums = sums(&round.readings);
+        let lags = greatest_lags(&round.readings);
         let incomplete = || self.incomplete.iter().chain(&before.incomplete);
         let keys = sums.keys().chain(lags.keys()).chain(pipelines.keys()).chain(incomplete());
         let keys: HashSet<Key> = keys.copied().chain([Key::cluster()]).collect();

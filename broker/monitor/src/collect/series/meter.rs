@@ -45,7 +45,8 @@ impl Meter {
     }
 
     fn count(&mut self, node: &Node, now_ms: i64) {
-        let (before, mut slice) = (std::mem::take(&mut self.totals), HashMap::<_, Counts>::new());
+        let before = std::mem::take(&mut self.totals);
+        let mut slice = HashMap::<_, Counts>::new();
         let mut note = |id: (Key, u64), total: Counts, also: Option<Key>| {
             let increase = before.get(&id).map_or(total, |before| total.since(before));
             self.totals.insert(id, total);
@@ -69,7 +70,8 @@ impl Meter {
         }
         self.pipelines.clear();
         for pipeline in node.pipelines.all() {
-            let (key, status) = (Key::pipeline(pipeline.name()), pipeline.status());
+            let key = Key::pipeline(pipeline.name());
+            let status = pipeline.status();
             note((key, 0), pipeline_counts(&pipeline, &status), None);
             self.pipelines.push((key, status.tasks.iter().map(task_lag).collect()));
         }

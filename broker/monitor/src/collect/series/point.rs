@@ -212,7 +212,8 @@ impl Point {
     /// Keeps the heaviest rows of each kind. Each key may have only one row.
     pub(super) fn new(mut rows: Vec<(Key, Values)>, idle: Values) -> Self {
         rows.sort_unstable_by(|a, b| b.1.weight().total_cmp(&a.1.weight()).then(a.0.cmp(&b.0)));
-        let (mut kept, mut cut) = (Vec::new(), 0);
+        let mut kept = Vec::new();
+        let mut cut = 0;
         for kind in Kind::ALL {
             let mut of_kind = rows.iter().filter(|(key, _)| key.is(kind)).copied();
             kept.extend(of_kind.by_ref().take(kind.rows_max()));

@@ -122,8 +122,11 @@ impl BatchRepairs {
     pub(super) fn advance(&self, attempt: Attempt, has_source: bool) -> bool {
         let local = attempt.partitions.by_replica(attempt.replica);
         let is_early = local.is_some_and(|it| it.may_have_uncommitted_damage());
-        let (replica, mut repairs) = (attempt.replica, self.0.lock());
-        let (mut retried, mut searched_at, mut is_exhausted) = (None, Instant::now(), false);
+        let replica = attempt.replica;
+        let mut repairs = self.0.lock();
+        let mut retried = None;
+        let mut searched_at = Instant::now();
+        let mut is_exhausted = false;
         if let Some(last) = repairs.get_mut(&replica) {
             let outcome = match last.outcome.try_recv() {
                 Ok(outcome) => outcome,
@@ -134,7 +137,8 @@ impl BatchRepairs {
             if !outcome.has_restored && !has_reached_damage {
                 is_exhausted = outcome.gaps.is_empty() || last.had_source;
                 if last.searched_at.elapsed() < SEARCH_EVERY {
-                    (retried, searched_at) = (Some(outcome.gaps), last.searched_at);
+                    retried = Some(outcome.gaps);
+                    searched_at = last.searched_at;
                 }
             }
         }
@@ -184,7 +188,8 @@ impl Attempt {
     }
 
     async fn search(&self, outcome: &mut Outcome) -> Result<(), Failure> {
-        let (partitions, replica) = (self.partitions.clone(), self.replica);
+        let partitions = self.partitions.clone();
+        let replica = self.replica;
         let files = tasks::spawn_blocking(move || files_of(&partitions, replica)).await??;
         let Some(mut search) = files.map(LogFiles::search) else { return Ok(()) };
         while !search.is_complete() {
@@ -214,7 +219,8 @@ impl Attempt {
         'batches: loop {
             for &(replica, node) in &self.others {
                 let Some(copy) = self.ask(node, replica, gap.wanted()).await else { continue };
-                let (partitions, own) = (self.partitions.clone(), self.replica);
+                let partitions = self.partitions.clone();
+                let own = self.replica;
                 let work = move || (offer(&partitions, own, &mut gap, &copy), gap);
                 let (offered, rest) = tasks::spawn_blocking(work).await?;
                 gap = rest;

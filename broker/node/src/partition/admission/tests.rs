@@ -53,10 +53,12 @@ fn only_a_batch_that_inflates_a_lot_needs_another_attempt() {
 
 #[test]
 fn own_batch_is_accepted_only_if_validation_would_keep_it() {
-    let (batch, open) = (zeros(Codec::None, 100), rules(None));
+    let batch = zeros(Codec::None, 100);
+    let open = rules(None);
     let mut damaged = batch.to_vec();
     damaged[100] ^= 1;
-    let (damaged, size) = (Bytes::from(damaged), batch.len() as i32);
+    let damaged = Bytes::from(damaged);
+    let size = batch.len() as i32;
     for (batch, age, rules) in [
         (&batch, 0, open),
         (&damaged, 0, open),

@@ -38,7 +38,8 @@ fn leader(disk: &SimDisk, value_bytes: usize) -> Arc<Partition> {
     let OpenedLogDir { log_dir, mut flusher } = opened.unwrap();
     let queue = &log_dir.queue;
     let membership = Membership { learners: learners.into(), ..Membership::alone(own) };
-    let (epoch, offset) = (LeaderEpoch(1), Offset::ZERO);
+    let epoch = LeaderEpoch(1);
+    let offset = Offset::ZERO;
     let state = ReplicaState {
         vote: VoteState { term: 1, vote: 0, commit: LogIndex(1) },
         log_start: LogStart { first_index: LogIndex(2), epoch_before: epoch, offset },

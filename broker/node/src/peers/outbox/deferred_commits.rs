@@ -95,7 +95,8 @@ mod tests {
 
     #[test]
     fn partition_is_busy_from_the_eighth_close_commit_until_a_pause() {
-        let (mut streak, mut now) = (CommitStreak::default(), Instant::now());
+        let mut streak = CommitStreak::default();
+        let mut now = Instant::now();
         for (gap_ms, expected) in [(14, 293), (15, 0), (0, 294)] {
             let busy = (0..300).filter(|_| {
                 now += Duration::from_millis(gap_ms);

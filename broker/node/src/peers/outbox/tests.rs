@@ -11,7 +11,9 @@ use crate::peers::link::send_frame;
 
 fn chunk(to: u64, bytes: usize) -> PeerMessage {
     let data = Bytes::from(vec![0; bytes]);
-    let (index, base_index, position) = (LogIndex(1), LogIndex(1), 0);
+    let index = LogIndex(1);
+    let base_index = LogIndex(1);
+    let position = 0;
     let body = PeerBody::Chunk { index, base_index, position, data };
     PeerMessage { from: ReplicaId(1), to: ReplicaId(to), term: 1, body }
 }
@@ -88,7 +90,8 @@ async fn chunk_requested_twice_is_sent_once() {
 fn connect(capacity: usize) -> (Arc<Outbox>, Receiver) {
     let (near, stream) = tokio::io::duplex(capacity);
     let writer = FrameWriter::new(near, 1, Arc::new(Clock::default()));
-    let (outbox, writer) = (Arc::<Outbox>::default(), Arc::new(tokio::sync::Mutex::new(writer)));
+    let outbox = Arc::<Outbox>::default();
+    let writer = Arc::new(tokio::sync::Mutex::new(writer));
     outbox.open(Arc::downgrade(&writer), WAITING_BYTES_MAX);
     let link = outbox.clone();
     drop(tokio::spawn(async move {

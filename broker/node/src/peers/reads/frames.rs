@@ -97,7 +97,8 @@ impl Request {
         match frame.len() {
             CANCEL_BYTES => Ok(Self::Cancel(frame.get_u64())),
             READ_BYTES.. => {
-                let (id, topic) = (frame.get_u64(), TopicId(Uuid::from_u128(frame.get_u128())));
+                let id = frame.get_u64();
+                let topic = TopicId(Uuid::from_u128(frame.get_u128()));
                 let (partition, offset) =
                     (PartitionIndex(frame.get_i32()), Offset(frame.get_i64()));
                 let from = Position { offset, leader_epoch: LeaderEpoch(frame.get_i32()) };
@@ -113,7 +114,8 @@ impl Request {
 
 /// Encodes a response. Its batches are not copied: they follow the first part.
 pub(super) fn encode_response(id: u64, response: ReadState) -> (BytesMut, Vec<Bytes>) {
-    let (mut head, mut batches) = (BytesMut::with_capacity(80), Vec::new());
+    let mut head = BytesMut::with_capacity(80);
+    let mut batches = Vec::new();
     head.put_u32(0);
     head.put_u64(id);
     match response {

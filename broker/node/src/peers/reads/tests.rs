@@ -29,7 +29,8 @@ struct Log {
 
 impl Log {
     fn new() -> Arc<Self> {
-        let (view, watches) = (Mutex::new(LEADER), Mutex::default());
+        let view = Mutex::new(LEADER);
+        let watches = Mutex::default();
         Arc::new(Self { view, watches, disk: Semaphore::new(1) })
     }
 
@@ -84,7 +85,8 @@ fn read(bytes_max: usize) -> Read {
 
 /// A connection to a node that has `log`, and the result of that node's side.
 fn serve(log: &Arc<Log>) -> (DuplexStream, JoinHandle<io::Result<()>>) {
-    let ((client, stream), log) = (tokio::io::duplex(1 << 16), log.clone());
+    let (client, stream) = tokio::io::duplex(1 << 16);
+    let log = log.clone();
     let open = move |read: &Read, by: Option<Caller>| -> Opened {
         match by {
             Some(by) if by.principal == Principal::Anonymous => Err(ReadError::Denied),
@@ -97,7 +99,8 @@ fn serve(log: &Arc<Log>) -> (DuplexStream, JoinHandle<io::Result<()>>) {
 }
 
 fn connect(log: &Arc<Log>) -> (Arc<Link>, JoinHandle<io::Result<()>>) {
-    let (link, (stream, server)) = (Link::new(), serve(log));
+    let link = Link::new();
+    let (stream, server) = serve(log);
     let own = link.clone();
     tokio::spawn(async move {
         drop(own.exchange(stream).await);
@@ -197,7 +200,8 @@ async fn waiting_read_is_pending_again_while_the_disk_is_slow() {
     log.set(open);
     let waiting = next(&mut reading, &waiting).await;
     assert_eq!(waiting, ReadState::Waiting(open));
-    let (busy, grown) = (log.disk.acquire().await, View { high_watermark: Offset(3), ..LEADER });
+    let busy = log.disk.acquire().await;
+    let grown = View { high_watermark: Offset(3), ..LEADER };
     log.set(grown);
     assert_eq!(next(&mut reading, &waiting).await, ReadState::Pending);
     drop(busy);
@@ -207,7 +211,8 @@ async fn waiting_read_is_pending_again_while_the_disk_is_slow() {
 #[tokio::test]
 async fn read_fails_without_its_leader_or_its_connection() {
     let failed = |error| ReadState::Done(Err(error));
-    let (log, waiting) = (Log::new(), ReadState::Waiting(LEADER));
+    let log = Log::new();
+    let waiting = ReadState::Waiting(LEADER);
     let (link, server) = connect(&log);
     let mut unknown = link.begin(Read { topic: TopicId::ZERO, ..read(10) }, None);
     assert_eq!(next(&mut unknown, &ReadState::Pending).await, failed(ReadError::NoLeader));

@@ -16,7 +16,8 @@ pub(in crate::peers) struct TestTls {
 impl TestTls {
     pub(in crate::peers) fn new(letters: &str, is_optional: bool) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let (path, key) = (dir.path().join("secret"), DirectoryKey::open(dir.path()).unwrap());
+        let path = dir.path().join("secret");
+        let key = DirectoryKey::open(dir.path()).unwrap();
         write_file(&path, PRIVATE, lines(letters).as_bytes()).unwrap();
         Self { tls: NodeTls::open(path, is_optional, key).unwrap(), _dir: dir }
     }

@@ -75,7 +75,8 @@ async fn listen() -> (TcpListener, String) {
 async fn serve(
     handle: impl Fn(&Parts, &str) -> Response<String> + Send + Sync + 'static,
 ) -> String {
-    let ((listener, url), handle) = (listen().await, Arc::new(handle));
+    let (listener, url) = listen().await;
+    let handle = Arc::new(handle);
     tasks::spawn(async move {
         while let Ok((socket, _)) = listener.accept().await {
             let handle = handle.clone();
@@ -112,7 +113,8 @@ fn error(status: u16, code: &str) -> Response<String> {
 fn page(objects: &BTreeMap<String, String>, query: &str) -> String {
     let query = variables(&query.replace("%2F", "/").replace('&', ","));
     let query: BTreeMap<String, String> = query.into_iter().collect();
-    let (prefix, after) = (&query["prefix"], query.get("continuation-token"));
+    let prefix = &query["prefix"];
+    let after = query.get("continuation-token");
     let next = objects.keys().find(|key| key.starts_with(prefix) && Some(*key) > after);
     let Some(key) = next else { return String::new() };
     let entry = match key[prefix.len()..].split_once('/') {
@@ -213,7 +215,8 @@ async fn put_has_the_checksum_that_object_lock_requires() {
         Some(_) => response(200, ""),
         None => error(400, "InvalidRequest"),
     });
-    let (server, without) = (server.await, format!("{KEYS},AWS_CHECKSUM_ALGORITHM=none"));
+    let server = server.await;
+    let without = format!("{KEYS},AWS_CHECKSUM_ALGORITHM=none");
     assert_eq!(bucket(Provider::S3, KEYS, &server).put(CLUSTER, Bytes::new()).await, Ok(()));
     let put = bucket(Provider::S3, &without, &server).put(CLUSTER, Bytes::new()).await;
     assert_fails(put, "InvalidRequest");
@@ -327,7 +330,8 @@ fn invalid_credentials_are_not_quoted() {
         (Provider::Google, "GOOGLE_SERVICE_ACCOUNT_KEY=\"CANARY\""),
         (Provider::Azure, "AZURE_STORAGE_ACCOUNT_KEY=CANARY"),
     ] {
-        let (variables, http) = (variables(environment), Redirect(String::new()));
+        let variables = variables(environment);
+        let http = Redirect(String::new());
         assert_fails(
             Bucket::new(provider, "b", String::new(), None, &variables, http),
             "incomplete or invalid",

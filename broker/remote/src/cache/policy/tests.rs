@@ -24,7 +24,8 @@ struct World {
 
 impl World {
     fn new(seed: u64, limits: Limits) -> Self {
-        let (policy, random) = (Policy::default(), ChaCha8Rng::seed_from_u64(seed));
+        let policy = Policy::default();
+        let random = ChaCha8Rng::seed_from_u64(seed);
         let (running, cached, started) = Default::default();
         Self { policy, limits, random, now: Duration::ZERO, running, cached, started }
     }
@@ -141,10 +142,8 @@ fn throttled_user_delays_neither_other_users_nor_their_read_ahead() {
 #[test]
 fn readers_that_need_three_objects_at_once_all_finish() {
     for seed in 0..10 {
-        let (mut world, mut readers) = (
-            World::new(seed, Limits { bytes: 600, ..LIMITS }),
-            (0..20_u64).rev().collect::<Vec<_>>(),
-        );
+        let mut world = World::new(seed, Limits { bytes: 600, ..LIMITS });
+        let mut readers = (0..20_u64).rev().collect::<Vec<_>>();
         while !readers.is_empty() {
             readers.retain(|reader| {
                 let keys = [0, 1, 2].map(|at| key(3 * reader + at, 150));
@@ -166,7 +165,8 @@ fn readers_that_need_three_objects_at_once_all_finish() {
 
 #[test]
 fn blocked_object_stays_during_a_slow_download_even_in_a_cache_without_room() {
-    let (mut policy, limits) = (Policy::default(), Limits { bytes: 0, ..LIMITS });
+    let mut policy = Policy::default();
+    let limits = Limits { bytes: 0, ..LIMITS };
     let step = |policy: &mut Policy, now| policy.step(limits, now, &|_, _| true);
     let (first, second) = (key(1, 100), key(2, 100));
     policy.request(first, "ada");

@@ -66,14 +66,17 @@ impl Group {
                 due.extend([false, true].map(|is_data| Event::Open(Link { from, to, is_data })));
             }
         }
-        let (replicas, links, tickets) = (HashMap::new(), HashMap::new(), HashMap::new());
+        let replicas = HashMap::new();
+        let links = HashMap::new();
+        let tickets = HashMap::new();
         Self { disk, queue, flusher, replicas, links, tickets, due }
     }
 
     /// Creates a replica with a log that `prepare` has changed.
     fn create(&self, id: ReplicaId, prepare: impl FnOnce(&mut PartitionLog)) -> Replica<()> {
         let membership = Membership { voters: REPLICAS.into(), ..Membership::default() };
-        let (epoch_before, offset) = (LeaderEpoch(1), Offset::ZERO);
+        let epoch_before = LeaderEpoch(1);
+        let offset = Offset::ZERO;
         let state = ReplicaState {
             vote: VoteState { term: 1, vote: 0, commit: LogIndex(1) },
             log_start: LogStart { first_index: FIRST_INDEX, epoch_before, offset },
@@ -139,7 +142,8 @@ impl Group {
 #[test]
 fn new_group_commits_on_all_replicas_without_a_tick() {
     for seed in 0..300 {
-        let (mut group, mut rng) = (Group::new(), ChaCha8Rng::seed_from_u64(seed));
+        let mut group = Group::new();
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
         while !group.due.is_empty() {
             // Mostly the newest event, so that a start or a link can be many messages late.
             let last = group.due.len() - 1;
@@ -214,7 +218,8 @@ fn grown_group_survives_its_leader_as_soon_as_all_replicas_are_in_sync() {
     let [leader, followers @ ..] = REPLICAS;
     let assignment: Vec<_> = REPLICAS.into_iter().zip([1, 2, 3].map(NodeId)).collect();
     for seed in 0..20 {
-        let (mut group, mut rng) = (Group::new(), ChaCha8Rng::seed_from_u64(seed));
+        let mut group = Group::new();
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
         group.due.retain(|event| matches!(event, Event::Open(_)));
         for id in REPLICAS {
             let alone = Membership::alone(leader);
@@ -252,7 +257,8 @@ fn grown_group_survives_its_leader_as_soon_as_all_replicas_are_in_sync() {
 
 #[test]
 fn transfer_to_a_removed_replica_has_failed_only_if_it_had_begun() {
-    let (mut group, removed) = (Group::new(), ReplicaId(4));
+    let mut group = Group::new();
+    let removed = ReplicaId(4);
     group.settle();
     let leader = group.replicas.get_mut(&REPLICAS[0]).unwrap();
     for has_begun in [false, true] {

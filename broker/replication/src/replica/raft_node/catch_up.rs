@@ -94,7 +94,9 @@ impl RaftNode {
         started: StartedRead,
         batches: Result<Batches, ReadError>,
     ) -> Result<bool, ReadError> {
-        let (to, term, indexes) = (started.read.to, started.term, started.range.indexes());
+        let to = started.read.to;
+        let term = started.term;
+        let indexes = started.range.indexes();
         drop(started);
         self.node.mut_store().pending.retain(PendingRead::is_alive);
         let Some(next) = self.next_to_send(to) else { return Ok(false) };

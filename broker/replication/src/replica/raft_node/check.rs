@@ -49,7 +49,8 @@ impl RaftNode {
         }
         match body {
             PeerBody::Append { prev_index, prev_term, entries, .. } => {
-                let (mut index, mut last_term) = (*prev_index, *prev_term);
+                let mut index = *prev_index;
+                let mut last_term = *prev_term;
                 for entry in entries {
                     if entry.index != index.next() || entry.term < last_term || entry.term > term {
                         return impossible("entries out of order");
@@ -59,7 +60,8 @@ impl RaftNode {
                     {
                         return impossible("an entry is not a batch of its term");
                     }
-                    (index, last_term) = (entry.index, entry.term);
+                    index = entry.index;
+                    last_term = entry.term;
                 }
                 Ok(())
             }

@@ -99,8 +99,10 @@ pub(super) fn into_raft(message: PeerMessage, commit_max: LogIndex) -> Message {
             if transfer {
                 raft.context = bytes::Bytes::from_static(TRANSFER_CONTEXT);
             }
-            (raft.index, raft.log_term) = (last_index.0, last_term);
-            (raft.commit, raft.commit_term) = (commit.0, commit_term);
+            raft.index = last_index.0;
+            raft.log_term = last_term;
+            raft.commit = commit.0;
+            raft.commit_term = commit_term;
         }
         PeerBody::VoteResponse { pre, reject, commit, commit_term } => {
             raft.msg_type = if pre {
@@ -109,17 +111,23 @@ pub(super) fn into_raft(message: PeerMessage, commit_max: LogIndex) -> Message {
                 MessageType::MsgRequestVoteResponse
             };
             raft.reject = reject;
-            (raft.commit, raft.commit_term) = (commit.0, commit_term);
+            raft.commit = commit.0;
+            raft.commit_term = commit_term;
         }
         PeerBody::Append { prev_index, prev_term, commit, entries, .. } => {
             raft.msg_type = MessageType::MsgAppend;
-            (raft.index, raft.log_term, raft.commit) = (prev_index.0, prev_term, commit.0);
+            raft.index = prev_index.0;
+            raft.log_term = prev_term;
+            raft.commit = commit.0;
             raft.entries = entries.into_iter().map(into_entry).collect::<Vec<_>>().into();
         }
         PeerBody::AppendResponse { index, reject, hint_index, hint_term, commit } => {
             raft.msg_type = MessageType::MsgAppendResponse;
-            (raft.index, raft.reject, raft.commit) = (index.0, reject, commit.0);
-            (raft.reject_hint, raft.log_term) = (hint_index.0, hint_term);
+            raft.index = index.0;
+            raft.reject = reject;
+            raft.commit = commit.0;
+            raft.reject_hint = hint_index.0;
+            raft.log_term = hint_term;
         }
         PeerBody::Heartbeat { commit, .. } => {
             raft.msg_type = MessageType::MsgHeartbeat;

@@ -45,7 +45,8 @@ impl RaftNode {
         if self.role() != Role::Leader {
             return;
         }
-        let (own, raft) = (self.id.0, &mut self.node.raft);
+        let own = self.id.0;
+        let raft = &mut self.node.raft;
         let persisted = raft.raft_log.persisted;
         let counts = raft.mut_prs().get_mut(own).is_some_and(|own| own.maybe_update(persisted));
         if counts && raft.maybe_commit() && raft.should_bcast_commit() {
@@ -83,7 +84,8 @@ impl RaftNode {
     /// term is committed together with the leader's first entry and not before, so the index of that
     /// entry is returned instead.
     fn change_under_way(&self) -> Option<LogIndex> {
-        let (raft, store) = (&self.node.raft, self.node.store());
+        let raft = &self.node.raft;
+        let store = self.node.store();
         let unapplied = raft.raft_log.applied + 1..=raft.pending_conf_index;
         let change = store.last_changes(unapplied).last()?;
         let office = self.log().epochs().starts().last()?;

@@ -161,7 +161,8 @@ fn header_cannot_choose_the_algorithm_or_bring_a_key() {
 #[test]
 fn key_is_used_only_as_its_provider_says() {
     let signed = signed();
-    let (rsa, token) = (&signed["keys"][0], signed["tokens"]["RS256"].as_str().unwrap());
+    let rsa = &signed["keys"][0];
+    let token = signed["tokens"]["RS256"].as_str().unwrap();
     for (changes, is_usable, is_accepted) in [
         (json!({ "alg": "RS256", "use": "sig", "key_ops": ["verify"] }), true, true),
         (json!({ "alg": "PS256" }), true, false),

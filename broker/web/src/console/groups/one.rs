@@ -258,7 +258,8 @@ async fn measure_uncommitted(
     cx: &RequestContext,
     rows: &mut [OffsetRow<'_>],
 ) -> Result<(), ApiError> {
-    let (mut uncommitted, mut starts) = (Vec::new(), Vec::new());
+    let mut uncommitted = Vec::new();
+    let mut starts = Vec::new();
     for row in rows.iter_mut().filter(|row| row.offset.is_none()) {
         let tp = TopicPartition::new(TopicName::new(row.topic), PartitionIndex(row.partition));
         starts.push((tp, Offset::ZERO));
@@ -353,7 +354,8 @@ fn queue_page<'a>(report: &'a GroupReport, params: &ListParams) -> Page<&'a Shar
 
 /// By default, the newest are first.
 fn set_aside_page<'a>(report: &'a GroupReport, params: &ListParams) -> Page<SetAsideRow<'a>> {
-    let (matches, mut rows) = (params.filter(), Vec::new());
+    let matches = params.filter();
+    let mut rows = Vec::new();
     for shared in report.shared.iter().filter(|it| matches(&it.topic)) {
         let (topic, partition) = (shared.topic.as_str(), shared.partition);
         let records = shared.newest_set_aside.iter();

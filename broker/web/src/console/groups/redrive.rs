@@ -83,7 +83,8 @@ impl Redrive {
             return Err(ApiError::field("partitions", "An offset needs a single partition."));
         }
         let scopes = scope.map_or_else(|| topics_with_set_aside(&report.shared), |it| vec![it]);
-        let (mut offsets, mut records) = (TopicOffsets::new(), 0);
+        let mut offsets = TopicOffsets::new();
+        let mut records = 0;
         for scope in &scopes {
             let partitions = target::partitions(cx, scope)?;
             let is_named = |it: &&SharedReport| {

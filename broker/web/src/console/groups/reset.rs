@@ -79,7 +79,8 @@ pub(super) async fn plan(
     Query(form): Query<ResetForm>,
 ) -> Result<Json<ResetOffsets>, ApiError> {
     let report = target::report(&cx, Operation::Read, &group, SetAsideList::Short).await?;
-    let (wanted, committed) = (form.target()?.0, committed(&report));
+    let wanted = form.target()?.0;
+    let committed = committed(&report);
     let places: Vec<Place> = match target::scope(&form.topic, &form.partitions)? {
         Some(scope) => {
             let partitions = target::partitions(&cx, &scope)?.into_iter();
@@ -163,10 +164,12 @@ impl ResetOffsets {
         if self.is_queue != is_queue(report) {
             return Err(outdated("The group has another type now."));
         }
-        let (logs, committed) = (logs(cx, &places, None).await?, committed(report));
+        let logs = logs(cx, &places, None).await?;
+        let committed = committed(report);
         let mut is_back = false;
         for ((planned, place), log) in self.offsets.iter().zip(&places).zip(logs) {
-            let (name, current) = (planned.name(), committed.get(place));
+            let name = planned.name();
+            let current = committed.get(place);
             // Consumers would continue where `auto.offset.reset` says, which may skip everything.
             if !(log.start..=log.last_stable_offset).contains(&planned.after) {
                 let after = planned.after;

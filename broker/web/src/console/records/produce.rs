@@ -147,7 +147,8 @@ impl ProduceRecord {
         let topic = cx.access().topic(Operation::Write, self.topic.as_str());
         let topic = topic.map_err(|_| ApiError::denied())?;
         let missing = |_: ErrorCode| ApiError::missing("topic", &self.topic);
-        let (config, topic) = (topic.config().map_err(missing)?, topic.image().map_err(missing)?);
+        let config = topic.config().map_err(missing)?;
+        let topic = topic.image().map_err(missing)?;
         if topic.kind() != TopicKind::Data {
             return Err(ApiError::Forbidden(INTERNAL));
         }
@@ -158,7 +159,8 @@ impl ProduceRecord {
             let error = "The values of this topic are encrypted. Write them through the HTTP API.";
             return Err(ApiError::field("value", error));
         }
-        let (subject, message) = (self.subject.clone(), self.message.clone());
+        let subject = self.subject.clone();
+        let message = self.message.clone();
         let schema = SchemaChoice { subject, version: self.version, message };
         let mut record = Prepared {
             key: self.encode(&writer, Side::Key, SchemaChoice::default()).await?,

@@ -54,7 +54,8 @@ pub(super) struct DeleteSchema {
 
 impl Change for RegisterSchema {
     async fn preview(&self, cx: &RequestContext) -> Result<Preview, ApiError> {
-        let (registry, subject) = (cx.access().schemas(), names::subject(&self.subject)?);
+        let registry = cx.access().schemas();
+        let subject = names::subject(&self.subject)?;
         cx.require(Operation::Write, Resource::Subject(&subject))?;
         let schema = self.new_schema()?;
         cx.admit_reading().await?;
@@ -171,7 +172,8 @@ impl Change for SetCompatibility {
                 .push("Consumers with an older version may then be unable to read new records.");
         }
         let what = self.level.map_or("--unset".to_owned(), |it| format!("--set {}", it.name()));
-        let (commands, what) = (cx.commands(), format!("schema compatibility {what}"));
+        let commands = cx.commands();
+        let what = format!("schema compatibility {what}");
         Ok(Preview {
             effects: vec![effect],
             warnings: warnings.into_iter().map(str::to_owned).collect(),
@@ -181,7 +183,8 @@ impl Change for SetCompatibility {
     }
 
     async fn apply(&self, cx: &RequestContext) -> Result<(), ApiError> {
-        let (registry, scope) = (cx.access().schemas(), self.subject.as_deref());
+        let registry = cx.access().schemas();
+        let scope = self.subject.as_deref();
         if self.level.is_none() {
             return Ok(registry.unset_level(scope).await?);
         }
@@ -192,7 +195,8 @@ impl Change for SetCompatibility {
 
 impl Change for DeleteSchema {
     async fn preview(&self, cx: &RequestContext) -> Result<Preview, ApiError> {
-        let (registry, subject) = (cx.access().schemas(), names::subject(&self.subject)?);
+        let registry = cx.access().schemas();
+        let subject = names::subject(&self.subject)?;
         cx.require(Operation::Delete, Resource::Subject(&subject))?;
         check_writable(&registry, Some(&subject)).await?;
         let versions = registry.versions(&subject, Deleted::Exclude).await?;
@@ -228,7 +232,8 @@ impl Change for DeleteSchema {
     }
 
     async fn apply(&self, cx: &RequestContext) -> Result<(), ApiError> {
-        let (registry, version) = (cx.access().schemas(), self.version.map(Version::Number));
+        let registry = cx.access().schemas();
+        let version = self.version.map(Version::Number);
         registry.delete(&self.subject, version, false).await?;
         Ok(())
     }

@@ -95,7 +95,8 @@ pub(super) async fn subject(
     cx: RequestContext,
     Query(params): Query<SubjectParams>,
 ) -> Result<Response, ApiError> {
-    let (registry, subject) = (cx.access().schemas(), names::subject(&params.subject)?);
+    let registry = cx.access().schemas();
+    let subject = names::subject(&params.subject)?;
     let quota = cx.admit_reading().await?;
     let mut versions = registry.versions(&subject, Deleted::Include).await?;
     versions.reverse();

@@ -58,8 +58,8 @@ pub(super) async fn list(
     Query(params): Query<ListParams>,
     Query(only): Query<AclParams>,
 ) -> Result<Json<AclList>, ApiError> {
-    let (image, enforcement) =
-        (permissions::users_and_acls(cx.access())?, Enforcement::of(cx.access()));
+    let image = permissions::users_and_acls(cx.access())?;
+    let enforcement = Enforcement::of(cx.access());
     let page = blocking(&cx, move |_| {
         let (applies, matches) = (only.filter(), params.filter());
         let rules = image.acls.iter().filter(|rule| {
@@ -243,7 +243,8 @@ pub(super) struct DeleteAcl {
 
 impl Change for DeleteAcl {
     async fn preview(&self, cx: &RequestContext) -> Result<Preview, ApiError> {
-        let (image, rule) = (image_to_change(cx.access())?, self.rule.clone());
+        let image = image_to_change(cx.access())?;
+        let rule = self.rule.clone();
         if !image.acls.contains(&rule) {
             return Err(ApiError::NotFound("This ACL does not exist.".to_owned()));
         }

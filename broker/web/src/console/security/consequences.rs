@@ -129,7 +129,8 @@ impl<'a> Transition<'a> {
 
     /// What a new rule does, or fails to do, against the expectation of its author.
     pub(super) fn surprises_of_new(&self, rule: &AclBinding) -> Vec<String> {
-        let (caller, principal) = (sample_caller(rule), name(&rule.principal));
+        let caller = sample_caller(rule);
+        let principal = name(&rule.principal);
         let user = caller.principal.name();
         if self.policy.super_users.contains(user) {
             return vec![format!("{principal} is a super user, to whom no ACL applies.")];
@@ -150,7 +151,8 @@ impl<'a> Transition<'a> {
             warnings.push(format!("{principal} includes clients that have not logged in."));
         }
         if let Authorization::Denied(denial) = self.verdict_after(rule) {
-            let (operation, denial) = (word(&rule.operation), name(&denial.to_string()));
+            let operation = word(&rule.operation);
+            let denial = name(&denial.to_string());
             warnings.push(format!("Allowing {operation} has no effect while {denial} exists."));
         } else if rule.resource == ResourceType::Cluster && rule.operation.implies(Operation::Alter)
         {
@@ -181,7 +183,8 @@ impl<'a> Transition<'a> {
 
     /// A rule that decides for only some of the addresses of `rule` does not count.
     fn verdict_after(&self, rule: &AclBinding) -> Authorization<'_> {
-        let (caller, name) = (sample_caller(rule), sample_name(rule));
+        let caller = sample_caller(rule);
+        let name = sample_name(rule);
         let covers = |other: &AclBinding| {
             other.addresses().is_none_or(|all| rule.addresses().is_some_and(|it| all.covers(it)))
         };

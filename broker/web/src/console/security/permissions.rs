@@ -43,7 +43,8 @@ pub(super) fn strict_policy(access: &Access) -> Policy {
 
 /// Whether to offer changes to users and ACLs. A rejection is neither logged nor audited.
 pub(super) fn may_change_security(cx: &RequestContext) -> bool {
-    let (access, policy) = (cx.access(), strict_policy(cx.access()));
+    let access = cx.access();
+    let policy = strict_policy(cx.access());
     let metadata = Metadata::new(access.login_metadata(), access.caller(), &policy);
     cx.check_changes().is_ok() && metadata.may(Operation::Alter, Resource::Cluster)
 }

@@ -106,7 +106,8 @@ fn rows(
         let known = longest.entry((&client.set_for, &client.quota)).or_default();
         *known = known.max(*waiting);
     }
-    let (mut rows, matches) = (Vec::new(), params.filter());
+    let mut rows = Vec::new();
+    let matches = params.filter();
     for (entity, values) in quotas.entries() {
         let set_for = entity.to_string();
         for (key, rate) in values.iter().filter(|(key, _)| matches(&set_for) || matches(key.name()))
@@ -161,7 +162,8 @@ impl SetQuota {
 impl Change for SetQuota {
     async fn preview(&self, cx: &RequestContext) -> Result<Preview, ApiError> {
         cx.require(Operation::AlterConfigs, Resource::Cluster)?;
-        let (image, key) = (permissions::quotas(cx.access())?, self.key);
+        let image = permissions::quotas(cx.access())?;
+        let key = self.key;
         let (entity, rate) = self.checked()?;
         for decision in decide::alter(&image, &[change(&entity, key, Some(rate))]) {
             decision.map_err(|it| ApiError::field("value", text::sentence(&it.to_string())))?;
@@ -198,7 +200,8 @@ fn reach(
     rate: Rate,
 ) -> Vec<String> {
     let mut warnings = Vec::new();
-    let (mut after, caller) = (Quotas::clone(&image.quotas), access.caller());
+    let mut after = Quotas::clone(&image.quotas);
+    let caller = access.caller();
     after.set(entity.clone(), QuotaValues::from([(key, rate)]));
     let applying = applying(&after, entity, key);
     if let Some(other) = applying.first().filter(|_| applying.iter().all(|it| it.entity != *entity))
@@ -228,8 +231,9 @@ pub(super) struct DeleteQuota {
 impl Change for DeleteQuota {
     async fn preview(&self, cx: &RequestContext) -> Result<Preview, ApiError> {
         cx.require(Operation::AlterConfigs, Resource::Cluster)?;
-        let (image, entity, key) =
-            (permissions::quotas(cx.access())?, self.entity.clone(), self.key);
+        let image = permissions::quotas(cx.access())?;
+        let entity = self.entity.clone();
+        let key = self.key;
         let missing = || ApiError::NotFound("This quota does not exist.".to_owned());
         let rate = rate_of(&image, &entity, key).ok_or_else(missing)?;
         Ok(Preview {
@@ -253,7 +257,8 @@ fn successors(image: &MetadataImage, entity: &QuotaEntity, key: QuotaKey) -> Vec
         (applying(&image.quotas, entity, key), applying(&after, entity, key));
     quotas.retain(|quota| !before.contains(quota));
     let applies = |Quota { entity, rate }: Quota| {
-        let (entity, rate) = (name(&entity.to_string()), exact_text(key, rate));
+        let entity = name(&entity.to_string());
+        let rate = exact_text(key, rate);
         format!("The quota of {entity} will apply instead: {rate}.")
     };
     quotas.into_iter().map(applies).collect()

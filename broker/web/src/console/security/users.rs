@@ -58,12 +58,13 @@ pub(super) async fn list(
 ) -> Result<Json<UserList>, ApiError> {
     let image = permissions::users_and_acls(cx.access())?;
     let page = blocking(&cx, move |access| {
-        let (mut rows, matches) = (rows(access, &image), params.filter());
+        let mut rows = rows(access, &image);
+        let matches = params.filter();
         rows.retain(|row| matches(&row.name));
         params.page(rows, Vec::new(), &|a, b| compare(&params.sort, a, b))
     });
-    let (enforcement, may_change) =
-        (Enforcement::of(cx.access()), permissions::may_change_security(&cx));
+    let enforcement = Enforcement::of(cx.access());
+    let may_change = permissions::may_change_security(&cx);
     Ok(Json(UserList { page: page.await?, enforcement, may_change }))
 }
 
@@ -84,7 +85,8 @@ fn rows(access: &Access, image: &MetadataImage) -> Vec<UserRow> {
     if access.metadata().may(Operation::DescribeConfigs, Resource::Cluster) {
         let super_users = strict_policy(access).super_users;
         for (name, row) in &mut rows {
-            (row.is_super_user, row.quotas) = (Some(super_users.contains(*name)), Some(0));
+            row.is_super_user = Some(super_users.contains(*name));
+            row.quotas = Some(0);
         }
         for (entity, values) in image.quotas.entries() {
             let user = entity.user.as_ref().and_then(Name::exact);

@@ -104,7 +104,8 @@ impl Change for CreateTopic {
 
 impl AddPartitions {
     async fn run(&self, cx: &RequestContext, validate_only: bool) -> Result<(), ApiError> {
-        let (topic, count) = (self.topic.clone(), self.partitions);
+        let topic = self.topic.clone();
+        let count = self.partitions;
         let more = MorePartitions { topic, count, ..MorePartitions::default() };
         only(cx.access().clone().create_partitions(vec![more], validate_only).await)
     }
@@ -197,7 +198,8 @@ async fn losses(cx: &RequestContext, topic: &TopicImage) -> Vec<String> {
     if let Some(most) = report.readers.iter().max_by_key(|reader| reader.lag_records)
         && most.lag_records > 0
     {
-        let (group, unread) = (name(&most.group), count(most.lag_records));
+        let group = name(&most.group);
+        let unread = count(most.lag_records);
         warnings.push(format!("Group {group} has not read {unread} of them."));
     }
     let is_topic = |name: &String| **name == *topic.name;

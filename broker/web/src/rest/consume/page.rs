@@ -84,7 +84,8 @@ impl Page {
         decoder: Option<Decoder>,
         memory: BatchMemory,
     ) -> Self {
-        let (text, next) = (Text(br#"{"records":["#.to_vec()), Offset(found.from));
+        let text = Text(br#"{"records":["#.to_vec());
+        let next = Offset(found.from);
         Self { found, limit, decoder, inflated_bytes: 0, memory, text, next, count: 0, lookups: 0 }
     }
 
@@ -103,8 +104,8 @@ impl Page {
                 }
                 for record in Records::new(&payload, header.record_count) {
                     let record = record.map_err(PayloadError::from)?;
-                    let (offset, length) =
-                        (header.offset_of(record.offset_delta), self.text.0.len());
+                    let offset = header.offset_of(record.offset_delta);
+                    let length = self.text.0.len();
                     if offset < self.next {
                         continue;
                     }

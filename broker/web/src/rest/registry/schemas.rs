@@ -12,9 +12,11 @@ use crate::rest::error::RestError;
 
 /// The versions of all subjects with a prefix.
 pub(super) async fn all(call: &Call) -> RestResult {
-    let (prefix, (offset, limit)) = (call.prefix(""), call.range()?);
+    let prefix = call.prefix("");
+    let (offset, limit) = call.range()?;
     call.api.usage.keep_turn(&call.api.access, Turn::List).await?;
-    let (is_latest_only, is_lenient) = (call.flag("latestOnly"), call.is_lenient);
+    let is_latest_only = call.flag("latestOnly");
+    let is_lenient = call.is_lenient;
     let all = call.schemas.all(&prefix, call.deleted(), is_latest_only, offset, limit).await?;
     let write = move || {
         json(&all.iter().map(|version| Shown::stored(version, is_lenient)).collect::<Vec<_>>())

@@ -44,7 +44,8 @@ pub(super) struct Place<'a> {
 impl<'a> Shown<'a> {
     /// The version as it is stored.
     pub(super) fn stored(of: &'a SubjectVersion, is_lenient: bool) -> Self {
-        let (definition, schema_type) = (&*of.definition, of.definition.schema_type);
+        let definition = &*of.definition;
+        let schema_type = of.definition.schema_type;
         Self {
             place: Some(Place { subject: &of.subject, version: of.version, id: of.id }),
             guid: is_lenient.then(|| of.guid.to_string()),

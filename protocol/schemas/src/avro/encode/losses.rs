@@ -37,7 +37,8 @@ impl AvroSchema {
         had_union: &dyn Fn(FieldName<'_>) -> bool,
         budget: &mut Budget,
     ) -> Vec<Loss> {
-        let (known, mut out) = (Branches::default(), Vec::new());
+        let known = Branches::default();
+        let mut out = Vec::new();
         let encoder =
             Encoder::new(&self.nodes, Dialect::Plain, &known, Budget::for_schemas(), &mut out);
         let mut proof = Proof { source, target: self, flow, had_union, encoder, budget };
@@ -149,7 +150,9 @@ struct Pair<'s> {
 impl<'a> Proof<'a> {
     fn losses(&mut self) -> Result<Vec<Loss>, Exhausted> {
         let Self { source, target, flow, .. } = *self;
-        let (mut left, mut seen, mut found) = (Vec::new(), BTreeSet::new(), Vec::new());
+        let mut left = Vec::new();
+        let mut seen = BTreeSet::new();
+        let mut found = Vec::new();
         let targets = target.places(&flow.to, true, self.budget)?;
         for from in source.places(&flow.from, false, self.budget)? {
             self.budget.spend(targets.len() * size_of::<Pair<'_>>())?;
@@ -203,7 +206,8 @@ impl<'a> Proof<'a> {
 
     /// The text of a key is the only field of a record, unless it fits that record itself.
     fn in_key(&self, pair: Pair<'a>) -> Pair<'a> {
-        let (own, root) = (&self.source.nodes[pair.own], &self.target.nodes[pair.to.id]);
+        let own = &self.source.nodes[pair.own];
+        let root = &self.target.nodes[pair.to.id];
         if self.is_text(pair)
             && matches!(root.kind, Kind::Record(_))
             && !self.may_fit(own, root, true)
@@ -217,7 +221,8 @@ impl<'a> Proof<'a> {
     /// Adds the losses of a pair to `found`. Returns the types that the value may rightly get.
     fn check(&mut self, pair: Pair<'a>, found: &mut Vec<Loss>) -> Result<Vec<NodeId>, Exhausted> {
         let Self { source, target, flow, .. } = *self;
-        let (own, branches) = (&source.nodes[pair.own], target.alternatives(pair.to.id));
+        let own = &source.nodes[pair.own];
+        let branches = target.alternatives(pair.to.id);
         let work = 1 + source.members(pair.own, pair.from.field, &Step::Any).len();
         self.budget.spend(work * branches.len())?;
         let is_branch = source.nodes[pair.from.id].has_several_branches(&source.nodes)
@@ -266,7 +271,8 @@ impl<'a> Proof<'a> {
 
     /// The branch with the type `own`, or else those that read it without changing any value.
     fn kept(&self, own: &Node, branches: &[NodeId], is_branch: bool) -> Vec<NodeId> {
-        let (all, nodes) = (branches.iter().copied(), &self.target.nodes);
+        let all = branches.iter().copied();
+        let nodes = &self.target.nodes;
         let keeps = |other: &Node| match (&other.named, &own.kind, &other.kind) {
             (Some(named), ..) => named.is_called(own.full_name(), !is_branch),
             (_, Kind::Int, Kind::Long | Kind::Double) => {
@@ -374,7 +380,8 @@ impl<'a> Proof<'a> {
     /// True only if `other` takes every value of `own`, so that the encoder never tries a later branch.
     fn always_fits(&mut self, own: NodeId, other: NodeId) -> Result<bool, Exhausted> {
         let Self { source, target, .. } = *self;
-        let (mut left, mut seen) = (vec![(own, other)], BTreeSet::new());
+        let mut left = vec![(own, other)];
+        let mut seen = BTreeSet::new();
         while let Some((ours, theirs)) = left.pop() {
             let branches = target.alternatives(theirs);
             if source.is_nullable(ours) && !target.is_nullable(theirs) {
@@ -435,13 +442,15 @@ impl<'a> Proof<'a> {
             None if self.is_quoted(pair) => format!("{shown} in {part} is only a text in _key"),
             None => format!("{shown} in {part} has no branch in the target"),
         };
-        let (owner, field, type_name) = (owner.into(), field.into(), type_name.into());
+        let owner = owner.into();
+        let field = field.into();
+        let type_name = type_name.into();
         Ok(Loss { owner, field, type_name, problem, remedy: self.remedy(pair) })
     }
 
     fn remedy(&self, pair: Pair<'_>) -> String {
-        let (name, branches) =
-            (self.source.nodes[pair.own].full_name(), self.target.alternatives(pair.to.id));
+        let name = self.source.nodes[pair.own].full_name();
+        let branches = self.target.alternatives(pair.to.id);
         let mut branches = branches.iter().map(|id| &self.target.nodes[*id]);
         let is_lacking = branches.clone().all(|it| it.full_name() != name);
         let names = self.flow.from.iter().map(|step| match step {

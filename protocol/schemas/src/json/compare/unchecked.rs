@@ -210,7 +210,8 @@ impl<'a> Comparison<'a> {
         parent: Shape<'a>,
         unevaluated: Option<NodeId>,
     ) -> Compared<Vec<Evaluates<'a>>> {
-        let (mut found, mut seen) = (Vec::new(), HashSet::new());
+        let mut found = Vec::new();
+        let mut seen = HashSet::new();
         let mut stack = Vec::from_iter(unevaluated.map(|_| (parent.node, false)));
         let is_array =
             matches!(parent.part, Part::Typed(Types::ARRAY) | Part::Untyped(Types::ARRAY));

@@ -108,7 +108,8 @@ impl<'a> Comparison<'a> {
     /// Pairs branches that are plainly compatible, and returns the writer's others. Each search
     /// continues behind the last partner, so two similar lists take linear time.
     fn match_greedily(&mut self, matching: &mut Matching<'a>) -> Compared<Vec<usize>> {
-        let (mut single, mut next) = (Vec::new(), 0);
+        let mut single = Vec::new();
+        let mut next = 0;
         let Matching { writers, readers, partners } = matching;
         'writers: for (ours, branch) in writers.iter().enumerate() {
             for theirs in (next..readers.len()).chain(0..next) {
@@ -149,7 +150,8 @@ impl<'a> Comparison<'a> {
                 while let Some((taken, (taker, released))) =
                     free.and_then(|it| Some((it, wanted_by[it]?)))
                 {
-                    (partners[taken], free) = (Some(taker), released);
+                    partners[taken] = Some(taker);
+                    free = released;
                 }
                 return Ok(true);
             }

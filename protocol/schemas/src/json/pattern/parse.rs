@@ -127,7 +127,8 @@ impl Set {
         if !is_negated {
             return self;
         }
-        let (mut gaps, mut start) = (Vec::new(), 0);
+        let mut gaps = Vec::new();
+        let mut start = 0;
         for (first, last) in self.0 {
             gaps.extend((first > start).then(|| (start, first - 1)));
             start = last + 1;
@@ -167,7 +168,8 @@ type Parsed<T> = Result<T, PatternError>;
 
 /// Returns the expression, and the number of groups if it has a backreference, or else 0.
 pub(super) fn parse(text: &str, budget: &mut Budget) -> Parsed<(Expression, usize)> {
-    let (flags, names) = (Flags::default(), HashMap::new());
+    let flags = Flags::default();
+    let names = HashMap::new();
     let mut parser = Parser { rest: text, budget, flags, names, groups: 0, referenced: 0 };
     let expression = parser.choice(0)?;
     if !parser.rest.is_empty() {
@@ -224,7 +226,8 @@ impl<'a> Parser<'a> {
         if depth > MAX_GROUP_DEPTH {
             return Err(Unsupported("groups that are nested too deeply"));
         }
-        let (mut choices, mut parts) = (Vec::new(), Vec::new());
+        let mut choices = Vec::new();
+        let mut parts = Vec::new();
         while !self.rest.is_empty() && !self.rest.starts_with(')') {
             if self.take("|") {
                 choices.push(Expression::Sequence(std::mem::take(&mut parts)));
@@ -295,7 +298,8 @@ impl<'a> Parser<'a> {
             ("?>", Look::Atomic),
         ];
         let look = looks.into_iter().find(|(prefix, _)| self.take(prefix));
-        let (outer_flags, mut group) = (self.flags, None);
+        let outer_flags = self.flags;
+        let mut group = None;
         if look.is_none() {
             if self.take("?<") || self.take("?P<") {
                 let name = self.until('>')?;
@@ -366,7 +370,8 @@ impl<'a> Parser<'a> {
     }
 
     fn class(&mut self) -> Parsed<Set> {
-        let (is_negated, mut ranges) = (self.take("^"), Vec::new());
+        let is_negated = self.take("^");
+        let mut ranges = Vec::new();
         while !self.take("]") {
             if self.rest.starts_with("&&[") {
                 return Err(Unsupported("an intersection of classes"));

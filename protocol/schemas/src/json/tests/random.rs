@@ -173,8 +173,8 @@ fn compatible_reader_without_warnings_accepts_each_document_of_the_writer() {
     // Clean verdicts; warnings and problems that a document confirms.
     let mut counts = [0; 3];
     for _ in 0..SCHEMAS {
-        let (original, draft) =
-            (generator.schema(2), generator.pick(&["draft-07", "draft/2020-12"]));
+        let original = generator.schema(2);
+        let draft = generator.pick(&["draft-07", "draft/2020-12"]);
         let writer = compile(&original, draft);
         assert_eq!(
             compile(&original, draft).can_read(&writer).unwrap(),

@@ -81,8 +81,9 @@ fn fields_are_read_exactly_and_without_allocation() {
     ] {
         let columns = [column("unwanted", Type::Long, true), column("v", ty, true)];
         let schema = JsonSchema::parse(&define("Row", &columns).unwrap(), &[]).unwrap();
-        let (payload, mut scratch, mut visits) =
-            (json(&format!("{{'v':{text},'unwanted':''}}")), Vec::new(), 0);
+        let payload = json(&format!("{{'v':{text},'unwanted':''}}"));
+        let mut scratch = Vec::new();
+        let mut visits = 0;
         let mut read = || {
             schema.read_fields(
                 payload.as_bytes(),

@@ -59,7 +59,9 @@ fn invalid_value_is_rejected_with_its_field_and_rule() {
 #[test]
 fn valid_value_is_checked_and_printed_without_allocation() {
     for [text, valid, ..] in CASES {
-        let (schema, valid, mut out) = (schema(text), json(valid), Vec::with_capacity(100));
+        let schema = schema(text);
+        let valid = json(valid);
+        let mut out = Vec::with_capacity(100);
         let mut read = || {
             out.clear();
             schema.check(valid.as_bytes()).unwrap();
@@ -72,7 +74,8 @@ fn valid_value_is_checked_and_printed_without_allocation() {
 
 #[test]
 fn encoding_validates_and_printing_does_not() {
-    let (schema, mut out) = (schema("{'type':'array'}"), Vec::new());
+    let schema = schema("{'type':'array'}");
+    let mut out = Vec::new();
     schema.encode(json("[ 1.50,\n' \\' \\\\' , 2 ]").as_bytes(), &mut out).unwrap();
     assert!(schema.encode(b"{ }", &mut out).is_err() && schema.to_json(b"{", &mut out).is_err());
     schema.to_json(b"{ }", &mut out).unwrap();

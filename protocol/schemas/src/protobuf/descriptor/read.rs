@@ -111,10 +111,12 @@ fn field(raw: &Raw<'_>, proto3: bool) -> Parsed<Field> {
 
 fn enumeration(raw: &Raw<'_>) -> Parsed<Enum> {
     let constants = raw.each(2, |raw| {
-        let (number, options) = (raw.integer(2).unwrap_or(0), raw.options(3, CONSTANT_OPTIONS)?);
+        let number = raw.integer(2).unwrap_or(0);
+        let options = raw.options(3, CONSTANT_OPTIONS)?;
         Ok(Constant { name: raw.name(1)?, number, options })
     })?;
-    let (reserved, options) = (reserved(raw, [4, 5], 0)?, raw.options(3, ENUM_OPTIONS)?);
+    let reserved = reserved(raw, [4, 5], 0)?;
+    let options = raw.options(3, ENUM_OPTIONS)?;
     Ok(Enum { name: raw.name(1)?, reserved, options, constants })
 }
 
@@ -151,7 +153,8 @@ struct Raw<'a> {
 
 impl<'a> Raw<'a> {
     fn new(data: &'a [u8]) -> Parsed<Self> {
-        let (mut reader, mut items) = (Reader::new(data), Vec::new());
+        let mut reader = Reader::new(data);
+        let mut items = Vec::new();
         while !reader.is_done() {
             items.push(reader.item().map_err(|error| broken(error.reason()))?);
         }

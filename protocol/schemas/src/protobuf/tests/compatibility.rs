@@ -10,7 +10,8 @@ fn problems(writer: &str, reader: &str) -> String {
 
 #[test]
 fn changes_of_fields_get_confluents_verdicts() {
-    let (two, oneof) = ("int32 a = 1; int32 b = 2;", "oneof o { int32 a = 1; int32 b = 2; }");
+    let two = "int32 a = 1; int32 b = 2;";
+    let oneof = "oneof o { int32 a = 1; int32 b = 2; }";
     let cases = [
         (two, "int32 a = 1;", ""),
         ("int32 a = 1;", two, ""),

@@ -93,7 +93,8 @@ fn random_schema(rng: &mut ChaCha8Rng) -> String {
     for message in 0..3 {
         let mut numbers = [1, 2, 3, 4, 5, 15, 16, 2048, 536_870_911];
         numbers.shuffle(rng);
-        let (mut fields, mut oneof) = (String::new(), String::new());
+        let mut fields = String::new();
+        let mut oneof = String::new();
         for number in &numbers[..rng.random_range(2..9)] {
             let ty = types.choose(rng).unwrap();
             let packable = !ty.contains('M') && !["string", "bytes"].contains(ty);
@@ -127,7 +128,8 @@ fn random_message(
         if depth == 3 || rng.random_bool(0.3) {
             continue;
         }
-        let (kind, count) = (field.kind(), 0..rng.random_range(0..4));
+        let kind = field.kind();
+        let count = 0..rng.random_range(0..4);
         let mut random = |kind: &Kind| random_value(kind, depth, rng);
         let value = if let Some(entry) = kind.as_message().filter(|_| field.is_map()) {
             let (key, value) = (entry.map_entry_key_field(), entry.map_entry_value_field());

@@ -118,7 +118,8 @@ fn message_indexes_count_declared_messages() {
     ));
     let cases: [(_, &[u8]); 3] = [("p.A", b"\0"), ("p.A.B", b"\x04\0\0"), ("p.C", b"\x02\x02")];
     for (name, indexes) in cases {
-        let (message, mut payload) = (schema.find_message(name).unwrap(), Vec::new());
+        let message = schema.find_message(name).unwrap();
+        let mut payload = Vec::new();
         schema.encode(message, b"{}", &mut payload).unwrap();
         assert_eq!((&payload[..], schema.name(message)), (indexes, Some(name)));
         assert_eq!(schema.message_of(indexes), Ok(message));
@@ -151,7 +152,9 @@ fn fields_are_read_as_scalars_and_nothing_allocates() {
         "at":"1970-01-01T00:00:01Z","took":"1.5s","count":7,"any":"y","day":"1970-01-03",
         "time":"00:00:02","price":-1.5,"lists":{"names":{"true":"z"}}}"#;
     let payload = encode(&schema, json).unwrap();
-    let (mut wanted, mut scratch, mut seen) = ([true; 16], Vec::new(), Vec::new());
+    let mut wanted = [true; 16];
+    let mut scratch = Vec::new();
+    let mut seen = Vec::new();
     wanted[0] = false;
     let mut visit = |index, value: crate::Value<'_>| seen.push(format!("{index} {value:?}"));
     schema.read_fields(&payload, &wanted, &mut scratch, &mut visit).unwrap();

@@ -27,7 +27,8 @@ impl Aggregate {
         call: &Call,
         scope: &mut dyn Scope,
     ) -> Result<(Self, Program), SqlError> {
-        let (name, span) = (call.name.text.as_str(), call.name.span);
+        let name = call.name.text.as_str();
+        let span = call.name.span;
         let is_set = name.starts_with("percentile_");
         if call.is_within_group != is_set {
             return Err(self.misuse(call));
@@ -64,7 +65,8 @@ impl Aggregate {
             (Self::Count, [], _) => (self, Expr { kind: ExprKind::Bool(true), span }),
             _ => return Err(self.misuse(call)),
         };
-        let (program, label) = (input.filtered(&value)?, canonical(&value).into());
+        let program = input.filtered(&value)?;
+        let label = canonical(&value).into();
         let program = match function {
             Self::Count | Self::ArrayAgg | Self::StringAgg => program,
             Self::Min
@@ -153,7 +155,8 @@ impl Input<'_> {
             if values[..required].iter().any(|it| it.is_null()) {
                 return Ok(Value::Null);
             }
-            let (mut bytes, mut out) = (arena.buffer(), arena.row_writer());
+            let mut bytes = arena.buffer();
+            let mut out = arena.row_writer();
             for (&key, &(is_descending, nulls_first)) in values[2..].iter().zip(&order) {
                 write_sort_key(key, is_descending, nulls_first, &mut bytes);
             }

@@ -108,7 +108,9 @@ pub(super) fn write_entry((value, count): (Value<'_>, i64), out: &mut Vec<u8>) {
 
 /// Writes a histogram with one more value. A NULL ends it.
 pub(super) fn insert(histogram: &[u8], new: Value<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let (mut rest, mut after, mut count) = (histogram, histogram, 1);
+    let mut rest = histogram;
+    let mut after = histogram;
+    let mut count = 1;
     while let Some((value, times)) = read_entry(&mut after) {
         if std::mem::discriminant(&value) != std::mem::discriminant(&new) {
             return Err(Failure::mismatch("compare", new, value));

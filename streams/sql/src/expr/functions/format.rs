@@ -162,7 +162,9 @@ fn to_char<'a, 'f>(
     args: Args<'_, 'a>,
     pieces: impl Iterator<Item = Piece<&'f str>>,
 ) -> Outcome<'a> {
-    let (value, format, mut out) = (args.values[0], args.text(1), args.arena.writer());
+    let value = args.values[0];
+    let format = args.text(1);
+    let mut out = args.arena.writer();
     args.arena.charge(format.len() * FORMAT_WORK)?;
     if let Value::Number(number) = value {
         write_number(number, args, &mut out)?;
@@ -365,7 +367,8 @@ fn parse(args: Args<'_, '_>) -> Result<(i64, Option<i64>), Failure> {
         DayOfYear, IsoWeek, IsoWeekday, IsoYear, Quarter, SecondOfDay, Unsupported, Week,
         WeekOfMonth, Weekday, Year,
     };
-    let (mut text, format) = (Cursor(args.text(0).trim_ascii()), args.text(1).trim_ascii());
+    let mut text = Cursor(args.text(0).trim_ascii());
+    let format = args.text(1).trim_ascii();
     args.arena.charge(format.len() * FORMAT_WORK)?;
     let wrong = || Failure::new("the text is not a valid time in this format");
     let mut parsed = Parsed::default();

@@ -22,7 +22,8 @@ pub(in crate::expr) const BUILD_ARRAY: Function =
 
 /// `array[1]` is the first element, and `object['name']` a field.
 pub(in crate::expr) const INDEX: Function = Function::new("", &[Any, Any], |args| {
-    let (value, arena) = (args.values[0], args.arena);
+    let value = args.values[0];
+    let arena = args.arena;
     if let Some(name) = args.text_at(1) {
         return value.field(name, arena);
     }
@@ -159,7 +160,8 @@ fn object_keys<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
 }
 
 fn array_remove<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
-    let ((array, removed), arena) = (args.pair(), args.arena);
+    let (array, removed) = args.pair();
+    let arena = args.arena;
     if array.is_null() {
         return Ok(Value::Null);
     }
@@ -212,7 +214,8 @@ fn found<'a>(json: Option<&'a str>, arena: &'a Arena) -> Outcome<'a> {
 
 /// `->`
 pub(in crate::expr) fn get<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
-    let (from, arena) = (args.values[0], args.arena);
+    let from = args.values[0];
+    let arena = args.arena;
     match args.text_at(1) {
         Some(name) if from.is_object() => found(step(from, name, arena)?, arena),
         Some(_) => Ok(Value::Null),
@@ -301,7 +304,8 @@ fn exists_some<'a>(args: Args<'_, 'a>, decisive: bool) -> Outcome<'a> {
 
 /// `||`: merges two objects. Otherwise it joins arrays, and an object counts as an array of itself.
 pub(in crate::expr) fn concat<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
-    let ((left, right), arena) = (args.pair(), args.arena);
+    let (left, right) = args.pair();
+    let arena = args.arena;
     if let (Value::Json(newer), true, true) = (right, left.is_object(), right.is_object()) {
         let newer = jsonb::sorted(newer, arena)?;
         let is_new = |name: &str| {
@@ -328,7 +332,8 @@ pub(in crate::expr) fn concat<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
 
 /// `-`: without a name, the names of an array, or the element at an index.
 pub(in crate::expr) fn without<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
-    let ((from, removed), arena) = (args.pair(), args.arena);
+    let (from, removed) = args.pair();
+    let arena = args.arena;
     let index = match (from, removed) {
         (_, Value::Text(_)) => None,
         _ if removed.is_array() => None,
@@ -351,7 +356,9 @@ pub(in crate::expr) fn without<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
 
 /// Follows the path, and replaces the text of what it finds there.
 fn set<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
-    let (root, new, arena) = (args.values[0], args.values[2], args.arena);
+    let root = args.values[0];
+    let new = args.values[2];
+    let arena = args.arena;
     let creates = args.values.get(3).copied().unwrap_or(Value::Bool(true));
     if root.is_null() || args.values[1].is_null() || creates.is_null() {
         return Ok(Value::Null);
@@ -362,7 +369,8 @@ fn set<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
     if creates == Value::Bool(false) && Members::of(text).next().is_none() {
         return Ok(root);
     }
-    let (mut parent, mut path) = (root, args.values[1].elements(arena)?.peekable());
+    let mut parent = root;
+    let mut path = args.values[1].elements(arena)?.peekable();
     while let (Some(name), Value::Json(inner)) = (path.next(), parent) {
         let name = name?.to_text(arena)?.ok_or_else(|| Failure::new("the path contains NULL"))?;
         let index = name.parse::<i64>();

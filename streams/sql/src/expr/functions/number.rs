@@ -73,7 +73,9 @@ fn logarithm(base: f64, number: f64) -> f64 {
 }
 
 fn width_bucket<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
-    let (low, high, count) = (args.number(1), args.number(2), args.integer(3));
+    let low = args.number(1);
+    let high = args.number(2);
+    let count = args.integer(3);
     if count <= 0 || low == high {
         return Err(Failure::new("the bounds must differ, and the count must be positive"));
     }

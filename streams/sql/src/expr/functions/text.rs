@@ -25,7 +25,8 @@ pub(super) const FUNCTIONS: &[Function] = &[
         Ok(Value::Text(split_signed(args.text(0), args.integer(1)).0))
     }),
     Function::new("right", &[Text, Integer], |args| {
-        let (text, count) = (args.text(0), args.integer(1));
+        let text = args.text(0);
+        let count = args.integer(1);
         Ok(Value::Text(if count == 0 { "" } else { split_signed(text, -count).1 }))
     }),
     Function::new("substring substr", &[Text, Integer, Integer], |args| {
@@ -128,7 +129,8 @@ fn with_case<'a>(args: Args<'_, 'a>, is_upper: fn(char) -> bool) -> Outcome<'a> 
 }
 
 fn trim<'a>(args: Args<'_, 'a>, at_start: bool, at_end: bool) -> Outcome<'a> {
-    let (text, characters) = (args.text(0), args.text_at(1).unwrap_or(" "));
+    let text = args.text(0);
+    let characters = args.text_at(1).unwrap_or(" ");
     args.arena.charge(text.len() * (characters.len() / 8))?;
     let is_trimmed = |it: char| characters.contains(it);
     let text = if at_start { text.trim_start_matches(is_trimmed) } else { text };
@@ -160,7 +162,9 @@ fn substring(text: &str, start: i64, count: Option<i64>) -> Result<&str, Failure
 }
 
 fn overlay<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
-    let (text, new, start) = (args.text(0), args.text(1), args.integer(2));
+    let text = args.text(0);
+    let new = args.text(1);
+    let start = args.integer(2);
     let before = substring(text, 1, Some(start - 1))?;
     let after = substring(text, start + args.integer_at(3).unwrap_or_else(|| length(new)), None)?;
     written(args.arena, &|out| write!(out, "{before}{new}{after}"))
@@ -255,7 +259,8 @@ fn join<'a>(
     separator: &str,
     values: &mut dyn Iterator<Item = Outcome<'a>>,
 ) -> Outcome<'a> {
-    let (mut out, mut next) = (args.arena.writer(), "");
+    let mut out = args.arena.writer();
+    let mut next = "";
     for value in values {
         if let Some(text) = printed(value?, args.arena)? {
             out.push_str(std::mem::replace(&mut next, separator));
@@ -267,7 +272,8 @@ fn join<'a>(
 
 fn format<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
     let Some(mut rest) = args.text_at(0) else { return Ok(Value::Null) };
-    let (mut out, mut values) = (args.arena.writer(), args.values[1..].iter());
+    let mut out = args.arena.writer();
+    let mut values = args.values[1..].iter();
     while let Some((plain, after)) = rest.split_once('%') {
         out.push_str(plain);
         match after.as_bytes().first() {

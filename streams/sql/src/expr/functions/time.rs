@@ -76,7 +76,8 @@ fn make_interval(args: Args<'_, '_>) -> Option<Interval> {
 }
 
 fn timezone<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
-    let (zone, micros) = (args.arena.zone(args.text(0))?, micros(args, 1));
+    let zone = args.arena.zone(args.text(0))?;
+    let micros = micros(args, 1);
     match args.values[1] {
         Value::Instant(_) => {
             time::checked(micros + time::offset_at(&zone, micros)).map(Value::Local)
@@ -90,7 +91,8 @@ fn date_trunc<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
     let Some(zone) = args.text_at(2) else {
         return time_like(args.values[1], Some(truncated(micros(args, 1), unit)));
     };
-    let (zone, instant) = (args.arena.zone(zone)?, instant(args, 1)?);
+    let zone = args.arena.zone(zone)?;
+    let instant = instant(args, 1)?;
     let offset = time::offset_at(&zone, instant);
     let local = truncated(instant + offset, unit);
     // Within a day the offset is kept, so that an hour that is repeated stays two hours.
@@ -130,7 +132,8 @@ fn date_bin<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
 
 /// Months and days follow the zone's clock, so a day may have 23 or 25 hours.
 fn date_add<'a>(args: Args<'_, 'a>, sign: i64) -> Outcome<'a> {
-    let (zone, mut instant) = (args.arena.zone(args.text(2))?, instant(args, 0)?);
+    let zone = args.arena.zone(args.text(2))?;
+    let mut instant = instant(args, 0)?;
     let Some(Interval { months, days, micros }) = interval(args, 1).times(sign) else {
         return operators::interval(None);
     };
@@ -200,8 +203,8 @@ impl Part {
 }
 
 fn extract(args: Args<'_, '_>) -> Result<Decimal, Failure> {
-    let (part, value) =
-        (Part::named(args.text(0)).expect("the parameter is a part"), args.values[1]);
+    let part = Part::named(args.text(0)).expect("the parameter is a part");
+    let value = args.values[1];
     let extracted = match (value.to_time(), value) {
         (Some(time), _) => of_time(part, time),
         (None, Value::Interval(interval)) => of_interval(part, interval),
@@ -221,7 +224,8 @@ fn of_clock(unit: Unit, micros: i64) -> Option<Decimal> {
 }
 
 fn of_time(part: Part, time: Value<'_>) -> Option<Decimal> {
-    let (micros, is_date) = (time.micros()?, matches!(time, Value::Date(_)));
+    let micros = time.micros()?;
+    let is_date = matches!(time, Value::Date(_));
     let civil = Civil::of(micros);
     Some(Decimal::from(match part {
         Part::Epoch if is_date => micros / SECOND,

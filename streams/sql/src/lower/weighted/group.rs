@@ -47,10 +47,12 @@ impl Lowering<'_> {
             Source::Weighted(Weighted::Changes(it)) if it.store.is_none()
         );
         let inputs = used.iter().zip(0..).map(|(call, number)| {
-            let (function, is_distinct) = (call.function, call.is_distinct);
+            let function = call.function;
+            let is_distinct = call.is_distinct;
             (Aggregator { number, function, is_distinct, only_grows }, call.input)
         });
-        let (inputs, slots): (Vec<_>, _) = (inputs.collect(), plan.key.clone());
+        let inputs: Vec<_> = inputs.collect();
+        let slots = plan.key.clone();
         let operator = Group {
             aggregates: inputs.iter().map(|it| (it.0, Bag::default())).collect(),
             has_key: !slots.is_empty(),

@@ -91,7 +91,8 @@ struct Recount {
 impl Lowering<'_> {
     pub(super) fn weighted_join(&mut self, join: &TableJoin, needed: &Slots, span: Span) -> Table {
         let read = join.conditions.iter().flat_map(Program::slots);
-        let (read, is_mark): (Slots, _) = (read.collect(), join.kind.mark().is_some());
+        let read: Slots = read.collect();
+        let is_mark = join.kind.mark().is_some();
         let columns = [LEFT, RIGHT].map(|side| {
             let operand = join.inequality.map(|it| it.operands[side]);
             let wanted = if is_mark && side == RIGHT { read.clone() } else { &read | needed };
@@ -131,7 +132,8 @@ impl Lowering<'_> {
     /// The rows of a side. Unless it is preserved, those whose key matches nothing become equal, so
     /// that a step sends them as one change.
     fn join_input(&mut self, join: &TableJoin, side: usize, columns: &[Slot]) -> Weighted {
-        let (key, columns) = (join.keys[side].clone(), columns.to_vec());
+        let key = join.keys[side].clone();
+        let columns = columns.to_vec();
         let needed = columns.iter().chain(&key.slots).copied().collect();
         let table = self.table(&join.inputs[side], needed);
         let not_null: Vec<_> = std::iter::zip(&key.slots, &join.matches_null)
@@ -271,7 +273,8 @@ impl Join {
         out: &mut Out,
     ) -> Result<bool, Halt> {
         let Self { rules, pass, .. } = self;
-        let (other, row) = (1 - call.input, rules.row_in(&self.prefix, key)?);
+        let other = 1 - call.input;
+        let row = rules.row_in(&self.prefix, key)?;
         let first = std::mem::take(&mut pass.change);
         if pass.has_flipped && first == 0 {
             let is_matched = call.changes.iter().any(|(_, weight)| weight > 0);

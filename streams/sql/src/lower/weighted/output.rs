@@ -48,7 +48,8 @@ impl Lowering<'_> {
         writer: Arc<Writer>,
         target: &str,
     ) -> Records {
-        let (root, output) = (&self.tree.root, &self.tree.output);
+        let root = &self.tree.root;
+        let output = &self.tree.output;
         let shape = format!("{} by ({})", output.origin, self.shaped_texts(&key.slots).join(", "));
         let store = Store { name: "result".to_owned(), shape, filters: Vec::new() };
         let rows = match &*root.source {
@@ -60,7 +61,8 @@ impl Lowering<'_> {
     }
 
     fn computed(&mut self, key: &Key, writer: Arc<Writer>, name: &str) -> Weighted {
-        let (tree, own) = (self.tree, key.clone());
+        let tree = self.tree;
+        let own = key.clone();
         let table =
             self.table(&tree.root, key.slots.iter().copied().chain(writer.needed()).collect());
         let write: WriteRow = Arc::new(move |slots, arena, out| {
@@ -115,7 +117,8 @@ impl Lowering<'_> {
         let Upserts { input, key, store } = upserts;
         let table = self.table(input, needed.iter().chain(&key.slots).copied().collect());
         let format = self.format(needed);
-        let (own, written) = (key.clone(), format.clone());
+        let own = key.clone();
+        let written = format.clone();
         let write: WriteRow = Arc::new(move |slots, arena, out| {
             let mut record = arena.buffer();
             written.write(slots, &mut record);
@@ -150,8 +153,8 @@ fn write_record<'a>(
     arena: &'a Arena,
     out: &mut Vec<u8>,
 ) -> Result<(), Failure> {
-    let (output, value) =
-        (&writer.output, writer.value(slots, from.and_then(|it| it.value), arena)?);
+    let output = &writer.output;
+    let value = writer.value(slots, from.and_then(|it| it.value), arena)?;
     let time = output.time.map_or(Ok(Timestamp::NONE), |slot| timestamp(slots[slot]))?;
     out.extend_from_slice(value);
     out.extend(time.0.to_be_bytes());
@@ -314,12 +317,14 @@ impl WeightedOperator for Least {
             }
             _ => (0, false, None),
         };
-        let (mut least, mut further) = (before, counted);
+        let mut least = before;
+        let mut further = counted;
         for (record, mut weight) in changes.iter() {
             if weight < 0 && least == Some(record) {
                 (least, weight) = (None, weight + 1);
             } else if weight > 0 && least.is_none() {
-                (least, weight) = (Some(record), weight - 1);
+                least = Some(record);
+                weight -= 1;
             }
             let added = add_further(key, record, weight, state)?;
             further = further.checked_add(added).ok_or_else(Halt::overflow)?;

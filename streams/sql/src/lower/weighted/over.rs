@@ -67,9 +67,11 @@ impl Lowering<'_> {
         let functions = Arc::new(Functions::new(calls, &plan.order, false));
         let carried = self.format(&(needed - &functions.results().collect())).slots().to_vec();
         let columns = carried.iter().copied().chain(functions.results()).collect();
-        let (slots, ties) = (plan.partition.clone(), plan.ties.clone());
+        let slots = plan.partition.clone();
+        let ties = plan.ties.clone();
         let read = functions.slots().chain([&carried[..], &slots, &ties].concat()).collect();
-        let (table, letter_header) = (self.table(&plan.input, read), self.letter_header(&carried));
+        let table = self.table(&plan.input, read);
+        let letter_header = self.letter_header(&carried);
         let operator = Over { partition: Partition::new(functions.clone()), limits, letter_header };
         let write: WriteRow = Arc::new(move |values, arena, out| {
             let mut bytes = arena.buffer();
@@ -88,7 +90,8 @@ impl Lowering<'_> {
 
     /// The calls that affect the result, in an order that does not depend on the statement.
     fn used_calls(&self, calls: &[OverCall], needed: &Slots) -> Vec<OverCall> {
-        let (mut calls, columns) = (calls.to_vec(), &self.tree.columns);
+        let mut calls = calls.to_vec();
+        let columns = &self.tree.columns;
         calls.retain(|it| needed.contains(&it.result) || columns[it.result].places.is_some());
         calls.sort_by_key(|it| &columns[it.result].text);
         calls
@@ -144,7 +147,8 @@ impl Over {
             self.partition.change(&key, weight.signum(), state)?;
             cursor.weight += weight.signum();
             if cursor.weight == weight {
-                (cursor.stored, cursor.weight) = (cursor.stored + 1, 0);
+                cursor.stored += 1;
+                cursor.weight = 0;
                 continue;
             }
             // The changes are at most a page, so only further copies count.
@@ -186,7 +190,8 @@ impl Over {
         state: &State<'_>,
         out: &mut Out,
     ) -> Result<Reach, Halt> {
-        let (inserted, partition) = (self.copies(item, weight.max(0), state)?, &self.partition);
+        let inserted = self.copies(item, weight.max(0), state)?;
+        let partition = &self.partition;
         let mut frames = inserted.clone();
         let mut include = |place: Place| {
             if place < frames[0] {

@@ -43,7 +43,8 @@ impl Binder<'_> {
                 self.columns[*slot].flows = Some(sides.iter().map(|it| self.flows(*it)).collect());
                 self.columns[*slot].key_of = sides.map(|it| vec![it]).into();
             }
-            (joined.rows.table, joined.rows.placed) = (Some(Key { slots, ..own }), None);
+            joined.rows.table = Some(Key { slots, ..own });
+            joined.rows.placed = None;
         }
         Ok(joined)
     }

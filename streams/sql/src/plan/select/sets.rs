@@ -25,7 +25,8 @@ impl Selected {
 impl<'a> Binder<'a> {
     /// A query with several `SELECT`.
     pub(super) fn combine(&mut self, query: &'a Query) -> Result<Selected, SqlError> {
-        let (mut all, span): (Vec<Selected>, _) = (Vec::new(), query.selects[0].span);
+        let mut all: Vec<Selected> = Vec::new();
+        let span = query.selects[0].span;
         for select in &query.selects {
             let next = self.select(select, &[])?;
             next.rows.check_has_from()?;
@@ -89,21 +90,23 @@ impl<'a> Binder<'a> {
         let origins: Vec<_> = all.iter().map(|it| &it.rows.origin[..]).collect();
         let origin = format!("({})", origins.join(" UNION "));
         let filters = all.iter().flat_map(|it| it.rows.filters.clone()).collect();
-        let (has_state, spans) = (all.iter().any(|it| it.rows.has_state), all[0].spans.clone());
+        let has_state = all.iter().any(|it| it.rows.has_state);
+        let spans = all[0].spans.clone();
         let column_inputs = all[0].inputs.clone();
         let (keys, times): (Vec<_>, _) =
             all.iter().map(|it| (it.rows.key().to_vec(), it.rows.time)).unzip();
         let mut inputs: Vec<_> = all.into_iter().map(|it| it.rows.node).collect();
         let rows = if is_table {
-            let (key, time) =
-                (self.union_key(&mut inputs, &keys, &mut slots), self.united(times, &mut slots));
+            let key = self.union_key(&mut inputs, &keys, &mut slots);
+            let time = self.united(times, &mut slots);
             let node = Node::new(Source::Union { inputs, slots }, span);
             Rows { filters, ..Rows::of_table(node, key, time, &origin) }
         } else {
             let node = Node::new(Source::Union { inputs, slots }, span);
             Rows { has_state, ..self.after(node, &origin, filters) }
         };
-        let (key, time) = (key.expect("each branch has a key"), rows.time);
+        let key = key.expect("each branch has a key");
+        let time = rows.time;
         let relation = Relation { alias: None, items, record, key, time, is_element: false };
         Selected { rows, relation, spans, inputs: column_inputs, order: Vec::new() }
     }
@@ -142,15 +145,16 @@ impl<'a> Binder<'a> {
         let mut pairs: Vec<[Slot; 2]> =
             left.slots().into_iter().zip(right.slots()).map(Into::into).collect();
         if matches!(operator, SetOperator::IntersectAll | SetOperator::ExceptAll) {
-            let ([own, other], mut numbers) =
-                ([&left, &right].map(|it| each_once(&it.slots())), [0; 2]);
+            let [own, other] = [&left, &right].map(|it| each_once(&it.slots()));
+            let mut numbers = [0; 2];
             (left.rows, numbers[0]) = self.numbered(left.rows, own, Vec::new(), None, span);
             (right.rows, numbers[1]) = self.numbered(right.rows, other, Vec::new(), None, span);
             pairs.push(numbers);
         } else {
             left = self.distinct(left, span)?;
         }
-        let (mark, text) = (self.hidden_column("match"), self.texts(pairs.as_flattened()));
+        let mark = self.hidden_column("match");
+        let text = self.texts(pairs.as_flattened());
         let on = pairs.into_iter().map(|pair| self.same(pair)).collect();
         let mut rows =
             self.join_rows([left.rows, right.rows], TableJoinKind::Mark(mark), (on, &text), span);

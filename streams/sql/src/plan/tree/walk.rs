@@ -45,7 +45,8 @@ impl Node {
 
     /// This node, and all that it is computed from.
     pub(crate) fn all(&self) -> Vec<&Self> {
-        let (mut all, mut next) = (Vec::new(), vec![self]);
+        let mut all = Vec::new();
+        let mut next = vec![self];
         while let Some(node) = next.pop() {
             next.extend(node.inputs());
             all.push(node);

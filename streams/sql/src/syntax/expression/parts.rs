@@ -106,7 +106,8 @@ impl Converter<'_> {
     }
 
     fn named_window(&mut self, name: &their::Ident) -> Result<Over, SqlError> {
-        let (span, help) = (span_of(name.span), "write OVER (PARTITION BY … ORDER BY …)");
+        let span = span_of(name.span);
+        let help = "write OVER (PARTITION BY … ORDER BY …)";
         let found = self.windows.get(&name.value);
         let window = found.ok_or_else(|| lacks(span, &format!("window {}", name.value), help))?;
         self.dialect.copied.set(self.dialect.copied.get() + window.tokens);

@@ -68,7 +68,8 @@ impl BlockIndex {
 
     /// `blocks` has the last key and the place of each block, in order.
     fn new(mut blocks: &[(&[u8], BlockHandle)], free: &FreeBytes) -> Option<Self> {
-        let (mut groups, mut bytes) = (Vec::new(), 0);
+        let mut groups = Vec::new();
+        let mut bytes = 0;
         while !blocks.is_empty() {
             let group = Group::first_of(blocks);
             blocks = &blocks[group.blocks.len()..];

@@ -51,7 +51,8 @@ impl Resources {
         let seal = self.failures.seal.as_ref();
         let sealed = seal.zip(record.value).and_then(|(seal, value)| seal(value));
         let record = record.with(record.key, sealed.as_deref().map(str::as_bytes).or(record.value));
-        let (nodes, source) = (self.nodes.clone(), record.source);
+        let nodes = self.nodes.clone();
+        let source = record.source;
         let origin = format!("{}/{}/{}", source.topic, source.partition, record.offset);
         // A compacted topic takes no record without a key.
         let spare_key = self.outputs.topics[id.0].needs_keys.then_some(origin.as_bytes());

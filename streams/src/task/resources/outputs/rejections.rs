@@ -11,7 +11,8 @@ impl Resources {
     pub(crate) fn describe(&mut self, name: &TopicName, found: Topic) -> bool {
         let Ok(id) = self.outputs.topic(name.as_str()) else { return true };
         let topic = &mut self.outputs.topics[id.0];
-        (topic.needs_keys, topic.is_rejected) = (found.is_compacted, false);
+        topic.needs_keys = found.is_compacted;
+        topic.is_rejected = false;
         self.set_topic(name, found.partitions, found.batch_bytes_max)
     }
 

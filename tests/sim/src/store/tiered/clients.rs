@@ -100,7 +100,9 @@ fn check_records(
     slices: &[LogSlice],
 ) -> Result<Offset, Violation> {
     let mut aborted = view.aborted(from, slices).into_iter().peekable();
-    let (mut aborting, mut found, mut next) = (BTreeSet::new(), Vec::new(), from);
+    let mut aborting = BTreeSet::new();
+    let mut found = Vec::new();
+    let mut next = from;
     for slice in slices {
         for batch in split_batches(&slice.bytes()?) {
             let (header, batch) = batch?;
@@ -142,7 +144,8 @@ fn check_records(
 
 /// Checks that a search for the time of a record finds it or an earlier one, unless it needs a download.
 fn check_search(view: &ReadView, record: &Record) -> Result<(), Violation> {
-    let (offsets, time) = (view.log_start_offset..=record.offset, Timestamp(record.timestamp));
+    let offsets = view.log_start_offset..=record.offset;
+    let time = Timestamp(record.timestamp);
     match view.offset_for_timestamp(time) {
         Ok(Some((offset, found, _))) if offsets.contains(&offset) && found >= time => Ok(()),
         Err(ReadError::Remote { offset }) if offsets.contains(&offset) => Ok(()),
@@ -152,7 +155,8 @@ fn check_search(view: &ReadView, record: &Record) -> Result<(), Violation> {
 
 /// Begins or continues a transaction. Each one has a new producer epoch, which also serves as its start time.
 pub(super) fn write_in_transaction(leader: &Local) {
-    let (executor, now) = (&leader.process.site.executor, leader.now());
+    let executor = &leader.process.site.executor;
+    let now = leader.now();
     let producer_id = ProducerId(executor.within(PRODUCERS) as i64);
     let first = (ProducerEpoch((2 * executor.now() / TICK) as i16), Sequence(0));
     leader.drive(|replica, output| {
@@ -180,7 +184,8 @@ pub(super) fn write_in_transaction(leader: &Local) {
 
 /// Commits or aborts the oldest open transaction.
 pub(super) fn end_transaction(leader: &Local) {
-    let (executor, now) = (&leader.process.site.executor, leader.now());
+    let executor = &leader.process.site.executor;
+    let now = leader.now();
     let (result, event) = executor.one_of(&[
         (TransactionResult::Commit, "transaction committed"),
         (TransactionResult::Abort, "transaction aborted"),

@@ -30,7 +30,8 @@ use crate::store::tiers::{self, Local, is_intact, lineage, report};
 use crate::world::{TICK, World};
 
 pub(super) async fn run(original: &Arc<Site>) -> Result<(), Violation> {
-    let (mut site, group) = (original.clone(), original.world(|world| scratch(world)));
+    let mut site = original.clone();
+    let group = original.world(|world| scratch(world));
     end_faults(&site).await?;
     settle(&site, group).await?;
     let is_replicated = site.world(|it| it.cluster.groups[group].assignment.len() == REPLICAS);
@@ -184,7 +185,8 @@ async fn lose_local_objects(site: &Arc<Site>, group: GroupId) -> Result<(), Viol
     settle(site, group).await?;
     let replicas = site.world(|world| members(site, world, group));
     let replica = site.executor.one_of(&replicas);
-    let (view, mut lost) = (replica.view(), Vec::new());
+    let view = replica.view();
+    let mut lost = Vec::new();
     let local = view.remote.iter_from(view.local_start());
     for segment in local.filter(|it| it.base_offset >= view.local_start() && !it.is_lost) {
         damage_object(site, &replica, segment);
@@ -223,8 +225,8 @@ async fn repair_leader(site: &Arc<Site>, group: GroupId) -> Result<(), Violation
     let report = || site.with(|it| it.damaged[&leader.id]).then_some(());
     site.executor.until(|| report().ok_or_else(|| "damage is not reported".to_owned())).await?;
     let follower = replicas.iter().find(|it| it.id != leader.id).expect("the group is replicated");
-    let (copies, mut search) =
-        (LogFiles::of(&follower.view()), LogFiles::of(&leader.view()).search());
+    let copies = LogFiles::of(&follower.view());
+    let mut search = LogFiles::of(&leader.view()).search();
     while !search.is_complete() {
         let Some(mut gap) = search.step()? else { continue };
         let offered = copies.batch(gap.wanted())?.map(|copy| gap.offer(copy)).transpose()?;
@@ -238,7 +240,8 @@ async fn repair_leader(site: &Arc<Site>, group: GroupId) -> Result<(), Violation
 
 /// Expired objects must disappear. So must all others, once the topic and the points that have it are gone.
 async fn delete_topic(site: &Arc<Site>, group: GroupId) -> Result<(), Violation> {
-    let (executor, key) = (&site.executor, key_of(group));
+    let executor = &site.executor;
+    let key = key_of(group);
     if let Some(bound) = site.with(|it| it.tiers.bounds.get(&key).copied())
         && !site.config.has_backups()
     {
@@ -287,19 +290,21 @@ pub(super) async fn restore(source: &Site) -> Result<(), Violation> {
 
 /// A cluster with another store reads the objects of its source, copies them, and continues without it.
 async fn serve_restored(source: &Site, selected: &Selected) -> Result<(), Violation> {
-    let (executor, known) = (&source.executor, &selected.known);
+    let executor = &source.executor;
+    let known = &selected.known;
     let Some(group) = known.step.image.topic("scratch").map(|it| group_of(it.id)) else {
         return Ok(());
     };
     let loaded = load_cluster(&source.bucket, selected, executor.one_of(&[1, 2, 3])).await?;
     let Some(mut world) = loaded else { return Ok(()) };
     world.now = executor.now();
-    let (bucket, mut damaged) = (Bucket::new(executor.clone(), DELAYS), known.segments.clone());
+    let bucket = Bucket::new(executor.clone(), DELAYS);
+    let mut damaged = known.segments.clone();
     damaged.retain(|name| !source.bucket.with(|it| it.checker.has_original(name)));
     let keyring = Keyring { cluster_id: "restored".into(), ..source.bucket.keyring() };
     bucket.with(|state| {
-        (state.checker.keyring, state.checker.requires_key) =
-            (keyring, source.config.has_key_from_start);
+        state.checker.keyring = keyring;
+        state.checker.requires_key = source.config.has_key_from_start;
         state.set(executor.now(), CLUSTER, Some(Bytes::new()));
         state.checker.segments.damaged.extend(damaged);
         state.fault_permille = executor.one_of(&[0, 20]);

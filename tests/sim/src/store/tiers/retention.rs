@@ -50,7 +50,8 @@ pub(in crate::store) fn report(site: &Site, key: PartitionKey, segment: RemoteSe
 
 /// Applies local retention, and starts the checks that are due.
 pub(super) fn apply(local: Local, keeper: &Arc<Keeper>) -> Result<(), Violation> {
-    let (site, key) = (local.process.site.clone(), local.key());
+    let site = local.process.site.clone();
+    let key = local.key();
     if let Some((segment, _)) = keeper.first_bad() {
         site.bucket.with(|it| it.checker.segments.check_loss(&names::segment(key, &segment)))?;
         report(&site, key, segment);
@@ -59,7 +60,9 @@ pub(super) fn apply(local: Local, keeper: &Arc<Keeper>) -> Result<(), Violation>
         keeper.observe(suspects, local.view().log_start_offset);
     }
     let Tiering { local_ms, local_bytes, .. } = site.tiering();
-    let (now, before, kept_from) = (local.now(), local.view().local_start(), keeper.kept_from());
+    let now = local.now();
+    let before = local.view().local_start();
+    let kept_from = keeper.kept_from();
     let due = local.drive(|it, _| {
         it.with_log(|log| log.apply_local_retention_before(kept_from, now, local_ms, local_bytes))
     });
@@ -78,7 +81,8 @@ pub(super) fn apply(local: Local, keeper: &Arc<Keeper>) -> Result<(), Violation>
 
 /// Checks the objects of the records that a replica has deleted since its local start was `before`.
 fn check_deletion(local: &Local, before: Offset) -> Result<(), Violation> {
-    let (site, view) = (&local.process.site, local.view());
+    let site = &local.process.site;
+    let view = local.view();
     if view.local_start() <= before {
         return Ok(());
     }

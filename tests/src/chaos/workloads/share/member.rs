@@ -83,7 +83,8 @@ impl Member {
     /// Runs some requests, and notes an event if they fail or are slow.
     fn attempt<T>(&mut self, what: &str, run: impl FnOnce(&mut Self) -> Tested<T>) -> Option<T> {
         let begun = Instant::now();
-        let (result, took) = (run(self), begun.elapsed());
+        let result = run(self);
+        let took = begun.elapsed();
         if result.is_err() || took > SLOW {
             let outcome = result.as_ref().map_or_else(message, |_| "done");
             let member = &self.membership.id;
@@ -124,7 +125,8 @@ impl Member {
         let session = match self.sessions.entry(address.to_owned()) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => {
-                let (logged_in, client) = (Instant::now(), self.user.connect(address, TIMEOUT)?);
+                let logged_in = Instant::now();
+                let client = self.user.connect(address, TIMEOUT)?;
                 let mut consumer = Consumer::new(client, self.membership.clone(), &partitions);
                 let fetch = &mut consumer.next_fetch;
                 (fetch.max_wait_ms, fetch.min_bytes, fetch.max_records) = (50, 1, 100);
@@ -136,11 +138,13 @@ impl Member {
             session.logged_in = Instant::now();
             session.consumer.client.log_in(&self.user.name, PASSWORD)?;
         }
-        let (fetched_at, mut has_records) = (self.ledger.lock().now(), false);
+        let fetched_at = self.ledger.lock().now();
+        let mut has_records = false;
         for partition in
             session.consumer.fetch()?.responses.into_iter().flat_map(|it| it.partitions)
         {
-            let (index, code) = (partition.partition_index, partition.error_code);
+            let index = partition.partition_index;
+            let code = partition.error_code;
             if code != 0 {
                 self.ledger.lock().events.note(format!("[{index}] at {address}: error {code}"));
             }

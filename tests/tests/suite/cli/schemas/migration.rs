@@ -25,8 +25,8 @@ fn write(broker: &Broker, lines: &str) -> Tested<i16> {
         let (key, value) = line.split_once(' ').map_or((line, None), |it| (it.0, Some(it.1)));
         batch.append(Timestamp(now_ms()), Some(key.as_bytes()), value.map(str::as_bytes), &[]);
     }
-    let (mut client, batch) =
-        (RawClient::connect(broker.bootstrap())?, batch.build(&BatchFields::default())?);
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    let batch = batch.build(&BatchFields::default())?;
     requests::await_leaders(&mut client, TOPIC, 1)?;
     Ok(requests::produce(&mut client, TOPIC, batch)?.error_code)
 }
@@ -120,7 +120,8 @@ pub(super) fn registry_migrates_in_with_the_mirror_and_back() -> Tested {
     eventually("the target has the schemas", || Ok(content(target)? == expected))?;
     assert_eq!(ok(target, read, "")?.trim(), bill);
 
-    let (register, schema) = ("schema register orders-value - --type avro", record("c", "int"));
+    let register = "schema register orders-value - --type avro";
+    let schema = record("c", "int");
     fails(target, register, &schema, "follow")?;
     ok(target, "schema lead", "")?;
     assert_ne!(write(target, RECORDS)?, 0, "only the registry writes its topic");

@@ -63,7 +63,8 @@ pub(super) fn sql_shows_what_consume_http_and_the_console_show() -> Tested {
         for index in 0..TOPICS_PER_CONTEXT {
             let topic = requests::create_topic(&mut client, "readers", 1, &[])?;
             let format = [Format::Avro, Format::Protobuf, Format::Json][topics.len() % 3];
-            let (case, id) = (Case::new(format, topics.len(), random), first_id + 2 * index);
+            let case = Case::new(format, topics.len(), random);
+            let id = first_id + 2 * index;
             case.import(broker, context, &topic, id)?;
             let samples: Vec<_> = (0..RECORDS).map(|_| case.sample(random)).collect();
             for sample in &samples {
@@ -102,7 +103,8 @@ fn compare(broker: &Broker, topic: &str, samples: &[Sample]) -> Tested {
         let console = get(broker.admin(), &path)?;
         let text =
             console["record"]["value"].as_str().ok_or_else(|| format!("{path}: {console}"))?;
-        let (read, consumed) = (&page["records"][offset]["value"], &consumed[offset]);
+        let read = &page["records"][offset]["value"];
+        let consumed = &consumed[offset];
         let shown = json!({
             "sql": [rows[offset], columns[offset]],
             "http": [read["data"], read["schema_message"], read["schema_branches"]],

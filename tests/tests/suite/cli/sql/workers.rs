@@ -23,7 +23,8 @@ fn twice(body: &[u8]) -> (u16, String) {
 
 pub(super) fn query_calls_workers_only_if_asked_and_never_pushes() -> Tested {
     let broker = broker_with_orders()?;
-    let ((twice, calls), (crm, pushes)) = (http::server_with(twice)?, http::server()?);
+    let (twice, calls) = http::server_with(twice)?;
+    let (crm, pushes) = http::server()?;
     let create = |name: &str, url: &str| -> Tested {
         let output = run(&["worker", "create", name, "--url", url, "--admin", broker.admin()], "")?;
         assert!(output.status.success(), "{}", output.stderr);

@@ -137,7 +137,8 @@ fn inputs(round: i64) -> Vec<Input> {
     let mut random = ChaCha8Rng::seed_from_u64(round.cast_unsigned());
     let mut inputs = Vec::new();
     for (number, key) in (0..).zip(KEYS) {
-        let (time_ms, id) = (START_MS + round * HOUR_MS + number, 10 * round + number);
+        let time_ms = START_MS + round * HOUR_MS + number;
+        let id = 10 * round + number;
         let mut add = |topic, value| inputs.push(Input { topic, key, time_ms, value });
         let at = time_ms - 30 * MINUTE_MS;
         if number % 3 != round / 3 % 3 {

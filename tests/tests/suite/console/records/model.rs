@@ -58,7 +58,8 @@ pub(super) fn pages_of_random_logs_equal_fetches() -> Tested {
     for round in 0..rounds(3) {
         let seed = seed() + u64::from(round);
         let random = &mut ChaCha8Rng::seed_from_u64(seed);
-        let (is_ordered, is_compacted) = (round % 3 != 1, round % 3 == 2);
+        let is_ordered = round % 3 != 1;
+        let is_compacted = round % 3 == 2;
         let mut configs = vec![("internal.segment.bytes", "200000")];
         if is_compacted {
             configs.extend([("cleanup.policy", "compact"), ("max.compaction.lag.ms", "100")]);
@@ -168,7 +169,8 @@ impl Writer<'_> {
                 request.topics[0].partitions[0].partition = partition;
                 let fetched = requests::fetch_with(leader, &request)?;
                 assert_eq!(fetched.error_code, 0);
-                let (batches, from) = (batch::split(&fetched.records.unwrap_or_default())?, next);
+                let batches = batch::split(&fetched.records.unwrap_or_default())?;
+                let from = next;
                 let Some(last) = batches.last() else { break };
                 next = last.end_offset();
                 for batch in &batches {
@@ -193,15 +195,15 @@ impl Writer<'_> {
 
 /// Random parameters that select records, and the records of the model that they select.
 fn selection(model: &[Record], random: &mut ChaCha8Rng) -> (String, Vec<Record>) {
-    let (mut query, mut selected) =
-        (format!("limit={}", random.random_range(20..120)), model.to_vec());
+    let mut query = format!("limit={}", random.random_range(20..120));
+    let mut selected = model.to_vec();
     selected.retain(|it| it.value != MARKER);
     let mut select = |parameter: String, is_selected: &dyn Fn(&Record) -> bool| {
         query.extend(["&", &parameter]);
         selected.retain(is_selected);
     };
-    let (partition, key) =
-        (random.random_range(0..4), format!("key-{}", random.random_range(0..KEYS)));
+    let partition = random.random_range(0..4);
+    let key = format!("key-{}", random.random_range(0..KEYS));
     if random.random_bool(0.3) {
         select(format!("partition={partition}"), &|it| it.place.0 == partition);
     }

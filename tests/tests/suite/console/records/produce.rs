@@ -58,7 +58,8 @@ pub(super) fn produced_record_equals_that_of_its_command(console: &Console) -> T
         (&typed, json!({ "key": "k", "tombstone": true }), None),
     ] {
         let read = || (0..3).map(|index| fetch(console, topic, index)).collect::<Tested<Vec<_>>>();
-        let (before, change) = (read()?, with_topic(topic, change));
+        let before = read()?;
+        let change = with_topic(topic, change);
         run_command(&guest.apply(KIND, &change)?)?;
         let after = read()?;
         let new = after.iter().zip(&before).map(|(after, before)| &after[before.len()..]);
@@ -86,7 +87,8 @@ pub(super) fn produced_record_equals_that_of_its_command(console: &Console) -> T
 pub(super) fn invalid_record_is_rejected_at_its_field(console: &Console) -> Tested {
     let topic = create(console, &[("cleanup.policy", "compact"), ("max.message.bytes", "1000")])?;
     console.vltava(&format!("schema register {topic}-value - --type avro <<< {}", word(ORDER)))?;
-    let (admin, order) = (console.admin()?, r#"{"id":1}"#);
+    let admin = console.admin()?;
+    let order = r#"{"id":1}"#;
     for (change, field) in [
         (json!({ "value": order }), "key"),
         (json!({ "key": "k" }), "value"),

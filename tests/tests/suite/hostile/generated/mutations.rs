@@ -244,7 +244,8 @@ fn number(value: usize, bytes: usize) -> Vec<u8> {
 
 /// `content` after a length, which is `None` for null.
 fn prefixed(length: Length, count: Option<usize>, content: &[u8]) -> Vec<u8> {
-    let (mut bytes, count) = (Vec::new(), count.map_or(-1, |count| count as i64));
+    let mut bytes = Vec::new();
+    let count = count.map_or(-1, |count| count as i64);
     match length {
         Length::Compact => put_unsigned(&mut bytes, (count + 1) as u32),
         Length::Short => bytes.put_i16(count as i16),

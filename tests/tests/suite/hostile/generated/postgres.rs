@@ -83,8 +83,8 @@ impl Target {
     /// Sends the messages once for each variant, cut and false length of each of them.
     fn mutate(&mut self, first: &[Message], messages: &[Message]) -> Tested {
         for (at, (kind, fields)) in messages.iter().enumerate() {
-            let (before, body) =
-                ([frames(first), frames(&messages[..at])].concat(), encode(fields));
+            let before = [frames(first), frames(&messages[..at])].concat();
+            let body = encode(fields);
             let after =
                 if self.awaits_statements { frames(&messages[at + 1..]) } else { Vec::new() };
             let cuts = (0..fields.len()).map(|count| Variant {
@@ -123,7 +123,8 @@ impl Target {
 
     /// Returns all responses on a new connection. A client that leaves at once cancels its statement.
     fn send(&self, bytes: &[u8], leaves: bool) -> Tested<String> {
-        let (mut client, mut response) = (RawClient::connect(self.broker.postgres()?)?, Vec::new());
+        let mut client = RawClient::connect(self.broker.postgres()?)?;
+        let mut response = Vec::new();
         // The broker may close the connection before it has read everything.
         let _ = client.send_bytes(bytes);
         let _ = if leaves { client.finish() } else { client.send_bytes(END) };

@@ -121,7 +121,8 @@ impl<'a> Differences<'a> {
                     *value = value.replacen(&self.rows[closed], "", 1);
                 }
                 let key = session.split(' ').next().unwrap_or_default();
-                (*session, *at) = (format!("{key} {start}/{end}"), end - 1);
+                *session = format!("{key} {start}/{end}");
+                *at = end - 1;
             }
             gone.retain(|it| !is_closed(it));
         }

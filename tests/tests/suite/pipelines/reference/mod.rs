@@ -60,7 +60,8 @@ pub(crate) fn results_are_those_of_the_reference() -> Tested {
     command.current_dir(scratch.path());
     let theirs = process::succeed(&mut command, input.as_bytes(), DEADLINE)?.stdout;
     let mut theirs = theirs.split(".\n");
-    let (mut count, mut shortest) = (0, BTreeMap::<_, (usize, String)>::new());
+    let mut count = 0;
+    let mut shortest = BTreeMap::<_, (usize, String)>::new();
     for (name, records) in &histories {
         let made = records.iter().map(|record| {
             let answers = theirs.by_ref().take(1 + clocks(name, record.is_newest).len());
@@ -132,7 +133,8 @@ fn compare(name: &str, records: &[Sent], theirs: Vec<Vec<Made>>) -> Tested<Compa
 /// Random records with few keys: some out of order, some with equal timestamps, some with a null.
 fn records(name: &str, random: &mut ChaCha8Rng) -> Vec<Sent> {
     let has_other = name.contains("join") || matches!(name, "cogroup" | "merge");
-    let (span, count) = ([1, 5, 20][random.random_range(0..3)], random.random_range(2..40));
+    let span = [1, 5, 20][random.random_range(0..3)];
+    let count = random.random_range(2..40);
     let (mut at, mut newest) = (1000, 0);
     let record = |number| {
         at += random.random_range(0..=span);

@@ -254,7 +254,8 @@ fn join_tables(t: &Topology, name: &str) {
 
 fn look_up(t: &Topology, name: &str) {
     let text = nullable(utf8());
-    let (input, is_left) = (t.stream("in", (text, utf8())), name.starts_with("left"));
+    let input = t.stream("in", (text, utf8()));
+    let is_left = name.starts_with("left");
     if name.ends_with("global") {
         let reference = |record: Record<'_, Text, Utf8>, key: &mut Buffer| {
             let value: &str = record.value;

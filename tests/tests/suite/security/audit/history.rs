@@ -53,8 +53,8 @@ impl Model {
     /// Makes an attempt, and returns its event.
     fn attempt(&mut self, broker: &Broker, random: &mut ChaCha8Rng) -> Tested<Expected> {
         let user = random.random_range(0..2);
-        let (action, topic) =
-            (*ACTIONS.choose(random).ok_or("action")?, *TOPICS.choose(random).ok_or("topic")?);
+        let action = *ACTIONS.choose(random).ok_or("action")?;
+        let topic = *TOPICS.choose(random).ok_or("topic")?;
         let address = IpAddr::from([127, 0, 0, random.random_range(1..4)]);
         let client = &mut RawClient::connect_from(address, broker.listener("SASL_PLAINTEXT")?)?;
         client.log_in(&self.users[user], PASSWORD)?;
@@ -81,7 +81,8 @@ impl Model {
             self.topics.remove(topic);
             self.topics.extend(after.map(|partitions| (topic, partitions)));
         }
-        let (user, resource) = (format!("User:{}", self.users[user]), format!("topic:{topic}"));
+        let user = format!("User:{}", self.users[user]);
+        let resource = format!("topic:{topic}");
         Ok((user, address, action.to_owned(), resource, format!("{result:?}"), rule))
     }
 }
@@ -98,8 +99,8 @@ pub(super) fn audit_log_equals_a_model_also_after_crashes() -> Tested {
     ] {
         run_as_admin(&broker, &format!("acl {rule} User:{} {permission}", users[user]))?;
     }
-    let (mut model, mut random) =
-        (Model { users, topics: BTreeMap::new() }, ChaCha8Rng::seed_from_u64(SEED));
+    let mut model = Model { users, topics: BTreeMap::new() };
+    let mut random = ChaCha8Rng::seed_from_u64(SEED);
     let mut expected = Vec::new();
     for round in 0..ROUNDS {
         for _ in 0..STEPS {
@@ -109,7 +110,8 @@ pub(super) fn audit_log_equals_a_model_also_after_crashes() -> Tested {
         let last = format!("last-{round}");
         assert_eq!(create_topic(&mut RawClient::connect(broker.bootstrap())?, &last)?, 0);
         broker.restart()?;
-        let (user, resource) = ("User:ANONYMOUS".to_owned(), format!("topic:{last}"));
+        let user = "User:ANONYMOUS".to_owned();
+        let resource = format!("topic:{last}");
         let [action, result, rule] = ["topic.create", "Ok", "super user"].map(str::to_owned);
         expected.push((user, [127, 0, 0, 1].into(), action, resource, result, rule));
     }

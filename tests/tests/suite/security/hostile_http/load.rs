@@ -59,11 +59,14 @@ fn attack(scene: &Scene) -> Tested {
     for resource in [TOPIC, GROUP] {
         Rules::of(broker, &hostile)?.allow(resource, ALL)?;
     }
-    let (admin, rest, scale) = (broker.admin(), broker.http()?, rounds(1) as usize);
+    let admin = broker.admin();
+    let rest = broker.http()?;
+    let scale = rounds(1) as usize;
     let mut floods = vec![(admin, ("POST /sql".to_owned(), slow_sql()))];
     for (at, route) in COSTLY.iter().chain(ROUTES).chain(REGISTRY_ROUTES).enumerate() {
         let address = if route.0 == Admin { admin } else { rest };
-        let (variants, is_costly) = (scene.requests(route), at < COSTLY.len());
+        let variants = scene.requests(route);
+        let is_costly = at < COSTLY.len();
         let choice = at + seed() as usize;
         // The first variant is valid, and the others have a hostile part.
         let others = variants
@@ -73,7 +76,8 @@ fn attack(scene: &Scene) -> Tested {
             .take(scale.min(variants.len() - 1));
         for (number, (line, body)) in variants.iter().take(1).chain(others).enumerate() {
             let response = send(address, &hostile, line, body)?;
-            let (status, must_succeed) = (response.status, is_costly && number == 0);
+            let status = response.status;
+            let must_succeed = is_costly && number == 0;
             let is_expected = if must_succeed { status == 200 } else { status != 500 };
             assert!(is_expected, "{line:.200}: {status} {:.500}", response.body);
         }
@@ -112,7 +116,8 @@ fn read_together(scene: &Scene, users: [&str; 2]) -> Tested {
 
 /// Fills the store of a pipeline with rows that are each larger than a page, and checks the pages.
 fn store_huge_state(broker: &Broker) -> Tested {
-    let (mut client, sql) = (RawClient::connect(broker.bootstrap())?, Sql::at(broker.admin()));
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    let sql = Sql::at(broker.admin());
     for topic in ["sales", "items"] {
         client.call(7, &requests::create_topic_request(topic, 1, &[]))?;
         requests::await_elected(&mut client, topic)?;
@@ -121,7 +126,8 @@ fn store_huge_state(broker: &Broker) -> Tested {
         "CREATE PIPELINE huge AS INSERT INTO joined \
          SELECT s.k, t.a FROM sales s JOIN TABLE(items) t ON s.k = t._key",
     )?;
-    let (value, rows) = (format!(r#"{{"a":[{}0]}}"#, "0,".repeat(150_000)), rounds(8));
+    let value = format!(r#"{{"a":[{}0]}}"#, "0,".repeat(150_000));
+    let rows = rounds(8);
     for row in 1..=rows {
         let mut batch = RawBatch::of_value(&value, now_ms());
         batch.records[0].key = Some(format!("k{row:05}").into_bytes());

@@ -160,7 +160,8 @@ fn name(tenant: &Tenant, kind: &str, number: usize, length: usize) -> String {
 }
 
 fn share_session(client: &mut RawClient, tenant: &Tenant, number: usize) -> Tested<i16> {
-    let (group, member) = (name(tenant, "share", number / 100, 0), number.to_string());
+    let group = name(tenant, "share", number / 100, 0);
+    let member = number.to_string();
     let heartbeat = ShareGroupHeartbeatRequest::default()
         .with_group_id(text(&group).into())
         .with_member_id(text(&member))

@@ -42,7 +42,9 @@ impl<'a> HttpAttacks<'a> {
 
     /// Starts requests that last long, that search the bombs, or that query them, depending on the round.
     fn start(&self, round: usize, counts: [usize; 3]) -> Tested<[Flood; 3]> {
-        let (broker, user, topic) = (self.broker, &self.hostile.user, &self.bombs);
+        let broker = self.broker;
+        let user = &self.hostile.user;
+        let topic = &self.bombs;
         let search = format!("GET /console/api/search?topic={topic}&text=zzz&budget=10000");
         let query = json!({ "sql": format!("SELECT count(*) FROM \"{topic}\"") }).to_string();
         let (page, body, offset) = match round % 3 {

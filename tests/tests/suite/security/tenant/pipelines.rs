@@ -46,7 +46,8 @@ pub(super) fn feed_bombs(broker: &Broker, duration: Duration) -> Tested {
     }
     bomb.attributes = codec::ZSTD;
     bomb.payload = Some(zstd::encode_all(&bomb.encoded_records()[..], 1)?);
-    let (mut client, bomb) = (RawClient::connect(broker.bootstrap())?, bomb.encode());
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    let bomb = bomb.encode();
     for _ in 0..=duration.as_secs() / 60 {
         for partition in 0..PARTITIONS {
             let request = requests::produce_request("hostile_in", partition, -1, bomb.clone());
@@ -68,7 +69,8 @@ pub(super) fn probe<T>(
     std::thread::scope(|scope| {
         let (working, ended) = channel::<()>();
         let prober = scope.spawn(move || -> Tested<Written> {
-            let (begun, mut latencies) = (Instant::now(), vec![pass_record(&mut client)?]);
+            let begun = Instant::now();
+            let mut latencies = vec![pass_record(&mut client)?];
             while ended.recv_timeout(PROBE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 latencies.push(pass_record(&mut client)?);
             }
@@ -88,7 +90,8 @@ fn pass_record(client: &mut RawClient) -> Tested<Duration> {
     let end = requests::list_offsets(client, 7, "honest_out", -1)?.offset;
     let fetch =
         requests::fetch_request("honest_out", end).with_min_bytes(1).with_max_wait_ms(5_000);
-    let (begun, batch) = (Instant::now(), RawBatch::of_value(r#"{"s":"x"}"#, now_ms()));
+    let begun = Instant::now();
+    let batch = RawBatch::of_value(r#"{"s":"x"}"#, now_ms());
     assert_eq!(requests::produce(client, "honest_in", batch.encode())?.error_code, 0);
     eventually("the honest pipeline writes the record", || {
         Ok(requests::fetch_with(client, &fetch)?.high_watermark > end)

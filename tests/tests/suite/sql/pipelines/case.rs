@@ -76,7 +76,8 @@ impl Catalog for Case {
 impl Case {
     pub(super) fn new(seed: u64) -> Self {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
-        let (is_timed, is_disordered) = (random.random_ratio(1, 3), random.random::<bool>());
+        let is_timed = random.random_ratio(1, 3);
+        let is_disordered = random.random::<bool>();
         let depth = *[1, 1, 2, 2, 2, 3, 3].choose(&mut random).unwrap();
         let mut generator =
             Generator { random: &mut random, is_timed, tables: 0, with: Vec::new() };
@@ -94,7 +95,8 @@ impl Case {
             "grace = INTERVAL '{grace} seconds', repartition = {}",
             random.random_ratio(1, 5)
         );
-        let (query, is_table) = (select(ours, &relation.ours), relation.is_table);
+        let query = select(ours, &relation.ours);
+        let is_table = relation.is_table;
         let mut case = Self {
             random,
             partitions,
@@ -154,10 +156,8 @@ impl Case {
     /// Writes changes of the tables, and then records of the streams.
     fn write_records(&mut self, is_timed: bool, disorder: i64) {
         for at in 0..self.random.random_range(0..60) {
-            let (topic, key) = (
-                *TABLES.choose(&mut self.random).unwrap(),
-                format!("k{}", self.random.random_range(0..5)),
-            );
+            let topic = *TABLES.choose(&mut self.random).unwrap();
+            let key = format!("k{}", self.random.random_range(0..5));
             let mut value = self.random.random_ratio(5, 6).then(|| self.row(&key));
             if let Some(value) = &mut value {
                 value["k"] = json!(key);
@@ -174,10 +174,8 @@ impl Case {
                 let items = 0..self.random.random_range(0..4);
                 value["items"] = items.map(|item| self.row(&format!("i{item}"))).collect();
             }
-            let (topic, key) = (
-                *STREAMS.choose(&mut self.random).unwrap(),
-                value["k"].as_str().map(str::to_owned),
-            );
+            let topic = *STREAMS.choose(&mut self.random).unwrap();
+            let key = value["k"].as_str().map(str::to_owned);
             let value = self.random.random_ratio(19, 20).then_some(value);
             self.write(topic, key, value, if is_timed { START_MS + 86_400_000 + at } else { time });
         }
@@ -196,8 +194,8 @@ impl Case {
         // With gaps, as after compaction. So the batch fits into any partition.
         let offset = self.records.len() as i64;
         let fields = BatchFields { base_offset: Offset(offset), ..BatchFields::default() };
-        let (mut builder, text) =
-            (BatchBuilder::new(Codec::None, None), value.as_ref().map(Value::to_string));
+        let mut builder = BatchBuilder::new(Codec::None, None);
+        let text = value.as_ref().map(Value::to_string);
         builder.append(
             Timestamp(time),
             key.as_ref().map(String::as_bytes),
@@ -241,7 +239,8 @@ impl Case {
             "CREATE PIPELINE p WITH ({}) AS INSERT INTO results {}",
             self.options, self.query
         );
-        let (query, expected) = (self.query.clone(), normalized(expected));
+        let query = self.query.clone();
+        let expected = normalized(expected);
         self.dialect = FIRST_DIALECT;
         let first = (&format!("in dialect 1: {pipeline}"), self.run_pipeline(&pipeline));
         self.dialect = DIALECT;

@@ -174,8 +174,8 @@ impl Generator<'_> {
     fn union(&mut self, a: Relation, b: Relation) -> Relation {
         let has_time = a.has_time && b.has_time;
         let [a, b] = [(a, "l"), (b, "r")].map(|(side, mark)| {
-            let (side, rest) =
-                (Relation { has_time, ..side }, format!("{{a}} a{}", self.maybe("WHERE", &["a"])));
+            let side = Relation { has_time, ..side };
+            let rest = format!("{{a}} a{}", self.maybe("WHERE", &["a"]));
             select(&format!("'{mark}' || a.id AS id, a.k, a.j, a.n, a.m"), &rest, &side, &side)
         });
         let unite = |a: &str, b: &str| format!("{} UNION ALL {}", &a[..a.len() - 1], &b[1..]);
@@ -208,7 +208,8 @@ impl Generator<'_> {
         let key = b.key.filter(|_| self.random.random_ratio(3, 4)).unwrap_or("j");
         let join =
             self.one_of(&["{a} a JOIN {b} b", "{a} a LEFT JOIN {b} b", "{b} b RIGHT JOIN {a} a"]);
-        let (own, and) = (self.one_of(&["k", "j"]), self.maybe("AND", &["a", "b"]));
+        let own = self.one_of(&["k", "j"]);
+        let and = self.maybe("AND", &["a", "b"]);
         let rest = format!("{join} ON a.{own} = b.{key}{and}{}", self.maybe("WHERE", &["a", "b"]));
         select(&self.joined("k"), &rest, a, &b)
     }
@@ -277,7 +278,8 @@ impl Generator<'_> {
             let topic =
                 if self.is_timed { TABLES[self.tables] } else { self.one_of(&TABLES) }.to_owned();
             self.tables += 1;
-            let (ours, key) = (format!("TABLE({topic})"), Some("_key"));
+            let ours = format!("TABLE({topic})");
+            let key = Some("_key");
             return Relation {
                 ours,
                 theirs: topic,

@@ -31,13 +31,15 @@ pub(super) enum Event {
 
 /// A history of these topics. All invalid rows are repaired before its last check.
 pub(super) fn generate(random: &mut ChaCha8Rng, topics: &[&'static str]) -> Vec<Event> {
-    let (mut events, mut invalid) = (Vec::new(), Vec::new());
+    let mut events = Vec::new();
+    let mut invalid = Vec::new();
     let (has_faults, has_invalid_rows) = (random.random_ratio(1, 2), random.random_ratio(1, 4));
     let (keys, pace) = (random.random_range(3..10), random.random_range(1..8));
     for round in 0..3 {
         for _ in 0..random.random_range(0..20 * topics.len()) {
             let topic = *topics.choose(random).unwrap();
-            let (key, is_table) = (format!("k{}", random.random_range(0..keys)), topic != STREAM);
+            let key = format!("k{}", random.random_range(0..keys));
+            let is_table = topic != STREAM;
             let value = row(random, &key);
             events.push(match random.random_range(0..40) {
                 0 | 1 if has_faults && is_table => Event::Compact(topic),

@@ -146,7 +146,8 @@ impl Pipeline {
 
     fn reread(&mut self, log: &Log, topic: &str) {
         for (index, position) in self.positions.get_mut(topic).into_iter().flatten().enumerate() {
-            let (name, partition) = (TopicName::new(topic), &log.topics[topic].partitions[index]);
+            let name = TopicName::new(topic);
+            let partition = &log.topics[topic].partitions[index];
             let batches = partition.batches(0, self.batch_records).collect();
             self.stepper.reread(&name, PartitionIndex(index as i32), batches);
             *position = partition.end;
@@ -193,7 +194,8 @@ impl Pipeline {
         log: &Log,
         topic: &str,
     ) -> Checked {
-        let (mut compacted, written) = (log.clone(), self.written);
+        let mut compacted = log.clone();
+        let written = self.written;
         compacted.topics.get_mut(topic).unwrap().compact(true);
         self.reread(&compacted, topic);
         self.catch_up(log)?;

@@ -33,11 +33,14 @@ pub(crate) fn both_formats_equal_postgresql() -> Tested {
     load(&broker, &mut oracle, &mut random)?;
     port.batch_execute(&format!("CREATE TABLE declared ({COLUMNS}); CREATE INDEX ON declared"))?;
 
-    let (cases, mut with_rows, mut failures) = (rounds(60) as usize, 0, Vec::new());
+    let cases = rounds(60) as usize;
+    let mut with_rows = 0;
+    let mut failures = Vec::new();
     let all = std::iter::from_fn(|| statements::generate(&mut random).pop());
     // Which rows fail depends on the order of evaluation.
     for statement in all.filter(|it| !it.contains("/* can fail */")).take(cases) {
-        let (text, expected) = (ours(&statement), as_text(&mut oracle, &theirs(&statement))?);
+        let text = ours(&statement);
+        let expected = as_text(&mut oracle, &theirs(&statement))?;
         with_rows += usize::from(!expected.is_empty());
         for (format, found) in [
             ("text", as_text(&mut port, &text)),

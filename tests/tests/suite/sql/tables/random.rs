@@ -62,7 +62,9 @@ struct Case {
 pub(crate) fn check(seeds: Range<u64>, postgres: &mut Postgres<'_>) {
     postgres(&format!("CREATE TEMP TABLE shape ({COLUMNS})")).unwrap();
     let given = std::env::var("VLTAVA_TEST_STATEMENT").ok();
-    let (cases, mut failed, mut with_rows) = (seeds.end - seeds.start, Vec::new(), 0);
+    let cases = seeds.end - seeds.start;
+    let mut failed = Vec::new();
+    let mut with_rows = 0;
     for seed in seeds {
         let (mut case, queries) = Case::new(seed, given.as_deref());
         match case.outcome(postgres) {
@@ -131,7 +133,8 @@ impl Case {
                 smaller.events.push(Event::Check);
                 smaller.events.dedup_by(|a, b| matches!((a, b), (Event::Check, Event::Check)));
                 if let Err(other) = smaller.outcome(postgres) {
-                    (*self, error) = (smaller, other);
+                    *self = smaller;
+                    error = other;
                 }
             }
         }

@@ -79,7 +79,8 @@ fn load(postgres: &mut Postgres<'_>) {
 /// Compares each pipeline with PostgreSQL after each round, and at the end with its query.
 pub(crate) fn check(postgres: &mut Postgres<'_>) {
     let numbers = numbers("all");
-    let (mut log, mut logs) = (Log::new(TABLES, 3), Vec::new());
+    let mut log = Log::new(TABLES, 3);
+    let mut logs = Vec::new();
     let mut results = vec![Vec::new(); numbers.len()];
     for round in 0..4 {
         for Change { table, key, row } in changes(round, postgres) {
@@ -98,11 +99,13 @@ pub(crate) fn check(postgres: &mut Postgres<'_>) {
 }
 
 fn check_query(query: &str, logs: &[Log], results: &[Vec<String>]) -> Checked {
-    let (mut last, result) = (logs.last().unwrap().clone(), results.last().unwrap());
+    let mut last = logs.last().unwrap().clone();
+    let result = results.last().unwrap();
     if result.iter().all(|row| row.contains(": null")) || *result == results[0] {
         return Err("its result in PostgreSQL is empty, or has not changed".into());
     }
-    let (mut pipeline, mut rows) = (Pipeline::new(query, &logs[0])?, Vec::new());
+    let mut pipeline = Pipeline::new(query, &logs[0])?;
+    let mut rows = Vec::new();
     for (log, expected) in logs.iter().zip(results) {
         pipeline.take_steps(log, 4)?;
         pipeline.fail_over();

@@ -88,7 +88,8 @@ fn random_groups_get_complete_balanced_and_stable_assignments() {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let processes: usize = rng.random_range(1..7);
         let mut members = vec![member(0, &[], &[])];
-        let (mut tasks, mut standbys) = (counts(&[6, 3]), 1);
+        let mut tasks = counts(&[6, 3]);
+        let mut standbys = 1;
         for _ in 0..20 {
             let at = rng.random_range(0..members.len());
             match rng.random_range(0..10) {

@@ -20,7 +20,8 @@ impl Queue {
 
     /// How many runs the coordinator visits, and how many bytes it writes.
     fn cost_of(&mut self, work: impl FnOnce(&mut Self)) -> (u64, usize) {
-        let (visits, batches) = (VISITS.get(), self.log.len());
+        let visits = VISITS.get();
+        let batches = self.log.len();
         work(self);
         (VISITS.get() - visits, self.log[batches..].iter().flatten().map(GroupRecord::bytes).sum())
     }
@@ -36,7 +37,8 @@ fn check_cost_of_single_jobs(queue: &mut Queue, first: i64) {
     let jobs = 200;
     let (visits, bytes) =
         queue.cost_of(|queue| (first..first + jobs).for_each(|offset| queue.do_job("a", offset)));
-    let (visits, bytes) = (visits / jobs as u64, bytes / jobs as usize);
+    let visits = visits / jobs as u64;
+    let bytes = bytes / jobs as usize;
     assert!(visits < 100 && bytes < 2_500, "{visits} visits, {bytes} bytes");
 }
 
@@ -81,7 +83,8 @@ fn backlog_of_a_key_neither_holds_up_others_nor_adds_to_the_cost() {
 fn ordered_job_has_a_bounded_cost_when_members_outnumber_keys() {
     const JOBS: usize = 8_000;
     for (keys, member_count) in [(1_667, 8), (100, 3)] {
-        let (mut queue, mut rng) = (Queue::new(ordered()), ChaCha8Rng::seed_from_u64(0));
+        let mut queue = Queue::new(ordered());
+        let mut rng = ChaCha8Rng::seed_from_u64(0);
         (0..JOBS).for_each(|_| queue.append(1, Some(rng.random_range(0..keys)), Now));
         let mut members: Vec<_> = (0..member_count).map(|it| (format!("m{it}"), vec![])).collect();
         for (member, _) in &members {
@@ -95,7 +98,8 @@ fn ordered_job_has_a_bounded_cost_when_members_outnumber_keys() {
                 }
             }
         });
-        let (visits, bytes) = (visits as usize / JOBS, bytes / JOBS);
+        let visits = visits as usize / JOBS;
+        let bytes = bytes / JOBS;
         assert!(visits <= 12 && bytes <= 120, "{keys} keys: {visits} visits, {bytes} bytes");
     }
 }
@@ -131,7 +135,9 @@ fn failover_or_rejection_between_the_batches_of_a_request_loses_no_record() {
     for is_failover in [true, false] {
         let mut queue = Queue::new(ordered());
         queue.append_waiting(LARGE, Some(1), TOMORROW);
-        let (from, until, records) = (Offset::ZERO, queue.end(), queue.records.clone());
+        let from = Offset::ZERO;
+        let until = queue.end();
+        let records = queue.records.clone();
         let candidates = Some(Candidates { from, until, records });
         queue.appends_left = 1;
         queue

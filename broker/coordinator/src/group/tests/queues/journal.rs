@@ -82,7 +82,8 @@ impl Queue {
 fn rejection_changes_nothing_and_failover_after_any_record_loses_nothing() {
     let (mut blocks, mut rejections) = (0, 0);
     for seed in 0..2 {
-        let (mut queue, mut rng) = (Queue::new(ordered()), ChaCha8Rng::seed_from_u64(seed));
+        let mut queue = Queue::new(ordered());
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
         for step in 0..100 {
             for member in MEMBERS {
                 queue.heartbeat(member, 0);
@@ -121,7 +122,8 @@ fn rejection_changes_nothing_and_failover_after_any_record_loses_nothing() {
 
 #[test]
 fn deletion_leaves_no_record_of_the_partition_unless_it_is_rejected() {
-    let (mut queue, mut rng) = (Queue::new(ordered()), ChaCha8Rng::seed_from_u64(0));
+    let mut queue = Queue::new(ordered());
+    let mut rng = ChaCha8Rng::seed_from_u64(0);
     (0..40).for_each(|step| queue.poll_at_random(MEMBERS[step % 2], &mut rng));
     for member in MEMBERS {
         queue.heartbeat(member, LEAVE);

@@ -174,7 +174,8 @@ impl History {
     }
 
     fn set_follows(&mut self) {
-        let (name, other) = (self.existing(), self.rng.random_bool(0.8).then(|| self.name()));
+        let name = self.existing();
+        let other = self.rng.random_bool(0.8).then(|| self.name());
         let is_valid = self.follows[&name] == other || self.may_follow(&name, other.as_deref());
         assert_eq!(self.scene.set_follows(&[(&name, other.as_deref())]).is_ok(), is_valid);
         if is_valid {
@@ -303,7 +304,8 @@ fn groups_stay_together_in_random_histories() {
         let Scene { away, full, drained, .. } = &mut history.scene;
         (*away, *full, *drained) = Default::default();
         history.settle();
-        let (image, mut restored) = (&history.scene.image, MetadataImage::default());
+        let image = &history.scene.image;
+        let mut restored = MetadataImage::default();
         image.snapshot().for_each(|record| restored.apply(restored.applied, record).unwrap());
         restored.applied = image.applied;
         assert_eq!(restored, *image);

@@ -57,9 +57,12 @@ fn rate_is_exact_or_unknown_while_leaders_move_and_nodes_fail() {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let mut below = |end: usize| rng.next_u32() as usize % end;
         let mut nodes: [SimulatedNode; NODES] = Default::default();
-        let (mut leaders, mut merger, mut healthy_rounds) = ([0; 2 * TOPICS], Merger::default(), 0);
+        let mut leaders = [0; 2 * TOPICS];
+        let mut merger = Merger::default();
+        let mut healthy_rounds = 0;
         for start in (0..600_i64).step_by(10) {
-            let (mut written, fault_at) = ([0; TOPICS], start + below(30) as i64);
+            let mut written = [0; TOPICS];
+            let fault_at = start + below(30) as i64;
             for second in start..start + 10 {
                 let node = &mut nodes[1 + below(NODES - 1)];
                 if second == fault_at {

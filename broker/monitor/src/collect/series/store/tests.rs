@@ -59,13 +59,16 @@ fn store_equals_the_model_over_random_histories() {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let mut below = |end: i64| (rng.next_u64() % end as u64) as i64;
         let dir = tempfile::tempdir().unwrap();
-        let (mut store, mut files) = (Store::default(), Files::new(dir.path()));
-        let (mut model, mut at_ms) = (Model::default(), START_MS);
+        let mut store = Store::default();
+        let mut files = Files::new(dir.path());
+        let mut model = Model::default();
+        let mut at_ms = START_MS;
         for _ in 0..500 {
             // Pauses from one step to a third of a day.
             let pause = [3_000, 300, 30, 30, 3, 3].get(below(60) as usize).copied();
             at_ms += (1 + pause.map_or(0, &mut below)) * STEP_MS;
-            let (idle, mut rows) = ((below(10) > 0).then_some(0.0), Vec::new());
+            let idle = (below(10) > 0).then_some(0.0);
+            let mut rows = Vec::new();
             for key in keys {
                 let mut value = idle.filter(|_| key.is(Kind::Topic));
                 if below(3) > 0 {
@@ -105,7 +108,8 @@ fn store_equals_the_model_over_random_histories() {
 fn series_beyond_the_limit_are_not_kept_instead_of_idle() {
     let topics = (1..=3_000).map(|it| (topic(it), values(Some(it as f32))));
     let groups = (1..=1_000).map(|it| (Key::group(&it.to_string()), values(Some(0.0))));
-    let (mut store, idle) = (Store::default(), values(Some(0.0)));
+    let mut store = Store::default();
+    let idle = values(Some(0.0));
     store.push(START_MS, Point::new(topics.chain(groups).collect(), idle));
     store.push(START_MS + STEP_MS, Point::new(vec![(topic(1), values(Some(9.0)))], idle));
     // The coarser points are open, and then complete.

@@ -21,8 +21,10 @@ fn quorum(replicas: usize, min_insync_replicas: usize, caught_up: &[i32]) -> Quo
 
 #[test]
 fn node_leaves_only_if_its_partitions_can_do_without_it() {
-    let (up, down) = (Some(Serving), None);
-    let (waits, claims) = (Some(Waiting), Some(Claiming));
+    let up = Some(Serving);
+    let down = None;
+    let waits = Some(Waiting);
+    let claims = Some(Claiming);
     let whole = || quorum(3, 1, &[1, 2, 3]);
     let refilled = Quorum { voters: 2, ..quorum(3, 1, &[1, 2]) };
     // Node 2 decides. The last intent is that of nodes 4 and 5.
@@ -158,7 +160,8 @@ impl Model {
         let Some(mut round) = self.members[node].round.take() else {
             let unread: Vec<_> = (0..self.members.len()).collect();
             let steady = unread.iter().copied().filter(|it| self.members[*it].intent.is_some());
-            let (steady, caught_up) = (steady.collect(), vec![Vec::new(); self.partitions.len()]);
+            let steady = steady.collect();
+            let caught_up = vec![Vec::new(); self.partitions.len()];
             self.members[node].round =
                 Some(Round { unread, caught_up, steady, ..Round::default() });
             return;
@@ -167,7 +170,8 @@ impl Model {
             return self.conclude(node, &round);
         }
         let other = round.unread.swap_remove(self.below(round.unread.len()));
-        let (id, member) = (NodeId(other as i32), &self.members[other]);
+        let id = NodeId(other as i32);
+        let member = &self.members[other];
         if other != node && !gets_response {
             round.intents.insert(id, Serving);
         } else if let Some(intent) = member.intent {

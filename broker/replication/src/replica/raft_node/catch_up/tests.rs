@@ -38,7 +38,8 @@ impl Leader {
         let queue = Arc::new(FlushQueue::default());
         let mut flusher = Flusher::new(recovered, disk.clone(), queue.clone());
         let membership = Membership { learners: LEARNERS.into(), ..Membership::alone(LEADER) };
-        let (epoch_before, offset) = (LeaderEpoch(1), Offset::ZERO);
+        let epoch_before = LeaderEpoch(1);
+        let offset = Offset::ZERO;
         let state = ReplicaState {
             vote: VoteState { term: 1, vote: 0, commit: LogIndex(1) },
             log_start: LogStart { first_index: LogIndex(FIRST), epoch_before, offset },
@@ -48,7 +49,8 @@ impl Leader {
         let config = LogConfig { segment_bytes: 400, ..LogConfig::default() };
         let mut log = PartitionLog::create(disk, LEADER, config, state).unwrap();
         for index in FIRST..LAST {
-            let (base_offset, leader_epoch) = (log.end_offset(), epoch_before);
+            let base_offset = log.end_offset();
+            let leader_epoch = epoch_before;
             let fields = BatchFields { base_offset, leader_epoch, ..Default::default() };
             let batch = BatchBuilder::new(Codec::None, None).build_spanning(&fields, 0).unwrap();
             log.append(LogIndex(index), leader_epoch, &batch).unwrap();
@@ -145,7 +147,8 @@ fn dropped_or_failed_read_is_repeated_at_the_next_response() {
     leader.find(LEARNERS[0], FIRST);
     drop(leader.start());
     leader.heartbeat(LEARNERS[0]);
-    let (started, failed) = (leader.start(), Err(io::Error::other("planned").into()));
+    let started = leader.start();
+    let failed = Err(io::Error::other("planned").into());
     assert!(leader.replica.on_read(started, failed, &mut leader.output).is_err());
     assert!(leader.output.reads.is_empty(), "a failing disk is not read in a loop");
     leader.heartbeat(LEARNERS[0]);
@@ -179,7 +182,8 @@ fn damage_fences_the_replica_only_if_it_has_led_during_the_whole_read() {
             let body = PeerBody::HeartbeatResponse { commit: LogIndex(1) };
             leader.receive(LEARNERS[1], TERM + 1, body);
         }
-        let (segment, reason) = (SegmentId(1), "planned".to_owned());
+        let segment = SegmentId(1);
+        let reason = "planned".to_owned();
         let damaged = Err(ReadError::Damaged { segment, position: 0, reason });
         let result = leader.replica.on_read(started, damaged, &mut leader.output);
         assert_eq!([result.is_ok(), leader.replica.fenced().is_none()], [is_deposed; 2]);

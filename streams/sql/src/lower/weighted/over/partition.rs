@@ -63,9 +63,11 @@ pub(super) struct Partition {
 impl Functions {
     /// With `is_forever`, no row leaves a frame without a start.
     pub(super) fn new(calls: Vec<OverCall>, order: &[SortKey], is_forever: bool) -> Self {
-        let (distance, mut inputs) = (calls.iter().find_map(OverCall::distance), 1);
+        let distance = calls.iter().find_map(OverCall::distance);
+        let mut inputs = 1;
         let all = calls.into_iter().zip(0..).map(|(call, number)| {
-            let (input, only_grows) = (inputs, is_forever && call.frame[0] == Edge::Unbounded);
+            let input = inputs;
+            let only_grows = is_forever && call.frame[0] == Edge::Unbounded;
             inputs += call.inputs.len();
             let aggregator = match call.function {
                 OverFunction::Aggregate { function, is_distinct } => {
@@ -96,7 +98,8 @@ impl Functions {
         columns: &[Slot],
         arena: &'a Arena,
     ) -> Result<&'a [u8], Failure> {
-        let (mut out, mut first) = (arena.buffer(), Value::Null);
+        let mut out = arena.buffer();
+        let mut first = Value::Null;
         if let (Some(distance), [key]) = (self.distance, &self.order[..]) {
             first = measurable(slots[key.slot], distance)?;
             write_sort_key(first, key.is_descending, key.nulls_first, &mut out);
@@ -142,7 +145,8 @@ impl Partition {
 
     pub(super) fn close(&self, state: &mut State<'_>) {
         with_arena(|arena| {
-            let (mut bytes, all) = (arena.buffer(), self.bags.iter().zip(&self.functions.all));
+            let mut bytes = arena.buffer();
+            let all = self.bags.iter().zip(&self.functions.all);
             for (([start, end], bag), _) in all.filter(|it| it.1.aggregator.is_some()) {
                 write_place(start, &mut bytes);
                 write_place(end, &mut bytes);
@@ -252,7 +256,8 @@ impl Partition {
             Edge::Rows(0) => beside(key, is_end),
             Edge::Rows(rows) => self.shifted(key, rows + i64::from(is_end), state, out),
             Edge::Range { distance, is_following } if !self.input(key, 0)?.is_null() => {
-                let (own, order) = (self.input(key, 0)?, self.functions.order[0]);
+                let own = self.input(key, 0)?;
+                let order = self.functions.order[0];
                 let sign = Value::integer(if is_following == order.is_descending { -1 } else { 1 });
                 let moved = multiply(distance, sign).and_then(|it| Ok((it, add(own, it)?)));
                 let Ok((step, limit)) = moved else {

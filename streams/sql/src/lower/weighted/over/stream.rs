@@ -93,7 +93,8 @@ impl SortedOperator for TimeOver {
         state: &mut State<'_>,
         place: &mut Vec<u8>,
     ) -> Result<bool, Halt> {
-        let (partition, zero) = (&mut self.partition, &0_u64.to_be_bytes()[..]);
+        let partition = &mut self.partition;
+        let zero = &0_u64.to_be_bytes()[..];
         partition.open(key, state)?;
         let written = with_arena(|arena| {
             let slots = arena.slots(self.slot_count);
@@ -141,8 +142,8 @@ impl SortedOperator for TimeOver {
             self.trim(place, state, out)?;
         }
         Ok(Some(with_arena(|arena| {
-            let (slots, results) =
-                (arena.slots(self.slot_count), read_results(&self.partition.results)?);
+            let slots = arena.slots(self.slot_count);
+            let results = read_results(&self.partition.results)?;
             let read =
                 self.input.read(row, slots).and_then(|()| unpack(&self.results, results, slots));
             read.map(|()| self.output.write(slots, value)).map_err(|failure| failure.to_string())
@@ -166,8 +167,9 @@ impl SortedOperator for TimeOver {
 impl TimeOver {
     /// Deletes up to two rows that no later record reads. They stay in the bags of frames without a start.
     fn trim(&self, place: &[u8], state: &mut State<'_>, out: &mut Out) -> Result<(), Halt> {
-        let (partition, mut needed, mut needs_first) =
-            (&self.partition, Place::from_slice(place), false);
+        let partition = &self.partition;
+        let mut needed = Place::from_slice(place);
+        let mut needs_first = false;
         for call in partition.functions.all.iter().map(|it| &it.call) {
             let end = partition.edge(place, (call.frame[1], true), state, out)?;
             needed = needed.min(partition.shifted(&end, -1, state, out));
