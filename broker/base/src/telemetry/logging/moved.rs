@@ -29,6 +29,7 @@ const MOVED: &[(&str, &str)] = &[
     ("vltava_node::tiering", "vltava_objects::tiering"),
     ("vltava_node::workers", "vltava_pipelines::workers"),
     ("vltava_streams::crash_notes", "vltava_port::crash_notes"),
+    ("vltava_web::console::security::rights", "vltava_web::console::security::permissions"),
 ];
 
 /// Gives each moved module the level that `given` has for its former path, unless `given` names its current
