@@ -1,5 +1,6 @@
 //! An operator who moves partitions, and adds and removes nodes, as `docs/operate/cluster.md` describes.
 
+use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,11 +68,18 @@ fn move_during_faults(world: &mut World, random: &mut Random) -> Result<(), Stri
         let targets = counts.map(|count| some_members(world, random, count));
         let mut operator = world.workload();
         moves.push(world.clients.spawn(async move {
+            // An attempt without a response can still take effect after the later requests.
+            let mut unknown = Vec::new();
             for target in &targets {
                 sleep(operator.random.millis(0..6_000)).await;
-                request_move(&mut operator, partition, target).await;
+                if send_move(&mut operator, partition, target).await > 1 {
+                    unknown.push(&target[..]);
+                }
             }
-            await_move(&mut operator, partition, &targets[2]).await;
+            while !await_move(&mut operator, partition, &targets[2], &unknown).await {
+                tracing::info!(%partition, "an earlier attempt has replaced the last move");
+                request_move(&mut operator, partition, &targets[2]).await;
+            }
         }));
     }
     faults::inject(world, random, FAULTS_TIME)?;
@@ -178,7 +186,7 @@ pub(crate) fn reassign(
     let target = machines.to_vec();
     let moving = world.clients.spawn(async move {
         request_move(&mut operator, partition, &target).await;
-        await_move(&mut operator, partition, &target).await;
+        await_move(&mut operator, partition, &target, &[]).await;
     });
     let nodes: Vec<_> = machines.iter().map(|it| node_id(*it).0).collect();
     finish(world, &format!("move partition {partition} to the nodes {nodes:?}"), &moving)
@@ -190,6 +198,12 @@ pub(crate) async fn request_move(
     partition: PartitionIndex,
     machines: &[usize],
 ) {
+    send_move(operator, partition, machines).await;
+}
+
+/// Like [`request_move`]. Returns the number of attempts.
+async fn send_move(operator: &mut Workload, partition: PartitionIndex, machines: &[usize]) -> u32 {
+    let attempts = Cell::new(0);
     let nodes: Vec<_> = machines.iter().map(|it| BrokerId(node_id(*it).0)).collect();
     tracing::info!(%partition, ?nodes, "the operator moves a partition");
     let moved = ReassignablePartition::default()
@@ -200,6 +214,7 @@ pub(crate) async fn request_move(
         .with_partitions(vec![moved]);
     let request = AlterPartitionReassignmentsRequest::default().with_topics(vec![topic]);
     let send = async |_: &mut Workload, client: &mut Client| {
+        attempts.set(attempts.get() + 1);
         let response = client.ask(Versions::of(0, 0), |_| request.clone()).await?;
         let what = || "the move".to_owned();
         ClientError::check(what, response.error_code, response.error_message.as_ref())?;
@@ -208,10 +223,17 @@ pub(crate) async fn request_move(
             .try_for_each(|it| ClientError::check(what, it.error_code, it.error_message.as_ref()))
     };
     operator.retry(send).await;
+    attempts.get()
 }
 
-async fn await_move(operator: &mut Workload, partition: PartitionIndex, machines: &[usize]) {
-    let has_all = |nodes: &[NodeId]| {
+/// Returns true when the partition is on these machines, or false if it has settled on one of the `others`.
+async fn await_move(
+    operator: &mut Workload,
+    partition: PartitionIndex,
+    machines: &[usize],
+    others: &[&[usize]],
+) -> bool {
+    let has_all = |nodes: &[NodeId], machines: &[usize]| {
         nodes.len() == machines.len() && machines.iter().all(|it| nodes.contains(&node_id(*it)))
     };
     let watch = async |_: &mut Workload, client: &mut Client| loop {
@@ -224,12 +246,17 @@ async fn await_move(operator: &mut Workload, partition: PartitionIndex, machines
             && found.replicas.len() == machines.len();
         let is_in_sync = found.isr.len() == found.replicas.len()
             && found.isr.iter().all(|it| found.replicas.contains(it));
-        if (has_all(&found.replicas) || is_moved_on) && is_in_sync && !is_moving {
-            return Ok(());
+        if is_in_sync && !is_moving {
+            if has_all(&found.replicas, machines) || is_moved_on {
+                return Ok(true);
+            }
+            if others.iter().any(|other| has_all(&found.replicas, other)) {
+                return Ok(false);
+            }
         }
         sleep(POLL_INTERVAL).await;
     };
-    operator.retry(watch).await;
+    operator.retry(watch).await
 }
 
 async fn describe(
