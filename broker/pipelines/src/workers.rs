@@ -191,7 +191,7 @@ impl Workers {
         turn
     }
 
-    /// Calls `waker` when a worker changes, or after [`PARKED_MAX`].
+    /// Calls `waker` when a worker changes, or after `PARKED_MAX`.
     pub fn park(&self, waker: &Waker) {
         let mut parked = self.parked.lock();
         if parked.is_empty() {
