@@ -256,6 +256,7 @@ impl OperatorKind {
                 | Self::Changes
                 | Self::CheckKeys
                 | Self::Collect
+                | Self::Combine
                 | Self::DeadLetters
                 | Self::Filter
                 | Self::FlatMap

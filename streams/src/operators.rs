@@ -53,7 +53,7 @@ mod worker;
 pub use association_rules::{Rules, rules};
 pub use changes::Change;
 pub use clusters::{Clusters, k_means, linked};
-pub use combine::Combiner;
+pub use combine::{Apart, Combiner, Partial};
 pub use expiry::{Store, expiring};
 pub use global_join::GlobalTable;
 pub use marks::MarkStores;

@@ -10,12 +10,14 @@ mod backlog;
 mod changes;
 mod host;
 mod operator;
+mod partial;
 mod sorted;
 mod source;
 mod stateless;
 
 pub use changes::{Changes, Halt, Weight, key_in, push_key};
 pub use operator::{Call, Out, Progress, State, WeightedOperator};
+pub use partial::{RowCombiner, read_partial};
 pub use sorted::SortedOperator;
 pub use source::TableSource;
 pub use stateless::{ROW_BYTES_MAX, Route, Rows, WEIGHT_HEADER};

@@ -23,6 +23,7 @@ mod reader;
 mod shared;
 mod special;
 mod top;
+mod totals;
 mod weighted;
 mod workers;
 
@@ -41,9 +42,8 @@ use crate::plan::options::FOREVER;
 use crate::plan::shorten;
 use crate::plan::tree::{Keyed, Node, Op, Reading, Slot, Slots, Source, Store, Tree};
 use crate::value::{Arena, Failure, Fields, Value, with_arena};
-use aggregate::partial::Partials;
 use bytes::RowFormat;
-pub(crate) use bytes::{DROPPED_ROWS, limit_key, readable_key, topic_key};
+pub(crate) use bytes::{DROPPED_ROWS, combined_rows, limit_key, readable_key, topic_key};
 pub(crate) use direct::Direct;
 use encoded::{Context, Projections};
 use keyed::NullKeys;
@@ -124,8 +124,8 @@ struct Lowering<'t> {
     texts: BTreeMap<u32, String>,
     /// Whether the records of the current node get their time from a later one.
     is_before_timed: bool,
-    /// How rows are combined before a repartition topic, by its name in the plan.
-    partials: BTreeMap<String, Partials>,
+    /// Whether the steps of the current node read the timestamps of its records.
+    reads_time: bool,
     /// The sources so far that could be shared, and whether the current node is an input of a repeated one.
     occurrences: Vec<Occurrence>,
     is_in_repetition: bool,
@@ -138,14 +138,14 @@ pub(crate) fn lower(tree: &Tree, name: &str, target: &str) -> Lowered {
     let app = Topology::new(name).on_fault(OnFault::DeadLetter(options.errors.clone()));
     let app = app.start_at(options.start).limits(options.limits);
     let app = tree.uses.keys.iter().fold(app, Topology::seal_dead_letters);
-    let (stores, texts, partials, occurrences, forks) = Default::default();
+    let (stores, texts, occurrences, forks) = Default::default();
     let mut lowering = Lowering {
         tree,
         app: &app,
         stores,
         texts,
         is_before_timed: false,
-        partials,
+        reads_time: false,
         occurrences,
         is_in_repetition: false,
         forks,
@@ -169,6 +169,7 @@ impl Lowering<'_> {
     /// The rows of a node, with values in the needed slots.
     fn node(&mut self, node: &Node, mut needed: Slots) -> Vec<Branch> {
         let ops = prune(self.tree, &node.ops, &mut needed);
+        self.reads_time = ops.iter().any(|(op, _)| matches!(op, Op::Time(_)));
         let mut branches = self.shared_source(node, needed);
         for branch in &mut branches {
             branch.reader.ops.extend(ops.iter().cloned());

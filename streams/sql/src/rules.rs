@@ -55,6 +55,10 @@ pub(crate) struct Rules {
     pub(crate) filters_right_side: bool,
     /// A join of two streams stores a rarely read side in chunks.
     pub(crate) stores_chunks: bool,
+    /// The weighted rows of a group are added up before their shuffle.
+    pub(crate) combines_changes: bool,
+    /// `min` and `max` keep only one value also after a union or an inner join of streams.
+    pub(crate) derives_growth: bool,
 }
 
 impl Rules {
@@ -64,9 +68,14 @@ impl Rules {
         Self::of(dialect, if catalog.is_finalized() { dialect } else { FIRST_DIALECT })
     }
 
-    /// The rules of a query. It is never stored, so it always has the newest language.
+    /// The rules of a query. It is never stored, so it always has the newest language, and the plans that
+    /// change no result.
     pub(crate) fn of_query(catalog: &dyn Catalog) -> Self {
-        Self::of(catalog.dialect(), DIALECT)
+        Self {
+            combines_changes: true,
+            derives_growth: true,
+            ..Self::of(catalog.dialect(), DIALECT)
+        }
     }
 
     /// The plans of one dialect, for the language of the same or another one.
@@ -94,6 +103,8 @@ impl Rules {
             names_lookups: plan >= 2,
             filters_right_side: plan >= 2,
             stores_chunks: plan >= 2,
+            combines_changes: false,
+            derives_growth: false,
         }
     }
 }

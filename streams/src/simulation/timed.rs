@@ -12,7 +12,7 @@ use super::programs::{Found, Program};
 use super::{program_of, run};
 use crate::bugs::{Bug, plant};
 use crate::task::chain::Root;
-use crate::{Buffer, Combiner, Stream, Utf8, int64, tumbling, utf8};
+use crate::{Buffer, Combiner, Partial, Stream, Utf8, int64, tumbling, utf8};
 
 const HOUR_MS: i64 = 3_600_000;
 /// 2013-03-09T00:00:00Z.
@@ -36,14 +36,22 @@ fn time_of(value: &str) -> i64 {
 struct Counts;
 
 impl Combiner for Counts {
-    type Class = i64;
-
-    fn class(&self, timestamp: Timestamp, _: &[u8]) -> Option<i64> {
-        Some(timestamp.0 / WINDOW_MS)
+    fn class(&self, timestamp: Timestamp, _: &[u8], class: &mut Vec<u8>) -> bool {
+        class.extend_from_slice(&(timestamp.0 / WINDOW_MS).to_le_bytes());
+        true
     }
 
-    fn combine<'a>(&self, ones: impl Iterator<Item = &'a [u8]>, out: &mut Buffer) {
-        out.int64(ones.map(|_| 1).sum());
+    /// A state has a byte for each record, and is full at three.
+    fn add(&self, _: &[u8], state: &mut Partial<'_>) -> bool {
+        let has_room = state.len() < 3;
+        if has_room {
+            state.push(&[1]);
+        }
+        has_room
+    }
+
+    fn write(&mut self, _: &[u8], state: &[u8], out: &mut Buffer) {
+        out.int64(state.len() as i64);
     }
 }
 

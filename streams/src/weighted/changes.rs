@@ -140,8 +140,7 @@ pub(super) fn sum(queue: &Queue) -> Result<Vec<Change<'_>>, Halt> {
             all.push(Change { key, input: input[0], row, weight, timestamp });
         }
     }
-    // Shuffles send sorted runs, which the stable sort only merges.
-    all.sort_by_key(|it| (it.key, it.input, it.row));
+    let mut all = sorted(&all);
     let mut has_overflowed = false;
     all.dedup_by(|next, sum| {
         let is_same = (next.row, next.key, next.input) == (sum.row, sum.key, sum.input);
@@ -158,6 +157,32 @@ pub(super) fn sum(queue: &Queue) -> Result<Vec<Change<'_>>, Halt> {
         changes.sort_by_key(|change| change.weight > 0);
     }
     if has_overflowed { Err(Halt::overflow()) } else { Ok(all) }
+}
+
+/// The changes in the order of their keys, inputs and rows. Most comparisons need only the first bytes of the
+/// keys, which are next to each other in memory.
+fn sorted<'a>(all: &[Change<'a>]) -> Vec<Change<'a>> {
+    const PREFIX_BYTES: usize = 2 * size_of::<u64>();
+    let prefix = |key: &[u8]| {
+        let mut bytes = [0; PREFIX_BYTES];
+        let length = key.len().min(PREFIX_BYTES);
+        bytes[..length].copy_from_slice(&key[..length]);
+        let prefix = u128::from_be_bytes(bytes);
+        [(prefix >> u64::BITS) as u64, prefix as u64]
+    };
+    let mut order: Vec<_> = all.iter().map(|change| (prefix(change.key), change)).collect();
+    // Shuffles send sorted runs, which the stable sort only merges.
+    order.sort_by(|(one_prefix, one), (other_prefix, other)| {
+        let by_key = one_prefix.cmp(other_prefix).then_with(|| {
+            if one.key.len().min(other.key.len()) <= PREFIX_BYTES {
+                one.key.len().cmp(&other.key.len())
+            } else {
+                one.key[PREFIX_BYTES..].cmp(&other.key[PREFIX_BYTES..])
+            }
+        });
+        by_key.then_with(|| (one.input, one.row).cmp(&(other.input, other.row)))
+    });
+    order.into_iter().map(|(_, change)| *change).collect()
 }
 
 /// Takes the first changes of one input, until they have reached either limit.
@@ -180,4 +205,32 @@ pub(super) fn take_page<'c, 'a>(
 
 pub(super) fn latest(changes: &[Change<'_>]) -> Option<Timestamp> {
     changes.iter().map(|change| change.timestamp).max()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prefixes_sort_like_the_whole_keys() {
+        let mut keys = Vec::new();
+        for length in [0, 1, 7, 8, 9, 15, 16, 17, 18] {
+            for (filler, last) in [(0, 0), (0, 1), (1, 0), (0xff, 0xff), (0, 0xff)] {
+                keys.push([vec![filler; length], vec![last]].concat());
+                keys.push(vec![filler; length]);
+            }
+        }
+        let timestamp = Timestamp(0);
+        let changes = keys.iter().zip((0..3).cycle()).map(|(key, input)| Change {
+            key,
+            input,
+            row: &key[..key.len().min(1)],
+            weight: 1,
+            timestamp,
+        });
+        let mut all: Vec<_> = changes.collect();
+        let found = sorted(&all);
+        all.sort_by_key(|it| (it.key, it.input, it.row));
+        assert_eq!(format!("{found:?}"), format!("{all:?}"));
+    }
 }

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+mod combine;
 mod event_time;
 mod failures;
 mod joins;

@@ -264,6 +264,16 @@ impl<'a> Accumulator<'a> {
         }
     }
 
+    /// The state after `count` values. `total` is their sum, which is a number, or the best of them.
+    pub(crate) fn of_total(aggregate: Aggregate, count: i64, total: Value<'a>) -> Self {
+        match total {
+            Value::Number(sum) if aggregate.has_sum() => {
+                Self { count, sum: sum.into(), ..Self::new(aggregate) }
+            }
+            value => Self { count, value, ..Self::new(aggregate) },
+        }
+    }
+
     /// With `rounds`, a sum loses the digits after the point that do not fit, instead of rejecting a row.
     pub(crate) fn rounding(mut self, rounds: bool) -> Self {
         self.rounds = rounds;

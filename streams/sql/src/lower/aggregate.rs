@@ -31,7 +31,7 @@ use super::{Branch, Lowering, Records, checked};
 use crate::error::Span;
 use crate::expr::{Accumulator, Aggregate};
 use crate::plan::hash;
-use crate::plan::tree::{Aggregation, KeyForm, Slot, Slots, Window, WindowKind};
+use crate::plan::tree::{AggregateCall, Aggregation, KeyForm, Slot, Slots, Window, WindowKind};
 use crate::value::encoding::{read_integer, write_integer};
 use crate::value::{self, Arena, Failure, Value, read_key};
 
@@ -58,6 +58,7 @@ struct Aggregates {
 struct Call {
     id: [u8; 4],
     function: Aggregate,
+    is_distinct: bool,
     has_set: bool,
     result: Slot,
 }
@@ -102,18 +103,25 @@ impl Lowering<'_> {
                 text.push('\'');
             }
             let id = hash(&text).to_be_bytes();
-            calls.push(Call { id, function: call.function, has_set, result: call.result });
+            let AggregateCall { function, is_distinct, result, .. } = **call;
+            calls.push(Call { id, function, is_distinct, has_set, result });
             texts.push(text);
         }
         let stores_key = input.key.form == KeyForm::Written;
         let key = input.key.slots.iter().copied().filter(|_| stores_key);
         let inputs = used.iter().map(|call| call.input).chain(key).collect();
         let format = RowFormat::new(inputs, &tree.columns, &mut self.texts);
-        let partials = partial::Partials::of(tree, plan, &format, &calls);
-        self.partials.extend(input.repartition.clone().zip(partials));
+        let partials = partial::Partials::of(tree, (plan, self.reads_time), &format, &calls);
         let nulls = if plan.needs_key { NullKeys::Fail } else { NullKeys::Group };
-        let records =
-            self.keyed(input, (&format, &[]), nulls, &checked_inputs(plan, &format, &calls));
+        let branches = self.input_branches(input, &format);
+        let encode = checked_inputs(plan, &format, &calls);
+        let records = self.keyed_branches(
+            input,
+            branches,
+            (&format, &[]),
+            nulls,
+            (&encode, partials.as_ref()),
+        );
         self.at(span);
         let format = format.positional();
         let marked = if has_marks { self.mark_stores(store, &used, &texts) } else { Vec::new() };

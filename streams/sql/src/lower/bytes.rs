@@ -109,10 +109,9 @@ impl RowFormat {
         ))
     }
 
-    /// The values of a row that was written in this format.
-    pub(super) fn values<'a>(&self, row: &'a [u8]) -> impl Iterator<Item = Value<'a>> {
-        let mut rest = row.get(self.header.len()..).unwrap_or_default();
-        std::iter::from_fn(move || read_value(&mut rest))
+    /// The packed values of a row that was written in this format.
+    pub(super) fn packed<'a>(&self, row: &'a [u8]) -> &'a [u8] {
+        row.get(self.header.len()..).unwrap_or_default()
     }
 
     /// The value of one slot, in a row that was written in this format.
@@ -362,6 +361,11 @@ pub(super) fn show(
             key.bytes(topic_key(&values, arena).ok().flatten().unwrap_or(b"null"));
         }
     });
+}
+
+/// The number of rows in a partial state, from what [`show`] has written for it.
+pub(crate) fn combined_rows(shown: &str) -> Option<u64> {
+    shown.strip_prefix("{\"combined_rows\":")?.strip_suffix('}')?.parse().ok()
 }
 
 #[cfg(test)]

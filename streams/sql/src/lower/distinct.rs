@@ -21,7 +21,7 @@
 use smallvec::SmallVec;
 use vltava_streams::{Buffer, MarkStores, TimeWindows, Timestamp};
 
-use super::bytes::{RowFormat, pair, write_pair};
+use super::bytes::{PARTIAL, RowFormat, pair, write_pair};
 use super::{Lowering, Records, checked};
 use crate::plan::hash;
 use crate::plan::tree::{AggregateCall, Store};
@@ -88,6 +88,9 @@ impl Lowering<'_> {
             let prefix = if is_shared { window.map(|it| it.end.0) } else { Some(expiry) };
             // The next operator rejects a record without a key.
             let Some(group) = record.key else { return };
+            if matches!(record.value, Some([PARTIAL, ..])) {
+                return;
+            }
             checked(|arena| {
                 let inputs = arena.slots(format.slots().len());
                 let mut bytes = arena.buffer();

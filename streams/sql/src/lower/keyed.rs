@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use vltava_streams::{Emitter, fail_record, raw};
 
+use super::aggregate::partial::Partials;
 use super::bytes::{RowFormat, key_of, limit_key, pair, read_pair, write_pair};
 use super::{Branch, Lowering, Records, Row, StoreShape, Write, checked};
 use crate::plan::tree::{Key, Keyed, Slot, Slots, Store};
@@ -85,7 +86,10 @@ impl Lowering<'_> {
         });
         let read = needed.iter().chain(&input.key.slots).copied().chain([time]);
         let branches = self.node(&input.node, read.collect());
-        (self.keyed_branches(input, branches, (&format, format.slots()), nulls, &encode), format)
+        (
+            self.keyed_branches(input, branches, (&format, format.slots()), nulls, (&encode, None)),
+            format,
+        )
     }
 
     /// Records whose values `encode` writes. The rows in them have `format`; a statement cannot continue with
@@ -100,19 +104,23 @@ impl Lowering<'_> {
         nulls: NullKeys,
         encode: &Encode,
     ) -> Records {
-        let needed = format.slots().iter().chain(&input.key.slots).copied().collect();
-        let branches = self.node(&input.node, needed);
-        self.keyed_branches(input, branches, (format, columns), nulls, encode)
+        let branches = self.input_branches(input, format);
+        self.keyed_branches(input, branches, (format, columns), nulls, (encode, None))
     }
 
-    /// Like [`Self::keyed`], for branches that have more slots than the format.
+    /// The rows of an input, with their keys and the columns of a format.
+    pub(super) fn input_branches(&mut self, input: &Keyed, format: &RowFormat) -> Vec<Branch> {
+        self.node(&input.node, format.slots().iter().chain(&input.key.slots).copied().collect())
+    }
+
+    /// Like [`Self::keyed`], for branches that have more slots than the format, or whose rows are combined.
     pub(super) fn keyed_branches(
         &mut self,
         input: &Keyed,
         branches: Vec<Branch>,
         (format, columns): (&RowFormat, &[Slot]),
         nulls: NullKeys,
-        encode: &Encode,
+        (encode, partials): (&Encode, Option<&Partials>),
     ) -> Records {
         let is_limited = self.tree.is_limited();
         let key =
@@ -136,13 +144,12 @@ impl Lowering<'_> {
                 None if branch.is_table => self.step(branch, with_own_key(encode)),
                 None => self.step(branch, with_key(key, encode)),
             };
+            if let Some(partials) = partials {
+                records = records.combine(partials.clone()).boxed();
+            }
             if let Some(name) = &input.repartition {
-                let partials = self.partials.get(name).cloned();
                 let name = if at == 0 { name.clone() } else { format!("{name}.{}", at + 1) };
-                records = match partials {
-                    Some(partials) => records.combine(partials).repartition(&name),
-                    None => records.repartition(&name),
-                };
+                records = records.repartition(&name);
                 let texts = self.shaped_texts(columns);
                 let shape = if texts.is_empty() {
                     "repartition".to_owned()

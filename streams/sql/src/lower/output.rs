@@ -7,7 +7,7 @@ use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
 use vltava_protocol::record::record::Headers;
 use vltava_schemas::wire::split_prefix;
 use vltava_schemas::{Branches, SchemaType, Type};
-use vltava_streams::{Buffer, Combiner, Emitter, Event, RawRecord, Timestamp, raw};
+use vltava_streams::{Apart, Buffer, Combiner, Emitter, Event, Partial, RawRecord, Timestamp, raw};
 
 use super::bytes::{
     NULL_GROUP, NULL_TEXT, binary, gather, read_pair, read_result, topic_key, write_pair,
@@ -129,14 +129,21 @@ impl Lowering<'_> {
 struct Latest;
 
 impl Combiner for Latest {
-    type Class = ();
-
-    fn class(&self, _: Timestamp, _: &[u8]) -> Option<()> {
-        Some(())
+    fn class(&self, _: Timestamp, _: &[u8], _: &mut Vec<u8>) -> bool {
+        true
     }
 
-    fn combine<'a>(&self, states: impl Iterator<Item = &'a [u8]>, out: &mut Buffer) {
-        out.bytes(states.last().unwrap_or_default());
+    fn add(&self, value: &[u8], state: &mut Partial<'_>) -> bool {
+        state.replace(0..state.len(), value);
+        true
+    }
+
+    fn write(&mut self, _: &[u8], state: &[u8], out: &mut Buffer) {
+        out.bytes(state);
+    }
+
+    fn apart(&self) -> Apart {
+        Apart::None
     }
 }
 

@@ -46,8 +46,13 @@ impl Lowering<'_> {
             });
             Ok(())
         });
-        let items =
-            self.keyed_branches(&top.input, branches, (&format, &[]), NullKeys::Group, &encode);
+        let items = self.keyed_branches(
+            &top.input,
+            branches,
+            (&format, &[]),
+            NullKeys::Group,
+            (&encode, None),
+        );
         self.at(span);
         let count = self.tree.columns[top.place].places.expect("the binder has checked it");
         let places = Places { count, key_values: top.input.key.slots.len() };

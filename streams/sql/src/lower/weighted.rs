@@ -8,6 +8,7 @@ mod group;
 mod join;
 mod output;
 mod over;
+mod partial;
 mod recent;
 mod source;
 
@@ -23,6 +24,7 @@ use crate::expr::Program;
 use crate::plan::tree::weighted::Weighted as Operator;
 use crate::plan::tree::{Key, KeyForm, Node, Op, Slot, Slots, Source, Store};
 use crate::value::{Arena, Failure, Fields, Value, read_value, with_arena, write_value};
+use partial::Partials;
 
 /// The rows of a node. The branches of a union stay apart until they are shuffled.
 struct Table {
@@ -86,20 +88,23 @@ impl Lowering<'_> {
     /// The rows that `write` emits, each in the task of its key. That must have the text of `key`.
     fn arrange_with(&mut self, table: Table, key: &Key, name: &str, write: &WriteRow) -> Weighted {
         let route = if key.form == KeyForm::Typed { route_typed } else { route_text };
-        self.arrange_by(table, (Some(&key.slots), route), name, write)
+        self.arrange_by(table, (Some(&key.slots), route), name, (write, None))
     }
 
-    /// Like [`Self::arrange_with`], for any route. Without slots, the rows are always shuffled.
+    /// Like [`Self::arrange_with`], for any route, and for rows that are combined. Without slots, the rows are always shuffled.
     fn arrange_by(
         &mut self,
         table: Table,
         (slots, route): (Option<&[Slot]>, Route),
         name: &str,
-        write: &WriteRow,
+        (write, partials): (&WriteRow, Option<&Partials>),
     ) -> Weighted {
         let parts = table.parts.into_iter().map(|part| {
             let is_placed = slots.is_some() && part.placed.as_deref() == slots;
-            let rows = self.weighted_step(part, write.clone());
+            let mut rows = self.weighted_step(part, write.clone());
+            if let Some(partials) = partials {
+                rows = rows.combine(partials.clone());
+            }
             if is_placed { rows.placed_by(route) } else { self.shuffle(rows, name, route) }
         });
         parts.reduce(Weighted::merge).expect("a union has a branch")

@@ -82,7 +82,7 @@ impl Binder<'_> {
         }
         self.check_lookups()?;
         self.check_keys()?;
-        let Self { columns, options, is_timed, reads, uses, fields, rules, .. } = self;
+        let Self { columns, options, is_timed, ends, reads, uses, fields, rules, .. } = self;
         let tree = Tree {
             root: rows.node,
             output,
@@ -91,6 +91,7 @@ impl Binder<'_> {
             uses,
             fields,
             is_timed,
+            ends,
             rules,
             shared: Vec::new(),
         };

@@ -39,6 +39,8 @@ pub(crate) struct Tree {
     pub(crate) fields: NamedFields,
     /// Whether any stream takes its time from a field. Then all streams run in event time.
     pub(crate) is_timed: bool,
+    /// Whether it is a query that ends. Only its final results are seen, and no record is late.
+    pub(crate) ends: bool,
     pub(crate) rules: Rules,
     pub(crate) shared: Vec<Shared>,
 }

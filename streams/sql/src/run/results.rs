@@ -12,7 +12,7 @@ use super::Mode;
 use super::describe::{Describer, Field};
 use crate::compile::{Plan, QUERY_RESULT};
 use crate::error::SqlState;
-use crate::lower::{SORT_HEADER, readable_key};
+use crate::lower::{SORT_HEADER, combined_rows, readable_key};
 
 /// The most rejected records that are kept until they are taken.
 const REJECTED_MAX: usize = 100;
@@ -292,9 +292,11 @@ impl Results {
         let is_correctable = self.mode == Mode::Answer
             && key.as_ref().is_some_and(|it| it.len() < SHOWN_BYTES_MAX)
             && topic.is_some_and(|it| self.correctable_topics.contains(it));
+        let count =
+            topic.filter(|it| it.starts_with("__")).and(value.as_deref()).and_then(combined_rows);
         let rejected = Rejected { reason, origin, key, value };
         if !is_correctable {
-            return self.add_rejected(rejected, 1);
+            return self.add_rejected(rejected, count.unwrap_or(1));
         }
         self.correctable.0.push(rejected);
         self.correctable.0.truncate(REJECTED_MAX);

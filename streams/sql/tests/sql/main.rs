@@ -19,6 +19,7 @@ mod nanoseconds;
 mod operators;
 mod options;
 mod over;
+mod partials;
 mod pg_catalog;
 mod plans;
 mod prepared;

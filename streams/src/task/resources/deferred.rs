@@ -17,6 +17,7 @@ use crate::task::resources::Resources;
 use crate::task::resources::failures::take_failure;
 use crate::task::resources::outputs::RECORD_BYTES_MAX;
 use crate::task::{StreamTask, panic_reason};
+use vltava_port::bugs;
 
 /// The deferred records of all operators of a task.
 #[derive(Default, Debug)]
@@ -51,8 +52,23 @@ impl Deferred {
 
     pub(crate) fn take(&mut self, queue: usize) -> Queue {
         let queue = std::mem::take(&mut self.queues[queue]);
-        self.bytes = self.bytes.saturating_sub(queue.bytes.len() + size_of_val(&queue.records[..]));
+        self.bytes = self.bytes.saturating_sub(queue.size());
         queue
+    }
+
+    /// Passes each record of a queue to its operator, and empties the queue.
+    #[inline]
+    pub(crate) fn drain(&mut self, queue: usize, mut each: impl FnMut((Timestamp, &[u8], &[u8]))) {
+        let queue = &mut self.queues[queue];
+        (0..queue.count()).for_each(|at| each(queue.get(at)));
+        self.bytes = self.bytes.saturating_sub(queue.size());
+        queue.bytes.clear();
+        queue.records.clear();
+    }
+
+    /// Notes that the size has changed of what an operator keeps outside its queue until the flush.
+    pub(crate) fn resize(&mut self, before: usize, after: usize) {
+        self.bytes = (self.bytes + after).saturating_sub(before);
     }
 
     pub(super) fn has(&self, queue: usize) -> bool {
@@ -74,6 +90,10 @@ impl Queue {
         self.records.len()
     }
 
+    fn size(&self) -> usize {
+        self.bytes.len() + size_of_val(&self.records[..])
+    }
+
     /// The timestamp, the key and the value of a record.
     #[inline]
     pub(crate) fn get(&self, at: usize) -> (Timestamp, &[u8], &[u8]) {
@@ -83,6 +103,19 @@ impl Queue {
 }
 
 impl Resources {
+    /// The number of records in a queue, or 0 if the current record has added one of them. It could still be
+    /// rolled back.
+    #[inline]
+    pub(crate) fn settled(&self, queue: usize) -> usize {
+        let records = &self.deferred.queues[queue].records;
+        let is_current = |it: &Queued| it.origin == self.outputs.record;
+        let is_open = records.last().is_some_and(is_current);
+        if is_open && !bugs::planted("a rolled-back record stays in its partial") {
+            return 0;
+        }
+        records.len()
+    }
+
     /// Keeps a record without its headers until the flush, unless the current record is rolled back. A null
     /// value becomes an empty one.
     #[inline]

@@ -66,7 +66,7 @@ impl Totals {
     #[inline]
     pub(crate) fn add(&mut self, function: Aggregate, value: Value<'_>, weight: i64) -> Option<()> {
         self.count = self.count.checked_add(weight).filter(|count| *count >= 0)?;
-        let mut add = |kind, scale, amount| self.add_term((kind, scale), amount, weight);
+        let mut add = |kind, scale, amount| self.add_term((kind, scale), weight, amount, weight);
         match (function.has_sum(), value) {
             _ if function == Aggregate::Count => Some(()),
             (true, Value::Bool(it)) => add(NUMBERS, 0, it.into()),
@@ -89,7 +89,24 @@ impl Totals {
         }
     }
 
-    fn add_term(&mut self, (kind, scale): (u8, i32), amount: i128, weight: i64) -> Option<()> {
+    /// Adds `count` numbers with one scale, whose sum is `times` the coefficient. See [`Self::add`].
+    pub(crate) fn add_sum(
+        &mut self,
+        count: i64,
+        (scale, coefficient): (i32, i128),
+        times: i64,
+    ) -> Option<()> {
+        self.count = self.count.checked_add(count).filter(|count| *count >= 0)?;
+        self.add_term((NUMBERS, scale), count, coefficient, times)
+    }
+
+    fn add_term(
+        &mut self,
+        (kind, scale): (u8, i32),
+        count: i64,
+        amount: i128,
+        weight: i64,
+    ) -> Option<()> {
         let found = self.terms.binary_search_by_key(&(kind, scale), |it| (it.kind, it.sum.scale));
         let at = found.unwrap_or_else(|at| {
             self.terms
@@ -97,7 +114,7 @@ impl Totals {
             at
         });
         let term = &mut self.terms[at];
-        term.count = term.count.checked_add(weight).filter(|count| *count >= 0)?;
+        term.count = term.count.checked_add(count).filter(|count| *count >= 0)?;
         // An amount has 128 bits, and all weights together have 64.
         let product = I256::new(amount).wrapping_mul(weight.into());
         term.sum.coefficient = term.sum.coefficient.wrapping_add(product);

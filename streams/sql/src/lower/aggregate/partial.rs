@@ -1,106 +1,176 @@
 //! Adds up the rows of one step before they are sent to the task of their group.
 //!
-//! A partial state is added to its windows or fails as a whole. So only rows that would have the same fate
-//! are combined: they are in the same windows, and have small numbers and NULLs in the same inputs.
+//! A partial state is added to its group or fails as a whole. So only rows that would have the same fate
+//! are combined: they are in the same windows, and have the same types and NULLs in the same inputs.
+//!
+//! The values of `count(DISTINCT …)` are part of the class. Its first row stays as it is and sets the
+//! [marks](crate::lower::distinct), so the partial state of the others needs none.
+//!
+//! ```text
+//! state of a class   rows u32 | the cells of `totals`
+//! ```
 
-use smallvec::SmallVec;
-use vltava_streams::{Buffer, Combiner, Timestamp};
+use vltava_streams::{Apart, Buffer, Combiner, Partial, Timestamp};
 
 use super::{Call, State};
 use crate::expr::{Accumulator, Aggregate};
-use crate::lower::bytes::{PARTIAL, RowFormat, write_part};
+use crate::lower::bytes::{PARTIAL, RowFormat, damaged, write_part};
 use crate::lower::checked;
+use crate::lower::totals::{self, Role, Total};
 use crate::plan::tree::{Aggregation, Tree, WindowKind};
-use crate::value::Value;
+use crate::value::{Decimal, Value};
 
-/// With this scale, the sum of ten million numbers of 64 bits fits 38 digits. A step has fewer rows.
-const SCALE_MAX: i32 = 12;
+/// The number of scales in one class. The sum of 2^32 numbers of 64 bits then fits 38 digits.
+const CLASS_SCALES: i32 = 8;
+/// Up to this scale, the sum of a group is exact, so the order of its rows does not matter.
+const SCALE_MAX: i32 = 3 * CLASS_SCALES - 1;
+/// The most bytes of a combined text. A larger one could exceed a limit of its record.
+const TEXT_BYTES_MAX: usize = 1 << 10;
+const ROWS_BYTES: usize = size_of::<u32>();
 
 #[derive(Clone)]
 pub(in crate::lower) struct Partials {
-    calls: Vec<([u8; 4], Aggregate)>,
+    /// The id and the function of each aggregate, and whether it has `DISTINCT`.
+    calls: Vec<([u8; 4], Aggregate, bool)>,
     input: RowFormat,
-    windows: WindowKind,
+    windows: Option<WindowKind>,
+    /// Whether the input of `min` or `max` must be a number. A pipeline has a dead letter for each other row
+    /// that fails.
+    needs_numbers: bool,
+    apart: Apart,
 }
 
 impl Partials {
-    /// Returns `None` if the rows of these groups cannot be combined.
+    /// Returns `None` if the rows of these groups cannot be combined. With `reads_time`, the statement uses
+    /// the timestamp of a result.
     pub(super) fn of(
         tree: &Tree,
-        plan: &Aggregation,
+        (plan, reads_time): (&Aggregation, bool),
         input: &RowFormat,
         calls: &[Call],
     ) -> Option<Self> {
-        let windows = plan.window.as_ref()?.kind.clone();
+        let windows = plan.window.as_ref().map(|window| window.kind.clone());
+        let is_session = matches!(windows, Some(WindowKind::Session(_)));
         let can_combine = |call: &Call| match call.function {
-            Aggregate::Count | Aggregate::Sum | Aggregate::Avg => true,
+            Aggregate::Count => !call.has_set,
+            Aggregate::Sum | Aggregate::Avg => !call.is_distinct,
             // Sessions with values of different types cannot be merged, so the order of their rows matters.
-            Aggregate::Min | Aggregate::Max => !matches!(windows, WindowKind::Session(_)),
+            Aggregate::Min | Aggregate::Max => !is_session,
             _ => false,
         };
-        // In log time and with `idle`, a row can be late at its window, which must then report that row.
-        let is_possible = tree.rules.combines_rows
-            && tree.is_timed
-            && tree.options.idle.is_none()
-            && calls.len() <= u64::BITS as usize
-            && calls.iter().all(can_combine)
-            && plan.aggregates.iter().all(|call| !call.is_distinct);
-        let calls = calls.iter().map(|call| (call.id, call.function)).collect();
-        is_possible.then(|| Self { calls, input: input.clone(), windows })
+        let is_possible = if tree.ends {
+            // Without a window, the timestamp of a result is that of its last row.
+            plan.input.rows.is_none() && (windows.is_some() || !reads_time)
+        } else {
+            // In log time and with `idle`, a row can be late at its window, which must then report that row.
+            tree.rules.combines_rows
+                && windows.is_some()
+                && tree.is_timed
+                && tree.options.idle.is_none()
+                && calls.len() <= u64::BITS as usize
+                && plan.aggregates.iter().all(|call| !call.is_distinct)
+        };
+        // In the task of a window, time could close it while its rows are deferred.
+        let is_possible = is_possible && (windows.is_none() || plan.input.repartition.is_some());
+        let apart = if is_session {
+            // The rows of a slice are in one session, whose bounds depend on the earliest and the latest.
+            Apart::Earliest
+        } else if calls.iter().any(|call| call.is_distinct) {
+            Apart::First
+        } else {
+            Apart::Only
+        };
+        (is_possible && calls.iter().all(can_combine)).then(|| Self {
+            calls: calls.iter().map(|call| (call.id, call.function, call.is_distinct)).collect(),
+            input: input.clone(),
+            windows,
+            needs_numbers: !tree.ends,
+            apart,
+        })
+    }
+
+    /// The inputs of the aggregates in a row.
+    #[inline]
+    fn inputs<'a>(&self, row: &'a [u8]) -> impl Iterator<Item = (Role, Value<'a>, &'a [u8])> {
+        let values = totals::unpack(self.input.packed(row));
+        self.calls.iter().zip(values).map(|(&(_, function, is_distinct), (value, packed))| {
+            (if is_distinct { Role::Shared } else { Role::of(function, value) }, value, packed)
+        })
     }
 }
 
 impl Combiner for Partials {
-    /// The slice of time, and a bit for each input that is NULL.
-    type Class = [i64; 2];
-
-    fn class(&self, timestamp: Timestamp, row: &[u8]) -> Option<Self::Class> {
-        let mut nulls = 0;
-        for (at, ((_, function), value)) in
-            self.calls.iter().zip(self.input.values(row)).enumerate()
-        {
-            match value {
-                _ if *function == Aggregate::Count => {}
-                Value::Null => nulls |= 1 << at,
-                Value::Number(it)
-                    if i64::try_from(it.coefficient()).is_ok()
-                        && (0..=SCALE_MAX).contains(&it.scale()) => {}
-                _ => return None,
-            }
-        }
+    #[inline]
+    fn class(&self, timestamp: Timestamp, row: &[u8], class: &mut Vec<u8>) -> bool {
         let slice = match &self.windows {
-            WindowKind::Tumble(windows) | WindowKind::Hop(windows) => windows.slice_of(timestamp),
-            WindowKind::Session(gap) => timestamp.0.checked_div_euclid(gap.as_millis() as i64)?,
+            None => None,
+            Some(WindowKind::Tumble(it) | WindowKind::Hop(it)) => Some(it.slice_of(timestamp)),
+            Some(WindowKind::Session(gap)) if gap.as_millis() == 0 => return false,
+            Some(WindowKind::Session(gap)) => Some(timestamp.0.div_euclid(gap.as_millis() as i64)),
         };
-        Some([slice, nulls])
+        if let Some(slice) = slice {
+            class.extend_from_slice(&slice.to_le_bytes());
+        }
+        for (&(_, _, is_distinct), (role, value, packed)) in self.calls.iter().zip(self.inputs(row))
+        {
+            let is_possible = match (role, value) {
+                (Role::Counted, _) | (_, Value::Null) => true,
+                (_, Value::Json(_)) => false,
+                (Role::Summed, Value::Number(number)) => number.scale() <= SCALE_MAX,
+                (Role::Best(_), Value::Number(_)) => true,
+                (Role::Best(_), _) => !self.needs_numbers,
+                _ => is_distinct,
+            };
+            if !is_possible || role != Role::Counted && packed.len() > TEXT_BYTES_MAX {
+                return false;
+            }
+            let scales: fn(i32) -> i32 =
+                if role == Role::Summed { |scale| scale / CLASS_SCALES } else { |_| 0 };
+            role.classify(value, scales, class);
+        }
+        true
     }
 
-    fn combine<'a>(&self, rows: impl Iterator<Item = &'a [u8]>, out: &mut Buffer) {
+    #[inline]
+    fn add(&self, row: &[u8], state: &mut Partial<'_>) -> bool {
+        let before = state.first_chunk().copied().map_or(0, u32::from_le_bytes);
+        let Some(rows) = before.checked_add(1) else { return false };
+        state.replace(0..ROWS_BYTES.min(state.len()), &rows.to_le_bytes());
+        totals::add(self.inputs(row), 1, state, ROWS_BYTES);
+        true
+    }
+
+    fn write(&mut self, _: &[u8], state: &[u8], out: &mut Buffer) {
+        // These rows only repeat the values of the first one.
+        if self.apart == Apart::First && self.calls.iter().all(|(_, _, is_distinct)| *is_distinct) {
+            return;
+        }
         checked(|arena| {
-            let mut all: SmallVec<[_; 4]> =
-                self.calls.iter().map(|(_, function)| Accumulator::new(*function)).collect();
-            let mut count = 0;
-            for row in rows {
-                count += 1;
-                for (accumulator, value) in all.iter_mut().zip(self.input.values(row)) {
-                    accumulator.add(value)?;
-                }
-            }
+            let (rows, cells) = state.split_first_chunk().ok_or_else(damaged)?;
+            let rows = i64::from(u32::from_le_bytes(*rows));
             out.bytes(&[PARTIAL]);
-            State::begin(count, out);
+            State::begin(rows, out);
             let mut part = arena.buffer();
-            for ((id, _), accumulator) in self.calls.iter().zip(&all) {
+            for (&(id, function, is_distinct), total) in self.calls.iter().zip(totals::read(cells))
+            {
+                let (count, value) = match total {
+                    _ if is_distinct => (0, Value::Null),
+                    Total::Count(count) => (count, Value::Null),
+                    Total::Sum { scale, coefficient } => {
+                        (rows, Value::Number(Decimal::new(coefficient, scale).ok_or_else(damaged)?))
+                    }
+                    Total::Value(value) => (if value.is_null() { 0 } else { rows }, value),
+                };
                 part.clear();
-                accumulator.write(&mut part);
-                out.bytes(id);
+                Accumulator::of_total(function, count, value).write(&mut part);
+                out.bytes(&id);
                 write_part(Some(&part), out);
             }
             Ok(())
         });
     }
 
-    /// The rows of a slice are in one session, whose bounds depend on the earliest and the latest of them.
-    fn keeps_earliest(&self) -> bool {
-        matches!(self.windows, WindowKind::Session(_))
+    fn apart(&self) -> Apart {
+        self.apart
     }
 }

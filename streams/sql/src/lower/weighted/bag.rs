@@ -59,6 +59,11 @@ impl Bag {
         Ok(())
     }
 
+    /// See [`Totals::add_sum`].
+    pub(super) fn add_sum(&mut self, count: i64, sum: (i32, i128), times: i64) -> Result<(), Halt> {
+        self.totals.add_sum(count, sum, times).ok_or_else(|| invalid_sum(count))
+    }
+
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         self.totals.write(out);
         write_integer(self.before.into(), out);
@@ -84,6 +89,11 @@ impl Aggregator {
         self.function != Aggregate::Count && !self.function.has_sum()
     }
 
+    /// Whether its values are in the store.
+    pub(super) fn stores_values(self) -> bool {
+        self.is_distinct || self.reads_values()
+    }
+
     fn prefix(self, owner: &[u8]) -> Place {
         joined(owner, &self.number.to_be_bytes())
     }
@@ -104,7 +114,7 @@ impl Aggregator {
         if value.is_null() {
             return Ok(());
         }
-        if self.is_distinct || self.reads_values() {
+        if self.stores_values() {
             let prefix = self.prefix(owner);
             let key = key_of(&prefix, value);
             let total = state.add(VALUES, &key, weight)?;

@@ -6,18 +6,21 @@
 
 use std::sync::Arc;
 
-use vltava_streams::weighted::{Call, Halt, Out, Progress, State, WeightedOperator, push_key};
+use vltava_streams::weighted::{
+    Call, Halt, Out, Progress, State, WeightedOperator, push_key, read_partial,
+};
 use vltava_streams::{OperatorKind, free_if_large};
 
 use super::bag::{Aggregator, Bag, COMPUTED, emit, intact, invalid_sum};
-use super::{Table, WriteRow};
+use super::partial::{Partials, add_next};
+use super::{Table, WriteRow, route_typed};
 use crate::error::Span;
 use crate::lower::Lowering;
 use crate::lower::bytes::{NULL_GROUP, gather, limit_key};
-use crate::plan::tree::weighted::{TableGroup, Weighted};
-use crate::plan::tree::{Key, KeyForm, Slots, Source};
+use crate::plan::tree::weighted::TableGroup;
+use crate::plan::tree::{Key, KeyForm, Slots};
 use crate::value::encoding::{read_integer, write_integer};
-use crate::value::{self, Value, read_value, write_value};
+use crate::value::{self, Value, write_value};
 
 const GROUPS: usize = 0;
 /// The typed key of no values, with which all packed keys start.
@@ -42,16 +45,16 @@ impl Lowering<'_> {
         let mut used: Vec<_> =
             plan.aggregates.iter().filter(|it| needed.contains(&it.result)).collect();
         used.sort_by_key(|call| &self.tree.columns[call.result].text);
-        let only_grows = matches!(
-            &*plan.input.source,
-            Source::Weighted(Weighted::Changes(it)) if it.store.is_none()
-        );
+        let rules = self.tree.rules;
+        let only_grows = plan.input.only_grows(rules.derives_growth);
         let inputs = used.iter().zip(0..).map(|(call, number)| {
             let function = call.function;
             let is_distinct = call.is_distinct;
             (Aggregator { number, function, is_distinct, only_grows }, call.input)
         });
         let inputs: Vec<_> = inputs.collect();
+        let partials = Partials::of(inputs.iter().map(|it| it.0).collect());
+        let partials = partials.filter(|_| rules.combines_changes);
         let slots = plan.key.clone();
         let operator = Group {
             aggregates: inputs.iter().map(|it| (it.0, Bag::default())).collect(),
@@ -70,7 +73,12 @@ impl Lowering<'_> {
             Ok(())
         });
         let key = Key { slots: plan.key.clone(), form: KeyForm::Typed };
-        let rows = self.arrange_with(table, &key, &plan.store.name, &write);
+        let rows = self.arrange_by(
+            table,
+            (Some(&key.slots), route_typed),
+            &plan.store.name,
+            (&write, partials.as_ref()),
+        );
         self.at(span);
         let columns = plan.key.iter().copied().chain(used.iter().map(|it| it.result)).collect();
         self.operate(vec![rows], &plan.store, operator, columns, Some(key.slots))
@@ -95,13 +103,13 @@ impl WeightedOperator for Group {
         self.aggregates.iter_mut().try_for_each(|(_, bag)| bag.read(&mut stored))?;
         old.extend_from_slice(stored);
         // A call pauses only while it moves a percentile, and has added its changes by then.
-        for (mut row, weight) in call.changes.iter().filter(|_| call.cursor.is_none()) {
-            rows = rows
-                .checked_add(weight)
-                .filter(|it| *it >= 0)
-                .ok_or_else(|| invalid_sum(weight))?;
+        for (row, weight) in call.changes.iter().filter(|_| call.cursor.is_none()) {
+            let (count, mut inputs) = read_partial(row).unwrap_or((1, row));
+            let added = count.checked_mul(weight).ok_or_else(Halt::overflow)?;
+            rows =
+                rows.checked_add(added).filter(|it| *it >= 0).ok_or_else(|| invalid_sum(added))?;
             for (aggregator, bag) in &mut self.aggregates {
-                aggregator.add((owner, bag), intact(read_value(&mut row))?, weight, state)?;
+                add_next((*aggregator, owner, bag), &mut inputs, (count, weight), state)?;
             }
         }
         let exists = rows > 0 || !self.has_key;

@@ -80,7 +80,7 @@ impl Lowering<'_> {
         });
         if tree.output.key_encoder.is_some() {
             // A schema can give different texts the same bytes.
-            return self.arrange_by(table, (None, route_text), name, &write);
+            return self.arrange_by(table, (None, route_text), name, (&write, None));
         }
         let form = if tree.output.is_query { key.form } else { KeyForm::Topic };
         self.arrange_with(table, &Key { form, ..key.clone() }, name, &write)

@@ -44,7 +44,7 @@ impl Lowering<'_> {
             out.emit(&(last_ms + 1).to_be_bytes(), &row);
             Ok(())
         });
-        let rows = self.arrange_by(table, (None, route_text), &recent.store.name, &write);
+        let rows = self.arrange_by(table, (None, route_text), &recent.store.name, (&write, None));
         self.at(span);
         self.operate(vec![rows], &recent.store, TimeFilter::default(), columns, None)
     }

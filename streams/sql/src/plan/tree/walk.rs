@@ -1,5 +1,7 @@
 //! Walks over the nodes of a tree.
 
+use vltava_streams::weighted::planted;
+
 use super::special::{KeyedWorker, Recognizer, Special, StreamOver};
 use super::weighted::{TableChanges, TableJoinKind, TableSource, Upserts, Weighted};
 use super::{Aggregation, Column, Node, Op, Slot, Slots, Source, Store, Top};
@@ -13,6 +15,20 @@ impl Node {
             Source::Union { inputs, .. } => inputs.iter().any(Self::is_weighted),
             _ => false,
         }
+    }
+
+    /// Whether none of its weighted rows is ever retracted. Unless `is_derived`, that is known only of the
+    /// records of a stream, and not of the unions and the inner joins of such rows.
+    pub(crate) fn only_grows(&self, is_derived: bool) -> bool {
+        let passes = match &*self.source {
+            Source::Weighted(Weighted::Changes(it)) => return it.store.is_none(),
+            Source::Weighted(Weighted::Join(it)) => {
+                it.kind == TableJoinKind::Inner || planted("rows only grow after an outer join")
+            }
+            Source::Union { .. } => true,
+            _ => false,
+        };
+        is_derived && passes && self.inputs().into_iter().all(|it| it.only_grows(is_derived))
     }
 
     pub(crate) fn inputs(&self) -> Vec<&Self> {

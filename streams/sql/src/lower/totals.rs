@@ -1,0 +1,182 @@
+//! Adds up the inputs of some aggregates, before the rows are sent to the task of their group.
+//!
+//! The state of a class has a cell for each input. It stays in memory, so its numbers have fixed widths.
+//!
+//! ```text
+//! count   0 | the number of values that are not NULL i64
+//! sum     1 | scale i32 | coefficient i128
+//! value   2 | a packed value
+//! ```
+
+use std::cmp::Ordering;
+
+use vltava_streams::Partial;
+
+use crate::expr::Aggregate;
+use crate::value::encoding::write_integer;
+use crate::value::{Decimal, Value, read_value, write_value};
+
+const COUNT: u8 = 0;
+const SUM: u8 = 1;
+const VALUE: u8 = 2;
+const COUNT_BYTES: usize = 1 + size_of::<i64>();
+const SUM_BYTES: usize = 1 + size_of::<i32>() + size_of::<i128>();
+
+/// What becomes of an input. The rows of a class must have the same role for each input.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    Counted,
+    /// It is a number with a coefficient of 64 bits. The caller makes sure that the sum fits 128 bits.
+    Summed,
+    /// Only the least value is kept, or only the greatest. Of equal values, it is the last one.
+    Best(Ordering),
+    /// It is equal in all rows of the class.
+    Shared,
+}
+
+/// The total of one input in the rows of a class.
+#[derive(Clone, Copy)]
+pub(super) enum Total<'a> {
+    Count(i64),
+    Sum { scale: i32, coefficient: i128 },
+    Value(Value<'a>),
+}
+
+impl Role {
+    /// The role of a value that is an input of this function, without `DISTINCT`.
+    #[inline]
+    pub(super) fn of(function: Aggregate, value: Value<'_>) -> Self {
+        match (function, value) {
+            (Aggregate::Count, _) => Self::Counted,
+            (Aggregate::Sum | Aggregate::Avg, Value::Number(number))
+                if i64::try_from(number.coefficient()).is_ok() =>
+            {
+                Self::Summed
+            }
+            // Equal intervals can look different, and JSON has no order that all operators agree on.
+            (_, Value::Null | Value::Interval(_) | Value::Json(_)) => Self::Shared,
+            _ if !function.is_extreme() => Self::Shared,
+            _ if function.is_least() => Self::Best(Ordering::Less),
+            _ => Self::Best(Ordering::Greater),
+        }
+    }
+
+    /// Appends what the values of one class have in common. `scale` maps the scale of a number to its class.
+    #[inline]
+    pub(super) fn classify(self, value: Value<'_>, scale: fn(i32) -> i32, class: &mut Vec<u8>) {
+        match (self, value) {
+            (Self::Counted, _) => {}
+            (Self::Shared, _) => {
+                class.push(0);
+                write_value(value, class);
+            }
+            (_, Value::Number(number)) => {
+                class.push(value.rank());
+                write_integer(scale(number.scale()).into(), class);
+            }
+            _ => class.push(value.rank()),
+        }
+    }
+}
+
+/// Adds some copies of a row to the cells, which start at the index `at` of a state. Each input comes with
+/// its role, and with its packed bytes.
+#[inline]
+pub(super) fn add<'a>(
+    inputs: impl Iterator<Item = (Role, Value<'a>, &'a [u8])>,
+    copies: i64,
+    state: &mut Partial<'_>,
+    mut at: usize,
+) {
+    for (role, value, packed) in inputs {
+        let is_new = at == state.len();
+        match (role, value) {
+            (Role::Counted, _) => {
+                if is_new {
+                    state.push(&[COUNT; COUNT_BYTES]);
+                }
+                let cell = state[at + 1..].first_chunk_mut().expect("the cell has a count");
+                let added = if value.is_null() { 0 } else { copies };
+                *cell = (i64::from_le_bytes(*cell) + added).to_le_bytes();
+                at += COUNT_BYTES;
+            }
+            (Role::Summed, Value::Number(number)) => {
+                if is_new {
+                    state.push(&[0; SUM_BYTES]);
+                }
+                add_to_sum(&mut state[at..at + SUM_BYTES], is_new, number, copies);
+                at += SUM_BYTES;
+            }
+            _ if is_new => {
+                state.push(&[VALUE]);
+                state.push(packed);
+                at = state.len();
+            }
+            _ => {
+                let mut rest = &state[at + 1..];
+                let old = read_value(&mut rest).expect("the cell has a value");
+                let cell = at + 1..state.len() - rest.len();
+                at = cell.end;
+                if matches!(role, Role::Best(best) if old.total_cmp(value) != best) {
+                    at = cell.start + packed.len();
+                    state.replace(cell, packed);
+                }
+            }
+        }
+    }
+}
+
+#[inline]
+fn add_to_sum(cell: &mut [u8], is_new: bool, number: Decimal, copies: i64) {
+    let (mut scale, mut sum) = read_sum(&cell[1..]);
+    let mut added = number.coefficient() * i128::from(copies);
+    if is_new {
+        cell[0] = SUM;
+        scale = number.scale();
+    }
+    let power = |digits: i32| 10_i128.pow(digits.unsigned_abs());
+    match number.scale().cmp(&scale) {
+        Ordering::Equal => {}
+        Ordering::Less => added *= power(scale - number.scale()),
+        Ordering::Greater => {
+            sum *= power(number.scale() - scale);
+            scale = number.scale();
+        }
+    }
+    cell[1..5].copy_from_slice(&scale.to_le_bytes());
+    cell[5..].copy_from_slice(&(sum + added).to_le_bytes());
+}
+
+/// The scale and the coefficient that follow the first byte of a cell.
+#[inline]
+fn read_sum(bytes: &[u8]) -> (i32, i128) {
+    let (scale, rest) = bytes.split_first_chunk().expect("the cell has a scale");
+    let sum = rest.first_chunk().expect("the cell has a sum");
+    (i32::from_le_bytes(*scale), i128::from_le_bytes(*sum))
+}
+
+/// The totals in some cells.
+pub(super) fn read(mut cells: &[u8]) -> impl Iterator<Item = Total<'_>> {
+    std::iter::from_fn(move || {
+        Some(match *cells.split_off_first()? {
+            COUNT => Total::Count(i64::from_le_bytes(
+                cells.split_off(..COUNT_BYTES - 1)?.try_into().ok()?,
+            )),
+            SUM => {
+                let (scale, coefficient) = read_sum(cells.split_off(..SUM_BYTES - 1)?);
+                Total::Sum { scale, coefficient }
+            }
+            _ => Total::Value(read_value(&mut cells)?),
+        })
+    })
+}
+
+/// Each of some packed values, with its bytes.
+#[inline]
+pub(super) fn unpack(mut packed: &[u8]) -> impl Iterator<Item = (Value<'_>, &[u8])> {
+    std::iter::from_fn(move || {
+        let all = packed;
+        let value = read_value(&mut packed)?;
+        Some((value, &all[..all.len() - packed.len()]))
+    })
+}
