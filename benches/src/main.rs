@@ -11,9 +11,12 @@ mod compare;
 mod embed;
 mod error;
 mod lookups;
+mod neighbors;
+mod queries;
 mod queues;
 mod scale;
 mod schemas;
+mod shop;
 mod sql;
 mod start;
 mod vltava;
@@ -47,6 +50,10 @@ enum Command {
     Floor(floor::Options),
     /// Measure lookups by key beside PostgreSQL, and how soon they see a new record. Needs PostgreSQL.
     Lookups(lookups::Options),
+    /// Measure how much busy pipelines and queries delay a light pipeline, and the shares of two owners.
+    Neighbors(neighbors::Options),
+    /// Measure queries that end beside DuckDB, and compare their rows. Needs Python with `duckdb`.
+    Queries(queries::Options),
     /// Measure what a job of a share group costs: with an order by key, and next to records that wait.
     Queues(queues::Options),
     /// Measure a cluster of many nodes on this machine: idle, after node failures, and with an added node.
@@ -70,6 +77,8 @@ fn main() -> ExitCode {
         Command::Embed(options) => embed::run(&options).map_err(|error| error.to_string()),
         Command::Floor(options) => floor::run(&options).map_err(|error| error.to_string()),
         Command::Lookups(options) => lookups::run(&options).map_err(|error| error.to_string()),
+        Command::Neighbors(options) => neighbors::run(&options).map_err(|error| error.to_string()),
+        Command::Queries(options) => queries::run(&options).map_err(|error| error.to_string()),
         Command::Queues(options) => queues::run(&options).map_err(|error| error.to_string()),
         Command::Scale(options) => scale::run(&options).map_err(|error| error.to_string()),
         Command::Schemas(options) => schemas::run(&options).map_err(|error| error.to_string()),

@@ -2,7 +2,7 @@
 
 pub(crate) mod admin;
 mod flink;
-mod input;
+pub(crate) mod input;
 mod job;
 mod keys;
 mod nexmark;

@@ -112,7 +112,7 @@ impl Admin {
         if is_fine { Ok(()) } else { Err(foreign(name)(json!(status))) }
     }
 
-    fn status(&self, name: &str) -> Result<PipelineStatus, BenchError> {
+    pub(crate) fn status(&self, name: &str) -> Result<PipelineStatus, BenchError> {
         let text = body(self.agent.get(self.url(&format!("pipelines/{name}"))).call())?;
         serde_json::from_str(&text).map_err(foreign("reading a report"))
     }

@@ -26,7 +26,7 @@ pub(super) struct Input {
 }
 
 /// Batches with their topics and partitions, in the order of their times.
-pub(super) struct Part {
+pub(crate) struct Part {
     batches: Vec<((&'static str, i32), Bytes)>,
     /// The time of the last event, in milliseconds since 1970.
     pub(super) end_time: i64,
@@ -77,7 +77,7 @@ impl Input {
 impl Part {
     /// Events with a key are placed by Kafka's default partitioner, and the others round-robin. An empty
     /// value becomes a tombstone.
-    pub(super) fn new(events: impl Iterator<Item = Event>, partitions: i32) -> Self {
+    pub(crate) fn new(events: impl Iterator<Item = Event>, partitions: i32) -> Self {
         let mut part = Self { batches: Vec::new(), end_time: 0 };
         let mut events = events.zip((0..partitions).cycle()).peekable();
         while events.peek().is_some() {
@@ -108,7 +108,7 @@ impl Part {
         part
     }
 
-    pub(super) fn write(&self, client: &mut Client, prefix: &str) -> Result<(), BenchError> {
+    pub(crate) fn write(&self, client: &mut Client, prefix: &str) -> Result<(), BenchError> {
         self.batches.iter().try_for_each(|((topic, partition), batch)| {
             client.produce_to((&format!("{prefix}{topic}"), *partition), batch)
         })
