@@ -21,7 +21,8 @@ pub struct FindOffset {
 /// The response to a [`FindOffset`].
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct FoundOffset {
-    /// That of the record, or the last stable offset if there is no such record or no time.
+    /// That of the record, or the last stable offset if there is no such record or no time. For a record in a
+    /// lost remote segment, it is the start of that segment.
     pub offset: Offset,
     /// It is after the last stable offset while a transaction is open.
     pub high_watermark: Offset,
@@ -66,7 +67,12 @@ impl Topic<'_> {
         let Some(time) = time else { return Ok(FoundOffset { offset: end, high_watermark }) };
         let found = self.read_tiers(&partition, &view, move |view| view.offset_for_timestamp(time));
         let found = found.await.map_err(|_| ErrorCode::KafkaStorageError)?;
-        let offset = found.map_or(end, |(offset, ..)| offset.min(end));
+        let mut offset = found.map_or(end, |(offset, ..)| offset.min(end));
+        // The reader must notice if the first such record was in an object that is lost.
+        let mut remote = view.remote.iter_from(view.log_start_offset);
+        if let Some(lost) = remote.find(|it| it.is_lost && it.max_timestamp >= time) {
+            offset = offset.min(lost.base_offset.max(view.log_start_offset));
+        }
         Ok(FoundOffset { offset, high_watermark })
     }
 }

@@ -15,10 +15,11 @@ use vltava_client::StartOffset;
 use vltava_findings::text::plain_list;
 use vltava_metadata::security::Operation;
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{Offset, PartitionIndex, TopicId};
+use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicId};
 use vltava_protocol::record::batch::{BatchHeader, split_batches};
 use vltava_protocol::record::plain::lost_offsets;
 use vltava_sql::response::Line;
+use vltava_streams::weighted::planted;
 
 use super::session::{Session, Stop};
 
@@ -26,6 +27,8 @@ use super::session::{Session, Stop};
 const UNAVAILABLE_MAX: Duration = Duration::from_secs(10);
 /// The same for a read that only results in warnings. The previous statement may have just created the topic.
 const ADVICE_UNAVAILABLE_MAX: Duration = Duration::from_secs(1);
+/// The same for the search for a time, which may have to wait for the download of a remote segment.
+const SEARCH_MAX: Duration = Duration::from_mins(1);
 /// How long a read waits for the local replica to reach the end that the leader has reported.
 const CATCH_UP_MAX: Duration = Duration::from_millis(100);
 /// One read from each partition of a topic takes, together, one part in this many of the query's memory. A
@@ -54,6 +57,8 @@ struct Range {
     next: Offset,
     end: Offset,
     has_read: bool,
+    /// Whether `next` was found by its time, and nothing has been read since.
+    is_found: bool,
 }
 
 /// Whole batches. The first may begin before `from`.
@@ -69,6 +74,20 @@ impl Cursor {
         Self::new(session, name, last, UNAVAILABLE_MAX)
     }
 
+    /// A cursor over all records from the first batch of each partition that has a timestamp of at least
+    /// `time`. Later batches can still have earlier timestamps.
+    pub(super) fn open_since(session: &Session, name: &str, time: Timestamp) -> Result<Self, Stop> {
+        let mut cursor = Self { timeout: SEARCH_MAX, ..Self::open(session, name, None)? };
+        for index in (0..cursor.partitions()).map(PartitionIndex) {
+            let search = async |topic: Topic<'_>| topic.find_offset(index, Some(time)).await;
+            let found = cursor.retry(session, index, &search)?;
+            let range = &mut cursor.ranges[index.0 as usize];
+            range.next = found.offset.min(range.end);
+            range.is_found = true;
+        }
+        Ok(Self { timeout: UNAVAILABLE_MAX, ..cursor })
+    }
+
     /// Like [`Self::open`], but waits only briefly for an unavailable partition.
     pub(super) fn open_for_advice(session: &Session, name: &str, last: u64) -> Result<Self, Stop> {
         Self::new(session, name, Some(last), ADVICE_UNAVAILABLE_MAX)
@@ -82,7 +101,7 @@ impl Cursor {
     ) -> Result<Self, Stop> {
         let image = session.access().topic(Operation::Read, name).and_then(|topic| topic.image());
         let image = image.map_err(|_| deleted(name))?;
-        let empty = Range { next: Offset::ZERO, end: Offset::ZERO, has_read: false };
+        let empty = Range::new(Offset::ZERO, Offset::ZERO);
         let mut ranges = vec![empty; image.partitions.len()];
         for &(index, next, end) in held {
             let range = ranges.get_mut(index.0 as usize).ok_or_else(|| deleted(name))?;
@@ -118,7 +137,7 @@ impl Cursor {
                 cursor.held.push((index, end, high_watermark));
             }
             let next = access.log_start_offset(&image, index).min(end);
-            cursor.ranges.push(Range { next, end, has_read: false });
+            cursor.ranges.push(Range::new(next, end));
         }
         if let Some(last) = last {
             let mut ranges = std::mem::take(&mut cursor.ranges);
@@ -263,6 +282,10 @@ impl Cursor {
 }
 
 impl Range {
+    fn new(next: Offset, end: Offset) -> Self {
+        Self { next, end, has_read: false, is_found: false }
+    }
+
     /// Moves past the first batches of a read, and returns them.
     fn consume(
         &mut self,
@@ -277,15 +300,21 @@ impl Range {
             self.next = Offset(read.log_start_offset);
             return Ok(None);
         }
+        // A run merges partitions by their batches. With whole ones, it does so as in a full scan.
+        let is_found = std::mem::take(&mut self.is_found);
+        let from = if is_found { self.next.min(Offset(read.log_start_offset)) } else { self.next };
+        let mut is_late = is_found && planted("a query starts one batch late");
         // A copy, so that the rest of a read from another node is freed.
-        let (from, mut bytes) = (self.next, Vec::new());
+        let mut bytes = Vec::new();
         for batch in read.batches.iter().flat_map(split_batches) {
             let (header, batch) = batch.map_err(|_| "a batch is damaged")?;
             if header.base_offset >= self.end {
                 self.next = self.next.max(self.end);
                 break;
             }
-            bytes.extend_from_slice(&batch);
+            if !std::mem::take(&mut is_late) {
+                bytes.extend_from_slice(&batch);
+            }
             self.next = header.end_offset();
             self.has_read = true;
             if bytes.len() >= bytes_max {
@@ -346,13 +375,12 @@ fn deleted(topic: &str) -> Stop {
 
 #[cfg(test)]
 mod tests {
-    use vltava_protocol::ids::Timestamp;
     use vltava_protocol::record::{BatchBuilder, BatchFields, Codec};
 
     use super::*;
 
     fn range(next: i64, end: i64) -> Range {
-        Range { next: Offset(next), end: Offset(end), has_read: false }
+        Range::new(Offset(next), Offset(end))
     }
 
     /// A read with batches of two records at these offsets.
@@ -414,6 +442,13 @@ mod tests {
                 (1, batches, next)
             );
         }
+    }
+
+    #[test]
+    fn range_that_was_found_by_time_starts_with_its_whole_batch_but_no_deleted_record() {
+        let mut range = Range { is_found: true, ..range(7, 12) };
+        let mut from = |offset| range.consume(&read(&[offset]), 1).unwrap().unwrap().from.0;
+        assert_eq!([from(6), from(8)], [5, 8]);
     }
 
     #[test]

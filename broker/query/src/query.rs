@@ -101,7 +101,10 @@ impl Query {
             let named = plan.reads.iter().find(|input| input.topic == source.topic);
             session
                 .begin_reading(&source.topic, named.map(|input| input.span).unwrap_or_default())?;
-            let cursor = Cursor::open(session, &source.topic, last.filter(|_| !source.is_table))?;
+            let cursor = match (plan.since(&source.topic), last) {
+                (Some(time), None) => Cursor::open_since(session, &source.topic, time),
+                _ => Cursor::open(session, &source.topic, last.filter(|_| !source.is_table)),
+            }?;
             cursor.check_partitions(session, source.partitions)?;
             inputs.push(Input::Topic(cursor));
         }

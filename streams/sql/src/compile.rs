@@ -23,8 +23,7 @@ use crate::plan::table_columns;
 use crate::plan::tree::weighted::Weighted;
 use crate::plan::tree::{NamedFields, Node, Op, Reading, Source, Tree};
 use crate::plan::{Bound, Input, bind_pipeline, bind_query};
-use crate::value::Failure;
-use crate::value::with_arena;
+use crate::value::{Failure, Value, with_arena};
 
 /// The topic to which the topology of a query writes its rows. It exists only in memory.
 pub const QUERY_RESULT: &str = "__query.result";
@@ -405,6 +404,18 @@ impl Plan {
         Some(with_arena(|arena| conditions.keys(&[], arena)).map_err(|it| it.to_string()))
     }
 
+    /// The timestamp before which a query ignores the records of a topic, so the caller need not read them.
+    pub fn since(&self, topic: &str) -> Option<Timestamp> {
+        self.tree.uses.since.get(topic).copied()
+    }
+
+    fn explain_since(&self, topic: &str) -> Option<String> {
+        let time = Value::from_millis(self.since(topic)?.0);
+        with_arena(|arena| {
+            Some(format!("skips the records of {topic} before {}", time.to_text(arena).ok()??))
+        })
+    }
+
     /// How a query uses the index of a topic, if that has one.
     fn explain_index(&self, topic: &str) -> Option<String> {
         let keys = match KeyConditions::of(&self.tree, topic)? {
@@ -459,6 +470,7 @@ impl Plan {
             let order = if read.is_read_first { ", before the streams" } else { "" };
             lines.push(format!("reads the {kind} {}{order}", read.topic));
             lines.extend(self.explain_index(&read.topic));
+            lines.extend(self.explain_since(&read.topic));
         }
         lines.extend(self.calls.iter().map(|name| format!("calls the worker {}", name.text)));
         let Writes { topic, worker, prefix, is_table, errors, late, others } = &self.writes;

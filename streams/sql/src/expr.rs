@@ -30,7 +30,7 @@ pub(crate) use aggregate::{Accumulator, Aggregate, Totals};
 pub(crate) use canonical::{canonical, canonical_with, children, column_name, quoted};
 pub(crate) use cast::{Type as CastType, to_bool};
 pub(crate) use compile::{Binding, Scope, compile, constant, no_parameter};
-pub(crate) use compose::{Comparison, OneOf};
+pub(crate) use compose::{Comparison, LowerBound, OneOf};
 pub(crate) use functions::{Param, param_of};
 pub(crate) use operators::{add, multiply};
 
@@ -85,6 +85,7 @@ pub(crate) struct Program {
     pub(crate) exact_text: Option<Arc<str>>,
     comparison: Option<Arc<Comparison>>,
     pub(crate) one_of: Option<Arc<OneOf>>,
+    pub(crate) lower_bound: Option<LowerBound>,
 }
 
 /// An expression's text, shortened.
@@ -146,12 +147,14 @@ impl Program {
             exact_text: None,
             comparison: None,
             one_of: None,
+            lower_bound: None,
         }
     }
 
     /// A condition that is true where this one fails. It suits an early test that is repeated later.
     pub(crate) fn lenient(&self) -> Self {
-        Self { is_lenient: true, ..self.clone() }
+        let lower_bound = self.lower_bound.filter(|it| !it.is_combined);
+        Self { is_lenient: true, lower_bound, ..self.clone() }
     }
 
     /// Calls a function with the value in a slot, also with NULL.
@@ -171,6 +174,10 @@ impl Program {
 
     pub(crate) fn as_slot(&self) -> Option<usize> {
         if let [Step::Slot(slot)] = *self.steps { Some(slot) } else { None }
+    }
+
+    pub(crate) fn as_constant(&self) -> Option<Value<'_>> {
+        if let [Step::Constant(value)] = &*self.steps { Some(value.get()) } else { None }
     }
 
     /// The slots that it reads.

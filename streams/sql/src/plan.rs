@@ -29,6 +29,7 @@ mod schemas;
 mod scope;
 mod secrets;
 mod select;
+mod since;
 mod sources;
 pub(crate) mod special;
 mod subquery;
@@ -137,7 +138,9 @@ pub(crate) fn bind_query<'a>(
         }
     }
     binder.uses.work = binder.work;
-    Ok((binder.finish(selected, None)?, signature))
+    let mut bound = binder.finish(selected, None)?;
+    bound.tree.uses.since = since::of_topics(&bound.tree);
+    Ok((bound, signature))
 }
 
 struct Binder<'a> {

@@ -138,6 +138,7 @@ impl Code {
             exact_text: None,
             comparison: None,
             one_of: None,
+            lower_bound: None,
         }
     }
 

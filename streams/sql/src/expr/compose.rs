@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use vltava_streams::Timestamp;
+
 use super::functions::{Args, Body};
 use super::{Outcome, Program, Run, Step, operators};
 use crate::ast::BinaryOperator;
@@ -26,6 +28,15 @@ pub(crate) struct OneOf {
     pub(crate) values: Vec<Program>,
     /// Whether the column is compared with their elements.
     pub(crate) is_array: bool,
+}
+
+/// Says that a condition is not true if a column has an instant before some time.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LowerBound {
+    pub(crate) column: usize,
+    pub(crate) time: Timestamp,
+    /// Whether the condition has `AND` or `OR`, so that another part of it may fail for such an instant.
+    pub(crate) is_combined: bool,
 }
 
 impl Comparison {
@@ -104,7 +115,8 @@ impl Program {
 
     /// The same computation from other slots.
     pub(crate) fn renamed(&self, new: &dyn Fn(usize) -> usize) -> Self {
-        let mut copy = Self { one_of: None, ..self.clone() };
+        let lower_bound = self.lower_bound.map(|it| LowerBound { column: new(it.column), ..it });
+        let mut copy = Self { one_of: None, lower_bound, ..self.clone() };
         for step in Arc::make_mut(&mut copy.steps) {
             if let Step::Slot(slot) | Step::Common(slot, _) | Step::Compared(slot, ..) = step {
                 *slot = new(*slot);

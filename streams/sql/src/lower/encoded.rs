@@ -78,6 +78,10 @@ impl Reader {
         arena: &'a Arena,
         each: &mut Each<'_>,
     ) -> Result<(), Failure> {
+        if matches!(&self.layout, Layout::Json { parts, .. } if Some(record.timestamp) < parts.since)
+        {
+            return Ok(());
+        }
         let (Layout::Json { parts, .. }, Some(value)) = (&self.layout, record.value) else {
             return self.rows_in(slots, record, cx.types, arena, each);
         };

@@ -55,6 +55,8 @@ pub(super) enum Layout {
 pub(super) struct Parts {
     /// `None` for the results of a worker, whose fields are not counted.
     pub(super) topic: Option<String>,
+    /// Earlier records give no row, and are not parsed.
+    pub(super) since: Option<Timestamp>,
     /// The slot of the whole object and its fields, if any of them is needed.
     pub(super) object: Option<(Slot, Fields)>,
     /// See [`Column::decoding`].
@@ -352,6 +354,7 @@ impl Parts {
         let cut_fields = cut_fields.map(|(name, slot)| (name.to_owned(), slot)).collect();
         Self {
             topic: topic.map(str::to_owned),
+            since: topic.and_then(|topic| tree.uses.since.get(topic)).copied(),
             decoding: columns[record].decoding.clone(),
             schema: columns[record].schema.clone(),
             target: columns[record].target.clone(),

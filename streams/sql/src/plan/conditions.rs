@@ -50,6 +50,7 @@ impl Names<'_, '_> {
             program = program.comparing(Comparison { operator, operands });
         }
         program.one_of = self.one_of(expr)?;
+        program.lower_bound = self.lower_bound(expr);
         Ok(Condition { program, text, span, expiry: None })
     }
 

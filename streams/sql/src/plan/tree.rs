@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use vltava_schemas::{Flow, MessageId, Rounding, Schema, Type};
-use vltava_streams::{Encoder, JoinWindow, Keys, Sink, TimeWindows};
+use vltava_streams::{Encoder, JoinWindow, Keys, Sink, TimeWindows, Timestamp};
 
 use super::options::Options;
 use crate::ast::Name;
@@ -71,6 +71,8 @@ pub(crate) struct Uses {
     pub(crate) work: usize,
     /// In the relations of the catalog that list columns, the slots with the name or the OID of a table.
     pub(crate) table_slots: Vec<Slot>,
+    /// See [`Plan::since`](crate::Plan::since).
+    pub(crate) since: BTreeMap<String, Timestamp>,
     /// The names of the secrets.
     pub(crate) secrets: Vec<String>,
     /// The keys with which the records that fail are encrypted.
@@ -124,6 +126,8 @@ pub(crate) struct Column {
     pub(crate) parts: Vec<Slot>,
     /// Of a `row_number()`: the greatest number that is kept.
     pub(crate) places: Option<usize>,
+    /// Of the start or the end of tumbling or hopping windows.
+    pub(crate) window: Option<Arc<WindowBound>>,
     /// Of a `_topic`: the text with which all its values start.
     pub(crate) prefix: String,
     /// Of a `_key`: whether an operator expects its producers to put equal ones into one partition.
@@ -395,6 +399,13 @@ pub(crate) enum WindowKind {
     Tumble(TimeWindows),
     Hop(TimeWindows),
     Session(Duration),
+}
+
+/// How a column follows from the time of the rows that are grouped by it.
+pub(crate) struct WindowBound {
+    pub(crate) windows: TimeWindows,
+    pub(crate) time: Slot,
+    pub(crate) is_end: bool,
 }
 
 /// The first rows of each key. Its result is a table whose key is that of the input and the place, or only

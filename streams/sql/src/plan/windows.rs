@@ -1,5 +1,6 @@
 //! `TUMBLE`, `HOP` and `SESSION`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use vltava_schemas::Type;
@@ -8,7 +9,7 @@ use vltava_streams::{TimeWindows, hopping};
 use super::Binder;
 use super::from::{Arguments, Joined};
 use super::options::{interval, length, show, text};
-use super::tree::{Window, WindowKind};
+use super::tree::{Window, WindowBound, WindowKind};
 use crate::ast::Expr;
 use crate::error::SqlError;
 use crate::value::Interval;
@@ -70,6 +71,13 @@ impl<'a> Binder<'a> {
         let of = format!("{} {text}", joined.rows.origin);
         let start = self.typed_column(&format!("({of}).window_start"), Type::Timestamp);
         let end = self.typed_column(&format!("({of}).window_end"), Type::Timestamp);
+        if let WindowKind::Tumble(windows) | WindowKind::Hop(windows) = &kind {
+            for (slot, is_end) in [(start, false), (end, true)] {
+                let bound =
+                    WindowBound { windows: windows.clone(), time: joined.rows.time, is_end };
+                self.columns[slot].window = Some(Arc::new(bound));
+            }
+        }
         let items = &mut joined.relations[0].items;
         items.retain(|(name, _)| !matches!(name.as_deref(), Some("window_start" | "window_end")));
         items.push((Some("window_start".to_owned()), start));

@@ -26,6 +26,7 @@ mod prepared;
 mod run;
 mod samples;
 mod schemas;
+mod since;
 mod spill;
 mod support;
 mod syntax;

@@ -20,6 +20,7 @@ mod lifecycle;
 mod readers;
 mod restores;
 mod retention;
+mod since;
 pub(super) mod topic;
 
 pub(super) fn add(suite: &mut Suite) {
@@ -30,6 +31,7 @@ pub(super) fn add(suite: &mut Suite) {
     lifecycle::add(suite, &site);
     readers::add(suite, &site);
     restores::add(suite);
+    since::add(suite, &site);
 }
 
 /// A cluster whose store is a directory.
