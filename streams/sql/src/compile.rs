@@ -23,7 +23,7 @@ use crate::plan::table_columns;
 use crate::plan::tree::weighted::Weighted;
 use crate::plan::tree::{NamedFields, Node, Op, Reading, Source, Tree};
 use crate::plan::{Bound, Input, bind_pipeline, bind_query};
-use crate::value::{Failure, Value, with_arena};
+use crate::value::{Cutoff, Failure, Value, with_arena};
 
 /// The topic to which the topology of a query writes its rows. It exists only in memory.
 pub const QUERY_RESULT: &str = "__query.result";
@@ -261,10 +261,11 @@ impl Plan {
 
     /// The topology for a run in memory. It pushes nothing: it writes those rows as it would for a database.
     /// Rows are checked against their schemas, but stay JSON.
-    pub(crate) fn dry_topology(&self) -> Topology {
+    pub(crate) fn dry_topology(&self, cutoff: Option<Cutoff>) -> Topology {
         let mut tree = Tree::clone(&self.tree);
         tree.uses.push = None;
         tree.output.is_dry = true;
+        tree.output.cutoff = cutoff;
         lower(&tree, "query", &self.target("query")).topology
     }
 

@@ -49,6 +49,7 @@ use encoded::{Context, Projections};
 use keyed::NullKeys;
 use keys::key_version;
 pub use output::SORT_HEADER;
+use output::Sieve;
 pub(crate) use output::{constant_rows, timestamp};
 use reader::{Layout, Parts, Reader, needed_fields};
 pub(crate) use shared::share;
@@ -100,6 +101,8 @@ struct Branch {
     is_settled: bool,
     /// Whether a worker has made the records in the same task, so that no store can follow.
     is_after_worker: bool,
+    /// For the last step of a query that sorts a stream.
+    sieve: Option<Sieve>,
 }
 
 /// What a step writes a record from.
@@ -203,7 +206,14 @@ impl Lowering<'_> {
     /// A stream whose records are read in this layout.
     fn branch(&self, records: Records, layout: Layout) -> Branch {
         let reader = Reader { layout, ops: Vec::new(), slot_count: self.tree.columns.len() };
-        Branch { records, reader, is_table: false, is_settled: false, is_after_worker: false }
+        Branch {
+            records,
+            reader,
+            is_table: false,
+            is_settled: false,
+            is_after_worker: false,
+            sieve: None,
+        }
     }
 
     /// With `is_shuffled`, it does not matter in which partition a key is.
@@ -334,7 +344,7 @@ impl Lowering<'_> {
     /// Like [`Self::step`], but it leaves the records with a [`FAILED_HEADER`] to the next operator.
     /// Before such a record, `deletion` writes that of its row, so that no outdated result stays.
     fn step_with_failures(branch: Branch, write: Write, deletion: Option<Write>) -> Records {
-        let Branch { records, reader, is_table, is_settled, .. } = branch;
+        let Branch { records, reader, is_table, is_settled, mut sieve, .. } = branch;
         let fields = reader.fields();
         let reader = Arc::new(reader.with_common_steps());
         let mut projections = Projections::default();
@@ -345,7 +355,8 @@ impl Lowering<'_> {
                 let record = record.raw();
                 let cx = Context { types, schemas, projections: &mut projections };
                 let input = (&record, origin);
-                match with_arena(|arena| run(&reader, is_table, &write, input, cx, arena, out)) {
+                let output = (&write, sieve.as_mut());
+                match with_arena(|arena| run(&reader, is_table, output, input, cx, arena, out)) {
                     Ok(()) => {}
                     Err(failure) if is_settled => {
                         if let Some(write) = &deletion {
@@ -436,7 +447,7 @@ fn millis_of(time: Value<'_>) -> Result<i64, Failure> {
 fn run<'a>(
     reader: &'a Reader,
     is_table: bool,
-    write: &Write,
+    (write, mut sieve): (&Write, Option<&mut Sieve>),
     (record, origin): (&RawRecord<'a>, &RawRecord<'_>),
     cx: Context<'_>,
     arena: &'a Arena,
@@ -455,6 +466,9 @@ fn run<'a>(
         }
         reader.decoded_rows(record, slots, cx, arena, &mut |slots| {
             has_row = true;
+            if sieve.as_mut().is_some_and(|it| it.excludes(slots, record.timestamp, arena)) {
+                return Ok(());
+            }
             // A row may repeat the key or the columns of its record, which takes no work to compute.
             if out.added_bytes() > EMITTED_BYTES_MAX || out.is_full() {
                 return Err(Failure::exhausted());

@@ -163,7 +163,8 @@ impl Run {
             }
             None
         } else {
-            let program = plan.dry_topology().build().map_err(RunError::cannot_run)?;
+            let program =
+                plan.dry_topology(results.cutoff.clone()).build().map_err(RunError::cannot_run)?;
             let partitions: BTreeMap<_, _> =
                 sources.iter().map(|source| (source.topic.clone(), source.partitions)).collect();
             let mut stepper =

@@ -5,6 +5,7 @@
 //! what does not fit is a [`Failure`], which rejects the record.
 
 mod arena;
+mod cutoff;
 mod decimal;
 pub(crate) mod encoding;
 mod interval;
@@ -25,6 +26,7 @@ use crate::error::SqlState;
 
 pub use arena::free_thread_buffers;
 pub(crate) use arena::{Arena, Writer, with_arena};
+pub(crate) use cutoff::Cutoff;
 pub(crate) use decimal::{DIGITS_MAX, Decimal, Rounding, Wide};
 pub(crate) use encoding::{
     key, read_key, read_value, record_key, write_sort_key, write_text, write_value,

@@ -22,8 +22,8 @@ use super::reader::{Layout, Reader};
 use super::top::write_order;
 use super::{Branch, Lowering, Records, Row, Write, checked, millis_of, prune};
 use crate::plan::options::show;
-use crate::plan::tree::{Key, KeyForm, Member, Output, Slot, Slots, Tree};
-use crate::value::{self, Arena, Failure, RowWriter, Value, read_key, with_arena};
+use crate::plan::tree::{Key, KeyForm, Member, Output, Slot, Slots, SortKey, Tree};
+use crate::value::{self, Arena, Cutoff, Failure, RowWriter, Value, read_key, with_arena};
 
 /// The header of each row of a query with `ORDER BY`. The rows are in order if these bytes ascend.
 pub const SORT_HEADER: &str = "vltava.sort";
@@ -39,6 +39,28 @@ pub(super) struct Writer {
     /// Whether different rows of a table can have one key in its topic. Then the values that it writes also
     /// have the typed key.
     can_collide: bool,
+}
+
+/// Drops the rows that cannot be among the first of `ORDER BY … LIMIT`, before they are rendered.
+#[derive(Clone)]
+pub(super) struct Sieve {
+    order: Vec<SortKey>,
+    cutoff: Cutoff,
+}
+
+impl Sieve {
+    /// There is none for a table, because its first rows can still be replaced.
+    fn of(output: &Output) -> Option<Self> {
+        let cutoff = output.cutoff.clone().filter(|_| output.table.is_none())?;
+        Some(Self { order: output.order.clone(), cutoff })
+    }
+
+    pub(super) fn excludes(&mut self, slots: &[Value<'_>], time: Timestamp, arena: &Arena) -> bool {
+        let mut key = arena.buffer();
+        write_order(&self.order, slots, &mut key);
+        Cutoff::push_time(time, &mut key);
+        self.cutoff.refresh().excludes(&key)
+    }
 }
 
 impl Lowering<'_> {
@@ -79,6 +101,7 @@ impl Lowering<'_> {
         if self.tree.options.emits_latest() && branch.is_table && is_updated {
             branch.records = branch.records.combine(Latest).boxed();
         }
+        branch.sieve = Sieve::of(&self.tree.output);
         let can_collide = writer.can_collide;
         let can_drop = branch.reader.can_drop();
         let write: Write = Arc::new(move |row, out| writer.write(row, out));

@@ -43,6 +43,7 @@ impl Binder<'_> {
             headers: None,
             topic: None,
             order,
+            cutoff: None,
             is_query: create.is_none(),
             key_encoder: None,
             key_types: KeyTypes::default(),

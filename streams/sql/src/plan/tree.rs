@@ -21,6 +21,7 @@ use crate::declaration::{Declaration, Decoding};
 use crate::error::Span;
 use crate::expr::{Aggregate, Program, TimeKind};
 use crate::rules::Rules;
+use crate::value::Cutoff;
 use special::Special;
 use weighted::{Upserts, Weighted};
 
@@ -474,6 +475,8 @@ pub(crate) struct Output {
     pub(crate) headers: Option<Slot>,
     pub(crate) topic: Option<Slot>,
     pub(crate) order: Vec<SortKey>,
+    /// Of a run with `order`: the rows that are not needed any more.
+    pub(crate) cutoff: Option<Cutoff>,
     pub(crate) is_query: bool,
     /// Whether the root is a [`weighted::TableSource`] without later steps, and the result has its keys.
     pub(crate) is_copy: bool,

@@ -6,13 +6,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use vltava_streams::in_memory::{OwnedRecord, ResultRows};
 use vltava_streams::weighted::{WEIGHT_HEADER, is_weighted};
-use vltava_streams::{ORIGIN_HEADER, REASON_HEADER};
+use vltava_streams::{ORIGIN_HEADER, REASON_HEADER, Timestamp};
 
 use super::Mode;
 use super::describe::{Describer, Field};
 use crate::compile::{Plan, QUERY_RESULT};
 use crate::error::SqlState;
 use crate::lower::{SORT_HEADER, combined_rows, readable_key};
+use crate::value::Cutoff;
 
 /// The most rejected records that are kept until they are taken.
 const REJECTED_MAX: usize = 100;
@@ -99,10 +100,10 @@ impl Entry {
         bytes
     }
 
-    fn decode(bytes: &[u8]) -> Option<Self> {
+    /// The order and the JSON of an encoded entry.
+    fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
         let (length, rest) = bytes.split_first_chunk::<4>()?;
-        let (order, row) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
-        Some(Self { order: order.to_vec(), row: serde_json::from_slice(row).ok()? })
+        rest.split_at_checked(u32::from_be_bytes(*length) as usize)
     }
 
     fn bytes(&self) -> usize {
@@ -136,6 +137,8 @@ pub(super) struct Results {
     rejects: Vec<String>,
     limit: u64,
     rows_max: usize,
+    /// For an answer with `ORDER BY` and `LIMIT`. A dry run has none, because it describes all rows.
+    pub(super) cutoff: Option<Cutoff>,
     /// Its encoded entries, without their keys. Each key follows a byte that says whether there is one.
     pub(super) table: ResultRows,
     /// The last key of `table` that was added to `entries`, once that has begun.
@@ -167,6 +170,7 @@ impl Results {
             _ => Choice::First,
         };
         let limit = plan.limit.unwrap_or(u64::MAX);
+        let is_top = mode == Mode::Answer && plan.is_sorted && plan.limit.is_some();
         Self {
             mode,
             choice,
@@ -175,6 +179,7 @@ impl Results {
             rejects: writes.late.iter().chain([&writes.errors]).cloned().collect(),
             limit,
             rows_max: rows_max.min(usize::try_from(limit).unwrap_or(usize::MAX)),
+            cutoff: is_top.then(Cutoff::default),
             table: ResultRows::default(),
             listed: None,
             entries: Vec::new(),
@@ -225,9 +230,12 @@ impl Results {
         let mut entries = Vec::new();
         let mut bytes = 0;
         for (key, stored) in self.table.after(listed) {
-            let mut entry = Entry::decode(stored).expect("`add` has written it");
-            entry.row.key = key.strip_prefix(&[1_u8]).map(text);
-            entries.push(entry);
+            let (order, json) = Entry::split(stored).expect("`add` has written it");
+            if !self.cutoff.as_ref().is_some_and(|it| it.excludes(order)) {
+                let mut row: Row = serde_json::from_slice(json).expect("`add` has written it");
+                row.key = key.strip_prefix(&[1_u8]).map(text);
+                entries.push(Entry { order: order.to_vec(), row });
+            }
             key.clone_into(listed);
             bytes += key.len() + stored.len() + ROW_BYTES;
             if bytes >= LISTED_BYTES_MAX {
@@ -265,6 +273,12 @@ impl Results {
         let excess = self.entries.len().saturating_sub(self.rows_max);
         let start = if self.choice == Choice::Newest { 0 } else { self.entries.len() - excess };
         self.bytes -= self.entries.drain(start..start + excess).map(|it| it.bytes()).sum::<usize>();
+        // Up to the limit, all rows are counted for `Answer::rows_omitted`.
+        if let (Some(cutoff), Some(last)) = (&mut self.cutoff, self.entries.last())
+            && self.count >= self.limit
+        {
+            cutoff.set(&last.order, Timestamp(last.row.time));
+        }
     }
 
     fn reject(&mut self, record: &OwnedRecord) {
