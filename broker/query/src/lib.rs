@@ -9,6 +9,7 @@ mod capacity;
 mod client;
 mod cursor;
 mod dry_run;
+mod loan;
 mod locate;
 mod lookup;
 mod query;

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use serde_json::value::RawValue;
+use vltava_base::resources::Use;
 use vltava_findings::text::plural;
 use vltava_protocol::ids::Offset;
 use vltava_sql::response::{Line, Summary};
@@ -12,6 +13,7 @@ use vltava_sql::{Plan, Span, SqlError, SqlState};
 
 use super::cursor::{Batches, Cursor};
 use super::dry_run::Topics;
+use super::loan::Loan;
 use super::lookup::{FoundTables, feed};
 use super::session::{Place, Session, Stop};
 
@@ -37,6 +39,7 @@ pub(super) struct Query {
     changes: u64,
     /// `None` if it reads no topic.
     place: Option<Place>,
+    loan: Loan,
     pub(super) delivery: Option<Delivery>,
 }
 
@@ -61,7 +64,7 @@ pub(super) struct Finished {
     /// The rows that were sent before.
     changes: u64,
     /// The answer is a part of the query's memory.
-    _place: Option<Place>,
+    _memory: (Option<Place>, Loan),
 }
 
 impl Query {
@@ -85,6 +88,12 @@ impl Query {
         let mut run = session.prepare(|| Run::new(plan, topics, mode, limits))??;
         // Unsealed values must not reach the disk.
         run.set_spill(session.access().query_spill().filter(|_| plan.secrets.is_empty()));
+        let loan = Loan::new(session.access().memory(Use::Queries), limits.bytes_max);
+        // `EMIT CHANGES` might never return it.
+        if !is_stream && place.is_some() {
+            let loan = loan.clone();
+            run.set_lender(move || loan.grow());
+        }
         run.set_clock(session.access().clock().now());
         let mut inputs = Vec::new();
         let sources = run.sources().to_vec();
@@ -116,6 +125,7 @@ impl Query {
             rejected: 0,
             changes: 0,
             place,
+            loan,
             delivery: None,
         })
     }
@@ -167,7 +177,7 @@ impl Query {
                 answer.warnings.extend(cursor.warning());
             }
         }
-        Ok(Finished { answer, is_sample, changes: self.changes, _place: self.place })
+        Ok(Finished { answer, is_sample, changes: self.changes, _memory: (self.place, self.loan) })
     }
 
     /// Makes the call that the run waits for, if there is one. If it fails, so does the query.

@@ -37,6 +37,7 @@ mod error;
 mod fields;
 mod inputs;
 mod joins;
+mod lender;
 mod lookup;
 mod results;
 
@@ -46,6 +47,7 @@ pub use error::RunError;
 pub use fields::{FieldCheck, SECONDS_AS_MILLIS, Sampler};
 use inputs::{Inputs, Next};
 use joins::JoinKeys;
+use lender::Lender;
 pub use lookup::Lookup;
 use results::Results;
 pub use results::{Answer, Rejected, Row};
@@ -78,7 +80,7 @@ pub enum Mode {
 pub struct Limits {
     /// The most rows of an answer. Of a stream without `ORDER BY` or `LIMIT`, the newest are kept.
     pub rows_max: usize,
-    /// The most bytes of state, rows and unprocessed batches together.
+    /// The most bytes of state, rows and unprocessed batches together, unless it [borrows](Run::set_lender).
     pub bytes_max: usize,
 }
 
@@ -130,6 +132,7 @@ pub struct Run {
     calls: Calls,
     fields: FieldCheck,
     bytes_max: usize,
+    lender: Lender,
     /// The largest size of the state so far.
     state_bytes: usize,
     /// Those of the answer, once it has begun to close.
@@ -195,6 +198,7 @@ impl Run {
             is_working: false,
             results,
             bytes_max: limits.bytes_max,
+            lender: Lender::default(),
             state_bytes: 0,
             warnings: None,
             spill: None,
@@ -444,6 +448,7 @@ impl Run {
         let other = pending + self.inputs.bytes + self.results.bytes();
         let mut stores =
             stepper.map_or(0, Stepper::state_memory_bytes) + self.results.table.memory_bytes();
+        self.borrow_for(stores, other);
         if let (Some(spill), Some(stepper)) = (&mut self.spill, &mut self.stepper) {
             // A write to the disk needs about as much memory as its rows. The minimum prevents tiny writes.
             let room = (self.bytes_max.saturating_sub(other) / 2).max(self.bytes_max / 16);
