@@ -89,9 +89,10 @@ struct CommonArgs {
     /// EMIT CHANGES].
     #[arg(long, value_name = "N")]
     last: Option<u64>,
-    /// Print at most N rows of each result [default: its LIMIT, or 100; 10 with try; 100000 with --json].
+    /// Print at most N rows of each result, or all with 0 [default: its LIMIT, or 100; 10 with try; 100000
+    /// with --json].
     #[arg(long, value_name = "N")]
-    #[arg(value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..=ROWS_MAX as u64))]
+    #[arg(value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(0..=ROWS_MAX as u64))]
     max_rows: Option<usize>,
     /// Let queries and dry runs call the workers whose responses they need. They never push to one.
     #[arg(long)]

@@ -144,7 +144,7 @@ impl Query {
                 }
                 self.send_changes(session)?;
             }
-            self.send_overflow(session)?;
+            self.send_early(session)?;
             match step {
                 Step::Read { source, partition } => self.read(session, source, partition)?,
                 Step::Schema(key) => {
@@ -159,7 +159,7 @@ impl Query {
         let is_sample = self.inputs.iter().any(|it| matches!(it, Input::Topic(it) if it.is_sample));
         while session.work(|| self.run.close())?? {
             self.call_worker(session)?;
-            self.send_overflow(session)?;
+            self.send_early(session)?;
         }
         let mut answer = session.work(|| self.run.finish())??;
         if let Some(delivery) = &self.delivery {
@@ -231,17 +231,22 @@ impl Query {
         Ok(())
     }
 
-    /// Sends the rows of a large result of a prepared query early, or fails it early.
-    fn send_overflow(&mut self, session: &mut Session) -> Result<(), Stop> {
-        let Some(delivery) = self.delivery.as_ref().filter(|_| !self.is_stream) else {
+    /// Sends the rows of an answer that are final already, or fails a prepared query early. It holds no
+    /// permit for processing while it waits for the client.
+    fn send_early(&mut self, session: &mut Session) -> Result<(), Stop> {
+        if self.is_stream {
             return Ok(());
-        };
-        if !delivery.skips_errors {
+        }
+        if let Some(delivery) = self.delivery.as_ref().filter(|it| !it.skips_errors) {
             delivery.report(&self.run.take_rejected(), 1)?;
         }
-        let rows = self.run.take_overflow();
+        let rows = self.run.take_rows();
+        if rows.is_empty() {
+            return Ok(());
+        }
         self.changes += rows.len() as u64;
-        rows.into_iter().try_for_each(|row| session.send(&Line::Row(row)))
+        rows.into_iter().try_for_each(|row| session.send_owned(Line::Row(row)))?;
+        session.flush()
     }
 
     fn send_changes(&mut self, session: &mut Session) -> Result<(), Stop> {
@@ -319,6 +324,6 @@ impl Finished {
         let lines = lines.chain((!columns.is_empty()).then_some(Line::Columns(columns)));
         let mut lines =
             lines.chain([Line::Summary(summary)]).chain(warnings.into_iter().map(Line::Warning));
-        lines.try_for_each(|line| session.send(&line))
+        lines.try_for_each(|line| session.send_owned(line))
     }
 }

@@ -380,12 +380,17 @@ impl Session {
 
     /// Sends a line, at the latest with the next [`Session::flush`].
     pub(super) fn send(&mut self, line: &Line) -> Result<(), Stop> {
+        self.send_owned(line.clone())
+    }
+
+    /// Like [`Session::send`], without a copy.
+    pub(super) fn send_owned(&mut self, line: Line) -> Result<(), Stop> {
         self.unsent_bytes += size_of::<Line>();
-        if let Line::Row(row) | Line::Change(row) = line {
+        if let Line::Row(row) | Line::Change(row) = &line {
             self.unsent_bytes += row.key.as_ref().map_or(0, String::len);
             self.unsent_bytes += row.value.as_ref().map_or(0, |value| value.get().len());
         }
-        self.unsent.push(line.clone());
+        self.unsent.push(line);
         if self.unsent_bytes < CHUNK_BYTES { Ok(()) } else { self.flush() }
     }
 

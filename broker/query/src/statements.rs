@@ -119,10 +119,10 @@ impl<'a> Runner<'a> {
     }
 
     fn rows_max(&self, default: usize) -> usize {
-        if self.execution.is_some() {
+        if self.execution.is_some() || self.request.max_rows == Some(0) {
             return usize::MAX;
         }
-        self.request.max_rows.unwrap_or(default).clamp(1, ROWS_MAX)
+        self.request.max_rows.unwrap_or(default).min(ROWS_MAX)
     }
 
     /// Binds with the latest schemas and samples. They are fetched between attempts, because computing must

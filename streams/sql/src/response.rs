@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::SqlError;
 use crate::run::{Field, Rejected, Row};
 
-/// The most rows of an answer.
+/// The most rows of an answer, unless the request asks for all.
 pub const ROWS_MAX: usize = 100_000;
 /// The rows of an answer if neither the request nor a `LIMIT` gives their number.
 pub const ROWS_DEFAULT: usize = 100;
@@ -29,7 +29,7 @@ pub struct Request {
     pub call_workers: bool,
     /// Reads only this many of the newest records of each topic. Tables are read completely.
     pub last: Option<u64>,
-    /// The most rows of each answer, up to [`ROWS_MAX`].
+    /// The most rows of each answer, up to [`ROWS_MAX`]. With 0, there is no limit.
     pub max_rows: Option<usize>,
     /// Continues a request that has ended with [`Line::Confirm`]. The text must be the same.
     pub confirmed: Option<Confirmation>,
@@ -48,7 +48,7 @@ pub struct Confirmation {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Line {
-    /// A row of a finished answer. A [`Line::Summary`] follows the last one.
+    /// A row of an answer. A [`Line::Summary`] follows the last one, unless the statement fails.
     Row(Row),
     /// A record that has failed or was late, and so is missing from the answer.
     Rejected(Rejected),

@@ -67,7 +67,7 @@ const IN_1970: &str = "all event times are in 1970; a number counts milliseconds
 /// What a run is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// A `SELECT` without `EMIT CHANGES`: the rows come from [`Run::finish`].
+    /// A `SELECT` without `EMIT CHANGES`: the rows come from [`Run::take_rows`] and [`Run::finish`].
     Answer,
     /// `EMIT CHANGES`: the rows come from [`Run::take_rows`], as they are made.
     Changes,
@@ -325,19 +325,10 @@ impl Run {
         self.work()
     }
 
-    /// With [`Mode::Changes`]: the rows since the last call.
+    /// The rows that can be sent now, and that the answer then lacks. With [`Mode::Changes`], these are all
+    /// new rows. With [`Mode::Answer`], rows that no later one can displace are returned in larger parts.
     pub fn take_rows(&mut self) -> Vec<Row> {
-        self.results.take_changes()
-    }
-
-    /// For a [`Mode::Answer`] without a limit on its rows: the rows so far, if they fill a quarter of the
-    /// memory and need no sorting. The answer then lacks them.
-    pub fn take_overflow(&mut self) -> Vec<Row> {
-        if self.results.bytes() > self.bytes_max / 4 {
-            self.results.take_unsorted()
-        } else {
-            Vec::new()
-        }
+        self.results.take_ready(self.inputs.records)
     }
 
     /// Counts the rows of tables that fail at present as rejected.
@@ -367,6 +358,8 @@ impl Run {
             self.work()?;
             return Ok(true);
         }
+        // The caller can then fail before it sends a row of the table.
+        self.reject_failing();
         let has_more = self.results.list_table();
         self.check_memory()?;
         Ok(has_more)

@@ -3,7 +3,7 @@
 use serde_json::json;
 use vltava_findings::text::{self, count, plural, printable};
 use vltava_sql::SqlError;
-use vltava_sql::response::{Line, Summary};
+use vltava_sql::response::{Line, ROWS_MAX, Summary};
 use vltava_sql::run::{Field, Rejected};
 
 use super::rows::{Expected, Fields};
@@ -45,7 +45,14 @@ impl Printer {
         match line {
             Line::Row(row) => match &mut self.expected {
                 Some(expected) => expected.found(Fields::of(&row)),
-                None => self.rows.push(Fields::of(&row)),
+                None if self.is_json => output::verbatim(&Fields::of(&row).json())?,
+                None => {
+                    // The widths of a table need all its rows, so a longer answer has several tables.
+                    if self.rows.len() == ROWS_MAX {
+                        self.print_rows()?;
+                    }
+                    self.rows.push(Fields::of(&row));
+                }
             },
             Line::Change(row) => output::verbatim(&Fields::of(&row).json())?,
             Line::Rejected(record) if self.is_following => note_rejected(&record),
@@ -66,12 +73,17 @@ impl Printer {
         Ok(())
     }
 
-    fn end_answer(&mut self, summary: &Summary) -> Result<(), CommandError> {
-        let (rows, columns) = (std::mem::take(&mut self.rows), std::mem::take(&mut self.columns));
-        match column_names(&rows).filter(|names| !self.is_json && !names.is_empty()) {
-            Some(names) => print_table(&names, &rows)?,
-            None => rows.iter().try_for_each(|row| output::verbatim(&row.json()))?,
+    fn print_rows(&mut self) -> Result<(), CommandError> {
+        let rows = std::mem::take(&mut self.rows);
+        match column_names(&rows).filter(|names| !names.is_empty()) {
+            Some(names) => print_table(&names, &rows),
+            None => rows.iter().try_for_each(|row| output::verbatim(&row.json())),
         }
+    }
+
+    fn end_answer(&mut self, summary: &Summary) -> Result<(), CommandError> {
+        self.print_rows()?;
+        let columns = std::mem::take(&mut self.columns);
         if !columns.is_empty() && !self.is_json && self.expected.is_none() {
             output::line("")?;
             print_columns(&columns)?;

@@ -16,7 +16,7 @@ use crate::values;
 
 /// The longest time for which `FETCH` collects changes.
 const FETCH_WAIT: Duration = Duration::from_secs(1);
-/// After this time without a further change, the client gets those that have arrived.
+/// After this time without a further row or change, the client gets those that have arrived.
 const CHANGE_WAIT: Duration = Duration::from_millis(5);
 /// After this many rows, other tasks get a turn.
 const ROWS_PER_TURN: u64 = 256;
@@ -227,7 +227,7 @@ impl Session {
                 other => self.report(other)?,
             }
             self.connection.flush_if_full().await?;
-            if is_stream && (sent > 0 || end.is_none()) {
+            if is_stream && (sent > 0 || end.is_none()) || sent > 0 && pause.is_none() {
                 pause = Some(Instant::now() + CHANGE_WAIT);
             }
         }

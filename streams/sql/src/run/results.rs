@@ -23,6 +23,10 @@ const SHOWN_BYTES_MAX: usize = 1024;
 const ROW_BYTES: usize = 256;
 /// How much of a table one step moves to the answer.
 const LISTED_BYTES_MAX: usize = 1 << 20;
+/// Unsorted rows are sent when they take this much memory, or after this many further records. So a small
+/// answer is sorted by time as a whole, and fails without any row.
+const PART_BYTES: usize = 1 << 20;
+const PART_RECORDS: u64 = 100_000;
 
 /// A row of a result.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -146,8 +150,9 @@ pub(super) struct Results {
     entries: Vec<Entry>,
     /// The number of rows that were added to `entries`.
     count: u64,
-    /// Those of them that were taken before the end.
-    taken: u64,
+    /// Those of them that were taken before the end, and the records that were read when that last happened.
+    taken: usize,
+    taken_at: u64,
     bytes: usize,
     columns: Describer,
     rejected: Vec<Rejected>,
@@ -185,6 +190,7 @@ impl Results {
             entries: Vec::new(),
             count: 0,
             taken: 0,
+            taken_at: 0,
             bytes: 0,
             columns: Describer::default(),
             rejected: Vec::new(),
@@ -260,9 +266,14 @@ impl Results {
         self.count += 1;
         self.bytes += entry.bytes();
         self.entries.push(entry);
-        if self.mode != Mode::Changes && self.entries.len() / 2 > self.rows_max {
+        if self.mode != Mode::Changes && self.entries.len() / 2 > self.room() {
             self.choose();
         }
+    }
+
+    /// How many more rows the answer can have, besides those that were taken.
+    fn room(&self) -> usize {
+        self.rows_max - self.taken
     }
 
     /// Sorts the rows, and drops those that cannot be in the answer.
@@ -270,7 +281,7 @@ impl Results {
         if self.choice != Choice::First {
             self.entries.sort_by(|a, b| (&a.order, a.row.time).cmp(&(&b.order, b.row.time)));
         }
-        let excess = self.entries.len().saturating_sub(self.rows_max);
+        let excess = self.entries.len().saturating_sub(self.room());
         let start = if self.choice == Choice::Newest { 0 } else { self.entries.len() - excess };
         self.bytes -= self.entries.drain(start..start + excess).map(|it| it.bytes()).sum::<usize>();
         // Up to the limit, all rows are counted for `Answer::rows_omitted`.
@@ -337,26 +348,24 @@ impl Results {
         }
     }
 
-    pub(super) fn take_changes(&mut self) -> Vec<Row> {
+    /// See [`Run::take_rows`](super::Run::take_rows). `records` is the number of all that were read.
+    pub(super) fn take_ready(&mut self, records: u64) -> Vec<Row> {
         if self.mode != Mode::Changes {
-            return Vec::new();
+            let is_final = match self.choice {
+                Choice::Sorted => false,
+                Choice::First => true,
+                Choice::Newest => self.rows_max == usize::MAX,
+            };
+            let is_due = self.bytes >= PART_BYTES || records - self.taken_at >= PART_RECORDS;
+            if self.mode == Mode::Try || !is_final || !is_due || self.entries.is_empty() {
+                return Vec::new();
+            }
+            self.choose();
+            self.taken += self.entries.len();
+            self.taken_at = records;
         }
-        self.take_entries()
-    }
-
-    fn take_entries(&mut self) -> Vec<Row> {
         self.bytes -= self.entries.iter().map(Entry::bytes).sum::<usize>();
         self.entries.drain(..).map(|entry| entry.row).collect()
-    }
-
-    /// The rows so far, unless a later one may have to come before them.
-    pub(super) fn take_unsorted(&mut self) -> Vec<Row> {
-        if self.choice == Choice::Sorted {
-            return Vec::new();
-        }
-        self.choose();
-        self.taken += self.entries.len() as u64;
-        self.take_entries()
     }
 
     pub(super) fn take_rejected(&mut self) -> Vec<Rejected> {
@@ -368,7 +377,7 @@ impl Results {
         let mut rows_omitted = 0;
         if self.mode != Mode::Changes {
             self.choose();
-            rows_omitted = self.count.min(self.limit) - self.taken - self.entries.len() as u64;
+            rows_omitted = self.count.min(self.limit) - (self.taken + self.entries.len()) as u64;
         }
         Answer {
             rows: self.entries.into_iter().map(|entry| entry.row).collect(),

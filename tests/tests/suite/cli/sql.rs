@@ -31,6 +31,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(dry_run_chains_pipelines_and_changes_nothing).takes(2, 30);
     suite.add(workers::query_calls_workers_only_if_asked_and_never_pushes).takes(2, 30);
     suite.add(streams_are_limited_and_end_with_their_client_topic_or_node).takes(2, 30);
+    suite.add(unsorted_rows_are_streamed_and_stalled_clients_delay_no_query).takes(4, 30);
     suite.add(open_queries_leave_memory_for_samples_and_writes).takes(4, 20);
     suite.add(node_behind_a_proxy_hides_records_without_logins).takes(2, 30);
 }
@@ -374,6 +375,23 @@ fn open_queries_leave_memory_for_samples_and_writes() -> Tested {
             Ok(!counted.stderr.contains("the query scans"))
         })?;
     }
+    Ok(())
+}
+
+fn unsorted_rows_are_streamed_and_stalled_clients_delay_no_query() -> Tested {
+    let broker = Broker::start(BrokerOptions::new(BINARY).set("memory.bytes", "8589934592"))?;
+    produce(&broker, "t", &format!("{{\"items\":{:?}}}\n", [0; 100]).repeat(1001))?;
+    // Each result has 1 GB, which is more than the memory of a query.
+    let large = "SELECT repeat('x', 10000) AS x FROM t, UNNEST(t.items) e LIMIT 100000";
+    let mut stalled = Vec::new();
+    for _ in 0..4 {
+        let mut lines = Lines::post(broker.admin(), &[], large)?;
+        assert!(lines.read()?["row"].is_object());
+        stalled.push(lines);
+    }
+    let rows =
+        succeed(&broker, &["--json", "--max-rows", "0"], "SELECT e FROM t, UNNEST(t.items) e")?;
+    assert_eq!(rows.lines().count(), 100_100);
     Ok(())
 }
 
