@@ -34,7 +34,7 @@ pub(super) async fn resume(
     let all: Vec<_> = copy.target.partitions.iter().map(|partition| partition.index).collect();
     let ends = clients.1.list_offsets(&copy.target, &all, LATEST).await?;
     let mut verified = checkpoints.clone();
-    let verification = Verification { clusters, copy: &mut copy, checkpoints: &mut verified, ends };
+    let verification = Resumption { clusters, copy: &mut copy, checkpoints: &mut verified, ends };
     let rejection = verification.run(clients).await?;
     if !copy.is_unchanged(clients).await? {
         return Ok(None);
@@ -70,7 +70,7 @@ pub(super) async fn resume(
 }
 
 /// Sets the positions of a copy and updates its checkpoints.
-struct Verification<'a> {
+struct Resumption<'a> {
     clusters: &'a Clusters,
     copy: &'a mut TopicCopy,
     checkpoints: &'a mut Checkpoints,
@@ -78,7 +78,7 @@ struct Verification<'a> {
     ends: Offsets,
 }
 
-impl Verification<'_> {
+impl Resumption<'_> {
     async fn run(mut self, clients: &mut Clients) -> Result<Option<CopyRejection>, MirrorError> {
         let (original, copy) = (self.copy.source.id, self.copy.target.id);
         let origin = self.checkpoints.origin;

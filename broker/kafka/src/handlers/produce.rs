@@ -48,7 +48,7 @@ use crate::context::RequestContext;
 mod respond;
 mod verify;
 
-use self::verify::Verification;
+use self::verify::TransactionCheck;
 
 /// Key and versions.
 pub const API: Api = Api::new(ApiKey::Produce, 3..=13).advertised_from(0);
@@ -122,7 +122,7 @@ async fn append_all(cx: RequestContext, request: ProduceRequest) -> Stage {
     let wait = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
     let deadline = cx.begun + wait;
     let acks = Acks::try_from(request.acks).map_err(|_| ErrorCode::InvalidRequiredAcks);
-    let verification = Verification::of(&cx, &request).await;
+    let verification = TransactionCheck::of(&cx, &request).await;
     let mut topics: Topics = Vec::with_capacity(request.topic_data.len());
     let mut record_errors_left = RECORD_ERRORS_MAX;
     for topic in request.topic_data {
@@ -203,7 +203,7 @@ async fn append_to_partition(
     cx: &RequestContext,
     topic: &TopicProduceData,
     data: &PartitionProduceData,
-    (acks, verification): (Result<Acks, ErrorCode>, &Verification),
+    (acks, verification): (Result<Acks, ErrorCode>, &TransactionCheck),
     deadline: Instant,
 ) -> (Option<Arc<Partition>>, Result<Appended, ProduceRejection>) {
     let index = PartitionIndex(data.index);
@@ -273,10 +273,10 @@ async fn append(
     cx: &RequestContext,
     partition: &Partition,
     records: Bytes,
-    (acks, verification): (Acks, &Verification),
+    (acks, verification): (Acks, &TransactionCheck),
     deadline: Instant,
 ) -> Result<Appended, ProduceRejection> {
-    if let Verification::Mirror(allowed) = verification {
+    if let TransactionCheck::Mirror(allowed) = verification {
         (*allowed)?;
         return append_mirrored(cx, partition, records, deadline).await;
     }

@@ -67,7 +67,7 @@ struct Table {
     /// The number of keys in each category.
     keys_by_category: ByHash<usize>,
     /// The usage of each combination of user, kind and result.
-    usage_by_user: ByHash<UserUsage>,
+    usage_by_user: ByHash<UserTally>,
     /// The overflow event of each category that has one.
     overflow_by_category: ByHash<Event>,
 }
@@ -82,7 +82,7 @@ struct KeyEntry {
 
 /// The counts that [`Limits::per_user`] applies to.
 #[derive(Debug, Default)]
-struct UserUsage {
+struct UserTally {
     keys: usize,
     individual_events: usize,
 }

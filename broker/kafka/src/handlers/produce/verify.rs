@@ -27,7 +27,7 @@ const ABORTABLE_FROM: i16 = 11;
 const ADDS_FROM: i16 = 12;
 
 /// The result of verifying the transactional records of a request.
-pub(super) enum Verification {
+pub(super) enum TransactionCheck {
     /// The request names no transactional id, so it must not contain transactional records.
     NoTransactionalId,
     /// The client is not authorized to write with the transactional id.
@@ -48,7 +48,7 @@ pub(super) enum Verification {
     },
 }
 
-impl Verification {
+impl TransactionCheck {
     /// Asks the coordinator, if necessary.
     pub(super) async fn of(cx: &RequestContext, request: &ProduceRequest) -> Self {
         let Some(id) = request.transactional_id.as_ref() else { return Self::NoTransactionalId };

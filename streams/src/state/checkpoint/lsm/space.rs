@@ -24,7 +24,7 @@ pub(crate) struct Space {
 }
 
 /// The space of a write or a merge in progress. Dropping it releases the space.
-pub(super) struct Reservation<'a> {
+pub(super) struct ReservedSpace<'a> {
     space: &'a Space,
     bytes: u64,
 }
@@ -46,7 +46,7 @@ impl Space {
     }
 
     /// Reserves the space for new files of this size. If the free space is unknown, the write is attempted.
-    pub(super) fn reserve(&self, bytes: u64) -> Result<Reservation<'_>, NoSpace> {
+    pub(super) fn reserve(&self, bytes: u64) -> Result<ReservedSpace<'_>, NoSpace> {
         let mut reserved_bytes = self.reserved_bytes.lock();
         if let Some((free_bytes, total_bytes)) = (self.measure)() {
             let margin_bytes = MARGIN_BYTES_MAX.min(total_bytes / MARGIN_PART);
@@ -56,11 +56,11 @@ impl Space {
             }
         }
         *reserved_bytes += bytes;
-        Ok(Reservation { space: self, bytes })
+        Ok(ReservedSpace { space: self, bytes })
     }
 }
 
-impl Drop for Reservation<'_> {
+impl Drop for ReservedSpace<'_> {
     fn drop(&mut self) {
         *self.space.reserved_bytes.lock() -= self.bytes;
     }
