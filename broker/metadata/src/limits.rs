@@ -128,6 +128,11 @@ impl fmt::Display for Exceeded {
             write!(f, "user {user} would make it {wanted} {unit}, and ")?;
         }
         match limit {
+            // The setting does not raise the node's own limit on producers.
+            Limit::Producers if *is_lowered => {
+                let advice = "reuse producers, or raise memory.bytes";
+                return write!(f, "the node's memory leaves {max} for it; {advice}");
+            }
             Limit::FetchSessions => write!(f, "its portion of {setting}={max} is used up"),
             Limit::ListenerConnections => {
                 write!(f, "{setting} and `ulimit -Hn` leave {max} for it")
@@ -417,6 +422,19 @@ mod tests {
         assert_eq!(limits.usage(), [Usage { limit: Limit::Groups, user: "a".into(), used: 2 }]);
         drop(second);
         assert!(limits.usages.lock().is_empty());
+    }
+
+    #[test]
+    fn rejection_of_a_producer_names_the_setting_that_helps() {
+        for (is_lowered, end) in [
+            (false, "user.max.producers allows 2"),
+            (true, "the node's memory leaves 2 for it; reuse producers, or raise memory.bytes"),
+        ] {
+            let user = "a".to_owned();
+            let text = Exceeded { limit: Limit::Producers, user, wanted: 3, max: 2, is_lowered }
+                .to_string();
+            assert_eq!(text, format!("user a would have 3 producers in partitions, and {end}"));
+        }
     }
 
     #[test]
