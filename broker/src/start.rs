@@ -55,7 +55,6 @@ use vltava_node::log_dir::{LogDir, LogDirError, OpenError, OpenedLogDir};
 use vltava_node::partition::{Partition, Waiter};
 use vltava_node::partitions::Partitions;
 use vltava_node::peers::Peers;
-use vltava_node::peers::listener::PeerListener;
 use vltava_node::peers::tls::NodeTlsError;
 use vltava_node::router::Router;
 use vltava_objects::Objects;
@@ -243,7 +242,7 @@ pub struct RunningNode {
     services: Services,
     following: Task,
     registering: cluster::Registering,
-    peer_listener: Option<PeerListener>,
+    peer_listener: Option<Task>,
     threads: Threads,
     lock: Option<DirLock>,
 }

@@ -149,8 +149,8 @@ impl Access {
         let mut pass = Pass {
             source: &mut clients.0,
             target: &mut clients.1,
-            from: work.clusters.source_name(),
-            to: work.clusters.target_name(),
+            from: &work.clusters.source.name,
+            to: &work.clusters.target.name,
             is_outbound: work.clusters.is_outbound(),
             anchors,
             status: AccessStatus::default(),

@@ -187,7 +187,7 @@ async fn write(
     // This precedes the append, which may take effect even if it fails.
     for lost in &batches.lost {
         let name = &copy.name;
-        let from = clusters.source_name();
+        let from = &clusters.source.name;
         let (first, last) = (lost.start, lost.end.previous());
         warn(&format!(
             "offsets {first} to {last} of {name}-{partition} were lost in the object store of {from}, and \
@@ -205,7 +205,7 @@ async fn write(
     };
     if is_appended && is_deleted && at > Offset::ZERO {
         let name = &copy.name;
-        let from = clusters.source_name();
+        let from = &clusters.source.name;
         let last = end.0 - 1;
         warn(&format!(
             "offsets {at} to {last} of {name}-{partition} were deleted in {from} before they were copied"

@@ -125,7 +125,7 @@ pub(super) async fn run(work: &Arc<Work>, group_status: &Mutex<GroupStatus>) {
             if failure.is_none() {
                 group_status.completed = Some(begun);
             }
-            let problems = groups.problems(work.clusters.source_name());
+            let problems = groups.problems(&work.clusters.source.name);
             group_status.problems = failure.into_iter().chain(problems).collect();
             group_status.summary = groups.summary();
         }

@@ -130,14 +130,6 @@ impl Clusters {
         (self.target.connect)().await
     }
 
-    fn source_name(&self) -> &str {
-        &self.source.name
-    }
-
-    fn target_name(&self) -> &str {
-        &self.target.name
-    }
-
     async fn connect(&self) -> Result<Clients, ClientError> {
         let (mut source, mut target) = (self.source().await?, self.target().await?);
         // Loads the addresses of the nodes.
@@ -162,7 +154,7 @@ pub async fn run(options: Options) -> Result<(), MirrorError> {
         return Err(MirrorError::Failed(reason.to_owned()));
     }
     let topics = selection.topics(&mut source).await?;
-    if let Some(reason) = selection.missing(&topics, clusters.source_name()) {
+    if let Some(reason) = selection.missing(&topics, &clusters.source.name) {
         return Err(MirrorError::Failed(reason));
     }
     let work = Work::new(clusters);

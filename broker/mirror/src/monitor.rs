@@ -81,7 +81,7 @@ impl Monitor<'_> {
         let result = match tokio::time::timeout(POLL_TIMEOUT, self.read_source(lists_topics)).await
         {
             Ok(result) => result.map_err(|error| error.to_string()),
-            Err(_) => Err(format!("{} does not respond", self.work.clusters.source_name())),
+            Err(_) => Err(format!("{} does not respond", self.work.clusters.source.name)),
         };
         *self.work.source_error.lock() = result.clone().err();
         if result.is_err() {
@@ -114,7 +114,7 @@ impl Monitor<'_> {
                     found => topics.extend(found?),
                 }
             }
-            self.missing = self.selection.missing(&topics, self.work.clusters.source_name());
+            self.missing = self.selection.missing(&topics, &self.work.clusters.source.name);
             self.work.update_topics(topics);
         }
         self.work.progress.update_ends(source).await
@@ -122,7 +122,7 @@ impl Monitor<'_> {
 
     fn status(&self, source_error: Option<String>) -> Status {
         let groups = self.group_status.lock().clone();
-        let mut topics = self.work.progress.summary(self.work.clusters.source_name());
+        let mut topics = self.work.progress.summary(&self.work.clusters.source.name);
         topics.reasons.extend(
             source_error
                 .into_iter()

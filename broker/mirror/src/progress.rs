@@ -190,8 +190,8 @@ impl Progress {
         undecided: &[PartitionIndex],
     ) {
         let name = &copy.name;
-        let from = clusters.source_name();
-        let to = clusters.target_name();
+        let from = &clusters.source.name;
+        let to = &clusters.target.name;
         self.change(name, |topic| {
             let now = Instant::now();
             if std::mem::replace(&mut topic.copy_id, copy.target.id) != copy.target.id {

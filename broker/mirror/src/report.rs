@@ -69,7 +69,7 @@ impl Reporter {
             let problem =
                 source_error.as_ref().or(problem).or(groups.problems.first()).or(access.as_ref());
             let state = MirrorState {
-                from: work.clusters.source_name().to_owned(),
+                from: work.clusters.source.name.clone(),
                 behind: progress.verified_behind().filter(|_| has_all_groups),
                 groups: groups.summary.all,
                 waiting: groups.summary.waiting.len(),

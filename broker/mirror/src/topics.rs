@@ -162,8 +162,8 @@ impl TopicCopy {
     /// Why the topic, or a part of it, is not copied.
     pub(super) fn problem(&self, clusters: &Clusters) -> Option<String> {
         let name = &self.name;
-        let from = clusters.source_name();
-        let to = clusters.target_name();
+        let from = &clusters.source.name;
+        let to = &clusters.target.name;
         if let Some((rejection, _)) = &self.rejection {
             return Some(rejection.explain(name, from, to));
         }

@@ -206,7 +206,7 @@ impl Work {
                 format!(
                     "the schemas are not copied: the registry in {} leads. Run `vltava schema follow` \
                      there, or leave them out with --except {SCHEMAS_TOPIC}",
-                    self.clusters.target_name()
+                    self.clusters.target.name
                 )
             }
             _ => format!(

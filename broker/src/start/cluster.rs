@@ -29,7 +29,7 @@ use vltava_node::partitions::Partitions;
 use vltava_node::peers::Peers;
 use vltava_node::peers::directory_key::DirectoryKey;
 use vltava_node::peers::identity::NodeIdentity;
-use vltava_node::peers::listener::PeerListener;
+use vltava_node::peers::listener;
 use vltava_node::peers::tls::NodeTls;
 use vltava_pipelines::crash_file;
 use vltava_protocol::ids::{METADATA_TOPIC, NodeId, PartitionIndex, TopicId, TopicPartition};
@@ -357,7 +357,7 @@ pub(super) fn listen(
     partitions: &Arc<Partitions>,
     flags: &Flags,
     address: &str,
-) -> (Option<PeerListener>, Arc<PeerHandlers>) {
+) -> (Option<Task>, Arc<PeerHandlers>) {
     peers.listens_at(address);
     let is_old_copy = peers.is_old_copy();
     let log_dir = Arc::downgrade(partitions.log_dir());
@@ -373,7 +373,7 @@ pub(super) fn listen(
     let founders = flags.cluster.peers.keys().copied().collect();
     let handlers = PeerHandlers::new(partitions, peers, address, founders);
     let failures = partitions.log_dir().failures.clone();
-    let start = |listener| PeerListener::start(listener, peers.clone(), handlers.clone(), failures);
+    let start = |listener| listener::start(listener, peers.clone(), handlers.clone(), failures);
     (listener.map(start), handlers)
 }
 

@@ -1,5 +1,5 @@
 //! A disk whose calls pass through an [`Observer`]. A node uses it to find reads that hang, and the tests use
-//! it to delay calls.
+//! it to delay calls or to make the disk full.
 //!
 //! **Invariant:** every method of both traits is forwarded, including those that have a default.
 
@@ -32,6 +32,11 @@ pub enum DiskCall {
 pub trait Observer: Send + Sync + fmt::Debug + 'static {
     /// Runs `call`, and returns its result.
     fn observe<T>(&self, kind: DiskCall, call: impl FnOnce() -> T) -> T;
+
+    /// Whether the disk reports that only its reserve is left, whatever space it has.
+    fn is_full(&self) -> bool {
+        false
+    }
 }
 
 /// The reads of a disk that have not returned. Writes and syncs pass without any work.
@@ -97,6 +102,7 @@ impl<O: Observer> ObservedDisk<O> {
     }
 }
 
+#[deny(clippy::missing_trait_methods, reason = "a default would bypass the wrapped disk")]
 impl<O: Observer> Disk for ObservedDisk<O> {
     fn create(&self, path: &Path, capacity: u64) -> io::Result<Arc<dyn DiskFile>> {
         let file = self.observer.observe(DiskCall::Write, || self.disk.create(path, capacity))?;
@@ -136,15 +142,15 @@ impl<O: Observer> Disk for ObservedDisk<O> {
     }
 
     fn is_short(&self) -> bool {
-        self.disk.is_short()
+        self.observer.is_full() || self.disk.is_short()
     }
 
     fn is_tight(&self) -> bool {
-        self.disk.is_tight()
+        self.observer.is_full() || self.disk.is_tight()
     }
 
     fn free_bytes(&self) -> u64 {
-        self.disk.free_bytes()
+        if self.observer.is_full() { 0 } else { self.disk.free_bytes() }
     }
 
     fn keep_reserve(&self) -> io::Result<()> {

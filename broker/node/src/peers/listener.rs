@@ -81,12 +81,6 @@ pub trait PeerService: Send + Sync + 'static {
     fn on_node_back(&self, node: NodeId);
 }
 
-/// Listens until it is dropped.
-#[derive(Debug)]
-pub struct PeerListener {
-    _task: Task,
-}
-
 /// The owner of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 enum Caller {
@@ -117,33 +111,33 @@ struct Shared<S> {
     heard: Mutex<EpochFilter<(NodeId, String)>>,
 }
 
-impl PeerListener {
-    pub fn start(
-        listener: impl Into<TcpListener>,
-        peers: Arc<Peers>,
-        service: Arc<impl PeerService>,
-        failures: Arc<Failures>,
-    ) -> Self {
-        let listener = listener.into();
-        let memory = RequestMemory::of(peers.resources.read().pool(Use::PeerRequests));
-        let watchdog = peers.watchdog("serve other nodes");
-        let shared = Arc::new(Shared {
-            connections: ConnectionLimit::default(),
-            memory,
-            peers,
-            service,
-            heard: Mutex::default(),
-        });
-        let task = tasks::spawn(async move {
-            // All connections end with this task.
-            let mut connections = tokio::task::JoinSet::new();
-            loop {
-                while connections.try_join_next().is_some() {}
-                match listener.accept().await {
-                    Ok((stream, from)) => {
-                        let shared = shared.clone();
-                        let watchdog = watchdog.clone();
-                        connections.spawn(async move {
+/// Serves the connections of other nodes until the task is dropped.
+pub fn start(
+    listener: impl Into<TcpListener>,
+    peers: Arc<Peers>,
+    service: Arc<impl PeerService>,
+    failures: Arc<Failures>,
+) -> Task {
+    let listener = listener.into();
+    let memory = RequestMemory::of(peers.resources.read().pool(Use::PeerRequests));
+    let watchdog = peers.watchdog("serve other nodes");
+    let shared = Arc::new(Shared {
+        connections: ConnectionLimit::default(),
+        memory,
+        peers,
+        service,
+        heard: Mutex::default(),
+    });
+    let task = tasks::spawn(async move {
+        // All connections end with this task.
+        let mut connections = tokio::task::JoinSet::new();
+        loop {
+            while connections.try_join_next().is_some() {}
+            match listener.accept().await {
+                Ok((stream, from)) => {
+                    let shared = shared.clone();
+                    let watchdog = watchdog.clone();
+                    connections.spawn(async move {
                             let served = watchdog.catch(serve(&shared, stream, from.ip())).await;
                             match served.unwrap_or(Ok(())) {
                                 // The data cannot be decoded: the node has another version,
@@ -157,17 +151,16 @@ impl PeerListener {
                                 Ok(()) => {}
                             }
                         });
-                    }
-                    Err(error) => {
-                        tracing::warn!(%error, "cannot accept a node's connection");
-                        failures.note("accept connections of nodes", ACCEPT_PAUSE, Instant::now());
-                        tokio::time::sleep(ACCEPT_PAUSE).await;
-                    }
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a node's connection");
+                    failures.note("accept connections of nodes", ACCEPT_PAUSE, Instant::now());
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             }
-        });
-        Self { _task: Task::new(task) }
-    }
+        }
+    });
+    Task::new(task)
 }
 
 impl<S: PeerService> Shared<S> {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 use vltava_base::limits::request_memory::RequestMemory;
+use vltava_base::tasks::Task;
 use vltava_metadata::security::Caller;
 use vltava_port::log_access::remote::ReadError;
 use vltava_replication::codec::FRAME_VERSION;
@@ -13,7 +14,7 @@ use vltava_replication::codec::FRAME_VERSION;
 use super::appends::{Append, Appending, BatchRejection};
 use super::hello::{HelloResponse, receive_hello};
 use super::intake::Intake;
-use super::listener::{PeerListener, PeerService};
+use super::listener::{self, PeerService};
 use super::messages::{DiscardMetadata, NodeDescription};
 use super::reads::{Opened, Read};
 use super::request::{PeerRejection, PeerRequest};
@@ -276,18 +277,15 @@ impl PeerService for Counting {
 }
 
 /// A listener of node 1.
-async fn listen(service: &Arc<Counting>) -> (PeerListener, Arc<Peers>, String) {
+async fn listen(service: &Arc<Counting>) -> (Task, Arc<Peers>, String) {
     listen_with(service, None).await
 }
 
-async fn listen_with(
-    service: &Arc<Counting>,
-    tls: Option<NodeTls>,
-) -> (PeerListener, Arc<Peers>, String) {
+async fn listen_with(service: &Arc<Counting>, tls: Option<NodeTls>) -> (Task, Arc<Peers>, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let peers = Peers::new(identity(1), Arc::default(), Arc::default(), tls);
-    (PeerListener::start(listener, peers.clone(), service.clone(), Arc::default()), peers, address)
+    (listener::start(listener, peers.clone(), service.clone(), Arc::default()), peers, address)
 }
 
 #[tokio::test]
@@ -361,7 +359,7 @@ async fn retired_secret_ends_connections_unless_their_node_has_a_current_one() {
     peers.set_addresses(&[(NodeId(2), socket.local_addr().unwrap().to_string())].into());
     peers.add_member(&NodeIdentity { key: Some(member.tls.public_key()), ..identity(2) });
     let second = Peers::new(identity(2), Arc::default(), Arc::default(), tls);
-    let _second = PeerListener::start(socket, second, service.clone(), Arc::default());
+    let _second = listener::start(socket, second, service.clone(), Arc::default());
     let dial = async |node, tls: &TestTls| {
         let hello = Hello::new(identity(node), Purpose::Requests);
         hello::dial(&address, &hello, Some(&tls.tls)).await.unwrap().0

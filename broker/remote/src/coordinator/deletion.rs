@@ -273,7 +273,6 @@ impl Deleter<'_> {
                     return Ok(());
                 }
                 expiry::delete(self.cx.store, names.to_vec()).await?;
-                self.status().deleted_objects += names.len() as u64;
             }
             token = page.next;
             if is_past_bound || token.is_none() {

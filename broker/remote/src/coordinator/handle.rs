@@ -77,7 +77,6 @@ pub struct DeletionStatus {
     /// The error of the last pass, and the number of consecutive passes that have failed.
     pub error: Option<BackupError>,
     pub failures: u32,
-    pub deleted_objects: u64,
     /// The first prefixes under `data/` that belong to no tiered or purging topic. They are never deleted.
     pub unknown_prefixes: Vec<String>,
     /// The size of the segments from before a partition restarted empty. They stay as long as their topic.
