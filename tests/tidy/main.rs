@@ -208,9 +208,8 @@ fn state_machines_do_not_read_the_clock() {
 /// A pool is a row of a table in `resources`, unless its size is derived from such a row or from a setting.
 #[test]
 fn pools_are_created_from_the_tables_of_resources() {
-    const DERIVED: [&str; 6] = [
+    const DERIVED: [&str; 5] = [
         "broker/base/src/limits/request_memory.rs",
-        "broker/node/src/peers.rs",
         "broker/node/src/peers/appends.rs",
         "broker/node/src/peers/request/pool.rs",
         "broker/pipelines/src/workers/client.rs",
@@ -222,7 +221,12 @@ fn pools_are_created_from_the_tables_of_resources() {
         if !path.starts_with("broker/") || source.is_test() || is_exempt {
             return Vec::new();
         }
-        let creates = |line: &str| line.contains("Pool::new") || line.contains("Pool::with_limits");
+        let creates = |line: &str| {
+            let calls =
+                line.match_indices("Pool::new").chain(line.match_indices("Pool::with_limits"));
+            // A longer name, such as `ConnectionPool`, is another type.
+            calls.map(|(at, _)| &line[..at]).any(|before| !before.ends_with(char::is_alphanumeric))
+        };
         let lines = source.product_code().filter(|(_, line)| creates(line));
         lines.map(|(number, _)| format!("{path}:{number}: add a row to `FixedPool`")).collect()
     });

@@ -1,5 +1,5 @@
 //! The HTTP client. These functions send the requests of commands, mostly to the admin listener of a broker.
-//! Nodes use [`outbound`], or [`connection`] directly.
+//! Nodes use [`outbound`], [`pool`], or [`connection`] directly.
 
 use std::io;
 use std::io::ErrorKind::{UnexpectedEof, Unsupported};
@@ -25,6 +25,7 @@ pub(crate) use token::token;
 
 pub mod connection;
 pub mod outbound;
+pub mod pool;
 mod token;
 
 /// Maximum size of a response, or of one line of it.

@@ -167,7 +167,8 @@ impl ObjectStores {
         let endpoint =
             self.config.endpoint.as_deref().filter(|_| own.is_none_or(|it| it.0 == provider));
         let tls = outbound::tls(self.config.ca_file.as_deref());
-        let http = Http(tls.map_err(|error| failed(format!("cannot use the CA file {error}")))?);
+        let http =
+            Http::new(tls.map_err(|error| failed(format!("cannot use the CA file {error}")))?);
         Ok(Arc::new(Bucket::new(provider, name, url.prefix(), endpoint, &self.variables, http)?))
     }
 }

@@ -98,7 +98,7 @@ pub enum Fault {
     Slow { latency: Duration, bytes_per_second: u32 },
 }
 
-/// It relies on the nodes to open a connection for each request.
+/// It makes the server close each connection after one request, because it reads only the first line.
 pub struct Proxy {
     pub endpoint: String,
     state: Arc<Mutex<State>>,
@@ -187,7 +187,8 @@ fn forward(mut client: &TcpStream, address: &str, state: &Mutex<State>) -> io::R
     client.set_nodelay(true)?;
     thread::scope(|scope| {
         scope.spawn(|| {
-            let _ = io::copy(&mut line.as_bytes().chain(request), &mut &server);
+            let start = format!("{line}Connection: close\r\n");
+            let _ = io::copy(&mut start.as_bytes().chain(request), &mut &server);
             server.shutdown(Shutdown::Both)
         });
         let _ = match fault {

@@ -4,6 +4,7 @@ use std::error::Error;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -44,6 +45,7 @@ pub struct Connection {
 pub struct Response {
     pub head: Parts,
     body: Incoming,
+    sender: SendRequest<Full<Bytes>>,
     driver: Option<BoxFuture<()>>,
 }
 
@@ -76,6 +78,13 @@ impl Connection {
         Ok(Self { sender, driver: Box::pin(async move { drop(connection.await) }) })
     }
 
+    /// Whether the previous exchange is complete, and the server has not closed the connection.
+    pub(super) fn is_ready(&mut self) -> bool {
+        let is_open =
+            self.driver.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending();
+        is_open && self.sender.is_ready()
+    }
+
     /// Sends a request that has an absolute URL. The error is `Unsupported` if the response is not HTTP/1.
     pub async fn send(self, mut request: Request<Full<Bytes>>) -> io::Result<Response> {
         let url = request.uri().clone();
@@ -93,7 +102,7 @@ impl Connection {
             }
             Err(error) => return Err(root_cause(&error)),
         };
-        Ok(Response { head, body, driver })
+        Ok(Response { head, body, sender, driver })
     }
 }
 
@@ -103,6 +112,11 @@ impl Response {
         let frame = drive(&mut self.driver, self.body.frame()).await;
         let frame = frame.transpose().map_err(|error| root_cause(&error))?;
         Ok(frame.and_then(|frame| frame.into_data().ok()))
+    }
+
+    /// Returns the head, and the connection unless it has ended.
+    pub(super) fn into_parts(self) -> (Parts, Option<Connection>) {
+        (self.head, self.driver.map(|driver| Connection { sender: self.sender, driver }))
     }
 }
 

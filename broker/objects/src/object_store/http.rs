@@ -1,9 +1,10 @@
-//! The HTTP transport of `object_store`. Each request has its own connection.
+//! The HTTP transport of `object_store`.
 //!
 //! URLs and error responses may contain credentials. So a failure is described here, by its server, status
 //! and error code only, and the library, which logs its retries, never sees the body of an error response.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -17,8 +18,9 @@ use object_store::client::{
 };
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
-use vltava_client::http::connection::{Connection, Response, address_of};
+use vltava_client::http::connection::{Response, address_of};
 use vltava_client::http::outbound;
+use vltava_client::http::pool::HttpPool;
 
 use super::transfer_timeout;
 
@@ -31,7 +33,7 @@ const ERROR_BYTES_MAX: u64 = 4096;
 const CODE_BYTES_MAX: usize = 64;
 
 #[derive(Clone)]
-pub(super) struct Http(pub(super) TlsConnector);
+pub(super) struct Http(Arc<HttpPool>);
 
 /// An extension of a request for an object, with the maximum size of its response.
 #[derive(Clone, Copy)]
@@ -41,6 +43,12 @@ pub(super) struct BytesMax(pub(super) u64);
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct Failure(String);
+
+impl Http {
+    pub(super) fn new(tls: TlsConnector) -> Self {
+        Self(Arc::new(HttpPool::new(tls)))
+    }
+}
 
 impl HttpConnector for Http {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
@@ -53,13 +61,13 @@ impl HttpService for Http {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
-        let server = address_of(&head.uri);
+        let url = head.uri.clone();
+        let server = address_of(&url);
         let is_head = head.method == Method::HEAD;
         let allowed = head.extensions.get::<BytesMax>().map_or(RESPONSE_BYTES_MAX, |it| it.0);
         // Metadata services send credentials without TLS, and a proxy must not see them.
-        let proxy =
-            outbound::proxy_for(&head.uri).filter(|_| head.uri.scheme_str() == Some("https"));
-        let opening = Box::pin(Connection::open(&head.uri, &self.0, proxy, outbound::TIMEOUT));
+        let proxy = outbound::proxy_for(&url).filter(|_| url.scheme_str() == Some("https"));
+        let opening = Box::pin(self.0.take(&url, proxy));
         let connection = step(&server, outbound::TIMEOUT, opening).await?;
         let limit = transfer_timeout(body.len() as u64);
         let sending = connection.send(Request::from_parts(head, Full::new(body)));
@@ -73,7 +81,10 @@ impl HttpService for Http {
             let is_missing =
                 code.as_deref().map_or(is_head, |it| matches!(it, "NoSuchKey" | "BlobNotFound"));
             if status == StatusCode::NOT_FOUND && is_missing {
-                return Ok(HttpResponse::from_parts(response.head, Bytes::new().into()));
+                return Ok(HttpResponse::from_parts(
+                    self.0.put(url, response),
+                    Bytes::new().into(),
+                ));
             }
             return Err(rejection(&server, status, code.as_deref()));
         }
@@ -90,7 +101,7 @@ impl HttpService for Http {
         if body.len() as u64 > bytes_max {
             return Err(failure(false, format!("the response of {server} is too large")));
         }
-        Ok(HttpResponse::from_parts(response.head, body.into()))
+        Ok(HttpResponse::from_parts(self.0.put(url, response), body.into()))
     }
 }
 

@@ -50,7 +50,7 @@ impl HttpService for Redirect {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let url = format!("{}{}", self.0, request.uri().path_and_query().unwrap());
         *request.uri_mut() = url.parse().unwrap();
-        let http = Http(outbound::tls(None).unwrap());
+        let http = Http::new(outbound::tls(None).unwrap());
         http.call(request).await
     }
 }
@@ -89,7 +89,8 @@ async fn serve(
                     Ok::<_, hyper::Error>(response)
                 }
             });
-            drop(http1::Builder::new().serve_connection(TokioIo::new(socket), service).await);
+            let serving = http1::Builder::new().serve_connection(TokioIo::new(socket), service);
+            tasks::spawn(async move { drop(serving.await) });
         }
     });
     url
@@ -241,6 +242,28 @@ async fn oversized_response_is_rejected() {
         lines.get_mut().write_all(head).await.unwrap();
     });
     assert_fails(bucket(Provider::S3, KEYS, &server).get(CLUSTER, None).await, "the limit is");
+}
+
+#[tokio::test]
+async fn connection_is_reused_until_the_server_closes_it() {
+    let (listener, server) = listen().await;
+    tasks::spawn(async move {
+        for number in 1..=4 {
+            let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
+            for header in ["keep-alive", "close"] {
+                while lines.next_line().await.unwrap().is_some_and(|line| !line.is_empty()) {}
+                let head = format!("HTTP/1.1 200 OK\r\nconnection: {header}\r\ncontent-length: 1");
+                let _ =
+                    lines.get_mut().write_all(format!("{head}\r\n\r\n{number}").as_bytes()).await;
+            }
+        }
+    });
+    let client = HttpClient::new(Http::new(outbound::tls(None).unwrap()));
+    for connection in ["1", "1", "2", "2"] {
+        let request = Request::get(&server).body(Bytes::new().into()).unwrap();
+        let response = client.execute(request).await.unwrap();
+        assert_eq!(response.into_body().bytes().await.unwrap(), connection);
+    }
 }
 
 #[tokio::test]
