@@ -33,7 +33,6 @@ use vltava_sql::{Catalog, Plan, TopicInfo};
 use vltava_storage::ids::{LogIndex, ReplicaId};
 use vltava_storage::log::Durability;
 use vltava_storage::state::{Membership, ReplicaState};
-use vltava_streams::Keys;
 use vltava_streams::in_memory::{OwnedRecord, Stepper};
 
 const SCRATCH: &str = env!("CARGO_TARGET_TMPDIR");
@@ -263,10 +262,6 @@ impl Catalog for Topics {
 
     fn topic_names(&self) -> Vec<String> {
         TOPICS.map(str::to_owned).into()
-    }
-
-    fn keys(&self, secret: &str) -> Result<Keys, String> {
-        Err(format!("there is no secret {secret}"))
     }
 }
 

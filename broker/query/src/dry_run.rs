@@ -9,7 +9,9 @@ use vltava_protocol::ids::Timestamp;
 use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header};
 use vltava_sql::run::{Answer, Row};
 use vltava_sql::write::Record;
-use vltava_sql::{Catalog, DIALECT, DatabaseTable, Declaration, Plan, Sample, Shape, TopicInfo};
+use vltava_sql::{
+    Catalog, DIALECT, DatabaseTable, Declaration, Plan, Sample, Shape, StatementOrigin, TopicInfo,
+};
 use vltava_statements::{Samples, SqlCatalog};
 use vltava_streams::log_access::schemas::Registered;
 use vltava_streams::{Keys, Sink};
@@ -202,8 +204,8 @@ impl Catalog for Topics {
         shape
     }
 
-    fn dialect(&self) -> u16 {
-        self.dialect
+    fn origin(&self) -> StatementOrigin {
+        StatementOrigin { dialect: self.dialect, ..StatementOrigin::NEW }
     }
 
     fn keys(&self, secret: &str) -> Result<Keys, String> {

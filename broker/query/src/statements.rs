@@ -193,7 +193,7 @@ impl<'a> Runner<'a> {
     /// there is none, it warns, and returns the plan after finalizing.
     fn bind_pipeline(&mut self, create: &CreatePipeline) -> Result<Plan, Stop> {
         let plan = self.try_bind(&|topics| Plan::of_pipeline(create, topics))?;
-        if self.topics.cluster.is_finalized() {
+        if self.topics.cluster.origin().is_finalized {
             return Ok(plan?);
         }
         // The first dialect would accept these, but release 1.0 has neither.

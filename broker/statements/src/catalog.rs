@@ -13,7 +13,9 @@ use vltava_metadata::statements::{Sampled, Statement};
 use vltava_pipelines::indexes;
 use vltava_protocol::ids::NodeId;
 use vltava_schemas::wire::SchemaKey;
-use vltava_sql::{Catalog, DIALECT, DatabaseTable, Declaration, FIRST_DIALECT, Sample, TopicInfo};
+use vltava_sql::{
+    Catalog, DIALECT, DatabaseTable, Declaration, FIRST_DIALECT, Sample, StatementOrigin, TopicInfo,
+};
 use vltava_streams::log_access::schemas::{NoSchema, Registered, SchemaRequest};
 use vltava_streams::{Keys, Sink};
 
@@ -161,17 +163,11 @@ impl Catalog for SqlCatalog {
         self.samples.get(topic).cloned()
     }
 
-    fn is_stored(&self) -> bool {
-        self.is_stored
-    }
-
-    fn dialect(&self) -> u16 {
-        self.dialect
-    }
-
-    fn is_finalized(&self) -> bool {
-        self.version.unwrap_or_else(|| self.access.unchecked_node().controller.image().version)
-            >= ClusterVersion::V6
+    fn origin(&self) -> StatementOrigin {
+        let version =
+            self.version.unwrap_or_else(|| self.access.unchecked_node().controller.image().version);
+        let is_finalized = version >= ClusterVersion::V6;
+        StatementOrigin { dialect: self.dialect, is_stored: self.is_stored, is_finalized }
     }
 
     fn keys(&self, secret: &str) -> Result<Keys, String> {

@@ -18,7 +18,8 @@ pub const DIALECT: u16 = 2;
 /// The start of the error of a [`Catalog`] for a secret that the author may not use.
 pub const SECRET_DENIED: &str = "not authorized";
 
-/// The part of a cluster that the author of a statement may see.
+/// The part of a cluster that the author of a statement may see. The defaults describe a cluster that has
+/// only topics, and grant no permission.
 pub trait Catalog {
     /// A topic, or `None` if it does not exist or is hidden from the author.
     fn topic(&self, name: &str) -> Option<TopicInfo>;
@@ -71,30 +72,38 @@ pub trait Catalog {
         None
     }
 
-    /// Whether the statement was created earlier, and [`Catalog::schema`] gives its [schemas of that
-    /// time](crate::Plan::schemas), including the one that it has defined.
-    fn is_stored(&self) -> bool {
-        false
-    }
-
-    /// The dialect of the statement, from [`FIRST_DIALECT`] to [`DIALECT`].
-    fn dialect(&self) -> u16 {
-        DIALECT
-    }
-
-    /// Whether the cluster has version 6. Until then, a new statement will run with the rules of release 1.0.
-    fn is_finalized(&self) -> bool {
-        true
+    /// When the statement was created.
+    fn origin(&self) -> StatementOrigin {
+        StatementOrigin::NEW
     }
 
     /// The keys for sealed fields that are stored under this name, or why they cannot be used.
-    fn keys(&self, secret: &str) -> Result<Keys, String>;
+    fn keys(&self, secret: &str) -> Result<Keys, String> {
+        Err(format!("there is no secret {secret}"))
+    }
 
     /// The sink for a table of the database whose address is stored under this name, or why it cannot be
     /// used. It must not connect.
     fn database(&self, secret: &str, _: &DatabaseTable) -> Result<Arc<dyn Sink>, String> {
         Err(format!("there is no secret {secret}"))
     }
+}
+
+/// When a statement was created, which decides the rules that it is bound with.
+#[derive(Clone, Copy, Debug)]
+pub struct StatementOrigin {
+    /// Its dialect, from [`FIRST_DIALECT`] to [`DIALECT`].
+    pub dialect: u16,
+    /// Whether it was created earlier, and [`Catalog::schema`] gives its [schemas of that
+    /// time](crate::Plan::schemas), including the one that it has defined.
+    pub is_stored: bool,
+    /// Whether the cluster has version 6. Until then, a new statement will run with the rules of release 1.0.
+    pub is_finalized: bool,
+}
+
+impl StatementOrigin {
+    /// A new statement in a finalized cluster.
+    pub const NEW: Self = Self { dialect: DIALECT, is_stored: false, is_finalized: true };
 }
 
 /// The names in the records of a topic that has no schema.

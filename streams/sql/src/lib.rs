@@ -52,7 +52,8 @@ mod value;
 pub mod write;
 
 pub use catalog::{
-    Catalog, DIALECT, DatabaseTable, FIRST_DIALECT, SECRET_DENIED, Sample, TopicInfo,
+    Catalog, DIALECT, DatabaseTable, FIRST_DIALECT, SECRET_DENIED, Sample, StatementOrigin,
+    TopicInfo,
 };
 pub use cell::{Cell, read_cells};
 pub use column::{Argument, Column, ColumnType, Shape};

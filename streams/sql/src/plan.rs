@@ -444,7 +444,7 @@ impl<'a> Binder<'a> {
     /// Counts work, and fails beyond [`WORK_MAX`]. A stored statement may be older than that limit.
     fn charge(&mut self, span: Span, work: usize) -> Result<(), SqlError> {
         self.work += work;
-        if self.work > WORK_MAX && !self.catalog.is_stored() {
+        if self.work > WORK_MAX && !self.catalog.origin().is_stored {
             let help = "repeat large expressions less often, use fewer regular expressions, \
                         or split it into several pipelines";
             return Err(SqlError::new(span, "the statement takes too much work to plan", help)

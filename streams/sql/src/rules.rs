@@ -3,7 +3,7 @@
 //! A statement is stored as text, with the number of its dialect. The binder and the lowering never compare
 //! that number, but test named flags. The flags of a released dialect must never change.
 
-use crate::catalog::{Catalog, DIALECT, FIRST_DIALECT};
+use crate::catalog::{Catalog, DIALECT, FIRST_DIALECT, StatementOrigin};
 
 /// The rules by which a statement is bound and lowered. Dialect 1 has none of these flags.
 #[derive(Clone, Copy)]
@@ -64,8 +64,8 @@ pub(crate) struct Rules {
 impl Rules {
     /// The rules of a pipeline. Until the cluster is finalized, it has the language of release 1.0.
     pub(crate) fn of_pipeline(catalog: &dyn Catalog) -> Self {
-        let dialect = catalog.dialect();
-        Self::of(dialect, if catalog.is_finalized() { dialect } else { FIRST_DIALECT })
+        let StatementOrigin { dialect, is_finalized, .. } = catalog.origin();
+        Self::of(dialect, if is_finalized { dialect } else { FIRST_DIALECT })
     }
 
     /// The rules of a query. It is never stored, so it always has the newest language, and the plans that
@@ -74,7 +74,7 @@ impl Rules {
         Self {
             combines_changes: true,
             derives_growth: true,
-            ..Self::of(catalog.dialect(), DIALECT)
+            ..Self::of(catalog.origin().dialect, DIALECT)
         }
     }
 

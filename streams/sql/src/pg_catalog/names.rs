@@ -95,7 +95,7 @@ pub fn without_schema(name: &TableName, catalog: &dyn Catalog) -> Result<Name, S
 /// take the whole name for a topic.
 pub(crate) fn check_in_pipeline(name: &TableName, catalog: &dyn Catalog) -> Result<(), SqlError> {
     match name.split_schema() {
-        _ if catalog.is_stored() => Ok(()),
+        _ if catalog.origin().is_stored => Ok(()),
         Some((SCHEMA, own)) if name.spelling == Spelling::Quoted => {
             let message = "a name in a pipeline cannot have a schema";
             Err(SqlError::new(name.span, message, choices(own))

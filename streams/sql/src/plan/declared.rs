@@ -31,7 +31,7 @@ impl Binder<'_> {
             return Ok(None);
         }
         let is_marked = reading == Reading::Records
-            && !self.catalog.is_stored()
+            && !self.catalog.origin().is_stored
             && self.catalog.topic(name).is_some_and(|it| it.is_table);
         let mut found = self.find_declaration(name, span)?;
         if let Some(table) = &mut found {

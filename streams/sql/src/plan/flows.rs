@@ -181,7 +181,7 @@ impl Binder<'_> {
         target: &Arc<Schema>,
         span: Span,
     ) -> Result<(), SqlError> {
-        let is_new = !self.catalog.is_stored() && self.catalog.is_finalized();
+        let is_new = !self.catalog.origin().is_stored && self.catalog.origin().is_finalized;
         for (record, flow) in flows.0.into_iter().filter_map(|it| Some((it.0?, it.1))) {
             let column = &self.columns[record];
             let of_key = column.member_of.and_then(|it| self.columns[it].key_schema.as_ref());

@@ -90,7 +90,7 @@ impl Binder<'_> {
         // A single value that is not selected, such as a `_key`, may be the text of the indexed columns.
         let may_match =
             key_columns(output, &self.columns).map_or(key.slots.len() == 1, |it| it == indexed);
-        if may_match || indexed.is_empty() || self.catalog.is_stored() {
+        if may_match || indexed.is_empty() || self.catalog.origin().is_stored {
             return Ok(());
         }
         let message = format!(

@@ -96,7 +96,7 @@ impl Binder<'_> {
         clause: &str,
         span: Span,
     ) -> Result<(), SqlError> {
-        if self.catalog.is_stored() || !self.rules.preserves_types {
+        if self.catalog.origin().is_stored || !self.rules.preserves_types {
             return Ok(());
         }
         for (record, outer) in keys.iter().filter_map(|key| self.place_in_record(*key)) {

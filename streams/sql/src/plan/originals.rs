@@ -92,7 +92,7 @@ impl Binder<'_> {
         }
         let is_checked = target.schema_type() == SchemaType::Protobuf
             && self.rules.preserves_types
-            && !self.catalog.is_stored()
+            && !self.catalog.origin().is_stored
             && fits(MessageId::FIRST);
         let Some(first) = target.name(MessageId::FIRST).filter(|_| is_checked) else {
             return Ok(MessageId::FIRST);
@@ -109,7 +109,7 @@ impl Binder<'_> {
             }
             _ => return Ok(MessageId::FIRST),
         };
-        let help = if self.catalog.is_finalized() {
+        let help = if self.catalog.origin().is_finalized {
             "choose the target's message: add WITH (message = '…')"
         } else {
             "choose the target's message: add WITH (message = '…'), which needs `vltava cluster finalize`"
@@ -135,7 +135,7 @@ impl Binder<'_> {
         span: Span,
         fits: impl Fn(MessageId) -> bool,
     ) -> Result<(), SqlError> {
-        let is_new = self.rules.preserves_types && !self.catalog.is_stored();
+        let is_new = self.rules.preserves_types && !self.catalog.origin().is_stored;
         let Some(other) = target.name(message).filter(|_| is_new) else { return Ok(()) };
         let mut records: Vec<Slot> = self.copied_record(output).into_iter().collect();
         while let Some(record) = records.pop() {

@@ -114,7 +114,7 @@ impl Binder<'_> {
         let row_type = row_type(&written);
         match (format, &value) {
             // It was registered when the statement was created, and that id is the one to write.
-            (Some(Format::Schema(_)), Some(_)) if self.catalog.is_stored() => {}
+            (Some(Format::Schema(_)), Some(_)) if self.catalog.origin().is_stored => {}
             (Some(Format::Schema(schema_type)), _) => {
                 let schema = Arc::new(define(schema_type, topic, *span, written)?);
                 new = Some((format!("{topic}-value"), schema.clone()));

@@ -43,7 +43,7 @@ impl Binder<'_> {
         if self.rules.allows_new_constructs {
             return Ok(());
         }
-        let help = if self.catalog.is_finalized() {
+        let help = if self.catalog.origin().is_finalized {
             "replace the pipeline with REBUILD"
         } else {
             "finalize the upgrade of the cluster first"

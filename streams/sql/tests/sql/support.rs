@@ -13,7 +13,9 @@ use vltava_schemas::wire::SchemaKey;
 use vltava_schemas::{MessageId, Schema, SchemaType};
 use vltava_sql::ast::Statement;
 use vltava_sql::run::{Answer, Describer, Limits, Mode, Run, RunError, Sampler, Step};
-use vltava_sql::{Catalog, DatabaseTable, Declaration, Plan, Sample, Shape, SqlError, TopicInfo};
+use vltava_sql::{
+    Catalog, DatabaseTable, Declaration, Plan, Sample, Shape, SqlError, StatementOrigin, TopicInfo,
+};
 use vltava_streams::log_access::schemas::{NoSchema, Registered};
 use vltava_streams::testing::TestRecord;
 use vltava_streams::{Encoder, Keys, Sink, SinkConnection, SinkError, SinkSource};
@@ -96,12 +98,9 @@ impl Catalog for Cluster {
         Some(columns.split(',').map(str::to_owned).collect())
     }
 
-    fn is_stored(&self) -> bool {
-        self.is_stored
-    }
-
-    fn dialect(&self) -> u16 {
-        if self.has_first_dialect { 1 } else { 2 }
+    fn origin(&self) -> StatementOrigin {
+        let dialect = if self.has_first_dialect { 1 } else { 2 };
+        StatementOrigin { dialect, is_stored: self.is_stored, ..StatementOrigin::NEW }
     }
 
     fn keys(&self, _: &str) -> Result<Keys, String> {

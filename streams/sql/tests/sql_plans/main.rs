@@ -30,7 +30,8 @@ use vltava_samples::Samples;
 use vltava_schemas::{Schema, SchemaType};
 use vltava_sql::ast::Statement;
 use vltava_sql::{
-    Catalog, DatabaseTable, Declaration, Plan, Sample, StoreShape, TopicInfo, Writes, parse,
+    Catalog, DatabaseTable, Declaration, Plan, Sample, StatementOrigin, StoreShape, TopicInfo,
+    Writes, parse,
 };
 use vltava_streams::log_access::schemas::Registered;
 use vltava_streams::{Keys, Sink, SinkConnection, SinkError, SinkSource};
@@ -187,12 +188,8 @@ impl Catalog for Stored {
         self.samples.get(topic).filter(|it| !it.fields.is_empty()).cloned().map(Arc::new)
     }
 
-    fn is_stored(&self) -> bool {
-        true
-    }
-
-    fn dialect(&self) -> u16 {
-        self.dialect
+    fn origin(&self) -> StatementOrigin {
+        StatementOrigin { dialect: self.dialect, is_stored: true, ..StatementOrigin::NEW }
     }
 
     fn keys(&self, _: &str) -> Result<Keys, String> {

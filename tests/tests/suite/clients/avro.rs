@@ -19,7 +19,6 @@ use vltava_protocol::record::compression::Codec;
 use vltava_schemas::{Branches, Import, MessageId, Schema, SchemaType, wire};
 use vltava_sql::ast::Statement;
 use vltava_sql::{Catalog, Plan, TopicInfo};
-use vltava_streams::Keys;
 use vltava_streams::log_access::schemas::Registered;
 use vltava_streams::testing::{Stepper, TestRecord};
 use vltava_tests::harness::{self, Tested, process, toolchain};
@@ -153,10 +152,6 @@ impl Catalog for Topics {
             _ => return Ok(None),
         };
         Ok(Some(self.registered(id)))
-    }
-
-    fn keys(&self, secret: &str) -> Result<Keys, String> {
-        Err(format!("there is no secret {secret}"))
     }
 }
 

@@ -12,10 +12,10 @@ use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_sql::ast::Statement;
 use vltava_sql::run::{Limits, Mode, Run, Step};
-use vltava_sql::{Catalog, DIALECT, FIRST_DIALECT, Plan, TopicInfo, parse};
+use vltava_sql::{Catalog, DIALECT, FIRST_DIALECT, Plan, StatementOrigin, TopicInfo, parse};
+use vltava_streams::REASON_HEADER;
 use vltava_streams::log_access::schemas::NoSchema;
 use vltava_streams::testing::Stepper;
-use vltava_streams::{Keys, REASON_HEADER};
 
 use super::statements::{Generator, STREAMS, TABLES};
 
@@ -64,12 +64,8 @@ impl Catalog for Case {
         self.partitions.keys().cloned().collect()
     }
 
-    fn dialect(&self) -> u16 {
-        self.dialect
-    }
-
-    fn keys(&self, secret: &str) -> Result<Keys, String> {
-        Err(format!("there is no secret {secret}"))
+    fn origin(&self) -> StatementOrigin {
+        StatementOrigin { dialect: self.dialect, ..StatementOrigin::NEW }
     }
 }
 

@@ -11,7 +11,6 @@ use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_sql::ast::Statement;
 use vltava_sql::run::{Limits, Mode, Run, Step};
 use vltava_sql::{Catalog, Declaration, Plan, Sample, TopicInfo, parse};
-use vltava_streams::Keys;
 use vltava_streams::log_access::schemas::NoSchema;
 
 use super::Checked;
@@ -72,10 +71,6 @@ impl Catalog for Log {
             .declaration
             .is_none()
             .then(|| Arc::new(Sample { fields, key: Vec::new() }))
-    }
-
-    fn keys(&self, secret: &str) -> Result<Keys, String> {
-        Err(format!("there is no secret {secret}"))
     }
 }
 
