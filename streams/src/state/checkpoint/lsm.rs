@@ -5,9 +5,7 @@
 //!
 //! **Invariant:** a write or a merge starts only after it has reserved its [`space`].
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{Read, Seek, SeekFrom, Write};
 use std::ops::{Bound, RangeBounds};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,14 +14,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::{fs, io};
 
 use bytes::Bytes;
-use lsm_tree::checksum::ChecksummedWriter;
-use lsm_tree::compaction::{Choice, CompactionStrategy, Leveled};
+use lsm_tree::compaction::Leveled;
 use lsm_tree::config::PinningPolicy;
 use lsm_tree::table::filter::standard_bloom::Builder;
-use lsm_tree::table::{Block, BlockHandle, DataBlock};
 use lsm_tree::{
-    AbstractTree, AnyTree, Cache, CompressionType, Config, DescriptorTable, Guard, InternalValue,
-    SeqNo, SequenceNumberCounter, Table, TableId,
+    AbstractTree, AnyTree, Cache, Config, DescriptorTable, Guard, SeqNo, SequenceNumberCounter,
+    Table,
 };
 use parking_lot::{Mutex, RwLock};
 use vltava_protocol::ids::PartitionIndex;
@@ -37,12 +33,15 @@ mod block_index;
 mod block_size;
 mod guard;
 mod long_keys;
+mod lookup;
 mod merging;
 pub(super) mod space;
+mod validation;
 
-use block_index::{BlockIndex, FreeBytes};
+use block_index::FreeBytes;
 use guard::{GuardedRows, guarded};
 use long_keys::{KEY_BYTES_MAX, bucket_key};
+use lookup::Summaries;
 use space::Space;
 
 /// The prefix of the trees' directories.
@@ -59,16 +58,12 @@ const UNMERGED_DUE: usize = 32;
 const RANGES_MAX: usize = 1000;
 /// A large tree allows more, because a range costs about as much as merging this many bytes.
 const RANGE_BYTES: usize = 16 << 10;
-/// One part in this many of the cache is for [`BlockIndex`]es.
+/// One part in this many of the cache is for the [`block_index`].
 const INDEX_PART: usize = 4;
 /// The size of the files that a merge writes.
 const FILE_BYTES: u64 = 64 << 20;
 /// The most that a file needs for a row, in addition to its key and its value.
 const ROW_OVERHEAD_BYTES: usize = 32;
-/// A file has far fewer sections than this.
-const SECTIONS_MAX: u32 = 1000;
-/// The most that [`Tree::get_cached`] reads for one key.
-const CACHED_BYTES_MAX: u32 = 64 << 10;
 /// Reads the newest version.
 const NOW: SeqNo = SeqNo::MAX;
 
@@ -106,47 +101,6 @@ struct LsmTree {
     live_bytes: Mutex<Option<(u64, u64)>>,
     /// After the tree, so that it is dropped last.
     _claim: Claim,
-}
-
-/// What is kept in memory about the files of a tree, to speed up lookups.
-#[derive(Default)]
-struct Summaries {
-    /// The files that lookups have read. `None` if the index has not fit into memory in this `version`.
-    indexes: BTreeMap<TableId, Option<BlockIndex>>,
-    /// The file whose index a cached read has missed. The next read of the file loads it.
-    wanted: Option<TableId>,
-    /// The keys of the unmerged files that were written since the tree was opened.
-    by_file: BTreeMap<TableId, Filter>,
-    /// For each run in one `version` of the tree, the filter that all its files share.
-    by_run: Vec<Option<Filter>>,
-    version: Option<u64>,
-}
-
-/// A Bloom filter with two bytes per key. It answers from one word, whereas the filter in a file needs a
-/// search in its index and a block from the cache.
-#[derive(Clone)]
-struct Filter(Arc<[u64]>);
-
-impl Filter {
-    /// Adds all keys in one loop, during which the words stay in the CPU's cache.
-    fn new(hashes: &[u64]) -> Self {
-        let mut words = vec![0_u64; hashes.len() / 4 + 1];
-        for hash in hashes {
-            let (word, bits) = Self::locate(*hash, words.len());
-            words[word] |= bits;
-        }
-        Self(words.into())
-    }
-
-    fn may_contain(&self, hash: u64) -> bool {
-        let (word, bits) = Self::locate(hash, self.0.len());
-        self.0[word] & bits == bits
-    }
-
-    fn locate(hash: u64, words: usize) -> (usize, u64) {
-        let bits = (0..5).fold(0, |bits, part| bits | (1 << ((hash >> (6 * part)) % 64)));
-        ((((hash >> 32) * words as u64) >> 32) as usize, bits)
-    }
 }
 
 impl LsmDisk {
@@ -221,8 +175,8 @@ impl Disk for LsmDisk {
             claim.remove()?;
             return Ok(None);
         }
-        check_manifest(&claim.path)?;
-        check_section_counts(&claim.path)?;
+        validation::check_manifest(&claim.path)?;
+        validation::check_section_counts(&claim.path)?;
         Ok(Some(Arc::new(self.open_claimed(claim)?)))
     }
 
@@ -270,128 +224,6 @@ impl Drop for Claim {
     }
 }
 
-impl LsmTree {
-    /// Like [`Table::get`], for a file that probably has the key. It skips the file's filter, which costs as
-    /// much to read as the row. It does not cache the row's block either, which would displace the filters.
-    fn read_row(
-        &self,
-        indexes: &mut BTreeMap<TableId, Option<BlockIndex>>,
-        file: &Table,
-        key: &[u8],
-        hash: u64,
-    ) -> lsm_tree::Result<Option<InternalValue>> {
-        let id = (self.tree.read().id(), file.id()).into();
-        let Some(open) = self.files.access_for_table(&id) else {
-            // The library opens the file.
-            return file.get(key, NOW, hash);
-        };
-        let index = match indexes.entry(file.id()) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(BlockIndex::read(file, &open, &self.index_bytes)?),
-        };
-        let Some(index) = index else { return file.get(key, NOW, hash) };
-        for place in index.candidates(key) {
-            let block = DataBlock::new(Block::from_file(&open, place, CompressionType::None)?);
-            if let Some(row) = block.point_read(key, NOW) {
-                return Ok(Some(row));
-            }
-        }
-        Ok(None)
-    }
-
-    /// The size of the files that the next merge copies. `None` if there is nothing to merge.
-    #[allow(clippy::default_trait_access, reason = "the library does not export that type")]
-    fn next_merge_bytes(&self) -> Option<u64> {
-        let tree = self.tree.read();
-        let version = tree.current_version();
-        match Leveled::default().choose(&version, tree.tree_config(), &Default::default()) {
-            Choice::DoNothing => None,
-            Choice::Move(_) | Choice::Drop(_) => Some(0),
-            Choice::Merge(input) => {
-                let files = version.iter_tables();
-                Some(
-                    files.filter(|file| input.table_ids.contains(&file.id())).map(file_bytes).sum(),
-                )
-            }
-        }
-    }
-
-    fn stored(&self, key: &[u8]) -> Result<Option<Bytes>, CheckpointError> {
-        guarded(|| self.search(key))
-    }
-
-    fn search(&self, key: &[u8]) -> lsm_tree::Result<Option<Bytes>> {
-        // All rows are in files, and the runs of files are ordered from the newest to the oldest.
-        let (version, hash) = (self.tree.read().current_version(), Builder::get_hash(key));
-        let runs = || version.iter_levels().flat_map(|level| level.iter());
-        let mut summaries = self.summaries.lock();
-        let mut found = None;
-        let Summaries { indexes, wanted, by_file, by_run, version: known } = &mut *summaries;
-        if *known != Some(version.id()) {
-            let files: BTreeSet<_> = version.iter_tables().map(Table::id).collect();
-            indexes.retain(|file, index| index.is_some() && files.contains(file));
-            let shared = runs().map(|run| {
-                let mut all = run.iter().map(|file| by_file.get(&file.id()));
-                let first = all.next()??;
-                all.all(|it| it.is_some_and(|it| Arc::ptr_eq(&it.0, &first.0)))
-                    .then(|| first.clone())
-            });
-            (*by_run, *known) = (shared.collect(), Some(version.id()));
-        }
-        for (at, filter) in by_run.iter().enumerate() {
-            let is_likely = match filter {
-                Some(filter) if !filter.may_contain(hash) => continue,
-                Some(_) => true,
-                None => at + 1 == by_run.len() && self.has_found.load(Relaxed),
-            };
-            let Some(file) = runs().nth(at).and_then(|run| run.get_for_key(key)) else { continue };
-            let is_wanted = wanted.take_if(|it| *it == file.id()).is_some();
-            // Each write reads the mark, also in a tree that needs no indexes because its task is in memory.
-            found = if (is_likely || is_wanted) && key != MARK {
-                self.read_row(indexes, file, key, hash)?
-            } else {
-                file.get(key, NOW, hash)?
-            };
-            if found.is_some() {
-                break;
-            }
-        }
-        self.has_found.store(found.is_some(), Relaxed);
-        Ok(found.filter(|row| !row.is_tombstone()).map(|row| row.value.into()))
-    }
-
-    fn search_cached(&self, key: &[u8]) -> Result<Option<Bytes>, Uncached> {
-        // This excludes writes and merges, which lock the version while they sync the manifest.
-        let tree = self.tree.try_write().ok_or(Uncached)?;
-        let mut summaries = self.summaries.try_lock().ok_or(Uncached)?;
-        let Summaries { indexes, wanted, by_run, version: known, .. } = &mut *summaries;
-        let version = tree.current_version();
-        let hash = Builder::get_hash(key);
-        if *known != Some(version.id()) || key == MARK || key.len() >= KEY_BYTES_MAX {
-            return Err(Uncached);
-        }
-        let mut room = CACHED_BYTES_MAX;
-        for (run, filter) in version.iter_levels().flat_map(|level| level.iter()).zip(&*by_run) {
-            let may_contain = filter.as_ref().is_none_or(|it| it.may_contain(hash));
-            let Some(file) = run.get_for_key(key).filter(|_| may_contain) else { continue };
-            let Some(index) = indexes.get(&file.id()) else {
-                *wanted = Some(file.id());
-                return Err(Uncached);
-            };
-            let id = (tree.id(), file.id()).into();
-            let open = self.files.access_for_table(&id).ok_or(Uncached)?;
-            for place in index.as_ref().ok_or(Uncached)?.candidates(key) {
-                room = room.checked_sub(place.size()).ok_or(Uncached)?;
-                let block = DataBlock::new(cached_block(&open, place).ok_or(Uncached)?);
-                if let Some(row) = block.point_read(key, NOW) {
-                    return Ok((!row.is_tombstone()).then(|| row.value.into()));
-                }
-            }
-        }
-        Ok(None)
-    }
-}
-
 /// The library closes only the files that it deletes. The others would keep their space after a removal.
 impl Drop for LsmTree {
     fn drop(&mut self) {
@@ -404,7 +236,7 @@ impl Drop for LsmTree {
 
 impl Tree for LsmTree {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, CheckpointError> {
-        let row = self.stored(bucket_key(key).unwrap_or(key))?;
+        let row = self.search(bucket_key(key).unwrap_or(key))?;
         Ok(row.and_then(|row| match key.get(KEY_BYTES_MAX..) {
             Some(rest) => long_keys::read(row).remove(rest),
             None if key == MARK && row.starts_with(HAS_BUCKETS) => {
@@ -447,11 +279,11 @@ impl Tree for LsmTree {
         let rows = changes.chunk_by(|a, b| bucket_key(a.0).is_some_and(|it| b.0.starts_with(it)));
         let mut replaced = BTreeMap::new();
         for (key, changes) in rows.clone().filter_map(|it| Some((bucket_key(it[0].0)?, it))) {
-            replaced.insert(key, long_keys::changed(self.stored(key)?, changes)?);
+            replaced.insert(key, long_keys::changed(self.search(key)?, changes)?);
         }
         if let Some(&(MARK, Some(mark))) = changes.first()
             && (!replaced.is_empty()
-                || self.stored(MARK)?.is_some_and(|it| it.starts_with(HAS_BUCKETS)))
+                || self.search(MARK)?.is_some_and(|it| it.starts_with(HAS_BUCKETS)))
         {
             replaced.insert(MARK, Some([HAS_BUCKETS, mark].concat()));
         }
@@ -482,18 +314,7 @@ impl Tree for LsmTree {
                 }
             }
             files.finish()?;
-            let current = tree.current_version();
-            let filter = Filter::new(&hashes);
-            let unmerged = current.l0().list_ids();
-            // The filter would hide the rows of any other file. A concurrent merge numbers its files 0.
-            let written = current
-                .iter_tables()
-                .filter(|file| file.global_seqno() >= first_seqno && unmerged.contains(&file.id()));
-            let Summaries { by_file, by_run, version, .. } = &mut *self.summaries.lock();
-            by_run.clear();
-            *version = None;
-            by_file.retain(|file, _| unmerged.contains(file));
-            by_file.extend(written.map(|file| (file.id(), filter.clone())));
+            self.summarize(&tree, first_seqno, &hashes);
             Ok(())
         })
     }
@@ -553,13 +374,6 @@ fn row_bytes_max((key, value): Change<'_>) -> u64 {
     (2 * key.len() + value.map_or(0, <[u8]>::len) + ROW_OVERHEAD_BYTES) as u64
 }
 
-/// Reads a block if it is intact and in the page cache.
-fn cached_block(file: &fs::File, place: BlockHandle) -> Option<Block> {
-    let mut bytes = vec![0_u8; place.size() as usize];
-    let length = crate::unix::read_cached(file, &mut bytes, *place.offset()).ok()?;
-    Block::from_reader(&mut &bytes[..length], CompressionType::None).ok()
-}
-
 /// The changelog that a directory with this name belongs to.
 fn log_of(name: &str) -> Option<LogId> {
     let (topic, partition) = name.strip_prefix(PREFIX)?.rsplit_once('-')?;
@@ -574,52 +388,4 @@ fn cut(bound: Bound<&[u8]>) -> (Bound<&[u8]>, Bound<Bytes>) {
         }
         _ => (bound, Bound::Unbounded),
     }
-}
-
-/// Compares the manifest with its checksum, which the library writes but does not check. The manifest says
-/// which files are the newer ones.
-///
-/// ```text
-/// current    number of the manifest u64 | its checksum u128 | ...    (little-endian)
-/// ```
-fn check_manifest(tree: &Path) -> Result<(), CheckpointError> {
-    let current = fs::read(tree.join("current"))?;
-    let damaged = || CheckpointError::Damaged("the manifest does not match its checksum".into());
-    let (number, rest) = current.split_first_chunk().ok_or_else(damaged)?;
-    let mut found = ChecksummedWriter::new(io::sink());
-    let manifest = tree.join(format!("v{}", u64::from_le_bytes(*number)));
-    if !manifest.try_exists()? {
-        return Err(CheckpointError::Damaged("the manifest is missing".into()));
-    }
-    found.write_all(&fs::read(manifest)?)?;
-    let is_intact = rest.starts_with(&found.checksum().into_u128().to_le_bytes());
-    is_intact.then_some(()).ok_or_else(damaged)
-}
-
-/// The library allocates memory for the sections of a file before it verifies their count, and a failed
-/// allocation aborts the process. Other errors are left to the library, which skips unfinished files.
-fn check_section_counts(tree: &Path) -> Result<(), CheckpointError> {
-    let Ok(files) = fs::read_dir(tree.join("tables")) else { return Ok(()) };
-    for file in files {
-        if section_count(&file?.path()).is_some_and(|count| count > SECTIONS_MAX) {
-            return Err(CheckpointError::Damaged("a table of contents is too long".into()));
-        }
-    }
-    Ok(())
-}
-
-/// The number of sections in a file's table of contents, if that can be read.
-///
-/// ```text
-/// ... | "TOC!" | count u32 | ... | position of "TOC!" u64 | length u64    (little-endian)
-/// ```
-#[allow(clippy::disallowed_methods, reason = "this file may be lost, unlike those of a log")]
-fn section_count(path: &Path) -> Option<u32> {
-    let mut file = fs::File::open(path).ok()?;
-    let mut word = [0_u8; 8];
-    file.seek(SeekFrom::End(-16)).ok()?;
-    file.read_exact(&mut word).ok()?;
-    file.seek(SeekFrom::Start(u64::from_le_bytes(word))).ok()?;
-    file.read_exact(&mut word).ok()?;
-    word.starts_with(b"TOC!").then_some((u64::from_le_bytes(word) >> 32) as u32)
 }

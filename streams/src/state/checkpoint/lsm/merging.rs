@@ -1,11 +1,29 @@
 //! Finds the space for a merge of a tree's files.
 
+use lsm_tree::compaction::{Choice, CompactionStrategy, Leveled};
 use lsm_tree::{AbstractTree, AnyTree, Guard};
 
-use super::{FILE_BYTES, LsmTree, NOW, guarded, row_bytes_max};
+use super::{FILE_BYTES, LsmTree, NOW, file_bytes, guarded, row_bytes_max};
 use crate::state::checkpoint::CheckpointError;
 
 impl LsmTree {
+    /// The size of the files that the next merge copies. `None` if there is nothing to merge.
+    #[allow(clippy::default_trait_access, reason = "the library does not export that type")]
+    pub(super) fn next_merge_bytes(&self) -> Option<u64> {
+        let tree = self.tree.read();
+        let version = tree.current_version();
+        match Leveled::default().choose(&version, tree.tree_config(), &Default::default()) {
+            Choice::DoNothing => None,
+            Choice::Move(_) | Choice::Drop(_) => Some(0),
+            Choice::Merge(input) => {
+                let files = version.iter_tables();
+                Some(
+                    files.filter(|file| input.table_ids.contains(&file.id())).map(file_bytes).sum(),
+                )
+            }
+        }
+    }
+
     /// Runs `merge`, which copies at most `input_bytes`. If that does not fit, it tries to merge all files
     /// instead. That takes longer, but copies only the current rows, whose size can be measured.
     pub(super) fn merge_files(
