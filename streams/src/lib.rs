@@ -139,6 +139,8 @@ pub use pattern::{
 };
 pub use record::{RawRecord, Record};
 pub use runtime::backfill::FinishError;
+#[doc(hidden)]
+pub use runtime::jobs::Jobs;
 pub use runtime::jumps::{FieldStatus, Jump, Share};
 pub use runtime::pipeline::{Host, Pipeline, PipelineWatch, RunError};
 pub use runtime::query::{Answered, Kept, QueryError, ROWS_MAX, StoreReader};

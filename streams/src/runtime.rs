@@ -36,6 +36,7 @@ mod committer;
 mod delivery;
 mod executor;
 mod inputs;
+pub(crate) mod jobs;
 pub(crate) mod jumps;
 #[cfg(test)]
 mod manual;
@@ -312,6 +313,11 @@ impl Spawner {
         self.queue.config.budget
     }
 
+    /// How many turns of busy pipelines can run at once.
+    fn count(&self) -> usize {
+        self.queue.config.threads.max(1)
+    }
+
     /// The memory budget of the tasks.
     pub(crate) fn state(&self) -> &Arc<StateBudget> {
         &self.queue.kept
@@ -526,13 +532,17 @@ impl Queue {
             if cfg!(test) && self.config.threads == 0 {
                 std::panic::resume_unwind(panic);
             }
-            if let Some(handler) = self.on_panic.get() {
-                handler(&*panic);
-            } else {
-                tracing::error!("a job of the stream runtime has panicked");
-            }
+            self.report(&*panic);
             Turn::WaitUntil(*slot.recovers_at.insert(now() + PANIC_PAUSE))
         })
+    }
+
+    fn report(&self, panic: &(dyn Any + Send)) {
+        if let Some(handler) = self.on_panic.get() {
+            handler(panic);
+        } else {
+            tracing::error!("a job of the stream runtime has panicked");
+        }
     }
 
     /// Sleeps in proportion to the time that a turn has used.

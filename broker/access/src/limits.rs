@@ -14,6 +14,7 @@ use vltava_node::partition::Partition;
 use vltava_node::partition::producers::ProducerOwner;
 use vltava_protocol::record::BatchHeader;
 use vltava_protocol::record::memory::BatchMemory;
+use vltava_streams::Jobs;
 use vltava_streams::in_memory::Spill;
 
 use super::Access;
@@ -78,6 +79,11 @@ impl Access {
     /// The disk space of a new query, if this node grants any.
     pub fn query_spill(&self) -> Option<Spill> {
         self.node.pipelines.query_spill(self.node.partitions.log_dir().disk.clone())
+    }
+
+    /// The stream threads, for one query of the caller. Fails if they cannot start, or the node shuts down.
+    pub fn stream_jobs(&self) -> std::io::Result<Jobs> {
+        Ok(self.node.pipelines.runtime()?.jobs(self.caller.principal.name()))
     }
 
     /// Runs CPU-bound work on the blocking pool when it is the caller's turn, and propagates its panics.

@@ -40,7 +40,7 @@ pub struct Pipelines {
 
 #[derive(Default)]
 struct State {
-    /// Started with the first pipeline.
+    /// Started with the first pipeline, or the first query that needs it.
     runtime: Option<Arc<Runtime>>,
     known: BTreeMap<String, PipelineWatch>,
     /// The names of the pipelines that are paused in the cluster's metadata.
@@ -77,8 +77,8 @@ impl State {
 }
 
 impl Pipelines {
-    /// Creates an empty registry, and removes the files of earlier queries. The threads start with the first
-    /// pipeline.
+    /// Creates an empty registry, and removes the files of earlier queries. The threads start when they are
+    /// first needed.
     pub fn new(config: &BrokerConfig, resources: &Resources, supervisor: &Supervisor) -> Self {
         let queries = config.flags.data_dir.join(QUERY_DIR);
         Self {
@@ -90,7 +90,7 @@ impl Pipelines {
         }
     }
 
-    /// The runtime of all pipelines. The first call starts it.
+    /// The runtime of all pipelines and queries. The first call starts it.
     pub fn runtime(&self) -> io::Result<Arc<Runtime>> {
         let mut state = self.state.lock();
         if state.is_closed {
