@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName, TopicPartition};
-use vltava_protocol::record::batch::BatchHeader;
-use vltava_protocol::record::record::{Header, Records};
+use vltava_protocol::record::batch::{BATCH_OVERHEAD_BYTES, BatchHeader};
+use vltava_protocol::record::builder::Unsealed;
 
 use crate::record::split;
 use crate::repartition::is_weighted;
@@ -25,9 +25,9 @@ mod record;
 mod spill;
 mod stepper;
 
-pub use record::OwnedRecord;
+pub use record::{OwnedRecord, WrittenBatch};
 pub use spill::{QueryDisk, ResultRows, Spill, SpillError};
-pub use stepper::{Stepper, UnequalPartitions};
+pub use stepper::{LentOutput, LentTask, Stepper, UnequalPartitions};
 
 /// The size of a task's changes and outputs at which its turn ends.
 const STEP_BYTES_MAX: usize = 256 << 10;
@@ -38,9 +38,8 @@ const TURN_WORK_MAX: usize = 32 << 20;
 /// The size of a topic with weighted rows at which its writers wait.
 const UNREAD_BYTES_MAX: usize = 1 << 20;
 const UNREAD_BATCHES_MAX: usize = 256;
-/// The most headers of a record that a [`Stepper`] passes to its caller. It takes the last ones, with
-/// those that operators have added. Its tasks get all headers.
-const HEADERS_MAX: usize = 10_000;
+/// The work that a turn counts for each task, besides that for its records.
+const TASK_WORK: usize = 256;
 
 /// A task's first topic, and its partition.
 type TaskKey = (TopicName, PartitionIndex);
@@ -70,14 +69,16 @@ pub(crate) struct InMemoryRunner {
     /// Whether the bytes and the work of a turn are limited, as in a [`Stepper`]. Tasks can then overtake
     /// each other, so they also wait for writers in log time: see [`Self::timed_writers`].
     is_bounded: bool,
+    /// See [`Stepper::work`].
+    work: usize,
 }
 
 #[derive(Debug)]
 pub(crate) struct Topic {
     /// The batches of each partition, and its end offset.
     pub(crate) partitions: Vec<(Vec<Bytes>, Offset)>,
-    /// The records that the runner's owner has not taken yet.
-    pub(crate) unread: Vec<OwnedRecord>,
+    /// The batches that the runner's owner has not taken yet.
+    pub(crate) unread: Vec<WrittenBatch>,
 }
 
 /// How a turn of all tasks has ended.
@@ -113,6 +114,7 @@ impl InMemoryRunner {
             postponed: Vec::new(),
             unread_bytes_max: UNREAD_BYTES_MAX,
             is_bounded,
+            work: 0,
         }
     }
 
@@ -165,28 +167,18 @@ impl InMemoryRunner {
         task
     }
 
-    pub(crate) fn append(&mut self, name: &TopicName, partition: PartitionIndex, batch: &Bytes) {
-        let topic = self.topics.get_mut(name).expect("the caller has created it");
-        let slot = topic.partitions.get_mut(partition.0 as usize);
+    /// Gives a batch its offsets. It gets no checksum, because it never leaves the memory.
+    pub(crate) fn append(&mut self, tp: &TopicPartition, (mut header, mut bytes): Unsealed) {
+        let topic = self.topics.get_mut(&tp.topic).expect("the caller has created it");
+        let slot = topic.partitions.get_mut(tp.partition.0 as usize);
         let (batches, end) = slot.expect("the partition is the topic's");
-        let (mut header, payload) = split(batch).expect("a builder has built it");
-        for record in Records::new(payload, header.record_count) {
-            let record = record.expect("a builder has built it");
-            let excess = record.headers.len().saturating_sub(HEADERS_MAX);
-            let headers = record.headers.iter().skip(if self.is_bounded { excess } else { 0 });
-            topic.unread.push(OwnedRecord {
-                key: record.key.map(<[u8]>::to_vec),
-                value: record.value.map(<[u8]>::to_vec),
-                headers: headers.map(owned_header).collect(),
-                timestamp: Some(header.timestamp_of(record.timestamp_delta)),
-                partition: Some(partition),
-            });
-        }
         header.base_offset = *end;
+        header.batch_length = (bytes.len() - BATCH_OVERHEAD_BYTES) as i32;
         *end = header.end_offset();
-        let mut placed = batch.to_vec();
-        header.write(&mut placed);
-        batches.push(placed.into());
+        header.write(&mut bytes);
+        let bytes = bytes.freeze();
+        batches.push(bytes.clone());
+        topic.unread.push(WrittenBatch { partition: tp.partition, header, bytes });
     }
 
     /// Gives each task one turn. `call_workers` handles the events of a task, and returns whether it has made
@@ -255,14 +247,15 @@ impl InMemoryRunner {
         }
         for (key, task) in &mut self.tasks {
             let earlier = outputs.len();
-            task.take_outputs(&mut outputs);
+            self.work = self.work.wrapping_add(TASK_WORK + task.take_unsealed(&mut outputs));
             // The end of a step can add events for a worker.
             has_called |= task.stopped().is_none() && task.inboxes().has_unindexed();
             is_any_full |= task.stopped().is_none()
                 && task.resources().paged.has_work()
                 && !blocked.contains(&key.0);
-            for batch in &mut outputs[earlier..] {
-                number(&mut self.producers, key.clone(), batch);
+            // Only the test driver follows a record from one task to the next.
+            for batch in outputs[earlier..].iter_mut().filter(|_| !self.is_bounded) {
+                number(&mut self.producers, (key.clone(), batch.tp.clone()), &mut batch.bytes.0);
             }
         }
         let is_busy = is_any_full || has_called;
@@ -271,7 +264,7 @@ impl InMemoryRunner {
             return TurnEnd::Idle;
         }
         for OutputBatch { tp, bytes, .. } in outputs {
-            self.append(&tp.topic, tp.partition, &bytes);
+            self.append(&tp, bytes);
         }
         if is_any_full { TurnEnd::Full } else { TurnEnd::Busy }
     }
@@ -415,20 +408,11 @@ pub(crate) fn commit(task: &mut StreamTask) {
 }
 
 /// Gives a batch of a task its producer and its sequences.
-fn number(producers: &mut Producers, task: TaskKey, batch: &mut OutputBatch) {
+fn number(producers: &mut Producers, writer: (TaskKey, TopicPartition), header: &mut BatchHeader) {
     let first = RecordId { producer: producers.len() as i64, epoch: 0, sequence: 0 };
-    let next = producers.entry((task, batch.tp.clone())).or_insert(first);
-    let mut header = BatchHeader::parse(&batch.bytes).expect("a builder has built it");
+    let next = producers.entry(writer).or_insert(first);
     header.producer_id = next.producer.into();
     header.producer_epoch = next.epoch.into();
     header.base_sequence = next.sequence.into();
     next.sequence = header.base_sequence.plus(header.record_count).0;
-    let mut bytes = batch.bytes.to_vec();
-    header.seal(&mut bytes);
-    batch.bytes = bytes.into();
-}
-
-fn owned_header(header: Header<'_>) -> (String, Option<Vec<u8>>) {
-    let name = String::from_utf8_lossy(header.key).into_owned();
-    (name, header.value.map(<[u8]>::to_vec))
 }

@@ -25,8 +25,8 @@
 
 use std::time::Duration;
 
-use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicName};
-use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
+use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicName, TopicPartition};
+use vltava_protocol::record::builder::BatchBuilder;
 use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_protocol::record::record::Header;
@@ -130,15 +130,15 @@ impl TestDriver {
         let headers: Vec<_> = record.headers.iter().map(wire_header).collect();
         let timestamp = record.timestamp.unwrap_or(self.runner.now);
         builder.append(timestamp, record.key.as_deref(), record.value.as_deref(), &headers);
-        let bytes = builder.build(&BatchFields::default()).expect("nothing is compressed");
-        self.runner.append(&name, partition, &bytes);
+        self.runner.append(&TopicPartition::new(name, partition), builder.build_unsealed());
         self.run();
     }
 
     /// The records that were written to `topic` since the last call, in the order in which they were written.
     pub fn read(&mut self, topic: &str) -> Vec<TestRecord> {
         let topic = self.runner.topics.get_mut(&TopicName::new(topic));
-        topic.map_or_else(Vec::new, |topic| std::mem::take(&mut topic.unread))
+        let batches = topic.map_or_else(Vec::new, |topic| std::mem::take(&mut topic.unread));
+        batches.iter().flat_map(|batch| batch.copies(usize::MAX)).collect()
     }
 
     /// Why the task of a partition has stopped, if it has.

@@ -616,6 +616,11 @@ impl Program {
         node.topic.as_deref().map(TopicName::new)
     }
 
+    /// The nodes with stores. One with several stores occurs several times.
+    pub(crate) fn stateful_nodes(&self) -> impl Iterator<Item = &ProcessorNode> {
+        self.stores.iter().filter(|it| it.values.is_some()).map(|it| &self.nodes[it.node.0])
+    }
+
     /// Whether any node has state.
     pub fn has_state(&self) -> bool {
         self.has_state

@@ -1,6 +1,57 @@
 //! The records that go into and come out of a topology that runs in memory.
 
+use bytes::Bytes;
 use vltava_protocol::ids::{PartitionIndex, Timestamp};
+use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader};
+use vltava_protocol::record::record::{Header, Record, Records};
+
+/// The most headers of a record that a [`Stepper`](super::Stepper) passes to its caller. It takes the last
+/// ones, with those that operators have added. Its tasks get all headers.
+const HEADERS_MAX: usize = 10_000;
+
+/// A batch that a task has written.
+#[derive(Debug)]
+pub struct WrittenBatch {
+    pub(super) partition: PartitionIndex,
+    pub(super) header: BatchHeader,
+    pub(super) bytes: Bytes,
+}
+
+impl WrittenBatch {
+    /// The latest timestamp of its records.
+    pub fn max_timestamp(&self) -> Timestamp {
+        self.header.max_timestamp
+    }
+
+    /// Its records.
+    pub fn records(&self) -> impl Iterator<Item = Record<'_>> {
+        let records = Records::new(&self.bytes[BATCH_HEADER_BYTES..], self.header.record_count);
+        records.map(|record| record.expect("a builder has built it"))
+    }
+
+    /// Copies of its records, each with at most its last 10,000 headers.
+    pub fn owned_records(&self) -> impl Iterator<Item = OwnedRecord> {
+        self.copies(HEADERS_MAX)
+    }
+
+    pub(crate) fn copies(&self, headers_max: usize) -> impl Iterator<Item = OwnedRecord> {
+        self.records().map(move |record| {
+            let excess = record.headers.len().saturating_sub(headers_max);
+            OwnedRecord {
+                key: record.key.map(<[u8]>::to_vec),
+                value: record.value.map(<[u8]>::to_vec),
+                headers: record.headers.iter().skip(excess).map(owned_header).collect(),
+                timestamp: Some(self.header.timestamp_of(record.timestamp_delta)),
+                partition: Some(self.partition),
+            }
+        })
+    }
+}
+
+fn owned_header(header: Header<'_>) -> (String, Option<Vec<u8>>) {
+    let name = String::from_utf8_lossy(header.key).into_owned();
+    (name, header.value.map(<[u8]>::to_vec))
+}
 
 /// A record that owns its bytes.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]

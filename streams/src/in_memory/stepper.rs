@@ -7,7 +7,7 @@ use bytes::Bytes;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName};
 use vltava_schemas::wire::SchemaKey;
 
-use super::{InMemoryRunner, OwnedRecord, TaskKey, Topic, TurnEnd};
+use super::{InMemoryRunner, OwnedRecord, TaskKey, Topic, TurnEnd, WrittenBatch};
 use crate::contract::InvalidAnswer;
 use crate::log_access::calls::CallRequest;
 use crate::log_access::schemas::{NoSchema, Registered};
@@ -21,6 +21,9 @@ use crate::task::processor::{Meter, Stop};
 use crate::topology::Program;
 
 mod faults;
+mod lent;
+
+pub use lent::{LentOutput, LentTask};
 
 /// A call that waits for its response, and the task that has made it.
 type OpenCall = (TaskKey, Call);
@@ -36,6 +39,8 @@ pub struct Stepper {
     completed: Option<OpenCall>,
     /// See [`Self::end_input`].
     has_input_ended: bool,
+    /// The failing rows of the tasks that it has [taken back](Self::take_back).
+    failing_rows: u64,
 }
 
 /// Topics that the same tasks read do not have the same number of partitions.
@@ -74,6 +79,7 @@ impl Stepper {
             open: None,
             completed: None,
             has_input_ended: false,
+            failing_rows: 0,
         })
     }
 
@@ -126,7 +132,8 @@ impl Stepper {
 
     /// The number of rows that tables lack at present because they fail.
     pub fn failing_rows(&self) -> u64 {
-        self.runner.tasks.values().map(StreamTask::failing_rows).fold(0, u64::saturating_add)
+        let counts = self.runner.tasks.values().map(StreamTask::failing_rows);
+        counts.fold(self.failing_rows, u64::saturating_add)
     }
 
     /// Replaces a partition of a weighted table by its compacted log. The next steps read it in a new
@@ -239,6 +246,16 @@ impl Stepper {
     /// whether the program reads that itself. Returns whether there may be more to do, which includes
     /// [calls](Self::next_call).
     pub fn step(&mut self, written: &mut dyn FnMut(&str, bool, OwnedRecord)) -> Result<bool, Stop> {
+        self.step_batches(&mut |topic, is_internal, batch| {
+            batch.owned_records().for_each(|record| written(topic, is_internal, record));
+        })
+    }
+
+    /// Like [`Self::step`], but passes whole batches, and copies nothing.
+    pub fn step_batches(
+        &mut self,
+        written: &mut dyn FnMut(&str, bool, &WrittenBatch),
+    ) -> Result<bool, Stop> {
         self.completed.take_if(|(key, call)| {
             self.runner.tasks.get_mut(key).is_none_or(|task| task.apply(call))
         });
@@ -251,7 +268,7 @@ impl Stepper {
         for (name, Topic { partitions, unread }) in topics {
             let group = program.group_of(name);
             let input = group.iter().position(|topic| topic == name);
-            unread.drain(..).for_each(|record| written(name.as_str(), input.is_some(), record));
+            unread.drain(..).for_each(|batch| written(name.as_str(), input.is_some(), &batch));
             for (partition, (batches, _)) in (0..).zip(partitions).filter(|it| !it.1.0.is_empty()) {
                 let task =
                     |input| tasks[&(group[0].clone(), PartitionIndex(partition))].position(input);
@@ -282,6 +299,11 @@ impl Stepper {
     /// The state of each task, always in the same order.
     pub(super) fn stores(&mut self) -> impl Iterator<Item = &mut StateStore> {
         self.runner.tasks.values_mut().map(StreamTask::state)
+    }
+
+    /// A counter of the [work](crate::count_work) and the written bytes of all steps. It wraps around.
+    pub fn work(&self) -> usize {
+        self.runner.work
     }
 
     /// The bytes of all tasks' state.

@@ -6,12 +6,14 @@
 
 use vltava_protocol::ids::{Offset, Timestamp};
 use vltava_protocol::record::batch::BatchHeader;
+use vltava_protocol::record::builder::Unsealed;
 use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::memory::UNRESERVED_BYTES_MAX;
 use vltava_protocol::record::record::{RecordError, Records};
 
 use super::{IDLE_SCRATCH_BYTES_MAX, StreamTask};
 use crate::repartition::is_repartition;
+use crate::state::output::OutputBatch;
 use crate::task::processor::{Rest, Stop};
 
 impl StreamTask {
@@ -42,6 +44,18 @@ impl StreamTask {
                 input.scratch = Vec::new();
             }
         }
+    }
+
+    /// Like [`StreamTask::take_outputs`], for batches that stay in memory and need no checksums. Returns the
+    /// work and the bytes of the step.
+    pub(crate) fn take_unsealed(&mut self, batches: &mut Vec<OutputBatch<Unsealed>>) -> usize {
+        if let Err(stop) = self.flush() {
+            self.stop = Some(stop);
+        }
+        let work = self.resources.end_turn();
+        batches.extend(self.resources.close());
+        self.resources.state.take_changes();
+        work
     }
 
     /// Processes a batch from the input's position on. Returns the timestamp of the next record, if one is

@@ -68,6 +68,8 @@ pub struct Resources {
     pub(crate) usage: Usage,
     /// Records read, without watermarks and without tables that are only looked up.
     pub(crate) records: u64,
+    /// The number of those at which the task is full.
+    pub(crate) records_max: u64,
     /// Whether long searches run on their own threads. Not in virtual time.
     pub(crate) has_search_threads: bool,
     /// Processes have crashed at the current timer: the records that it emits fail, and its state is removed.
@@ -96,6 +98,7 @@ impl Resources {
             work_max: usize::MAX,
             usage: Usage::default(),
             records: 0,
+            records_max: u64::MAX,
             has_search_threads: false,
             is_rejected: false,
         }
@@ -157,7 +160,7 @@ impl Resources {
     /// Whether the next record must wait until the batches are returned, or until a worker responds.
     #[inline]
     pub(crate) fn is_full(&self, bytes_max: usize) -> bool {
-        self.is_step_full(bytes_max) || self.inboxes.is_full
+        self.is_step_full(bytes_max) || self.inboxes.is_full || self.records >= self.records_max
     }
 
     /// Whether all work must wait until the batches are returned.
@@ -212,8 +215,13 @@ impl Resources {
 
     /// Ends the current record, and calls [`Outputs::close`].
     pub(crate) fn close(&mut self) -> impl Iterator<Item = OutputBatch<Unsealed>> {
-        self.begin_record();
         assert_eq!(self.deferred.bytes, 0, "a step ends without its deferred records");
+        self.close_outputs()
+    }
+
+    /// Like [`Self::close`], but the deferred records stay. Only for a task that commits no positions.
+    pub(crate) fn close_outputs(&mut self) -> impl Iterator<Item = OutputBatch<Unsealed>> {
+        self.begin_record();
         self.work = 0;
         self.outputs.close()
     }
