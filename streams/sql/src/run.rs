@@ -10,7 +10,8 @@
 //!      ─Done─> finish
 //! ```
 //!
-//! Between these, the caller makes the [calls to workers](Run::take_call).
+//! Between these, the caller makes the [calls to workers](Run::take_call). A caller with [threads](Threads)
+//! uses the two halves of a step instead: [`Run::poll`], which is cheap and starts jobs, and [`Run::compute`].
 //!
 //! **Invariant:** a result is complete, or says what it lacks. Memory is bounded by the disk or an error,
 //! never by dropping records.
@@ -25,7 +26,7 @@ use vltava_schemas::wire::SchemaKey;
 use vltava_streams::in_memory::{OwnedRecord, Spill, Stepper};
 use vltava_streams::log_access::schemas::{NoSchema, Registered};
 use vltava_streams::weighted::is_weighted;
-use vltava_streams::{Meter, OperatorKind, Program};
+use vltava_streams::{Meter, OperatorKind};
 
 use crate::catalog::Catalog;
 use crate::compile::{Plan, QUERY_RESULT};
@@ -39,7 +40,11 @@ mod inputs;
 mod joins;
 mod lender;
 mod lookup;
+mod order;
 mod results;
+mod scan;
+mod scanner;
+mod threads;
 
 use calls::Calls;
 pub use describe::{Describer, Description, Field};
@@ -49,14 +54,21 @@ use inputs::{Inputs, Next};
 use joins::JoinKeys;
 use lender::Lender;
 pub use lookup::Lookup;
+use order::Order;
 use results::Results;
 pub use results::{Answer, Rejected, Row};
+use scan::{Delivered, Scan};
+use threads::Inline;
+pub use threads::{Interleaving, Job, Polled, Threads};
 
 /// Later than every record, and far enough from the end of `i64` to add the length of a window.
 const END_OF_TIME: Timestamp = Timestamp(i64::MAX / 2);
 
 /// The inputs of weighted operators that can wait together within the memory of a query.
 const POSTPONED_INPUTS: usize = 128;
+
+/// The [work](Stepper::work) at which [`Run::compute`] and [`Run::close`] return. It takes a few milliseconds.
+const CALL_WORK_MAX: usize = 1 << 20;
 
 const EXPIRED: &str = "to close the last windows, time has advanced so far that all rows of the tables with \
     keep have expired; leave keep out to see them in the last results";
@@ -120,7 +132,10 @@ pub enum Step {
 #[derive(Debug)]
 pub struct Run {
     sources: Vec<Source>,
+    /// It has no partitions if there is a `scan`.
     inputs: Inputs,
+    /// `None` if the run is serial.
+    scan: Option<Scan>,
     /// `None` for a query without `FROM`.
     stepper: Option<Stepper>,
     /// Whether the stepper may have work left.
@@ -178,17 +193,19 @@ impl Run {
             Some(stepper)
         };
         let nodes = stepper.as_ref().map_or(&[][..], |stepper| stepper.program().nodes());
-        let has_state = stepper.as_ref().map(Stepper::program).is_some_and(Program::has_state);
-        // The key of a table can be in several partitions.
-        let is_ordered = plan.reads.iter().any(|input| input.is_table)
-            || has_state && nodes.iter().any(|node| !node.operator.ignores_order());
-        // Weighted sources compare the timestamps themselves, so the order does not matter.
-        let is_postponed = mode == Mode::Answer
-            && sources.iter().all(|it| it.is_table)
-            && nodes.iter().any(|node| node.topic.as_deref().is_some_and(is_weighted));
-        let is_ordered = is_ordered && !is_postponed;
+        let order = stepper.as_ref().map(|stepper| Order::new(plan, mode, stepper));
+        let order = order.unwrap_or(Order::Serial { is_ordered: false });
+        let counts = || sources.iter().map(|it| it.partitions);
+        let (inputs, scan) = match order {
+            Order::Serial { is_ordered } => (Inputs::new(&plan.reads, counts(), is_ordered), None),
+            Order::Scan(merge) => (
+                Inputs::new(&[], counts(), false),
+                Some(Scan::new(&plan.reads, counts(), &merge, limits.bytes_max)),
+            ),
+        };
         let mut run = Self {
-            inputs: Inputs::new(&plan.reads, sources.iter().map(|it| it.partitions), is_ordered),
+            inputs,
+            scan,
             join_keys: JoinKeys::new(nodes),
             newest: Timestamp::NONE,
             calls: Calls::default(),
@@ -242,30 +259,95 @@ impl Run {
         &self.sources
     }
 
-    /// Does a bounded amount of work, or says what it needs. After an error, the run is useless.
+    /// Does a bounded amount of work in this thread, or says what it needs. After an error, the run is
+    /// useless.
     pub fn step(&mut self) -> Result<Step, RunError> {
-        if self.results.is_full() {
-            return Ok(Step::Done);
+        match self.poll(&mut Inline)? {
+            Polled::Step(step) => Ok(step),
+            Polled::Compute => self.compute(),
+            Polled::Wait => Ok(Step::Busy),
         }
-        if let Some(key) = self.stepper.as_ref().and_then(Stepper::wanted_schema) {
-            return Ok(Step::Schema(key));
+    }
+
+    /// Takes the results of the jobs that have ended, and starts at most one. It processes no records itself.
+    pub fn poll(&mut self, threads: &mut dyn Threads) -> Result<Polled, RunError> {
+        if let Some(step) = self.interruption() {
+            return Ok(Polled::Step(step));
         }
-        if !self.is_working {
+        let (Some(scan), Some(stepper)) = (&mut self.scan, &mut self.stepper) else {
+            let wanted = self.inputs.wanted().filter(|_| !self.is_working);
+            let read = wanted.map(|(source, partition)| Step::Read { source, partition });
+            return Ok(read.map_or(Polled::Compute, Polled::Step));
+        };
+        scan.collect(stepper, &mut self.fields);
+        scan.schedule(self.is_working, stepper, &self.fields, threads)
+    }
+
+    /// The rest of a step, after [`Polled::Compute`]. It may run in any thread.
+    pub fn compute(&mut self) -> Result<Step, RunError> {
+        let start = self.work_done();
+        loop {
+            if !self.is_working
+                && let Some(step) = self.feed()?
+            {
+                return Ok(step);
+            }
+            self.work()?;
+            if self.must_return(start) {
+                return Ok(Step::Busy);
+            }
+        }
+    }
+
+    /// Gives the stepper its next records. Returns a step if there are none.
+    fn feed(&mut self) -> Result<Option<Step>, RunError> {
+        let has_ended = if let (Some(scan), Some(stepper)) = (&mut self.scan, &mut self.stepper) {
+            match scan.deliver(stepper) {
+                Delivered::Outputs => return Ok(None),
+                Delivered::Nothing => return Ok(Some(Step::Busy)),
+                Delivered::TablesRead => false,
+                Delivered::End => true,
+            }
+        } else {
             match (self.inputs.next(self.bytes_max)?, &mut self.stepper) {
                 (Next::Read { source, partition }, _) => {
-                    return Ok(Step::Read { source, partition });
+                    return Ok(Some(Step::Read { source, partition }));
                 }
-                (Next::TablesRead, _) => _ = self.end_input(),
                 (Next::Batch { source, partition, batch }, Some(stepper)) => {
                     let topic = TopicName::new(&self.sources[source].topic);
                     self.fields.push(topic.as_str(), Offset::ZERO, &batch)?;
                     stepper.feed(&topic, PartitionIndex(partition), batch);
+                    return Ok(None);
                 }
-                _ => return Ok(if self.end_input() { Step::Busy } else { Step::Idle }),
+                (Next::TablesRead, _) => false,
+                _ => true,
             }
+        };
+        Ok((!self.end_input() && has_ended).then_some(Step::Idle))
+    }
+
+    /// The step that must come before any further work, if there is one.
+    fn interruption(&self) -> Option<Step> {
+        if self.results.is_full() {
+            return Some(Step::Done);
         }
-        self.work()?;
-        Ok(Step::Busy)
+        self.stepper.as_ref()?.wanted_schema().map(Step::Schema)
+    }
+
+    fn work_done(&self) -> usize {
+        self.stepper.as_ref().map_or(0, Stepper::work)
+    }
+
+    /// Whether a call that began at this [count of work](Self::work_done) must give control to the caller.
+    fn must_return(&self, start: usize) -> bool {
+        // Only the caller can take the rows that this work has made.
+        self.work_done().wrapping_sub(start) >= CALL_WORK_MAX.min(self.bytes_max / 16)
+            || self.calls.is_open()
+            || self.interruption().is_some()
+    }
+
+    fn records_read(&self) -> u64 {
+        self.scan.as_ref().map_or(self.inputs.records, Scan::records)
     }
 
     /// Lets the next steps finish the tables. Returns whether that is new.
@@ -296,12 +378,19 @@ impl Run {
         from: Offset,
         batches: &Bytes,
     ) -> Result<(), RunError> {
-        self.inputs.push(source, partition, from, batches)?;
-        self.check_memory()
+        match &mut self.scan {
+            Some(scan) => scan.push(source, partition, from, batches)?,
+            None => self.inputs.push(source, partition, from, batches)?,
+        }
+        // The next work checks all memory. That may write to the disk, which a push must not.
+        self.check_bytes(self.scan.as_ref().map_or(self.inputs.bytes, Scan::unread_bytes))
     }
 
     /// Takes the response of the registry. After an error, the record fails with it.
     pub fn provide_schema(&mut self, key: SchemaKey, found: &Result<Registered, NoSchema>) {
+        if let Some(scan) = &mut self.scan {
+            scan.provide_schema(key, found);
+        }
         if let Some(stepper) = &mut self.stepper {
             stepper.provide_schema(key, found);
         }
@@ -309,12 +398,16 @@ impl Run {
 
     /// The subject with which to look up the schema of a [`Step::Schema`].
     pub fn wanted_subject(&self) -> String {
-        self.stepper.as_ref().and_then(Stepper::wanted_subject).unwrap_or_default()
+        let subject = self.stepper.as_ref().and_then(Stepper::wanted_subject);
+        subject.or_else(|| self.scan.as_ref()?.wanted_subject()).unwrap_or_default()
     }
 
     /// Declares that a partition has no more records for now, so the others need not wait for it.
     pub fn end(&mut self, source: usize, partition: i32) {
-        self.inputs.end(source, partition);
+        match &mut self.scan {
+            Some(scan) => scan.end(source, partition),
+            None => self.inputs.end(source, partition),
+        }
     }
 
     /// Declares that this much time has passed without records. The next steps may close windows.
@@ -355,7 +448,11 @@ impl Run {
             self.warnings = Some(self.end_time());
         }
         if self.is_working && !self.results.is_full() {
+            let start = self.work_done();
             self.work()?;
+            while self.is_working && !self.must_return(start) {
+                self.work()?;
+            }
             return Ok(true);
         }
         // The caller can then fail before it sends a row of the table.
@@ -404,7 +501,7 @@ impl Run {
         warnings.extend(omissions);
         self.check_memory()?;
         Ok(Answer {
-            records_read: self.inputs.records,
+            records_read: self.records_read(),
             state_bytes: self.state_bytes as u64,
             warnings,
             omission,
@@ -417,14 +514,14 @@ impl Run {
         let Self { stepper: Some(stepper), results, join_keys, newest, .. } = self else {
             return Ok(());
         };
-        let stepped = stepper.step(&mut |topic, is_internal, record| {
+        let stepped = stepper.step_batches(&mut |topic, is_internal, batch| {
             if is_internal {
-                join_keys.add(topic, &record);
-                if record.key.is_some() && !is_weighted(topic) {
-                    *newest = record.timestamp.unwrap_or_default().max(*newest);
+                join_keys.add(topic, batch);
+                if !is_weighted(topic) {
+                    *newest = batch.max_timestamp().max(*newest);
                 }
             } else {
-                results.add(topic, record);
+                batch.owned_records().for_each(|record| results.add(topic, record));
             }
         });
         self.is_working = matches!(stepped, Ok(true));
@@ -438,7 +535,8 @@ impl Run {
         let stepper = self.stepper.as_ref();
         let (state, pending) = stepper.map_or((0, 0), |it| (it.state_bytes(), it.pending_bytes()));
         self.state_bytes = self.state_bytes.max(state);
-        let other = pending + self.inputs.bytes + self.results.bytes();
+        let scanned = self.scan.as_ref().map_or(0, Scan::bytes);
+        let other = pending + self.inputs.bytes + scanned + self.results.bytes();
         let mut stores =
             stepper.map_or(0, Stepper::state_memory_bytes) + self.results.table.memory_bytes();
         self.borrow_for(stores, other);
@@ -447,10 +545,17 @@ impl Run {
             let room = (self.bytes_max.saturating_sub(other) / 2).max(self.bytes_max / 16);
             stores = spill.make_room(stepper, &mut self.results.table, room)?;
         }
-        if stores + other > self.bytes_max {
+        if let Some(scan) = &mut self.scan {
+            scan.set_memory(self.bytes_max, stores + other - scanned);
+        }
+        self.check_bytes(stores + other)
+    }
+
+    fn check_bytes(&self, bytes: usize) -> Result<(), RunError> {
+        if bytes > self.bytes_max {
             return Err(RunError::Memory {
                 bytes_max: self.bytes_max,
-                records: self.inputs.records,
+                records: self.records_read(),
             });
         }
         Ok(())

@@ -19,6 +19,10 @@ pub(super) struct Calls {
 }
 
 impl Calls {
+    pub(super) fn is_open(&self) -> bool {
+        self.waits_for.is_some()
+    }
+
     pub(super) fn check_no_open_call(&self) -> Result<(), RunError> {
         let Some(worker) = self.waits_for.clone() else { return Ok(()) };
         Err(RunError::Worker { worker, reason: "it was not called".to_owned() })

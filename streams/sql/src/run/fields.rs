@@ -1,11 +1,14 @@
 //! Finds fields that a statement names and no record has, and times that it compares as texts.
 //!
-//! Once every field has been seen, records are no longer examined.
+//! Once every field has been seen, records are no longer examined. After the first thousand, only those are
+//! parsed that may have a field which is still missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use memchr::memchr;
+use memchr::memmem::Finder;
 use vltava_protocol::ids::Offset;
 use vltava_protocol::record::memory::BatchMemory;
 
@@ -24,6 +27,8 @@ const OTHERS_MAX: usize = 1000;
 /// The longest name or value that is kept.
 const TEXT_BYTES_MAX: usize = 100;
 const WARNINGS_MAX: usize = 10;
+/// The number of objects of each topic that are parsed whatever their names are.
+const PARSED_MIN: u64 = 1000;
 /// The times of 1970, in milliseconds, that are probably seconds: as such, they are after 1990.
 pub const SECONDS_AS_MILLIS: std::ops::Range<i64> = 631_152_000..31_536_000_000;
 
@@ -37,8 +42,9 @@ pub struct FieldCheck {
     topics: BTreeMap<String, Topic>,
 }
 
+/// What is known of the records of a topic.
 #[derive(Debug, Default)]
-struct Topic {
+pub(super) struct Topic {
     /// The number of objects that were examined.
     records: u64,
     /// The number of names in all [`Seen::others`].
@@ -49,7 +55,7 @@ struct Topic {
 }
 
 /// What is known of an object or a field.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Seen {
     exists: bool,
     /// Whether it is used as a time or compared with one, and has only been null so far.
@@ -90,14 +96,23 @@ impl FieldCheck {
 
     /// Examines whole batches of a topic, as they are in the log, without the records before `from`.
     pub fn push(&mut self, topic: &str, from: Offset, batches: &Bytes) -> Result<(), RunError> {
-        let topic = self.topics.get_mut(topic).filter(|it| !it.root.is_complete());
-        let Some(Topic { records, others, root, events }) = topic else { return Ok(()) };
-        each_record(&self.memory, from, batches, &mut |record| {
-            with_arena(|arena| {
-                let row = row_of(record.value, events.as_mut(), arena);
-                *records += u64::from(row.is_some_and(|row| root.add(row, others, arena).is_ok()));
-            });
-        })
+        self.topics.get_mut(topic).map_or(Ok(()), |topic| topic.push(&self.memory, from, batches))
+    }
+
+    /// What a job needs to examine records of a topic, unless they cannot change the warnings.
+    pub(super) fn lend(&self, topic: &str) -> Option<Topic> {
+        let Topic { records, others, root, events } =
+            self.topics.get(topic).filter(|it| !it.root.is_complete())?;
+        let events = events.as_ref().map(|_| Events::default());
+        Some(Topic { records: *records, others: *others, root: root.clone(), events })
+    }
+
+    /// Adds what that job has found.
+    pub(super) fn take_back(&mut self, topic: &str, lent: Topic) {
+        if let Some(Topic { records, others, root, .. }) = self.topics.get_mut(topic) {
+            *records = lent.records.max(*records);
+            root.merge(lent.root, others);
+        }
     }
 
     /// One sentence for each likely mistake, up to a limit.
@@ -187,6 +202,40 @@ impl FieldCheck {
     }
 }
 
+impl Topic {
+    /// See [`FieldCheck::push`].
+    pub(super) fn push(
+        &mut self,
+        memory: &BatchMemory,
+        from: Offset,
+        batches: &Bytes,
+    ) -> Result<(), RunError> {
+        let Self { records, others, root, events } = self;
+        let mut missing = Vec::new();
+        root.list_missing(&mut missing);
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let mut is_complete = false;
+        each_record(memory, from, batches, &mut |record| {
+            let value = record.value.unwrap_or_default();
+            // An escape sequence can spell any name.
+            let may_have_missing = || {
+                missing.iter().any(|name| name.find(value).is_some())
+                    || memchr(b'\\', value).is_some()
+            };
+            if is_complete || *records >= PARSED_MIN && !may_have_missing() {
+                return;
+            }
+            with_arena(|arena| {
+                let row = row_of(record.value, events.as_mut(), arena);
+                *records += u64::from(row.is_some_and(|row| root.add(row, others, arena).is_ok()));
+            });
+            is_complete = root.is_complete();
+        })
+    }
+}
+
 /// The JSON object in a value, or in the event that it is.
 fn row_of<'a>(
     value: Option<&'a [u8]>,
@@ -258,6 +307,33 @@ impl Sampler {
 impl Seen {
     fn is_complete(&self) -> bool {
         self.named.values().all(|it| it.exists && !it.needs_example && it.is_complete())
+    }
+
+    /// Adds the quoted names of the outermost fields that keep it from being complete.
+    fn list_missing(&self, names: &mut Vec<Finder<'static>>) {
+        for (name, field) in &self.named {
+            if field.exists && !field.needs_example {
+                field.list_missing(names);
+            } else {
+                names.push(Finder::new(&format!("\"{name}\"")).into_owned());
+            }
+        }
+    }
+
+    /// Adds what a copy of it has seen.
+    fn merge(&mut self, copy: Self, others: &mut usize) {
+        self.exists |= copy.exists;
+        if self.needs_example && !copy.needs_example {
+            self.needs_example = false;
+            self.example = copy.example;
+            self.number = copy.number;
+        }
+        for name in copy.others {
+            *others += usize::from(*others < OTHERS_MAX && self.others.insert(name));
+        }
+        for (field, copy) in self.named.values_mut().zip(copy.named.into_values()) {
+            field.merge(copy, others);
+        }
     }
 
     /// Examines the fields of an object.

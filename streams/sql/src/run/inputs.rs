@@ -1,12 +1,15 @@
-//! Merges the partitions of a run by timestamp, as a pipeline's watermarks would.
+//! Merges the partitions of a serial run by timestamp, as a pipeline's watermarks would.
+//!
+//! It processes no record ahead of its turn. A [scan](super::scan) does, and gives the same order.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, VecDeque};
 
 use bytes::Bytes;
 use vltava_protocol::ids::{Offset, Timestamp};
-use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, split_batches};
-use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
+use vltava_protocol::record::batch::{
+    BATCH_HEADER_BYTES, BATCH_OVERHEAD_BYTES, BatchHeader, split_batches,
+};
 use vltava_protocol::record::compression::{
     Codec, CompressionError, INFLATED_BYTES_MAX, decompress,
 };
@@ -16,7 +19,7 @@ use super::error::RunError;
 use crate::plan::Input;
 
 /// The most records that are fed at once. They take several steps if they need much work.
-const STEP_RECORDS_MAX: i32 = 256;
+pub(super) const STEP_RECORDS_MAX: i32 = 256;
 
 /// What a run can process next.
 pub(super) enum Next {
@@ -70,6 +73,8 @@ struct Partition {
     from: i64,
     /// The rest of the current batch: its header with the number of records left, and their bytes.
     current: Option<(BatchHeader, Bytes)>,
+    /// That batch with its header, until a record is removed from it.
+    whole: Option<Bytes>,
     /// The whole size of the current batch, if it was decompressed. Its rest keeps all of it in memory.
     inflated_bytes: usize,
     batches: VecDeque<(BatchHeader, Offset, Bytes)>,
@@ -82,20 +87,12 @@ impl Inputs {
         counts: impl Iterator<Item = i32>,
         is_ordered: bool,
     ) -> Self {
-        let counts: Vec<_> = counts.collect();
-        let mut partitions = Vec::new();
-        let mut firsts = vec![0; reads.len()];
-        for rank in 0..3 {
-            let rank_of =
-                |it: &Input| if it.is_read_first { 0 } else { 1 + u8::from(!it.is_table) };
-            for (source, input) in reads.iter().enumerate().filter(|it| rank_of(it.1) == rank) {
-                firsts[source] = partitions.len();
-                let is_read_first = input.is_read_first;
-                let partition =
-                    |index| Partition { source, index, is_read_first, ..Partition::default() };
-                partitions.extend((0..counts[source]).map(partition));
-            }
-        }
+        let (order, firsts) = partitions_in_order(reads, counts);
+        let partition = |(source, index): (usize, i32)| {
+            let is_read_first = reads[source].is_read_first;
+            Partition { source, index, is_read_first, ..Partition::default() }
+        };
+        let partitions: Vec<_> = order.into_iter().map(partition).collect();
         let unknown = (0..partitions.len()).collect();
         let ready = BinaryHeap::new();
         let reads_tables = reads.iter().any(|it| it.is_read_first);
@@ -137,6 +134,17 @@ impl Inputs {
 
     pub(super) fn end(&mut self, source: usize, index: i32) {
         self.partitions[self.firsts[source] + index as usize].has_ended = true;
+    }
+
+    /// The source and the partition that [`Self::next`] would ask for before it does any work.
+    pub(super) fn wanted(&self) -> Option<(usize, i32)> {
+        let mut unknown = self.unknown.iter().map(|at| &self.partitions[*at]);
+        let is_empty = |it: &Partition| {
+            it.batches.is_empty() && it.current.as_ref().is_none_or(|it| it.0.record_count == 0)
+        };
+        let first = unknown.find(|it| !it.has_ended || !is_empty(it)).filter(|it| is_empty(it))?;
+        let must_wait = !first.is_read_first && self.ready.peek().is_some_and(|it| !it.0.0);
+        (!must_wait).then_some((first.source, first.index))
     }
 
     /// Fails instead of decompressing more than `bytes_max`, the memory that is reserved for the run.
@@ -197,22 +205,17 @@ impl Partition {
                 }
                 *bytes -= payload.len();
                 self.current = None;
+                self.whole = None;
                 self.inflated_bytes = 0;
             }
             let Some((header, from, batch)) = self.batches.pop_front() else { return Ok(None) };
-            let codec = header.attributes.codec().ok_or(CompressionError::UnknownCodec);
-            let codec = codec.map_err(RunError::batch)?;
-            let mut payload = batch.slice(BATCH_HEADER_BYTES..);
-            if codec != Codec::None {
-                let mut buffer = Vec::new();
-                match decompress(codec, &payload, room.min(INFLATED_BYTES_MAX), &mut buffer) {
-                    Err(CompressionError::TooLarge(_)) => return Err(too_large),
-                    other => other.map_err(RunError::batch)?,
-                }
-                self.inflated_bytes = buffer.len();
-                payload = buffer.into();
-            }
-            *bytes = *bytes + payload.len() - batch.len();
+            *bytes -= batch.len();
+            let is_compressed = header.attributes.codec() != Some(Codec::None);
+            let Some(batch) = inflate(&header, batch, room)? else { return Err(too_large) };
+            let payload = batch.slice(BATCH_HEADER_BYTES..);
+            self.inflated_bytes = if is_compressed { payload.len() } else { 0 };
+            *bytes += payload.len();
+            self.whole = Some(batch);
             self.from = self.from.max(from.0);
             self.current = Some((header, payload));
         }
@@ -227,35 +230,86 @@ impl Partition {
     ) -> Result<(Bytes, u64), RunError> {
         let (header, payload) = self.current.as_ref().expect("the partition was ready");
         let mut records = Records::new(payload, header.record_count);
-        let mut builder = BatchBuilder::new(Codec::None, None);
         let mut rest = records.rest();
-        while builder.record_count() < STEP_RECORDS_MAX
+        let attributes = header.attributes.with_codec(Codec::None);
+        let mut part = BatchHeader { record_count: 0, attributes, ..*header };
+        while part.record_count < STEP_RECORDS_MAX
             && let Some(record) = records.next()
         {
             let record = record.map_err(RunError::batch)?;
-            let timestamp = header.timestamp_of(record.timestamp_delta);
-            if !builder.is_empty() && !is_in_turn(timestamp) {
+            if part.record_count > 0 && !is_in_turn(header.timestamp_of(record.timestamp_delta)) {
                 break;
             }
             let offset = header.offset_of(record.offset_delta).0;
             if offset < self.from || record.offset_delta < 0 {
                 return Err(RunError::batch("its offsets do not ascend"));
             }
-            builder.append_record(record.offset_delta, timestamp, &record);
+            part.record_count += 1;
+            part.last_offset_delta = record.offset_delta;
             self.from = offset + 1;
             rest = records.rest();
         }
-        let count = builder.record_count() as u64;
-        let fields = BatchFields { base_offset: header.base_offset, ..BatchFields::default() };
+        let is_whole = rest.1 == 0 && part.last_offset_delta == header.last_offset_delta;
+        let batch = self.whole.take().filter(|_| is_whole).unwrap_or_else(|| {
+            let taken = &payload[..payload.len() - rest.0.len()];
+            with_header(part, [&[0; BATCH_HEADER_BYTES], taken].concat())
+        });
         self.keep(rest.0.len(), rest.1, bytes);
-        Ok((builder.build(&fields).expect("nothing is compressed"), count))
+        Ok((batch, part.record_count as u64))
     }
 
     /// Keeps the last `count` records of the current batch, which have `length` bytes.
     fn keep(&mut self, length: usize, count: i32, bytes: &mut usize) {
+        self.whole = None;
         if let Some((header, payload)) = &mut self.current {
             *bytes -= payload.len() - length;
             (header.record_count, *payload) = (count, payload.slice(payload.len() - length..));
         }
     }
+}
+
+/// The source and the index of each partition, in the order that decides between equal timestamps: those that
+/// are read first, the other tables, and the streams. Also the place of each source's first partition.
+pub(super) fn partitions_in_order(
+    reads: &[Input],
+    counts: impl Iterator<Item = i32>,
+) -> (Vec<(usize, i32)>, Vec<usize>) {
+    let mut sources: Vec<_> = reads.iter().zip(counts).enumerate().collect();
+    sources
+        .sort_by_key(|(_, (it, _))| if it.is_read_first { 0 } else { 1 + u8::from(!it.is_table) });
+    let mut partitions = Vec::new();
+    let mut firsts = vec![0; reads.len()];
+    for (source, (_, count)) in sources {
+        firsts[source] = partitions.len();
+        partitions.extend((0..count).map(|index| (source, index)));
+    }
+    (partitions, firsts)
+}
+
+/// The batch without compression. `None` if its records decompress to more than `room` bytes.
+pub(super) fn inflate(
+    header: &BatchHeader,
+    batch: Bytes,
+    room: usize,
+) -> Result<Option<Bytes>, RunError> {
+    let codec = header.attributes.codec().ok_or(CompressionError::UnknownCodec);
+    let codec = codec.map_err(RunError::batch)?;
+    if codec == Codec::None {
+        return Ok(Some(batch));
+    }
+    let mut buffer = vec![0; BATCH_HEADER_BYTES];
+    match decompress(codec, &batch[BATCH_HEADER_BYTES..], room.min(INFLATED_BYTES_MAX), &mut buffer)
+    {
+        Err(CompressionError::TooLarge(_)) => return Ok(None),
+        other => other.map_err(RunError::batch)?,
+    }
+    let attributes = header.attributes.with_codec(Codec::None);
+    Ok(Some(with_header(BatchHeader { attributes, ..*header }, buffer)))
+}
+
+/// Writes a header to the start of a batch. Tasks verify no checksum, so it gets none.
+fn with_header(mut header: BatchHeader, mut batch: Vec<u8>) -> Bytes {
+    header.batch_length = (batch.len() - BATCH_OVERHEAD_BYTES) as i32;
+    header.write(&mut batch);
+    batch.into()
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vltava_streams::in_memory::OwnedRecord;
+use vltava_streams::in_memory::WrittenBatch;
 use vltava_streams::weighted::{TableSource, is_weighted, key_in};
 use vltava_streams::{Meter, OperatorKind, ProcessorId, ProcessorNode};
 
@@ -54,34 +54,14 @@ impl JoinKeys {
         Self { sides: topics.map(|topic| (topic.clone(), side(topic))).collect(), joins }
     }
 
-    /// Examines a record that a task has written for another.
-    pub(super) fn add(&mut self, topic: &str, record: &OwnedRecord) {
-        let side = self.sides.get_mut(topic).filter(|side| side.keys < KEYS_MAX);
-        let key = if is_weighted(topic) {
-            record.value.as_deref().and_then(key_in)
-        } else {
-            record.key.as_deref()
-        };
-        let Some((side, key)) = side.zip(key.filter(|it| *it != DROPPED_ROWS)) else { return };
-        side.keys += 1;
-        let mut values = [Value::Null; VALUES_MAX];
-        // A key does not say how many values it has.
-        let count = (1..=VALUES_MAX).rfind(|count| read_key(key, &mut values[..*count]).is_ok());
-        if side.example.is_empty() {
-            side.example = with_arena(|arena| {
-                let text = count.and_then(|count| record_key(&values[..count], arena).ok()?);
-                let entry = TableSource::record_key(key).filter(|_| side.has_entries);
-                let text = entry.or(text).unwrap_or(key);
-                let plain = str::from_utf8(text).ok().filter(|it| !it.contains(char::is_control));
-                let shown = plain.map_or_else(|| text.escape_ascii().to_string(), str::to_owned);
-                shown.chars().take(EXAMPLE_CHARS_MAX).collect()
-            });
-        }
-        if count.is_some() {
-            for (types, value) in side.types.iter_mut().zip(values).filter(|it| !it.1.is_null()) {
-                types.insert(value.type_name());
-            }
-        }
+    /// Examines a batch that a task has written for another.
+    pub(super) fn add(&mut self, topic: &str, batch: &WrittenBatch) {
+        let Some(side) = self.sides.get_mut(topic) else { return };
+        let is_weighted = is_weighted(topic);
+        let keys =
+            batch.records().filter_map(|it| if is_weighted { key_in(it.value?) } else { it.key });
+        let keys = keys.filter(|key| *key != DROPPED_ROWS).take(KEYS_MAX - side.keys);
+        keys.for_each(|key| side.add(key));
     }
 
     /// One sentence for each join whose sides have different types, or that has never matched.
@@ -108,5 +88,29 @@ impl JoinKeys {
             ))
         };
         self.joins.iter().filter_map(warning).collect()
+    }
+}
+
+impl Side {
+    fn add(&mut self, key: &[u8]) {
+        self.keys += 1;
+        let mut values = [Value::Null; VALUES_MAX];
+        // A key does not say how many values it has.
+        let count = (1..=VALUES_MAX).rfind(|count| read_key(key, &mut values[..*count]).is_ok());
+        if self.example.is_empty() {
+            self.example = with_arena(|arena| {
+                let text = count.and_then(|count| record_key(&values[..count], arena).ok()?);
+                let entry = TableSource::record_key(key).filter(|_| self.has_entries);
+                let text = entry.or(text).unwrap_or(key);
+                let plain = str::from_utf8(text).ok().filter(|it| !it.contains(char::is_control));
+                let shown = plain.map_or_else(|| text.escape_ascii().to_string(), str::to_owned);
+                shown.chars().take(EXAMPLE_CHARS_MAX).collect()
+            });
+        }
+        if count.is_some() {
+            for (types, value) in self.types.iter_mut().zip(values).filter(|it| !it.1.is_null()) {
+                types.insert(value.type_name());
+            }
+        }
     }
 }

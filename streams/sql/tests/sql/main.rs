@@ -26,6 +26,7 @@ mod plans;
 mod prepared;
 mod run;
 mod samples;
+mod scans;
 mod schemas;
 mod since;
 mod spill;

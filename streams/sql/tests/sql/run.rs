@@ -85,7 +85,8 @@ fn batch_is_not_decompressed_beyond_the_limit() {
     let mut run = Run::new(&plan, &cluster, Mode::Answer, limits).unwrap();
     let record = TestRecord::keyless("x".repeat(limits.bytes_max)).at(START);
     run.push(0, 0, Offset::ZERO, &batch(0, Codec::Lz4, &[record])).unwrap();
-    assert!(matches!(run.step(), Err(RunError::Memory { records: 0, .. })));
+    let end = std::iter::repeat_with(|| run.step()).find(|step| *step != Ok(Step::Busy));
+    assert!(matches!(end, Some(Err(RunError::Memory { records: 0, .. }))), "{end:?}");
 }
 
 #[test]

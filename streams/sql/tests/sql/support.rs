@@ -12,7 +12,9 @@ use vltava_protocol::record::record::Header;
 use vltava_schemas::wire::SchemaKey;
 use vltava_schemas::{MessageId, Schema, SchemaType};
 use vltava_sql::ast::Statement;
-use vltava_sql::run::{Answer, Describer, Limits, Mode, Run, RunError, Sampler, Step};
+use vltava_sql::run::{
+    Answer, Describer, Interleaving, Limits, Mode, Run, RunError, Sampler, Step,
+};
 use vltava_sql::{
     Catalog, DatabaseTable, Declaration, Plan, Sample, Shape, SqlError, StatementOrigin, TopicInfo,
 };
@@ -205,9 +207,10 @@ impl Cluster {
             batches.push((place, batch(*end, Codec::None, std::slice::from_ref(record))));
             *end += 1;
         }
+        let mut threads = Interleaving::new((self.records.len() + plan.origin.len()) as u64);
         loop {
             respond_to_call(&mut run)?;
-            let wanted = match run.step()? {
+            let wanted = match threads.step(&mut run)? {
                 Step::Busy => continue,
                 Step::Schema(key) => {
                     run.provide_schema(key, &self.named(key));

@@ -11,7 +11,7 @@ use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_sql::ast::Statement;
-use vltava_sql::run::{Limits, Mode, Run, Step};
+use vltava_sql::run::{Interleaving, Limits, Mode, Run, Step};
 use vltava_sql::{Catalog, DIALECT, FIRST_DIALECT, Plan, StatementOrigin, TopicInfo, parse};
 use vltava_streams::REASON_HEADER;
 use vltava_streams::log_access::schemas::NoSchema;
@@ -329,8 +329,9 @@ impl Case {
     fn run_query(&self, text: &str) -> Result<Vec<String>, Failure> {
         let limits = Limits { rows_max: usize::MAX, bytes_max: usize::MAX };
         let mut run = Run::new(&self.plan(text)?, self, Mode::Answer, limits)?;
+        let mut threads = Interleaving::new((text.len() + self.records.len()) as u64);
         loop {
-            match run.step()? {
+            match threads.step(&mut run)? {
                 Step::Read { source, partition } => {
                     let topic = run.sources()[source].topic.clone();
                     // A query does not rely on the partitions of keys.

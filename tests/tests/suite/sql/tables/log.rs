@@ -9,7 +9,7 @@ use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_sql::ast::Statement;
-use vltava_sql::run::{Limits, Mode, Run, Step};
+use vltava_sql::run::{Interleaving, Limits, Mode, Run, Step};
 use vltava_sql::{Catalog, Declaration, Plan, Sample, TopicInfo, parse};
 use vltava_streams::log_access::schemas::NoSchema;
 
@@ -150,8 +150,10 @@ impl Log {
     pub(super) fn query(&self, text: &str) -> Checked<Vec<String>> {
         let limits = Limits { rows_max: usize::MAX, bytes_max: usize::MAX };
         let mut run = Run::new(&self.plan(text)?, self, Mode::Answer, limits)?;
+        let records = self.topics.values().flat_map(Topic::records).count();
+        let mut threads = Interleaving::new((text.len() + records) as u64);
         loop {
-            match run.step()? {
+            match threads.step(&mut run)? {
                 Step::Read { source, partition } => {
                     let topic = &self.topics[&run.sources()[source].topic];
                     for records in topic.partitions[partition as usize].batches(0, 500) {

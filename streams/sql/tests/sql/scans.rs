@@ -1,0 +1,182 @@
+//! Queries whose first stage runs in jobs.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use vltava_protocol::ids::{Offset, Timestamp};
+use vltava_protocol::record::compression::Codec;
+use vltava_sql::run::{Answer, Interleaving, Limits, Mode, Run, RunError, Step};
+use vltava_streams::testing::TestRecord;
+
+use crate::run::plan;
+use crate::support::{Cluster, LIMITS, START, batch, values};
+
+const FILTER: &str = "SELECT n, 10 / d AS q FROM s";
+const LOOKUP: &str = "SELECT s.n, u.n AS m FROM s JOIN TABLE(u) ON s.g::text = u._key";
+const WINDOWS: &str = "SELECT g, array_agg(n) AS l FROM TUMBLE(s, _time, INTERVAL '1 second') \
+    GROUP BY window_start, g";
+const SESSIONS: &str = "SELECT g, count(*) AS c, sum(10 / d) AS q \
+    FROM SESSION(s, _time, INTERVAL '20 milliseconds') GROUP BY window_start, g";
+const PATTERN: &str = "SELECT * FROM s MATCH_RECOGNIZE (PARTITION BY g MEASURES a.n AS a, b.n AS b \
+    PATTERN (a b) DEFINE a AS d < 10, b AS d > 20)";
+const JOIN: &str = "SELECT s.n, u.n AS m FROM s JOIN u ON s.n % 300 = u.n \
+    AND u._time BETWEEN s._time - INTERVAL '1 second' AND s._time";
+
+/// The batches of each partition of the topics `s` and `u`.
+struct Log {
+    cluster: Cluster,
+    topics: [Vec<VecDeque<Bytes>>; 2],
+}
+
+/// What a run has returned, and what it took.
+struct Outcome {
+    answer: Answer,
+    steps: usize,
+    jobs_max: usize,
+}
+
+impl Log {
+    /// The partitions interleave, and their timestamps are often equal or out of order. A key is in several.
+    fn new(partitions: usize, records: usize, batch_max: usize) -> Self {
+        let mut random = ChaCha8Rng::seed_from_u64(7);
+        let mut cluster = Cluster::default();
+        let topics = [("s", records), ("u", 300)].map(|(topic, count)| {
+            cluster.create(topic).partitions = partitions as i32;
+            let mut all = vec![Vec::new(); partitions];
+            for n in 0..count {
+                let (g, d) = (random.random_range(0..9), random.random_range(0..40));
+                let record =
+                    TestRecord::new(g.to_string(), format!(r#"{{"n":{n},"g":{g},"d":{d}}}"#));
+                let time = START.0 + n as i64 / 2 * 2 - if d == 1 { 50 } else { 0 };
+                all[random.random_range(0..partitions)].push(record.at(Timestamp(time)));
+            }
+            let mut batches_of = |records: &[TestRecord]| {
+                let mut batches = VecDeque::new();
+                let mut start = 0;
+                while start < records.len() {
+                    let end = records.len().min(start + random.random_range(1..=batch_max));
+                    let codec = if end % 3 == 0 { Codec::Lz4 } else { Codec::None };
+                    batches.push_back(batch(start as i64, codec, &records[start..end]));
+                    start = end;
+                }
+                batches
+            };
+            all.iter().map(|records| batches_of(records)).collect()
+        });
+        Self { cluster, topics }
+    }
+
+    fn run(&self, text: &str, mode: Mode, limits: Limits, seed: u64) -> Result<Outcome, RunError> {
+        let mut run = Run::new(&plan(&self.cluster, text), &self.cluster, mode, limits)?;
+        let mut topics = self.topics.clone();
+        let mut threads = Interleaving::new(seed);
+        let mut steps = 0;
+        loop {
+            steps += 1;
+            match threads.step(&mut run)? {
+                Step::Read { source, partition } => {
+                    let topic = usize::from(run.sources()[source].topic == "u");
+                    match topics[topic][partition as usize].pop_front() {
+                        Some(batch) => run.push(source, partition, Offset::ZERO, &batch)?,
+                        None => run.end(source, partition),
+                    }
+                }
+                Step::Busy => {}
+                _ => break,
+            }
+        }
+        Ok(Outcome { answer: run.finish()?, steps, jobs_max: threads.jobs_max })
+    }
+}
+
+/// A dry run of a query is serial.
+#[test]
+fn answer_equals_that_of_a_serial_run_with_any_threads() {
+    let limits = Limits { rows_max: 700, bytes_max: 16 << 20 };
+    for (partitions, batch_max) in [(1, 60), (3, 400)] {
+        let log = Log::new(partitions, 1500, batch_max);
+        for (text, has_serial_order) in [
+            (FILTER, true),
+            ("SELECT n FROM s ORDER BY g LIMIT 200", true),
+            ("SELECT n FROM s UNION ALL SELECT n FROM u", true),
+            (
+                "SELECT g, count(*) AS c, count(DISTINCT d) AS d, sum(10 / d) AS q FROM s GROUP BY g",
+                true,
+            ),
+            ("SELECT DISTINCT ON (d) n FROM s", true),
+            ("SELECT g, sum(n) AS n FROM TABLE(s) GROUP BY g", true),
+            (WINDOWS, true),
+            (SESSIONS, true),
+            (PATTERN, true),
+            (JOIN, true),
+            (LOOKUP, false),
+        ] {
+            // Without the order of single records, rows with equal timestamps can change places.
+            let limits =
+                if has_serial_order { limits } else { Limits { rows_max: 1500, ..limits } };
+            let serial = log.run(text, Mode::Try, limits, 0).unwrap().answer;
+            let runs = [1, 2, 3].map(|seed| log.run(text, Mode::Answer, limits, seed).unwrap());
+            let first = &runs[0].answer;
+            let [mut found, mut expected] = [values(first), values(&serial)];
+            if !has_serial_order {
+                found.sort_unstable();
+                expected.sort_unstable();
+            }
+            assert!(found == expected && !found.is_empty(), "{text}: {found:?} and {expected:?}");
+            assert!(
+                partitions == 1 && text != FILTER || runs.iter().any(|it| it.jobs_max > 1),
+                "{text}"
+            );
+            for Outcome { answer, .. } in &runs {
+                assert_eq!(values(answer), values(first), "{text}");
+                assert_eq!(answer.rejected, first.rejected, "{text}");
+                let counts = |it: &Answer| (it.records_read, it.rejected_count, it.rows_omitted);
+                assert_eq!(counts(answer), counts(&serial), "{text}");
+            }
+        }
+    }
+}
+
+#[test]
+fn interleaved_partitions_take_few_steps_for_a_thousand_records() {
+    let log = Log::new(4, 4000, 1000);
+    let over = "SELECT n, lag(n) OVER (PARTITION BY g ORDER BY _time) AS m FROM s";
+    // A serial run takes at least one step of its tasks for each record, but returns only after many.
+    for (text, steps_max) in [(LOOKUP, 25), (WINDOWS, 25), (PATTERN, 25), (JOIN, 40), (over, 40)] {
+        let steps = log.run(text, Mode::Answer, LIMITS, 1).unwrap().steps / 4;
+        assert!(steps <= steps_max, "{text}: {steps}");
+    }
+}
+
+#[test]
+fn partitions_do_not_run_ahead_beyond_the_memory() {
+    // All outputs of the later partitions must wait for the first, and are several times the memory.
+    let mut log = Log::new(4, 0, 300);
+    for (time, partition) in (0..).zip(&mut log.topics[0]) {
+        let records = vec![TestRecord::keyless(r#"{"n":1}"#).at(Timestamp(time)); 10];
+        partition.extend(
+            (0..if time == 0 { 200 } else { 50 }).map(|at| batch(at * 10, Codec::None, &records)),
+        );
+    }
+    let limits = Limits { rows_max: 1, bytes_max: 400_000 };
+    for seed in 0..4 {
+        let outcome =
+            log.run("SELECT repeat('x', 1000 * n) AS x FROM s", Mode::Answer, limits, seed);
+        assert_eq!(outcome.unwrap().answer.rows_omitted, 3499);
+    }
+}
+
+#[test]
+fn field_that_only_a_late_record_has_gets_no_warning() {
+    for (last, is_missing) in
+        [(r#"{"z":1}"#, false), (r#"{"\u007a":1}"#, false), (r#"{"y":"z"}"#, true)]
+    {
+        let mut log = Log::new(1, 1200, 100);
+        log.topics[0][0].push_back(batch(1200, Codec::None, &[TestRecord::keyless(last)]));
+        let answer =
+            log.run("SELECT n FROM s WHERE z = 1", Mode::Answer, LIMITS, 1).unwrap().answer;
+        assert_eq!(answer.warnings.len(), usize::from(is_missing), "{last}: {:?}", answer.warnings);
+    }
+}
