@@ -13,11 +13,8 @@ pub(super) enum Activity {
     Query,
     /// The same with `EMIT CHANGES`.
     Stream,
-    /// To examine the newest records of a topic, as `DESCRIBE` does. That may wait for memory to decompress
-    /// a batch, so it takes none of the permits that running queries need.
+    /// To examine the newest records of a topic, as `DESCRIBE` does.
     Sample,
-    /// To process the records of a query. Its holder never waits for memory.
-    Process,
     /// To parse and bind. It has its own permits, so that no query delays a `DROP PIPELINE`.
     Prepare,
     /// To have a thread for a prepared statement, even if it only waits.
@@ -25,11 +22,10 @@ pub(super) enum Activity {
 }
 
 /// The pool of each [`Activity`], in the order of the enum.
-const POOLS: [FixedPool; 6] = [
+const POOLS: [FixedPool; 5] = [
     FixedPool::SqlQueries,
     FixedPool::SqlStreams,
     FixedPool::SqlSamples,
-    FixedPool::SqlProcessing,
     FixedPool::SqlPreparing,
     FixedPool::SqlThreads,
 ];
@@ -37,7 +33,7 @@ const POOLS: [FixedPool; 6] = [
 /// The permits of a node, and its cache. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Capacity {
-    pools: [Pool; 6],
+    pools: [Pool; 5],
     pub(super) shapes: SampleCache<Shape>,
     /// The tables whose newest records have the keys that `INSERT` would give them.
     pub(super) checked_keys: SampleCache<()>,
@@ -91,7 +87,6 @@ mod tests {
             Activity::Query,
             Activity::Stream,
             Activity::Sample,
-            Activity::Process,
             Activity::Prepare,
             Activity::Thread,
         ] {

@@ -304,8 +304,7 @@ impl Range {
         let is_found = std::mem::take(&mut self.is_found);
         let from = if is_found { self.next.min(Offset(read.log_start_offset)) } else { self.next };
         let mut is_late = is_found && planted("a query starts one batch late");
-        // A copy, so that the rest of a read from another node is freed.
-        let mut bytes = Vec::new();
+        let (mut taken, mut bytes) = (Vec::new(), 0);
         for batch in read.batches.iter().flat_map(split_batches) {
             let (header, batch) = batch.map_err(|_| "a batch is damaged")?;
             if header.base_offset >= self.end {
@@ -313,19 +312,36 @@ impl Range {
                 break;
             }
             if !std::mem::take(&mut is_late) {
-                bytes.extend_from_slice(&batch);
+                bytes += batch.len();
+                taken.push(batch);
             }
             self.next = header.end_offset();
             self.has_read = true;
-            if bytes.len() >= bytes_max {
+            if bytes >= bytes_max {
                 break;
             }
         }
-        Ok((!bytes.is_empty()).then(|| Batches { from, bytes: bytes.into() }))
+        Ok((bytes > 0).then(|| Batches { from, bytes: joined(&taken, read) }))
     }
 
     fn len(&self) -> u64 {
         (self.end.0 - self.next.0).max(0) as u64
+    }
+}
+
+/// Consecutive batches of a read in one piece. They are copied only if they are not in one piece already, or
+/// are a small part of the read: a slice keeps all of a read from another node in memory.
+fn joined(batches: &[Bytes], read: &RecordsRead) -> Bytes {
+    let size = |all: &[Bytes]| all.iter().map(Bytes::len).sum::<usize>();
+    let bytes = size(batches);
+    match (read.batches.first(), batches.first()) {
+        (Some(run), Some(first))
+            if run.as_ptr() == first.as_ptr()
+                && (size(&read.batches) / 2..=run.len()).contains(&bytes) =>
+        {
+            run.slice(..bytes)
+        }
+        _ => batches.concat().into(),
     }
 }
 
@@ -449,6 +465,19 @@ mod tests {
         let mut range = Range { is_found: true, ..range(7, 12) };
         let mut from = |offset| range.consume(&read(&[offset]), 1).unwrap().unwrap().from.0;
         assert_eq!([from(6), from(8)], [5, 8]);
+    }
+
+    #[test]
+    fn read_is_copied_only_if_it_is_in_pieces_or_mostly_unused() {
+        let pieces = read(&[0, 2, 4]);
+        let whole = RecordsRead { batches: vec![pieces.batches.concat().into()], ..pieces.clone() };
+        for (read, end, is_copied) in
+            [(&whole, 6, false), (&whole, 4, false), (&whole, 2, true), (&pieces, 6, true)]
+        {
+            let taken = range(0, end).consume(read, usize::MAX).unwrap().unwrap().bytes;
+            assert_eq!(taken, pieces.batches[..end as usize / 2].concat());
+            assert_eq!(taken.as_ptr() != read.batches[0].as_ptr(), is_copied, "{end}");
+        }
     }
 
     #[test]

@@ -16,6 +16,7 @@ mod query;
 mod sample_cache;
 mod session;
 mod statements;
+mod threads;
 mod writes;
 
 use tokio::sync::{mpsc, watch};

@@ -16,6 +16,7 @@ use super::dry_run::Topics;
 use super::loan::Loan;
 use super::lookup::{FoundTables, feed};
 use super::session::{Place, Session, Stop};
+use super::threads::ThreadedRun;
 
 /// `EMIT CHANGES` polls, because a read that waits would hold one of the few connections to another node. It
 /// pauses this many times as long as a poll without records takes, within these bounds.
@@ -27,7 +28,8 @@ const SKIP_HELP: &str = "to leave out such rows, run SET vltava.on_error = 'skip
 
 /// A query in progress.
 pub(super) struct Query {
-    run: Run,
+    /// It is dropped first, so that its jobs end before its memory is returned.
+    run: ThreadedRun,
     /// One for each source of `run`.
     inputs: Vec<Input>,
     is_stream: bool,
@@ -118,7 +120,7 @@ impl Query {
             inputs.push(Input::Topic(cursor));
         }
         Ok(Self {
-            run,
+            run: ThreadedRun::new(run, session),
             inputs,
             is_stream,
             pause: POLL_PAUSE_MIN,
@@ -136,7 +138,7 @@ impl Query {
             session.send(&Line::Following {})?;
         }
         loop {
-            let step = session.work(|| self.run.step())??;
+            let step = self.run.step(session)?;
             self.call_worker(session)?;
             if self.is_stream {
                 if step == Step::Idle && self.delivery.as_ref().is_some_and(|it| !it.skips_errors) {
@@ -157,11 +159,11 @@ impl Query {
             }
         }
         let is_sample = self.inputs.iter().any(|it| matches!(it, Input::Topic(it) if it.is_sample));
-        while session.work(|| self.run.close())?? {
+        while self.run.work(session, Run::close)?? {
             self.call_worker(session)?;
             self.send_early(session)?;
         }
-        let mut answer = session.work(|| self.run.finish())??;
+        let mut answer = self.run.consume(session, |run| run.finish())??;
         if let Some(delivery) = &self.delivery {
             if let Some(omission) = answer.omission.as_ref().filter(|_| !delivery.skips_errors) {
                 let error = SqlError::new(Span::default(), omission, SKIP_HELP);
@@ -186,7 +188,7 @@ impl Query {
         let response = session.wait(session.access().call_worker(&worker, request))?;
         let body =
             response.map_err(|error| RunError::Worker { worker, reason: error.to_string() })?;
-        Ok(session.work(|| self.run.on_response(&body))??)
+        Ok(self.run.work(session, move |run| run.on_response(&body))??)
     }
 
     fn read(&mut self, session: &mut Session, source: usize, partition: i32) -> Result<(), Stop> {
@@ -225,14 +227,15 @@ impl Query {
         if !has_records {
             self.pause =
                 (started.elapsed() * POLL_PAUSE_FACTOR).clamp(POLL_PAUSE_MIN, POLL_PAUSE_MAX);
-            session.work(|| self.run.advance(paused + started.elapsed()))??;
+            let time = paused + started.elapsed();
+            self.run.work(session, move |run| run.advance(time))??;
             self.call_worker(session)?;
         }
         Ok(())
     }
 
-    /// Sends the rows of an answer that are final already, or fails a prepared query early. It holds no
-    /// permit for processing while it waits for the client.
+    /// Sends the rows of an answer that are final already, or fails a prepared query early. It occupies no
+    /// stream thread while it waits for the client.
     fn send_early(&mut self, session: &mut Session) -> Result<(), Stop> {
         if self.is_stream {
             return Ok(());

@@ -1,6 +1,6 @@
 //! The thread of one request, and its limits.
 //!
-//! **Invariant:** it computes only in [`Session::compute`], which limits its CPU time. It waits only in
+//! **Invariant:** it computes only in [`Session::compute`], which charges its CPU time. It waits only in
 //! [`Session::wait`], which ends it when its connection closes or a permission is removed. Only a change of a
 //! pipeline, and a sample that waits for memory, outlast the connection.
 
@@ -37,9 +37,6 @@ pub(super) const ADMISSION_WAIT: Duration = Duration::from_secs(20);
 const SHORT_ADMISSION_WAIT: Duration = Duration::from_secs(2);
 /// A sample has no state and no rows, so it reserves the memory of a query divided by this.
 const SAMPLES_PER_QUERY: usize = 4;
-/// Shorter pauses are added up, and longer ones are split.
-const PAUSE_MIN: Duration = Duration::from_millis(2);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A longer wait for a quota is reported.
 const THROTTLE_REPORTED: Duration = Duration::from_millis(100);
 /// Lines are sent once they are this long together.
@@ -97,7 +94,7 @@ pub(super) struct Session {
     pub(super) secrets: Vec<String>,
     /// The schemas of which it has warned.
     rejected_schemas: BTreeSet<SchemaKey>,
-    /// The time of work for which it has not paused yet.
+    /// The CPU time that it has charged.
     worked: Duration,
     pub(super) quota: Arc<ClientQuota>,
     has_reported_quota: bool,
@@ -204,14 +201,10 @@ impl Session {
         })
     }
 
-    /// Processes records, in its turn.
+    /// Computes in this thread. A query does little here, and most on the stream threads. For a sample, which
+    /// may wait for memory, the caller holds the permit from [`Session::admit_sample`] or
+    /// [`Access::admit_reader`].
     pub(super) fn work<T>(&mut self, work: impl FnOnce() -> T) -> Result<T, Stop> {
-        self.compute(Some(Activity::Process), work)
-    }
-
-    /// Processes the records of a sample, which may wait for memory. The caller holds the permit from
-    /// [`Session::admit_sample`], or from [`Access::admit_reader`].
-    pub(super) fn examine<T>(&mut self, work: impl FnOnce() -> T) -> Result<T, Stop> {
         self.compute(None, work)
     }
 
@@ -220,28 +213,28 @@ impl Session {
         self.compute(Some(Activity::Prepare), work)
     }
 
-    /// Pauses for as long as it has worked, so that a permit stands for half a core.
+    /// The CPU time of all that it has computed in this thread.
+    pub(super) fn cpu_time(&self) -> Duration {
+        self.worked
+    }
+
     fn compute<T>(
         &mut self,
         activity: Option<Activity>,
         work: impl FnOnce() -> T,
     ) -> Result<T, Stop> {
         self.await_quota(QuotaKey::RequestPercentage)?;
-        let _permit = match activity {
-            Some(activity) => Some(self.wait(self.capacity.pool(activity).acquire(1))?),
-            None => None,
+        let _permit = if let Some(activity) = activity {
+            Some(self.wait(self.capacity.pool(activity).acquire(1))?)
+        } else {
+            // Work that never waits must still end with the connection or a permission.
+            self.wait(std::future::ready(None))?
         };
         let started = cpu_time();
         let done = work();
         let took = cpu_time().saturating_sub(started);
         self.quota.charge_time(took);
         self.worked += took;
-        if self.worked >= PAUSE_MIN {
-            // Not in `wait`, or a client could avoid the pause by leaving.
-            let pause = self.worked.min(PAUSE_MAX);
-            std::thread::sleep(pause);
-            self.worked -= pause;
-        }
         Ok(done)
     }
 
@@ -412,6 +405,6 @@ impl Session {
 }
 
 /// The CPU time that this thread has used. A wait for memory must not count as work.
-fn cpu_time() -> Duration {
+pub(super) fn cpu_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }

@@ -84,8 +84,6 @@ fixed_pools! {
     SqlStreams: 6, 2, 1;
     /// The samples of topics, as for `DESCRIBE`.
     SqlSamples: 4, 1, 0;
-    /// The queries that are processing records.
-    SqlProcessing: 2, 1, 0;
     /// The statements that are being parsed and bound.
     SqlPreparing: 2, 1, 0;
     /// The threads of prepared statements.
