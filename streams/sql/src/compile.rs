@@ -56,6 +56,8 @@ pub struct Plan {
     pub calls: Vec<Name>,
     /// Its stores, and its repartition topics.
     pub stores: Vec<StoreShape>,
+    /// Whether its result can depend on the order in which the partitions of its streams are merged.
+    pub(crate) needs_order: bool,
     /// Whether the rows of a query have a [`SORT_HEADER`](crate::SORT_HEADER).
     pub is_sorted: bool,
     /// The `LIMIT` of a query. The topology does not apply it.
@@ -187,6 +189,7 @@ impl Plan {
             new_schema: tree.uses.new_schema.clone(),
             calls: tree.uses.calls.clone(),
             stores: Vec::new(),
+            needs_order: false,
             is_sorted: !output.order.is_empty(),
             limit: None,
             constant: None,
@@ -210,6 +213,7 @@ impl Plan {
         }
         let lowered = lower(&plan.tree, name, &plan.target(name));
         lowered.topology.build().map_err(|error| cannot_build(&error, span))?;
+        plan.needs_order = lowered.needs_order;
         if let Some(tree) = share(&plan.tree, lowered.occurrences) {
             let shared = lower(&tree, name, &plan.target(name));
             // The rows of one occurrence may return to the task of another, whose time would then stop.

@@ -40,7 +40,7 @@ use crate::error::Span;
 use crate::expr::Program;
 use crate::plan::options::FOREVER;
 use crate::plan::shorten;
-use crate::plan::tree::{Keyed, Node, Op, Reading, Slot, Slots, Source, Store, Tree};
+use crate::plan::tree::{JoinMethod, Keyed, Node, Op, Reading, Slot, Slots, Source, Store, Tree};
 use crate::value::{Arena, Failure, Fields, Value, with_arena};
 use bytes::RowFormat;
 pub(crate) use bytes::{DROPPED_ROWS, combined_rows, limit_key, readable_key, topic_key};
@@ -87,6 +87,7 @@ pub(crate) struct Lowered {
     pub(crate) topology: Topology,
     pub(crate) stores: Vec<StoreShape>,
     pub(crate) occurrences: Vec<Occurrence>,
+    pub(crate) needs_order: bool,
 }
 
 type Records = BoxedStream<Raw, Raw>;
@@ -129,6 +130,8 @@ struct Lowering<'t> {
     is_before_timed: bool,
     /// Whether the steps of the current node read the timestamps of its records.
     reads_time: bool,
+    /// Whether the result of an operator so far can depend on the order of the records of a stream.
+    needs_order: bool,
     /// The sources so far that could be shared, and whether the current node is an input of a repeated one.
     occurrences: Vec<Occurrence>,
     is_in_repetition: bool,
@@ -149,6 +152,7 @@ pub(crate) fn lower(tree: &Tree, name: &str, target: &str) -> Lowered {
         texts,
         is_before_timed: false,
         reads_time: false,
+        needs_order: false,
         occurrences,
         is_in_repetition: false,
         forks,
@@ -158,10 +162,10 @@ pub(crate) fn lower(tree: &Tree, name: &str, target: &str) -> Lowered {
     if let Some((sink, _)) = &tree.uses.database {
         app.sink("database", target, sink.clone());
     }
-    let Lowering { stores, texts, occurrences, .. } = lowering;
+    let Lowering { stores, texts, occurrences, needs_order, .. } = lowering;
     let topology =
         app.rewrite_dead_letters(move |record, key, value| bytes::show(record, &texts, key, value));
-    Lowered { topology, stores, occurrences }
+    Lowered { topology, stores, occurrences, needs_order }
 }
 
 impl Lowering<'_> {
@@ -182,6 +186,11 @@ impl Lowering<'_> {
     }
 
     fn source(&mut self, node: &Node, needed: Slots) -> Vec<Branch> {
+        self.needs_order |= match &*node.source {
+            Source::Special { .. } | Source::Dedup { .. } | Source::Top(_) => true,
+            Source::Join(join) => !matches!(join.method, JoinMethod::Lookup { .. }),
+            _ => false,
+        };
         let branch = match &*node.source {
             Source::Nothing => return Vec::new(),
             Source::Union { inputs, .. } => return self.union(inputs, &needed),

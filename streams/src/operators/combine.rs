@@ -53,7 +53,8 @@ pub enum Apart {
     None,
     /// A record stays as it is if its class has no other.
     Only,
-    /// The first record of a class stays as it is.
+    /// The first record of a class stays as it is. In a query, it also keeps its place among the records of
+    /// other tasks, because it does not wait for the end of the step.
     First,
     /// The record with the earliest timestamp stays as it is.
     Earliest,
@@ -142,6 +143,8 @@ impl<C: Chain> Stream<C> {
 struct Table {
     /// In the order of their first records, so that the outputs do not depend on the hashes.
     classes: Vec<Class>,
+    /// The number of classes whose first records were emitted before the end of the step.
+    emitted: usize,
     /// The hashes and the indexes of the classes that further records can join.
     open: HashTable<(u32, u32)>,
     /// Users choose the keys, so they must not be able to predict the hashes.
@@ -172,7 +175,7 @@ impl Table {
 
     #[inline]
     fn add(&mut self, combiner: &impl Combiner, (time, key, value): (Timestamp, &[u8], &[u8])) {
-        let Self { classes, open, hasher, bytes, scratch } = self;
+        let Self { classes, open, hasher, bytes, scratch, .. } = self;
         scratch.clear();
         scratch.extend_from_slice(key);
         if !combiner.class(time, value, scratch) {
@@ -290,21 +293,30 @@ impl<K: Format, V: Format, C: Combiner> Combine<K, V, C> {
         task.deferred.resize(before, self.table.size());
     }
 
-    /// Emits the records for a class.
-    fn emit<N: Processor<K, V>>(
+    /// Emits the record of a class that stays as it is, if there is one.
+    fn emit_apart<N: Processor<K, V>>(
+        formats: (K, V),
+        (class, bytes): (&mut Class, &[u8]),
+        next: &mut Next<'_, N>,
+        cx: &mut TaskContext<'_>,
+    ) -> Result<(), Fault> {
+        let Some(timestamp) = class.apart_time.take() else { return Ok(()) };
+        let key = &bytes[class.name.clone()][..class.key_bytes];
+        let value = &bytes[class.apart.clone()];
+        let raw = RawRecord { timestamp, ..cx.origin.with(Some(key), Some(value)) };
+        cx.task.begin_record();
+        let done = next.record(formats, raw).and_then(|it| next.process_due(it, cx));
+        cx.settle(done)
+    }
+
+    /// Emits the record for the state of a class, if it has one.
+    fn emit_state<N: Processor<K, V>>(
         &mut self,
         (class, bytes): (&Class, &[u8]),
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         let (key, name) = bytes[class.name.clone()].split_at(class.key_bytes);
-        if let Some(timestamp) = class.apart_time {
-            let value = &bytes[class.apart.clone()];
-            let raw = RawRecord { timestamp, ..cx.origin.with(Some(key), Some(value)) };
-            cx.task.begin_record();
-            let done = next.record(self.formats, raw).and_then(|it| next.process_due(it, cx));
-            cx.settle(done)?;
-        }
         let Some(timestamp) = class.latest else { return Ok(()) };
         let raw = RawRecord { timestamp, ..cx.origin.with(Some(key), None) };
         cx.task.begin_record();
@@ -354,11 +366,24 @@ impl<K: Format, V: Format, C: Combiner> Operator<K, V> for Combine<K, V, C> {
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
+        if cx.task.deferred.keeps_states && self.combiner.apart() != Apart::First {
+            return Ok(());
+        }
         self.drain(cx.task);
+        if cx.task.deferred.keeps_states {
+            let Table { classes, emitted, bytes, .. } = &mut self.table;
+            let start = std::mem::replace(emitted, classes.len());
+            let mut new = classes[start..].iter_mut();
+            return new.try_for_each(|it| Self::emit_apart(self.formats, (it, bytes), next, cx));
+        }
         cx.task.deferred.take(self.queue);
-        let table = std::mem::take(&mut self.table);
+        let mut table = std::mem::take(&mut self.table);
         cx.task.deferred.resize(table.size(), 0);
-        table.classes.iter().try_for_each(|class| self.emit((class, &table.bytes), next, cx))
+        for class in &mut table.classes {
+            Self::emit_apart(self.formats, (class, &table.bytes), next, cx)?;
+            self.emit_state((class, &table.bytes), next, cx)?;
+        }
+        Ok(())
     }
 
     fn free_buffers(&mut self) {

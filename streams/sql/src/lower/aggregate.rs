@@ -112,6 +112,7 @@ impl Lowering<'_> {
         let inputs = used.iter().map(|call| call.input).chain(key).collect();
         let format = RowFormat::new(inputs, &tree.columns, &mut self.texts);
         let partials = partial::Partials::of(tree, (plan, self.reads_time), &format, &calls);
+        self.needs_order |= partials.as_ref().is_none_or(partial::Partials::needs_order);
         let nulls = if plan.needs_key { NullKeys::Fail } else { NullKeys::Group };
         let branches = self.input_branches(input, &format);
         let encode = checked_inputs(plan, &format, &calls);
@@ -134,7 +135,11 @@ impl Lowering<'_> {
         added.aggregates = texts;
         added.exact_texts =
             used.iter().map(|call| tree.columns[call.input].exact_text.clone()).collect();
-        let records = self.accumulate(records, plan, (&aggregates, keep)).version(version);
+        let records = if partials.is_some() && window.is_none() {
+            accumulate_with_time(records, &store.name, aggregates.clone(), &version)
+        } else {
+            self.accumulate(records, plan, (&aggregates, keep)).version(&version)
+        };
         let groups = Groups { aggregates, keys: input.key.slots.clone(), window: window.clone() };
         if let Some(window) = window.as_ref().filter(|_| tree.options.emits_updates()) {
             return self.early_results(records, groups, window.clone());
@@ -204,6 +209,31 @@ impl Lowering<'_> {
             }
         }
     }
+}
+
+/// The groups of a query whose partial states arrive in any order. Each result has the latest timestamp of its
+/// rows, which the store keeps before the state.
+fn accumulate_with_time(
+    records: Records,
+    store: &str,
+    aggregates: Arc<Aggregates>,
+    version: &str,
+) -> Records {
+    fn split(stored: Option<&[u8]>) -> Option<(i64, &[u8])> {
+        stored?.split_first_chunk().map(|(time, state)| (i64::from_be_bytes(*time), state))
+    }
+    let groups = records.aggregate(store, raw(), move |stored, row, out| {
+        let (time, state) = split(stored.flatten()).unzip();
+        out.int64(row.timestamp().0.max(time.unwrap_or(i64::MIN)));
+        aggregates.update(state, row.value, out);
+    });
+    let results = groups.version(version).flat_map((raw(), raw()), |record, out| {
+        if let Some((time, state)) = split(record.value) {
+            out.emit(record.key, Some(state));
+            out.set_timestamp(Timestamp(time));
+        }
+    });
+    results.boxed()
 }
 
 /// Writes the inputs of the aggregates. One of the wrong type fails here, where its record is still whole.

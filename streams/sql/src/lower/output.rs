@@ -124,6 +124,7 @@ impl Lowering<'_> {
     /// Brings together the rows that have one key in the topic, such as those of 1 and "1". The first keeps
     /// that key until it is deleted, and the others fail. A row that is not in the topic is not deleted.
     fn first_of_each_key(&mut self, records: Records, key: &Key) -> Records {
+        self.needs_order = true;
         let store = self.own_store("written-keys", "typed keys of the result".to_owned());
         let records = records.repartition(&format!("{}.by-key", store.name));
         let first = records.process(&store.name, (raw(), raw()), raw(), |event, owner, work| {

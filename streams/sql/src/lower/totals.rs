@@ -19,6 +19,8 @@ use crate::value::{Decimal, Value, read_value, write_value};
 const COUNT: u8 = 0;
 const SUM: u8 = 1;
 const VALUE: u8 = 2;
+/// Longer texts are in one class only if their lengths differ by less than a factor of two.
+const SHORT_BYTES_MAX: usize = 32;
 const COUNT_BYTES: usize = 1 + size_of::<i64>();
 const SUM_BYTES: usize = 1 + size_of::<i32>() + size_of::<i128>();
 
@@ -74,7 +76,8 @@ impl Role {
                 class.push(value.rank());
                 write_integer(scale(number.scale()).into(), class);
             }
-            _ => class.push(value.rank()),
+            // Adding a row may copy the state, which must therefore not be much larger than the row.
+            _ => class.extend([value.rank(), value.size().max(SHORT_BYTES_MAX).ilog2() as u8]),
         }
     }
 }

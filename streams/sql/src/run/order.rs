@@ -52,7 +52,7 @@ impl Order {
         let is_lookup = |kind| {
             matches!(kind, OperatorKind::Table | OperatorKind::Join | OperatorKind::LeftJoin)
         };
-        let orders_all = !stepper.unweighted_stores().all(is_lookup);
+        let orders_all = plan.needs_order && !stepper.unweighted_stores().all(is_lookup);
         let inputs = plan.reads.iter().zip(&topics);
         let are_ordered = inputs.map(|(input, topic)| {
             is_ordered && (orders_all || input.is_table && !stepper.reads_as_weighted(topic))

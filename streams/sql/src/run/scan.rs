@@ -44,9 +44,7 @@ const GROUP_BYTES_MAX: usize = 128 << 10;
 /// A group is also complete with this many [marks](MARKED_OFFSETS).
 const GROUP_MARKS_MAX: usize = 16;
 /// The size at which the open step of a task ends.
-const STEP_BYTES_MAX: usize = 16 << 20;
-/// The same for a table. A longer step would add up none of its records, and only sort more of them.
-const TABLE_STEP_BYTES_MAX: usize = 256 << 10;
+const STEP_BYTES_MAX: usize = 32 << 20;
 /// The most memory for running ahead. Within that, it is a quarter of what the rest of the run leaves.
 const AHEAD_BYTES_MAX: usize = 256 << 20;
 /// With more jobs than threads, no thread is idle while the caller starts the next job.
@@ -488,12 +486,11 @@ impl Scan {
         threads: &mut dyn Threads,
     ) {
         let partition = &self.partitions[at];
-        let step_bytes_max = if partition.is_table { TABLE_STEP_BYTES_MAX } else { STEP_BYTES_MAX };
         let limits = JobLimits {
             output_bytes: self.output_bytes_max(),
             inflated_bytes: partition.inflated_bytes_max.min(self.inflated_bytes_max()),
             // All open steps together take at most a quarter of the memory.
-            step_bytes: step_bytes_max
+            step_bytes: STEP_BYTES_MAX
                 .min(self.bytes_max / 4 / (self.partitions.len() * scanners_max)),
         };
         let fields = fields.lend(partition.topic.as_str());

@@ -136,8 +136,6 @@ impl Scanner {
     }
 
     fn try_run(&mut self, limits: JobLimits) -> Result<(), RunError> {
-        // Deferred records would lose their place in the order.
-        let step_bytes_max = if self.is_ordered { 0 } else { limits.step_bytes };
         let output_bytes_max = self.output_bytes + limits.output_bytes;
         let mut work = 0;
         self.too_small = None;
@@ -156,7 +154,7 @@ impl Scanner {
                 self.current = Some(current);
                 break;
             }
-            work += PART_WORK + self.take_outputs(step_bytes_max)?;
+            work += PART_WORK + self.take_outputs(limits.step_bytes)?;
             let Some(next) = next else {
                 if std::mem::take(&mut self.is_marked) {
                     let mark = Output { time: self.time, batch: None, ends_part: true };

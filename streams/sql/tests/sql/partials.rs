@@ -44,7 +44,6 @@ const AGGREGATES: [&str; 15] = [
     "min(mixed)",
     "max(mixed)",
 ];
-const ORDER_DEPENDENT: usize = 2;
 
 /// The topic `t`.
 fn cluster(random: &mut ChaCha8Rng, partitions: i32, has_deletions: bool) -> Cluster {
@@ -106,12 +105,11 @@ fn select(aggregates: &[&str], random: &mut ChaCha8Rng) -> String {
 
 #[test]
 fn groups_of_a_stream_have_the_same_rows_and_skip_the_same_records() {
-    for seed in 0..60 {
+    for seed in 0..100 {
         let random = &mut ChaCha8Rng::seed_from_u64(seed);
         let partitions = *[1, 3].choose(random).unwrap();
         let cluster = cluster(random, partitions, false);
-        let count = AGGREGATES.len() - if partitions > 1 { ORDER_DEPENDENT } else { 0 };
-        let select = select(&AGGREGATES[..count], random);
+        let select = select(&AGGREGATES, random);
         let inputs = [
             "t",
             "t GROUP BY k",

@@ -125,7 +125,7 @@ impl LentTask {
 
     /// Passes the batches that it has written to `take`, and returns its [work](crate::count_work) since the
     /// last call. It first ends the step if that has more than `step_bytes_max`. Otherwise the records that
-    /// its operators have deferred stay in the task.
+    /// its operators have combined stay in the task.
     pub fn take_outputs(
         &mut self,
         step_bytes_max: usize,
@@ -135,6 +135,8 @@ impl LentTask {
         work::take();
         if task.step_bytes() > step_bytes_max {
             task.flush()?;
+        } else {
+            task.flush_records()?;
         }
         let resources = task.resources_mut();
         resources.begin_record();

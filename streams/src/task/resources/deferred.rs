@@ -25,6 +25,8 @@ pub(crate) struct Deferred {
     queues: Vec<Queue>,
     /// The bytes of the deferred records. They count toward the size of the step.
     pub(super) bytes: usize,
+    /// Whether the current flush is that of [`StreamTask::flush_records`].
+    pub(crate) keeps_states: bool,
 }
 
 /// The deferred records of one operator, in their order.
@@ -142,6 +144,14 @@ impl Resources {
 }
 
 impl StreamTask {
+    /// Like [`Self::flush`], but the step stays open, and combined records stay in their operators.
+    pub(crate) fn flush_records(&mut self) -> Result<bool, Stop> {
+        self.resources.deferred.keeps_states = true;
+        let flushed = self.flush();
+        self.resources.deferred.keeps_states = false;
+        flushed
+    }
+
     /// Lets the operators emit their deferred records, and returns whether there were any. After an error,
     /// the positions are ahead of the outputs, so the step must not be committed.
     pub(crate) fn flush(&mut self) -> Result<bool, Stop> {
@@ -171,7 +181,9 @@ impl StreamTask {
             });
             flushed.map_err(|fault| Stop::Timer(resources.failures.reason_of(fault.cause, &origin)))
         });
-        resources.deferred.bytes = 0;
+        if !resources.deferred.keeps_states {
+            resources.deferred.bytes = 0;
+        }
         if let Some(reason) = &resources.paged.halt {
             return Err(Stop::Table(reason.clone()));
         }

@@ -34,7 +34,7 @@ pub(in crate::lower) struct Partials {
     calls: Vec<([u8; 4], Aggregate, bool)>,
     input: RowFormat,
     windows: Option<WindowKind>,
-    /// Whether the input of `min` or `max` must be a number. A pipeline has a dead letter for each other row
+    /// Whether the input of `min` or `max` must be a small number. A pipeline has a dead letter for each other row
     /// that fails.
     needs_numbers: bool,
     apart: Apart,
@@ -59,7 +59,7 @@ impl Partials {
             _ => false,
         };
         let is_possible = if tree.ends {
-            // Without a window, the timestamp of a result is that of its last row.
+            // Without a window, `_time` is the timestamp of the last row, whatever the others have.
             plan.input.rows.is_none() && (windows.is_some() || !reads_time)
         } else {
             // In log time and with `idle`, a row can be late at its window, which must then report that row.
@@ -75,7 +75,7 @@ impl Partials {
         let apart = if is_session {
             // The rows of a slice are in one session, whose bounds depend on the earliest and the latest.
             Apart::Earliest
-        } else if calls.iter().any(|call| call.is_distinct) {
+        } else if tree.ends && calls.iter().any(|it| it.is_distinct || it.function.is_extreme()) {
             Apart::First
         } else {
             Apart::Only
@@ -87,6 +87,12 @@ impl Partials {
             needs_numbers: !tree.ends,
             apart,
         })
+    }
+
+    /// Whether the order of the first rows of the classes matters. The first value of `min` or `max` decides
+    /// which type the others must have.
+    pub(super) fn needs_order(&self) -> bool {
+        self.calls.iter().any(|(_, function, _)| function.is_extreme())
     }
 
     /// The inputs of the aggregates in a row.
@@ -117,7 +123,9 @@ impl Combiner for Partials {
                 (Role::Counted, _) | (_, Value::Null) => true,
                 (_, Value::Json(_)) => false,
                 (Role::Summed, Value::Number(number)) => number.scale() <= SCALE_MAX,
-                (Role::Best(_), Value::Number(_)) => true,
+                (Role::Best(_), Value::Number(it)) if i64::try_from(it.coefficient()).is_ok() => {
+                    true
+                }
                 (Role::Best(_), _) => !self.needs_numbers,
                 _ => is_distinct,
             };
