@@ -118,6 +118,9 @@ pub(crate) enum Bug {
     /// The reader of a table continues although a recovery has skipped the offsets that it has read.
     #[cfg(test)]
     SkippedOffsetsIgnored,
+    /// The end of a turn writes the step. The results stay the same, so the simulator's `turns` counts the
+    /// entries.
+    TurnEndsStep,
     /// An event is sent to its worker before its entry is committed. This and the following ones are found by
     /// the simulator's `workers`.
     UncommittedEventSent,

@@ -80,11 +80,6 @@ impl Permits {
         self.request.is_some()
     }
 
-    /// Whether it has memory for a batch that it has not reached yet.
-    pub(crate) fn holds_memory(&self) -> bool {
-        self.memory.is_some()
-    }
-
     /// Whether it waits for a thread, or for its first large batch of this turn.
     pub(crate) fn is_waiting_to_start(&self) -> bool {
         self.is_waiting() && !self.has_received_memory

@@ -1,10 +1,13 @@
 //! The stream threads: a few threads that run the tasks of all pipelines of a node.
 //!
-//! A job gets a turn when it is woken, or at a time that it has requested. A turn should not block. Its
-//! length is bounded by how much a task reads at once.
+//! A job gets a turn when it is woken, or at a time that it has requested. A turn should not block, and a
+//! task ends it after some milliseconds. The module `schedule` chooses among the jobs that are ready.
 //!
-//! **A closure that blocks delays only its own task.** Users' closures may call a slow service. If no thread
-//! has picked up a ready job for a while, another thread starts, and ends when it has nothing to do.
+//! **There is one spare thread**, which busy pipelines and queries never get. So they do not delay a light
+//! pipeline.
+//!
+//! **A closure that blocks delays only its own task.** Users' closures may call a slow service. Another
+//! thread starts for each turn that is overdue, and if no thread is free for a job that may start.
 //!
 //! **Checkpoints are written by other threads**, because a write or a merge blocks for up to seconds.
 //!
@@ -13,7 +16,7 @@
 
 use std::any::Any;
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap, VecDeque};
+use std::collections::{BinaryHeap, HashMap};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
@@ -23,11 +26,12 @@ use std::task::{Wake, Waker};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use parking_lot::{Condvar, Mutex};
-use rustix::time::{ClockId, clock_gettime};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use vltava_port::set_niceness;
 
+use self::schedule::{Choice, Class, Group, Schedule, Used};
 use crate::state::store::budget::StateBudget;
+use crate::task::slice::{ELAPSED_MAX, TurnLimit, thread_time};
 
 pub(crate) mod backfill;
 mod blocking;
@@ -46,6 +50,7 @@ mod purger;
 pub(crate) mod query;
 mod reader;
 pub(crate) mod report;
+mod schedule;
 mod schemas;
 mod shared;
 mod silence;
@@ -67,8 +72,10 @@ pub(crate) mod worker_status;
 const RETRY: Duration = Duration::from_millis(100);
 /// A thread sleeps once it has to be throttled for this long. Shorter sleeps cost more than they save.
 const THROTTLE_MIN: Duration = Duration::from_millis(1);
-/// If ready jobs wait this long without any of them getting a turn, another thread starts.
-const STARVED_AFTER: Duration = Duration::from_millis(100);
+/// If a job may start, but no turn starts for this long, another thread starts.
+const STARVED_AFTER: Duration = Duration::from_millis(10);
+/// How long such threads are kept. Whatever has occupied the others is likely to do so again.
+const THREADS_KEPT: Duration = Duration::from_secs(10);
 /// The pause of a job after a panic, before it [recovers](Job::recover) or is dropped.
 const PANIC_PAUSE: Duration = Duration::from_secs(1);
 /// The most threads, however many are blocked.
@@ -79,7 +86,7 @@ const DISK_THREADS: (usize, usize) = (2, 4);
 /// How a node runs its pipelines.
 #[derive(Clone, PartialEq, Debug)]
 pub struct RuntimeConfig {
-    /// The number of threads, at least 1.
+    /// The number of threads for busy pipelines and queries, at least 1. Light pipelines have one more.
     pub threads: usize,
     /// The niceness of the threads, 0 to 19.
     pub niceness: i32,
@@ -98,8 +105,8 @@ pub struct RuntimeConfig {
 /// The limits of a task, however far it is behind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TaskBudget {
-    /// About how many bytes it reads in one turn, but at least one batch. It keeps their segments mapped
-    /// during that turn.
+    /// About how many bytes it reads at once, but at least one batch. It keeps their segments mapped until it
+    /// has processed them.
     pub pinned_bytes: usize,
     /// How many bytes of outputs may be uncommitted before the task stops reading.
     pub uncommitted_bytes: usize,
@@ -131,7 +138,7 @@ impl Default for RuntimeConfig {
 /// When a job wants its next turn.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Turn {
-    /// After the other ready jobs.
+    /// As soon as possible.
     Again,
     /// When it is woken.
     Wait,
@@ -168,6 +175,14 @@ impl Turn {
 pub(crate) trait Job: Send {
     /// Does what is possible at `now` without blocking. `waker` requests the next turn.
     fn turn(&mut self, now: Instant, waker: &Waker) -> Turn;
+
+    /// Sets the length of the next turn. Only a job whose turns can be long needs this.
+    fn limit_turn(&mut self, _: TurnLimit) {}
+
+    /// How many bytes it had to process when it last read its inputs.
+    fn backlog_bytes(&self) -> usize {
+        0
+    }
 
     /// Discards what a turn that has panicked may have left incomplete. Returns whether the job continues.
     /// Otherwise it is dropped, which suits a job that another one starts again.
@@ -206,6 +221,8 @@ type PanicHandler = Arc<dyn Fn(&(dyn Any + Send)) + Send + Sync>;
 /// State shared by the threads.
 struct Queue {
     config: RuntimeConfig,
+    /// The number of threads while no turn is stuck.
+    threads_min: usize,
     kept: Arc<StateBudget>,
     state: Mutex<QueueState>,
     /// Signals that a job is ready or the threads should end.
@@ -215,17 +232,20 @@ struct Queue {
     on_panic: OnceLock<PanicHandler>,
 }
 
-#[derive(Default)]
 struct QueueState {
     /// The jobs that are not running now.
     jobs: HashMap<usize, Slot>,
     next_id: usize,
-    /// The jobs that are ready, each once.
-    ready: VecDeque<usize>,
+    schedule: Schedule,
+    /// The ready jobs of a runtime without threads, whose caller chooses instead of the schedule.
+    #[cfg(test)]
+    manual: Option<std::collections::VecDeque<usize>>,
     timers: BinaryHeap<Reverse<(Instant, usize)>>,
     threads: usize,
-    /// Threads that wait for a job.
-    idle: usize,
+    /// For each thread that waits for a job, when it wakes by itself.
+    idle: Vec<Option<Instant>>,
+    /// Until then, no thread ends for lack of work.
+    keeps_threads_until: Instant,
     /// The number of turns started.
     turns: u64,
     /// A thread is watching for starved jobs.
@@ -272,12 +292,12 @@ impl Runtime {
         let disk_count = if config.state_directory.is_some() { disk_count } else { 0 };
         let kept = StateBudget::new(config.state_memory_bytes, config.state_directory.as_deref());
         let disk_config = RuntimeConfig { threads: disk_count, ..config.clone() };
-        let disk_queue = Queue::new(disk_config, kept.clone());
-        let queue = Queue::new(RuntimeConfig { threads: count, ..config }, kept);
+        let disk_queue = Queue::new(disk_config, disk_count, kept.clone());
+        let queue = Queue::new(RuntimeConfig { threads: count, ..config }, count + 1, kept);
         let started = Some(Instant::now());
         let spawner = Spawner { queue: queue.clone(), disk_queue: disk_queue.clone(), started };
-        let mut runtime = Self { spawner, threads: Vec::with_capacity(count + 1) };
-        for _ in 0..count {
+        let mut runtime = Self { spawner, threads: Vec::new() };
+        for _ in 0..queue.threads_min {
             runtime.threads.push(queue.start_thread("streams")?);
         }
         for _ in 0..disk_count {
@@ -324,16 +344,16 @@ impl Spawner {
     }
 
     /// Submits a job. It gets its first turn at once, and another one whenever the returned waker is called.
-    pub(crate) fn spawn(&self, job: Box<dyn Job>) -> Waker {
-        Self::spawn_in(&self.queue, job)
+    pub(crate) fn spawn(&self, job: Box<dyn Job>, group: &Group) -> Waker {
+        Self::spawn_in(&self.queue, job, group)
     }
 
     /// Like [`Self::spawn`], for a job whose turns block on the disk. The runtime must have a directory.
     pub(crate) fn spawn_on_disk(&self, job: Box<dyn Job>) -> Waker {
-        Self::spawn_in(&self.disk_queue, job)
+        Self::spawn_in(&self.disk_queue, job, &Group::default())
     }
 
-    fn spawn_in(queue: &Arc<Queue>, job: Box<dyn Job>) -> Waker {
+    fn spawn_in(queue: &Arc<Queue>, job: Box<dyn Job>, group: &Group) -> Waker {
         let mut state = queue.state.lock();
         let id = state.next_id;
         state.next_id += 1;
@@ -348,6 +368,7 @@ impl Spawner {
             state
                 .jobs
                 .insert(id, Slot { job, waker, is_queued: false, timer: None, recovers_at: None });
+            state.schedule.add(id, group);
             state.push_ready(queue, id);
         }
         waker.into()
@@ -387,25 +408,35 @@ impl Drop for Runtime {
 impl QueueState {
     fn push_ready(&mut self, queue: &Queue, id: usize) {
         if self.jobs.contains_key(&id) {
-            self.enqueue(id);
-            queue.changed.notify_one();
-            self.call_watch(queue);
+            self.enqueue(id, Instant::now());
+            self.notify(queue);
         }
     }
 
     /// Queues a job for its turn. A job that is running now is queued when its turn ends.
-    fn enqueue(&mut self, id: usize) {
+    fn enqueue(&mut self, id: usize, now: Instant) {
         if let Some(slot) = self.jobs.get_mut(&id).filter(|slot| !slot.is_queued) {
             slot.is_queued = true;
-            self.ready.push_back(id);
+            #[cfg(test)]
+            if let Some(ready) = &mut self.manual {
+                return ready.push_back(id);
+            }
+            self.schedule.push(id, now);
         }
     }
 
-    /// Wakes the thread that watches for starved jobs, if all others are busy.
-    fn call_watch(&self, queue: &Queue) {
-        if self.idle == 0 && !self.ready.is_empty() && !self.is_watched {
+    /// Wakes a thread if a job may start, and the watching thread if jobs depend on the end of a turn.
+    fn notify(&self, queue: &Queue) {
+        if self.schedule.can_start() {
+            queue.changed.notify_one();
+        }
+        if !self.is_watched && self.may_starve() {
             queue.starved.notify_one();
         }
+    }
+
+    fn may_starve(&self) -> bool {
+        self.idle.is_empty() || self.schedule.is_saturated()
     }
 
     /// Queues the jobs whose timers are due.
@@ -414,29 +445,67 @@ impl QueueState {
             self.timers.pop();
             if let Some(slot) = self.jobs.get_mut(&id).filter(|slot| slot.timer == Some(at)) {
                 slot.timer = None;
-                self.enqueue(id);
+                self.enqueue(id, now);
             }
         }
     }
 
-    /// The next ready job, or the time of the first timer.
-    fn take_ready(&mut self, now: Instant) -> Result<(usize, Slot), Option<Instant>> {
-        self.call_due(now);
-        let Some(id) = self.ready.pop_front() else {
-            return Err(self.timers.peek().map(|next| next.0.0));
-        };
+    fn first_timer(&self) -> Option<Instant> {
+        self.timers.peek().map(|next| next.0.0)
+    }
+
+    /// Whether an idle thread wakes in time for the first timer.
+    fn is_timer_awaited(&self) -> bool {
+        self.first_timer().is_none_or(|due| self.idle.iter().flatten().any(|at| *at <= due))
+    }
+
+    /// Takes a queued job for its turn.
+    fn take(&mut self, id: usize) -> Slot {
         self.turns += 1;
         let mut slot = self.jobs.remove(&id).expect("a job in the queue has no turn");
         slot.is_queued = false;
-        Ok((id, slot))
+        slot
+    }
+
+    /// Returns a job after its turn. It wakes no thread, because the caller looks for its next job at once.
+    fn put_back(&mut self, id: usize, mut slot: Slot, turn: Turn, now: Instant) {
+        // A timer that was due during the turn did not find the job.
+        slot.timer = slot.timer.filter(|set| *set > now);
+        if let Turn::WaitUntil(at) = turn
+            && slot.timer.is_none_or(|set| at < set)
+        {
+            // One timer is enough, the earlier one: the job will request the later one again.
+            slot.timer = Some(at);
+            self.timers.push(Reverse((at, id)));
+        }
+        let again = turn == Turn::Again;
+        let is_ready = slot.waker.is_ready.fetch_or(again, Ordering::AcqRel) || again;
+        self.jobs.insert(id, slot);
+        if is_ready {
+            self.enqueue(id, now);
+        }
     }
 }
 
 impl Queue {
-    fn new(config: RuntimeConfig, kept: Arc<StateBudget>) -> Arc<Self> {
-        let state = Mutex::new(QueueState { threads: config.threads, ..QueueState::default() });
+    fn new(config: RuntimeConfig, threads_min: usize, kept: Arc<StateBudget>) -> Arc<Self> {
+        let state = Mutex::new(QueueState {
+            jobs: HashMap::new(),
+            next_id: 0,
+            schedule: Schedule::new(config.threads),
+            #[cfg(test)]
+            manual: None,
+            timers: BinaryHeap::new(),
+            threads: threads_min,
+            idle: Vec::new(),
+            keeps_threads_until: Instant::now(),
+            turns: 0,
+            is_watched: false,
+            is_ending: false,
+        });
         Arc::new(Self {
-            config,
+            config: RuntimeConfig { cpu_share: config.cpu_share.clamp(0.01, 1.0), ..config },
+            threads_min,
             kept,
             state,
             changed: Condvar::new(),
@@ -458,64 +527,69 @@ impl Queue {
         let mut due = Duration::ZERO;
         let mut state = self.state.lock();
         while !state.is_ending {
-            match state.take_ready(Instant::now()) {
-                Ok((id, slot)) => {
-                    if !state.ready.is_empty() {
-                        // A timer may have queued a job, and idle threads need not know that timer.
-                        self.changed.notify_one();
-                    }
-                    state.call_watch(&self);
-                    drop(state);
-                    let before = thread_time();
-                    self.turn(id, slot, Instant::now);
-                    self.throttle(thread_time().saturating_sub(before), &mut due);
-                    state = self.state.lock();
-                }
-                Err(_) if state.threads > self.config.threads.max(1) => break,
-                Err(timer) => {
-                    state.idle += 1;
-                    match timer {
-                        Some(at) => _ = self.changed.wait_until(&mut state, at),
-                        None => self.changed.wait(&mut state),
-                    }
-                    state.idle -= 1;
-                }
+            let now = Instant::now();
+            state.call_due(now);
+            if let Some(choice) = state.schedule.start(now) {
+                self.turn(&mut state, choice, &mut due);
+                continue;
             }
+            let is_surplus = state.threads > self.threads_min + state.schedule.overdue();
+            if is_surplus && now >= state.keeps_threads_until {
+                // The other threads may not know the first timer.
+                self.changed.notify_one();
+                break;
+            }
+            let ends_at = is_surplus.then_some(state.keeps_threads_until);
+            let until = state.first_timer().into_iter().chain(ends_at).min();
+            state.idle.push(until);
+            match until {
+                Some(at) => _ = self.changed.wait_until(&mut state, at),
+                None => self.changed.wait(&mut state),
+            }
+            let at = state.idle.iter().position(|it| *it == until).expect("it was added");
+            state.idle.swap_remove(at);
         }
         state.threads -= 1;
+        state.notify(&self);
     }
 
-    fn turn(&self, id: usize, mut slot: Slot, now: impl Fn() -> Instant) {
-        // Unlike a store, a swap lets this turn see everything that was written before the job was woken.
-        slot.waker.is_ready.swap(false, Ordering::AcqRel);
-        let turn = self.run_job(&mut slot, &now);
-        if turn == Turn::Done {
+    /// Gives a job its turn, without the lock. `due` is the time that this thread has yet to sleep.
+    fn turn(&self, state: &mut MutexGuard<'_, QueueState>, choice: Choice, due: &mut Duration) {
+        let mut slot = state.take(choice.job);
+        state.notify(self);
+        if choice.class == Class::Busy && !state.is_timer_awaited() {
+            // The timer of a light pipeline must not wait for this turn.
+            self.changed.notify_one();
+        }
+        // The sleep after a turn must not delay a stop for long either.
+        let length = choice.length.min(ELAPSED_MAX.mul_f64(self.config.cpu_share));
+        let (left, used) = MutexGuard::unlocked(state, || {
+            let (begun, before) = (Instant::now(), thread_time());
+            let turn = self.run_job(&mut slot, TurnLimit::Time(length), Instant::now);
+            let used = Used {
+                cpu_time: thread_time().saturating_sub(before),
+                elapsed: begun.elapsed(),
+                backlog_bytes: slot.job.backlog_bytes(),
+                has_more: turn == Turn::Again,
+            };
             // Not under the lock: dropping the job can wake others.
-            return drop(slot);
-        }
-        let mut state = self.state.lock();
-        // A timer that was due during the turn did not find the job.
-        slot.timer = slot.timer.filter(|set| *set > now());
-        if let Turn::WaitUntil(at) = turn
-            && slot.timer.is_none_or(|set| at < set)
-        {
-            // One timer is enough, the earlier one: the job will request the later one again.
-            slot.timer = Some(at);
-            state.timers.push(Reverse((at, id)));
-        }
-        let again = turn == Turn::Again;
-        let is_ready = slot.waker.is_ready.fetch_or(again, Ordering::AcqRel) || again;
-        state.jobs.insert(id, slot);
-        if is_ready && state.ready.is_empty() && self.config.cpu_share >= 1.0 {
-            // This thread takes the job at once, so another one would wake up for nothing.
-            state.enqueue(id);
-        } else if is_ready {
-            state.push_ready(self, id);
+            let left = (turn != Turn::Done).then_some((slot, turn));
+            // The sleep is part of the turn. Otherwise the spare thread would continue a busy pipeline.
+            self.throttle(used.cpu_time, due);
+            (left, used)
+        });
+        let now = Instant::now();
+        state.schedule.end(choice.job, used, now);
+        match left {
+            Some((slot, turn)) => state.put_back(choice.job, slot, turn, now),
+            None => state.schedule.remove(choice.job),
         }
     }
 
     /// Runs one turn of a job, unless it pauses after a panic.
-    fn run_job(&self, slot: &mut Slot, now: impl Fn() -> Instant) -> Turn {
+    fn run_job(&self, slot: &mut Slot, limit: TurnLimit, now: impl Fn() -> Instant) -> Turn {
+        // Unlike a store, a swap lets this turn see everything that was written before the job was woken.
+        slot.waker.is_ready.swap(false, Ordering::AcqRel);
         let start = now();
         let waker = Waker::from(slot.waker.clone());
         if let Some(at) = slot.recovers_at.filter(|at| start < *at) {
@@ -525,6 +599,7 @@ impl Queue {
             if slot.recovers_at.take().is_some() && !slot.job.recover(start) {
                 return Turn::Done;
             }
+            slot.job.limit_turn(limit);
             slot.job.turn(start, &waker)
         });
         catch_unwind(turn).unwrap_or_else(|panic| {
@@ -547,32 +622,38 @@ impl Queue {
 
     /// Sleeps in proportion to the time that a turn has used.
     fn throttle(&self, used: Duration, due: &mut Duration) {
-        let share = self.config.cpu_share.clamp(0.01, 1.0);
-        *due += used.mul_f64(1.0 / share - 1.0);
+        *due += used.mul_f64(1.0 / self.config.cpu_share - 1.0);
         if *due >= THROTTLE_MIN {
             thread::sleep(std::mem::take(due));
         }
     }
 
-    /// Starts another thread whenever jobs are ready but none gets a turn.
+    /// Starts another thread for each overdue turn, and whenever a job may start but no turn does.
     fn watch(self: Arc<Self>) {
         let mut others: Vec<JoinHandle<()>> = Vec::new();
         let mut state = self.state.lock();
         while !state.is_ending {
-            if state.ready.is_empty() {
+            if !state.may_starve() {
                 self.starved.wait(&mut state);
                 continue;
             }
             let turns = state.turns;
-            let deadline = Instant::now() + STARVED_AFTER;
+            let deadline = Instant::now() + STARVED_AFTER.div_f64(self.config.cpu_share);
             state.is_watched = true;
             while !state.is_ending && !self.starved.wait_until(&mut state, deadline).timed_out() {}
+            let now = Instant::now();
+            state.call_due(now);
+            state.schedule.find_overdue(now, self.config.cpu_share);
+            state.notify(&self);
             state.is_watched = false;
-            let is_stuck = state.turns == turns && !state.ready.is_empty();
-            if is_stuck && !state.is_ending && state.threads < THREADS_MAX {
+            let is_stuck =
+                state.turns == turns && state.idle.is_empty() && state.schedule.can_start();
+            let is_missing = state.threads < self.threads_min + state.schedule.overdue();
+            if (is_stuck || is_missing) && !state.is_ending && state.threads < THREADS_MAX {
                 match self.start_thread("streams") {
                     Ok(thread) => {
                         state.threads += 1;
+                        state.keeps_threads_until = now + THREADS_KEPT;
                         others.retain(|thread| !thread.is_finished());
                         others.push(thread);
                     }
@@ -585,11 +666,6 @@ impl Queue {
             let _ = thread.join();
         }
     }
-}
-
-/// The CPU time that this thread has used.
-fn thread_time() -> Duration {
-    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
 impl std::fmt::Debug for Queue {

@@ -61,6 +61,7 @@ mod service;
 mod throttled;
 mod timed;
 mod traffic;
+mod turns;
 mod waits;
 mod weighted;
 mod workers;
@@ -101,6 +102,7 @@ struct World {
     is_upgraded: bool,
     partitions: i32,
     budget: TaskBudget,
+    lengths: turns::Turns,
     cluster: Arc<Cluster>,
     disks: Disks,
     processes: Vec<Option<Process>>,
@@ -179,6 +181,7 @@ impl World {
             is_upgraded: false,
             partitions,
             budget,
+            lengths: turns::Turns::new(seed),
             cluster,
             disks: Disks::new(seed, nodes),
             processes,
@@ -359,10 +362,10 @@ impl World {
                 continue;
             }
             let now = self.now();
-            let random = &mut self.random;
+            let mut pick = |of| self.random.random_range(0..of);
             let mut turns = 0;
             while turns < most
-                && process.runtime.give_turn(now, |of| random.random_range(0..of)).is_ok()
+                && process.runtime.give_turn(now, self.lengths.draw(), &mut pick).is_ok()
             {
                 self.disks.check_turn(node, &process.runtime, &self.cluster);
                 turns += 1;

@@ -34,6 +34,7 @@ use crate::task::processor::{InputBatch, Meter, Rest, Run, Stage, Stop, TaskCont
 use crate::task::resources::Resources;
 use crate::task::resources::failures::{Failures, take_failure};
 use crate::task::resources::outputs::traced::NextId;
+use crate::task::slice::{Slice, TurnLimit};
 use crate::task::time::{InputTime, TaskTime};
 
 mod batches;
@@ -50,6 +51,7 @@ pub(crate) mod placement;
 pub(crate) mod processor;
 pub(crate) mod resources;
 mod responses;
+pub(crate) mod slice;
 pub(crate) mod time;
 mod trace;
 pub(crate) mod work;
@@ -203,8 +205,9 @@ impl StreamTask {
         self.feed_until(input, batches, Timestamp(i64::MAX));
     }
 
-    /// Like [`StreamTask::feed`], but stops before the first record later than `until`, or when the task is
-    /// [full](Self::is_full). Returns the timestamp of the next record, if one is left.
+    /// Like [`StreamTask::feed`], but stops before the first record later than `until`, when the task is
+    /// [full](Self::is_full), or when its turn is over. Returns the timestamp of the next record, if one is
+    /// left.
     pub(crate) fn feed_until(
         &mut self,
         input: usize,
@@ -321,6 +324,16 @@ impl StreamTask {
         self.resources.is_full(self.step_bytes_max)
     }
 
+    /// Starts a turn of this length. By default, a turn does not end.
+    pub(crate) fn limit_turn(&mut self, limit: TurnLimit) {
+        self.resources.slice = Slice::new(limit);
+    }
+
+    /// Whether it has left a record or a timer to its next turn. That is no reason to write an entry.
+    pub(crate) fn is_turn_over(&self) -> bool {
+        self.resources.slice.is_over()
+    }
+
     /// The approximate size of the rows and outputs for the next changelog entry.
     pub(crate) fn step_bytes(&self) -> usize {
         self.resources.step_bytes()
@@ -358,6 +371,9 @@ impl StreamTask {
         let now = self.resources.time.now;
         let mut fired = 0;
         while fired < FIRED_MAX && self.stop.is_none() && !self.is_full() {
+            if self.next_due().is_some_and(|due| due <= now) && !self.resources.admit_record() {
+                break;
+            }
             self.resources.begin_record();
             let Some(row) = self.resources.state.take_due(now) else { break };
             let timer = self.resources.state.timer(&row);

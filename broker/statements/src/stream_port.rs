@@ -347,6 +347,10 @@ impl LogAccess for NodeLogs {
         node.resources.batch_memory(&running.user(), self.tasks.clone())
     }
 
+    fn owner(&self) -> Option<String> {
+        Some(self.statement.as_ref()?.user())
+    }
+
     fn capacity(&self) -> Option<Box<dyn TaskCapacity>> {
         // The code of a pipeline in Rust could block while it holds a permit.
         let (running, node) = (self.statement.as_ref()?, self.node.upgrade()?);

@@ -136,6 +136,12 @@ pub trait LogAccess: Send + Sync {
         Some("this host calls no workers".to_owned())
     }
 
+    /// The user who owns the pipeline. Owners get equal parts of the stream threads. `None` stands for the
+    /// program that embeds the host, whose closures may block.
+    fn owner(&self) -> Option<String> {
+        None
+    }
+
     /// The threads and the memory for a task with a changelog; `None` if they are not limited.
     fn capacity(&self) -> Option<Box<dyn capacity::TaskCapacity>> {
         None

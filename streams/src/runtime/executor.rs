@@ -25,6 +25,7 @@ use std::sync::atomic::Ordering;
 use std::task::{Poll, Waker};
 use std::time::Instant;
 
+use bytes::Bytes;
 use vltava_protocol::ids::{LeaderEpoch, Timestamp, TopicPartition};
 use vltava_protocol::record::plain::lost_offsets;
 
@@ -45,6 +46,7 @@ use crate::runtime::waits::{Cause, WaitReason, WaitSchedule};
 use crate::runtime::{Job, Pause, RETRY, TaskBudget, Turn};
 use crate::state::output::OutputBatch;
 use crate::task::StreamTask;
+use crate::task::slice::TurnLimit;
 
 /// The only input. Tasks with several inputs have state, and run in [`stateful`](super::stateful).
 const INPUT: usize = 0;
@@ -87,6 +89,9 @@ pub(crate) struct TaskExecutor {
     wait_schedule: WaitSchedule,
     /// Set while it is throttled, because the pipeline has reached its limit of CPU time.
     throttled_until: Option<Instant>,
+    turn_limit: TurnLimit,
+    /// The size of the batches that it has read in its last turn.
+    backlog_bytes: usize,
 }
 
 enum InFlight {
@@ -137,6 +142,8 @@ impl TaskExecutor {
             read_error: None,
             wait_schedule: WaitSchedule::default(),
             throttled_until: None,
+            turn_limit: TurnLimit::None,
+            backlog_bytes: 0,
         }
     }
 
@@ -399,10 +406,11 @@ impl TaskExecutor {
             self.status.on_deleted_unread(self.pipeline.name(), lost.start, lost.end);
         }
         self.since = woken.unwrap_or(begun);
+        self.backlog_bytes = batches.iter().map(Bytes::len).sum();
+        self.task.limit_turn(self.turn_limit);
+        // After a pause, the next turn reads the rest again.
         self.task.noted(&mut self.notes, |task| {
-            for batch in &batches {
-                task.feed(INPUT, batch);
-            }
+            batches.iter().any(|batch| task.feed_until(INPUT, batch, Timestamp(i64::MAX)).is_some())
         });
         self.status.set_position(self.task.position(INPUT));
         self.status.set_works_since(None);
@@ -486,7 +494,16 @@ fn new_task(pipeline: &Shared, status: &TaskStatus) -> StreamTask {
 }
 
 impl Job for TaskExecutor {
+    fn limit_turn(&mut self, limit: TurnLimit) {
+        self.turn_limit = limit;
+    }
+
+    fn backlog_bytes(&self) -> usize {
+        self.backlog_bytes
+    }
+
     fn turn(&mut self, now: Instant, waker: &Waker) -> Turn {
+        self.backlog_bytes = 0;
         if self.watched != self.pipeline.changes() {
             self.watched = self.pipeline.changes();
             self.watch = None;

@@ -35,6 +35,8 @@ pub(crate) struct Inputs {
     awaits_tables: bool,
     /// Weighted inputs take turns. This one was fed last.
     last_fed: usize,
+    /// The size of the batches that could be processed after the last read.
+    backlog_bytes: usize,
 }
 
 struct Input {
@@ -109,7 +111,7 @@ impl Inputs {
         };
         let all = statuses.into_iter().map(input).collect();
         let cx = ReadContext { now: Instant::now(), waker: Waker::noop().clone() };
-        Self { all, cx, awaits_tables: false, last_fed: 0 }
+        Self { all, cx, awaits_tables: false, last_fed: 0, backlog_bytes: 0 }
     }
 
     /// Call this at the start of each turn.
@@ -166,6 +168,7 @@ impl Inputs {
 
     /// Drops what was read ahead, and what was known about the task's state.
     pub(crate) fn forget(&mut self) {
+        self.backlog_bytes = 0;
         for input in &mut self.all {
             input.ahead.clear();
             input.reader.cancel();
@@ -239,7 +242,14 @@ impl Inputs {
             }
         }
         let must_wait = self.lacks_contact();
-        Ok(self.all.iter().any(|it| !it.ahead.is_empty() && (it.is_weighted() || !must_wait)))
+        let ready = self.all.iter().filter(|it| it.is_weighted() || !must_wait);
+        let mut batches = ready.flat_map(|input| &input.ahead);
+        self.backlog_bytes = batches.clone().map(Bytes::len).sum();
+        Ok(batches.next().is_some())
+    }
+
+    pub(crate) fn backlog_bytes(&self) -> usize {
+        self.backlog_bytes
     }
 
     /// Whether the inputs that are merged by timestamp must wait for the leader of another one.
@@ -295,13 +305,15 @@ impl Inputs {
         }
     }
 
-    /// Feeds the task, oldest records first, until an input must be read again, or a schema fetched.
+    /// Feeds the task, oldest records first, until its turn is over, an input must be read again, or a
+    /// schema fetched.
     pub(crate) fn feed(&mut self, task: &mut StreamTask) {
         if !self.feed_weighted(task) {
             return;
         }
         while task.stopped().is_none()
             && !task.is_full()
+            && !task.is_turn_over()
             && !task.permits.is_waiting()
             && task.resources().schemas.wanted().is_none()
         {

@@ -11,6 +11,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
+use crate::runtime::schedule::Group;
 use crate::runtime::{Job, Runtime, Spawner, Turn};
 
 type Work = Box<dyn FnOnce() + Send>;
@@ -40,10 +41,11 @@ struct Lane {
 impl Runtime {
     /// The threads for one query of the user `owner`.
     #[doc(hidden)]
-    pub fn jobs(&self, _owner: &str) -> Jobs {
+    pub fn jobs(&self, owner: &str) -> Jobs {
+        let group = Group::query(owner);
         let (threads, waiting) = (self.spawner(), Arc::<Mutex<Waiting>>::default());
         let lane = |index| Lane { index, waiting: waiting.clone(), threads: threads.clone() };
-        let lanes = (0..threads.count()).map(|index| threads.spawn(Box::new(lane(index))));
+        let lanes = (0..threads.count()).map(|index| threads.spawn(Box::new(lane(index)), &group));
         Jobs { lanes: lanes.collect(), waiting: Arc::downgrade(&waiting) }
     }
 }

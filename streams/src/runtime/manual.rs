@@ -1,10 +1,12 @@
 //! Runs jobs step by step, without threads, at times that the caller chooses.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::{Job, Queue, Runtime, RuntimeConfig, Spawner, TaskBudget};
+use super::{Job, Queue, Runtime, RuntimeConfig, Spawner, TaskBudget, Turn};
 use crate::state::store::budget::StateBudget;
+use crate::task::slice::TurnLimit;
 
 impl Runtime {
     /// A runtime whose jobs get their turns from [`Runtime::give_turn`].
@@ -17,7 +19,8 @@ impl Runtime {
             state_memory_bytes: usize::MAX,
             state_directory: None,
         };
-        let queue = Queue::new(config, kept);
+        let queue = Queue::new(config, 0, kept);
+        queue.state.lock().manual = Some(VecDeque::new());
         let spawner = Spawner { disk_queue: queue.clone(), queue, started: None };
         Self { spawner, threads: Vec::new() }
     }
@@ -27,18 +30,23 @@ impl Runtime {
     pub(crate) fn give_turn(
         &self,
         now: Instant,
+        limit: TurnLimit,
         pick: impl FnOnce(usize) -> usize,
     ) -> Result<(), Option<Instant>> {
         let queue = &self.spawner.queue;
         let mut state = queue.state.lock();
         state.call_due(now);
-        if state.ready.len() > 1 {
-            let picked = pick(state.ready.len());
-            state.ready.swap(0, picked);
+        let ready = state.manual.as_mut().expect("it has no threads");
+        if ready.len() > 1 {
+            ready.swap(0, pick(ready.len()));
         }
-        let (id, slot) = state.take_ready(now)?;
+        let Some(id) = ready.pop_front() else { return Err(state.first_timer()) };
+        let mut slot = state.take(id);
         drop(state);
-        queue.turn(id, slot, || now);
+        match queue.run_job(&mut slot, limit, || now) {
+            Turn::Done => queue.state.lock().schedule.remove(id),
+            turn => queue.state.lock().put_back(id, slot, turn, now),
+        }
         Ok(())
     }
 

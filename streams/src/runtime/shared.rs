@@ -12,6 +12,7 @@ use vltava_protocol::ids::{Timestamp, TopicName, TopicPartition};
 
 use crate::log_access::LogAccess;
 use crate::runtime::jumps::Jumps;
+use crate::runtime::schedule::Group;
 use crate::runtime::sink_status::SinkTasks;
 use crate::runtime::task_status::TaskStatus;
 use crate::runtime::throttle::CpuShare;
@@ -36,6 +37,7 @@ pub(crate) struct Shared {
     tasks: RwLock<Vec<Arc<TaskStatus>>>,
     pub(crate) sinks: SinkTasks,
     pub(crate) cpu: CpuShare,
+    group: Group,
     /// The calls that the worker of each node has responded to within the contract. They show that it works
     /// for this step's events, which the calls of another step would not.
     pub(crate) successful_calls: Vec<AtomicU64>,
@@ -106,6 +108,7 @@ impl Shared {
         };
         Self {
             cpu: CpuShare::new(program.limits.cpu_share),
+            group: Group::pipeline(access.owner().as_deref()),
             successful_calls: program.nodes().iter().map(|_| AtomicU64::new(0)).collect(),
             program,
             access,
@@ -178,7 +181,7 @@ impl Shared {
 
     pub(crate) fn spawn(&self, job: Box<dyn Job>, threads: &Spawner) {
         self.running.fetch_add(1, Ordering::AcqRel);
-        let waker = threads.spawn(job);
+        let waker = threads.spawn(job, &self.group);
         self.wakers.lock().push(waker.clone());
         // The job may have missed an earlier wake-up.
         waker.wake();

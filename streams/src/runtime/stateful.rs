@@ -39,6 +39,7 @@ use crate::runtime::waits::WaitSchedule;
 use crate::runtime::{Job, Pause, Spawner, TaskBudget, Turn};
 use crate::state::changelog;
 use crate::state::output::producer_epoch;
+use crate::task::slice::TurnLimit;
 
 mod calls;
 mod checkpoints;
@@ -635,8 +636,7 @@ impl Job for StatefulExecutor {
         let begun = self.cx.pipeline.cpu.begin().filter(|_| is_limited);
         self.quota.begin(!self.log.is_replaying(), waker);
         self.cx.task.permits.begin_turn(waker);
-        let work_max = self.quota.work_max(self.cx.task.permits.holds_memory());
-        self.cx.task.resources_mut().begin_turn(work_max);
+        self.cx.task.resources_mut().begin_turn();
         let advanced = self.advance(waker);
         self.cx.task.release_permits();
         if !(self.cx.task.permits.is_waiting_to_start() && self.quota.extend()) {
@@ -662,6 +662,14 @@ impl Job for StatefulExecutor {
         let dues =
             [self.report(), entry_due, self.throttled_until, calls_due, self.schemas.due(now)];
         Turn::after(advanced, now, dues.into_iter().flatten().min())
+    }
+
+    fn limit_turn(&mut self, limit: TurnLimit) {
+        self.cx.task.limit_turn(limit);
+    }
+
+    fn backlog_bytes(&self) -> usize {
+        if self.cx.is_halted() { 0 } else { self.cx.inputs.backlog_bytes() }
     }
 
     #[cfg(test)]

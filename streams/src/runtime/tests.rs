@@ -48,8 +48,12 @@ impl Job for Slow {
 fn timer_due_during_a_turn_does_not_block_later_timers() {
     let runtime = Runtime::start(config(2)).unwrap();
     let (report, turns) = mpsc::channel();
-    runtime.spawner().spawn(Box::new(Slow { turns: 0, report }));
+    spawn(&runtime, Slow { turns: 0, report });
     assert_eq!(turns.recv_timeout(Duration::from_secs(30)), Ok(3));
+}
+
+fn spawn(runtime: &Runtime, job: impl Job + 'static) -> Waker {
+    runtime.spawner().spawn(Box::new(job), &Group::pipeline(None))
 }
 
 fn config(threads: usize) -> RuntimeConfig {
@@ -62,7 +66,7 @@ fn a_job_gets_the_turns_that_it_asks_for() {
     let (report, turns) = mpsc::channel();
     let soon = Instant::now() + Duration::from_millis(5);
     let asked = vec![Turn::Again, Turn::WaitUntil(soon), Turn::Wait, Turn::Done];
-    let waker = runtime.spawner().spawn(Box::new(Counting { turns: asked, report }));
+    let waker = spawn(&runtime, Counting { turns: asked, report });
     assert_eq!([turns.recv(), turns.recv(), turns.recv()], [Ok(3), Ok(2), Ok(1)]);
     assert!(Instant::now() >= soon);
     waker.wake_by_ref();
@@ -107,7 +111,7 @@ fn panic_of_a_job_is_reported_and_followed_by_a_pause() {
         let reports = events.clone();
         runtime.on_panic(move |_| reports.send("reported").unwrap());
         let begun = Instant::now();
-        runtime.spawner().spawn(Box::new(Panicking { can_recover, has_recovered: false, events }));
+        spawn(&runtime, Panicking { can_recover, has_recovered: false, events });
         for event in expected {
             assert_eq!(received.recv(), Ok(*event));
         }
@@ -138,7 +142,7 @@ fn thread_sleeps_in_proportion_to_its_cpu_time() {
     let config = RuntimeConfig { cpu_share: 0.25, ..config(1) };
     let runtime = Runtime::start(config).unwrap();
     let (report, turns) = mpsc::channel();
-    runtime.spawner().spawn(Box::new(Busy { turns: 5, report }));
+    spawn(&runtime, Busy { turns: 5, report });
     let turns: Vec<Instant> = turns.iter().collect();
     assert_eq!(turns.len(), 5);
     // Four sleeps of three bursts each, and the next burst.
@@ -159,15 +163,15 @@ fn idle_thread_takes_a_job_whose_timer_it_does_not_know() {
     let runtime = Runtime::start(config(2)).unwrap();
     let spawner = runtime.spawner();
     let (report, turns) = mpsc::channel();
-    spawner.spawn(Box::new(Counting { turns: vec![Turn::Wait, Turn::Done], report }));
+    spawn(&runtime, Counting { turns: vec![Turn::Wait, Turn::Done], report });
     assert_eq!(turns.recv(), Ok(1));
-    while spawner.queue.state.lock().idle < 2 {
+    while spawner.queue.state.lock().idle.len() < 3 {
         thread::yield_now();
     }
     let (now, (_release, wait)) = (Instant::now(), mpsc::channel());
     spawner.queue.state.lock().jobs.get_mut(&0).unwrap().timer = Some(now);
     spawner.queue.state.lock().timers.push(Reverse((now, 0)));
-    spawner.spawn(Box::new(Blocked(wait)));
+    spawn(&runtime, Blocked(wait));
     assert_eq!(turns.recv_timeout(Duration::from_secs(30)), Ok(0));
 }
 
@@ -177,12 +181,12 @@ fn blocked_turn_delays_no_other_job() {
     let blocked: Vec<_> = (0..3)
         .map(|_| {
             let (release, wait) = mpsc::channel();
-            runtime.spawner().spawn(Box::new(Blocked(wait)));
+            spawn(&runtime, Blocked(wait));
             release
         })
         .collect();
     let (report, turns) = mpsc::channel();
-    runtime.spawner().spawn(Box::new(Counting { turns: vec![Turn::Done], report }));
+    spawn(&runtime, Counting { turns: vec![Turn::Done], report });
     assert_eq!(turns.recv(), Ok(0));
     drop(blocked);
 }
@@ -192,9 +196,7 @@ fn jobs_are_spread_and_end_with_the_runtime() {
     let runtime = Runtime::start(config(2)).unwrap();
     let (report, turns) = mpsc::channel();
     for _ in 0..4 {
-        runtime
-            .spawner()
-            .spawn(Box::new(Counting { turns: vec![Turn::Wait], report: report.clone() }));
+        spawn(&runtime, Counting { turns: vec![Turn::Wait], report: report.clone() });
     }
     drop(report);
     for _ in 0..4 {
@@ -202,4 +204,22 @@ fn jobs_are_spread_and_end_with_the_runtime() {
     }
     drop(runtime);
     assert!(turns.recv().is_err(), "the jobs are gone");
+}
+
+#[test]
+fn blocked_turn_of_a_busy_pipeline_delays_no_other_busy_one() {
+    let runtime = Runtime::start(config(1)).unwrap();
+    let (begin, begun) = mpsc::channel();
+    let (release, wait) = mpsc::channel::<()>();
+    let blocked = runtime.jobs("ada");
+    blocked.spawn(Box::new(move || {
+        begin.send(()).unwrap();
+        wait.recv().ok();
+    }));
+    begun.recv().unwrap();
+    let (report, turns) = mpsc::channel();
+    let job = Box::new(Counting { turns: vec![Turn::Done], report });
+    runtime.spawner().spawn(job, &Group::query("bob"));
+    assert_eq!(turns.recv_timeout(Duration::from_secs(30)), Ok(0));
+    drop(release);
 }

@@ -11,13 +11,11 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::log_access::quota::{Admission, TaskQuota, Usage};
-use crate::runtime::thread_time;
+use crate::task::slice::thread_time;
 
 /// How much of its unused share a pipeline may use later, at once.
 const CREDIT: Duration = Duration::from_secs(1);
 const SHARE_MIN: f64 = 0.01;
-/// The [work](crate::count_work) at which the turn of a task with a quota ends, even within a batch.
-const TURN_WORK_MAX: usize = 64 << 20;
 
 /// The share of a pipeline, and its clock.
 pub(crate) struct CpuShare {
@@ -100,15 +98,6 @@ impl QuotaGate {
         }
         if self.admission == Admission::GrantedAfterWait && !has_more {
             self.admission = Admission::Granted;
-        }
-    }
-
-    /// The most work in this turn. It is also limited if the task holds memory that others may wait for.
-    pub(crate) fn work_max(&self, holds_memory: bool) -> usize {
-        if self.admission == Admission::Unlimited && !holds_memory {
-            usize::MAX
-        } else {
-            TURN_WORK_MAX
         }
     }
 

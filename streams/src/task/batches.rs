@@ -103,6 +103,9 @@ impl StreamTask {
                     break;
                 }
             };
+            if header.attributes.codec() != Some(Codec::None) {
+                self.resources.slice.check_next();
+            }
             if !std::mem::replace(&mut is_charged, true) {
                 self.resources.usage.read_bytes += batch.len();
             }
@@ -149,7 +152,7 @@ impl StreamTask {
             if rest.is_due && !self.is_full() {
                 self.fire();
             }
-            if !rest.is_due || self.is_full() || self.stop.is_some() {
+            if !rest.is_due || self.is_full() || self.is_turn_over() || self.stop.is_some() {
                 self.inputs[input].rest = Some((part, rest.bytes));
                 return Some(rest);
             }

@@ -339,7 +339,7 @@ pub trait Processor<K: Format, V: Format>: Send {
                 let is_early = raw.timestamp > run.until || !run.has_schemas(&raw, batch.header);
                 let is_due = !is_early && run.task.state.next_due.is_some_and(|due| due <= now);
                 let is_full = run.task.is_full(run.bytes_max);
-                if is_early || is_due || is_full {
+                if is_early || is_due || is_full || !run.task.admit_record() {
                     if is_due {
                         run.task.time.now = now;
                     }

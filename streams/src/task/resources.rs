@@ -25,6 +25,7 @@ use crate::task::resources::failures::Failures;
 use crate::task::resources::outputs::{OutputId, Outputs};
 use crate::task::resources::paged::Paged;
 use crate::task::resources::sending::Sending;
+use crate::task::slice::Slice;
 use crate::task::time::TaskTime;
 use crate::task::trace::Trace;
 use crate::task::work;
@@ -62,8 +63,10 @@ pub struct Resources {
     outlets: Vec<Meter>,
     /// The [work] for the records of this step, without the current one.
     work: usize,
-    /// The work at which the task is full.
+    /// The work at which the task of a query is full.
     pub(crate) work_max: usize,
+    /// What is left of the task's turn on a stream thread.
+    pub(super) slice: Slice,
     /// The bytes that the task has read and written since they were last charged.
     pub(crate) usage: Usage,
     /// Records read, without watermarks and without tables that are only looked up.
@@ -96,6 +99,7 @@ impl Resources {
             nodes,
             work: 0,
             work_max: usize::MAX,
+            slice: Slice::default(),
             usage: Usage::default(),
             records: 0,
             records_max: u64::MAX,
@@ -110,13 +114,18 @@ impl Resources {
         self.nodes.iter().any(|node| node.site.file().is_none())
     }
 
-    /// Starts a turn in which the task is full after this much [work].
-    pub(crate) fn begin_turn(&mut self, work_max: usize) {
+    /// Starts a turn.
+    pub(crate) fn begin_turn(&mut self) {
         // What this thread has counted so far may be the work of another task.
         work::take();
         self.work = 0;
-        self.work_max = work_max;
         self.schemas.reclaim();
+    }
+
+    /// Returns whether the turn has time for another record or timer. Call it only if one is next.
+    #[inline]
+    pub(super) fn admit_record(&mut self) -> bool {
+        self.slice.admit(self.work.saturating_add(work::of_record()))
     }
 
     /// Starts a record. The previous one can no longer be rolled back.

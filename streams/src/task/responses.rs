@@ -48,11 +48,13 @@ impl StreamTask {
         }
     }
 
-    /// Applies the items of a completed call, until the task stops or its next entry is large enough. Returns
-    /// whether it has applied all.
+    /// Applies the items of a completed call, until the task stops, its next entry is large enough, or its
+    /// turn is over. Returns whether it has applied all.
     pub(crate) fn apply(&mut self, call: &mut Call) -> bool {
         while self.stop.is_none()
             && !self.resources.is_step_full(self.step_bytes_max)
+            && !call.items.is_empty()
+            && self.resources.admit_record()
             && let Some(mut item) = call.items.pop_front()
         {
             let now = self.resources.time.now;

@@ -25,6 +25,7 @@ mod patterns;
 mod schemas;
 mod tables;
 mod topics;
+mod turns;
 mod weighted;
 mod workers;
 

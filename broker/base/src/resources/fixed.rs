@@ -36,8 +36,9 @@ fixed_pools! {
     /// Readers that wait for memory. They must not fill the blocking pool: a producer needs it to release
     /// that memory.
     Readers: 128, 32, 0;
-    /// The threads on which the SQL pipelines of one owner process records. A small node has fewer.
-    TaskThreads: usize::MAX, if cores > 8 { cores } else { 8 }, 0;
+    /// The threads on which the SQL pipelines of one owner process records. They include the spare one, so
+    /// that a light pipeline does not wait for its owner's busy ones. A small node has fewer.
+    TaskThreads: usize::MAX, if cores >= 8 { cores + 1 } else { 8 }, 0;
 
     /// Long Kafka requests. Some wait for others, so a core has several. A small node has fewer per user.
     KafkaLongRequests: 4 * cores, 2 * cores, 1;

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use vltava_protocol::ids::{Offset, Timestamp};
 
 use super::execution::Execution;
+use crate::bugs::{Bug, planted};
 use crate::log_access::capacity::Permit;
 use crate::log_access::{AppendError, PartitionAccess, Pending, Position};
 use crate::permits::Permits;
@@ -53,6 +54,7 @@ impl OpenStep {
             && cx.now < self.begun + OPEN_MAX
             && cx.task.step_bytes() < bytes_max
             && cx.task.inboxes().all.is_empty()
+            && !(planted(Bug::TurnEndsStep) && cx.task.is_turn_over())
             && !(cx.task.is_full() || cx.is_halted() || cx.inputs.first().has_requests())
     }
 }

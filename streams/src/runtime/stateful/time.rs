@@ -93,7 +93,7 @@ impl Timekeeper {
     /// do now, and when to call it again. A node without contact to a leader does not know whether an input
     /// is silent.
     pub(super) fn pass(&mut self, cx: &mut Execution, has_read: bool) -> (bool, Option<Instant>) {
-        if has_read {
+        if has_read || cx.task.is_turn_over() {
             self.wake(cx);
             return (true, None);
         }
