@@ -90,7 +90,8 @@ pub(super) fn add(suite: &mut Suite) {
     start::add(suite);
     add_programs(suite, &Shared::new(4, secured_broker));
     rotation::add(suite);
-    suite.add(tenant::hostile_tenant_is_limited_and_disturbs_no_other).takes(2, 100);
+    suite.add(tenant::hostile_tenant_is_limited_while_another_is_served).takes(2, 100);
+    suite.add(tenant::pipelines::pipeline_advances_beside_those_of_another_tenant).takes(10, 100);
     suite.add(tenant::shortage::tenants_together_stay_within_the_memory).takes(10, 100);
     suite.add(pages::browser_logs_in).needs(&[Need::Browser]).takes(5, 100);
     suite

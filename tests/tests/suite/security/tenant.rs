@@ -1,7 +1,7 @@
 //! A hostile tenant takes all that it can get of everything, while another one writes 1,000 records a second.
 //!
 //! By default the limits are low, and the test ends once each has been reached. These variables turn it into
-//! a measurement with the default limits, which adds a pipeline of each tenant, and checks the rate:
+//! a measurement with the default limits, which adds pipelines of each tenant, and checks the rate:
 //!
 //! | variable | meaning |
 //! | --- | --- |
@@ -32,7 +32,7 @@ use crate::suite::{BINARY, vltava};
 
 mod attacks;
 mod http_attacks;
-mod pipelines;
+pub(super) mod pipelines;
 mod postgres_attacks;
 pub(super) mod shortage;
 
@@ -57,7 +57,7 @@ const LOW_LIMITS: [(&str, &str); 7] = [
     ("user.max.transactional.ids", "20"),
 ];
 
-pub(super) fn hostile_tenant_is_limited_and_disturbs_no_other() -> Tested {
+pub(super) fn hostile_tenant_is_limited_while_another_is_served() -> Tested {
     let seconds =
         std::env::var("VLTAVA_TEST_TENANT_SECONDS").ok().map(|it| it.parse()).transpose()?;
     let duration = seconds.map(Duration::from_secs);
@@ -97,7 +97,7 @@ fn measure(
     let writes = attack_within(broker, memory_bytes, || {
         let writes = pipelines::probe(broker, honest, "under attack", || {
             pipelines::feed_bombs(broker, duration)?;
-            attack(broker, hostile, honest, Some(duration))
+            pipelines::beside_light_ones(broker, || attack(broker, hostile, honest, Some(duration)))
         })?;
         println!("the hostile pipeline is {}", Sql::at(broker.admin()).report("hostile")?["state"]);
         Ok(writes)
