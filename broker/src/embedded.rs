@@ -325,8 +325,8 @@ impl Config {
         Self { workers: Some(threads.max(1)), ..self }
     }
 
-    /// The number of threads that run pipelines, at least 1; by default, one per core. Sets the
-    /// key `streams.threads`.
+    /// The number of threads for busy pipelines and queries, at least 1; by default, one per core. Light
+    /// pipelines have one more. Sets the key `streams.threads`.
     #[must_use]
     pub fn stream_threads(self, threads: usize) -> Self {
         self.set("streams.threads", &threads.max(1).to_string())

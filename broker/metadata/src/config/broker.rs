@@ -525,7 +525,8 @@ config_table! {
     /// setting.
     streams_task_uncommitted_bytes: i32 =
         key("streams.task.uncommitted.bytes", "8388608").at_least(1);
-    /// The number of pipeline threads; by default, one per core. Not a Kafka setting.
+    /// The number of threads that busy pipelines and SQL queries share; by default, one per core. Light
+    /// pipelines have one more. Not a Kafka setting.
     streams_threads: Option<i32> = unset("streams.threads").between(1, 1024);
     /// Principals that have all permissions, separated by semicolons, such as `User:admin`.
     super_users: String = key("super.users", "");
