@@ -19,7 +19,7 @@ use super::outbound::TIMEOUT;
 /// The most connections that are kept for all servers.
 const IDLE_MAX: usize = 8;
 /// An older connection is not used, because a server or a firewall may be about to drop it.
-const IDLE_TIME_MAX: Duration = Duration::from_secs(5);
+const IDLE_TIME_MAX: Duration = Duration::from_secs(4);
 
 /// Opens connections, and keeps the idle ones.
 pub struct HttpPool {
@@ -58,6 +58,11 @@ impl HttpPool {
             idle.push(IdleConnection { url, since: Instant::now(), connection });
         }
         head
+    }
+
+    /// Closes all idle connections.
+    pub fn clear(&self) {
+        self.idle.lock().clear();
     }
 
     fn take_idle(&self, url: &Uri) -> Option<Connection> {

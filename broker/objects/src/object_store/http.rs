@@ -71,7 +71,8 @@ impl HttpService for Http {
         let connection = step(&server, outbound::TIMEOUT, opening).await?;
         let limit = transfer_timeout(body.len() as u64);
         let sending = connection.send(Request::from_parts(head, Full::new(body)));
-        let mut response = step(&server, limit, sending).await?;
+        // The server may have forgotten the idle connections too, and each would use up one attempt.
+        let mut response = step(&server, limit, sending).await.inspect_err(|_| self.0.clear())?;
         let status = response.head.status;
         if !status.is_success() {
             let reading = read(&mut response, 0, ERROR_BYTES_MAX);
