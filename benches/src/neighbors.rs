@@ -270,7 +270,7 @@ impl Probe {
     }
 }
 
-/// Gives two owners the same work on two threads, and compares their times until one of them has finished.
+/// Gives two owners the same work on two threads, and compares their progress until one of them has finished.
 fn compare_owners(options: &Options, binary: &Path) -> Tested {
     let settings = ["streams.threads=2", "postgres.authentication=scram-sha-256"].map(String::from);
     let broker = shop::start(binary, &[&settings, &options.set[..]].concat())?;
@@ -295,9 +295,8 @@ fn compare_owners(options: &Options, binary: &Path) -> Tested {
     let admin = Admin::of(&broker);
     let reports =
         || -> Tested<_> { Ok([admin.status(OWNER_TASKS[0].0)?, admin.status(OWNER_TASKS[1].0)?]) };
-    let has_finished = |report: &PipelineStatus| {
-        report.tasks.iter().map(|task| task.position).sum::<i64>() == i64::from(records)
-    };
+    let read = |report: &PipelineStatus| report.tasks.iter().map(|task| task.position).sum::<i64>();
+    let has_finished = |report: &PipelineStatus| read(report) == i64::from(records);
     let before = reports()?;
     if before.iter().any(has_finished) {
         return Err(BenchError::TooShort("a pipeline").into());
@@ -310,8 +309,9 @@ fn compare_owners(options: &Options, binary: &Path) -> Tested {
     let after = within(TIMEOUT, "a pipeline has read its backlog", || {
         Ok(Some(reports()?).filter(|both| both.iter().any(has_finished)))
     })?;
-    let [narrow, wide] = [0, 1].map(|at| after[at].busy_seconds - before[at].busy_seconds);
-    print_head(&["busy seconds of the owner with 2 tasks", "with 32 tasks", "ratio (at most 1.5)"]);
-    println!("| {narrow:.2} | {wide:.2} | {:.2} |", narrow.max(wide) / narrow.min(wide));
+    // Each record costs both pipelines the same CPU time.
+    let [narrow, wide] = [0, 1].map(|at| (read(&after[at]) - read(&before[at])) as f64);
+    print_head(&["records of the owner with 2 tasks", "with 32 tasks", "ratio (at most 1.5)"]);
+    println!("| {narrow} | {wide} | {:.2} |", narrow.max(wide) / narrow.min(wide));
     Ok(())
 }

@@ -258,6 +258,9 @@ fn check_rows(sql: &str, mut found: Vec<String>, mut expected: Vec<String>) -> T
 
 fn print_ratios(all: &[Figures]) {
     print_head(&["ratio", "measured", "target"]);
+    if all.len() < QUERIES.len() {
+        println!("| only {} of the {} queries have run | | |", all.len(), QUERIES.len());
+    }
     let over = over(all.iter().any(|it| it.is_canceled));
     let cpu = median(all.iter().map(|it| it.cpu_ratio));
     println!("| CPU time ÷ DuckDB's, median | {over}{cpu:.2} | at most 3 |");

@@ -20,7 +20,7 @@ COLUMNS = {
 }
 
 os.chdir(sys.argv[1])
-database = duckdb.connect(config={"threads": 2})
+database = duckdb.connect(config={"threads": len(os.sched_getaffinity(0))})
 database.execute("SET enable_progress_bar = false")
 for name, columns in COLUMNS.items():
     source = f"read_json('{name}.jsonl', format = 'newline_delimited', columns = {columns})"
