@@ -2,7 +2,7 @@
 //! messages to a [`PeerService`].
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -138,19 +138,11 @@ pub fn start(
                     let shared = shared.clone();
                     let watchdog = watchdog.clone();
                     connections.spawn(async move {
-                            let served = watchdog.catch(serve(&shared, stream, from.ip())).await;
-                            match served.unwrap_or(Ok(())) {
-                                // The data cannot be decoded: the node has another version,
-                                // or the data is damaged.
-                                Err(error) if error.kind() == io::ErrorKind::Other => {
-                                    tracing::warn!(%from, %error, "cannot decode a message from a node");
-                                }
-                                Err(error) => {
-                                    tracing::debug!(%from, %error, "a node's connection closed");
-                                }
-                                Ok(()) => {}
-                            }
-                        });
+                        let served = watchdog.catch(serve(&shared, stream, from.ip())).await;
+                        if let Some(Err(error)) = served {
+                            log_end(from, &error);
+                        }
+                    });
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a node's connection");
@@ -161,6 +153,15 @@ pub fn start(
         }
     });
     Task::new(task)
+}
+
+fn log_end(from: SocketAddr, error: &io::Error) {
+    // The node has another version, or the data is damaged.
+    if error.kind() == io::ErrorKind::Other {
+        tracing::warn!(%from, %error, "cannot decode a message from a node");
+    } else {
+        tracing::debug!(%from, %error, "a node's connection closed");
+    }
 }
 
 impl<S: PeerService> Shared<S> {
