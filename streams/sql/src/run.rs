@@ -11,7 +11,7 @@
 //! ```
 //!
 //! Between these, the caller makes the [calls to workers](Run::take_call). A caller with [threads](Threads)
-//! uses the two halves of a step instead: [`Run::poll`], which is cheap and starts jobs, and [`Run::compute`].
+//! uses the two halves of a step: [`Run::poll`], which is cheap and starts jobs, and [`Run::compute`].
 //!
 //! **Invariant:** a result is complete, or says what it lacks. Memory is bounded by the disk or an error,
 //! never by dropping records.
@@ -67,7 +67,7 @@ const END_OF_TIME: Timestamp = Timestamp(i64::MAX / 2);
 /// The inputs of weighted operators that can wait together within the memory of a query.
 const POSTPONED_INPUTS: usize = 128;
 
-/// The [work](Stepper::work) at which [`Run::compute`] and [`Run::close`] return. It takes a few milliseconds.
+/// The [work](Stepper::work) at which [`Run::compute`] and [`Run::close`] return: a few milliseconds.
 const CALL_WORK_MAX: usize = 1 << 20;
 
 const EXPIRED: &str = "to close the last windows, time has advanced so far that all rows of the tables with \
@@ -140,6 +140,8 @@ pub struct Run {
     stepper: Option<Stepper>,
     /// Whether the stepper may have work left.
     is_working: bool,
+    /// The number of its steps.
+    steps: u64,
     results: Results,
     join_keys: JoinKeys,
     /// The latest timestamp of the rows that operators over streams have got from other tasks.
@@ -213,6 +215,7 @@ impl Run {
             sources,
             stepper,
             is_working: false,
+            steps: 0,
             results,
             bytes_max: limits.bytes_max,
             lender: Lender::default(),
@@ -342,8 +345,15 @@ impl Run {
     fn must_return(&self, start: usize) -> bool {
         // Only the caller can take the rows that this work has made.
         self.work_done().wrapping_sub(start) >= CALL_WORK_MAX.min(self.bytes_max / 16)
+            // Each part is sorted alone, so its end must not depend on when the call began.
+            || self.results.has_part(self.progress())
             || self.calls.is_open()
             || self.interruption().is_some()
+    }
+
+    /// About how many records the results so far come from.
+    fn progress(&self) -> u64 {
+        self.scan.as_ref().map_or(self.inputs.records, Scan::progress)
     }
 
     fn records_read(&self) -> u64 {
@@ -421,7 +431,7 @@ impl Run {
     /// The rows that can be sent now, and that the answer then lacks. With [`Mode::Changes`], these are all
     /// new rows. With [`Mode::Answer`], rows that no later one can displace are returned in larger parts.
     pub fn take_rows(&mut self) -> Vec<Row> {
-        self.results.take_ready(self.inputs.records)
+        self.results.take_ready(self.progress())
     }
 
     /// Counts the rows of tables that fail at present as rejected.
@@ -434,6 +444,12 @@ impl Run {
     /// The records that have failed or were late since the last call, up to a limit.
     pub fn take_rejected(&mut self) -> Vec<Rejected> {
         self.results.take_rejected()
+    }
+
+    /// For tests: the number of steps of the later stages, and of the batches that jobs have passed to them.
+    #[doc(hidden)]
+    pub fn effort(&self) -> (u64, u64) {
+        (self.steps, self.scan.as_ref().map_or(0, |scan| scan.delivered_batches))
     }
 
     /// The number of all records so far that have failed or were late.
@@ -524,6 +540,7 @@ impl Run {
                 batch.owned_records().for_each(|record| results.add(topic, record));
             }
         });
+        self.steps += 1;
         self.is_working = matches!(stepped, Ok(true));
         self.prepare_call();
         // A failed read from the disk can be the cause of a stop.

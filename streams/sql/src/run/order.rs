@@ -64,9 +64,9 @@ impl Order {
     }
 }
 
-/// Whether the results of an operator with a store may depend on when the time of its task advances. In a scan,
-/// a record that the first stage drops does not advance it. Most operators of a query wait for the end of the
-/// input, and event time does not advance before that.
+/// Whether the results of an operator with a store may depend on when the time of its task advances. In a
+/// scan, a record that the first stage drops does not advance it. Most operators of a query wait for the end
+/// of the input, and event time does not advance before that.
 fn follows_time(kind: OperatorKind, is_timed: bool) -> bool {
     match kind {
         OperatorKind::OverTime => !is_timed,

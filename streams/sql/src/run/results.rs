@@ -348,16 +348,21 @@ impl Results {
         }
     }
 
+    /// Whether a part of an answer is ready to be taken.
+    pub(super) fn has_part(&self, records: u64) -> bool {
+        let is_final = match self.choice {
+            Choice::Sorted => false,
+            Choice::First => true,
+            Choice::Newest => self.rows_max == usize::MAX,
+        };
+        let is_due = self.bytes >= PART_BYTES || records - self.taken_at >= PART_RECORDS;
+        self.mode == Mode::Answer && is_final && is_due && !self.entries.is_empty()
+    }
+
     /// See [`Run::take_rows`](super::Run::take_rows). `records` is the number of all that were read.
     pub(super) fn take_ready(&mut self, records: u64) -> Vec<Row> {
         if self.mode != Mode::Changes {
-            let is_final = match self.choice {
-                Choice::Sorted => false,
-                Choice::First => true,
-                Choice::Newest => self.rows_max == usize::MAX,
-            };
-            let is_due = self.bytes >= PART_BYTES || records - self.taken_at >= PART_RECORDS;
-            if self.mode == Mode::Try || !is_final || !is_due || self.entries.is_empty() {
+            if !self.has_part(records) {
                 return Vec::new();
             }
             self.choose();

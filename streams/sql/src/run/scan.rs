@@ -8,8 +8,8 @@
 //! sorting by the latest timestamp of each partition so far, which a job can compute alone.
 //!
 //! **Invariant:** the merged outputs, their groups, and the first error do not depend on when jobs end. An
-//! output is merged only when no partition can have an earlier one. The partition that may have the next output
-//! always continues; the others run ahead only while there is memory.
+//! output is merged only when no partition can have an earlier one. The partition that may have the next
+//! output always continues; the others run ahead only while there is memory.
 
 use std::cmp::Reverse;
 use std::collections::binary_heap::PeekMut;
@@ -41,6 +41,8 @@ const OUTPUT_BYTES_MAX: usize = 512 << 10;
 const INFLATED_BYTES_FIRST: usize = 1 << 20;
 /// The size of the outputs that the later stages get at once.
 const GROUP_BYTES_MAX: usize = 128 << 10;
+/// The size of the first group. It doubles with each one, so `ORDER BY … LIMIT` soon has a cutoff.
+const GROUP_BYTES_FIRST: usize = 4 << 10;
 /// A group is also complete with this many [marks](MARKED_OFFSETS).
 const GROUP_MARKS_MAX: usize = 16;
 /// The size at which the open step of a task ends.
@@ -64,12 +66,15 @@ pub(super) struct Scan {
     merged: VecDeque<Merged>,
     /// The number of the complete groups in `merged`.
     groups: usize,
-    /// The size of the group after them, and the size at which that is complete.
+    /// The size of the group after them, and the size at which that is complete, and the limit of that size.
     group_bytes: usize,
+    group_bytes_wanted: usize,
     group_bytes_max: usize,
     group_marks: usize,
     /// See [`Self::progress`].
     progress: u64,
+    /// The number of batches that the later stages have got.
+    pub(super) delivered_batches: u64,
     /// The bytes of the batches that no scanner has got yet.
     unread_bytes: usize,
     /// The bytes of the outputs that have left their scanners.
@@ -77,7 +82,9 @@ pub(super) struct Scan {
     /// The memory of the run, and what the rest of the run uses.
     bytes_max: usize,
     other_bytes: usize,
+    /// The number of unfinished jobs, and of all that have started while the later stages had work.
     jobs: usize,
+    recent_jobs: usize,
     /// Each job returns its scanner, with the indexes of its partition and its slot.
     ended: (Sender<Ended>, Receiver<Ended>),
     records: u64,
@@ -178,8 +185,10 @@ impl Scan {
             merged: VecDeque::new(),
             groups: 0,
             group_bytes: 0,
+            group_bytes_wanted: GROUP_BYTES_FIRST,
             group_marks: 0,
             progress: 0,
+            delivered_batches: 0,
             group_bytes_max: if merge.is_stepwise {
                 0
             } else {
@@ -190,6 +199,7 @@ impl Scan {
             bytes_max,
             other_bytes: 0,
             jobs: 0,
+            recent_jobs: 0,
             ended: channel(),
             records: 0,
         }
@@ -228,8 +238,8 @@ impl Scan {
         self.records
     }
 
-    /// About how many records the delivered outputs come from. Unlike [`Self::records`], it does not depend on
-    /// when jobs end.
+    /// About how many records the delivered outputs come from. Unlike [`Self::records`], it does not depend
+    /// on when jobs end.
     pub(super) fn progress(&self) -> u64 {
         self.progress
     }
@@ -315,8 +325,8 @@ impl Scan {
                 drop(first);
                 self.group_bytes += output.bytes();
                 self.group_marks += usize::from(output.batch.is_none());
-                let is_full =
-                    self.group_bytes >= self.group_bytes_max || self.group_marks >= GROUP_MARKS_MAX;
+                let is_full = self.group_bytes >= self.group_bytes_wanted.min(self.group_bytes_max)
+                    || self.group_marks >= GROUP_MARKS_MAX;
                 let ends_group = is_full && output.ends_part;
                 self.merged.push_back(Merged::Output(output));
                 if ends_group {
@@ -337,6 +347,7 @@ impl Scan {
     fn end_group(&mut self) {
         self.group_marks = 0;
         if std::mem::take(&mut self.group_bytes) > 0 {
+            self.group_bytes_wanted = GROUP_BYTES_MAX.min(2 * self.group_bytes_wanted);
             self.merged.push_back(Merged::GroupEnd);
             self.groups += 1;
         }
@@ -352,6 +363,7 @@ impl Scan {
             match self.merged.pop_front().expect("each complete group has an end") {
                 Merged::Output(output) => {
                     self.output_bytes -= output.bytes();
+                    self.delivered_batches += u64::from(output.batch.is_some());
                     match output.batch {
                         Some(batch) => stepper.deliver(batch),
                         None => self.progress += MARKED_OFFSETS.unsigned_abs(),
@@ -380,6 +392,7 @@ impl Scan {
         let awaited = self.first().filter(|_| !is_working && self.groups == 0);
         let mut chosen = None;
         if let Some(at) = awaited {
+            self.recent_jobs = 0;
             let partition = &self.partitions[at];
             if let Some(step) = partition.front().map_or(Ok(None), |it| self.obstacle(it))? {
                 return Ok(Polled::Step(step));
@@ -397,6 +410,11 @@ impl Scan {
             }
         }
         let all = || self.partitions.iter().enumerate();
+        if awaited.is_none() && self.recent_jobs >= jobs_max {
+            // Fast jobs would otherwise fill all memory for running ahead before any row is sent.
+            self.recent_jobs = 0;
+            return Ok(Polled::Compute);
+        }
         if chosen.is_none() && self.jobs < jobs_max {
             let runnable = all().filter_map(|(at, it)| Some((at, it, it.runnable(scanners_max)?)));
             let fitting = runnable.filter(|(_, it, slot)| self.need_of(it, *slot) <= room);
@@ -415,7 +433,11 @@ impl Scan {
                 return Ok(partition.read());
             }
         }
-        Ok(if awaited.is_some() { Polled::Wait } else { Polled::Compute })
+        if awaited.is_some() {
+            return Ok(Polled::Wait);
+        }
+        self.recent_jobs = 0;
+        Ok(Polled::Compute)
     }
 
     /// Why the scanner that may have the next output cannot continue, if it cannot. The others report nothing
@@ -487,11 +509,10 @@ impl Scan {
     ) {
         let partition = &self.partitions[at];
         let limits = JobLimits {
-            output_bytes: self.output_bytes_max(),
-            inflated_bytes: partition.inflated_bytes_max.min(self.inflated_bytes_max()),
+            outputs: self.output_bytes_max(),
+            inflated: partition.inflated_bytes_max.min(self.inflated_bytes_max()),
             // All open steps together take at most a quarter of the memory.
-            step_bytes: STEP_BYTES_MAX
-                .min(self.bytes_max / 4 / (self.partitions.len() * scanners_max)),
+            step: STEP_BYTES_MAX.min(self.bytes_max / 4 / (self.partitions.len() * scanners_max)),
         };
         let fields = fields.lend(partition.topic.as_str());
         let reserved_bytes = self.need_of(partition, slot);
@@ -500,6 +521,7 @@ impl Scan {
         let mut scanner = place.scanner.take().expect("it has no job");
         scanner.fields = fields;
         self.jobs += 1;
+        self.recent_jobs += 1;
         let ended = self.ended.0.clone();
         threads.spawn(Box::new(move || {
             scanner.run(limits);

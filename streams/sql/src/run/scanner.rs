@@ -49,11 +49,11 @@ pub(super) struct Output {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct JobLimits {
     /// The job ends when it has written this much.
-    pub(super) output_bytes: usize,
+    pub(super) outputs: usize,
     /// The records of one compressed batch.
-    pub(super) inflated_bytes: usize,
+    pub(super) inflated: usize,
     /// The step of the task ends when it is larger.
-    pub(super) step_bytes: usize,
+    pub(super) step: usize,
 }
 
 /// A task, the batches that it has yet to process, and the outputs that have yet to be merged.
@@ -136,7 +136,7 @@ impl Scanner {
     }
 
     fn try_run(&mut self, limits: JobLimits) -> Result<(), RunError> {
-        let output_bytes_max = self.output_bytes + limits.output_bytes;
+        let output_bytes_max = self.output_bytes + limits.outputs;
         let mut work = 0;
         self.too_small = None;
         while work < JOB_WORK_MAX && self.output_bytes <= output_bytes_max {
@@ -144,7 +144,7 @@ impl Scanner {
                 if self.input.is_empty() || self.too_small.is_some() {
                     break;
                 }
-                work += self.open_batch(limits.inflated_bytes)?;
+                work += self.open_batch(limits.inflated)?;
                 continue;
             };
             let Current { batch, from, until, records_max } = &current;
@@ -154,7 +154,7 @@ impl Scanner {
                 self.current = Some(current);
                 break;
             }
-            work += PART_WORK + self.take_outputs(limits.step_bytes)?;
+            work += PART_WORK + self.take_outputs(limits.step)?;
             let Some(next) = next else {
                 if std::mem::take(&mut self.is_marked) {
                     let mark = Output { time: self.time, batch: None, ends_part: true };

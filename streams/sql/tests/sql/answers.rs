@@ -128,7 +128,7 @@ fn groups_are_sent_in_parts() {
 #[test]
 fn rare_row_does_not_wait_for_the_end_of_a_long_scan() {
     let limits = Limits { rows_max: usize::MAX, ..LIMITS };
-    assert_eq!(stream("SELECT n FROM t WHERE n = 7", 101_000, limits).0, [1]);
+    assert_eq!(stream("SELECT n FROM t WHERE n = 7", 140_000, limits).0, [1]);
 }
 
 #[test]

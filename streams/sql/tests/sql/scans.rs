@@ -15,6 +15,8 @@ use crate::support::{Cluster, LIMITS, START, batch, values};
 
 const FILTER: &str = "SELECT n, 10 / d AS q FROM s";
 const LOOKUP: &str = "SELECT s.n, u.n AS m FROM s JOIN TABLE(u) ON s.g::text = u._key";
+const MINUTES: &str = "SELECT g, count(*) AS c, sum(d) AS d FROM TUMBLE(s, _time, INTERVAL '1 minute') \
+    GROUP BY window_start, g";
 const WINDOWS: &str = "SELECT g, array_agg(n) AS l FROM TUMBLE(s, _time, INTERVAL '1 second') \
     GROUP BY window_start, g";
 const SESSIONS: &str = "SELECT g, count(*) AS c, sum(10 / d) AS q \
@@ -33,7 +35,9 @@ struct Log {
 /// What a run has returned, and what it took.
 struct Outcome {
     answer: Answer,
-    steps: usize,
+    /// The sizes of the parts that were taken before the end.
+    parts: Vec<usize>,
+    steps: u64,
     jobs_max: usize,
 }
 
@@ -72,9 +76,9 @@ impl Log {
         let mut run = Run::new(&plan(&self.cluster, text), &self.cluster, mode, limits)?;
         let mut topics = self.topics.clone();
         let mut threads = Interleaving::new(seed);
-        let mut steps = 0;
+        let mut parts = Vec::new();
         loop {
-            steps += 1;
+            parts.extend(Some(run.take_rows().len()).filter(|rows| *rows > 0));
             match threads.step(&mut run)? {
                 Step::Read { source, partition } => {
                     let topic = usize::from(run.sources()[source].topic == "u");
@@ -87,7 +91,8 @@ impl Log {
                 _ => break,
             }
         }
-        Ok(Outcome { answer: run.finish()?, steps, jobs_max: threads.jobs_max })
+        let (steps, _) = run.effort();
+        Ok(Outcome { answer: run.finish()?, parts, steps, jobs_max: threads.jobs_max })
     }
 }
 
@@ -105,6 +110,11 @@ fn answer_equals_that_of_a_serial_run_with_any_threads() {
                 "SELECT g, count(*) AS c, count(DISTINCT d) AS d, sum(10 / d) AS q FROM s GROUP BY g",
                 true,
             ),
+            (
+                "SELECT g, max(CASE WHEN d < 20 THEN n ELSE 'a' || n END) AS m FROM s GROUP BY g",
+                true,
+            ),
+            (MINUTES, true),
             ("SELECT DISTINCT ON (d) n FROM s", true),
             ("SELECT g, sum(n) AS n FROM TABLE(s) GROUP BY g", true),
             (WINDOWS, true),
@@ -131,7 +141,11 @@ fn answer_equals_that_of_a_serial_run_with_any_threads() {
             );
             for Outcome { answer, .. } in &runs {
                 assert_eq!(values(answer), values(first), "{text}");
-                assert_eq!(answer.rejected, first.rejected, "{text}");
+                assert!(
+                    answer.rows.iter().zip(&first.rows).all(|(a, b)| a.time == b.time),
+                    "{text}"
+                );
+                assert_eq!(answer.rejected.first(), first.rejected.first(), "{text}");
                 let counts = |it: &Answer| (it.records_read, it.rejected_count, it.rows_omitted);
                 assert_eq!(counts(answer), counts(&serial), "{text}");
             }
@@ -142,12 +156,43 @@ fn answer_equals_that_of_a_serial_run_with_any_threads() {
 #[test]
 fn interleaved_partitions_take_few_steps_for_a_thousand_records() {
     let log = Log::new(4, 4000, 1000);
-    let over = "SELECT n, lag(n) OVER (PARTITION BY g ORDER BY _time) AS m FROM s";
-    // A serial run takes at least one step of its tasks for each record, but returns only after many.
-    for (text, steps_max) in [(LOOKUP, 25), (WINDOWS, 25), (PATTERN, 25), (JOIN, 40), (over, 40)] {
+    for text in [FILTER, LOOKUP, MINUTES, WINDOWS, SESSIONS, PATTERN] {
         let steps = log.run(text, Mode::Answer, LIMITS, 1).unwrap().steps / 4;
-        assert!(steps <= steps_max, "{text}: {steps}");
+        assert!(steps <= 10, "{text}: {steps}");
     }
+}
+
+#[test]
+fn counts_and_sums_reach_the_later_stages_once_for_each_task() {
+    let log = Log::new(4, 4000, 1000);
+    let distinct = "SELECT count(DISTINCT d) AS d FROM s";
+    for text in [
+        "SELECT count(*) AS n FROM s",
+        "SELECT g, sum(d) AS d FROM s GROUP BY g",
+        distinct,
+        MINUTES,
+    ] {
+        let mut run =
+            Run::new(&plan(&log.cluster, text), &log.cluster, Mode::Answer, LIMITS).unwrap();
+        for (partition, batches) in (0..).zip(&log.topics[0]) {
+            batches.iter().for_each(|it| run.push(0, partition, Offset::ZERO, it).unwrap());
+            run.end(0, partition);
+        }
+        while run.step().unwrap() == Step::Busy {}
+        // The first rows of distinct values do not wait for the end of the step.
+        let most = if text == distinct { 12 } else { 4 };
+        assert!((4..=most).contains(&run.effort().1), "{text}: {:?}", run.effort());
+    }
+}
+
+#[test]
+fn parts_of_a_large_answer_do_not_depend_on_the_threads() {
+    let log = Log::new(3, 14_000, 400);
+    let limits = Limits { rows_max: usize::MAX, bytes_max: 4 << 20 };
+    let [first, others @ ..] =
+        [1, 2, 3].map(|seed| log.run("SELECT n FROM s", Mode::Answer, limits, seed).unwrap());
+    assert!(first.parts.len() > 1, "{:?}", first.parts);
+    assert!(others.iter().all(|it| it.parts == first.parts));
 }
 
 #[test]

@@ -57,8 +57,8 @@ impl Stepper {
         firsts.iter().any(|first| program.read_with(first).iter().filter(is_stream).count() > 1)
     }
 
-    /// A new task for a partition of a topic that [can be lent](Self::can_lend). Never [feed](Self::feed) that
-    /// partition.
+    /// A new task for a partition of a topic that [can be lent](Self::can_lend). Never [feed](Self::feed)
+    /// that partition.
     pub fn lend(&mut self, topic: &TopicName, partition: PartitionIndex) -> LentTask {
         let runner = &mut self.runner;
         let own = runner.tasks.get(&(topic.clone(), partition)).expect("the partition has a task");
