@@ -80,6 +80,11 @@ impl Permits {
         self.request.is_some()
     }
 
+    /// Whether it waits for a thread, and not for memory.
+    pub(crate) fn is_waiting_for_thread(&self) -> bool {
+        matches!(self.request, Some((Need::Thread, _)))
+    }
+
     /// Whether it waits for a thread, or for its first large batch of this turn.
     pub(crate) fn is_waiting_to_start(&self) -> bool {
         self.is_waiting() && !self.has_received_memory

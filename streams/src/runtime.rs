@@ -29,7 +29,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use vltava_port::set_niceness;
 
-use self::schedule::{Choice, Class, Group, Schedule, Used};
+use self::schedule::{Choice, Group, OVERDUE_MAX, Schedule, Used};
 use crate::state::store::budget::StateBudget;
 use crate::task::slice::{ELAPSED_MAX, TurnLimit, thread_time};
 
@@ -78,8 +78,6 @@ const STARVED_AFTER: Duration = Duration::from_millis(10);
 const THREADS_KEPT: Duration = Duration::from_secs(10);
 /// The pause of a job after a panic, before it [recovers](Job::recover) or is dropped.
 const PANIC_PAUSE: Duration = Duration::from_secs(1);
-/// The most threads, however many are blocked.
-const THREADS_MAX: usize = 64;
 /// The fewest and the most threads for checkpoints. With two, a write need not wait for a merge.
 const DISK_THREADS: (usize, usize) = (2, 4);
 
@@ -90,7 +88,8 @@ pub struct RuntimeConfig {
     pub threads: usize,
     /// The niceness of the threads, 0 to 19.
     pub niceness: i32,
-    /// The fraction of a core that each thread may use, from 0.01 to 1.
+    /// The fraction of a core that each thread may use, from 0.01 to 1. The spare thread does not add to
+    /// their total.
     pub cpu_share: f64,
     /// The limits of each task.
     pub budget: TaskBudget,
@@ -557,12 +556,14 @@ impl Queue {
     fn turn(&self, state: &mut MutexGuard<'_, QueueState>, choice: Choice, due: &mut Duration) {
         let mut slot = state.take(choice.job);
         state.notify(self);
-        if choice.class == Class::Busy && !state.is_timer_awaited() {
-            // The timer of a light pipeline must not wait for this turn.
+        if !state.is_timer_awaited() {
+            // The timer of a light pipeline must not wait for this turn, which may be long or block.
             self.changed.notify_one();
         }
+        let share = self.config.cpu_share;
+        let share = if share < 1.0 { share * choice.part } else { share };
         // The sleep after a turn must not delay a stop for long either.
-        let length = choice.length.min(ELAPSED_MAX.mul_f64(self.config.cpu_share));
+        let length = choice.length.min(ELAPSED_MAX.mul_f64(share));
         let (left, used) = MutexGuard::unlocked(state, || {
             let (begun, before) = (Instant::now(), thread_time());
             let turn = self.run_job(&mut slot, TurnLimit::Time(length), Instant::now);
@@ -575,7 +576,7 @@ impl Queue {
             // Not under the lock: dropping the job can wake others.
             let left = (turn != Turn::Done).then_some((slot, turn));
             // The sleep is part of the turn. Otherwise the spare thread would continue a busy pipeline.
-            self.throttle(used.cpu_time, due);
+            Self::throttle(used.cpu_time, share, due);
             (left, used)
         });
         let now = Instant::now();
@@ -621,8 +622,8 @@ impl Queue {
     }
 
     /// Sleeps in proportion to the time that a turn has used.
-    fn throttle(&self, used: Duration, due: &mut Duration) {
-        *due += used.mul_f64(1.0 / self.config.cpu_share - 1.0);
+    fn throttle(used: Duration, share: f64, due: &mut Duration) {
+        *due += used.mul_f64(1.0 / share - 1.0);
         if *due >= THROTTLE_MIN {
             thread::sleep(std::mem::take(due));
         }
@@ -643,13 +644,14 @@ impl Queue {
             while !state.is_ending && !self.starved.wait_until(&mut state, deadline).timed_out() {}
             let now = Instant::now();
             state.call_due(now);
-            state.schedule.find_overdue(now, self.config.cpu_share);
+            state.schedule.review(now, self.config.cpu_share);
             state.notify(&self);
             state.is_watched = false;
             let is_stuck =
                 state.turns == turns && state.idle.is_empty() && state.schedule.can_start();
-            let is_missing = state.threads < self.threads_min + state.schedule.overdue();
-            if (is_stuck || is_missing) && !state.is_ending && state.threads < THREADS_MAX {
+            let needed = self.threads_min + state.schedule.overdue();
+            let wanted = needed.max(state.threads + usize::from(is_stuck));
+            while !state.is_ending && state.threads < wanted.min(self.threads_min + OVERDUE_MAX) {
                 match self.start_thread("streams") {
                     Ok(thread) => {
                         state.threads += 1;
@@ -657,7 +659,10 @@ impl Queue {
                         others.retain(|thread| !thread.is_finished());
                         others.push(thread);
                     }
-                    Err(error) => tracing::warn!(%error, "cannot start another stream thread"),
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot start another stream thread");
+                        break;
+                    }
                 }
             }
         }

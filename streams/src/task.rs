@@ -34,7 +34,7 @@ use crate::task::processor::{InputBatch, Meter, Rest, Run, Stage, Stop, TaskCont
 use crate::task::resources::Resources;
 use crate::task::resources::failures::{Failures, take_failure};
 use crate::task::resources::outputs::traced::NextId;
-use crate::task::slice::{Slice, TurnLimit};
+use crate::task::slice::{Halted, Slice, TurnLimit};
 use crate::task::time::{InputTime, TaskTime};
 
 mod batches;
@@ -325,8 +325,13 @@ impl StreamTask {
     }
 
     /// Starts a turn of this length. By default, a turn does not end.
-    pub(crate) fn limit_turn(&mut self, limit: TurnLimit) {
-        self.resources.slice = Slice::new(limit);
+    pub(crate) fn limit_turn(&mut self, limit: TurnLimit, halted: &Halted) {
+        self.resources.slice = Slice::new(limit, halted);
+    }
+
+    /// The time since the first record of this turn, if its length is a time.
+    pub(crate) fn turn_time(&self) -> std::time::Duration {
+        self.resources.slice.elapsed()
     }
 
     /// Whether it has left a record or a timer to its next turn. That is no reason to write an entry.

@@ -407,7 +407,7 @@ impl TaskExecutor {
         }
         self.since = woken.unwrap_or(begun);
         self.backlog_bytes = batches.iter().map(Bytes::len).sum();
-        self.task.limit_turn(self.turn_limit);
+        self.task.limit_turn(self.turn_limit, self.pipeline.halted());
         // After a pause, the next turn reads the rest again.
         self.task.noted(&mut self.notes, |task| {
             batches.iter().any(|batch| task.feed_until(INPUT, batch, Timestamp(i64::MAX)).is_some())

@@ -21,6 +21,7 @@ use crate::task::StreamTask;
 use crate::task::joins::JoinCounts;
 use crate::task::placement::warn_of_scattered;
 use crate::task::processor::Meter;
+use crate::task::slice::Halted;
 use crate::topology::Program;
 
 /// How long a stop waits for the tasks to finish.
@@ -231,6 +232,20 @@ impl Shared {
     pub(crate) fn pause(&self) {
         let mut activity = self.activity.lock();
         (activity.is_paused, activity.is_resuming) = (true, false);
+        drop(activity);
+        self.update_halted();
+        // A task that waits for a thread must write its step.
+        self.wake();
+    }
+
+    /// Whether it is paused or ending.
+    pub(crate) fn halted(&self) -> &Halted {
+        &self.group.halted
+    }
+
+    fn update_halted(&self) {
+        let activity = self.activity.lock();
+        self.halted().set(activity.is_paused || self.is_ending());
     }
 
     pub(crate) fn resume(&self) {
@@ -249,6 +264,7 @@ impl Shared {
             (activity.is_paused, activity.is_resuming) = (false, false);
         }
         drop(activity);
+        self.update_halted();
         self.sinks.try_again();
         self.wake();
     }
@@ -316,6 +332,7 @@ impl Shared {
     /// Returns when that was first asked for.
     pub(crate) fn begin_end(&self) -> Instant {
         let since = *self.ending_since.get_or_init(Instant::now);
+        self.update_halted();
         self.wake();
         since
     }

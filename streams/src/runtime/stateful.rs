@@ -164,8 +164,7 @@ impl StatefulExecutor {
 
     /// Does what is possible now. Returns whether there may be more.
     fn advance(&mut self, waker: &Waker) -> Result<bool, Pause> {
-        // If this turn ends early, the next one writes the step.
-        let mut open = self.open.take().inspect(|_| waker.wake_by_ref());
+        let mut open = self.open.take();
         if self.start.take_moves(&mut self.cx) {
             self.resign();
         }
@@ -243,9 +242,11 @@ impl StatefulExecutor {
         let step_bytes = self.cx.task.step_bytes();
         let (more, due) = if is_held { (false, None) } else { self.time.pass(&mut self.cx, more) };
         let has_advanced = self.cx.positions() != before || self.cx.task.step_bytes() > step_bytes;
-        if failure.is_none() && has_advanced && step.keep_open(&self.cx, open_bytes_max) {
+        let waits = is_step_open && !is_blocked && self.cx.task.permits.is_waiting_for_thread();
+        if failure.is_none() && (has_advanced || waits) && step.keep_open(&self.cx, open_bytes_max)
+        {
             self.open = Some(step);
-            return Ok(true);
+            return if has_advanced { Ok(true) } else { Err(Pause::Woken) };
         }
         self.write(waker)?;
         match (failure, due) {
@@ -637,7 +638,12 @@ impl Job for StatefulExecutor {
         self.quota.begin(!self.log.is_replaying(), waker);
         self.cx.task.permits.begin_turn(waker);
         self.cx.task.resources_mut().begin_turn();
+        let was_open = self.open.is_some();
         let advanced = self.advance(waker);
+        if was_open && self.open.is_none() {
+            // If this turn has ended early, the next one writes the step.
+            waker.wake_by_ref();
+        }
         self.cx.task.release_permits();
         if !(self.cx.task.permits.is_waiting_to_start() && self.quota.extend()) {
             let usage = std::mem::take(&mut self.cx.task.resources_mut().usage);
@@ -657,7 +663,7 @@ impl Job for StatefulExecutor {
         if self.is_over(waker) {
             return Turn::Done;
         }
-        let entry_due = self.outbox.due();
+        let entry_due = self.open.as_ref().map(OpenStep::due).or(self.outbox.due());
         let calls_due = calls::due(&self.cx);
         let dues =
             [self.report(), entry_due, self.throttled_until, calls_due, self.schemas.due(now)];
@@ -665,7 +671,7 @@ impl Job for StatefulExecutor {
     }
 
     fn limit_turn(&mut self, limit: TurnLimit) {
-        self.cx.task.limit_turn(limit);
+        self.cx.task.limit_turn(limit, self.cx.pipeline.halted());
     }
 
     fn backlog_bytes(&self) -> usize {

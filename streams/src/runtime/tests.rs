@@ -160,19 +160,39 @@ impl Job for Blocked {
 
 #[test]
 fn idle_thread_takes_a_job_whose_timer_it_does_not_know() {
-    let runtime = Runtime::start(config(2)).unwrap();
+    // The timer is due when the blocking turn starts, or during it.
+    for delay in [Duration::ZERO, Duration::from_millis(100)] {
+        let runtime = Runtime::start(config(2)).unwrap();
+        let spawner = runtime.spawner();
+        let (report, turns) = mpsc::channel();
+        spawn(&runtime, Counting { turns: vec![Turn::Wait, Turn::Done], report });
+        assert_eq!(turns.recv(), Ok(1));
+        while spawner.queue.state.lock().idle.len() < 3 {
+            thread::yield_now();
+        }
+        let (due, (_release, wait)) = (Instant::now() + delay, mpsc::channel());
+        spawner.queue.state.lock().jobs.get_mut(&0).unwrap().timer = Some(due);
+        spawner.queue.state.lock().timers.push(Reverse((due, 0)));
+        spawn(&runtime, Blocked(wait));
+        assert_eq!(turns.recv_timeout(Duration::from_secs(30)), Ok(0));
+    }
+}
+
+#[test]
+fn queries_leave_a_thread_idle() {
+    // With this share, no turn is overdue for 100 seconds. So no thread is started for one.
+    let runtime = Runtime::start(RuntimeConfig { cpu_share: 0.01, ..config(2) }).unwrap();
     let spawner = runtime.spawner();
-    let (report, turns) = mpsc::channel();
-    spawn(&runtime, Counting { turns: vec![Turn::Wait, Turn::Done], report });
-    assert_eq!(turns.recv(), Ok(1));
-    while spawner.queue.state.lock().idle.len() < 3 {
+    let _releases = [(); 3].map(|()| {
+        let (release, wait) = mpsc::channel();
+        spawner.spawn(Box::new(Blocked(wait)), &Group::query("ada"));
+        release
+    });
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while !spawner.queue.state.try_lock().is_some_and(|it| it.turns == 2 && !it.idle.is_empty()) {
+        assert!(Instant::now() < deadline, "no thread is idle beside two turns");
         thread::yield_now();
     }
-    let (now, (_release, wait)) = (Instant::now(), mpsc::channel());
-    spawner.queue.state.lock().jobs.get_mut(&0).unwrap().timer = Some(now);
-    spawner.queue.state.lock().timers.push(Reverse((now, 0)));
-    spawn(&runtime, Blocked(wait));
-    assert_eq!(turns.recv_timeout(Duration::from_secs(30)), Ok(0));
 }
 
 #[test]

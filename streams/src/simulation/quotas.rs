@@ -16,6 +16,8 @@ const WAIT_MS_MAX: u64 = 300;
 pub(super) struct Quotas {
     pub(super) is_on: bool,
     pub(super) delays_permits: bool,
+    /// Each permit takes the longest wait, and all memory is free.
+    pub(super) is_crowded: bool,
     /// The end of each current wait, and the waker of its task.
     waits: Vec<(u64, Waker)>,
     pub(super) completed_waits: usize,
@@ -37,9 +39,15 @@ pub(super) fn of_task(cluster: &Arc<Cluster>) -> Option<Box<dyn TaskQuota>> {
 /// Rejects each reservation of an odd size, and delays permits if the history does so.
 struct RandomCapacity(Arc<Cluster>);
 
+/// See [`Quotas::is_crowded`].
+struct Crowded(Arc<Cluster>);
+
 /// The capacity for a new task, if this history has quotas or delays permits.
 pub(super) fn capacity_of_task(cluster: &Arc<Cluster>) -> Option<Box<dyn TaskCapacity>> {
     let state = cluster.0.lock();
+    if state.quotas.is_crowded {
+        return Some(Box::new(Crowded(cluster.clone())));
+    }
     if !state.quotas.is_on && !state.quotas.delays_permits {
         return None;
     }
@@ -91,5 +99,24 @@ impl TaskCapacity for RandomCapacity {
     fn keep(&self, bytes: usize) -> Option<Permit> {
         let permit: Permit = Box::new(());
         bytes.is_multiple_of(2).then_some(permit)
+    }
+}
+
+impl TaskCapacity for Crowded {
+    fn request(&self, _: Need) -> PermitRequest {
+        let (cluster, mut waits_until) = (self.0.clone(), None);
+        Box::pin(std::future::poll_fn(move |cx| {
+            let state = &mut *cluster.0.lock();
+            let until = *waits_until.get_or_insert_with(|| {
+                state.quotas.waits.push((state.now + WAIT_MS_MAX, cx.waker().clone()));
+                state.now + WAIT_MS_MAX
+            });
+            let permit: Permit = Box::new(());
+            if state.now < until { Poll::Pending } else { Poll::Ready(permit) }
+        }))
+    }
+
+    fn keep(&self, _: usize) -> Option<Permit> {
+        Some(Box::new(()))
     }
 }

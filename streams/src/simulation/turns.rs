@@ -45,8 +45,9 @@ fn short_turns_do_not_change_the_results() {
     }
 }
 
-/// The number of changelog entries for a backlog, on one node without faults.
-fn entries(records_max: Option<u32>) -> usize {
+/// The number of changelog entries for a backlog, on one node without faults. If it `is_crowded`, each turn
+/// waits 300 ms for its thread.
+fn entries(records_max: Option<u32>, is_crowded: bool) -> usize {
     programs::begin();
     let mut worlds = (0..1000).map(|seed| World::with(seed, Some(Program::Counts)));
     let mut world = worlds.find(|it| it.processes.len() == 1).expect("a seed has it");
@@ -55,16 +56,17 @@ fn entries(records_max: Option<u32>) -> usize {
     {
         let state = &mut *world.cluster.0.lock();
         state.has_mid_turn_faults = false;
+        state.quotas.is_crowded = is_crowded;
         (0..state.partitions.len()).for_each(|at| state.elect(at, 0));
     }
     world.start_all();
-    for step in 0..100 {
+    for step in 0..if is_crowded { 1000 } else { 100 } {
         if step == 50 {
             (0..10).for_each(|_| world.produce());
         }
         world.cluster.0.lock().now += 50;
         world.cluster.0.lock().exchange();
-        world.turns(10_000).unwrap();
+        assert!(world.turns(10_000).unwrap(), "a task that waits keeps taking turns");
     }
     assert_eq!(world.committed("out").len() as u64, world.sent);
     assert_eq!(world.check_results(), Ok(()));
@@ -75,10 +77,19 @@ fn entries(records_max: Option<u32>) -> usize {
 
 #[test]
 fn end_of_a_turn_writes_no_entry() {
-    let expected = entries(None);
-    assert_eq!(entries(Some(3)), expected);
+    let expected = entries(None, false);
+    assert_eq!(entries(Some(3), false), expected);
     plant(Some(Bug::TurnEndsStep));
-    let planted = entries(Some(3));
+    let planted = entries(Some(3), false);
     plant(None);
     assert!(planted > 2 * expected, "the planted bug is not caught: {planted} and {expected}");
+}
+
+#[test]
+fn step_stays_open_while_its_task_waits_for_a_thread() {
+    let found = entries(Some(3), true);
+    plant(Some(Bug::TurnEndsStep));
+    let planted = entries(Some(3), true);
+    plant(None);
+    assert!(planted > 2 * found, "{found} entries, and {planted} with one for each turn");
 }

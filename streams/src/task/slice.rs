@@ -5,6 +5,8 @@
 //!
 //! The end of a turn is not the end of a step. The task continues the same step in its next turn.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
@@ -30,10 +32,27 @@ pub(crate) enum TurnLimit {
     Records(u32),
 }
 
+/// Whether a pipeline is paused or ending. Its tasks read that for each record, so it takes no lock.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct Halted(Arc<AtomicBool>);
+
+impl Halted {
+    pub(crate) fn set(&self, is_halted: bool) {
+        self.0.store(is_halted, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn get(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
 /// What is left of a turn.
 #[derive(Default, Debug)]
 pub(crate) struct Slice {
     limit: TurnLimit,
+    /// While it is set, each record is checked. Otherwise a stop could wait for a stride of slow records.
+    halted: Halted,
     /// The records that are admitted without a check, while the task's work is below `work_max`.
     unchecked: u32,
     work_max: usize,
@@ -53,14 +72,15 @@ struct Clock {
 }
 
 impl Slice {
-    pub(crate) fn new(limit: TurnLimit) -> Self {
-        Self { limit, ..Self::default() }
+    pub(crate) fn new(limit: TurnLimit, halted: &Halted) -> Self {
+        let halted = halted.clone();
+        Self { limit, halted, unchecked: 0, work_max: 0, clock: None, is_over: false }
     }
 
     /// Returns whether another record or timer may start. `work` is that of the task so far.
     #[inline]
     pub(super) fn admit(&mut self, work: usize) -> bool {
-        if self.unchecked > 0 && work < self.work_max {
+        if self.unchecked > 0 && work < self.work_max && !self.halted.get() {
             self.unchecked -= 1;
             return true;
         }
@@ -75,6 +95,11 @@ impl Slice {
     /// Whether a record or a timer has been left to the next turn.
     pub(crate) fn is_over(&self) -> bool {
         self.is_over
+    }
+
+    /// The time since the first record or timer, if the limit is a time.
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.clock.as_ref().map_or(Duration::ZERO, |clock| clock.begun.elapsed())
     }
 
     #[cold]
@@ -134,9 +159,11 @@ mod tests {
     const RECORD_TIME: Duration = Duration::from_millis(1);
 
     /// Counts the slow records of a turn of 5 ms. They follow `fast` others, and each counts `work`.
-    fn slow_records(fast: usize, work: usize) -> usize {
-        let mut slice = Slice::new(TurnLimit::Time(5 * RECORD_TIME));
+    fn slow_records(fast: usize, work: usize, is_halted: bool) -> usize {
+        let halted = Halted::default();
+        let mut slice = Slice::new(TurnLimit::Time(5 * RECORD_TIME), &halted);
         (0..fast).for_each(|_| _ = slice.admit(0));
+        halted.set(is_halted);
         let mut records = 0;
         while slice.admit(records * work) {
             let begun = thread_time();
@@ -150,14 +177,20 @@ mod tests {
     #[test]
     fn turn_ends_after_its_cpu_time() {
         for (fast, work, most) in [(0, 0, 5), (64, STRIDE_WORK, 5), (64, 0, STRIDE_MAX as usize)] {
-            let records = slow_records(fast, work);
+            let records = slow_records(fast, work, false);
             assert!(records <= most, "{records} records after {fast}, with {work} work each");
         }
     }
 
     #[test]
+    fn turn_of_a_halted_pipeline_ends_within_a_stride() {
+        let records = slow_records(64, 0, true);
+        assert!(records <= 5, "{records} records");
+    }
+
+    #[test]
     fn turn_without_time_admits_one_record() {
-        let mut slice = Slice::new(TurnLimit::Time(Duration::ZERO));
+        let mut slice = Slice::new(TurnLimit::Time(Duration::ZERO), &Halted::default());
         slice.check_next();
         assert!(slice.admit(usize::MAX));
         assert!(!slice.admit(0));

@@ -21,6 +21,8 @@ enum Load {
     Expensive,
     /// It uses this many microseconds, and then sleeps for up to 20 ms.
     Probe(u64),
+    /// It computes for 800 ms, and then sleeps for 200 ms.
+    HugeRecords,
     /// It has a large backlog, and its closure blocks.
     Blocked,
     /// It is a query that ends after one turn, and is replaced by another one.
@@ -107,7 +109,11 @@ impl Node {
             self.schedule.end(id, used, self.begun + now);
             let job = &mut self.jobs[id];
             job.cpu_time += used.cpu_time;
-            let sleep = if used.has_more { 0 } else { self.random.random_range(0..20_000) };
+            let sleep = match job.load {
+                Load::HugeRecords => 200_000,
+                Load::Probe(_) => self.random.random_range(0..20_000),
+                _ => 0,
+            };
             job.wakes_at = Some(now + Duration::from_micros(sleep));
             if job.load == Load::ShortQueries {
                 self.schedule.remove(id);
@@ -124,7 +130,7 @@ impl Node {
     }
 
     fn start_turns(&mut self) {
-        self.schedule.find_overdue(self.begun + self.now, 1.0);
+        self.schedule.review(self.begun + self.now, 1.0);
         let threads = self.threads + 1 + self.schedule.overdue();
         while self.turns.len() < threads
             && let Some(choice) = self.schedule.start(self.begun + self.now)
@@ -136,11 +142,12 @@ impl Node {
                 Load::Backfill => (part, 1 << 20),
                 Load::Expensive => (choice.length, 100),
                 Load::Probe(micros) => (Duration::from_micros(micros), 100),
+                Load::HugeRecords => (800 * MS, 100),
                 Load::Blocked => (Duration::ZERO, 1 << 20),
                 Load::ShortQueries => (part, 0),
             };
             let elapsed = if job.load == Load::Blocked { ELAPSED_MAX } else { cpu_time };
-            let has_more = !matches!(job.load, Load::Probe(_));
+            let has_more = !matches!(job.load, Load::Probe(_) | Load::HugeRecords);
             let used = Used { cpu_time, elapsed, backlog_bytes, has_more };
             self.turns.push((self.now + elapsed, choice, used));
         }
@@ -319,4 +326,80 @@ fn pipeline_is_busy_above_a_tenth_of_a_core_and_light_again_after_a_pause() {
     }
     schedule.remove(0);
     assert!(schedule.owners.is_empty() && schedule.groups.is_empty());
+}
+
+#[test]
+fn pipeline_stays_busy_between_huge_records() {
+    let mut node = Node::new(0, 2..3);
+    node.add_pipeline("a", Load::HugeRecords, 1);
+    node.run(SECOND / 2);
+    for _ in 0..20 {
+        node.run(SECOND);
+        assert_eq!(Vec::from_iter(node.turns.iter().map(|turn| turn.1.class)), [Class::Busy]);
+    }
+}
+
+/// A schedule with one thread, in which the jobs of a group wait.
+fn with_jobs(group: &Group, jobs: usize) -> (Schedule, Instant) {
+    let (mut schedule, now) = (Schedule::new(1), Instant::now());
+    for job in 0..jobs {
+        schedule.add(job, group);
+        schedule.push(job, now);
+    }
+    (schedule, now)
+}
+
+#[test]
+fn long_light_turn_makes_its_pipeline_busy_unless_it_may_block() {
+    for (owner, can_start) in [(Some("a"), false), (None, true)] {
+        let (mut schedule, now) = with_jobs(&Group::pipeline(owner), 2);
+        assert_eq!(schedule.start(now).unwrap().class, Class::Light);
+        schedule.review(now + TURN - MS, 1.0);
+        assert!(schedule.can_start());
+        schedule.review(now + TURN, 1.0);
+        assert_eq!(schedule.can_start(), can_start);
+    }
+}
+
+#[test]
+fn halted_pipeline_gets_a_turn_whatever_its_owner_has_used() {
+    let group = Group::pipeline(Some("a"));
+    let (mut schedule, now) = with_jobs(&group, 1);
+    for cpu_time in [TURN, 10 * SECOND] {
+        schedule.start(now).unwrap();
+        schedule.end(0, Used { cpu_time, has_more: true, ..Used::default() }, now);
+        schedule.push(0, now);
+    }
+    schedule.add(1, &Group::query("b"));
+    schedule.push(1, now);
+    assert_eq!(schedule.start(now).unwrap().job, 1);
+    assert!(!schedule.can_start());
+    group.halted.set(true);
+    schedule.review(now, 1.0);
+    assert_eq!(schedule.start(now).unwrap().job, 0);
+}
+
+#[test]
+fn turns_that_no_thread_replaces_leave_the_spare_one_free() {
+    let (mut schedule, mut now) = with_jobs(&Group::query("a"), 2 * OVERDUE_MAX);
+    while schedule.start(now).is_some() {
+        now += OVERDUE_AFTER;
+        schedule.review(now, 1.0);
+    }
+    assert_eq!((schedule.running.len(), schedule.overdue()), (OVERDUE_MAX + 1, OVERDUE_MAX));
+}
+
+#[test]
+fn spare_thread_does_not_raise_the_limit_of_cpu_time() {
+    let (mut schedule, now) = with_jobs(&Group::pipeline(None), 2);
+    let parts = [(); 2].map(|()| schedule.start(now).unwrap().part);
+    assert_eq!(parts, [1.0, 0.5]);
+}
+
+#[test]
+fn closures_that_keep_blocking_run_at_once() {
+    let mut node = Node::new(0, 2..3);
+    node.add(&Group::pipeline(None), Load::Blocked, OVERDUE_MAX);
+    node.run(10 * SECOND);
+    assert!(node.turns.len() >= OVERDUE_MAX - 4, "{}", node.turns.len());
 }

@@ -19,13 +19,17 @@ use crate::state::output::Output;
 
 /// The most uncommitted entries.
 const UNCOMMITTED_MAX: usize = 4;
-/// A step of this age reads no more of its backlog.
-const OPEN_MAX: Duration = Duration::from_millis(250);
+/// A step whose turns have taken this long reads no more of its backlog.
+const RUNNING_MAX: Duration = Duration::from_millis(250);
+/// The same for its age, which includes the turns of other tasks. It holds its memory and outputs so long.
+const OPEN_MAX: Duration = Duration::from_secs(2);
 
 /// A step that is still reading. An entry and its outputs cost several syncs, so a step takes more than one
-/// turn for the records that were there when it began, and for the timers that are due. It never waits.
+/// turn for the records that were there when it began, and for the timers that are due. It waits only
+/// for a thread.
 pub(super) struct OpenStep {
     begun: Instant,
+    running_time: Duration,
     /// The ends of the inputs at that time.
     ends: Vec<Option<Offset>>,
     memory: Option<Permit>,
@@ -34,11 +38,18 @@ pub(super) struct OpenStep {
 impl OpenStep {
     pub(super) fn begin(cx: &Execution) -> Self {
         let ends = (0..cx.inputs.statuses().count()).map(|at| cx.inputs.current_end(at));
-        Self { begun: cx.now, ends: ends.collect(), memory: None }
+        Self { begun: cx.now, running_time: Duration::ZERO, ends: ends.collect(), memory: None }
     }
 
-    /// Reserves the memory of a step that [continues](Self::continues). Returns whether it stays open.
+    /// When it must be written.
+    pub(super) fn due(&self) -> Instant {
+        self.begun + OPEN_MAX
+    }
+
+    /// Ends a turn, and reserves the memory of a step that [continues](Self::continues). Returns whether it
+    /// stays open.
     pub(super) fn keep_open(&mut self, cx: &Execution, bytes_max: usize) -> bool {
+        self.running_time += cx.task.turn_time();
         self.memory = None;
         if self.continues(cx, bytes_max) {
             self.memory = cx.task.permits.keep(cx.task.step_bytes());
@@ -51,7 +62,8 @@ impl OpenStep {
         let has_backlog =
             self.ends.iter().enumerate().any(|(at, end)| Some(cx.task.position(at)) < *end);
         (has_backlog || cx.task.next_due().is_some_and(|due| due <= cx.task.time()))
-            && cx.now < self.begun + OPEN_MAX
+            && self.running_time < RUNNING_MAX
+            && cx.now < self.due()
             && cx.task.step_bytes() < bytes_max
             && cx.task.inboxes().all.is_empty()
             && !(planted(Bug::TurnEndsStep) && cx.task.is_turn_over())
