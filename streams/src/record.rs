@@ -75,6 +75,7 @@ pub struct Record<'a, K: Format, V: Format> {
 }
 
 impl<'a, K: Format, V: Format> Record<'a, K, V> {
+    #[inline]
     pub(crate) fn new(key: K, value: V, raw: RawRecord<'a>) -> Result<Self, Malformed> {
         Ok(Self { key: key.view(raw.key)?, value: value.view(raw.value)?, raw })
     }

@@ -77,6 +77,9 @@ impl Partials {
             Apart::Earliest
         } else if tree.ends && calls.iter().any(|it| it.is_distinct || it.function.is_extreme()) {
             Apart::First
+        } else if tree.ends {
+            // A class is smaller without its first row, and a query may have millions of them.
+            Apart::None
         } else {
             Apart::Only
         };
