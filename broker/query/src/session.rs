@@ -47,6 +47,8 @@ const CHUNK_BYTES: usize = 64 << 10;
 pub(super) enum Stop {
     Failed(SqlError),
     Disconnected,
+    /// See [`RunError::NeedsOrder`].
+    NeedsOrder,
 }
 
 impl Stop {
@@ -69,7 +71,10 @@ impl From<SqlError> for Stop {
 
 impl From<RunError> for Stop {
     fn from(error: RunError) -> Self {
-        Self::failed_with(error.state(), error, "")
+        match error {
+            RunError::NeedsOrder => Self::NeedsOrder,
+            error => Self::failed_with(error.state(), error, ""),
+        }
     }
 }
 
@@ -145,6 +150,7 @@ impl Session {
                 Ok(last) => drop(place.send(vec![last])),
                 Err(Stop::Failed(error)) => drop(place.send(vec![Line::Error(error)])),
                 Err(Stop::Disconnected) => {}
+                Err(Stop::NeedsOrder) => unreachable!("`select` repeats its query"),
             }
             vltava_sql::free_thread_buffers();
         }));

@@ -249,10 +249,19 @@ impl<'a> Runner<'a> {
         if mode == Mode::Answer && self.send_directly((query, &plan), &found, rows_max)? {
             return Ok(());
         }
-        let mut query =
-            Query::start(self.session, &self.topics, &plan, mode, rows_max, last, found)?;
-        query.delivery = self.execution.map(Execution::delivery);
-        query.finish(self.session)?.send(self.session, None, rows_max)
+        let run = |session: &mut Session, plan: &Plan, found| {
+            let mut query = Query::start(session, &self.topics, plan, mode, rows_max, last, found)?;
+            query.delivery = self.execution.map(Execution::delivery);
+            query.finish(session)
+        };
+        let finished = match run(self.session, &plan, found) {
+            Err(Stop::NeedsOrder) => {
+                let found = search(self.session, &plan)?;
+                run(self.session, &plan.in_order(), found)
+            }
+            finished => finished,
+        };
+        finished?.send(self.session, None, rows_max)
     }
 
     fn try_pipeline(&mut self, create: &CreatePipeline) -> Result<(), Stop> {

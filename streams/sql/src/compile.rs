@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use vltava_protocol::ids::RESULTS_PREFIX;
 use vltava_schemas::Schema;
@@ -263,13 +264,28 @@ impl Plan {
         lower(&self.tree, name, target.unwrap_or(&self.target(name))).topology
     }
 
+    /// The same query, whose groups over streams get their rows one by one. See
+    /// [`RunError::NeedsOrder`](crate::run::RunError::NeedsOrder).
+    #[must_use]
+    pub fn in_order(self) -> Self {
+        let mut tree = Tree::clone(&self.tree);
+        tree.combines_groups = false;
+        tree.rules.combines_rows = false;
+        Self { tree: Arc::new(tree), needs_order: true, ..self }
+    }
+
     /// The topology for a run in memory. It pushes nothing: it writes those rows as it would for a database.
     /// Rows are checked against their schemas, but stay JSON.
-    pub(crate) fn dry_topology(&self, cutoff: Option<Cutoff>) -> Topology {
+    pub(crate) fn dry_topology(
+        &self,
+        cutoff: Option<Cutoff>,
+        needs_order: Arc<AtomicBool>,
+    ) -> Topology {
         let mut tree = Tree::clone(&self.tree);
         tree.uses.push = None;
         tree.output.is_dry = true;
         tree.output.cutoff = cutoff;
+        tree.output.needs_order = needs_order;
         lower(&tree, "query", &self.target("query")).topology
     }
 

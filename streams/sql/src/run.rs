@@ -183,8 +183,8 @@ impl Run {
             }
             None
         } else {
-            let program =
-                plan.dry_topology(results.cutoff.clone()).build().map_err(RunError::cannot_run)?;
+            let program = plan.dry_topology(results.cutoff.clone(), results.needs_order.clone());
+            let program = program.build().map_err(RunError::cannot_run)?;
             let partitions: BTreeMap<_, _> =
                 sources.iter().map(|source| (source.topic.clone(), source.partitions)).collect();
             let mut stepper =
@@ -541,6 +541,7 @@ impl Run {
             }
         });
         self.steps += 1;
+        self.results.check_order()?;
         self.is_working = matches!(stepped, Ok(true));
         self.prepare_call();
         // A failed read from the disk can be the cause of a stop.

@@ -44,6 +44,7 @@ impl Binder<'_> {
             topic: None,
             order,
             cutoff: None,
+            needs_order: Arc::default(),
             is_query: create.is_none(),
             key_encoder: None,
             key_types: KeyTypes::default(),
@@ -83,7 +84,9 @@ impl Binder<'_> {
         }
         self.check_lookups()?;
         self.check_keys()?;
-        let Self { columns, options, is_timed, ends, reads, uses, fields, rules, .. } = self;
+        // Such a query may have to be repeated, which must not repeat a call.
+        let combines_groups = self.ends && self.uses.calls.is_empty();
+        let Self { columns, options, is_timed, reads, uses, fields, rules, .. } = self;
         let tree = Tree {
             root: rows.node,
             output,
@@ -92,7 +95,7 @@ impl Binder<'_> {
             uses,
             fields,
             is_timed,
-            ends,
+            combines_groups,
             rules,
             shared: Vec::new(),
         };

@@ -9,6 +9,7 @@ pub(crate) mod weighted;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use vltava_schemas::{Flow, MessageId, Rounding, Schema, Type};
@@ -40,8 +41,9 @@ pub(crate) struct Tree {
     pub(crate) fields: NamedFields,
     /// Whether any stream takes its time from a field. Then all streams run in event time.
     pub(crate) is_timed: bool,
-    /// Whether it is a query that ends. Only its final results are seen, and no record is late.
-    pub(crate) ends: bool,
+    /// Whether the rows of all groups may be added up in any order. That needs a query that ends, because
+    /// only its final results are seen, and no record is late.
+    pub(crate) combines_groups: bool,
     pub(crate) rules: Rules,
     pub(crate) shared: Vec<Shared>,
 }
@@ -477,6 +479,8 @@ pub(crate) struct Output {
     pub(crate) order: Vec<SortKey>,
     /// Of a run with `order`: the rows that are not needed any more.
     pub(crate) cutoff: Option<Cutoff>,
+    /// Of a run: it is set when a combined sum gets a value whose place among the others matters.
+    pub(crate) needs_order: Arc<AtomicBool>,
     pub(crate) is_query: bool,
     /// Whether the root is a [`weighted::TableSource`] without later steps, and the result has its keys.
     pub(crate) is_copy: bool,

@@ -38,6 +38,10 @@ pub enum RunError {
         /// What went wrong.
         reason: String,
     },
+    /// A sum could overflow, so the records that it rejects depend on their order. No row has been returned:
+    /// run [`Plan::in_order`](crate::Plan::in_order) instead, which never fails in this way.
+    #[error("the query must be repeated with its records in order")]
+    NeedsOrder,
     /// The topology does not start, or one of its tasks has stopped.
     #[error("cannot run the statement: {0}")]
     CannotRun(String),
@@ -50,7 +54,9 @@ impl RunError {
             Self::Memory { .. } => SqlState::OutOfMemory,
             Self::Disk(_) => SqlState::InsufficientResources,
             Self::Deleted(_) => SqlState::UndefinedTable,
-            Self::Batch(_) | Self::Worker { .. } | Self::CannotRun(_) => SqlState::SystemError,
+            Self::Batch(_) | Self::Worker { .. } | Self::NeedsOrder | Self::CannotRun(_) => {
+                SqlState::SystemError
+            }
         }
     }
 

@@ -1,6 +1,8 @@
 //! Collects what a run writes: rows, and rejected records.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -8,8 +10,8 @@ use vltava_streams::in_memory::{OwnedRecord, ResultRows};
 use vltava_streams::weighted::{WEIGHT_HEADER, is_weighted};
 use vltava_streams::{ORIGIN_HEADER, REASON_HEADER, Timestamp};
 
-use super::Mode;
 use super::describe::{Describer, Field};
+use super::{Mode, RunError};
 use crate::compile::{Plan, QUERY_RESULT};
 use crate::error::SqlState;
 use crate::lower::{SORT_HEADER, combined_rows, readable_key};
@@ -143,6 +145,8 @@ pub(super) struct Results {
     rows_max: usize,
     /// For an answer with `ORDER BY` and `LIMIT`. A dry run has none, because it describes all rows.
     pub(super) cutoff: Option<Cutoff>,
+    /// See [`Self::check_order`].
+    pub(super) needs_order: Arc<AtomicBool>,
     /// Its encoded entries, without their keys. Each key follows a byte that says whether there is one.
     pub(super) table: ResultRows,
     /// The last key of `table` that was added to `entries`, once that has begun.
@@ -185,6 +189,7 @@ impl Results {
             limit,
             rows_max: rows_max.min(usize::try_from(limit).unwrap_or(usize::MAX)),
             cutoff: is_top.then(Cutoff::default),
+            needs_order: Arc::default(),
             table: ResultRows::default(),
             listed: None,
             entries: Vec::new(),
@@ -204,6 +209,13 @@ impl Results {
     /// Whether no further record can change the rows.
     pub(super) fn is_full(&self) -> bool {
         self.count >= self.limit && self.choice == Choice::First || self.limit == 0
+    }
+
+    /// Fails if the query must be repeated. Only a union of a stream and windows can have returned rows by
+    /// then, and it continues.
+    pub(super) fn check_order(&self) -> Result<(), RunError> {
+        let is_needed = self.needs_order.load(Ordering::Relaxed);
+        if is_needed && self.taken == 0 { Err(RunError::NeedsOrder) } else { Ok(()) }
     }
 
     pub(super) fn bytes(&self) -> usize {

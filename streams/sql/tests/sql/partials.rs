@@ -17,17 +17,18 @@ use crate::run::plan;
 use crate::support::{Cluster, LIMITS, START};
 
 /// The fields of a record and their values. `n` and `big` have some that a sum rejects.
-const FIELDS: [(&str, &str); 6] = [
+const FIELDS: [(&str, &str); 7] = [
     ("k", r#""x" "x" "x" "" 1 null"#),
     ("id", "1 2 3 4 5 6 7 300 70000 null"),
     ("n", r#"null 0 1 1 -3 7 0.125 -19.99 0.1234567890123456 1e-22 "one" [1]"#),
-    ("big", "null 1 9223372036854775807 -9223372036854775808 9223372036854775808 1e30 true"),
+    ("big", "null 1 9223372036854775807 -9223372036854775808 9223372036854775808 1e27 true"),
+    ("huge", "1 1 1 5 -3 99999999999999999999999999999999999990 -9e37"),
     ("name", r#"null "" "a" "b" "a-longer-name" "žluť""#),
     ("mixed", r#"null 1 2 2.5 "a" "b" true {"a":1}"#),
 ];
 
-/// The last ones reject a record whose type differs from that of the first record of its group.
-const AGGREGATES: [&str; 15] = [
+/// Whether the last ones reject a record depends on the earlier records of its group.
+const AGGREGATES: [&str; 17] = [
     "count(*)",
     "count(n)",
     "count(*) FILTER (WHERE id > 3)",
@@ -41,6 +42,8 @@ const AGGREGATES: [&str; 15] = [
     "max(_time)",
     "count(DISTINCT id)",
     "count(DISTINCT mixed) FILTER (WHERE id < 5)",
+    "sum(huge)",
+    "sum(CASE WHEN id = 7 THEN INTERVAL '1 day' ELSE id END)",
     "min(mixed)",
     "max(mixed)",
 ];

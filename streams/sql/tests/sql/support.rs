@@ -184,7 +184,10 @@ impl Cluster {
     /// Runs a plan. With [`Mode::Changes`], each record arrives after the previous one is processed,
     /// except those of a table that is read first. Otherwise they are all there from the start.
     pub(crate) fn run(&self, plan: &Plan, mode: Mode, limits: Limits) -> Result<Answer, RunError> {
-        self.complete(Run::new(plan, self, mode, limits)?, plan, mode)
+        match self.complete(Run::new(plan, self, mode, limits)?, plan, mode) {
+            Err(RunError::NeedsOrder) => self.run(&plan.clone().in_order(), mode, limits),
+            answer => answer,
+        }
     }
 
     /// Like [`Self::run`], for a run that the caller has prepared.

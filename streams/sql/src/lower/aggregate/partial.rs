@@ -10,6 +10,9 @@
 //! state of a class   rows u32 | the cells of `totals`
 //! ```
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use vltava_streams::{Apart, Buffer, Combiner, Partial, Timestamp};
 
 use super::{Call, State};
@@ -18,12 +21,14 @@ use crate::lower::bytes::{PARTIAL, RowFormat, damaged, write_part};
 use crate::lower::checked;
 use crate::lower::totals::{self, Role, Total};
 use crate::plan::tree::{Aggregation, Tree, WindowKind};
-use crate::value::{Decimal, Value};
+use crate::value::{DIGITS_MAX, Decimal, Value};
 
 /// The number of scales in one class. The sum of 2^32 numbers of 64 bits then fits 38 digits.
 const CLASS_SCALES: i32 = 8;
 /// Up to this scale, the sum of a group is exact, so the order of its rows does not matter.
 const SCALE_MAX: i32 = 3 * CLASS_SCALES - 1;
+/// Ten billion numbers with this many digits before the point cannot overflow a sum.
+const HARMLESS_DIGITS_MAX: i32 = DIGITS_MAX - 10;
 /// The most bytes of a combined text. A larger one could exceed a limit of its record.
 const TEXT_BYTES_MAX: usize = 1 << 10;
 const ROWS_BYTES: usize = size_of::<u32>();
@@ -38,6 +43,8 @@ pub(in crate::lower) struct Partials {
     /// that fails.
     needs_numbers: bool,
     apart: Apart,
+    /// See [`Output::needs_order`](crate::plan::tree::Output::needs_order).
+    needs_order: Option<Arc<AtomicBool>>,
 }
 
 impl Partials {
@@ -58,7 +65,7 @@ impl Partials {
             Aggregate::Min | Aggregate::Max => !is_session,
             _ => false,
         };
-        let is_possible = if tree.ends {
+        let is_possible = if tree.combines_groups {
             // Without a window, `_time` is the timestamp of the last row, whatever the others have.
             plan.input.rows.is_none() && (windows.is_some() || !reads_time)
         } else {
@@ -75,9 +82,11 @@ impl Partials {
         let apart = if is_session {
             // The rows of a slice are in one session, whose bounds depend on the earliest and the latest.
             Apart::Earliest
-        } else if tree.ends && calls.iter().any(|it| it.is_distinct || it.function.is_extreme()) {
+        } else if tree.combines_groups
+            && calls.iter().any(|it| it.is_distinct || it.function.is_extreme())
+        {
             Apart::First
-        } else if tree.ends {
+        } else if tree.combines_groups {
             // A class is smaller without its first row, and a query may have millions of them.
             Apart::None
         } else {
@@ -87,15 +96,32 @@ impl Partials {
             calls: calls.iter().map(|call| (call.id, call.function, call.is_distinct)).collect(),
             input: input.clone(),
             windows,
-            needs_numbers: !tree.ends,
+            needs_numbers: !tree.combines_groups,
             apart,
+            needs_order: tree.combines_groups.then(|| tree.output.needs_order.clone()),
         })
     }
 
     /// Whether the order of the first rows of the classes matters. The first value of `min` or `max` decides
     /// which type the others must have.
-    pub(super) fn needs_order(&self) -> bool {
+    pub(super) fn has_extremes(&self) -> bool {
         self.calls.iter().any(|(_, function, _)| function.is_extreme())
+    }
+
+    /// Notes if a row that stays as it is can make a sum reject other rows: by an overflow, or because the sum
+    /// then has intervals.
+    #[cold]
+    fn check_sums(&self, row: &[u8]) {
+        let Some(needs_order) = &self.needs_order else { return };
+        for ((_, function, _), (_, value, _)) in self.calls.iter().zip(self.inputs(row)) {
+            let is_harmless = match value {
+                Value::Number(it) => it.digits() - it.scale() <= HARMLESS_DIGITS_MAX,
+                other => other.is_null(),
+            };
+            if function.has_sum() && !is_harmless {
+                needs_order.store(true, Ordering::Relaxed);
+            }
+        }
     }
 
     /// The inputs of the aggregates in a row.
@@ -133,6 +159,7 @@ impl Combiner for Partials {
                 _ => is_distinct,
             };
             if !is_possible || role != Role::Counted && packed.len() > TEXT_BYTES_MAX {
+                self.check_sums(row);
                 return false;
             }
             let scales: fn(i32) -> i32 =

@@ -11,7 +11,7 @@ use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_sql::ast::Statement;
-use vltava_sql::run::{Interleaving, Limits, Mode, Run, Step};
+use vltava_sql::run::{Interleaving, Limits, Mode, Run, RunError, Step};
 use vltava_sql::{Catalog, DIALECT, FIRST_DIALECT, Plan, StatementOrigin, TopicInfo, parse};
 use vltava_streams::REASON_HEADER;
 use vltava_streams::log_access::schemas::NoSchema;
@@ -327,8 +327,18 @@ impl Case {
     }
 
     fn run_query(&self, text: &str) -> Result<Vec<String>, Failure> {
+        let plan = self.plan(text)?;
+        match self.run_plan(&plan, text) {
+            Err(error) if error.downcast_ref() == Some(&RunError::NeedsOrder) => {
+                self.run_plan(&plan.in_order(), text)
+            }
+            rows => rows,
+        }
+    }
+
+    fn run_plan(&self, plan: &Plan, text: &str) -> Result<Vec<String>, Failure> {
         let limits = Limits { rows_max: usize::MAX, bytes_max: usize::MAX };
-        let mut run = Run::new(&self.plan(text)?, self, Mode::Answer, limits)?;
+        let mut run = Run::new(plan, self, Mode::Answer, limits)?;
         let mut threads = Interleaving::new((text.len() + self.records.len()) as u64);
         loop {
             match threads.step(&mut run)? {

@@ -9,7 +9,7 @@ use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_sql::ast::Statement;
-use vltava_sql::run::{Interleaving, Limits, Mode, Run, Step};
+use vltava_sql::run::{Interleaving, Limits, Mode, Run, RunError, Step};
 use vltava_sql::{Catalog, Declaration, Plan, Sample, TopicInfo, parse};
 use vltava_streams::log_access::schemas::NoSchema;
 
@@ -148,8 +148,18 @@ impl Log {
 
     /// The rows of a finished query.
     pub(super) fn query(&self, text: &str) -> Checked<Vec<String>> {
+        let plan = self.plan(text)?;
+        match self.run_plan(&plan, text) {
+            Err(error) if error.downcast_ref() == Some(&RunError::NeedsOrder) => {
+                self.run_plan(&plan.in_order(), text)
+            }
+            rows => rows,
+        }
+    }
+
+    fn run_plan(&self, plan: &Plan, text: &str) -> Checked<Vec<String>> {
         let limits = Limits { rows_max: usize::MAX, bytes_max: usize::MAX };
-        let mut run = Run::new(&self.plan(text)?, self, Mode::Answer, limits)?;
+        let mut run = Run::new(plan, self, Mode::Answer, limits)?;
         let records = self.topics.values().flat_map(Topic::records).count();
         let mut threads = Interleaving::new((text.len() + records) as u64);
         loop {
