@@ -101,7 +101,8 @@ impl Lowering<'_> {
         if self.tree.options.emits_latest() && branch.is_table && is_updated {
             branch.records = branch.records.combine(Latest).boxed();
         }
-        branch.sieve = Sieve::of(&self.tree.output);
+        // The rows that a sieve drops would not count toward the limit on the output of their record.
+        branch.sieve = Sieve::of(&self.tree.output).filter(|_| !branch.reader.can_multiply());
         let can_collide = writer.can_collide;
         let can_drop = branch.reader.can_drop();
         let write: Write = Arc::new(move |row, out| writer.write(row, out));

@@ -277,6 +277,12 @@ impl Reader {
         )))
     }
 
+    /// Whether it can turn a record into several rows.
+    pub(super) fn can_multiply(&self) -> bool {
+        self.ops.iter().any(|(op, _)| matches!(op, Op::Unnest { .. }))
+            || matches!(self.layout, Layout::Joined(Pairs { right: Matched::List(_), .. }))
+    }
+
     /// Whether it can turn a row into none.
     pub(super) fn can_drop(&self) -> bool {
         self.ops.iter().any(|(op, _)| matches!(op, Op::Filter(_)))
