@@ -38,9 +38,10 @@ mod error;
 mod fields;
 mod inputs;
 mod joins;
-mod lender;
 mod lookup;
+mod memory;
 mod order;
+mod partitions;
 mod results;
 mod scan;
 mod scanner;
@@ -52,8 +53,8 @@ pub use error::RunError;
 pub use fields::{FieldCheck, SECONDS_AS_MILLIS, Sampler};
 use inputs::{Inputs, Next};
 use joins::JoinKeys;
-use lender::Lender;
 pub use lookup::Lookup;
+use memory::Memory;
 use order::Order;
 use results::Results;
 pub use results::{Answer, Rejected, Row};
@@ -140,6 +141,8 @@ pub struct Run {
     stepper: Option<Stepper>,
     /// Whether the stepper may have work left.
     is_working: bool,
+    /// The schema for which it waits. Asking it would visit the task of each partition.
+    wanted_schema: Option<SchemaKey>,
     /// The number of its steps.
     steps: u64,
     results: Results,
@@ -149,7 +152,7 @@ pub struct Run {
     calls: Calls,
     fields: FieldCheck,
     bytes_max: usize,
-    lender: Lender,
+    memory: Memory,
     /// The largest size of the state so far.
     state_bytes: usize,
     /// Those of the answer, once it has begun to close.
@@ -215,10 +218,11 @@ impl Run {
             sources,
             stepper,
             is_working: false,
+            wanted_schema: None,
             steps: 0,
             results,
             bytes_max: limits.bytes_max,
-            lender: Lender::default(),
+            memory: Memory::default(),
             state_bytes: 0,
             warnings: None,
             spill: None,
@@ -277,17 +281,28 @@ impl Run {
         if let Some(step) = self.interruption() {
             return Ok(Polled::Step(step));
         }
+        if let (Some(scan), Some(stepper)) = (&mut self.scan, &mut self.stepper) {
+            scan.collect(stepper, &mut self.fields);
+            self.check_size()?;
+        }
+        if self.must_spill() {
+            return Ok(Polled::Compute);
+        }
         let (Some(scan), Some(stepper)) = (&mut self.scan, &mut self.stepper) else {
             let wanted = self.inputs.wanted().filter(|_| !self.is_working);
             let read = wanted.map(|(source, partition)| Step::Read { source, partition });
             return Ok(read.map_or(Polled::Compute, Polled::Step));
         };
-        scan.collect(stepper, &mut self.fields);
-        scan.schedule(self.is_working, stepper, &self.fields, threads)
+        match scan.schedule(self.is_working, stepper, &self.fields, threads) {
+            // A compressed batch needs more room.
+            Err(RunError::Memory { .. }) if self.borrow() => Ok(Polled::Step(Step::Busy)),
+            polled => polled,
+        }
     }
 
     /// The rest of a step, after [`Polled::Compute`]. It may run in any thread.
     pub fn compute(&mut self) -> Result<Step, RunError> {
+        self.spill()?;
         let start = self.work_done();
         loop {
             if !self.is_working
@@ -334,7 +349,7 @@ impl Run {
         if self.results.is_full() {
             return Some(Step::Done);
         }
-        self.stepper.as_ref()?.wanted_schema().map(Step::Schema)
+        self.wanted_schema.map(Step::Schema)
     }
 
     fn work_done(&self) -> usize {
@@ -348,6 +363,7 @@ impl Run {
             // Each part is sorted alone, so its end must not depend on when the call began.
             || self.results.has_part(self.progress())
             || self.calls.is_open()
+            || self.must_spill()
             || self.interruption().is_some()
     }
 
@@ -392,8 +408,7 @@ impl Run {
             Some(scan) => scan.push(source, partition, from, batches)?,
             None => self.inputs.push(source, partition, from, batches)?,
         }
-        // The next work checks all memory. That may write to the disk, which a push must not.
-        self.check_bytes(self.scan.as_ref().map_or(self.inputs.bytes, Scan::unread_bytes))
+        self.check_size()
     }
 
     /// Takes the response of the registry. After an error, the record fails with it.
@@ -403,6 +418,7 @@ impl Run {
         }
         if let Some(stepper) = &mut self.stepper {
             stepper.provide_schema(key, found);
+            self.wanted_schema = stepper.wanted_schema();
         }
     }
 
@@ -460,6 +476,7 @@ impl Run {
     /// Declares that no records follow, and does a bounded part of the work of closing all windows. Returns
     /// whether there is more of it.
     pub fn close(&mut self) -> Result<bool, RunError> {
+        self.spill()?;
         if self.warnings.is_none() {
             self.warnings = Some(self.end_time());
         }
@@ -540,6 +557,7 @@ impl Run {
                 batch.owned_records().for_each(|record| results.add(topic, record));
             }
         });
+        self.wanted_schema = stepper.wanted_schema();
         self.steps += 1;
         self.results.check_order()?;
         self.is_working = matches!(stepped, Ok(true));
@@ -547,36 +565,6 @@ impl Run {
         // A failed read from the disk can be the cause of a stop.
         self.check_memory()?;
         stepped.map(drop).map_err(RunError::cannot_run)
-    }
-
-    fn check_memory(&mut self) -> Result<(), RunError> {
-        let stepper = self.stepper.as_ref();
-        let (state, pending) = stepper.map_or((0, 0), |it| (it.state_bytes(), it.pending_bytes()));
-        self.state_bytes = self.state_bytes.max(state);
-        let scanned = self.scan.as_ref().map_or(0, Scan::bytes);
-        let other = pending + self.inputs.bytes + scanned + self.results.bytes();
-        let mut stores =
-            stepper.map_or(0, Stepper::state_memory_bytes) + self.results.table.memory_bytes();
-        self.borrow_for(stores, other);
-        if let (Some(spill), Some(stepper)) = (&mut self.spill, &mut self.stepper) {
-            // A write to the disk needs about as much memory as its rows. The minimum prevents tiny writes.
-            let room = (self.bytes_max.saturating_sub(other) / 2).max(self.bytes_max / 16);
-            stores = spill.make_room(stepper, &mut self.results.table, room)?;
-        }
-        if let Some(scan) = &mut self.scan {
-            scan.set_memory(self.bytes_max, stores + other - scanned);
-        }
-        self.check_bytes(stores + other)
-    }
-
-    fn check_bytes(&self, bytes: usize) -> Result<(), RunError> {
-        if bytes > self.bytes_max {
-            return Err(RunError::Memory {
-                bytes_max: self.bytes_max,
-                records: self.records_read(),
-            });
-        }
-        Ok(())
     }
 }
 

@@ -9,7 +9,7 @@
 //!
 //! **Invariant:** the merged outputs, their groups, and the first error do not depend on when jobs end. An
 //! output is merged only when no partition can have an earlier one. The partition that may have the next
-//! output always continues; the others run ahead only while there is memory.
+//! output always continues. Nothing is processed ahead of its turn unless there is memory for its outputs.
 
 use std::cmp::Reverse;
 use std::collections::binary_heap::PeekMut;
@@ -29,7 +29,8 @@ use super::error::RunError;
 use super::fields::FieldCheck;
 use super::inputs::partitions_in_order;
 use super::order::Merge;
-use super::scanner::{Batches, EARLIEST, JobLimits, MARKED_OFFSETS, Output, Scanner};
+use super::partitions::{Partition, Partitions, Slot};
+use super::scanner::{Batches, EARLIEST, JobLimits, LATEST, MARKED_OFFSETS, Output, Scanner};
 use super::threads::{Polled, Threads};
 use crate::plan::Input;
 
@@ -55,7 +56,7 @@ const JOBS_PER_THREAD: usize = 2;
 /// The partitions of a query, from their batches to the merged outputs of the first stage.
 #[derive(Debug)]
 pub(super) struct Scan {
-    partitions: Vec<Partition>,
+    partitions: Partitions,
     /// For each source, the index of its first partition.
     firsts: Vec<usize>,
     /// For each partition that may have more outputs: whether it waits for those that are read first, a time
@@ -111,44 +112,6 @@ pub(super) enum Delivered {
     End,
 }
 
-#[derive(Debug)]
-#[allow(clippy::struct_excessive_bools, reason = "independent facts")]
-struct Partition {
-    source: usize,
-    topic: TopicName,
-    index: i32,
-    /// Whether it waits for the partitions that are read first.
-    waits: bool,
-    is_table: bool,
-    is_ordered: bool,
-    /// Whether it may have several scanners. That is known once it has one.
-    is_divisible: bool,
-    has_ended: bool,
-    /// The end of the batches that were pushed.
-    end: Offset,
-    unread: VecDeque<Batches>,
-    slots: Vec<Slot>,
-    /// The slots whose scanners have batches or outputs, in the order of their offsets.
-    started: VecDeque<usize>,
-    outputs: VecDeque<Output>,
-    /// No output that is not in `outputs` yet is earlier.
-    time: Timestamp,
-    /// The room that a job gets for a compressed batch.
-    inflated_bytes_max: usize,
-}
-
-/// The place of a scanner, and what is known of it while a job has it.
-#[derive(Debug, Default)]
-struct Slot {
-    scanner: Option<Box<Scanner>>,
-    /// See [`Scanner::bytes`].
-    bytes: usize,
-    step_bytes: usize,
-    /// The further bytes that its job may use.
-    reserved_bytes: usize,
-    records: u64,
-}
-
 impl Scan {
     /// The scan of these topics, which have these numbers of partitions.
     pub(super) fn new(
@@ -179,7 +142,7 @@ impl Scan {
         let next = partitions.iter().enumerate().map(|(at, it)| Reverse((it.waits, EARLIEST, at)));
         Self {
             next: next.collect(),
-            partitions,
+            partitions: Partitions::new(partitions),
             firsts,
             reads_tables: reads.iter().any(|it| it.is_read_first),
             merged: VecDeque::new(),
@@ -212,25 +175,27 @@ impl Scan {
         from: Offset,
         bytes: &Bytes,
     ) -> Result<(), RunError> {
-        let partition = &mut self.partitions[self.firsts[source] + index as usize];
-        assert_eq!(partition.source, source, "the source has the partition");
-        let from = from.max(partition.end);
-        let mut has_compressed = false;
-        for batch in split_batches(bytes) {
-            let (header, _) = batch.map_err(RunError::batch)?;
-            has_compressed |= header.attributes.codec() != Some(Codec::None);
-            partition.end = partition.end.max(header.end_offset());
-        }
-        if partition.end > from {
-            assert!(!partition.has_ended, "the partitions of an answer end only once");
-            self.unread_bytes += bytes.len();
-            partition.unread.push_back(Batches { from, bytes: bytes.clone(), has_compressed });
-        }
-        Ok(())
+        let at = self.firsts[source] + index as usize;
+        self.partitions.change(at, |partition| {
+            assert_eq!(partition.source, source, "the source has the partition");
+            let from = from.max(partition.end);
+            let mut has_compressed = false;
+            for batch in split_batches(bytes) {
+                let (header, _) = batch.map_err(RunError::batch)?;
+                has_compressed |= header.attributes.codec() != Some(Codec::None);
+                partition.end = partition.end.max(header.end_offset());
+            }
+            if partition.end > from {
+                assert!(!partition.has_ended, "the partitions of an answer end only once");
+                self.unread_bytes += bytes.len();
+                partition.unread.push_back(Batches { from, bytes: bytes.clone(), has_compressed });
+            }
+            Ok(())
+        })
     }
 
     pub(super) fn end(&mut self, source: usize, index: i32) {
-        self.partitions[self.firsts[source] + index as usize].has_ended = true;
+        self.partitions.change(self.firsts[source] + index as usize, |it| it.has_ended = true);
     }
 
     /// The number of records that the first stage has processed.
@@ -244,23 +209,15 @@ impl Scan {
         self.progress
     }
 
-    pub(super) fn unread_bytes(&self) -> usize {
-        self.unread_bytes
-    }
-
     /// The memory that it uses, without what running jobs have added.
     pub(super) fn bytes(&self) -> usize {
-        self.unread_bytes + self.output_bytes + self.sum(|slot| slot.bytes + slot.step_bytes)
+        self.unread_bytes + self.output_bytes + self.partitions.bytes + self.partitions.step_bytes
     }
 
     /// Sets the memory of the run, and how much of it the rest of the run uses.
     pub(super) fn set_memory(&mut self, bytes_max: usize, other_bytes: usize) {
         self.bytes_max = bytes_max;
         self.other_bytes = other_bytes;
-    }
-
-    fn sum(&self, of: impl Fn(&Slot) -> usize) -> usize {
-        self.partitions.iter().flat_map(|it| &it.slots).map(of).sum()
     }
 
     /// The index of the partition that may have the next output.
@@ -274,35 +231,37 @@ impl Scan {
 
     pub(super) fn provide_schema(&mut self, key: SchemaKey, found: &Result<Registered, NoSchema>) {
         let Some(at) = self.first() else { return };
-        let Partition { slots, started, .. } = &mut self.partitions[at];
-        let scanner = started.front().and_then(|slot| slots[*slot].scanner.as_mut());
-        if let Some(scanner) = scanner.filter(|it| it.task.wanted_schema() == Some(key)) {
-            scanner.task.provide_schema(found);
-        }
+        self.partitions.change(at, |Partition { slots, started, .. }| {
+            let scanner = started.front().and_then(|slot| slots[*slot].scanner.as_mut());
+            if let Some(scanner) = scanner.filter(|it| it.task.wanted_schema() == Some(key)) {
+                scanner.task.provide_schema(found);
+            }
+        });
     }
 
     /// Takes the scanners of the jobs that have ended, and merges the outputs as far as possible.
     pub(super) fn collect(&mut self, stepper: &mut Stepper, fields: &mut FieldCheck) {
         while let Ok((at, slot, mut scanner)) = self.ended.1.try_recv() {
-            let partition = &mut self.partitions[at];
-            if let Some(lent) = scanner.fields.take() {
-                fields.take_back(partition.topic.as_str(), lent);
-            }
-            if let Some(room) = scanner.too_small {
-                let larger = room.saturating_mul(4).min(INFLATED_BYTES_MAX);
-                partition.inflated_bytes_max = partition.inflated_bytes_max.max(larger);
-            }
-            let records = scanner.task.records();
-            self.records += records - partition.slots[slot].records;
-            self.jobs -= 1;
-            partition.slots[slot] = Slot {
-                bytes: scanner.bytes(),
-                step_bytes: scanner.task.step_bytes(),
-                reserved_bytes: 0,
-                records,
-                scanner: Some(scanner),
-            };
-            self.output_bytes += partition.take_outputs();
+            self.partitions.change(at, |partition| {
+                if let Some(lent) = scanner.fields.take() {
+                    fields.take_back(partition.topic.as_str(), lent);
+                }
+                if let Some(room) = scanner.too_small {
+                    let larger = room.saturating_mul(4).min(INFLATED_BYTES_MAX);
+                    partition.inflated_bytes_max = partition.inflated_bytes_max.max(larger);
+                }
+                let records = scanner.task.records();
+                self.records += records - partition.slots[slot].records;
+                self.jobs -= 1;
+                partition.slots[slot] = Slot {
+                    bytes: scanner.bytes(),
+                    step_bytes: scanner.task.step_bytes(),
+                    reserved_bytes: 0,
+                    records,
+                    scanner: Some(scanner),
+                };
+                self.output_bytes += partition.take_outputs();
+            });
         }
         self.merge(stepper);
     }
@@ -317,11 +276,11 @@ impl Scan {
             }
             let Some(mut first) = self.next.peek_mut() else { break };
             let Reverse((_, known, at)) = *first;
-            let partition = &mut self.partitions[at];
+            let partition = &self.partitions[at];
             let time = partition.outputs.front().map_or(partition.time, |it| it.time);
             if time > known {
                 first.0.1 = time;
-            } else if let Some(output) = partition.outputs.pop_front() {
+            } else if let Some(output) = self.partitions.pop_output(at) {
                 drop(first);
                 self.group_bytes += output.bytes();
                 self.group_marks += usize::from(output.batch.is_none());
@@ -332,9 +291,10 @@ impl Scan {
                 if ends_group {
                     self.end_group();
                 }
-            } else if partition.is_done() {
+            } else if self.partitions[at].is_done() {
                 PeekMut::pop(first);
-                for scanner in partition.slots.drain(..).filter_map(|slot| slot.scanner) {
+                let slots = self.partitions.change(at, |it| std::mem::take(&mut it.slots));
+                for scanner in slots.into_iter().filter_map(|slot| slot.scanner) {
                     stepper.take_back(scanner.task);
                 }
             } else {
@@ -383,10 +343,12 @@ impl Scan {
         fields: &FieldCheck,
         threads: &mut dyn Threads,
     ) -> Result<Polled, RunError> {
-        let scanners_max = threads.count().div_ceil(self.partitions.len().max(1));
+        self.partitions.set_threads(threads.count());
         let jobs_max = JOBS_PER_THREAD * threads.count();
-        let used =
-            self.unread_bytes + self.output_bytes + self.sum(|it| it.bytes + it.reserved_bytes);
+        let used = self.unread_bytes
+            + self.output_bytes
+            + self.partitions.bytes
+            + self.partitions.reserved_bytes;
         let ahead_max = AHEAD_BYTES_MAX.min(self.bytes_max.saturating_sub(self.other_bytes) / 4);
         let room = ahead_max.saturating_sub(used);
         let awaited = self.first().filter(|_| !is_working && self.groups == 0);
@@ -400,7 +362,7 @@ impl Scan {
             if partition.started.is_empty() && partition.needs_batches() {
                 return Ok(partition.read());
             }
-            let slot = partition.runnable(scanners_max);
+            let slot = partition.runnable(self.partitions.scanners_max());
             let slot = slot.filter(|slot| partition.started.front().is_none_or(|it| it == slot));
             // A job that may exceed the memory for running ahead runs alone.
             let may_run = |slot: &usize| self.jobs == 0 || self.need_of(partition, *slot) <= room;
@@ -409,35 +371,45 @@ impl Scan {
                 slot => chosen = slot.map(|slot| (at, slot)),
             }
         }
-        let all = || self.partitions.iter().enumerate();
         if awaited.is_none() && self.recent_jobs >= jobs_max {
             // Fast jobs would otherwise fill all memory for running ahead before any row is sent.
             self.recent_jobs = 0;
             return Ok(Polled::Compute);
         }
         if chosen.is_none() && self.jobs < jobs_max {
-            let runnable = all().filter_map(|(at, it)| Some((at, it, it.runnable(scanners_max)?)));
-            let fitting = runnable.filter(|(_, it, slot)| self.need_of(it, *slot) <= room);
-            let earliest = fitting.min_by_key(|(_, it, _)| (it.waits, it.time));
-            chosen = earliest.map(|(at, _, slot)| (at, slot));
+            let mut earliest = self.partitions.runnable().take(jobs_max);
+            chosen = earliest.find(|(at, slot)| self.need_of(&self.partitions[*at], *slot) <= room);
         }
         if let Some((at, slot)) = chosen {
-            self.prepare(at, slot, scanners_max, stepper);
-            self.spawn(at, slot, scanners_max, fields, threads);
+            // A job can exceed its limit by one part, and each of thousands of partitions could keep that.
+            let is_short = awaited == Some(at) && self.output_bytes > ahead_max;
+            let until = if is_short { self.end_of_turn() } else { LATEST };
+            self.prepare(at, slot, stepper);
+            self.spawn(at, slot, until, fields, threads);
             return Ok(Polled::Step(Step::Busy));
         }
         // Batches that are read ahead must leave room for the jobs that process them.
-        if room > ahead_max / 4 && all().filter(|it| !it.1.unread.is_empty()).count() < jobs_max {
-            let empty = self.partitions.iter().filter(|it| it.needs_batches());
-            if let Some(partition) = empty.min_by_key(|it| (it.started.len(), it.waits, it.time)) {
-                return Ok(partition.read());
-            }
+        if room > ahead_max / 4
+            && self.partitions.unread < jobs_max
+            && let Some(partition) = self.partitions.empty()
+        {
+            return Ok(partition.read());
         }
         if awaited.is_some() {
             return Ok(Polled::Wait);
         }
         self.recent_jobs = 0;
         Ok(Polled::Compute)
+    }
+
+    /// The latest time of an output of the [first](Self::first) partition that can be merged at once.
+    fn end_of_turn(&mut self) -> Timestamp {
+        let Some(first @ Reverse((waits, _, at))) = self.next.pop() else { return LATEST };
+        let second = self.next.peek().filter(|second| second.0.0 == waits);
+        let until = second
+            .map_or(LATEST, |Reverse((_, time, other))| Timestamp(time.0 - i64::from(*other < at)));
+        self.next.push(first);
+        until
     }
 
     /// Why the scanner that may have the next output cannot continue, if it cannot. The others report nothing
@@ -452,14 +424,20 @@ impl Scan {
         Ok(scanner.task.wanted_schema().map(Step::Schema))
     }
 
-    /// The most room that any job gets for a compressed batch.
+    /// The most room that any job gets for a compressed batch. As in a serial run, the state does not count
+    /// yet, because it may still move to the disk.
     fn inflated_bytes_max(&self) -> usize {
-        let used = self.other_bytes + self.sum(|slot| slot.bytes);
-        self.bytes_max.saturating_sub(used).min(INFLATED_BYTES_MAX)
+        self.bytes_max.saturating_sub(self.partitions.bytes).min(INFLATED_BYTES_MAX)
     }
 
+    /// The most scanners of all partitions together.
+    fn all_scanners_max(&self) -> usize {
+        self.partitions.len() * self.partitions.scanners_max()
+    }
+
+    /// The outputs of one job of each scanner take at most an eighth of the memory.
     fn output_bytes_max(&self) -> usize {
-        OUTPUT_BYTES_MAX.min(self.bytes_max / 64)
+        OUTPUT_BYTES_MAX.min(self.bytes_max / 8 / self.all_scanners_max().max(8))
     }
 
     /// The bytes that a job for this slot may add.
@@ -467,43 +445,47 @@ impl Scan {
         let scanner = partition.slots.get(slot).and_then(|it| it.scanner.as_ref());
         let input = scanner.filter(|it| !it.is_done()).map_or(&partition.unread, |it| &it.input);
         let has_compressed = input.iter().any(|it| it.has_compressed);
-        self.output_bytes_max() + if has_compressed { partition.inflated_bytes_max } else { 0 }
+        // Its last part can exceed a small limit on its outputs.
+        let outputs = OUTPUT_BYTES_MAX.min(self.bytes_max / 64);
+        outputs + if has_compressed { partition.inflated_bytes_max } else { 0 }
     }
 
     /// Gives the scanner of a [runnable](Partition::runnable) slot its next work, unless it has some left.
-    fn prepare(&mut self, at: usize, slot: usize, scanners_max: usize, stepper: &mut Stepper) {
-        let partition = &mut self.partitions[at];
-        if partition.started.contains(&slot) {
-            return;
-        }
-        if slot == partition.slots.len() {
-            let task = stepper.lend(&partition.topic, PartitionIndex(partition.index));
-            partition.is_divisible = !partition.is_table && task.is_divisible();
-            let scanner = Some(Box::new(Scanner::new(task, partition.is_ordered)));
-            partition.slots.push(Slot { scanner, ..Slot::default() });
-        }
-        let scanner = partition.slots[slot].scanner.as_mut().expect("it has no job");
-        let scanners = if partition.is_divisible { scanners_max } else { 1 };
-        let count = partition.unread.len().div_ceil(scanners);
-        let mut bytes = 0;
-        while scanner.input.len() < count
-            && bytes < INPUT_BYTES_MAX
-            && let Some(batches) = partition.unread.pop_front()
-        {
-            bytes += batches.bytes.len();
-            scanner.input.push_back(batches);
-        }
-        scanner.must_flush = count == 0;
-        self.unread_bytes -= bytes;
-        partition.slots[slot].bytes += bytes;
-        partition.started.push_back(slot);
+    fn prepare(&mut self, at: usize, slot: usize, stepper: &mut Stepper) {
+        let scanners_max = self.partitions.scanners_max();
+        self.partitions.change(at, |partition| {
+            if partition.started.contains(&slot) {
+                return;
+            }
+            if slot == partition.slots.len() {
+                let task = stepper.lend(&partition.topic, PartitionIndex(partition.index));
+                partition.is_divisible = !partition.is_table && task.is_divisible();
+                let scanner = Some(Box::new(Scanner::new(task, partition.is_ordered)));
+                partition.slots.push(Slot { scanner, ..Slot::default() });
+            }
+            let scanner = partition.slots[slot].scanner.as_mut().expect("it has no job");
+            let scanners = if partition.is_divisible { scanners_max } else { 1 };
+            let count = partition.unread.len().div_ceil(scanners);
+            let mut bytes = 0;
+            while scanner.input.len() < count
+                && bytes < INPUT_BYTES_MAX
+                && let Some(batches) = partition.unread.pop_front()
+            {
+                bytes += batches.bytes.len();
+                scanner.input.push_back(batches);
+            }
+            scanner.must_flush = count == 0;
+            self.unread_bytes -= bytes;
+            partition.slots[slot].bytes += bytes;
+            partition.started.push_back(slot);
+        });
     }
 
     fn spawn(
         &mut self,
         at: usize,
         slot: usize,
-        scanners_max: usize,
+        until: Timestamp,
         fields: &FieldCheck,
         threads: &mut dyn Threads,
     ) {
@@ -512,13 +494,15 @@ impl Scan {
             outputs: self.output_bytes_max(),
             inflated: partition.inflated_bytes_max.min(self.inflated_bytes_max()),
             // All open steps together take at most a quarter of the memory.
-            step: STEP_BYTES_MAX.min(self.bytes_max / 4 / (self.partitions.len() * scanners_max)),
+            step: STEP_BYTES_MAX.min(self.bytes_max / 4 / self.all_scanners_max()),
+            until,
         };
         let fields = fields.lend(partition.topic.as_str());
         let reserved_bytes = self.need_of(partition, slot);
-        let place = &mut self.partitions[at].slots[slot];
-        place.reserved_bytes = reserved_bytes;
-        let mut scanner = place.scanner.take().expect("it has no job");
+        let mut scanner = self.partitions.change(at, |partition| {
+            partition.slots[slot].reserved_bytes = reserved_bytes;
+            partition.slots[slot].scanner.take().expect("it has no job")
+        });
         scanner.fields = fields;
         self.jobs += 1;
         self.recent_jobs += 1;
@@ -528,62 +512,5 @@ impl Scan {
             // The run may have been dropped.
             drop(ended.send((at, slot, scanner)));
         }));
-    }
-}
-
-impl Partition {
-    /// The scanner with its first batches, unless a job has it.
-    fn front(&self) -> Option<&Scanner> {
-        self.slots[*self.started.front()?].scanner.as_deref()
-    }
-
-    fn needs_batches(&self) -> bool {
-        !self.has_ended && self.unread.is_empty()
-    }
-
-    fn read(&self) -> Polled {
-        Polled::Step(Step::Read { source: self.source, partition: self.index })
-    }
-
-    /// Whether its scanners will write nothing more.
-    fn is_done(&self) -> bool {
-        self.has_ended
-            && self.unread.is_empty()
-            && self.started.is_empty()
-            && self.slots.iter().all(|slot| slot.step_bytes == 0)
-    }
-
-    /// The slot for its next job, which may be a new one.
-    fn runnable(&self, scanners_max: usize) -> Option<usize> {
-        let can_run =
-            |slot: &usize| self.slots[*slot].scanner.as_deref().is_some_and(Scanner::can_run);
-        let mut idle = (0..self.slots.len()).filter(|slot| !self.started.contains(slot));
-        self.started.iter().copied().find(can_run).or_else(|| {
-            if self.unread.is_empty() {
-                return idle.find(|slot| self.has_ended && self.slots[*slot].step_bytes > 0);
-            }
-            let may_add = self.slots.len() < if self.is_divisible { scanners_max } else { 1 };
-            idle.next().or(may_add.then_some(self.slots.len()))
-        })
-    }
-
-    /// Takes the outputs that no running job can precede. Returns their bytes.
-    fn take_outputs(&mut self) -> usize {
-        let mut taken = 0;
-        while let Some(&front) = self.started.front()
-            && let Slot { scanner: Some(scanner), bytes, .. } = &mut self.slots[front]
-        {
-            let outputs = std::mem::take(&mut scanner.outputs).into_iter();
-            let earlier = self.time;
-            self.outputs.extend(outputs.map(|it| Output { time: it.time.max(earlier), ..it }));
-            self.time = earlier.max(scanner.time);
-            *bytes -= scanner.output_bytes;
-            taken += std::mem::take(&mut scanner.output_bytes);
-            if !scanner.is_done() {
-                break;
-            }
-            self.started.pop_front();
-        }
-        taken
     }
 }

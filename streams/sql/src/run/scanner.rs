@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use bytes::{Buf, Bytes};
 use vltava_protocol::ids::{Offset, Timestamp};
 use vltava_protocol::record::batch::split_batches;
+use vltava_protocol::record::compression::INFLATED_BYTES_MAX;
 use vltava_protocol::record::memory::BatchMemory;
 use vltava_streams::in_memory::{LentOutput, LentTask};
 
@@ -25,6 +26,8 @@ pub(super) const MARKED_OFFSETS: i64 = 4096;
 
 /// Earlier than every record.
 pub(super) const EARLIEST: Timestamp = Timestamp(i64::MIN);
+/// No record is later.
+pub(super) const LATEST: Timestamp = Timestamp(i64::MAX);
 
 /// Whole batches of a partition. The records before `from` are skipped.
 #[derive(Debug)]
@@ -45,7 +48,7 @@ pub(super) struct Output {
     pub(super) ends_part: bool,
 }
 
-/// The memory that a job may use, in bytes.
+/// The memory that a job may use, in bytes, and how far it may go.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct JobLimits {
     /// The job ends when it has written this much.
@@ -54,6 +57,8 @@ pub(super) struct JobLimits {
     pub(super) inflated: usize,
     /// The step of the task ends when it is larger.
     pub(super) step: usize,
+    /// The job ends before a part with a later [time](Output::time).
+    pub(super) until: Timestamp,
 }
 
 /// A task, the batches that it has yet to process, and the outputs that have yet to be merged.
@@ -119,7 +124,10 @@ impl Scanner {
 
     /// Whether a job would make progress.
     pub(super) fn can_run(&self) -> bool {
-        !self.is_done() && self.error.is_none() && self.task.wanted_schema().is_none()
+        !self.is_done()
+            && self.error.is_none()
+            && self.task.wanted_schema().is_none()
+            && self.too_small != Some(INFLATED_BYTES_MAX)
     }
 
     /// The bytes of its batches and its outputs.
@@ -139,7 +147,10 @@ impl Scanner {
         let output_bytes_max = self.output_bytes + limits.outputs;
         let mut work = 0;
         self.too_small = None;
-        while work < JOB_WORK_MAX && self.output_bytes <= output_bytes_max {
+        while work < JOB_WORK_MAX
+            && self.output_bytes <= output_bytes_max
+            && self.time <= limits.until
+        {
             let Some(mut current) = self.current.take() else {
                 if self.input.is_empty() || self.too_small.is_some() {
                     break;
@@ -199,7 +210,7 @@ impl Scanner {
             work += batch.len();
             // The first part is empty, and only finds the timestamp of the first record.
             let records_max = self.task.records();
-            let until = if self.is_ordered { EARLIEST } else { Timestamp(i64::MAX) };
+            let until = if self.is_ordered { EARLIEST } else { LATEST };
             self.current = Some(Current { batch, from: *from, until, records_max });
         }
         bytes.advance(header.size());

@@ -1,13 +1,19 @@
 //! Queries whose first stage runs in jobs.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use vltava_protocol::ids::{Offset, Timestamp};
 use vltava_protocol::record::compression::Codec;
-use vltava_sql::run::{Answer, Interleaving, Limits, Mode, Run, RunError, Step};
+use vltava_sql::run::{
+    Answer, Interleaving, Job, Limits, Mode, Polled, Run, RunError, Step, Threads,
+};
+use vltava_streams::in_memory::QueryDisk;
 use vltava_streams::testing::TestRecord;
 
 use crate::run::plan;
@@ -41,6 +47,19 @@ struct Outcome {
     jobs_max: usize,
 }
 
+/// Runs each job at once.
+struct Immediate;
+
+impl Threads for Immediate {
+    fn count(&self) -> usize {
+        1
+    }
+
+    fn spawn(&mut self, job: Job) {
+        job();
+    }
+}
+
 impl Log {
     /// The partitions interleave, and their timestamps are often equal or out of order. A key is in several.
     fn new(partitions: usize, records: usize, batch_max: usize) -> Self {
@@ -72,8 +91,24 @@ impl Log {
         Self { cluster, topics }
     }
 
+    /// Each partition of `s` has one batch of records with a `pad` of this length. Their times interleave.
+    fn padded(partitions: usize, records: i64, pad: usize, codec: Codec) -> Self {
+        let mut log = Self::new(partitions, 0, 300);
+        let record = TestRecord::keyless(format!(r#"{{"pad":"{}"}}"#, "x".repeat(pad)));
+        let records: Vec<_> = (0..records).map(|n| record.clone().at(Timestamp(n))).collect();
+        log.topics[0].fill([batch(0, codec, &records)].into());
+        log
+    }
+
+    fn start(&self, text: &str, mode: Mode, limits: Limits) -> Run {
+        Run::new(&plan(&self.cluster, text), &self.cluster, mode, limits).unwrap()
+    }
+
     fn run(&self, text: &str, mode: Mode, limits: Limits, seed: u64) -> Result<Outcome, RunError> {
-        let mut run = Run::new(&plan(&self.cluster, text), &self.cluster, mode, limits)?;
+        self.complete(self.start(text, mode, limits), seed)
+    }
+
+    fn complete(&self, mut run: Run, seed: u64) -> Result<Outcome, RunError> {
         let mut topics = self.topics.clone();
         let mut threads = Interleaving::new(seed);
         let mut parts = Vec::new();
@@ -175,7 +210,9 @@ fn counts_and_sums_reach_the_later_stages_once_for_each_task() {
         let mut run =
             Run::new(&plan(&log.cluster, text), &log.cluster, Mode::Answer, LIMITS).unwrap();
         for (partition, batches) in (0..).zip(&log.topics[0]) {
-            batches.iter().for_each(|it| run.push(0, partition, Offset::ZERO, it).unwrap());
+            for batch in batches {
+                run.push(0, partition, Offset::ZERO, batch).unwrap();
+            }
             run.end(0, partition);
         }
         while run.step().unwrap() == Step::Busy {}
@@ -211,6 +248,115 @@ fn partitions_do_not_run_ahead_beyond_the_memory() {
             log.run("SELECT repeat('x', 1000 * n) AS x FROM s", Mode::Answer, limits, seed);
         assert_eq!(outcome.unwrap().answer.rows_omitted, 3499);
     }
+}
+
+#[test]
+fn scan_needs_at_most_half_more_memory_than_a_serial_run() {
+    let mut random = ChaCha8Rng::seed_from_u64(3);
+    for seed in 0..12 {
+        let partitions = random.random_range(60..250);
+        let (records, pad) = (random.random_range(5..30), random.random_range(50..400));
+        let codec = [Codec::None, Codec::Lz4, Codec::Zstd][random.random_range(0..3)];
+        let text = [
+            "SELECT * FROM s",
+            "SELECT repeat(pad, 8) AS x FROM s",
+            "SELECT pad FROM s UNION ALL SELECT pad || pad FROM s",
+            "SELECT DISTINCT ON (length(pad)) pad FROM s",
+        ][seed as usize % 4];
+        let log = Log::padded(partitions, records, pad, codec);
+        let mut limits = Limits { rows_max: 1, bytes_max: partitions * records as usize * pad };
+        let serial = loop {
+            match log.run(text, Mode::Try, limits, 0) {
+                Err(RunError::Memory { .. }) => limits.bytes_max += limits.bytes_max / 8,
+                other => break other.unwrap().answer,
+            }
+        };
+        limits.bytes_max += limits.bytes_max / 2;
+        let found = log.run(text, Mode::Answer, limits, seed).map(|it| it.answer.rows_omitted);
+        assert_eq!(found, Ok(serial.rows_omitted), "{seed}: {text}");
+    }
+}
+
+#[test]
+fn scan_fails_as_soon_as_its_batches_exceed_the_memory() {
+    let log = Log::padded(2000, 10, 10_000, Codec::Zstd);
+    let mut run =
+        log.start("SELECT * FROM s", Mode::Answer, Limits { rows_max: 1, bytes_max: 1 << 20 });
+    let mut reads = 0;
+    let error = loop {
+        let pushed = run.step().and_then(|step| {
+            let Step::Read { source, partition } = step else { return Ok(()) };
+            reads += 1;
+            assert!(reads <= 12, "each batch takes a tenth of the memory");
+            run.push(source, partition, Offset::ZERO, &log.topics[0][0][0])
+        });
+        if let Err(error) = pushed {
+            break error;
+        }
+    };
+    assert!(matches!(error, RunError::Memory { .. }), "{error}");
+}
+
+#[test]
+fn scan_borrows_the_memory_for_a_large_compressed_batch() {
+    let log = Log::padded(2, 30, 10_000, Codec::Zstd);
+    for is_lent in [true, false] {
+        let limits = Limits { rows_max: 1, bytes_max: 200_000 };
+        let mut run = log.start("SELECT count(*) AS n FROM s", Mode::Answer, limits);
+        run.set_lender(move || is_lent.then_some(50_000));
+        match log.complete(run, 1) {
+            Ok(it) => assert!(is_lent && values(&it.answer) == [r#"{"n":60}"#]),
+            Err(error) => assert!(!is_lent && matches!(error, RunError::Memory { .. }), "{error}"),
+        }
+    }
+}
+
+#[test]
+fn caller_that_spills_first_keeps_writes_out_of_the_jobs() {
+    let log = Log::new(1, 3000, 100);
+    let limits = Limits { rows_max: 1, bytes_max: 200_000 };
+    let mut run = log.start("SELECT n, count(*) FROM s GROUP BY n", Mode::Answer, limits);
+    let directory = tempfile::tempdir().unwrap();
+    let writes = Arc::new(AtomicUsize::new(0));
+    let counted = writes.clone();
+    // Each write first asks whether the disk is full.
+    let is_full = Box::new(move || counted.fetch_add(1, Relaxed) == usize::MAX);
+    run.set_spill(QueryDisk::new(directory.path().to_owned(), 1 << 30).open(is_full));
+    let mut batches = log.topics[0][0].clone();
+    let mut spills = 0;
+    loop {
+        let polled = run.poll(&mut Immediate).unwrap();
+        assert_eq!(writes.load(Relaxed), 0);
+        run.spill().unwrap();
+        spills += writes.swap(0, Relaxed);
+        match if let Polled::Step(step) = polled { step } else { run.compute().unwrap() } {
+            Step::Read { .. } => match batches.pop_front() {
+                Some(batch) => run.push(0, 0, Offset::ZERO, &batch).unwrap(),
+                None => run.end(0, 0),
+            },
+            Step::Busy => {}
+            _ => break,
+        }
+    }
+    assert!(spills > 1, "{spills}");
+    assert_eq!(run.finish().unwrap().rows_omitted, 2999);
+}
+
+#[test]
+fn record_with_too_many_rows_is_rejected_also_after_the_cutoff_is_known() {
+    let log = Log::new(1, 0, 300);
+    let text = "SELECT pad FROM s, UNNEST(l) e ORDER BY e LIMIT 1";
+    let mut run = log.start(text, Mode::Answer, LIMITS);
+    let first = vec![TestRecord::keyless(r#"{"pad":"x","l":[0,1,2]}"#); 200];
+    run.push(0, 0, Offset::ZERO, &batch(0, Codec::None, &first)).unwrap();
+    while run.step().unwrap() == Step::Busy {}
+    run.compute().unwrap();
+    assert!(run.effort().1 > 0, "the first rows have set the cutoff");
+    let large = format!(r#"{{"pad":"{}","l":{:?}}}"#, "x".repeat(1 << 20), [5; 70]);
+    run.push(0, 0, Offset::ZERO, &batch(200, Codec::None, &[TestRecord::keyless(large)])).unwrap();
+    run.end(0, 0);
+    while run.step().unwrap() == Step::Busy {}
+    assert_eq!(run.finish().unwrap().rejected_count, 1);
 }
 
 #[test]
