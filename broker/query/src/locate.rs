@@ -90,7 +90,7 @@ fn scan(
             // The session should not count as a reader while it is throttled.
             session.await_quota(QuotaKey::RequestPercentage)?;
             let memory = session.wait(session.access().admit_reader())?;
-            session.work(|| {
+            session.work_long(|| {
                 let mut describer = Describer::default();
                 describer.memory = memory;
                 describer.each_keyed(batches.from, &batches.bytes, |key, _| {

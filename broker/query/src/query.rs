@@ -163,7 +163,7 @@ impl Query {
             self.call_worker(session)?;
             self.send_early(session)?;
         }
-        let mut answer = self.run.consume(session, |run| run.finish())??;
+        let mut answer = self.run.finish(session)?;
         if let Some(delivery) = &self.delivery {
             if let Some(omission) = answer.omission.as_ref().filter(|_| !delivery.skips_errors) {
                 let error = SqlError::new(Span::default(), omission, SKIP_HELP);

@@ -6,7 +6,9 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
+use std::panic::resume_unwind;
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
@@ -20,6 +22,7 @@ use vltava_base::tasks::spawn_blocking;
 use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::acl::{ResourceType, command};
 use vltava_metadata::security::{Operation, Resource};
+use vltava_port::set_niceness;
 use vltava_schemas::wire::SchemaKey;
 use vltava_sql::response::Line;
 use vltava_sql::run::RunError;
@@ -37,6 +40,8 @@ pub(super) const ADMISSION_WAIT: Duration = Duration::from_secs(20);
 const SHORT_ADMISSION_WAIT: Duration = Duration::from_secs(2);
 /// A sample has no state and no rows, so it reserves the memory of a query divided by this.
 const SAMPLES_PER_QUERY: usize = 4;
+/// The CPU time that a request may use at the priority of the broker. A small one thus waits for no other work.
+pub(super) const OWN_TIME_MAX: Duration = Duration::from_millis(1);
 /// A longer wait for a quota is reported.
 const THROTTLE_REPORTED: Duration = Duration::from_millis(100);
 /// Lines are sent once they are this long together.
@@ -207,11 +212,39 @@ impl Session {
         })
     }
 
-    /// Computes in this thread. A query does little here, and most on the stream threads. For a sample, which
-    /// may wait for memory, the caller holds the permit from [`Session::admit_sample`] or
-    /// [`Access::admit_reader`].
+    /// Computes in this thread. A query does little here, and most on the stream threads.
     pub(super) fn work<T>(&mut self, work: impl FnOnce() -> T) -> Result<T, Stop> {
         self.compute(None, work)
+    }
+
+    /// Computes at the priority of the stream threads, but not on them, so it may wait or take long. For a
+    /// sample, the caller holds the permit from [`Session::admit_sample`] or [`Access::admit_reader`].
+    pub(super) fn work_long<T: Send>(
+        &mut self,
+        work: impl FnOnce() -> T + Send,
+    ) -> Result<T, Stop> {
+        if self.worked < OWN_TIME_MAX {
+            return self.work(work);
+        }
+        let niceness = self.access.config().streams_niceness;
+        let quota = Arc::clone(&self.quota);
+        // This thread returns to a pool, and could not raise its priority again.
+        let work = move || {
+            // The stream threads log the same failure.
+            _ = set_niceness(niceness);
+            let done = work();
+            quota.charge_time(cpu_time());
+            done
+        };
+        let done = self.work(|| {
+            thread::scope(|scope| {
+                let thread = thread::Builder::new().name("sql".to_owned());
+                thread
+                    .spawn_scoped(scope, work)
+                    .map(|it| it.join().unwrap_or_else(|it| resume_unwind(it)))
+            })
+        })?;
+        done.map_err(|error| Stop::failed(format!("cannot start a thread: {error}"), "try again"))
     }
 
     /// Computes something whose cost does not depend on records, in its turn.

@@ -160,7 +160,7 @@ impl<'a> Runner<'a> {
         sampler.memory = self.session.access().batch_memory();
         let _place = self.session.admit_sample()?;
         if let Some(records) = self.topics.records(topic)? {
-            self.session.work(|| sampler.push(Offset::ZERO, &records))??;
+            self.session.work_long(|| sampler.push(Offset::ZERO, &records))??;
         } else {
             match self.session.begin_reading(topic, Span::default()) {
                 Err(Stop::Failed(SqlError { message, .. })) => {
@@ -172,7 +172,7 @@ impl<'a> Runner<'a> {
             let mut cursor = Cursor::open(self.session, topic, Some(DESCRIBED_RECORDS))?;
             for partition in 0..cursor.partitions() {
                 while let Some(batches) = cursor.next(self.session, partition)? {
-                    self.session.work(|| sampler.push(batches.from, &batches.bytes))??;
+                    self.session.work_long(|| sampler.push(batches.from, &batches.bytes))??;
                 }
             }
         }
@@ -362,7 +362,7 @@ impl<'a> Runner<'a> {
         let mut is_sample = false;
         let subject = format!("{}-value", topic.text);
         if let Some(records) = self.topics.records(&topic.text)? {
-            self.session.work(|| describer.push(Offset::ZERO, &records))??;
+            self.session.work_long(|| describer.push(Offset::ZERO, &records))??;
         } else {
             self.session.begin_reading(&topic.text, topic.span)?;
             let last = self.request.last.unwrap_or(DESCRIBED_RECORDS);
@@ -371,11 +371,13 @@ impl<'a> Runner<'a> {
                 while let Some(batches) = cursor.next(self.session, partition)? {
                     let from = batches.from;
                     let bytes = &batches.bytes;
-                    for key in self.session.work(|| describer.wanted_schemas(from, bytes))?? {
+                    for key in
+                        self.session.work_long(|| describer.wanted_schemas(from, bytes))??
+                    {
                         let found = self.session.schema(key, subject.clone())?;
                         describer.provide_schema(key, found.ok().map(|it| it.schema));
                     }
-                    self.session.work(|| describer.push(from, bytes))??;
+                    self.session.work_long(|| describer.push(from, bytes))??;
                 }
             }
             is_sample = cursor.is_sample;
@@ -534,7 +536,8 @@ impl<'a> Runner<'a> {
                 while check.needs(topic)
                     && let Some(batches) = cursor.next(self.session, partition)?
                 {
-                    self.session.work(|| check.push(topic, batches.from, &batches.bytes))??;
+                    self.session
+                        .work_long(|| check.push(topic, batches.from, &batches.bytes))??;
                 }
             }
         }

@@ -12,13 +12,10 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use vltava_base::limits::quotas::ClientQuota;
 use vltava_sql::SqlState;
-use vltava_sql::run::{Job, Polled, Run, Step, Threads};
+use vltava_sql::run::{Answer, Job, Polled, Run, Step, Threads};
 use vltava_streams::Jobs;
 
-use super::session::{Session, Stop, cpu_time};
-
-/// The CPU time that a query may use in the thread of its session. A small query thus waits for no other work.
-const OWN_TIME_MAX: Duration = Duration::from_millis(1);
+use super::session::{OWN_TIME_MAX, Session, Stop, cpu_time};
 
 /// A run, and the threads that compute it.
 pub(super) struct ThreadedRun {
@@ -82,29 +79,28 @@ impl ThreadedRun {
         session: &mut Session,
         work: impl FnOnce(&mut Run) -> T + Send + 'static,
     ) -> Result<T, Stop> {
-        let (run, done) = self.consume(session, |mut run| {
-            let done = work(&mut run);
-            (run, done)
-        })?;
+        self.choose_threads(session)?;
+        let mut run = self.run.take().ok_or_else(interrupted)?;
+        if run.must_spill() {
+            session.work_long(|| run.spill())??;
+        }
+        let work = move || (work(&mut run), run);
+        let (done, run) = if self.threads.lent.is_none() {
+            session.work(work)?
+        } else {
+            let (sender, done) = oneshot::channel();
+            // This waits for the user's quota.
+            session.work(|| self.threads.spawn(Box::new(move || drop(sender.send(work())))))?;
+            session.wait(done)?.map_err(|_| interrupted())?
+        };
         self.run = Some(run);
         Ok(done)
     }
 
-    /// Like [`Self::work`], but takes the run. Nothing may use it afterwards.
-    pub(super) fn consume<T: Send + 'static>(
-        &mut self,
-        session: &mut Session,
-        work: impl FnOnce(Box<Run>) -> T + Send + 'static,
-    ) -> Result<T, Stop> {
-        self.choose_threads(session)?;
+    /// See [`Run::finish`], which sorts all rows at once. Nothing may use the run afterwards.
+    pub(super) fn finish(&mut self, session: &mut Session) -> Result<Answer, Stop> {
         let run = self.run.take().ok_or_else(interrupted)?;
-        if self.threads.lent.is_none() {
-            return session.work(|| work(run));
-        }
-        let (sender, done) = oneshot::channel();
-        // This waits for the user's quota.
-        session.work(|| self.threads.spawn(Box::new(move || drop(sender.send(work(run))))))?;
-        session.wait(done)?.map_err(|_| interrupted())
+        Ok(session.work_long(|| run.finish())??)
     }
 
     /// Moves to the stream threads once the query has used its own time. Fails if they have lost a job.

@@ -198,11 +198,11 @@ impl Runner<'_> {
             while let Some(batches) = cursor.next(self.session, partition)? {
                 let from = batches.from;
                 let bytes = &batches.bytes;
-                for key in self.session.work(|| describer.wanted_schemas(from, bytes))?? {
+                for key in self.session.work_long(|| describer.wanted_schemas(from, bytes))?? {
                     let found = self.session.schema(key, format!("{}-value", write.topic()))?;
                     describer.provide_schema(key, found.ok().map(|it| it.schema));
                 }
-                self.session.work(|| describer.each_keyed(from, bytes, &mut note))??;
+                self.session.work_long(|| describer.each_keyed(from, bytes, &mut note))??;
             }
         }
         Ok(!missed.is_empty())
