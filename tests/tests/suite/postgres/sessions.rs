@@ -10,12 +10,12 @@ use rdkafka::config::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use vltava_tests::harness::{
     Broker, BrokerOptions, Cluster, RawBatch, RawClient, Shared, Suite, Tested, Worker, eventually,
-    http, now_ms, requests, until,
+    http, now_ms, process, requests, until,
 };
 
-use crate::suite::BINARY;
 use crate::suite::security::permissions::{ALL, READ, Rules, TOPIC, WRITE};
 use crate::suite::security::{PASSWORD, delete_user, new_user};
+use crate::suite::{BINARY, vltava};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 
@@ -31,6 +31,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add_with(broker, prepared_statement_does_not_outlive_its_permission);
     suite.add_with(broker, unsupported_statement_has_a_hint);
     suite.add(cursor_does_not_outlive_the_permission_for_its_secret).takes(2, 20);
+    suite.add(long_query_is_charged_and_returns_its_memory_when_canceled).takes(2, 20);
     suite.add(token_confirms_only_its_own_replacement).takes(2, 40);
     suite.add(keys_with_other_bytes_are_reported).takes(2, 20);
     suite.add(planted_bugs_are_detected).takes(2, 60);
@@ -157,6 +158,46 @@ fn cursor_follows_changes_until_it_is_canceled(broker: &Broker) -> Tested {
     let (state, mut reader) = fetching.join().map_err(|_| "the reader has panicked")?;
     assert_eq!(state, "57014");
     eventually("the session continues", || Ok(run(&mut reader, "ROLLBACK; SELECT 1").is_ok()))
+}
+
+fn long_query_is_charged_and_returns_its_memory_when_canceled() -> Tested {
+    const PARTITIONS: i32 = 4;
+    let broker = Broker::start(options())?;
+    let ((user, mut client), mut kafka) =
+        (log_in(&broker)?, RawClient::connect(broker.bootstrap())?);
+    let topic = requests::create_topic(&mut kafka, "long", PARTITIONS, &[])?;
+    for partition in 0..PARTITIONS {
+        let mut batch = RawBatch::of(1000, now_ms());
+        for record in &mut batch.records {
+            record.value = Some(format!(r#"{{"l":{:?}}}"#, [0; 200]).into_bytes());
+        }
+        let request = requests::produce_request(&topic, partition, -1, batch.encode());
+        assert_eq!(kafka.call(9, &request)?.responses[0].partition_responses[0].error_code, 0);
+    }
+    // Each record makes 40,000 rows, so only the jobs can use up the quota.
+    let query = client.prepare(&format!(
+        "SELECT count(*) AS n FROM \"{topic}\", UNNEST(l) a, UNNEST(l) b WHERE a + b = 1"
+    ))?;
+    let mut quota = vltava();
+    quota.args(["quota", "set", "--user", &user, "request_percentage=20"]);
+    process::succeed(quota.env("VLTAVA_BOOTSTRAP", broker.bootstrap()), b"", TIMEOUT)?;
+    let metric = |name: &str| -> Tested<f64> {
+        let metrics = http::request(broker.admin(), "GET /metrics", &[], "")?.body;
+        let value = metrics.lines().find_map(|line| line.strip_prefix(name));
+        Ok(value.unwrap_or("0").trim().parse()?)
+    };
+    let memory = || metric(r#"vltava_memory_pool_used_bytes{pool="queries"}"#);
+    let throttles = || metric(r#"vltava_quota_throttles_total{quota="request_percentage"}"#);
+
+    let token = client.cancel_token();
+    let running = std::thread::spawn(move || (code(client.query(&query, &[])), client));
+    eventually("the query is throttled", || Ok(throttles()? > 0.0 && memory()? > 0.0))?;
+    token.cancel_query(NoTls)?;
+    eventually("the query ends", || Ok(running.is_finished()))?;
+    // The connection stays open, so only the cancellation can return the memory.
+    let (state, _client) = running.join().map_err(|_| "the client has panicked")?;
+    assert_eq!(state, "57014");
+    eventually("the memory is returned", || Ok(memory()? < 1.0))
 }
 
 fn write_goes_to_the_partitions_of_its_key(broker: &Broker) -> Tested {
