@@ -65,6 +65,9 @@ impl Run {
         // A write to the disk needs about as much memory as its rows.
         let needed = other + if self.spill.is_some() { 2 * stores } else { stores };
         while needed > self.bytes_max && self.borrow() {}
+        if self.scan.as_ref().is_some_and(Scan::has_crowded_step) {
+            self.borrow();
+        }
         // The minimum prevents tiny writes.
         let room = (self.bytes_max.saturating_sub(other) / 2).max(self.bytes_max / 16);
         self.memory.room = (self.spill.is_some() && stores > room).then_some(room);

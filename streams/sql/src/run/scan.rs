@@ -47,7 +47,7 @@ const GROUP_BYTES_FIRST: usize = 4 << 10;
 /// A group is also complete with this many [marks](MARKED_OFFSETS).
 const GROUP_MARKS_MAX: usize = 16;
 /// The size at which the open step of a task ends.
-const STEP_BYTES_MAX: usize = 32 << 20;
+const STEP_BYTES_MAX: usize = 48 << 20;
 /// The most memory for running ahead. Within that, it is a quarter of what the rest of the run leaves.
 const AHEAD_BYTES_MAX: usize = 256 << 20;
 /// With more jobs than threads, no thread is idle while the caller starts the next job.
@@ -83,6 +83,10 @@ pub(super) struct Scan {
     /// The memory of the run, and what the rest of the run uses.
     bytes_max: usize,
     other_bytes: usize,
+    /// The memory of the run before it has borrowed any.
+    own_bytes: usize,
+    /// The size of the open step after the last job.
+    last_step_bytes: usize,
     /// The number of unfinished jobs, and of all that have started while the later stages had work.
     jobs: usize,
     recent_jobs: usize,
@@ -161,6 +165,8 @@ impl Scan {
             output_bytes: 0,
             bytes_max,
             other_bytes: 0,
+            own_bytes: bytes_max,
+            last_step_bytes: 0,
             jobs: 0,
             recent_jobs: 0,
             ended: channel(),
@@ -220,6 +226,19 @@ impl Scan {
         self.other_bytes = other_bytes;
     }
 
+    /// The size at which a step ends. All open steps together take at most a quarter of the run's own memory,
+    /// and half of what it has borrowed.
+    fn step_bytes_max(&self) -> usize {
+        let all = self.own_bytes / 4 + (self.bytes_max - self.own_bytes) / 2;
+        STEP_BYTES_MAX.min(all / self.all_scanners_max())
+    }
+
+    /// Whether a step will soon end for lack of memory. The later stages then get its groups once more.
+    pub(super) fn has_crowded_step(&self) -> bool {
+        let bytes_max = self.step_bytes_max();
+        bytes_max < STEP_BYTES_MAX && self.last_step_bytes > bytes_max / 4 * 3
+    }
+
     /// The index of the partition that may have the next output.
     fn first(&self) -> Option<usize> {
         self.next.peek().map(|Reverse((.., at))| *at)
@@ -251,6 +270,7 @@ impl Scan {
                     partition.inflated_bytes_max = partition.inflated_bytes_max.max(larger);
                 }
                 let records = scanner.task.records();
+                self.last_step_bytes = scanner.task.step_bytes();
                 self.records += records - partition.slots[slot].records;
                 self.jobs -= 1;
                 partition.slots[slot] = Slot {
@@ -493,8 +513,7 @@ impl Scan {
         let limits = JobLimits {
             outputs: self.output_bytes_max(),
             inflated: partition.inflated_bytes_max.min(self.inflated_bytes_max()),
-            // All open steps together take at most a quarter of the memory.
-            step: STEP_BYTES_MAX.min(self.bytes_max / 4 / self.all_scanners_max()),
+            step: self.step_bytes_max(),
             until,
         };
         let fields = fields.lend(partition.topic.as_str());
