@@ -40,7 +40,7 @@ pub(super) const ADMISSION_WAIT: Duration = Duration::from_secs(20);
 const SHORT_ADMISSION_WAIT: Duration = Duration::from_secs(2);
 /// A sample has no state and no rows, so it reserves the memory of a query divided by this.
 const SAMPLES_PER_QUERY: usize = 4;
-/// The CPU time that a request may use at the priority of the broker. A small one thus waits for no other work.
+/// The CPU time that a request may use at the priority of the broker, so that a small one does not wait.
 pub(super) const OWN_TIME_MAX: Duration = Duration::from_millis(1);
 /// A longer wait for a quota is reported.
 const THROTTLE_REPORTED: Duration = Duration::from_millis(100);

@@ -1,7 +1,7 @@
 //! Where a query computes: in the thread of its session at first, and then on the stream threads.
 //!
-//! **Invariant:** no job outlives the [`QueryThreads`] that has started it, so none uses memory that its query
-//! has returned.
+//! **Invariant:** no job outlives the [`QueryThreads`] that has started it, so none uses memory that its
+//! query has returned.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::AtomicBool;
