@@ -120,6 +120,7 @@ struct Row<'a> {
 /// Writes the records for a row. If it fails, it has written none.
 type Write = Arc<dyn Fn(Row<'_>, &mut Emitter) -> Result<(), Failure> + Send + Sync>;
 
+#[allow(clippy::struct_excessive_bools, reason = "independent facts")]
 struct Lowering<'t> {
     tree: &'t Tree,
     app: &'t Topology,

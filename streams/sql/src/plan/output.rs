@@ -1,5 +1,7 @@
 //! What a statement writes: the parts of its records, and the checks of its topics.
 
+use std::sync::Arc;
+
 use super::from::needs_from;
 use super::join::WRITE_TABLE;
 use super::options::{Options, check_written};

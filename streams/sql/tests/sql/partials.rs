@@ -57,7 +57,7 @@ fn cluster(random: &mut ChaCha8Rng, partitions: i32, has_deletions: bool) -> Clu
         for (name, values) in FIELDS {
             let values: Vec<_> = values.split(' ').collect();
             let chosen = values.choose(random).unwrap();
-            value += &format!(r#","{name}":{chosen}"#);
+            value = format!(r#"{value},"{name}":{chosen}"#);
         }
         let mut record = TestRecord::new(random.random_range(0..20).to_string(), value + "}");
         record.value.take_if(|_| has_deletions && random.random_bool(0.2));

@@ -136,7 +136,7 @@ impl Node {
             && let Some(choice) = self.schedule.start(self.begun + self.now)
         {
             let job = &mut self.jobs[choice.job];
-            job.longest_wait = job.longest_wait.max(self.now - job.waits_since);
+            job.longest_wait = job.longest_wait.max(self.now.saturating_sub(job.waits_since));
             let part = choice.length.mul_f64(self.random.random_range(0.1..1.0));
             let (cpu_time, backlog_bytes) = match job.load {
                 Load::Backfill => (part, 1 << 20),
@@ -168,7 +168,7 @@ impl Node {
             let has_turn = self.turns.iter().any(|turn| turn.1.job == id);
             let is_waiting = job.wakes_at.is_none() && !has_turn;
             job.longest_wait.max(if is_waiting {
-                self.now - job.waits_since
+                self.now.saturating_sub(job.waits_since)
             } else {
                 Duration::ZERO
             })
@@ -335,7 +335,7 @@ fn pipeline_stays_busy_between_huge_records() {
     node.run(SECOND / 2);
     for _ in 0..20 {
         node.run(SECOND);
-        assert_eq!(Vec::from_iter(node.turns.iter().map(|turn| turn.1.class)), [Class::Busy]);
+        assert_eq!(node.turns.iter().map(|turn| turn.1.class).collect::<Vec<_>>(), [Class::Busy]);
     }
 }
 
@@ -354,7 +354,7 @@ fn long_light_turn_makes_its_pipeline_busy_unless_it_may_block() {
     for (owner, can_start) in [(Some("a"), false), (None, true)] {
         let (mut schedule, now) = with_jobs(&Group::pipeline(owner), 2);
         assert_eq!(schedule.start(now).unwrap().class, Class::Light);
-        schedule.review(now + TURN - MS, 1.0);
+        schedule.review((now + TURN).saturating_sub(MS), 1.0);
         assert!(schedule.can_start());
         schedule.review(now + TURN, 1.0);
         assert_eq!(schedule.can_start(), can_start);
@@ -393,7 +393,7 @@ fn turns_that_no_thread_replaces_leave_the_spare_one_free() {
 fn spare_thread_does_not_raise_the_limit_of_cpu_time() {
     let (mut schedule, now) = with_jobs(&Group::pipeline(None), 2);
     let parts = [(); 2].map(|()| schedule.start(now).unwrap().part);
-    assert_eq!(parts, [1.0, 0.5]);
+    assert_eq!(parts.map(f64::to_bits), [1.0, 0.5].map(f64::to_bits));
 }
 
 #[test]

@@ -13,10 +13,12 @@ use crate::task::trace::{Place, Scope, Span, UNPLACED};
 pub(crate) type NextId<'a> = &'a dyn Fn(&TopicPartition) -> Option<RecordId>;
 
 impl Resources {
-    /// Starts to trace an input record.
+    /// Starts to trace an input record. Nobody can ask for the traces of a query.
     #[inline]
     pub(crate) fn begin_trace(&mut self, input: usize, offset: Offset) {
-        self.trace.begin(input, offset, self.state.changed_bytes());
+        if !self.paged.is_query {
+            self.trace.begin(input, offset, self.state.changed_bytes());
+        }
     }
 
     /// Call before an operator gets a record.
