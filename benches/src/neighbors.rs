@@ -27,8 +27,9 @@ const TIMEOUT: Duration = Duration::from_mins(10);
 const PARTITIONS: i32 = 16;
 /// In the ratio of the probe's p99 to the producer's, the latter counts as at least this many milliseconds.
 const PRODUCER_P99_MS_MIN: f64 = 2.0;
+/// The loads that write most come last, because the deletion of their files can stall the disk for the next.
 const LOADS: [(&str, Load); 4] =
-    [("group", Load::Group), ("join", Load::Join), ("two", Load::Two), ("queries", Load::Queries)];
+    [("two", Load::Two), ("queries", Load::Queries), ("group", Load::Group), ("join", Load::Join)];
 /// The name of the table of owners, and each owner with its number of tasks.
 const OWNERS: &str = "owners";
 const OWNER_TASKS: [(&str, i32); 2] = [("narrow", 2), ("wide", 32)];
