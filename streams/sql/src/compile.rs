@@ -59,6 +59,8 @@ pub struct Plan {
     pub stores: Vec<StoreShape>,
     /// Whether its result can depend on the order in which the partitions of its streams are merged.
     pub(crate) needs_order: bool,
+    /// Whether it is a query that can be [repeated](Self::in_order) without its partial states.
+    pub(crate) has_partials: bool,
     /// Whether the rows of a query have a [`SORT_HEADER`](crate::SORT_HEADER).
     pub is_sorted: bool,
     /// The `LIMIT` of a query. The topology does not apply it.
@@ -191,6 +193,7 @@ impl Plan {
             calls: tree.uses.calls.clone(),
             stores: Vec::new(),
             needs_order: false,
+            has_partials: false,
             is_sorted: !output.order.is_empty(),
             limit: None,
             constant: None,
@@ -215,6 +218,7 @@ impl Plan {
         let lowered = lower(&plan.tree, name, &plan.target(name));
         lowered.topology.build().map_err(|error| cannot_build(&error, span))?;
         plan.needs_order = lowered.needs_order;
+        plan.has_partials = lowered.has_partials && plan.tree.combines_groups;
         if let Some(tree) = share(&plan.tree, lowered.occurrences) {
             let shared = lower(&tree, name, &plan.target(name));
             // The rows of one occurrence may return to the task of another, whose time would then stop.
@@ -271,7 +275,7 @@ impl Plan {
         let mut tree = Tree::clone(&self.tree);
         tree.combines_groups = false;
         tree.rules.combines_rows = false;
-        Self { tree: Arc::new(tree), needs_order: true, ..self }
+        Self { tree: Arc::new(tree), needs_order: true, has_partials: false, ..self }
     }
 
     /// The topology for a run in memory. It pushes nothing: it writes those rows as it would for a database.

@@ -88,6 +88,7 @@ pub(crate) struct Lowered {
     pub(crate) stores: Vec<StoreShape>,
     pub(crate) occurrences: Vec<Occurrence>,
     pub(crate) needs_order: bool,
+    pub(crate) has_partials: bool,
 }
 
 type Records = BoxedStream<Raw, Raw>;
@@ -133,6 +134,8 @@ struct Lowering<'t> {
     reads_time: bool,
     /// Whether the result of an operator so far can depend on the order of the records of a stream.
     needs_order: bool,
+    /// Whether a group over a stream gets partial states.
+    has_partials: bool,
     /// The sources so far that could be shared, and whether the current node is an input of a repeated one.
     occurrences: Vec<Occurrence>,
     is_in_repetition: bool,
@@ -154,6 +157,7 @@ pub(crate) fn lower(tree: &Tree, name: &str, target: &str) -> Lowered {
         is_before_timed: false,
         reads_time: false,
         needs_order: false,
+        has_partials: false,
         occurrences,
         is_in_repetition: false,
         forks,
@@ -163,10 +167,10 @@ pub(crate) fn lower(tree: &Tree, name: &str, target: &str) -> Lowered {
     if let Some((sink, _)) = &tree.uses.database {
         app.sink("database", target, sink.clone());
     }
-    let Lowering { stores, texts, occurrences, needs_order, .. } = lowering;
+    let Lowering { stores, texts, occurrences, needs_order, has_partials, .. } = lowering;
     let topology =
         app.rewrite_dead_letters(move |record, key, value| bytes::show(record, &texts, key, value));
-    Lowered { topology, stores, occurrences, needs_order }
+    Lowered { topology, stores, occurrences, needs_order, has_partials }
 }
 
 impl Lowering<'_> {

@@ -53,8 +53,8 @@ pub enum Apart {
     None,
     /// A record stays as it is if its class has no other.
     Only,
-    /// The first record of a class stays as it is. In a query, it also keeps its place among the records of
-    /// other tasks, because it does not wait for the end of the step.
+    /// The first record of a class stays as it is. In a query, it does not wait for the end of the step, so
+    /// the next stage can begin.
     First,
     /// The record with the earliest timestamp stays as it is.
     Earliest,

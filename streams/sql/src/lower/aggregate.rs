@@ -112,7 +112,8 @@ impl Lowering<'_> {
         let inputs = used.iter().map(|call| call.input).chain(key).collect();
         let format = RowFormat::new(inputs, &tree.columns, &mut self.texts);
         let partials = partial::Partials::of(tree, (plan, self.reads_time), &format, &calls);
-        self.needs_order |= partials.as_ref().is_none_or(partial::Partials::has_extremes);
+        self.needs_order |= partials.is_none();
+        self.has_partials |= partials.is_some();
         let nulls = if plan.needs_key { NullKeys::Fail } else { NullKeys::Group };
         let branches = self.input_branches(input, &format);
         let encode = checked_inputs(plan, &format, &calls);

@@ -38,8 +38,8 @@ pub enum RunError {
         /// What went wrong.
         reason: String,
     },
-    /// A sum could overflow, so the records that it rejects depend on their order. No row has been returned:
-    /// run [`Plan::in_order`](crate::Plan::in_order) instead, which never fails in this way.
+    /// A group has failed or could overflow, so its result may depend on the order of its rows. No row has
+    /// been returned: run [`Plan::in_order`](crate::Plan::in_order) instead.
     #[error("the query must be repeated with its records in order")]
     NeedsOrder,
     /// The topology does not start, or one of its tasks has stopped.

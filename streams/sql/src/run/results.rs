@@ -147,6 +147,7 @@ pub(super) struct Results {
     pub(super) cutoff: Option<Cutoff>,
     /// See [`Self::check_order`].
     pub(super) needs_order: Arc<AtomicBool>,
+    has_partials: bool,
     /// Its encoded entries, without their keys. Each key follows a byte that says whether there is one.
     pub(super) table: ResultRows,
     /// The last key of `table` that was added to `entries`, once that has begun.
@@ -190,6 +191,7 @@ impl Results {
             rows_max: rows_max.min(usize::try_from(limit).unwrap_or(usize::MAX)),
             cutoff: is_top.then(Cutoff::default),
             needs_order: Arc::default(),
+            has_partials: plan.has_partials,
             table: ResultRows::default(),
             listed: None,
             entries: Vec::new(),
@@ -329,8 +331,10 @@ impl Results {
         let is_correctable = self.mode == Mode::Answer
             && key.as_ref().is_some_and(|it| it.len() < SHOWN_BYTES_MAX)
             && topic.is_some_and(|it| self.correctable_topics.contains(it));
-        let count =
-            topic.filter(|it| it.starts_with("__")).and(value.as_deref()).and_then(combined_rows);
+        let is_internal = topic.is_some_and(|it| it.starts_with("__"));
+        // A group, or an intermediate result of one, may have failed only because of the order of its rows.
+        self.needs_order.fetch_or(is_internal && self.has_partials, Ordering::Relaxed);
+        let count = value.as_deref().filter(|_| is_internal).and_then(combined_rows);
         let rejected = Rejected { reason, origin, key, value };
         if !is_correctable {
             return self.add_rejected(rejected, count.unwrap_or(1));

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use vltava_protocol::ids::Timestamp;
+use vltava_protocol::ids::{PartitionIndex, Timestamp};
 use vltava_sql::run::Mode;
 use vltava_streams::OperatorKind;
 use vltava_streams::testing::TestRecord;
@@ -28,7 +28,7 @@ const FIELDS: [(&str, &str); 7] = [
 ];
 
 /// Whether the last ones reject a record depends on the earlier records of its group.
-const AGGREGATES: [&str; 17] = [
+const AGGREGATES: [&str; 18] = [
     "count(*)",
     "count(n)",
     "count(*) FILTER (WHERE id > 3)",
@@ -44,6 +44,7 @@ const AGGREGATES: [&str; 17] = [
     "count(DISTINCT mixed) FILTER (WHERE id < 5)",
     "sum(huge)",
     "sum(CASE WHEN id = 7 THEN INTERVAL '1 day' ELSE id END)",
+    "100 / (count(n) % 7)",
     "min(mixed)",
     "max(mixed)",
 ];
@@ -94,7 +95,8 @@ fn is_unchanged(
     let combined = outcome(cluster, &text("true"));
     let plain = outcome(cluster, &text(&format!("coalesce({other} IS NOT NULL, true) OR true")));
     assert_eq!((combined.2, plain.2), (true, false), "{}", text("true"));
-    if (&combined.0, combined.1) == (&plain.0, plain.1) {
+    // Without partial states, more intermediate results can fail.
+    if combined.0 == plain.0 && (combined.1 == plain.1 || select.contains("100 / (count")) {
         return Ok(());
     }
     Err(format!("{}\n{combined:?}\n{plain:?}", text("true")))
@@ -176,4 +178,17 @@ fn least_value_after_an_outer_join_can_be_retracted() {
     plant(Some("rows only grow after an outer join"));
     assert_eq!(least("LEFT"), (false, true));
     plant(None);
+}
+
+#[test]
+fn intermediate_result_that_only_partial_states_have_does_not_fail() {
+    let mut cluster = Cluster::default();
+    cluster.create("t").partitions = 2;
+    for (partition, n) in [(0, 1), (1, 0), (0, 1)] {
+        let record = TestRecord::keyless(format!(r#"{{"n":{n}}}"#));
+        cluster.send("t", record.to_partition(PartitionIndex(partition)));
+    }
+    let (rows, rejected, _) =
+        outcome(&cluster, "SELECT n * 0 AS k, 6 / sum(n) AS q FROM t GROUP BY k");
+    assert_eq!((rows.len(), rejected), (1, 0));
 }

@@ -105,7 +105,13 @@ impl Log {
     }
 
     fn run(&self, text: &str, mode: Mode, limits: Limits, seed: u64) -> Result<Outcome, RunError> {
-        self.complete(self.start(text, mode, limits), seed)
+        match self.complete(self.start(text, mode, limits), seed) {
+            Err(RunError::NeedsOrder) => {
+                let plan = plan(&self.cluster, text).in_order();
+                self.complete(Run::new(&plan, &self.cluster, mode, limits)?, seed)
+            }
+            outcome => outcome,
+        }
     }
 
     fn complete(&self, mut run: Run, seed: u64) -> Result<Outcome, RunError> {

@@ -82,9 +82,7 @@ impl Partials {
         let apart = if is_session {
             // The rows of a slice are in one session, whose bounds depend on the earliest and the latest.
             Apart::Earliest
-        } else if tree.combines_groups
-            && calls.iter().any(|it| it.is_distinct || it.function.is_extreme())
-        {
+        } else if calls.iter().any(|call| call.is_distinct) {
             Apart::First
         } else if tree.combines_groups {
             // A class is smaller without its first row, and a query may have millions of them.
@@ -100,12 +98,6 @@ impl Partials {
             apart,
             needs_order: tree.combines_groups.then(|| tree.output.needs_order.clone()),
         })
-    }
-
-    /// Whether the order of the first rows of the classes matters. The first value of `min` or `max` decides
-    /// which type the others must have.
-    pub(super) fn has_extremes(&self) -> bool {
-        self.calls.iter().any(|(_, function, _)| function.is_extreme())
     }
 
     /// Notes if a row that stays as it is can make a sum reject other rows: by an overflow, or because the sum
