@@ -164,7 +164,7 @@ impl Client {
         match done.await {
             Ok(Ok(done)) => Ok(done),
             Ok(Err(Stop::Failed(error))) => Err(error),
-            Ok(Err(Stop::Disconnected | Stop::NeedsOrder)) | Err(_) => Err(interrupted()),
+            Ok(Err(Stop::Disconnected | Stop::Repeat(_))) | Err(_) => Err(interrupted()),
         }
     }
 

@@ -132,6 +132,20 @@ impl Query {
         })
     }
 
+    /// Starts a query and [finishes](Self::finish) it, and does so again in a slower way if it must.
+    pub(super) fn complete(
+        session: &mut Session,
+        mut plan: Plan,
+        mut start: impl FnMut(&mut Session, &Plan) -> Result<Self, Stop>,
+    ) -> Result<Finished, Stop> {
+        loop {
+            match start(session, &plan).and_then(|query| query.finish(session)) {
+                Err(Stop::Repeat(fallback)) => plan = plan.fall_back(fallback),
+                finished => return finished,
+            }
+        }
+    }
+
     /// Processes all records up to the ends. `EMIT CHANGES` continues, and ends only at its `LIMIT`.
     pub(super) fn finish(mut self, session: &mut Session) -> Result<Finished, Stop> {
         if self.is_stream {

@@ -26,7 +26,7 @@ use vltava_port::set_niceness;
 use vltava_schemas::wire::SchemaKey;
 use vltava_sql::response::Line;
 use vltava_sql::run::RunError;
-use vltava_sql::{Span, SqlError, SqlState};
+use vltava_sql::{Fallback, Span, SqlError, SqlState};
 use vltava_statements::SqlAccess;
 use vltava_streams::PipelineReport;
 use vltava_streams::log_access::schemas::{NoSchema, Registered, SchemaRequest};
@@ -52,8 +52,8 @@ const CHUNK_BYTES: usize = 64 << 10;
 pub(super) enum Stop {
     Failed(SqlError),
     Disconnected,
-    /// See [`RunError::NeedsOrder`].
-    NeedsOrder,
+    /// See [`RunError::Repeat`].
+    Repeat(Fallback),
 }
 
 impl Stop {
@@ -77,7 +77,7 @@ impl From<SqlError> for Stop {
 impl From<RunError> for Stop {
     fn from(error: RunError) -> Self {
         match error {
-            RunError::NeedsOrder => Self::NeedsOrder,
+            RunError::Repeat(fallback) => Self::Repeat(fallback),
             error => Self::failed_with(error.state(), error, ""),
         }
     }
@@ -155,7 +155,7 @@ impl Session {
                 Ok(last) => drop(place.send(vec![last])),
                 Err(Stop::Failed(error)) => drop(place.send(vec![Line::Error(error)])),
                 Err(Stop::Disconnected) => {}
-                Err(Stop::NeedsOrder) => unreachable!("`select` repeats its query"),
+                Err(Stop::Repeat(_)) => unreachable!("`Query::complete` repeats its query"),
             }
             vltava_sql::free_thread_buffers();
         }));

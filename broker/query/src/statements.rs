@@ -249,18 +249,13 @@ impl<'a> Runner<'a> {
         if mode == Mode::Answer && self.send_directly((query, &plan), &found, rows_max)? {
             return Ok(());
         }
-        let run = |session: &mut Session, plan: &Plan, found| {
+        let mut found = Some(found);
+        let finished = Query::complete(self.session, plan, |session, plan| {
+            let found = found.take().map_or_else(|| search(session, plan), Ok)?;
             let mut query = Query::start(session, &self.topics, plan, mode, rows_max, last, found)?;
             query.delivery = self.execution.map(Execution::delivery);
-            query.finish(session)
-        };
-        let finished = match run(self.session, &plan, found) {
-            Err(Stop::NeedsOrder) => {
-                let found = search(self.session, &plan)?;
-                run(self.session, &plan.in_order(), found)
-            }
-            finished => finished,
-        };
+            Ok(query)
+        });
         finished?.send(self.session, None, rows_max)
     }
 

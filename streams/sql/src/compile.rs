@@ -35,6 +35,7 @@ const CONSTANT_BYTES_MAX: usize = 1 << 20;
 
 /// A statement whose names are resolved, and whose topology is known to build.
 #[derive(Clone)]
+#[allow(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Plan {
     /// The topics that it reads, each once: tables first. Empty for a query without `FROM`.
     pub reads: Vec<Input>,
@@ -59,8 +60,10 @@ pub struct Plan {
     pub stores: Vec<StoreShape>,
     /// Whether its result can depend on the order in which the partitions of its streams are merged.
     pub(crate) needs_order: bool,
-    /// Whether it is a query that can be [repeated](Self::in_order) without its partial states.
+    /// Whether it is a query that can be [repeated](Self::fall_back) without its partial states.
     pub(crate) has_partials: bool,
+    /// See [`Fallback::Serial`].
+    pub(crate) is_serial: bool,
     /// Whether the rows of a query have a [`SORT_HEADER`](crate::SORT_HEADER).
     pub is_sorted: bool,
     /// The `LIMIT` of a query. The topology does not apply it.
@@ -106,6 +109,15 @@ impl Signature {
         let purpose = Purpose::Describe(Inferred::new(types));
         Ok(bind_query(query, options, (now, !emit_changes), catalog, purpose)?.1)
     }
+}
+
+/// A slower way to run a query. A run never asks for its own, or for an earlier one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fallback {
+    /// Groups get their rows one by one, because one has failed or could overflow.
+    InOrder,
+    /// In addition, no partition runs ahead, because there is no memory for its outputs.
+    Serial,
 }
 
 impl Plan {
@@ -194,6 +206,7 @@ impl Plan {
             stores: Vec::new(),
             needs_order: false,
             has_partials: false,
+            is_serial: false,
             is_sorted: !output.order.is_empty(),
             limit: None,
             constant: None,
@@ -268,14 +281,19 @@ impl Plan {
         lower(&self.tree, name, target.unwrap_or(&self.target(name))).topology
     }
 
-    /// The same query, whose groups over streams get their rows one by one. See
-    /// [`RunError::NeedsOrder`](crate::run::RunError::NeedsOrder).
+    /// The same query, after a run has returned [`RunError::Repeat`](crate::run::RunError::Repeat).
     #[must_use]
-    pub fn in_order(self) -> Self {
+    pub fn fall_back(self, fallback: Fallback) -> Self {
         let mut tree = Tree::clone(&self.tree);
         tree.combines_groups = false;
         tree.rules.combines_rows = false;
-        Self { tree: Arc::new(tree), needs_order: true, has_partials: false, ..self }
+        Self {
+            tree: Arc::new(tree),
+            needs_order: true,
+            has_partials: false,
+            is_serial: fallback == Fallback::Serial,
+            ..self
+        }
     }
 
     /// The topology for a run in memory. It pushes nothing: it writes those rows as it would for a database.

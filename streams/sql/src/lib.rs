@@ -57,7 +57,7 @@ pub use catalog::{
 };
 pub use cell::{Cell, read_cells};
 pub use column::{Argument, Column, ColumnType, Shape};
-pub use compile::{Plan, QUERY_ERRORS, QUERY_RESULT, Writes};
+pub use compile::{Fallback, Plan, QUERY_ERRORS, QUERY_RESULT, Writes};
 pub use declaration::Declaration;
 pub use error::{Span, SqlError, SqlState};
 pub use expr::{Expression, FunctionInfo, functions};

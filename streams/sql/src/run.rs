@@ -29,7 +29,7 @@ use vltava_streams::weighted::is_weighted;
 use vltava_streams::{Meter, OperatorKind};
 
 use crate::catalog::Catalog;
-use crate::compile::{Plan, QUERY_RESULT};
+use crate::compile::{Fallback, Plan, QUERY_RESULT};
 use crate::pg_catalog::Relation;
 
 mod calls;
@@ -296,6 +296,9 @@ impl Run {
         match scan.schedule(self.is_working, stepper, &self.fields, threads) {
             // A compressed batch needs more room.
             Err(RunError::Memory { .. }) if self.borrow() => Ok(Polled::Step(Step::Busy)),
+            Err(RunError::Memory { .. }) if !self.results.has_returned_rows() => {
+                Err(RunError::Repeat(Fallback::Serial))
+            }
             polled => polled,
         }
     }

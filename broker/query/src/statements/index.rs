@@ -118,16 +118,10 @@ impl Runner<'_> {
         let plan =
             self.bind(&|topics| Plan::of_query(query, false, now, topics).map_err(at_name))?;
         self.session.begin_reading(topic, name.span)?;
-        let scan = Query::start(
-            self.session,
-            &self.topics,
-            &plan,
-            Mode::Answer,
-            1,
-            None,
-            FoundTables::new(),
-        )?;
-        let rejected = scan.finish(self.session)?.answer.rejected;
+        let scan = Query::complete(self.session, plan, |session, plan| {
+            Query::start(session, &self.topics, plan, Mode::Answer, 1, None, FoundTables::new())
+        });
+        let rejected = scan?.answer.rejected;
         let Some(Rejected { reason, origin, .. }) = rejected.last() else { return Ok(()) };
         let message = format!("cannot index {}: {reason}", origin.as_deref().unwrap_or(topic));
         Err(SqlError::new(name.span, message, REKEY).with_state(SqlState::DataException).into())

@@ -13,7 +13,7 @@
 //! value is a [mark](super::distinct), which lets only the first one through. Otherwise they are a set in
 //! the state of the group, which is rewritten for each record, and so has a limit.
 
-pub(super) mod partial;
+mod partial;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -117,13 +117,12 @@ impl Lowering<'_> {
         let nulls = if plan.needs_key { NullKeys::Fail } else { NullKeys::Group };
         let branches = self.input_branches(input, &format);
         let encode = checked_inputs(plan, &format, &calls);
-        let records = self.keyed_branches(
-            input,
-            branches,
-            (&format, &[]),
-            nulls,
-            (&encode, partials.as_ref()),
-        );
+        let combine = |records: Records| match &partials {
+            Some(partials) => records.combine(partials.clone()).boxed(),
+            None => records,
+        };
+        let records =
+            self.keyed_branches(input, branches, (&format, &[]), nulls, (&encode, Some(&combine)));
         self.at(span);
         let format = format.positional();
         let marked = if has_marks { self.mark_stores(store, &used, &texts) } else { Vec::new() };
@@ -212,8 +211,8 @@ impl Lowering<'_> {
     }
 }
 
-/// The groups of a query whose partial states arrive in any order. Each result has the latest timestamp of its
-/// rows, which the store keeps before the state.
+/// The groups of a query whose partial states arrive in any order. Each result has the latest timestamp of
+/// its rows, which the store keeps before the state.
 fn accumulate_with_time(
     records: Records,
     store: &str,

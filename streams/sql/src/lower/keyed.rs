@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use vltava_streams::{Emitter, fail_record, raw};
 
-use super::aggregate::partial::Partials;
 use super::bytes::{RowFormat, key_of, limit_key, pair, read_pair, write_pair};
 use super::{Branch, Lowering, Records, Row, StoreShape, Write, checked};
 use crate::plan::tree::{Key, Keyed, Slot, Slots, Store};
@@ -13,6 +12,9 @@ use crate::value::{Arena, Failure, Value};
 /// Appends the value of a record from the slots of its row.
 pub(super) type Encode =
     Arc<dyn Fn(&[Value<'_>], Row<'_>, &mut Vec<u8>) -> Result<(), Failure> + Send + Sync>;
+
+/// Adds the operator that combines the records of a branch.
+pub(super) type Combine<'a> = dyn Fn(Records) -> Records + 'a;
 
 /// What happens to a row with a NULL in its key.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -120,7 +122,7 @@ impl Lowering<'_> {
         branches: Vec<Branch>,
         (format, columns): (&RowFormat, &[Slot]),
         nulls: NullKeys,
-        (encode, partials): (&Encode, Option<&Partials>),
+        (encode, combine): (&Encode, Option<&Combine<'_>>),
     ) -> Records {
         let is_limited = self.tree.is_limited();
         let key =
@@ -144,8 +146,8 @@ impl Lowering<'_> {
                 None if branch.is_table => self.step(branch, with_own_key(encode)),
                 None => self.step(branch, with_key(key, encode)),
             };
-            if let Some(partials) = partials {
-                records = records.combine(partials.clone()).boxed();
+            if let Some(combine) = combine {
+                records = combine(records);
             }
             if let Some(name) = &input.repartition {
                 let name = if at == 0 { name.clone() } else { format!("{name}.{}", at + 1) };

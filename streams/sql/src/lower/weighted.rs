@@ -91,7 +91,8 @@ impl Lowering<'_> {
         self.arrange_by(table, (Some(&key.slots), route), name, (write, None))
     }
 
-    /// Like [`Self::arrange_with`], for any route, and for rows that are combined. Without slots, the rows are always shuffled.
+    /// Like [`Self::arrange_with`], for any route, and for rows that are combined. Without slots, the rows
+    /// are always shuffled.
     fn arrange_by(
         &mut self,
         table: Table,

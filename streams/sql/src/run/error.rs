@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use vltava_streams::in_memory::SpillError;
 
+use crate::compile::Fallback;
 use crate::error::SqlState;
 
 /// Why a query, a dry run or a `DESCRIBE` has no answer.
@@ -38,10 +39,10 @@ pub enum RunError {
         /// What went wrong.
         reason: String,
     },
-    /// A group has failed or could overflow, so its result may depend on the order of its rows. No row has
-    /// been returned: run [`Plan::in_order`](crate::Plan::in_order) instead.
-    #[error("the query must be repeated with its records in order")]
-    NeedsOrder,
+    /// The fast way to run the query has failed, and no row has been returned. Run the
+    /// [slower plan](crate::Plan::fall_back) instead.
+    #[error("the query must be repeated in a slower way")]
+    Repeat(Fallback),
     /// The topology does not start, or one of its tasks has stopped.
     #[error("cannot run the statement: {0}")]
     CannotRun(String),
@@ -54,7 +55,7 @@ impl RunError {
             Self::Memory { .. } => SqlState::OutOfMemory,
             Self::Disk(_) => SqlState::InsufficientResources,
             Self::Deleted(_) => SqlState::UndefinedTable,
-            Self::Batch(_) | Self::Worker { .. } | Self::NeedsOrder | Self::CannotRun(_) => {
+            Self::Batch(_) | Self::Worker { .. } | Self::Repeat(_) | Self::CannotRun(_) => {
                 SqlState::SystemError
             }
         }

@@ -6,6 +6,7 @@ use vltava_streams::in_memory::Stepper;
 
 use super::scan::Scan;
 use super::{Run, RunError};
+use crate::compile::Fallback;
 
 #[derive(Default)]
 pub(super) struct Memory {
@@ -75,6 +76,11 @@ impl Run {
             scan.set_memory(self.bytes_max, stores + other - scanned);
         }
         if other + if self.must_spill() { 0 } else { stores } > self.bytes_max {
+            let rest = other - scanned + if self.spill.is_some() { 0 } else { stores };
+            let would_fit = self.scan.as_ref().is_some_and(|scan| rest <= scan.own_bytes);
+            if would_fit && !self.results.has_returned_rows() {
+                return Err(RunError::Repeat(Fallback::Serial));
+            }
             return Err(RunError::Memory {
                 bytes_max: self.bytes_max,
                 records: self.records_read(),

@@ -41,6 +41,7 @@ impl Order {
         let is_timed = nodes.iter().any(|node| node.operator == OperatorKind::Timed);
         let ends_early = plan.limit.is_some() && !plan.is_sorted && !plan.writes.is_table;
         if mode != Mode::Answer
+            || plan.is_serial
             || ends_early
             || !plan.calls.is_empty()
             || !topics.iter().all(|topic| stepper.can_lend(topic))

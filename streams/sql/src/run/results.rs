@@ -12,7 +12,7 @@ use vltava_streams::{ORIGIN_HEADER, REASON_HEADER, Timestamp};
 
 use super::describe::{Describer, Field};
 use super::{Mode, RunError};
-use crate::compile::{Plan, QUERY_RESULT};
+use crate::compile::{Fallback, Plan, QUERY_RESULT};
 use crate::error::SqlState;
 use crate::lower::{SORT_HEADER, combined_rows, readable_key};
 use crate::value::Cutoff;
@@ -217,7 +217,15 @@ impl Results {
     /// then, and it continues.
     pub(super) fn check_order(&self) -> Result<(), RunError> {
         let is_needed = self.needs_order.load(Ordering::Relaxed);
-        if is_needed && self.taken == 0 { Err(RunError::NeedsOrder) } else { Ok(()) }
+        if is_needed && !self.has_returned_rows() {
+            Err(RunError::Repeat(Fallback::InOrder))
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(super) fn has_returned_rows(&self) -> bool {
+        self.taken > 0
     }
 
     pub(super) fn bytes(&self) -> usize {

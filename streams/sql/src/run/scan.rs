@@ -84,7 +84,7 @@ pub(super) struct Scan {
     bytes_max: usize,
     other_bytes: usize,
     /// The memory of the run before it has borrowed any.
-    own_bytes: usize,
+    pub(super) own_bytes: usize,
     /// The size of the open step after the last job.
     last_step_bytes: usize,
     /// The number of unfinished jobs, and of all that have started while the later stages had work.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
 use vltava_protocol::record::compression::Codec;
 use vltava_sql::run::{Answer, Describer, Field, Limits, Mode, Run, RunError, Step};
-use vltava_sql::{Plan, parse};
+use vltava_sql::{Fallback, Plan, parse};
 use vltava_streams::testing::TestRecord;
 
 use crate::support::{Cluster, LIMITS, START, batch, values};
@@ -84,9 +84,14 @@ fn batch_is_not_decompressed_beyond_the_limit() {
     let plan = plan(&cluster, "SELECT n FROM t");
     let mut run = Run::new(&plan, &cluster, Mode::Answer, limits).unwrap();
     let record = TestRecord::keyless("x".repeat(limits.bytes_max)).at(START);
-    run.push(0, 0, Offset::ZERO, &batch(0, Codec::Lz4, &[record])).unwrap();
+    let large = batch(0, Codec::Lz4, &[record]);
+    run.push(0, 0, Offset::ZERO, &large).unwrap();
     let end = std::iter::repeat_with(|| run.step()).find(|step| *step != Ok(Step::Busy));
-    assert!(matches!(end, Some(Err(RunError::Memory { records: 0, .. }))), "{end:?}");
+    assert!(matches!(end, Some(Err(RunError::Repeat(Fallback::Serial)))), "{end:?}");
+    let mut run =
+        Run::new(&plan.fall_back(Fallback::Serial), &cluster, Mode::Answer, limits).unwrap();
+    run.push(0, 0, Offset::ZERO, &large).unwrap();
+    assert!(matches!(run.step(), Err(RunError::Memory { records: 0, .. })));
 }
 
 #[test]

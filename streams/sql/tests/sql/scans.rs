@@ -10,6 +10,7 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use vltava_protocol::ids::{Offset, Timestamp};
 use vltava_protocol::record::compression::Codec;
+use vltava_sql::Fallback;
 use vltava_sql::run::{
     Answer, Interleaving, Job, Limits, Mode, Polled, Run, RunError, Step, Threads,
 };
@@ -106,8 +107,8 @@ impl Log {
 
     fn run(&self, text: &str, mode: Mode, limits: Limits, seed: u64) -> Result<Outcome, RunError> {
         match self.complete(self.start(text, mode, limits), seed) {
-            Err(RunError::NeedsOrder) => {
-                let plan = plan(&self.cluster, text).in_order();
+            Err(RunError::Repeat(fallback @ Fallback::InOrder)) => {
+                let plan = plan(&self.cluster, text).fall_back(fallback);
                 self.complete(Run::new(&plan, &self.cluster, mode, limits)?, seed)
             }
             outcome => outcome,
@@ -300,7 +301,7 @@ fn scan_fails_as_soon_as_its_batches_exceed_the_memory() {
             break error;
         }
     };
-    assert!(matches!(error, RunError::Memory { .. }), "{error}");
+    assert_eq!(error, RunError::Repeat(Fallback::Serial));
 }
 
 #[test]
@@ -312,7 +313,9 @@ fn scan_borrows_the_memory_for_a_large_compressed_batch() {
         run.set_lender(move || is_lent.then_some(50_000));
         match log.complete(run, 1) {
             Ok(it) => assert!(is_lent && values(&it.answer) == [r#"{"n":60}"#]),
-            Err(error) => assert!(!is_lent && matches!(error, RunError::Memory { .. }), "{error}"),
+            Err(error) => {
+                assert!(!is_lent && error == RunError::Repeat(Fallback::Serial), "{error}")
+            }
         }
     }
 }
@@ -376,4 +379,17 @@ fn field_that_only_a_late_record_has_gets_no_warning() {
             log.run("SELECT n FROM s WHERE z = 1", Mode::Answer, LIMITS, 1).unwrap().answer;
         assert_eq!(answer.warnings.len(), usize::from(is_missing), "{last}: {:?}", answer.warnings);
     }
+}
+
+#[test]
+fn query_whose_batches_almost_fill_the_memory_is_repeated_serially() {
+    let log = Log::padded(26, 300, 300, Codec::None);
+    let bytes: usize = log.topics[0].iter().flatten().map(Bytes::len).sum();
+    let limits = Limits { rows_max: 1, bytes_max: bytes + bytes / 8 };
+    let text = "SELECT pad FROM s";
+    let error = log.run(text, Mode::Answer, limits, 1).err();
+    assert_eq!(error, Some(RunError::Repeat(Fallback::Serial)));
+    let plan = plan(&log.cluster, text).fall_back(Fallback::Serial);
+    let run = Run::new(&plan, &log.cluster, Mode::Answer, limits).unwrap();
+    assert_eq!(log.complete(run, 1).unwrap().answer.records_read, 26 * 300);
 }

@@ -45,7 +45,8 @@ fn answers_on_the_disk_equal_those_in_memory() {
         "SELECT n, max(pad) AS pad FROM TUMBLE(t, _time, INTERVAL '1 hour') \
          GROUP BY window_start, n ORDER BY n % 50, n",
     ] {
-        assert!(matches!(run(text, TINY, None), Err(RunError::Memory { .. })), "{text}");
+        let error = run(text, TINY, None).unwrap_err();
+        assert!(matches!(error, RunError::Memory { .. } | RunError::Repeat(_)), "{text}");
         let expected = run(text, Limits { rows_max: TINY.rows_max, ..LIMITS }, None).unwrap();
         let found = run(text, TINY, disk.open(Box::new(|| false))).expect(text);
         assert!(found.rows.len() >= 5, "{text}");

@@ -185,7 +185,9 @@ impl Cluster {
     /// except those of a table that is read first. Otherwise they are all there from the start.
     pub(crate) fn run(&self, plan: &Plan, mode: Mode, limits: Limits) -> Result<Answer, RunError> {
         match self.complete(Run::new(plan, self, mode, limits)?, plan, mode) {
-            Err(RunError::NeedsOrder) => self.run(&plan.clone().in_order(), mode, limits),
+            Err(RunError::Repeat(fallback)) => {
+                self.run(&plan.clone().fall_back(fallback), mode, limits)
+            }
             answer => answer,
         }
     }

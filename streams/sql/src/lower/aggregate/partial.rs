@@ -34,13 +34,13 @@ const TEXT_BYTES_MAX: usize = 1 << 10;
 const ROWS_BYTES: usize = size_of::<u32>();
 
 #[derive(Clone)]
-pub(in crate::lower) struct Partials {
+pub(super) struct Partials {
     /// The id and the function of each aggregate, and whether it has `DISTINCT`.
     calls: Vec<([u8; 4], Aggregate, bool)>,
     input: RowFormat,
     windows: Option<WindowKind>,
-    /// Whether the input of `min` or `max` must be a small number. A pipeline has a dead letter for each other row
-    /// that fails.
+    /// Whether the input of `min` or `max` must be a small number. A pipeline has a dead letter for each
+    /// other row that fails.
     needs_numbers: bool,
     apart: Apart,
     /// See [`Output::needs_order`](crate::plan::tree::Output::needs_order).
@@ -100,8 +100,8 @@ impl Partials {
         })
     }
 
-    /// Notes if a row that stays as it is can make a sum reject other rows: by an overflow, or because the sum
-    /// then has intervals.
+    /// Notes if a row that stays as it is can make a sum reject other rows: by an overflow, or because the
+    /// sum then has intervals.
     #[cold]
     fn check_sums(&self, row: &[u8]) {
         let Some(needs_order) = &self.needs_order else { return };

@@ -12,7 +12,9 @@ use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_sql::ast::Statement;
 use vltava_sql::run::{Interleaving, Limits, Mode, Run, RunError, Step};
-use vltava_sql::{Catalog, DIALECT, FIRST_DIALECT, Plan, StatementOrigin, TopicInfo, parse};
+use vltava_sql::{
+    Catalog, DIALECT, FIRST_DIALECT, Fallback, Plan, StatementOrigin, TopicInfo, parse,
+};
 use vltava_streams::REASON_HEADER;
 use vltava_streams::log_access::schemas::NoSchema;
 use vltava_streams::testing::Stepper;
@@ -329,8 +331,8 @@ impl Case {
     fn run_query(&self, text: &str) -> Result<Vec<String>, Failure> {
         let plan = self.plan(text)?;
         match self.run_plan(&plan, text) {
-            Err(error) if error.downcast_ref() == Some(&RunError::NeedsOrder) => {
-                self.run_plan(&plan.in_order(), text)
+            Err(error) if error.downcast_ref() == Some(&RunError::Repeat(Fallback::InOrder)) => {
+                self.run_plan(&plan.fall_back(Fallback::InOrder), text)
             }
             rows => rows,
         }

@@ -10,7 +10,7 @@ use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_sql::ast::Statement;
 use vltava_sql::run::{Interleaving, Limits, Mode, Run, RunError, Step};
-use vltava_sql::{Catalog, Declaration, Plan, Sample, TopicInfo, parse};
+use vltava_sql::{Catalog, Declaration, Fallback, Plan, Sample, TopicInfo, parse};
 use vltava_streams::log_access::schemas::NoSchema;
 
 use super::Checked;
@@ -150,8 +150,8 @@ impl Log {
     pub(super) fn query(&self, text: &str) -> Checked<Vec<String>> {
         let plan = self.plan(text)?;
         match self.run_plan(&plan, text) {
-            Err(error) if error.downcast_ref() == Some(&RunError::NeedsOrder) => {
-                self.run_plan(&plan.in_order(), text)
+            Err(error) if error.downcast_ref() == Some(&RunError::Repeat(Fallback::InOrder)) => {
+                self.run_plan(&plan.fall_back(Fallback::InOrder), text)
             }
             rows => rows,
         }
