@@ -354,7 +354,7 @@ fn long_light_turn_makes_its_pipeline_busy_unless_it_may_block() {
     for (owner, can_start) in [(Some("a"), false), (None, true)] {
         let (mut schedule, now) = with_jobs(&Group::pipeline(owner), 2);
         assert_eq!(schedule.start(now).unwrap().class, Class::Light);
-        schedule.review((now + TURN).saturating_sub(MS), 1.0);
+        schedule.review(now + TURN.saturating_sub(MS), 1.0);
         assert!(schedule.can_start());
         schedule.review(now + TURN, 1.0);
         assert_eq!(schedule.can_start(), can_start);
